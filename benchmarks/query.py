@@ -66,7 +66,7 @@ DASHBOARD: Final = {
     "revenue_by_month": """
         SELECT date_trunc('month', l_shipdate) AS month, sum(l_extendedprice) AS revenue
         FROM lineitem WHERE l_shipdate >= DATE '{year}-01-01' AND l_shipdate <= DATE '{year}-12-31'
-        GROUP BY month ORDER BY month""",
+        GROUP BY 1 ORDER BY 1""",
     "flags_of_a_quarter": """
         SELECT l_returnflag, l_linestatus, sum(l_quantity) AS quantity, avg(l_discount) AS discount
         FROM lineitem WHERE l_shipdate BETWEEN DATE '{day}' AND DATE '{day}' + 90

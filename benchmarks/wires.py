@@ -8,6 +8,7 @@
     rows     100,000 rows of 7 columns beside PostgreSQL and MariaDB, with the same clients
     idle     the memory of 1,000 sessions at rest
     slow     100 MB read at 1 MB/s over each protocol, and others' latency meanwhile
+    huge     others' latency while those 100 MB are read at full speed
 
 Exits with 1 when a limit is missed.
 """
@@ -17,6 +18,7 @@ from __future__ import annotations
 import argparse
 import itertools
 import multiprocessing
+import re
 import resource
 import shutil
 import statistics
@@ -25,9 +27,10 @@ import sys
 import tempfile
 import time
 from collections.abc import Callable, Iterator, Mapping
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager
 from dataclasses import dataclass, replace
+from datetime import date, timedelta
 from functools import partial
 from pathlib import Path
 from typing import Any, Final
@@ -80,13 +83,18 @@ class Site:
     directory: Path
 
     def connect(self, protocol: str) -> Any:
+        return self.connector(protocol)()
+
+    def connector(self, protocol: str) -> Callable[[], Any]:
         if protocol == "flight":
-            return adbc(self.cluster.gateway_urls[0], username=TENANT, password=self.token)
+            return partial(adbc, self.cluster.gateway_urls[0], username=TENANT, password=self.token)
         port = int(self.cluster.protocol_urls[protocol].rpartition(":")[2])
         login = {"host": "127.0.0.1", "port": port, "user": TENANT, "password": self.token}
         if protocol == "postgres":
-            return psycopg.connect(**login, dbname="accel", autocommit=True)
-        return pymysql.connect(**login, database=TENANT, autocommit=True, ssl_disabled=True)
+            return partial(psycopg.connect, **login, dbname="accel", autocommit=True)
+        return partial(
+            pymysql.connect, **login, database=TENANT, autocommit=True, ssl_disabled=True
+        )
 
 
 def adbc(url: str, **login: str) -> Any:
@@ -175,6 +183,19 @@ def asks(connect: Callable[[], Any]) -> Iterator[Callable[[str], pa.Table]]:
         yield partial(fetched, connection)
 
 
+class PlainSql(Literals):
+    """For both servers, what RoAPI takes: no sums of dates and days, and no FILTER."""
+
+    def sql(self, name: str) -> str:
+        return re.sub(
+            r"DATE '([\d-]+)' \+ (\d+)",
+            lambda m: f"DATE '{date.fromisoformat(m[1]) + timedelta(int(m[2]))}'",
+            re.sub(
+                r"\(\*\) FILTER \(WHERE (.*?)\)", r"(CASE WHEN \1 THEN 1 END)", super().sql(name)
+            ),
+        )
+
+
 def roapi(site: Site) -> Figures:
     """RoAPI has the same sorted rows, in memory."""
     port = free_port()
@@ -183,7 +204,7 @@ def roapi(site: Site) -> Figures:
     for table in ("lineitem", "orders", "customer", "supplier", "nation"):
         site.plain.table(table).write_parquet(file := f"{site.directory}/{table}.parquet")
         argv.append(f"--table={table}={file}")
-    literals = Literals(site.plain, fresh=True)
+    literals = PlainSql(site.plain, fresh=True)
     with ExitStack() as stack:
         server = stack.enter_context(subprocess.Popen(argv, stderr=subprocess.DEVNULL))
         stack.callback(server.kill)
@@ -255,7 +276,7 @@ def read_slowly(site: Site, protocol: str) -> tuple[int, int]:
 
 
 def slow(site: Site) -> Figures:
-    expected = site.plain.sql(f"SELECT sum(o_orderkey), 3 * sum(len(b)) FROM ({WIDE})").fetchone()
+    [expected] = site.plain.sql(f"SELECT sum(o_orderkey), 3 * sum(len(b)) FROM ({WIDE})").fetchall()
     times: dict[str, list[float]] = {protocol: [] for protocol in PROTOCOLS}
     with ExitStack() as stack, ThreadPoolExecutor() as pool:
         others = {protocol: stack.enter_context(site.connect(protocol)) for protocol in PROTOCOLS}
@@ -270,7 +291,27 @@ def slow(site: Site) -> Figures:
         yield f"{protocol}: ms of a lookup meanwhile, p99", percentile(times[protocol], 0.99), None
 
 
-PARTS: Final = {part.__name__: part for part in (idle, rows, roapi, slow)}
+def read_fast(connect: Callable[[], Any]) -> None:
+    with connect() as connection:
+        for _ in range(5):
+            fetched(connection, WIDE)
+
+
+def huge(site: Site) -> Figures:
+    """The reader has a process of its own, so that it does not hold this interpreter."""
+    with ProcessPoolExecutor(1, multiprocessing.get_context("spawn")) as pool:
+        pool.submit(int).result()
+        for protocol in PROTOCOLS:
+            with site.connect(protocol) as other:
+                reader, times = pool.submit(read_fast, site.connector(protocol)), []
+                while not reader.done():
+                    times.append(milliseconds(partial(fetched, other, LOOKUP)))
+                    time.sleep(0.01)
+            reader.result()
+            yield f"{protocol}: ms of a lookup meanwhile, p99", percentile(times, 0.99), None
+
+
+PARTS: Final = {part.__name__: part for part in (idle, rows, roapi, slow, huge)}
 
 
 def measure(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import duckdb
 import pyarrow as pa
 import pytest
 
@@ -81,3 +82,18 @@ def test_batches_are_read_in_the_form_that_is_sent_with_their_bytes(kind: pa.Dat
         parts = list(slices(batch, 20))
         assert len(parts) > 1
         assert pa.Table.from_batches(parts).equals(expected.slice(0, batch.num_rows))
+
+
+@pytest.mark.parametrize("form", ["x", "[x]", "{'a': 1, 'b': [x]}", "MAP {1: x}", "array_value(x)"])
+def test_an_interval_that_arrow_cannot_hold_is_refused(form: str) -> None:
+    def rows_sent(hours: int) -> int:
+        sql = f"SELECT {form} AS took FROM (VALUES (NULL), (to_hours({hours}))) AS v(x)"
+        with duckdb.connect() as engine:
+            reader = engine.sql(sql).to_arrow_reader()
+            batch, _, _ = read_some(reader, SentSchemas().of(reader.schema), 1 << 20)
+        return len(batch or ())
+
+    assert rows_sent(2_562_047) == rows_sent(-2_562_047) == 2
+    for hours in (2_562_048, -2_562_048, 100_000_000):
+        with pytest.raises(UnsupportedQuery, match=r"'took'.*epoch\(\)"):
+            rows_sent(hours)

@@ -39,6 +39,8 @@ class SentSchema:
     """The schema, serialized."""
     is_read: bool
     """The engine's batches have the very columns of it."""
+    intervals: tuple[int, ...] = ()
+    """The columns that have intervals, at any depth."""
 
 
 class SentSchemas:
@@ -66,7 +68,8 @@ class SentSchemas:
         for at in wide:
             plain = plain.set(at, plain.field(at).with_type(pa.int64()))
         is_read = plain is schema
-        made = SentSchema(plain, message if is_read else plain.serialize(), is_read)
+        intervals = tuple(at for at, field in enumerate(plain) if _has_interval(field.type))
+        made = SentSchema(plain, message if is_read else plain.serialize(), is_read, intervals)
         if len(key[0]) <= _MAX_KEPT_BYTES:
             with self._lock:
                 if len(self._kept) >= _MAX_KEPT:
@@ -89,10 +92,37 @@ def read_some(
             return *_joined(batches, size), True
         if not sent.is_read:
             batch = plain_batch(batch, sent.schema)
+        for at in sent.intervals:
+            if _has_wrapped(batch.column(at)):
+                raise UnsupportedQuery(
+                    f"column {sent.schema.names[at]!r} has an interval with more hours than Arrow "
+                    "holds (292 years of them); ask for its seconds with epoch()"
+                )
         batches.append(batch)
         rows += batch.num_rows
         size += batch.nbytes
     return *_joined(batches, size), False
+
+
+def _has_interval(kind: pa.DataType) -> bool:
+    parts = (kind.field(i).type for i in range(kind.num_fields))
+    return pa.types.is_interval(kind) or any(map(_has_interval, parts))
+
+
+def _has_wrapped(column: pa.Array) -> bool:
+    """Whether nanoseconds have overflowed on their way from the engine's microseconds: then they
+    are no whole thousands, up to 72,000 years."""
+    if pa.types.is_interval(column.type):
+        valid = column.drop_null()
+        if not len(valid):
+            return False
+        words = memoryview(valid.buffers()[1].slice(16 * valid.offset, 16 * len(valid))).cast("q")
+        return any(nanoseconds % 1000 for nanoseconds in words[1::2])
+    if pa.types.is_struct(column.type):
+        return any(map(_has_wrapped, column.flatten()))
+    if pa.types.is_union(column.type):
+        return any(_has_wrapped(column.field(i)) for i in range(column.type.num_fields))
+    return column.type.num_fields > 0 and _has_wrapped(column.values)
 
 
 def _joined(batches: list[pa.RecordBatch], size: int) -> tuple[pa.RecordBatch | None, int]:

@@ -359,7 +359,7 @@ class RunningQuery:
             return self._engine.sent_schemas.of(schema, wide)
         sent = self._engine.sent_schemas.of(schema)
         typed = with_types(sent.schema, types)
-        return SentSchema(typed, typed.serialize(), sent.is_read)
+        return SentSchema(typed, typed.serialize(), sent.is_read, sent.intervals)
 
     def _compute(self) -> None:
         """Some more rows of the engine, in slices. It is let go of as soon as it has no more."""
