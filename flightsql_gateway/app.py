@@ -11,7 +11,7 @@ from accel_dask.access import read_token
 from accel_dask.config import GatewaySettings, WebSettings
 from accel_dask.errors import StoreError
 from accel_dask.model.cluster import ClusterView
-from accel_dask.model.ids import Revision, TenantId
+from accel_dask.model.ids import TenantId
 from accel_dask.model.member import WireProtocol
 from accel_dask.model.tenant import Tenant
 from accel_dask.query_planner.pipeline import warm_up
@@ -66,8 +66,9 @@ class GatewayApp:
         self._catalogs = Catalogs()
         self._clients = ExecutorClients()
         self._registration: Registration | None = None
-        self._tenants: dict[TenantId, Revision] = {}
-        """Tenants of which something may be kept, with their create revisions."""
+        self._view = ClusterView(0, {})
+        self._deleted: set[TenantId] = set()
+        """Tenants of which something is still kept, because their queries have not ended."""
         self.routing: Final = RoutingCache(
             store,
             frozen_serving_seconds=settings.frozen_serving_seconds,
@@ -114,7 +115,7 @@ class GatewayApp:
             lease_seconds=self._settings.lease_seconds,
             gets_on=self.routing.gets_on,
         )
-        self._applied(self.routing.view)
+        self._registration.applied(self.routing.view)
         self._registration.start()
         self._shares.serve(self._registration.gateway, self._admission)
         self._shares.start(_SHARES_SECONDS)
@@ -141,20 +142,24 @@ class GatewayApp:
 
     def _forget_deleted(self, view: ClusterView) -> None:
         """What is kept of a tenant goes with it, also when another one has its name at once."""
-        there = {found.record.tenant: found.create_revision for found in view.of(Tenant)}
-        for tenant, created in tuple(self._tenants.items()):
-            if there.get(tenant) == created or not self._admission.forget(tenant):
+        for _, was, now in view.changes_since(self._view, Tenant):
+            if was is not None and (now is None or now.create_revision != was.create_revision):
+                self._deleted.add(was.record.tenant)
+        self._view = view
+        for tenant in tuple(self._deleted):
+            if not self._admission.forget(tenant):
                 continue
             self._observations.settle()
             self._receipts.forget(tenant)
             self._figures.forget(tenant)
             self._metrics.forget(tenant)
             self._fallback.forget(tenant)
-            del self._tenants[tenant]
-        self._tenants = {**there, **self._tenants}
+            if self._server is not None:
+                self._server.forget(tenant)
+            self._deleted.remove(tenant)
 
     def _observe(self, identity: Identity, receipt: Receipt) -> None:
-        if identity.tenant not in self._tenants:  # deleted meanwhile
+        if self._view.tenant(identity.tenant) is None:  # deleted meanwhile
             return
         self._receipts.add(identity.tenant, receipt)
         self._figures.add(receipt)

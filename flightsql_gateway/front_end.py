@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from typing import Protocol
 
 from accel_dask.config import GatewaySettings
+from accel_dask.model.ids import TenantId
 from flightsql_gateway.figures.receipts import Receipts
 from flightsql_gateway.routing.cache import RoutingCache
 from flightsql_gateway.service.service import QueryService
@@ -28,6 +29,9 @@ class FrontEnd(Protocol):
     @property
     def url(self) -> str:
         """Where clients connect."""
+
+    def forget(self, tenant: TenantId) -> None:
+        """Drop what is kept of a deleted tenant. Called from another thread."""
 
     def shutdown(self) -> None:
         """Take no more calls, and wait without a limit for those under way."""

@@ -91,6 +91,12 @@ class Logins:
         message = "too many logins are refused at this gateway; check the token"
         self._take_turn(self._failed, FAILED_PER_SECOND, message)
 
+    def forget(self, tenant: TenantId) -> None:
+        """The tenant was deleted."""
+        with self._lock:
+            self._turns.pop(tenant, None)
+            self._connections = {key: None for key in self._connections if key[1] != tenant}
+
     def _turns_of(self, tenant: TenantId) -> _Turns:
         with self._lock:
             return self._turns.setdefault(tenant, _Turns())

@@ -64,6 +64,7 @@ class Registration:
         self._gets_on = gets_on
         self._lease: Lease | None = None
         self._wake = threading.Condition()
+        self._view = ClusterView(0, {})
         self._applied = Revision(0)
         self._awaited = Revision(0)
         """The master waits for this revision to be applied."""
@@ -78,7 +79,8 @@ class Registration:
         """Every query admitted from now on is routed by `view` or a later one."""
         with self._wake:
             self._applied = max(self._applied, view.revision)
-            self._awaited = _awaited_revision(view)
+            self._awaited = max(self._awaited, _awaited_revision(self._view, view))
+            self._view = view
             if self._awaited > self._written:
                 self._wake.notify_all()
 
@@ -147,10 +149,12 @@ class Registration:
             self._written = applied
 
 
-def _awaited_revision(view: ClusterView) -> Revision:
-    """The newest revision at which an epoch began to retire or a serving pointer moved."""
-    revisions = [serving.mod_revision for serving in view.of(Serving)]
+def _awaited_revision(old: ClusterView, view: ClusterView) -> Revision:
+    """The newest revision since `old` at which an epoch began to retire or a pointer moved."""
+    revisions = [new.mod_revision for _, _, new in view.changes_since(old, Serving) if new]
     revisions += [
-        epoch.mod_revision for epoch in view.of(Epoch) if epoch.record.state is EpochState.RETIRING
+        new.mod_revision
+        for _, _, new in view.changes_since(old, Epoch)
+        if new and new.record.state is EpochState.RETIRING
     ]
     return max(revisions, default=Revision(0))

@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
-from dataclasses import dataclass
+from collections.abc import Mapping
 from functools import cached_property
 from types import MappingProxyType
-from typing import Final, Generic, TypeVar, cast, get_args
+from typing import Any, Final, get_args
 
 from accel_dask.model.datasets.dataset import (
     Dataset,
@@ -26,7 +25,6 @@ from accel_dask.model.ids import (
     DatasetId,
     EpochNumber,
     Path,
-    Revision,
     ShardId,
     TenantId,
     WorkerId,
@@ -39,11 +37,17 @@ from accel_dask.model.member import (
     Leader,
     Share,
     Worker,
+    worker_path,
 )
 from accel_dask.model.serving.executor import Executor, ExecutorKind, ExecutorPlan
 from accel_dask.model.serving.placement import Placement, Serving, placement_path, serving_path
 from accel_dask.model.serving.replica import Replica, ReplicaState
 from accel_dask.model.tenant import Tenant, User, tenant_path
+from accel_dask.model.views.indexes import PLACEMENTS_BY_HOST, REPLICAS_BY_SHARD, bucket_of
+from accel_dask.model.views.mappings import Lookup
+from accel_dask.model.views.tree import EMPTY, values_of
+from accel_dask.model.views.view import Versioned as Versioned  # noqa: PLC0414 - part of this API
+from accel_dask.model.views.view import View, derived
 
 Record = (
     ClusterMeta
@@ -69,48 +73,21 @@ RECORD_TYPES: Final[Mapping[str, type[Record]]] = MappingProxyType(
     {cls.KIND: cls for cls in get_args(Record)}
 )
 
-R = TypeVar("R")
 
-
-@dataclass(frozen=True, slots=True)
-class Versioned(Generic[R]):
-    """A record with the store revisions at which it was created and last written."""
-
-    record: R
-    create_revision: Revision
-    mod_revision: Revision
-
-
-class ClusterView:
+class ClusterView(View):
     """Every record under the cluster's prefix at `revision`. Immutable."""
 
-    def __init__(self, revision: int, entries: Mapping[Path, Versioned[Record]]) -> None:
-        self.revision = Revision(revision)
-        self.entries: Mapping[Path, Versioned[Record]] = MappingProxyType(dict(entries))
-
     def get(self, path: Path) -> Versioned[Record] | None:
-        return self.entries.get(path)
+        entry = self.read(path)
+        return entry if isinstance(entry, Versioned) else None
 
-    @cached_property
-    def _by_kind(self) -> Mapping[str, tuple[Versioned[Record], ...]]:
-        kinds: dict[str, list[Versioned[Record]]] = {}
-        for path in sorted(self.entries):
-            kinds.setdefault(path[0], []).append(self.entries[path])
-        return {kind: tuple(found) for kind, found in kinds.items()}
+    @property
+    def entries(self) -> Mapping[Path, Versioned[Record]]:
+        return Lookup(self.get, lambda: [entry.record.path for entry in self.under(())])
 
-    def of(self, record_type: type[R]) -> tuple[Versioned[R], ...]:
-        """All records of one type, in path order."""
-        kind: str = record_type.KIND  # type: ignore[attr-defined]
-        return cast("tuple[Versioned[R], ...]", self._by_kind.get(kind, ()))
-
-    def records(self, record_type: type[R]) -> Iterator[R]:
-        """All records of a kind, as `of`, without their revisions."""
-        return (found.record for found in self.of(record_type))
-
-    def find(self, record_type: type[R], path: Path) -> R | None:
-        """The record at `path`, or None."""
-        entry = self.entries.get(path)
-        return entry.record if entry and isinstance(entry.record, record_type) else None
+    def under(self, prefix: Path) -> tuple[Versioned[Record], ...]:
+        """The records whose paths begin with `prefix`, in path order."""
+        return values_of(self.read(prefix))
 
     # What follows are the look-ups that several decisions share.
 
@@ -156,16 +133,9 @@ class ClusterView:
         serving = self.serving(dataset)
         return self.epoch(dataset, serving.epoch) if serving else None
 
-    @cached_property
-    def _epochs_by_dataset(self) -> Mapping[DatasetId, tuple[Epoch, ...]]:
-        found: dict[DatasetId, list[Epoch]] = {}
-        for epoch in self.records(Epoch):
-            found.setdefault(epoch.dataset_id, []).append(epoch)
-        return {dataset: tuple(epochs) for dataset, epochs in found.items()}
-
     def epochs_of(self, dataset: DatasetId) -> tuple[Epoch, ...]:
         """In order of their numbers."""
-        return self._epochs_by_dataset.get(dataset, ())
+        return tuple(self.records(Epoch, *dataset))
 
     def open_epoch(self, dataset: DatasetId) -> Epoch | None:
         """The epoch on its way, if there is one."""
@@ -178,44 +148,52 @@ class ClusterView:
             return None
         return epochs[-1]
 
-    @cached_property
+    @property
     def workers(self) -> Mapping[WorkerId, Versioned[Worker]]:
         """The live hosts. The create revision is a host's incarnation."""
-        return {worker.record.worker: worker for worker in self.of(Worker)}
+        return Lookup(lambda worker: self.read(worker_path(worker)), lambda: self.names(Worker))
 
-    @cached_property
-    def _ready_replicas(self) -> Mapping[ShardId, tuple[Replica, ...]]:
-        found: dict[ShardId, list[Replica]] = {}
-        for replica in self.records(Replica):
-            worker = self.workers.get(replica.worker)
-            if (
-                replica.state is ReplicaState.READY
-                and worker is not None
-                and worker.create_revision == replica.worker_incarnation
-            ):
-                found.setdefault(replica.shard_id, []).append(replica)
-        return {shard: tuple(replicas) for shard, replicas in found.items()}
+    def replicas_of(self, shard_id: ShardId) -> tuple[Replica, ...]:
+        """The shard's replicas in any state, in order of their hosts."""
+        bucket = self.indexed(REPLICAS_BY_SHARD, *bucket_of(shard_id))
+        return tuple(replica for replica in bucket if replica.shard_id == shard_id)
 
     def ready_replicas(self, shard_id: ShardId) -> tuple[Replica, ...]:
         """READY replicas vouched for by a host that is alive now."""
-        return self._ready_replicas.get(shard_id, ())
+        return tuple(filter(self.is_ready, self.replicas_of(shard_id)))
 
-    @cached_property
+    def is_ready(self, replica: Replica) -> bool:
+        """Whether `replica` is one of `ready_replicas`."""
+        host = self.get(worker_path(replica.worker))
+        is_vouched_for = host is not None and host.create_revision == replica.worker_incarnation
+        return is_vouched_for and replica.state is ReplicaState.READY
+
+    @derived(Worker)
+    def ready_shards(self, worker: WorkerId, /) -> frozenset[ShardId]:
+        """The shards of which `worker` has one of `ready_replicas`."""
+        host = self.workers.get(worker)
+        if host is None:
+            return frozenset()
+        ready, incarnation = ReplicaState.READY, host.create_revision
+        replicas: Any = self.read((Replica.KIND, worker)) or EMPTY  # unsorted, which is faster
+        return frozenset(
+            shard_id
+            for shard_id, entry in replicas.children.items()
+            if entry.record.state is ready and entry.record.worker_incarnation == incarnation
+        )
+
+    @property
     def wanted_shards(self) -> Mapping[WorkerId, frozenset[ShardId]]:
         """What each host must hold: its part of every placement."""
-        wanted: dict[WorkerId, set[ShardId]] = {}
-        for placement in self.records(Placement):
-            for shard_id, workers in placement.hosts:
-                for worker in workers:
-                    wanted.setdefault(worker, set()).add(shard_id)
-        return {worker: frozenset(shards) for worker, shards in wanted.items()}
+        return Lookup(lambda w: self._placed_on(w) or None, lambda: self.names(PLACEMENTS_BY_HOST))
+
+    @derived(Worker)
+    def _placed_on(self, worker: WorkerId, /) -> frozenset[ShardId]:
+        placements = self.indexed(PLACEMENTS_BY_HOST, worker)
+        return frozenset[ShardId]().union(*(placement.by_host[worker] for placement in placements))
 
     def plans_on(
         self, worker: WorkerId, tenant: TenantId, kind: ExecutorKind = ExecutorKind.HOT
     ) -> tuple[ExecutorPlan, ...]:
         """Executor plans of a tenant on a host, oldest generation first."""
-        return tuple(
-            plan
-            for plan in self.records(ExecutorPlan)
-            if plan.worker == worker and plan.tenant == tenant and plan.kind is kind
-        )
+        return tuple(p for p in self.records(ExecutorPlan, worker, tenant) if p.kind is kind)

@@ -90,11 +90,7 @@ def holds(view: ClusterView, requirement: Requirement) -> bool:
             record = view.get(path)
             return (record.create_revision if record else 0) == create_revision
         case UnchangedUnder(prefix, revision):
-            return all(
-                entry.mod_revision <= revision
-                for path, entry in view.entries.items()
-                if path[: len(prefix)] == prefix
-            )
+            return all(entry.mod_revision <= revision for entry in view.under(prefix))
 
 
 def apply_commit(view: ClusterView, commit: Commit) -> ClusterView:
@@ -107,16 +103,16 @@ def apply_commit(view: ClusterView, commit: Commit) -> ClusterView:
         if not holds(view, requirement):
             raise CommitConflict(f"{requirement} does not hold ({commit.because})")
     revision = Revision(view.revision + 1)
-    entries = dict(view.entries)
+    entries: dict[Path, Versioned[Record] | None] = {}
     for change in commit.changes:
         path = path_of(change)
         if isinstance(change, Delete):
-            entries.pop(path, None)
+            entries[path] = None
         else:
-            before = entries.get(path)
+            before = entries.get(path, view.get(path))
             created = before.create_revision if before else revision
             entries[path] = Versioned(change.record, created, revision)
-    return ClusterView(revision, entries)
+    return view.changed(revision, entries)
 
 
 def fencing_token(view: ClusterView) -> FencingToken | None:

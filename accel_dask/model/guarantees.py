@@ -8,7 +8,7 @@ fit one by one but not together cannot both pass. Pure.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from dataclasses import asdict, dataclass
 from typing import Final
 
@@ -23,8 +23,8 @@ from accel_dask.model.serving.executor import ExecutorKind, ExecutorPlan
 from accel_dask.model.serving.placement import Placement
 from accel_dask.model.serving.replica import Replica
 from accel_dask.model.tenant import MIB, Quota, Tenant
-
-ExecutorMemory = dict[tuple[TenantId, ExecutorKind], int]
+from accel_dask.model.views.indexes import PLACEMENTS_BY_HOST
+from accel_dask.model.views.view import derived
 
 _AWAY: Final = (
     "is away, so nobody knows what it offers; change it when the host is back, or when what it "
@@ -40,10 +40,21 @@ _PROMISES: Final = (
 
 @dataclass(frozen=True, slots=True)
 class HostPromises:
-    """The sum of what one host has promised."""
+    """What one host has promised."""
 
+    files: Mapping[ShardId, int]
+    """Bytes of the shard files that are placed there, or still there because an executor drains."""
+    executors: Mapping[tuple[TenantId, ExecutorKind], int]
+    """Bytes of each tenant with a plan or a placement there: by its quota as it is now, or as it
+    was when a generation that still runs was planned."""
+    cpu: Mapping[TenantId, int]
+    """Percent of one core."""
     memory_bytes: int
-    cpu_percent: int
+    """Files and executors together."""
+
+    @property
+    def cpu_percent(self) -> int:
+        return sum(self.cpu.values())
 
 
 def quotas_unchanged(view: ClusterView) -> Requirement:
@@ -131,16 +142,46 @@ def _check(
 def promises(view: ClusterView, *, of_absent: bool = False) -> dict[WorkerId, HostPromises]:
     """What every live host has promised; `of_absent`: also those that are away, but whose return
     something is kept for."""
-    sizes, files = shard_sizes(view), placed_files(view)
-    executors, cpu = executor_memory(view), cpu_guarantees(view)
-    return {
-        worker: HostPromises(
-            memory_bytes=sum(sizes.get(shard, 0) for shard in files.get(worker, ()))
-            + sum(executors.get(worker, {}).values()),
-            cpu_percent=sum(cpu.get(worker, {}).values()),
-        )
-        for worker in (view.workers.keys() | executors.keys() if of_absent else view.workers)
-    }
+    named = (*view.names(ExecutorPlan), *view.names(PLACEMENTS_BY_HOST)) if of_absent else ()
+    return {worker: promises_of(view, worker) for worker in (*view.workers, *map(WorkerId, named))}
+
+
+@derived(Worker)
+def promises_of(view: ClusterView, worker: WorkerId, /) -> HostPromises:
+    """What one host has promised, alive or not."""
+    files = _files_on(view, worker)
+    executors: dict[tuple[TenantId, ExecutorKind], int] = {}
+    for plan in view.records(ExecutorPlan, worker):
+        key = (plan.tenant, plan.kind)
+        executors[key] = max(_size(plan.quota, plan.kind), executors.get(key, 0))
+    for tenant in map(TenantId, view.names(PLACEMENTS_BY_HOST, worker)):
+        if view.tenant(tenant) is not None:
+            executors.setdefault((tenant, ExecutorKind.HOT), 0)
+    cpu = {}
+    for (tenant, kind), size in executors.items():
+        declared = view.tenant(tenant)
+        cpu[tenant] = (declared.quota if declared else Quota()).cpu_guarantee_percent
+        if declared is not None:
+            executors[tenant, kind] = max(size, _size(declared.quota, kind))
+    return HostPromises(files, executors, cpu, sum(files.values()) + sum(executors.values()))
+
+
+def _files_on(view: ClusterView, worker: WorkerId) -> dict[ShardId, int]:
+    files = {r.shard_id: r.file_bytes for r in view.records(Replica, worker) if r.file_bytes > 0}
+    for placement in view.indexed(PLACEMENTS_BY_HOST, worker):
+        coming = set(placement.by_host[worker]).difference(files)
+        epoch = view.epoch(placement.dataset_id, placement.epoch) if coming else None
+        files.update(dict.fromkeys(coming, 0))
+        for shard in epoch.shards if epoch else ():
+            if shard.shard_id in coming:
+                files[shard.shard_id] = expected_bytes(view, shard)
+    return files
+
+
+def expected_bytes(view: ClusterView, shard: ShardSummary) -> int:
+    """Bytes of the shard's file where some host has built it, else of its source files."""
+    measured = max((r.file_bytes for r in view.replicas_of(shard.shard_id)), default=0)
+    return measured or shard.source_bytes
 
 
 def shard_sizes(view: ClusterView, shards: Iterable[ShardSummary] = ()) -> dict[ShardId, int]:
@@ -160,57 +201,8 @@ def shard_sizes(view: ClusterView, shards: Iterable[ShardSummary] = ()) -> dict[
 
 def add_placement(held: dict[WorkerId, set[ShardId]], placement: Placement) -> None:
     """Add what each host holds of `placement`."""
-    for shard_id, workers in placement.hosts:
-        for worker in workers:
-            held.setdefault(worker, set()).add(shard_id)
-
-
-def placed_files(view: ClusterView) -> dict[WorkerId, set[ShardId]]:
-    """Shard files that are or will be on each host: what is placed there, and what is there
-    still because an executor drains."""
-    files: dict[WorkerId, set[ShardId]] = {}
-    for placement in view.records(Placement):
-        add_placement(files, placement)
-    for replica in view.records(Replica):
-        if replica.file_bytes > 0:
-            files.setdefault(replica.worker, set()).add(replica.shard_id)
-    return files
-
-
-def executor_memory(view: ClusterView) -> dict[WorkerId, ExecutorMemory]:
-    """Executor memory of each tenant on each host: of a tenant with a plan or a placement there,
-    by its quota as it is now, or as it was when a generation that still runs was planned."""
-    memory: dict[WorkerId, ExecutorMemory] = {}
-    for worker, tenant, kind, size in _sizes_of_executors(view):
-        present = memory.setdefault(worker, {})
-        present[tenant, kind] = max(size, present.get((tenant, kind), 0))
-    return memory
-
-
-def cpu_guarantees(view: ClusterView) -> dict[WorkerId, dict[TenantId, int]]:
-    """Percent of one core promised to each tenant on each host."""
-    guarantees: dict[WorkerId, dict[TenantId, int]] = {}
-    for worker, tenant, _, _ in _sizes_of_executors(view):
-        declared = view.tenant(tenant)
-        quota = declared.quota if declared else Quota()
-        guarantees.setdefault(worker, {})[tenant] = quota.cpu_guarantee_percent
-    return guarantees
-
-
-def _sizes_of_executors(
-    view: ClusterView,
-) -> Iterable[tuple[WorkerId, TenantId, ExecutorKind, int]]:
-    for plan in view.records(ExecutorPlan):
-        yield plan.worker, plan.tenant, plan.kind, _size(plan.quota, plan.kind)
-        declared = view.tenant(plan.tenant)
-        if declared is not None:
-            yield plan.worker, plan.tenant, plan.kind, _size(declared.quota, plan.kind)
-    for placement in view.records(Placement):
-        declared = view.tenant(placement.tenant)
-        if declared is not None:
-            size = _size(declared.quota, ExecutorKind.HOT)
-            for worker in {worker for _, workers in placement.hosts for worker in workers}:
-                yield worker, placement.tenant, ExecutorKind.HOT, size
+    for worker, shards in placement.by_host.items():
+        held.setdefault(worker, set()).update(shards)
 
 
 def _size(quota: Quota, kind: ExecutorKind) -> int:

@@ -7,9 +7,10 @@ from collections.abc import Iterable
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.datasets.epoch import Epoch
 from accel_dask.model.ids import ShardId, WorkerId
-from accel_dask.model.serving.executor import Executor, ExecutorState
+from accel_dask.model.serving.executor import ExecutorState
 from accel_dask.model.serving.placement import Placement
 from accel_dask.model.serving.replica import Replica, ReplicaState, replica_path
+from accel_dask.model.views.indexes import EXECUTORS_BY_TENANT
 
 
 def why_missing(view: ClusterView, epoch: Epoch, attached: Iterable[ShardId]) -> str:
@@ -40,7 +41,7 @@ def _reason(view: ClusterView, placement: Placement, missing: Iterable[ShardId])
         return f"host {', '.join(lost)} is gone"
     if is_loading:
         return "they are being loaded"
-    for executor in view.records(Executor):
-        if executor.tenant == placement.tenant and executor.state is ExecutorState.FAILED:
+    for executor in view.indexed(EXECUTORS_BY_TENANT, placement.tenant):
+        if executor.state is ExecutorState.FAILED:
             return f"it does not start on {executor.worker}: {executor.reason}"
     return "it is being started"

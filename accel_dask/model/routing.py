@@ -1,6 +1,6 @@
 """The routing table: for every dataset its serving epoch and the executors that have it.
 
-Built from a view by each gateway; queries are planned against one table.
+Each gateway keeps one up to date with a `Router`; queries are planned against one table.
 """
 
 from __future__ import annotations
@@ -8,8 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from copy import copy
 from dataclasses import dataclass
-from types import MappingProxyType
-from typing import Final
+from typing import Final, NamedTuple
 
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.datasets.dataset import ColdPolicy, Dataset, Rollup
@@ -17,7 +16,6 @@ from accel_dask.model.datasets.epoch import Epoch, EpochState, ShardSummary
 from accel_dask.model.datasets.fallback import FallbackPolicy, FallbackSpec
 from accel_dask.model.datasets.snapshot import Column, SnapshotId
 from accel_dask.model.ids import DatasetId, EpochNumber, Revision, ShardId, TenantId, WorkerId
-from accel_dask.model.member import META_PATH, ClusterMeta
 from accel_dask.model.missing import why_missing
 from accel_dask.model.names import folded
 from accel_dask.model.serving.executor import (
@@ -26,10 +24,15 @@ from accel_dask.model.serving.executor import (
     ExecutorKind,
     ExecutorPlan,
     ExecutorState,
+    executor_plan_path,
 )
 from accel_dask.model.serving.placement import Serving
 from accel_dask.model.serving.ticket import DATA_TABLE
 from accel_dask.model.tenant import Quota, Tenant, User
+from accel_dask.model.views.incremental import Incremental
+from accel_dask.model.views.indexes import EXECUTORS_BY_TENANT
+from accel_dask.model.views.mappings import ByDataset, Lookup
+from accel_dask.model.views.view import derived
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -97,15 +100,33 @@ class FallbackRoute:
 
 
 _DEFAULT_QUOTA: Final = Quota()  # made once: each query asks for its tenant's a few times
-_EpochKey = tuple[TenantId, str, EpochNumber]
-_Held = tuple[ExecutorRoute, set[ShardId]]
-"""An executor, and what it has of one epoch."""
+_LOST: Final = "lost executors"
+
+
+class _Held(NamedTuple):
+    """An executor, and what it has of one epoch."""
+
+    executor: ExecutorRoute
+    shards: tuple[ShardId, ...]
+
+
+_ByEpoch = Mapping[tuple[str, EpochNumber], list[_Held]]
+
+
+class _Entry(NamedTuple):
+    """All that a table says of one dataset."""
+
+    is_declared: bool = False
+    serving: DatasetRoute | None = None
+    replaced: Mapping[EpochNumber, DatasetRoute] | None = None
+    fallback: FallbackRoute | None = None
+    failure: str | None = None
 
 
 class RoutingTable:
     """Immutable. `revision` is the view's."""
 
-    def __init__(  # noqa: PLR0913, PLR0917 - the fields of a record
+    def __init__(
         self,
         revision: int,
         datasets: Mapping[DatasetId, DatasetRoute],
@@ -115,30 +136,62 @@ class RoutingTable:
         declared: Iterable[DatasetId] = (),
         fallbacks: Mapping[DatasetId, FallbackRoute] | None = None,
         failures: Mapping[DatasetId, str] | None = None,
-        retiring: Iterable[DatasetRoute] = (),
     ) -> None:
         self.revision = Revision(revision)
-        self.datasets = MappingProxyType(dict(datasets))
-        self.retiring = MappingProxyType({(r.dataset_id, r.epoch): r for r in retiring})
+        self.datasets = ByDataset[DatasetRoute]().changed(datasets)
+        self.replaced = ByDataset[Mapping[EpochNumber, DatasetRoute]]()
         """Replaced epochs that executors still have whole, for transactions."""
-        self.quotas = MappingProxyType(dict(quotas))
-        self.users = MappingProxyType(dict(users))
+        self.quotas = quotas
+        self.users = users
         self.ticket_key = ticket_key
         """The cluster's; see `tenant_key`. Empty before it has one."""
-        self.declared = frozenset(declared)
+        self.declared = ByDataset[bool]().changed(dict.fromkeys(declared, True))
         """All datasets that there are, also those without a READY epoch."""
-        self.failures = MappingProxyType(dict(failures or {}))
+        self.failures = ByDataset[str]().changed(failures or {})
         """Why the newest publish of each dataset that serves nothing failed."""
-        self.fallbacks = MappingProxyType(dict(fallbacks or {}))
+        self.fallbacks = ByDataset[FallbackRoute]().changed(fallbacks or {})
         """Fallbacks of the datasets that have an engine behind them."""
-        self.always_at_engines = frozenset(
-            key.tenant
-            for key, route in self.fallbacks.items()
-            if route.spec.policy is FallbackPolicy.ALWAYS
-        )
+        self.always_at_engines: frozenset[TenantId] = frozenset()
         """Tenants with a dataset that is never answered from memory."""
-        self.alike = MappingProxyType(_alike({*self.declared, *self.datasets}))
+        self.alike: Mapping[tuple[TenantId, str], tuple[str, ...]] = {}
         """Names that differ in their case only, by tenant and the name in lower case."""
+        self._sum_up({key.tenant for key in (*self.declared, *datasets, *self.fallbacks)})
+
+    def changed(self, entries: Mapping[DatasetId, _Entry]) -> RoutingTable:
+        """A copy with `entries` in place of what this table says of their datasets."""
+        table = copy(self)
+        if not entries:
+            return table
+        new = entries.items()
+        table.datasets = self.datasets.changed({key: e.serving for key, e in new})
+        table.replaced = self.replaced.changed({key: e.replaced for key, e in new})
+        table.declared = self.declared.changed({key: e.is_declared or None for key, e in new})
+        table.failures = self.failures.changed({key: e.failure for key, e in new})
+        table.fallbacks = self.fallbacks.changed({key: e.fallback for key, e in new})
+        # Declared datasets without fallbacks change no sum.
+        is_same = table.declared is self.declared and table.fallbacks is self.fallbacks
+        if not is_same or not all(entry.is_declared for entry in entries.values()):
+            table._sum_up({key.tenant for key in entries})  # noqa: SLF001 - being made
+        return table
+
+    def _sum_up(self, tenants: set[TenantId]) -> None:
+        self.always_at_engines = self.always_at_engines - tenants | {
+            tenant
+            for tenant in tenants
+            for route in self.fallbacks.of(tenant).values()
+            if route.spec.policy is FallbackPolicy.ALWAYS
+        }
+        named = {key for t in tenants for key in (*self.declared.of(t), *self.datasets.of(t))}
+        others = {key: names for key, names in self.alike.items() if key[0] not in tenants}
+        self.alike = others | _alike(named)
+
+    @property
+    def retiring(self) -> Mapping[tuple[DatasetId, EpochNumber], DatasetRoute]:
+        """`replaced` by dataset and epoch."""
+        return Lookup(
+            lambda pin: self.replaced.get(pin[0], {}).get(pin[1]),
+            lambda: [(key, epoch) for key, routes in self.replaced.items() for epoch in routes],
+        )
 
     def at(self, epochs: Mapping[DatasetId, EpochNumber]) -> RoutingTable:
         """This table as if those of `epochs` that are `retiring` still served."""
@@ -146,12 +199,12 @@ class RoutingTable:
         if not older:
             return self
         table = copy(self)
-        table.datasets = MappingProxyType(self.datasets | older)
+        table.datasets = self.datasets.changed(older)
         return table
 
     def datasets_of(self, tenant: TenantId) -> tuple[DatasetRoute, ...]:
         """In order of their names."""
-        return tuple(self.datasets[key] for key in sorted(self.datasets) if key.tenant == tenant)
+        return tuple(route for _, route in sorted(self.datasets.of(tenant).items()))
 
     def quota_of(self, tenant: TenantId) -> Quota:
         """The tenant's; the default one if it is not known."""
@@ -165,24 +218,67 @@ def _alike(datasets: Iterable[DatasetId]) -> dict[tuple[TenantId, str], tuple[st
     return {key: tuple(sorted(found)) for key, found in names.items() if len(found) > 1}
 
 
-def build_routing(view: ClusterView, lost: tuple[Executor, ...] = ()) -> RoutingTable:
-    """The routing table of `view`. On one host only the newest generation of a kind that has
-    an epoch is routed to; older ones answer what is under way and end.
+class Router:
+    """Makes each view's table out of the last one. For one thread at a time."""
 
-    `lost`: executors that have no record any more and may be alive; used for what no other has.
-    """
-    held = _by_epoch(executor_routes(view))
-    lost_held = _by_epoch(executor_routes(view, lost)) if lost else {}
-    declared = {dataset.dataset_id: dataset for dataset in view.records(Dataset)}
+    def __init__(self) -> None:
+        self._entries = Incremental[_Entry]((Dataset, Serving), depth=2)
+        self._view = ClusterView(0, {})
+        self._lost: tuple[Executor, ...] = ()
+        self._table = RoutingTable(0, {}, {}, {}, b"")
 
-    def route_of(epoch: Epoch) -> DatasetRoute:
+    def table(self, view: ClusterView, lost: tuple[Executor, ...] = ()) -> RoutingTable:
+        """The routing table of `view`. On one host only the newest generation of a kind that has
+        an epoch is routed to; older ones answer what is under way and end.
+
+        `lost`: executors that have no record any more and may be alive; used for what no other has.
+        """
+        ticket_key = bytes.fromhex(view.meta.ticket_key) if view.meta else b""
+        if lost != self._lost:
+            for executor in set(lost) ^ set(self._lost):
+                self._entries.touch((_LOST, executor.tenant))
+            self._lost = lost
+        changed = self._entries.update(view, self._entry)
+        table = self._table.changed(
+            {DatasetId._make(key): entry or _Entry() for key, entry in changed.items()}
+        )
+        table.revision, table.ticket_key = view.revision, ticket_key
+        if any(view.changes_since(self._view, Tenant)):
+            table.quotas = {tenant.tenant: tenant.quota for tenant in view.records(Tenant)}
+        if any(view.changes_since(self._view, User)):
+            table.users = {user.name: user for user in view.records(User)}
+        self._view, self._table = view, table
+        return table
+
+    def _entry(self, view: ClusterView, tenant: TenantId, name: str) -> _Entry:
+        key = DatasetId(tenant, name)
+        dataset, served = view.dataset(key), view.serving_epoch(key)
+        fallback = _fallback(view, dataset) if dataset else None
+        if served is None:
+            failed = view.last_failure(key) if dataset else None
+            reason = failed.reason if failed else None
+            return _Entry(dataset is not None, fallback=fallback, failure=reason)
+        replaced = (
+            self._route(view, dataset, epoch)
+            for epoch in view.epochs_of(key)
+            if epoch.state is EpochState.RETIRING
+        )
+        whole = {route.epoch: route for route in replaced if not route.missing_because}
+        serving = self._route(view, dataset, served)
+        return _Entry(dataset is not None, serving, whole or None, fallback)
+
+    def _route(self, view: ClusterView, dataset: Dataset | None, epoch: Epoch) -> DatasetRoute:
         placement = view.placement(epoch.dataset_id, epoch.number)
-        key = (epoch.tenant, epoch.dataset, epoch.number)
-        newest = _newest(held.get(key, ()))
+        key = (epoch.dataset, epoch.number)
+        held = _held_by(view, epoch.tenant).get(key, [])
+        newest = _newest(held)
         missing = why_missing(view, epoch, _attached(newest))
-        if missing and key in lost_held:
-            newest = _newest((*held.get(key, ()), *lost_held[key]))
-            missing = why_missing(view, epoch, _attached(newest))
+        if missing:
+            view.read((_LOST, epoch.tenant))
+            lost = _by_epoch(view, (e for e in self._lost if e.tenant == epoch.tenant))
+            if key in lost:
+                newest = _newest((*held, *lost[key]))
+                missing = why_missing(view, epoch, _attached(newest))
         return DatasetRoute(
             dataset_id=epoch.dataset_id,
             epoch=epoch.number,
@@ -190,7 +286,7 @@ def build_routing(view: ClusterView, lost: tuple[Executor, ...] = ()) -> Routing
             columns=epoch.columns,
             shards=epoch.shards,
             executors=tuple(executor for executor, _ in newest),
-            sort_by=_sort_by(declared.get(epoch.dataset_id), epoch),
+            sort_by=_sort_by(dataset, epoch),
             rollups=epoch.rollups,
             rollup_rows=epoch.rollup_rows,
             cold=epoch.cold,
@@ -199,59 +295,34 @@ def build_routing(view: ClusterView, lost: tuple[Executor, ...] = ()) -> Routing
             missing_because=missing,
         )
 
-    served = (view.epoch(serving.dataset_id, serving.epoch) for serving in view.records(Serving))
-    datasets = {epoch.dataset_id: route_of(epoch) for epoch in served if epoch is not None}
-    replaced = (
-        route_of(epoch)
-        for epoch in view.records(Epoch)
-        if epoch.state is EpochState.RETIRING and epoch.dataset_id in datasets
+
+def build_routing(view: ClusterView, lost: tuple[Executor, ...] = ()) -> RoutingTable:
+    """The routing table of `view`, made from scratch; see `Router.table`."""
+    return Router().table(view, lost)
+
+
+def _fallback(view: ClusterView, dataset: Dataset) -> FallbackRoute | None:
+    spec = dataset.fallback
+    if spec is None or spec.policy is FallbackPolicy.NEVER:
+        return None
+    epoch = view.serving_epoch(dataset.dataset_id) or max(
+        (epoch for epoch in view.epochs_of(dataset.dataset_id) if epoch.columns),
+        key=lambda epoch: epoch.number,
+        default=None,
     )
-    meta = view.find(ClusterMeta, META_PATH)
-    return RoutingTable(
-        view.revision,
-        datasets,
-        {tenant.tenant: tenant.quota for tenant in view.records(Tenant)},
-        {user.name: user for user in view.records(User)},
-        bytes.fromhex(meta.ticket_key) if meta else b"",
-        declared,
-        _fallbacks(view),
-        dict(_failures(view, declared)),
-        (route for route in replaced if not route.missing_because),
+    if epoch is None:
+        return None
+    return FallbackRoute(
+        dataset_id=dataset.dataset_id,
+        spec=spec,
+        connector=dataset.source.connector,
+        source_table=dataset.source.option("table") or "",
+        epoch=epoch.number,
+        snapshot_id=epoch.snapshot_id,
+        columns=epoch.columns,
+        row_filter=epoch.row_filter,
+        names_in_snapshot=epoch.names_in_snapshot,
     )
-
-
-def _failures(view: ClusterView, declared: Iterable[DatasetId]) -> Iterable[tuple[DatasetId, str]]:
-    for dataset in declared:
-        failed = view.last_failure(dataset)
-        if failed is not None and view.serving(dataset) is None:
-            yield dataset, failed.reason
-
-
-def _fallbacks(view: ClusterView) -> dict[DatasetId, FallbackRoute]:
-    fallbacks = {}
-    for dataset in view.records(Dataset):
-        spec = dataset.fallback
-        if spec is None or spec.policy is FallbackPolicy.NEVER:
-            continue
-        epoch = view.serving_epoch(dataset.dataset_id) or max(
-            (epoch for epoch in view.epochs_of(dataset.dataset_id) if epoch.columns),
-            key=lambda epoch: epoch.number,
-            default=None,
-        )
-        if epoch is None:
-            continue
-        fallbacks[dataset.dataset_id] = FallbackRoute(
-            dataset_id=dataset.dataset_id,
-            spec=spec,
-            connector=dataset.source.connector,
-            source_table=dataset.source.option("table") or "",
-            epoch=epoch.number,
-            snapshot_id=epoch.snapshot_id,
-            columns=epoch.columns,
-            row_filter=epoch.row_filter,
-            names_in_snapshot=epoch.names_in_snapshot,
-        )
-    return fallbacks
 
 
 def _sort_by(dataset: Dataset | None, epoch: Epoch) -> tuple[str, ...]:
@@ -261,41 +332,42 @@ def _sort_by(dataset: Dataset | None, epoch: Epoch) -> tuple[str, ...]:
     return wanted if set(wanted) <= names else ()
 
 
-def executor_routes(
-    view: ClusterView, executors: Iterable[Executor] | None = None
-) -> tuple[ExecutorRoute, ...]:
-    """The READY ones of `executors`; default: those of all tenants and hosts."""
-    plans = {(p.worker, p.tenant, p.generation): p for p in view.records(ExecutorPlan)}
-    routes = []
-    for executor in view.records(Executor) if executors is None else executors:
-        plan = plans.get((executor.worker, executor.tenant, executor.generation))
+def executor_routes(view: ClusterView) -> tuple[ExecutorRoute, ...]:
+    """The READY executors of all tenants and hosts."""
+    return tuple(route for route, _ in _ready(view, view.records(Executor)))
+
+
+def _ready(
+    view: ClusterView, executors: Iterable[Executor]
+) -> Iterable[tuple[ExecutorRoute, ExecutorPlan]]:
+    for executor in executors:
+        path = executor_plan_path(executor.worker, executor.tenant, executor.generation)
+        plan = view.find(ExecutorPlan, path)
         if plan is None or executor.state is not ExecutorState.READY:
             continue
-        routes.append(
-            ExecutorRoute(
-                worker=executor.worker,
-                tenant=executor.tenant,
-                generation=executor.generation,
-                incarnation=executor.incarnation,
-                address=executor.address,
-                attachments=frozenset(plan.attachments),
-                kind=plan.kind,
-            )
+        route = ExecutorRoute(
+            worker=executor.worker,
+            tenant=executor.tenant,
+            generation=executor.generation,
+            incarnation=executor.incarnation,
+            address=executor.address,
+            attachments=plan.attached,
+            kind=plan.kind,
         )
-    return tuple(routes)
+        yield route, plan
 
 
-def _by_epoch(routes: Iterable[ExecutorRoute]) -> dict[_EpochKey, list[_Held]]:
-    """For each epoch the executors that have any of it attached."""
-    by_epoch: dict[_EpochKey, list[_Held]] = {}
-    for route in routes:
-        shards: dict[_EpochKey, set[ShardId]] = {}
-        for attachment in route.attachments:
-            shards.setdefault((route.tenant, attachment.dataset, attachment.epoch), set()).add(
-                attachment.shard_id
-            )
-        for key, attached in shards.items():
-            by_epoch.setdefault(key, []).append((route, attached))
+@derived(Tenant)
+def _held_by(view: ClusterView, tenant: TenantId, /) -> _ByEpoch:
+    return _by_epoch(view, view.indexed(EXECUTORS_BY_TENANT, tenant))
+
+
+def _by_epoch(view: ClusterView, executors: Iterable[Executor]) -> _ByEpoch:
+    """For each epoch those of one tenant's `executors` that have any of it attached."""
+    by_epoch: dict[tuple[str, EpochNumber], list[_Held]] = {}
+    for route, plan in _ready(view, executors):
+        for key, shards in plan.by_epoch.items():
+            by_epoch.setdefault(key, []).append(_Held(route, shards))
     return by_epoch
 
 

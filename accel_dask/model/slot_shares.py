@@ -132,14 +132,6 @@ def share_commit(view: ClusterView, share: Share, lease_id: int) -> Commit:
     )
 
 
-def shares_by_tenant(view: ClusterView) -> dict[TenantId, tuple[Share, ...]]:
-    """All shares, in order of their gateways."""
-    by_tenant: dict[TenantId, list[Share]] = {}
-    for share in view.records(Share):
-        by_tenant.setdefault(share.tenant, []).append(share)
-    return {tenant: tuple(shares) for tenant, shares in by_tenant.items()}
-
-
 def concurrency_of(view: ClusterView, tenant: TenantId) -> int:
     """Queries of `tenant` that may run at once; 0: there is no such tenant."""
     declared = view.tenant(tenant)

@@ -34,8 +34,8 @@ from accel_dask.scheduler_plugin.ages import Sightings
 from accel_dask.scheduler_plugin.epochs.requests import OpenSource, Publishing
 from accel_dask.scheduler_plugin.epochs.upkeep import needed_digests
 from accel_dask.scheduler_plugin.jobs import Jobs
-from accel_dask.scheduler_plugin.placement.wanted import WantedLoad, wanted_loads
-from accel_dask.scheduler_plugin.reconcile import fail_epoch, reconcile
+from accel_dask.scheduler_plugin.placement.wanted import WantedLoad, WantedLoads
+from accel_dask.scheduler_plugin.reconcile import Reconciler, fail_epoch
 from accel_dask.scheduler_plugin.round import Round
 from accel_dask.store.base import StateStore
 from accel_dask.store.blobs import delete_blob, get_blob, list_blobs
@@ -105,6 +105,8 @@ class Controller:
         self._unreadable: set[str] = set()
         self._events: deque[MasterEvent] = deque(maxlen=_STORY_LINES)
         self._sightings = Sightings()
+        self._reconciler = Reconciler()
+        self._wanted = WantedLoads()
         self._jobs = Jobs(self._wake.set)
         self._publishing = Publishing(store, settings.master, self._jobs, open_source)
         self._mirror = Mirror(store, on_change=lambda _: self._wake.set())
@@ -180,7 +182,7 @@ class Controller:
             self._begin_term(token)
         ages = self._sightings.look(view, time.monotonic(), self._loads.busy_hosts())
         round_ = Round(view, time.time_ns(), self._settings.master, token, ages)
-        written = [self._carry_out(commit) for commit in reconcile(round_)]
+        written = [self._carry_out(commit) for commit in self._reconciler.commits(round_)]
         if not any(written):
             for commit in self._publishing.answers(round_):
                 if self._carry_out(commit):
@@ -204,6 +206,8 @@ class Controller:
         self._term = None
         self._floor = 0
         self._sightings = Sightings()
+        self._reconciler = Reconciler()
+        self._wanted = WantedLoads()
         self._publishing.end_term()
         self._plans.clear()
         self._loads.want(())
@@ -243,7 +247,7 @@ class Controller:
 
     def _want_loads(self, round_: Round) -> None:
         loads = []
-        for wanted in wanted_loads(round_.view):
+        for wanted in self._wanted.of(round_.view):
             try:
                 order = self._order(round_.view, wanted)
             except StoreUnavailable:
@@ -296,10 +300,11 @@ class Controller:
                 logger.warning("load plans were not removed: %s", job.outcome)
             self._jobs.forget(_BLOBS)
         needed = needed_digests(view)
-        for digest in self._plans.keys() - needed:
-            del self._plans[digest]
-        self._unreadable &= needed
-        gone = (self._digests - needed) | self._publishing.unused_plans(view)
+        gone = self._publishing.unused_plans(view)
+        if needed is not self._digests:
+            self._plans = {digest: plan for digest, plan in self._plans.items() if digest in needed}
+            self._unreadable &= needed
+            gone |= self._digests - needed
         if gone:
             now = round_.ages.now
             self._jobs.start(_BLOBS, "blobs", None, now, lambda: self._delete_blobs(gone))

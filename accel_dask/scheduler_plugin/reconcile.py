@@ -4,18 +4,30 @@ The controller calls it at every change and every tick. Each commit stands alone
 that conflicts does not hold up the others; what conflicts is decided afresh on the next view.
 A second call on the view that the first one's commits led to finds nothing left to do, until
 a host, a gateway or the clock moves on.
+
+A decision is made again only when something that it read has changed, or at a deadline that it
+asked `Ages.exceeds` about. So it must rest on nothing but its round.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 from dataclasses import replace
+from functools import partial
+from itertools import chain
+from typing import Final
 
 from accel_dask.errors import CommitConflict, QuotaExceeded
 from accel_dask.model.cluster import ClusterView, Versioned
 from accel_dask.model.commit import Change, Commit, Delete, Put, Requirement, apply_commit
 from accel_dask.model.counted import counted
-from accel_dask.model.datasets.dataset import ColdPolicy, PublishRequest, dataset_path, publish_path
+from accel_dask.model.datasets.dataset import (
+    ColdPolicy,
+    Dataset,
+    PublishRequest,
+    dataset_path,
+    publish_path,
+)
 from accel_dask.model.datasets.epoch import OPEN_STATES, Epoch, EpochState, LastEpoch, advance
 from accel_dask.model.guarantees import quotas_unchanged
 from accel_dask.model.ids import DatasetId, Path, ShardId, TenantId, WorkerId
@@ -23,10 +35,14 @@ from accel_dask.model.serving.executor import ExecutorPlan, ExecutorState, execu
 from accel_dask.model.serving.placement import Placement, Serving, placement_path, serving_path
 from accel_dask.model.serving.replica import Replica, ReplicaState
 from accel_dask.model.tenant import tenant_path
+from accel_dask.model.views.incremental import Incremental
+from accel_dask.model.views.indexes import PLACEMENTS_BY_HOST, PLANS_BY_TENANT
+from accel_dask.scheduler_plugin.ages import BUSY_HOSTS
 from accel_dask.scheduler_plugin.epochs.holds import without_failed_hold
 from accel_dask.scheduler_plugin.epochs.residency import describe_placement, left_cold, place_again
 from accel_dask.scheduler_plugin.epochs.shard_stats import with_fields
-from accel_dask.scheduler_plugin.placement.executor_plans import executor_commits
+from accel_dask.scheduler_plugin.placement.budget import COLD_EPOCHS
+from accel_dask.scheduler_plugin.placement.executor_plans import executor_commit, first_cold_commits
 from accel_dask.scheduler_plugin.placement.hosts import Hosts
 from accel_dask.scheduler_plugin.round import (
     Round,
@@ -49,20 +65,66 @@ from accel_dask.scheduler_plugin.round import (
 )
 from accel_dask.scheduler_plugin.status.waiting import waiting_for
 
+_PLANNED: Final = ("planned view",)
 
-def reconcile(round_: Round) -> tuple[Commit, ...]:
-    """The commits that the round's view calls for now. May be none."""
-    view = round_.view
-    commits: list[Commit] = []
-    busy: set[TenantId] = set()
-    planned = _Planned(view)
-    for dataset in _datasets(view):
-        for commit in _dataset_commits(round_, dataset, planned):
-            if planned.take(commit):
-                commits.append(commit)
-                busy.add(dataset.tenant)
-    commits += executor_commits(round_, frozenset(busy))
-    return tuple(commits)
+_Commits = tuple[Commit, ...]
+
+
+def reconcile(round_: Round) -> _Commits:
+    """The commits that the round's view calls for now, decided from scratch. May be none."""
+    return Reconciler().commits(round_)
+
+
+class Reconciler:
+    """Gives what `reconcile` gives, for the rounds of one `Sightings` with the same settings, at
+    the cost of what has changed since the last one."""
+
+    def __init__(self) -> None:
+        self._datasets = Incremental[_Commits]((Dataset, Epoch, Serving, PublishRequest), depth=2)
+        self._executors = Incremental[Commit]((ExecutorPlan, PLACEMENTS_BY_HOST), depth=2)
+        self._first_cold = Incremental[_Commits]((COLD_EPOCHS,), depth=1)
+        self._all = (self._datasets, self._executors, self._first_cold)
+        self._busy_hosts: frozenset[WorkerId] = frozenset()
+
+    @property
+    def decided(self) -> int:
+        """Decisions made so far, with or without a commit."""
+        return sum(decisions.decided for decisions in self._all)
+
+    def commits(self, round_: Round) -> _Commits:
+        view, now = round_.view, round_.ages.now
+        if round_.ages.busy_hosts != self._busy_hosts:
+            self._busy_hosts = round_.ages.busy_hosts
+            for decisions in self._all:
+                decisions.touch(BUSY_HOSTS)
+        if self._datasets.follow(view, now):
+            self._datasets.touch(_PLANNED)
+        self._datasets.update(view, partial(_Planned(view).decide, round_), now)
+        busy = {tenant for tenant, _ in self._datasets.results}
+
+        def is_busy(view: ClusterView, tenant: TenantId) -> bool:
+            """Executors of a tenant whose datasets change in this round are left for the next."""
+            if tenant in busy:
+                view.expire()
+            return tenant in busy
+
+        def executor(view: ClusterView, worker: WorkerId, tenant: TenantId) -> Commit | None:
+            return (
+                None if is_busy(view, tenant) else executor_commit(round_.on(view), worker, tenant)
+            )
+
+        def first_cold(view: ClusterView, tenant: TenantId) -> _Commits | None:
+            if is_busy(view, tenant):
+                return None
+            return tuple(first_cold_commits(round_.on(view), tenant)) or None
+
+        self._executors.update(view, executor, now)
+        self._first_cold.update(view, first_cold, now)
+        return (
+            *chain.from_iterable(self._datasets.in_order()),
+            *self._executors.in_order(),
+            *chain.from_iterable(self._first_cold.in_order()),
+        )
 
 
 class _Planned:
@@ -70,12 +132,28 @@ class _Planned:
     the same room."""
 
     def __init__(self, view: ClusterView) -> None:
-        self.view = view
+        self._first = self._view = self._deciding = view
+
+    @property
+    def view(self) -> ClusterView:
+        if self._view is self._first:
+            self._deciding.read(_PLANNED)
+            return self._deciding
+        self._deciding.expire()  # the earlier commits may not go through
+        return self._view
+
+    def decide(
+        self, round_: Round, view: ClusterView, tenant: TenantId, name: str
+    ) -> _Commits | None:
+        """The commits of one dataset, decided on the tracked `view`."""
+        self._deciding = view
+        commits = _dataset_commits(round_.on(view), DatasetId(tenant, name), self)
+        return tuple(filter(self.take, commits)) or None
 
     def take(self, commit: Commit) -> bool:
         """False: it touches what an earlier commit changes, and is left for the next round."""
         try:
-            self.view = apply_commit(self.view, commit)
+            self._view = apply_commit(self._view, commit)
         except CommitConflict:
             return False
         return True
@@ -90,13 +168,6 @@ class _Planned:
         if dataset is None:
             return placement.hosts
         return place_again(self.view, dataset, epoch, placement)
-
-
-def _datasets(view: ClusterView) -> list[DatasetId]:
-    named = {epoch.dataset_id for epoch in view.records(Epoch)}
-    named |= {serving.dataset_id for serving in view.records(Serving)}
-    named |= {request.dataset_id for request in view.records(PublishRequest)}
-    return sorted(named)
 
 
 def _dataset_commits(round_: Round, dataset: DatasetId, planned: _Planned) -> Iterator[Commit]:
@@ -199,11 +270,14 @@ def _tell_who_waits(round_: Round, epoch: Epoch, placement: Placement) -> Iterat
 def _idle_host(round_: Round, epoch: Epoch, placement: Placement) -> WorkerId | None:
     """A live host that has long done nothing although it is to load something of the epoch."""
     view, patience = round_.view, round_.settings.idle_host_seconds
-    if round_.ages.of(epoch.path) <= patience:
+    if not round_.ages.exceeds(epoch.path, patience):
         return None
-    at_work = {r.worker for r in view.records(Replica) if r.state is ReplicaState.LOADING}
-    waited_for = {worker for worker, _ in missing_pairs(view, placement)} - at_work
-    idle = (worker for worker in waited_for if round_.ages.of_host(worker) > patience)
+    idle = (
+        worker
+        for worker in {worker for worker, _ in missing_pairs(view, placement)}
+        if all(r.state is not ReplicaState.LOADING for r in view.records(Replica, worker))
+        and round_.ages.of_host(worker) > patience
+    )
     return min(idle, default=None)
 
 
@@ -275,7 +349,7 @@ def _validate(
     cold = cold_serving_plans(view, epoch, record)
     if plans is not None and cold is not None:
         yield _serve(round_, epoch, record, (*plans, *cold))
-    elif round_.ages.of(epoch.path) > round_.settings.validate_seconds:
+    elif round_.ages.exceeds(epoch.path, round_.settings.validate_seconds):
         waited = f"its executors were not READY within {round_.settings.validate_seconds:g} s"
         yield fail_epoch(round_, epoch, f"{waited}: {waiting_for(view, epoch)}", (record.path,))
 
@@ -320,7 +394,7 @@ def _executor_failure(
     for worker in sorted({worker for worker, _ in live_pairs(view, placement)}):
         needed = attachments_of(epoch, shards_on(placement, worker))
         for plan in reversed(view.plans_on(worker, epoch.tenant)):
-            if not needed <= frozenset(plan.attachments):
+            if not needed <= plan.attached:
                 continue
             executor = executor_of(view, plan)
             if executor is not None and executor.state is ExecutorState.FAILED:
@@ -338,7 +412,7 @@ def _cold_failure(
     needed = attachments_of(epoch, placement.cold_shards)
     failure = None
     for plan in cold_plans_of(view, epoch.tenant):
-        if needed <= frozenset(plan.attachments):
+        if needed <= plan.attached:
             executor = executor_of(view, plan)
             if executor is None or executor.state is not ExecutorState.FAILED:
                 return None
@@ -415,9 +489,10 @@ def _keep_replicated(
 ) -> Iterator[Commit]:
     """Places what lost hosts held elsewhere. Without room anywhere the placement stays as it
     is, for the hosts' return."""
-    wanted = min(epoch.replicas, len(round_.view.workers))
-    live = round_.view.workers.keys()
-    if all(len(set(workers) & live) >= wanted for _, workers in placement.hosts if workers):
+    live = round_.view.workers
+    alive = (sum(worker in live for worker in workers) for workers in placement.groups if workers)
+    fewest = min(alive, default=epoch.replicas)
+    if fewest >= epoch.replicas or fewest >= len(live):
         return
     try:
         hosts = planned.place_again(epoch, placement)
@@ -460,7 +535,7 @@ def _retire(round_: Round, epoch: Epoch) -> Iterator[Commit]:
     joins later starts past it."""
     behind, _ = gateways_behind(round_.view, epoch)
     grace = max(round_.settings.retire_grace_seconds, held_seconds(round_.view, epoch))
-    if behind or round_.ages.of(epoch.path) < grace:
+    if behind or not round_.ages.exceeds(epoch.path, grace):
         return
     placement = placement_path(epoch.dataset_id, epoch.number)
     yield round_.commit(
@@ -526,12 +601,8 @@ def _forget_failed(round_: Round, dataset: DatasetId) -> Iterator[Commit]:
 
 
 def _is_attached(view: ClusterView, dataset: DatasetId) -> bool:
-    return any(
-        attachment.dataset == dataset.name
-        for plan in view.records(ExecutorPlan)
-        if plan.tenant == dataset.tenant
-        for attachment in plan.attachments
-    )
+    plans = view.indexed(PLANS_BY_TENANT, dataset.tenant)
+    return any(name == dataset.name for plan in plans for name, _ in plan.by_epoch)
 
 
 def _remove_dataset(round_: Round, dataset: DatasetId) -> Iterator[Commit]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
+from itertools import repeat
 from typing import Final
 
 from accel_dask.config import MasterSettings
@@ -23,13 +24,13 @@ from accel_dask.model.member import FencingToken, Gateway, worker_path
 from accel_dask.model.serving.executor import (
     Attachment,
     Executor,
-    ExecutorKind,
     ExecutorPlan,
     ExecutorState,
     executor_path,
 )
 from accel_dask.model.serving.placement import Placement
 from accel_dask.model.serving.replica import Replica, ReplicaState, replica_path
+from accel_dask.model.views.indexes import COLD_PLANS_BY_TENANT, EXECUTORS_BY_TENANT
 from accel_dask.scheduler_plugin.ages import Ages
 
 _MAX_REPLICA_REQUIREMENTS: Final = 64
@@ -43,15 +44,25 @@ class Round:
     people; what takes too long is for `ages` to say."""
 
     view: ClusterView
-    now_ns: int
+    _now_ns: int
     settings: MasterSettings
     token: FencingToken
     ages: Ages
+
+    @property
+    def now_ns(self) -> int:
+        self.view.expire()
+        return self._now_ns
+
+    def on(self, view: ClusterView) -> Round:
+        """This round on a tracked `view`, which also hears what is read of the clocks."""
+        return Round(view, self._now_ns, self.settings, self.token, self.ages.on(view))
 
     def commit(
         self, because: str, requires: Iterable[Requirement | Path], *changes: Change
     ) -> Commit:
         """A fenced commit; a path among `requires` must be unchanged since the view."""
+        self.view.expire()  # it is decided again until it has gone through
         required = dict.fromkeys(fence_by(self.view, self.token))
         for item in requires:
             required[unchanged(self.view, item) if isinstance(item, tuple) else item] = None
@@ -103,32 +114,39 @@ def replicas_unchanged(
 
 def is_ready_on(view: ClusterView, worker: WorkerId, shard_id: ShardId) -> bool:
     """Whether a live host vouches for a READY replica of the shard."""
-    return any(replica.worker == worker for replica in view.ready_replicas(shard_id))
+    replica = view.find(Replica, replica_path(worker, shard_id))
+    return replica is not None and view.is_ready(replica)
 
 
 def live_pairs(view: ClusterView, placement: Placement) -> Iterator[tuple[WorkerId, ShardId]]:
     """(host, shard) of the placement where the host is alive."""
+    lost = lost_hosts(view, placement)
     for shard_id, workers in placement.hosts:
         for worker in workers:
-            if worker in view.workers:
+            if worker not in lost:
                 yield worker, shard_id
 
 
 def missing_pairs(view: ClusterView, placement: Placement) -> tuple[tuple[WorkerId, ShardId], ...]:
     """(live host, shard) of the placement without a READY replica: what is still to load."""
-    return tuple(pair for pair in live_pairs(view, placement) if not is_ready_on(view, *pair))
+    ready = {worker: view.ready_shards(worker) for worker in placement.by_host}
+    if all(ready[worker].issuperset(shards) for worker, shards in placement.by_host.items()):
+        return ()
+    return tuple((w, s) for w, s in live_pairs(view, placement) if s not in ready[w])
 
 
 def uncovered_shards(view: ClusterView, placement: Placement) -> tuple[ShardId, ...]:
     """Shards to be in memory that no live host of the placement has READY."""
-    covered = {s for w, s in live_pairs(view, placement) if is_ready_on(view, w, s)}
-    return tuple(s for s, workers in placement.hosts if workers and s not in covered)
+    ready = {worker: view.ready_shards(worker) for worker in placement.by_host}
+    return tuple(
+        s for s, hosts in placement.hosts if hosts and all(s not in ready[w] for w in hosts)
+    )
 
 
 def lost_hosts(view: ClusterView, placement: Placement) -> tuple[WorkerId, ...]:
     """Hosts that the placement names and that are not alive."""
-    named = {worker for _, workers in placement.hosts for worker in workers}
-    return tuple(sorted(named - view.workers.keys()))
+    live = view.workers
+    return tuple(sorted(worker for worker in placement.by_host if worker not in live))
 
 
 def shards_on(placement: Placement, worker: WorkerId) -> frozenset[ShardId]:
@@ -136,14 +154,16 @@ def shards_on(placement: Placement, worker: WorkerId) -> frozenset[ShardId]:
 
 
 def attachments_of(epoch: Epoch, shards: Iterable[ShardId]) -> frozenset[Attachment]:
-    return frozenset(Attachment(epoch.dataset, epoch.number, shard_id) for shard_id in shards)
+    fields = zip(repeat(epoch.dataset), repeat(epoch.number), shards)
+    # Calls no Python function for each: a new leader makes one for every replica there is.
+    return frozenset(map(tuple.__new__, repeat(Attachment), fields))
 
 
 def target_epochs(view: ClusterView, tenant: TenantId) -> Iterator[Epoch]:
     """What the tenant's executors are to have: of each dataset the epoch in validation, else the
     one served."""
-    datasets = {e.dataset_id for e in view.records(Epoch) if e.tenant == tenant}
-    for dataset in sorted(datasets):
+    for name in view.names(Epoch, tenant):
+        dataset = DatasetId(tenant, name)
         if not is_declared(view, dataset):
             continue
         epochs = view.epochs_of(dataset)
@@ -163,8 +183,12 @@ def executor_of(view: ClusterView, plan: ExecutorPlan) -> Executor | None:
 
 
 def is_up(view: ClusterView, plan: ExecutorPlan) -> bool:
-    executor = executor_of(view, plan)
-    return executor is not None and executor.state is ExecutorState.READY
+    host = view.workers.get(plan.worker)
+    return host is not None and any(
+        executor.state is ExecutorState.READY
+        and executor.worker_incarnation == host.create_revision
+        for executor in view.indexed(EXECUTORS_BY_TENANT, plan.tenant, plan.worker, plan.path[-1])
+    )
 
 
 def plan_serving(
@@ -173,7 +197,7 @@ def plan_serving(
     """The newest generation on `worker` that is READY with all shards of `epoch` placed there."""
     needed = attachments_of(epoch, shards_on(placement, worker))
     for plan in reversed(view.plans_on(worker, epoch.tenant)):
-        if needed <= frozenset(plan.attachments) and is_up(view, plan):
+        if needed <= plan.attached and is_up(view, plan):
             return plan
     return None
 
@@ -197,11 +221,8 @@ def serving_plans(
 
 def cold_plans_of(view: ClusterView, tenant: TenantId) -> tuple[ExecutorPlan, ...]:
     """Plans of the tenant's cold executors on live hosts, oldest generation first."""
-    return tuple(
-        plan
-        for worker in sorted(view.workers)
-        for plan in view.plans_on(worker, tenant, ExecutorKind.COLD)
-    )
+    plans = view.indexed(COLD_PLANS_BY_TENANT, tenant)
+    return tuple(plan for plan in plans if plan.worker in view.workers)
 
 
 def cold_serving_plans(
@@ -215,7 +236,7 @@ def cold_serving_plans(
     plans = [
         plan
         for plan in cold_plans_of(view, epoch.tenant)
-        if needed <= frozenset(plan.attachments) and is_up(view, plan)
+        if needed <= plan.attached and is_up(view, plan)
     ]
     return tuple(plans) or None
 
@@ -228,7 +249,7 @@ def replica_failure(
     A FAILED record from before the placement, or of an earlier life of the host, tells of
     another load and does not count.
     """
-    for worker, shard_id in live_pairs(view, placement.record):
+    for worker, shard_id in missing_pairs(view, placement.record):
         versioned = view.get(replica_path(worker, shard_id))
         if versioned is None or not isinstance(versioned.record, Replica):
             continue

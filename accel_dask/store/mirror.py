@@ -24,6 +24,8 @@ _BURST_EVENTS: Final = 5000
 _FIRST_BACKOFF_SECONDS: Final = 0.1
 _MAX_BACKOFF_SECONDS: Final = 5.0
 
+_Changes = dict[Path, Versioned[Record] | None]
+
 
 class Mirror:
     """All records, as of the last revision heard of. Lists, then watches, on its own thread;
@@ -34,7 +36,6 @@ class Mirror:
     ) -> None:
         self._store = store
         self._on_change = on_change
-        self._entries: dict[Path, Versioned[Record]] = {}
         self._view = ClusterView(0, {})
         self._changed = threading.Condition()
         self._closing = threading.Event()
@@ -156,43 +157,36 @@ class Mirror:
         while len(events) < _BURST_EVENTS and (more := watch.next(0)) is not None:
             events += more.events
             revision = more.revision
-        self._apply(events)
-        self._show(revision)
+        self._show(revision, _changes_of(events))
 
     def _replace(self, listing: Listing) -> None:
         """Take over `listing`, decoding only what changed since the present entries."""
-        entries: dict[Path, Versioned[Record]] = {}
+        changes: _Changes = dict.fromkeys(self._view.entries)
         for item in listing.items:
             path = path_of(item.key)
             if path is None:
                 continue
-            known = self._entries.get(path)
+            known = self._view.get(path)
             unchanged = (
                 known is not None
                 and known.mod_revision == item.mod_revision
                 and known.create_revision == item.create_revision
             )
-            entry = known if unchanged else versioned_of(item)
-            if entry is not None:
-                entries[path] = entry
-        self._entries = entries
-        self._show(listing.revision)
+            changes[path] = known if unchanged else versioned_of(item)
+        self._show(listing.revision, changes)
 
-    def _apply(self, events: Iterable[Event]) -> None:
-        latest = {e.item.key if isinstance(e, PutEvent) else e.key: e for e in events}
-        for key, event in latest.items():
-            path = path_of(key)
-            if path is None:
-                continue
-            entry = versioned_of(event.item) if isinstance(event, PutEvent) else None
-            if entry is not None:
-                self._entries[path] = entry
-            else:
-                self._entries.pop(path, None)
-
-    def _show(self, revision: int) -> None:
-        view = ClusterView(revision, self._entries)
+    def _show(self, revision: int, changes: _Changes) -> None:
+        view = self._view.changed(revision, changes)
         with self._changed:
             self._view = view
             self._changed.notify_all()
         tell(self._on_change, view)
+
+
+def _changes_of(events: Iterable[Event]) -> _Changes:
+    latest = {e.item.key if isinstance(e, PutEvent) else e.key: e for e in events}
+    return {
+        path: versioned_of(event.item) if isinstance(event, PutEvent) else None
+        for key, event in latest.items()
+        if (path := path_of(key)) is not None
+    }

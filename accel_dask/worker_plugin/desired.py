@@ -137,7 +137,7 @@ def _can_write(view: ClusterView, worker: WorkerId, facts: LocalFacts) -> bool:
 
 
 def _plans(view: ClusterView, worker: WorkerId) -> Iterator[ExecutorPlan]:
-    return (plan for plan in view.records(ExecutorPlan) if plan.worker == worker)
+    return view.records(ExecutorPlan, worker)
 
 
 def _start(view: ClusterView, worker: WorkerId, facts: LocalFacts) -> Iterator[Instruction]:
@@ -152,7 +152,7 @@ def _start(view: ClusterView, worker: WorkerId, facts: LocalFacts) -> Iterator[I
 
 
 def _drain(view: ClusterView, worker: WorkerId, facts: LocalFacts) -> Iterator[Instruction]:
-    planned = {(p.tenant, p.generation): frozenset(p.attachments) for p in _plans(view, worker)}
+    planned = {(p.tenant, p.generation): p.attached for p in _plans(view, worker)}
     for executor in facts.executors:
         key = (executor.tenant, executor.generation)
         if planned.get(key) != executor.attachments and not executor.is_draining:
@@ -174,7 +174,7 @@ def _replicas(view: ClusterView, worker: WorkerId, facts: LocalFacts) -> Iterato
     under way are left to the load."""
     files = dict(facts.files)
     wanted = _wanted(view, worker, facts)
-    records = {r.shard_id: r for r in view.records(Replica) if r.worker == worker}
+    records = {r.shard_id: r for r in view.records(Replica, worker)}
     for shard_id, state in facts.files:
         if state is not ShardFileState.VERIFIED or shard_id in facts.loads:
             continue

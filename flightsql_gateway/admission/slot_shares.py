@@ -28,7 +28,6 @@ from accel_dask.model.slot_shares import (
     concurrency_of,
     next_move,
     share_commit,
-    shares_by_tenant,
 )
 from accel_dask.model.tenant import Quota, Tenant
 from accel_dask.store.base import Lease, StateStore
@@ -75,9 +74,9 @@ class Shares:
         """Slots that the store has confirmed on this lease and that were not given up."""
         self._written: dict[TenantId, Revision] = {}
         self._wishes: dict[TenantId, _Wish] = {}
-        self._known: dict[TenantId, tuple[Revision, ...]] = {}
-        """The tenant and its shares as they were when its turn came last and all was well."""
-        self._gateways: tuple[GatewayId, ...] = ()
+        self._unsettled: set[TenantId] = set()
+        """Tenants to look at again: something of theirs has changed, or is still to change."""
+        self._followed: tuple[ClusterView, Lease | None] = (ClusterView(0, {}), None)
         self._view = ClusterView(0, {})
         self._wake = threading.Event()
         self._is_ready = threading.Event()
@@ -119,8 +118,9 @@ class Shares:
 
     def applied(self, view: ClusterView) -> None:
         """`view` is the newest."""
-        self._view = view
-        self._wake.set()
+        old, self._view = self._view, view
+        if old.names(Gateway) != view.names(Gateway) or _changed_tenants(old, view):
+            self._wake.set()
 
     def leased(self, lease: Lease) -> None:
         """The gateway's record is on `lease` from now on."""
@@ -128,7 +128,6 @@ class Shares:
             if lease is self._lease:
                 return
             self._held = {}  # before the lease: what was confirmed was on another
-            self._known = {}
             self._lease = lease
         self._wake.set()
 
@@ -156,7 +155,7 @@ class Shares:
             time.sleep(max(_PAUSE_SECONDS, _REST * (time.thread_time() - started)))
 
     def decide(self) -> bool:
-        """Look at all tenants once; True: some share has still to shrink."""
+        """Look at the tenants who ask or have changed; True: some share has still to shrink."""
         view, lease = self._view, self._lease
         assert self._admission is not None
         if view.revision == 0 or lease is None or lease.is_lost():
@@ -165,40 +164,31 @@ class Shares:
             view = read_view(self._store)  # the mirror may take seconds after an outage
             if view.find(Gateway, (Gateway.KIND, self._gateway)) is None:
                 return True
-        shares = shares_by_tenant(view)
-        known = self._marks(view)
-        self._admission.keep_only(known)
+        self._follow(view, lease)
         self._admission.limits_changed()  # a lease that was renewed late
-        is_draining = has_failed = False
-        busy = self._admission.busy() | {t for t, wish in self._wishes.items() if wish.count}
-        for tenant, mark in known.items():
-            if tenant not in busy and self._known.get(tenant) == mark:
-                continue  # nobody asks here, and nothing has changed
-            self._known.pop(tenant, None)
+        has_failed = False
+        self._unsettled |= self._admission.busy() | self._wishes.keys()
+        for tenant in sorted(self._unsettled):
             try:
-                if self._look(view, lease, tenant, shares.get(tenant, ())):
-                    is_draining = True
-                elif lease is self._lease:
-                    self._known[tenant] = mark
+                if view.tenant(tenant) is None:
+                    self._drop(view, tenant)
+                elif self._look(view, lease, tenant, tuple(view.records(Share, tenant))):
+                    continue
+                self._unsettled.remove(tenant)
             except CommitConflict as error:
                 has_failed = True
                 log.debug("%s decides again: %s", self._gateway, error)
-        self._drop_deleted(view, shares)
         if not has_failed:
             self._is_ready.set()
-        return is_draining or has_failed
+        return bool(self._unsettled)
 
-    def _marks(self, view: ClusterView) -> dict[TenantId, tuple[Revision, ...]]:
-        """What a tenant's division depends on, in short; of all tenants."""
-        gateways = tuple(gateway.gateway for gateway in view.records(Gateway))
-        if gateways != self._gateways:
-            self._gateways = gateways
-            self._known.clear()
-        revisions = {found.record.tenant: [found.mod_revision] for found in view.of(Tenant)}
-        for found in view.of(Share):
-            if found.record.tenant in revisions:
-                revisions[found.record.tenant].append(found.mod_revision)
-        return {tenant: tuple(found) for tenant, found in revisions.items()}
+    def _follow(self, view: ClusterView, lease: Lease) -> None:
+        """Note the tenants whose division may have changed."""
+        old, old_lease = self._followed
+        self._unsettled |= _changed_tenants(old, view)
+        if lease is not old_lease or old.names(Gateway) != view.names(Gateway):
+            self._unsettled.update(map(TenantId, view.names(Tenant)))
+        self._followed = view, lease
 
     def _look(
         self, view: ClusterView, lease: Lease, tenant: TenantId, shares: tuple[Share, ...]
@@ -235,7 +225,9 @@ class Shares:
         if concurrency < len(view.of(Gateway)):
             return min(demand.present, concurrency)  # slots go round: only who needs one now
         wish = self._wishes.setdefault(tenant, _Wish())
-        return min(wish.seen(demand.peak, time.monotonic()), concurrency)
+        if not wish.seen(demand.peak, time.monotonic()):
+            del self._wishes[tenant]
+        return min(wish.count, concurrency)
 
     def _write(self, view: ClusterView, lease: Lease, share: Share, target: int) -> None:
         commit = share_commit(view, share, lease.lease_id)
@@ -246,23 +238,26 @@ class Shares:
         assert self._admission is not None
         self._admission.limits_changed()
 
-    def _drop_deleted(self, view: ClusterView, shares: dict[TenantId, tuple[Share, ...]]) -> None:
-        for tenant, of_tenant in shares.items():
-            if view.tenant(tenant) is not None:
-                continue
-            for kept in (self._held, self._written, self._wishes, self._known):
-                kept.pop(tenant, None)
-            for share in of_tenant:
-                if share.gateway == self._gateway:
-                    self._drop(view, share)
-
-    def _drop(self, view: ClusterView, share: Share) -> None:
-        commit = Commit(
-            requirements=(unchanged(view, share.path),),
-            changes=(Delete(share.path),),
-            because=f"tenant {share.tenant} was deleted",
-        )
-        try:
+    def _drop(self, view: ClusterView, tenant: TenantId) -> None:
+        """Forget a tenant that was deleted."""
+        assert self._admission is not None
+        self._admission.keep_only(map(TenantId, self._view.names(Tenant)))
+        for kept in (self._held, self._written, self._wishes):
+            kept.pop(tenant, None)
+        path = (Share.KIND, tenant, self._gateway)
+        if view.get(path) is not None:
+            commit = Commit(
+                requirements=(unchanged(view, path),),
+                changes=(Delete(path),),
+                because=f"tenant {tenant} was deleted",
+            )
             commit_records(self._store, commit)
-        except AccelError as error:
-            log.info("%s could not drop its share of %s: %s", self._gateway, share.tenant, error)
+
+
+def _changed_tenants(old: ClusterView, view: ClusterView) -> set[TenantId]:
+    """Tenants whose quotas or shares differ."""
+    return {
+        TenantId(path[1])
+        for kind in (Tenant, Share)
+        for path, _, _ in view.changes_since(old, kind)
+    }

@@ -96,7 +96,7 @@ def _route_of(
     name = own_name(reference, tenant)
     if name is None or table.alike.get((tenant, name)):
         return None
-    own = (key for key in table.fallbacks if key.tenant == tenant and folded(key.name) == name)
+    own = (key for key in table.fallbacks.of(tenant) if folded(key.name) == name)
     key = next(own, None)
     return table.fallbacks[key] if key is not None else None
 

@@ -50,6 +50,10 @@ class Bindings:
                 if not known:
                     del self._bound[handle.tenant]
 
+    def forget_all(self, tenant: TenantId) -> None:
+        with self._lock:
+            self._bound.pop(tenant, None)
+
 
 def _size(bound: StatementHandle) -> int:
     return len(bound.parameters) + len(bound.sql) + 1024

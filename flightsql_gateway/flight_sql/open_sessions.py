@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from accel_dask.errors import InvalidQuery
+from accel_dask.model.ids import TenantId
 from accel_dask.query_planner.recently_used import RecentlyUsed
 from flightsql_gateway.auth import Identity
 from flightsql_gateway.service.service import QueryService
@@ -29,6 +30,12 @@ class OpenSessions:
             return Session(self._service, identity)
         kept.keep(session_id, session)
         return session
+
+    def forget(self, tenant: TenantId) -> None:
+        """The tenant was deleted."""
+        for identity in self._kept.copy():
+            if identity.tenant == tenant:
+                del self._kept[identity]
 
     def apply(self, identity: Identity, session_id: str, command: Command) -> None:
         """Do what `command` says.

@@ -15,6 +15,7 @@ from pyarrow import flight
 
 from accel_dask.config import content_of
 from accel_dask.errors import ConfigError, InvalidQuery, UnsupportedQuery
+from accel_dask.model.ids import TenantId
 from accel_dask.model.serving.ticket import purpose_key
 from flightsql_gateway.auth import Authenticator, Identity
 from flightsql_gateway.figures.receipts import Receipts
@@ -169,6 +170,11 @@ class FlightSqlServer(flight.FlightServerBase):  # type: ignore[misc]
             },
         )
         self.url: Final = replace(address, port=self.port).location
+
+    def forget(self, tenant: TenantId) -> None:
+        self._logins.forget(tenant)
+        self._sessions.forget(tenant)
+        self._bindings.forget_all(tenant)
 
     # Flight's calls
 

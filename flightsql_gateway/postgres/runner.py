@@ -210,7 +210,7 @@ class Runner:
             return route.columns
         if dataset in table.declared:  # the planner knows why it is not there
             self._session.check(Query(sql=f"FROM {quoted(name)}", identity=identity))
-        known = [key.name for key in table.declared if key.tenant == identity.tenant]
+        known = [key.name for key in table.declared.of(identity.tenant)]
         raise UnknownTable(
             f'relation "{name}" does not exist in tenant {identity.tenant}{case_hint(name, known)}'
         )

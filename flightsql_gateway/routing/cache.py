@@ -10,7 +10,7 @@ from typing import Final
 
 from accel_dask.errors import StoreUnavailable, Unauthenticated
 from accel_dask.model.cluster import ClusterView
-from accel_dask.model.routing import RoutingTable, build_routing
+from accel_dask.model.routing import Router, RoutingTable
 from accel_dask.model.serving.executor import Executor
 from accel_dask.store.base import StateStore
 from accel_dask.store.mirror import Mirror
@@ -41,7 +41,8 @@ class RoutingCache:
         self._applying_since: float | None = None
         self._last_known = LastKnown()
         self._view = ClusterView(0, {})
-        self._table = build_routing(self._view)
+        self._router = Router()
+        self._table = self._router.table(self._view)
         self._mirror = Mirror(store, on_change=self._apply)
 
     def start(self, timeout_seconds: float = 30.0) -> None:
@@ -76,7 +77,7 @@ class RoutingCache:
         return since is None or time.monotonic() - since < _HUNG_SECONDS
 
     def _route_by(self, view: ClusterView, lost: tuple[Executor, ...]) -> None:
-        table = build_routing(view, lost)
+        table = self._router.table(view, lost)
         with self._changed:
             self._table = table
             self._view = view

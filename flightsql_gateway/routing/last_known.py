@@ -25,24 +25,23 @@ class LastKnown:
     def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
         self._clock = clock
         self._lock = threading.Lock()
-        self._seen: dict[Path, Executor] = {}
+        self._view = ClusterView(0, {})
         self._lost: dict[Path, tuple[float, Executor]] = {}
 
     def follow(self, view: ClusterView) -> tuple[Executor, ...]:
         """Take note of `view`; the executors that it has lost."""
         now = self._clock()
-        there = {found.path: found for found in view.records(Executor)}
         with self._lock:
-            for path in self._seen.keys() - there.keys():
-                self._lost[path] = (now, self._seen[path])
-            self._seen = {p: e for p, e in there.items() if e.state is ExecutorState.READY}
-            if not self._lost:
-                return ()
-            planned = {("executor", *plan.path[1:]) for plan in view.records(ExecutorPlan)}
+            for path, was, there in view.changes_since(self._view, Executor):
+                if there is not None:
+                    self._lost.pop(path, None)
+                elif was is not None and was.record.state is ExecutorState.READY:
+                    self._lost[path] = (now, was.record)
+            self._view = view
             self._lost = {
                 path: (since, executor)
                 for path, (since, executor) in self._lost.items()
-                if path not in there and path in planned and now - since < GRACE_SECONDS
+                if view.get((ExecutorPlan.KIND, *path[1:])) and now - since < GRACE_SECONDS
             }
         return self.lost()
 

@@ -56,6 +56,10 @@ class Doorkeeper:
         self._logins: dict[Link, Login] = {}
         self._counts: Counter[TenantId] = Counter()
 
+    def forget(self, tenant: TenantId) -> None:
+        """The tenant was deleted. From any thread."""
+        self._rates.forget(tenant)
+
     def arrive(self, link: Link) -> None:
         """Give a new connection `login_seconds` to log in."""
         if len(self._strangers) >= MAX_STRANGERS:

@@ -15,6 +15,7 @@ from typing import Final
 
 from accel_dask.config import GatewaySettings
 from accel_dask.errors import ConfigError
+from accel_dask.model.ids import TenantId
 from flightsql_gateway.front_end import GatewayParts
 from flightsql_gateway.tcp.doorkeeper import MAX_STRANGERS, Doorkeeper
 from flightsql_gateway.tcp.link import Link
@@ -61,6 +62,9 @@ class Listener:
         self._loop = asyncio.new_event_loop()
         self._thread = threading.Thread(target=self._run, name=f"{scheme}-listener", daemon=True)
         self._thread.start()
+
+    def forget(self, tenant: TenantId) -> None:
+        self._doorkeeper.forget(tenant)
 
     def shutdown(self) -> None:
         """Take no more commands, and wait without a limit for those under way."""

@@ -13,7 +13,7 @@ from accel_dask.errors import StoreUnavailable
 from accel_dask.executor.tickets.handler import LeaseStatus
 from accel_dask.model.ids import GatewayId, Revision, TenantId
 from accel_dask.model.member import Gateway, Share
-from accel_dask.model.slot_shares import Holding, next_move, shares_by_tenant
+from accel_dask.model.slot_shares import Holding, next_move
 from accel_dask.model.tenant import Quota, Tenant
 from accel_dask.store.records import put_record, read_view
 from flightsql_gateway.admission.slot_shares import Shares
@@ -74,7 +74,7 @@ def test_who_has_had_a_slot_all_along_gives_it_to_who_waits_once_there_are_fewer
         for _ in range(60):
             for name in "abc":
                 view = read_view(store)
-                shares = shares_by_tenant(view)[ACME]
+                shares = tuple(view.records(Share, ACME))
                 own = next(share for share in shares if share.gateway == name)
                 holding = Holding(
                     tenant=ACME, gateway=own.gateway, held=own.slots, running=0, wanted=3

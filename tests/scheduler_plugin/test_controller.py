@@ -505,7 +505,7 @@ def test_one_bad_decision_does_not_end_the_loop(
 ) -> None:
     from accel_dask.scheduler_plugin import controller as module
 
-    real, calls = module.reconcile, []
+    real, calls = module.Reconciler.commits, []
 
     def fails_twice(*args: object) -> object:
         calls.append(1)
@@ -513,7 +513,7 @@ def test_one_bad_decision_does_not_end_the_loop(
             raise RuntimeError("a bug")
         return real(*args)  # type: ignore[arg-type]
 
-    monkeypatch.setattr(module, "reconcile", fails_twice)
+    monkeypatch.setattr(module.Reconciler, "commits", fails_twice)
     controller = bench.controller()
     controller.start()
     try:

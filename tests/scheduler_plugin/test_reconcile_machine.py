@@ -418,6 +418,7 @@ def test_long_random_histories(block: int, monkeypatch: pytest.MonkeyPatch) -> N
     for seed in range(60 * block, 60 * (block + 1)):
         random = Random(seed)
         cluster = Cluster()
+        cluster.world.check_from_scratch = seed % 8 == 0  # it takes three times as long
         cluster.begin(random.choice([3, 6, 300]), random.choice([164, 1024]))
         for _ in range(random.randint(5, 120)):
             _, name, arguments = random.choices(WALK, weights)[0]

@@ -22,19 +22,26 @@ def check_invariants(view: ClusterView) -> None:
         raise InvariantViolated(f"at revision {view.revision}: " + "; ".join(broken))
 
 
-def _contradictions(view: ClusterView) -> Iterable[str]:
-    for serving in view.records(Serving):
+def dataset_contradictions(view: ClusterView, under: tuple[str, ...] = ()) -> Iterable[str]:
+    """Among the records of the dataset `under`; by default of all."""
+    for serving in view.records(Serving, *under):
         epoch = view.epoch(serving.dataset_id, serving.epoch)
         if epoch is None:
             yield f"{serving.dataset_id} serves epoch {serving.epoch}, which has no record"
         elif epoch.state is not EpochState.READY:
             yield f"{serving.dataset_id} serves epoch {serving.epoch}, which is {epoch.state}"
-    for epoch in view.records(Epoch):
+    for epoch in view.records(Epoch, *under):
         yield from _epoch_contradictions(view, epoch)
-    open_epochs = Counter(e.dataset_id for e in view.records(Epoch) if e.state in OPEN_STATES)
+    open_epochs = Counter(
+        e.dataset_id for e in view.records(Epoch, *under) if e.state in OPEN_STATES
+    )
     for dataset, count in open_epochs.items():
         if count > 1:
             yield f"{dataset} has {count} open epochs"
+
+
+def _contradictions(view: ClusterView) -> Iterable[str]:
+    yield from dataset_contradictions(view)
     for plan in view.records(ExecutorPlan):
         datasets = {attachment.dataset for attachment in plan.attachments}
         pairs = {(a.dataset, a.epoch) for a in plan.attachments}

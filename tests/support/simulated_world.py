@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field, replace
 
+from from_scratch import Followers
 from invariants import check_invariants
 
 from accel_dask.config import MasterSettings
@@ -52,7 +53,6 @@ from accel_dask.scheduler_plugin.epochs.opening import (
     refuse,
 )
 from accel_dask.scheduler_plugin.placement.wanted import WantedLoad
-from accel_dask.scheduler_plugin.reconcile import reconcile
 from accel_dask.scheduler_plugin.round import Round, missing_pairs
 
 SECOND = 1_000_000_000
@@ -107,8 +107,10 @@ class World:
     lost_sources: set[ShardId] = field(default_factory=set)
     """Shards whose source files are gone: they cannot be loaded any more."""
     check_each: bool = True
+    check_from_scratch: bool = True
     ahead_ns: int = 0
     sightings: Sightings = field(default_factory=Sightings)
+    followers: Followers = field(default_factory=Followers)
     busy_hosts: frozenset[WorkerId] = frozenset()
     """Whose Dask workers have no thread for a load."""
 
@@ -156,6 +158,7 @@ class World:
         """`clock_seconds`: by how much its clock is ahead of the world's."""
         self.ahead_ns = clock_seconds * SECOND
         self.sightings = Sightings()
+        self.followers = Followers()
         self.write(delete=[LEADER_PATH])
         self.write(Leader(master=master, address="tcp://m", elected_at_ns=self.now_ns))
         token = fencing_token(self.view)
@@ -170,7 +173,9 @@ class World:
 
     def decisions(self) -> tuple[Commit, ...]:
         """What the master would change now."""
-        return reconcile(self.round())
+        if self.check_each and self.check_from_scratch:
+            return self.followers.checked_commits(self.round())
+        return self.followers.commits(self.round())
 
     def planned(self, dataset: Dataset, tasks: Sequence[LoadTask], sequence: int) -> PlannedPublish:
         request = self.view.publish_request(dataset.dataset_id)

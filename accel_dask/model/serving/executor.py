@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from dataclasses import dataclass
 from enum import StrEnum
+from functools import cached_property
 from typing import ClassVar, NamedTuple
 
 from accel_dask.model.ids import (
@@ -35,7 +37,7 @@ class ExecutorKind(StrEnum):
     """The snapshot's own files, read anew by each query."""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@dataclass(frozen=True, kw_only=True)
 class ExecutorPlan:
     """One generation of a tenant's executor on a host. Never changed; replaced or deleted."""
 
@@ -49,6 +51,19 @@ class ExecutorPlan:
     quota: Quota
     kind: ExecutorKind = ExecutorKind.HOT
     because: str = ""
+
+    @cached_property
+    def attached(self) -> frozenset[Attachment]:
+        """`attachments` as a set."""
+        return frozenset(self.attachments)
+
+    @cached_property
+    def by_epoch(self) -> Mapping[tuple[str, EpochNumber], tuple[ShardId, ...]]:
+        """The attached shards by dataset and epoch."""
+        by_epoch: dict[tuple[str, EpochNumber], list[ShardId]] = {}
+        for dataset, epoch, shard_id in self.attachments:
+            by_epoch.setdefault((dataset, epoch), []).append(shard_id)
+        return {epoch: tuple(shards) for epoch, shards in by_epoch.items()}
 
     @property
     def path(self) -> Path:

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
+from collections.abc import Mapping
 from dataclasses import dataclass
+from functools import cached_property
 from typing import ClassVar
 
 from accel_dask.model.ids import (
@@ -16,7 +19,7 @@ from accel_dask.model.ids import (
 )
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@dataclass(frozen=True, kw_only=True)
 class Placement:
     """The hosts that must hold each shard of one epoch. Written by the master alone."""
 
@@ -30,7 +33,28 @@ class Placement:
     cold_because: str = ""
     """Why some shards are cold, for people."""
 
-    @property
+    @cached_property
+    def groups(self) -> Mapping[tuple[WorkerId, ...], tuple[ShardId, ...]]:
+        """The shards that have the same hosts. Most placements have one group."""
+        groups: defaultdict[tuple[WorkerId, ...], list[ShardId]] = defaultdict(list)
+        for shard, workers in self.hosts:
+            groups[workers].append(shard)
+        return {workers: tuple(shards) for workers, shards in groups.items()}
+
+    @cached_property
+    def by_host(self) -> Mapping[WorkerId, tuple[ShardId, ...]]:
+        """The shards of each host that has any."""
+        by_host: dict[WorkerId, tuple[ShardId, ...]] = {}
+        for workers, shards in self.groups.items():
+            for worker in workers:
+                by_host[worker] = by_host.get(worker, ()) + shards
+        return by_host
+
+    @cached_property
+    def _by_shard(self) -> Mapping[ShardId, tuple[WorkerId, ...]]:
+        return dict(self.hosts)
+
+    @cached_property
     def cold_shards(self) -> frozenset[ShardId]:
         return frozenset(shard for shard, workers in self.hosts if not workers)
 
@@ -43,10 +67,10 @@ class Placement:
         return placement_path(self.dataset_id, self.epoch)
 
     def workers_of(self, shard_id: ShardId) -> tuple[WorkerId, ...]:
-        return next((workers for shard, workers in self.hosts if shard == shard_id), ())
+        return self._by_shard.get(shard_id, ())
 
     def shards_on(self, worker: WorkerId) -> tuple[ShardId, ...]:
-        return tuple(shard for shard, workers in self.hosts if worker in workers)
+        return self.by_host.get(worker, ())
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -112,7 +112,7 @@ def _route_of(
         return route
     declared = {
         folded(dataset.name): dataset
-        for dataset in context.routing.declared
+        for dataset in context.routing.declared.of(context.tenant)
         if dataset.tenant == context.tenant
     }
     dataset = declared.get(name) if name is not None else None

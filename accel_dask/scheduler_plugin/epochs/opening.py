@@ -43,9 +43,9 @@ from accel_dask.model.datasets.load_plan import LoadPlan, LoadTask
 from accel_dask.model.datasets.snapshot import Column, SourceSnapshot
 from accel_dask.model.guarantees import quotas_unchanged
 from accel_dask.model.ids import DatasetId, EpochNumber, Revision
-from accel_dask.model.serving.executor import ExecutorPlan
 from accel_dask.model.serving.placement import Placement, serving_path
 from accel_dask.model.tenant import tenant_path
+from accel_dask.model.views.indexes import PLANS_BY_TENANT
 from accel_dask.scheduler_plugin.epochs.holds import describe_stay, without_failed_hold
 from accel_dask.scheduler_plugin.epochs.residency import describe_placement, residency
 from accel_dask.scheduler_plugin.epochs.shard_stats import (
@@ -93,13 +93,8 @@ def next_number(view: ClusterView, dataset: DatasetId) -> EpochNumber:
     last = view.find(LastEpoch, last_epoch_path(dataset))
     if last is not None:
         used.append(last.number)
-    used += [
-        attachment.epoch
-        for plan in view.records(ExecutorPlan)
-        if plan.tenant == dataset.tenant
-        for attachment in plan.attachments
-        if attachment.dataset == dataset.name
-    ]
+    plans = view.indexed(PLANS_BY_TENANT, dataset.tenant)
+    used += [number for plan in plans for name, number in plan.by_epoch if name == dataset.name]
     return EpochNumber(1 + max(used, default=0))
 
 

@@ -245,9 +245,13 @@ class Publishing:
         for dataset, pin in self._pins.releasable(round_.view, planning):
             if self._pins_at(dataset):
                 self._start(round_, dataset, _UNPIN, pin, partial(_unpin, pin.label))
+            else:
+                self._pins.released(pin)
         for dataset in self._pins.unswept(round_.view, planning, round_.ages.now):
             if self._pins_at(dataset):
                 self._start(round_, dataset, _SWEEP, dataset, self._sweeping(round_, dataset))
+            else:
+                self._pins.swept(dataset.dataset_id, round_.ages.now)
         for dataset in self._poller.due(round_.view, round_.now_ns):
             self._start(round_, dataset, _POLL, dataset, lambda source: source.current_version())
         read = sorted(self._rows_read.items())

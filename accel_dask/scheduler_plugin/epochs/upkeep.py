@@ -5,15 +5,22 @@ Both are found from a view alone, so that a new leader finishes what the last on
 
 from __future__ import annotations
 
+import math
+from collections import OrderedDict, defaultdict
 from collections.abc import Iterable, Iterator
+from dataclasses import dataclass, field
+from itertools import islice, takewhile
 from typing import Final, NamedTuple
 
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.datasets.dataset import ColdPolicy, Dataset
 from accel_dask.model.datasets.epoch import Epoch, EpochState
 from accel_dask.model.ids import DatasetId
+from accel_dask.model.views.view import Index, derived
 
 _SWEEP_SECONDS: Final = 24 * 3600.0
+_SWEEPS_AT_ONCE: Final = 32
+"""A round looks at so many of the thousands that are due when a term begins."""
 _NEEDS_SOURCE: Final = frozenset({EpochState.LOADING, EpochState.VALIDATING, EpochState.READY})
 """An epoch in these states may have to be loaded again: a host may be lost."""
 
@@ -46,9 +53,13 @@ def held_labels(view: ClusterView, dataset: DatasetId) -> frozenset[str]:
     )
 
 
+_DIGESTS: Final = Index(Epoch, lambda e: {e.path[1:]: e.plan_digest} if _needs_source(e) else {})
+
+
+@derived()
 def needed_digests(view: ClusterView) -> frozenset[str]:
     """Load plans that may still be read."""
-    return frozenset(e.plan_digest for e in view.records(Epoch) if _needs_source(e))
+    return frozenset(view.indexed(_DIGESTS))
 
 
 def _needs_source(epoch: Epoch) -> bool:
@@ -58,15 +69,41 @@ def _needs_source(epoch: Epoch) -> bool:
     return epoch.state in _NEEDS_SOURCE
 
 
+@dataclass(slots=True)
+class _Known:
+    """What this master knows of one dataset's pins."""
+
+    dataset: Dataset | None = None
+    """As it was last declared."""
+    pinned: set[str] = field(default_factory=set)
+    released: set[str] = field(default_factory=set)
+
+
 class Pins:
     """Which pins are to be released. Retiring epochs need none, unless they may be read cold:
     they are not loaded again."""
 
     def __init__(self) -> None:
-        self._released: set[Pin] = set()
-        self._datasets: dict[DatasetId, Dataset] = {}
-        self._held: set[Pin] = set()
-        self._swept: dict[DatasetId, float] = {}
+        self._view = ClusterView(0, {})
+        self._known: defaultdict[DatasetId, _Known] = defaultdict(_Known)
+        self._unsettled: set[DatasetId] = set()
+        """Datasets that have changed, or have pins to release."""
+        self._sweep_at: OrderedDict[DatasetId, float] = OrderedDict()
+        """The earliest first."""
+
+    def _follow(self, view: ClusterView) -> None:
+        changes = (
+            change for kind in (Dataset, Epoch) for change in view.changes_since(self._view, kind)
+        )
+        for key in sorted({DatasetId._make(path[1:3]) for path, _, _ in changes}, reverse=True):
+            self._unsettled.add(key)
+            self._known[key].dataset = view.dataset(key) or self._known[key].dataset
+            if view.dataset(key) is None or not view.epochs_of(key):
+                self._sweep_at.pop(key, None)
+            elif key not in self._sweep_at:
+                self._sweep_at[key] = -math.inf
+                self._sweep_at.move_to_end(key, last=False)
+        self._view = view
 
     def unswept(
         self, view: ClusterView, busy: Iterable[DatasetId], now: float
@@ -74,16 +111,15 @@ class Pins:
         """Datasets whose pins are to be looked at: once a day, for pins do not last for ever, and
         when a term begins, since an earlier master may have died between pinning a snapshot and
         opening an epoch. One without epochs has none. `now` is in seconds of a steady clock."""
-        recent = {d for d, swept_at in self._swept.items() if now - swept_at < _SWEEP_SECONDS}
-        skipped = {*busy, *recent}
-        return (
-            dataset
-            for dataset in view.records(Dataset)
-            if dataset.dataset_id not in skipped and view.epochs_of(dataset.dataset_id)
-        )
+        self._follow(view)
+        due = takewhile(lambda key: self._sweep_at[key] <= now, self._sweep_at)
+        for key in sorted(set(islice(due, _SWEEPS_AT_ONCE)).difference(busy)):
+            if dataset := view.dataset(key):
+                yield dataset
 
     def swept(self, dataset: DatasetId, now: float) -> None:
-        self._swept[dataset] = now
+        if self._sweep_at.pop(dataset, None) is not None:
+            self._sweep_at[dataset] = now + _SWEEP_SECONDS
 
     def releasable(
         self, view: ClusterView, coming: Iterable[DatasetId]
@@ -93,29 +129,31 @@ class Pins:
         meta = view.meta
         if meta is None:
             return
-        self._datasets.update((d.dataset_id, d) for d in view.records(Dataset))
-        held: set[Pin] = set()
-        over: set[Pin] = set()
-        for epoch in view.records(Epoch):
-            if epoch.snapshot_id is None:
-                continue
-            label = pin_label(meta.cluster_id, epoch.dataset_id, epoch.snapshot_id.snapshot)
-            wanted = held if _needs_source(epoch) else over
-            wanted.add(Pin(epoch.dataset_id, label))
-        over |= self._held - held
-        self._held |= held
-        self._released &= over - held
+        self._follow(view)
         busy = set(coming)
-        for pin in sorted(over - held - self._released):
-            dataset = self._datasets.get(pin.dataset)
-            if dataset is not None and pin.dataset not in busy:
-                yield dataset, pin
+        for key in sorted(self._unsettled):
+            known, held, epochs = self._known[key], held_labels(view, key), view.epochs_of(key)
+            snapshots = (epoch.snapshot_id.snapshot for epoch in epochs if epoch.snapshot_id)
+            known.pinned |= held
+            over = (known.pinned | {pin_label(meta.cluster_id, key, s) for s in snapshots}) - held
+            known.released &= over
+            if key in busy:
+                continue
+            if known.dataset is not None and over != known.released:
+                for label in sorted(over - known.released):
+                    yield known.dataset, Pin(key, label)
+                continue
+            self._unsettled.remove(key)
+            if not epochs and view.dataset(key) is None:
+                del self._known[key]
 
     def released(self, pin: Pin) -> None:
-        self._held.discard(pin)
-        self._released.add(pin)
+        self._known[pin.dataset].pinned.discard(pin.label)
+        self._known[pin.dataset].released.add(pin.label)
+        self._unsettled.add(pin.dataset)
 
     def pinned(self, pin: Pin) -> None:
         """Note that a snapshot was pinned (again), perhaps for an epoch that never came to be."""
-        self._held.add(pin)
-        self._released.discard(pin)
+        self._known[pin.dataset].pinned.add(pin.label)
+        self._known[pin.dataset].released.discard(pin.label)
+        self._unsettled.add(pin.dataset)

@@ -6,7 +6,10 @@ Placement, admission and the limits of single loads all count with this ledger.
 from __future__ import annotations
 
 import hashlib
+from collections import Counter
 from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, replace
+from itertools import chain, islice
 from typing import Final
 
 from accel_dask.model.cluster import ClusterView
@@ -14,19 +17,28 @@ from accel_dask.model.counted import counted
 from accel_dask.model.datasets.dataset import ColdPolicy, Dataset
 from accel_dask.model.datasets.epoch import HOLDING_STATES, Epoch, ShardSummary
 from accel_dask.model.guarantees import (
+    HostPromises,
     add_placement,
-    cpu_guarantees,
-    executor_memory,
-    placed_files,
-    shard_sizes,
+    expected_bytes,
+    promises_of,
 )
 from accel_dask.model.ids import ShardId, TenantId, WorkerId
+from accel_dask.model.member import Worker
 from accel_dask.model.serving.executor import ExecutorKind
 from accel_dask.model.serving.placement import Placement
-from accel_dask.model.tenant import MIB, Quota
+from accel_dask.model.tenant import MIB, Quota, Tenant
+from accel_dask.model.views.indexes import COLD_PLANS_BY_TENANT
+from accel_dask.model.views.view import Index, derived
 
 COLD_HOSTS: Final = 2
 """On so many hosts a tenant has a cold executor, if there are."""
+COLD_EPOCHS: Final = Index(
+    Epoch,
+    lambda e: (
+        {e.path[1:]: True} if e.cold is ColdPolicy.ALLOW and e.state in HOLDING_STATES else {}
+    ),
+)
+"""The epochs that may be read cold, by tenant."""
 
 
 def mib(size_bytes: int) -> str:
@@ -45,17 +57,34 @@ def ways_to_hold_less(dataset: Dataset) -> str:
     )
 
 
-def tenant_shards(view: ClusterView, tenant: TenantId) -> dict[WorkerId, set[ShardId]]:
-    """The distinct shards that the tenant's epochs hold on each host, by their placements."""
+@dataclass(frozen=True, slots=True)
+class _Holdings:
+    """What one tenant's epochs hold, by their placements."""
+
+    shards: Mapping[WorkerId, frozenset[ShardId]]
+    bytes_on: Mapping[WorkerId, int]
+    sizes: dict[ShardId, int]
+    """Bytes of all their shards, the cold ones too."""
+
+
+@derived(Tenant)
+def _holdings(view: ClusterView, tenant: TenantId, /) -> _Holdings:
     held: dict[WorkerId, set[ShardId]] = {}
-    for placement in view.records(Placement):
-        if placement.tenant == tenant:
-            add_placement(held, placement)
-    return held
+    for placement in view.records(Placement, tenant):
+        add_placement(held, placement)
+    sizes = {s.shard_id: s.source_bytes for e in view.records(Epoch, tenant) for s in e.shards}
+    bytes_on = {}
+    for worker, shards in held.items():
+        files = promises_of(view, worker).files
+        here = {shard: files[shard] for shard in shards}
+        sizes |= here
+        bytes_on[worker] = sum(here.values())
+    return _Holdings({w: frozenset(shards) for w, shards in held.items()}, bytes_on, sizes)
 
 
 class Ledger:
-    """The live hosts' memory against one tenant's budget and their own, as `add` goes on."""
+    """The live hosts' memory against one tenant's budget and their own, as `add` goes on.
+    It reads only the hosts that it is asked about."""
 
     def __init__(
         self,
@@ -69,20 +98,43 @@ class Ledger:
         found = view.tenant(tenant)
         self.tenant = tenant
         self.quota = found.quota if found else Quota()
-        self.hosts: tuple[WorkerId, ...] = tuple(sorted(view.workers))
-        self.sizes: Mapping[ShardId, int] = shard_sizes(view, shards)
-        self.of_tenant = tenant_shards(view, tenant)
-        self._everywhere = sum(self.bytes_of(held) for held in self.of_tenant.values())
-        self._memory = {w: found.record.memory_bytes for w, found in view.workers.items()}
-        self._cores = {w: found.record.cores for w, found in view.workers.items()}
-        self._cpu = cpu_guarantees(view)
-        self._files = placed_files(view)
-        self._executors = executor_memory(view)
+        self._view = view
+        self.hosts: tuple[WorkerId, ...] = tuple(view.workers)
+        held = _holdings(view, tenant)
+        self.sizes: Mapping[ShardId, int] = held.sizes | {
+            shard.shard_id: expected_bytes(view, shard) for shard in shards
+        }
+        """Bytes of the tenant's shards, and of `shards`."""
+        self.of_tenant = {worker: set(shards) for worker, shards in held.shards.items()}
+        self._tenant_bytes = Counter(held.bytes_on)
+        self._everywhere = self._tenant_bytes.total()
+        self._promises: dict[WorkerId, HostPromises] = {}
         self.cold_hosts: tuple[WorkerId, ...] = ()
         """Hosts that run the tenant's cold executors, or shall."""
-        tenants = cold_tenants(view) | ({tenant} if wants_cold else set())
-        for one in sorted(tenants):
+        is_cold = wants_cold or (found is not None and view.indexed(COLD_EPOCHS, tenant))
+        for one in sorted(_short_of_cold_hosts(view) | ({tenant} if is_cold else set())):
             self._reserve_cold(view, one)
+
+    def _host(self, host: WorkerId) -> Worker:
+        return self._view.workers[host].record
+
+    def _promised(self, host: WorkerId) -> HostPromises:
+        if host not in self._promises:
+            self._promises[host] = promises_of(self._view, host)
+        return self._promises[host]
+
+    def _promise(
+        self, host: WorkerId, tenant: TenantId, kind: ExecutorKind, percent: int, more_bytes: int
+    ) -> None:
+        """Count an executor on `host`, unless it is counted."""
+        was = self._promised(host)
+        if (tenant, kind) not in was.executors:
+            self._promises[host] = replace(
+                was,
+                executors={**was.executors, (tenant, kind): more_bytes},
+                cpu={tenant: percent, **was.cpu},
+                memory_bytes=was.memory_bytes + more_bytes,
+            )
 
     def _reserve_cold(self, view: ClusterView, tenant: TenantId) -> None:
         """Choose the hosts of a tenant's cold executors: where one is planned already, then any
@@ -90,37 +142,35 @@ class Ledger:
         declared = view.tenant(tenant)
         quota = declared.quota if declared else Quota()
         size = quota.cold_memory_bytes
-        key = (tenant, ExecutorKind.COLD)
-        planned = [w for w in self.hosts if view.plans_on(w, tenant, ExecutorKind.COLD)]
-        others = [
+        plans = view.indexed(COLD_PLANS_BY_TENANT, tenant)
+        planned = ranked(tenant, {plan.worker for plan in plans if plan.worker in view.workers})
+        others = (
             worker
-            for worker in self.hosts
+            for worker in ranked(tenant, self.hosts if len(planned) < COLD_HOSTS else ())
             if worker not in planned
             and self.host_free_bytes(worker) >= size
             and self._has_cpu(worker, tenant, quota)
-        ]
-        chosen = (*_ranked(tenant, planned), *_ranked(tenant, others))[:COLD_HOSTS]
+        )
+        chosen = tuple(islice(chain(planned, others), COLD_HOSTS))
         for worker in chosen:
-            self._executors.setdefault(worker, {}).setdefault(key, size)
-            self._cpu.setdefault(worker, {}).setdefault(tenant, quota.cpu_guarantee_percent)
+            self._promise(worker, tenant, ExecutorKind.COLD, quota.cpu_guarantee_percent, size)
         if tenant == self.tenant:
             self.cold_hosts = chosen
 
     def _has_cpu(self, host: WorkerId, tenant: TenantId, quota: Quota) -> bool:
-        others = sum(p for t, p in self._cpu.get(host, {}).items() if t != tenant)
-        return others + quota.cpu_guarantee_percent <= self._cores[host] * 100
+        others = sum(p for t, p in self._promised(host).cpu.items() if t != tenant)
+        return others + quota.cpu_guarantee_percent <= self._host(host).cores * 100
 
     def bytes_of(self, shards: Iterable[ShardId]) -> int:
         return sum(self.sizes.get(shard, 0) for shard in shards)
 
     def tenant_bytes(self, host: WorkerId) -> int:
         """Shard bytes of the tenant on `host`."""
-        return self.bytes_of(self.of_tenant.get(host, ()))
+        return self._tenant_bytes[host]
 
     def host_free_bytes(self, host: WorkerId) -> int:
         """What `host` still offers, to all tenants together."""
-        used = self.bytes_of(self._files.get(host, ()))
-        return self._memory[host] - used - sum(self._executors.get(host, {}).values())
+        return self._host(host).memory_bytes - self._promised(host).memory_bytes
 
     def shortage(self, host: WorkerId, shards: Iterable[ShardId]) -> str:
         """Why `host` cannot take `shards` beside what it holds; empty: it can.
@@ -144,19 +194,19 @@ class Ledger:
                 f"tenant {self.tenant} would hold {mib(held + more)} of shards on all hosts "
                 f"together ({mib(held)} now), above its {mib(limit)} (memory_bytes_on_all_hosts)"
             )
-        needs = self.bytes_of(wanted - self._files.get(host, set()))
-        if (self.tenant, ExecutorKind.HOT) not in self._executors.get(host, {}):
+        needs = self.bytes_of(added.difference(self._promised(host).files))
+        if (self.tenant, ExecutorKind.HOT) not in self._promised(host).executors:
             needs += self.quota.executor_memory_bytes
         if needs > self.host_free_bytes(host):
             return (
                 f"host {host} has {mib(max(0, self.host_free_bytes(host)))} of its "
-                f"{mib(self._memory[host])} left, {mib(needs)} are needed"
+                f"{mib(self._host(host).memory_bytes)} left, {mib(needs)} are needed"
             )
         if not self._has_cpu(host, self.tenant, self.quota):
-            others = sum(p for t, p in self._cpu.get(host, {}).items() if t != self.tenant)
+            others = sum(p for t, p in self._promised(host).cpu.items() if t != self.tenant)
             return (
-                f"host {host} has promised {others} % of its {counted(self._cores[host], 'core')} "
-                "to other "
+                f"host {host} has promised {others} % of its "
+                f"{counted(self._host(host).cores, 'core')} to other "
                 f"tenants, and tenant {self.tenant} is to have {self.quota.cpu_guarantee_percent} "
                 "% (cpu_guarantee_percent)"
             )
@@ -164,27 +214,29 @@ class Ledger:
 
     def add(self, host: WorkerId, shards: Iterable[ShardId]) -> None:
         """Count `shards` of the tenant as held by `host`."""
-        added = set(shards)
+        added = set(shards) - self.of_tenant.get(host, set())
         if not added:
             return
-        held = self.of_tenant.setdefault(host, set())
-        self._everywhere += self.bytes_of(added - held)
-        held.update(added)
-        self._files.setdefault(host, set()).update(added)
-        executors = self._executors.setdefault(host, {})
-        executors.setdefault((self.tenant, ExecutorKind.HOT), self.quota.executor_memory_bytes)
+        self.of_tenant.setdefault(host, set()).update(added)
+        self._tenant_bytes[host] += self.bytes_of(added)
+        self._everywhere += self.bytes_of(added)
+        was = self._promised(host)
+        new_bytes = self.bytes_of(added.difference(was.files))
+        self._promises[host] = replace(was, memory_bytes=was.memory_bytes + new_bytes)
+        percent, size = self.quota.cpu_guarantee_percent, self.quota.executor_memory_bytes
+        self._promise(host, self.tenant, ExecutorKind.HOT, percent, size)
 
 
-def cold_tenants(view: ClusterView) -> set[TenantId]:
-    """Tenants with an epoch that may be read cold."""
-    return {
-        epoch.tenant
-        for epoch in view.records(Epoch)
-        if epoch.cold is ColdPolicy.ALLOW
-        and epoch.state in HOLDING_STATES
-        and view.tenant(epoch.tenant) is not None
-    }
+@derived()
+def _short_of_cold_hosts(view: ClusterView) -> frozenset[TenantId]:
+    """Tenants that may be read cold and have fewer cold executors planned than they should."""
+    live = set(view.workers)
+    planned = {(p.tenant, p.worker) for p in view.indexed(COLD_PLANS_BY_TENANT) if p.worker in live}
+    counts = Counter(tenant for tenant, _ in planned)
+    tenants = map(TenantId, set(view.names(COLD_EPOCHS)).intersection(view.names(Tenant)))
+    return frozenset(tenant for tenant in tenants if counts[tenant] < min(COLD_HOSTS, len(live)))
 
 
-def _ranked(tenant: TenantId, workers: Iterable[WorkerId]) -> list[WorkerId]:
+def ranked(tenant: TenantId, workers: Iterable[WorkerId]) -> list[WorkerId]:
+    """`workers` in an order of the tenant's own."""
     return sorted(workers, key=lambda w: hashlib.sha256(f"{tenant}|{w}".encode()).digest())

@@ -7,13 +7,21 @@ from accel_dask.model.cluster import ClusterView
 from accel_dask.model.datasets.dataset import ColdPolicy
 from accel_dask.model.ids import DatasetId, TenantId, WorkerId
 from accel_dask.model.serving.executor import Attachment, ExecutorPlan
-from accel_dask.scheduler_plugin.placement.budget import Ledger, cold_tenants
+from accel_dask.model.tenant import Tenant
+from accel_dask.model.views.view import derived
+from accel_dask.scheduler_plugin.placement.budget import COLD_EPOCHS, COLD_HOSTS, Ledger, ranked
 from accel_dask.scheduler_plugin.round import attachments_of, cold_plans_of, is_up, target_epochs
 
 
-def cold_hosts(view: ClusterView) -> dict[TenantId, tuple[WorkerId, ...]]:
-    """The hosts of each tenant's cold executors."""
-    return {tenant: Ledger(view, tenant).cold_hosts for tenant in sorted(cold_tenants(view))}
+@derived(Tenant)
+def cold_hosts(view: ClusterView, tenant: TenantId, /) -> tuple[WorkerId, ...]:
+    """The hosts of the tenant's cold executors."""
+    if not view.indexed(COLD_EPOCHS, tenant) or view.tenant(tenant) is None:
+        return ()
+    planned = {plan.worker for plan in cold_plans_of(view, tenant)}
+    if len(planned) >= COLD_HOSTS or len(planned) == len(view.workers):
+        return tuple(ranked(tenant, planned)[:COLD_HOSTS])  # whatever other hosts have left
+    return Ledger(view, tenant).cold_hosts
 
 
 def cold_attachments(view: ClusterView, tenant: TenantId) -> set[Attachment]:
@@ -36,7 +44,7 @@ def is_spare_cold(
     if epoch is None or epoch.cold is ColdPolicy.REFUSE:
         return True
     return is_replaced and any(
-        attachment in other.attachments and is_up(view, other)
+        attachment in other.attached and is_up(view, other)
         for other in cold_plans_of(view, plan.tenant)
         if other.worker != plan.worker
     )

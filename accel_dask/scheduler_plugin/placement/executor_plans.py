@@ -7,7 +7,7 @@ revisions only grow, so numbers are never used twice, even after all plans were 
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator
 from typing import Final
 
 from accel_dask.model.cluster import ClusterView
@@ -27,6 +27,7 @@ from accel_dask.model.serving.executor import (
 from accel_dask.model.serving.placement import Placement, Serving, placement_path, serving_path
 from accel_dask.model.serving.replica import Replica, ReplicaState, replica_path
 from accel_dask.model.tenant import Quota
+from accel_dask.model.views.indexes import PLACEMENTS_BY_HOST
 from accel_dask.scheduler_plugin.placement.cold_plans import (
     cold_attachments,
     cold_hosts,
@@ -45,40 +46,36 @@ from accel_dask.scheduler_plugin.round import (
     target_epochs,
 )
 
-Place = tuple[WorkerId, TenantId]
-
 _TO: Final = {ExecutorKind.HOT: "attach", ExecutorKind.COLD: "read cold"}
 _MAX_SINGLE_FACTS: Final = 32
 """More epochs than this are required unchanged by tenant, not one by one: a transaction takes a
 limited number of comparisons."""
 
 
-def executor_commits(round_: Round, busy: frozenset[TenantId]) -> Iterator[Commit]:
-    """Commits that bring the executor plans in line with the epochs, one per tenant and host.
+def executor_commit(round_: Round, worker: WorkerId, tenant: TenantId) -> Commit | None:
+    """The commit that brings a tenant's executor plans on a host in line with its epochs."""
+    for kind in ExecutorKind:
+        if worker in round_.view.workers:
+            wants_cold = kind is ExecutorKind.COLD and worker in cold_hosts(round_.view, tenant)
+            commit = _on_live_host(round_, worker, tenant, kind, wants_cold=wants_cold)
+        else:
+            commit = _on_lost_host(round_, worker, tenant, kind)
+        if commit is not None:
+            return commit  # one at a time: both kinds take the next number
+    return None
 
-    Tenants in `busy` have commits of their own in this round and are left for the next.
-    """
-    cold = cold_hosts(round_.view)
-    for worker, tenant in _places(round_.view, cold):
-        if tenant in busy:
+
+def first_cold_commits(round_: Round, tenant: TenantId) -> Iterator[Commit]:
+    """Commits for the tenant's cold executors on hosts where it has neither plans nor shards."""
+    view = round_.view
+    for worker in cold_hosts(view, tenant):
+        if view.names(ExecutorPlan, worker, tenant) or view.names(
+            PLACEMENTS_BY_HOST, worker, tenant
+        ):
             continue
-        for kind in ExecutorKind:
-            if worker in round_.view.workers:
-                wants_cold = worker in cold.get(tenant, ())
-                commit = _on_live_host(round_, worker, tenant, kind, wants_cold=wants_cold)
-            else:
-                commit = _on_lost_host(round_, worker, tenant, kind)
-            if commit is not None:
-                yield commit
-                break  # both take the next number
-
-
-def _places(view: ClusterView, cold: Mapping[TenantId, tuple[WorkerId, ...]]) -> list[Place]:
-    places: set[Place] = {(plan.worker, plan.tenant) for plan in view.records(ExecutorPlan)}
-    for placement in view.records(Placement):
-        places.update((w, placement.tenant) for _, workers in placement.hosts for w in workers)
-    places.update((worker, tenant) for tenant, workers in cold.items() for worker in workers)
-    return sorted(places)
+        commit = executor_commit(round_, worker, tenant)
+        if commit is not None:
+            yield commit
 
 
 def desired_attachments(view: ClusterView, worker: WorkerId, tenant: TenantId) -> set[Attachment]:
@@ -95,7 +92,7 @@ def desired_attachments(view: ClusterView, worker: WorkerId, tenant: TenantId) -
         if placement is None:
             continue
         here = shards_on(placement, worker)
-        if all(is_ready_on(view, worker, shard_id) for shard_id in here):
+        if here <= view.ready_shards(worker):
             desired |= attachments_of(epoch, here)
         else:
             desired |= _attached_before(view, worker, epoch, here)
@@ -107,7 +104,7 @@ def _attached_before(
 ) -> frozenset[Attachment]:
     placed = attachments_of(epoch, here)
     for plan in reversed(view.plans_on(worker, epoch.tenant)):
-        attached = placed & frozenset(plan.attachments)
+        attached = placed & plan.attached
         if attached:
             kept = frozenset(a for a in attached if not _is_damaged(view, worker, a.shard_id))
             # Files that a restarted host has still to check are only waited for.
@@ -162,7 +159,7 @@ def _keeper(
     matching = [
         plan
         for plan in plans
-        if set(plan.attachments) == desired
+        if plan.attached == desired
         and _born_with(plan.quota, plan.kind) == _born_with(quota, plan.kind)
     ]
     running = [plan for plan in matching if is_up(view, plan)]
@@ -191,11 +188,11 @@ def _is_coming_up(round_: Round, plan: ExecutorPlan, desired: set[Attachment]) -
     if executor is not None and executor.state is ExecutorState.READY:
         return False
     patience = round_.settings.validate_seconds / 4
-    for dataset, number in {(a.dataset, a.epoch) for a in desired - set(plan.attachments)}:
+    for dataset, number in {(a.dataset, a.epoch) for a in desired - plan.attached}:
         dataset_id = DatasetId(plan.tenant, dataset)
         epoch = view.epoch(dataset_id, number)
         is_waiting = epoch is not None and epoch.state is EpochState.VALIDATING
-        if is_waiting and round_.ages.of(epoch_path(dataset_id, number)) > patience:
+        if is_waiting and round_.ages.exceeds(epoch_path(dataset_id, number), patience):
             return False
     return all(_may_attach(view, plan, attachment) for attachment in plan.attachments)
 
@@ -218,11 +215,7 @@ def _next_plan(
     kind: ExecutorKind,
 ) -> ExecutorPlan:
     used = [p.generation for other in ExecutorKind for p in view.plans_on(worker, tenant, other)]
-    used += [
-        executor.generation
-        for executor in view.records(Executor)
-        if executor.worker == worker and executor.tenant == tenant
-    ]
+    used += [executor.generation for executor in view.records(Executor, worker, tenant)]
     attachments = tuple(sorted(desired))
     return ExecutorPlan(
         worker=worker,
@@ -264,7 +257,7 @@ def _is_spare(
     epoch = view.epoch(dataset, attachment.epoch)
     if epoch is None or epoch.state not in (EpochState.READY, EpochState.RETIRING):
         return True
-    if any(attachment in other.attachments for other in others):
+    if any(attachment in other.attached for other in others):
         return True
     if plan.kind is ExecutorKind.COLD:
         return is_spare_cold(view, plan, attachment, is_replaced=keeper is None)

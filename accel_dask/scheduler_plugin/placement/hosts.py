@@ -6,7 +6,10 @@ is given to another one, or, where no host has room, kept for its return.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+import heapq
+from collections.abc import Iterable, Iterator, Sequence
+from itertools import islice
+from typing import Final
 
 from accel_dask.errors import QuotaExceeded
 from accel_dask.model.cluster import ClusterView
@@ -19,6 +22,9 @@ from accel_dask.scheduler_plugin.placement.budget import Ledger, ways_to_hold_le
 
 Hosts = tuple[tuple[ShardId, tuple[WorkerId, ...]], ...]
 """The hosts of each shard, as in `Placement.hosts`."""
+
+_MAX_TOLD: Final = 8
+"""Hosts whose shortage an error tells."""
 
 
 def place(
@@ -62,11 +68,11 @@ def _together(
         for worker in _in_order(w for shard_id in shard_ids for w in before.get(shard_id, ()))
         if all(worker in before.get(shard_id, ()) for shard_id in shard_ids)
     )
-    chosen = [worker for worker in named if worker in ledger.hosts]
+    chosen = [worker for worker in named if worker in view.workers]
     wanted = min(dataset.replicas, len(ledger.hosts))
-    for worker, is_fixed in _together_candidates(view, ledger, dataset):
-        if len(chosen) >= wanted:
-            break
+    candidates = _together_candidates(view, ledger, dataset)
+    while len(chosen) < wanted and (candidate := next(candidates, None)):
+        worker, is_fixed = candidate
         if worker in chosen:
             continue
         shortage = ledger.shortage(worker, shard_ids)
@@ -82,7 +88,7 @@ def _together(
 
 def _together_candidates(
     view: ClusterView, ledger: Ledger, dataset: Dataset
-) -> list[tuple[WorkerId, bool]]:
+) -> Iterator[tuple[WorkerId, bool]]:
     """Live hosts, best first, and whether the choice is forced by another dataset.
 
     The order is the same for every dataset of the group, so that they meet: most datasets of
@@ -92,12 +98,10 @@ def _together_candidates(
     members: dict[WorkerId, set[ShardId]] = {}
     group: set[ShardId] = set()
     for placement in _group(view, dataset.tenant):
-        for shard_id, workers in placement.hosts:
-            if workers:
-                group.add(shard_id)
-            for worker in workers:
-                datasets.setdefault(worker, set()).add(placement.dataset_id)
-                members.setdefault(worker, set()).add(shard_id)
+        for worker, shard_ids in placement.by_host.items():
+            group.update(shard_ids)
+            datasets.setdefault(worker, set()).add(placement.dataset_id)
+            members.setdefault(worker, set()).update(shard_ids)
 
     def rank(worker: WorkerId) -> tuple[int, int, bool, int, WorkerId]:
         return (
@@ -108,20 +112,27 @@ def _together_candidates(
             worker,
         )
 
-    return [
-        (worker, bool(datasets.get(worker, set()) - {dataset.dataset_id}))
-        for worker in sorted(ledger.hosts, key=rank)
-    ]
+    for worker in sorted((worker for worker in datasets if worker in view.workers), key=rank):
+        yield worker, bool(datasets[worker] - {dataset.dataset_id})
+    # The same order goes on, but of a thousand hosts only the first are asked for a shortage.
+    short = []
+    for _, worker in sorted(
+        (-ledger.host_free_bytes(w), w) for w in ledger.hosts if w not in datasets
+    ):
+        if ledger.shortage(worker, group):
+            short.append(worker)
+        else:
+            yield worker, False
+    yield from ((worker, False) for worker in short)
 
 
 def _group(view: ClusterView, tenant: TenantId) -> Iterable[Placement]:
     """Placements of the tenant's TOGETHER datasets that stay: not those of retiring epochs."""
-    for placement in view.records(Placement):
+    for placement in view.records(Placement, tenant):
         dataset = view.dataset(placement.dataset_id)
         epoch = view.epoch(placement.dataset_id, placement.epoch)
         if (
-            placement.tenant == tenant
-            and dataset is not None
+            dataset is not None
             and dataset.spread is Spread.TOGETHER
             and epoch is not None
             and epoch.state is not EpochState.RETIRING
@@ -146,20 +157,7 @@ def _spread(
         chosen[shard.shard_id] = _kept(view, ledger, shard.shard_id, before, wanted, laid)
         for worker in chosen[shard.shard_id]:
             laid[worker] += ledger.sizes[shard.shard_id]
-    for shard in order:
-        kept = chosen[shard.shard_id]
-        while len(kept) < wanted:
-            candidates = [
-                worker
-                for worker in ledger.hosts
-                if worker not in kept and not ledger.shortage(worker, (shard.shard_id,))
-            ]
-            if not candidates:
-                raise _no_room(dataset, _shortages(ledger, (shard.shard_id,), kept))
-            worker = min(candidates, key=lambda w: (laid[w], -ledger.host_free_bytes(w), w))
-            ledger.add(worker, (shard.shard_id,))
-            laid[worker] += ledger.sizes[shard.shard_id]
-            kept.append(worker)
+    _add_replicas(ledger, dataset, chosen, wanted, laid)
     # A host that is gone keeps its name in the placement, except where every host counts: then
     # it is placed on again when it is back.
     at_most = 0 if dataset.spread is Spread.EVERYWHERE else dataset.replicas
@@ -167,6 +165,34 @@ def _spread(
         shard_id: _with_absent(kept, before.get(shard_id, ()), at_most)
         for shard_id, kept in chosen.items()
     }
+
+
+def _add_replicas(
+    ledger: Ledger,
+    dataset: Dataset,
+    chosen: dict[ShardId, list[WorkerId]],
+    wanted: int,
+    laid: dict[WorkerId, int],
+) -> None:
+    """Add hosts to `chosen` until each shard has `wanted`."""
+
+    def rank(worker: WorkerId) -> tuple[int, int, WorkerId]:
+        return laid[worker], -ledger.host_free_bytes(worker), worker
+
+    heap = sorted(map(rank, ledger.hosts))
+    for shard_id, kept in chosen.items():
+        asked = []
+        while len(kept) < wanted:
+            if not heap:
+                raise _no_room(dataset, _shortages(ledger, (shard_id,), kept))
+            worker = heapq.heappop(heap)[-1]
+            asked.append(worker)
+            if worker not in kept and not ledger.shortage(worker, (shard_id,)):
+                ledger.add(worker, (shard_id,))
+                laid[worker] += ledger.sizes[shard_id]
+                kept.append(worker)
+        for worker in asked:
+            heapq.heappush(heap, rank(worker))
 
 
 def _kept(
@@ -179,11 +205,11 @@ def _kept(
 ) -> list[WorkerId]:
     """Live hosts that keep the shard: all of its placement so far, else up to `wanted` that
     hold it for the tenant already."""
-    stay = [worker for worker in before.get(shard_id, ()) if worker in ledger.hosts]
+    stay = [worker for worker in before.get(shard_id, ()) if worker in view.workers]
     if stay:
         return stay
     ready = {replica.worker for replica in view.ready_replicas(shard_id)}
-    holding = [w for w in ledger.hosts if shard_id in ledger.of_tenant.get(w, ())]
+    holding = [w for w, held in ledger.of_tenant.items() if shard_id in held and w in laid]
     holding.sort(key=lambda w: (w not in ready, laid[w], w))
     return holding[:wanted]
 
@@ -203,7 +229,10 @@ def _in_order(workers: Iterable[WorkerId]) -> tuple[WorkerId, ...]:
 def _shortages(ledger: Ledger, shards: Iterable[ShardId], taken: Sequence[WorkerId]) -> str:
     shard_ids = tuple(shards)
     told = (ledger.shortage(w, shard_ids) for w in ledger.hosts if w not in taken)
-    return "; ".join(text for text in told if text)
+    first = list(islice(filter(None, told), _MAX_TOLD + 1))
+    if len(first) > _MAX_TOLD:
+        first[-1] = "other hosts have no room either"
+    return "; ".join(first)
 
 
 def _no_room(dataset: Dataset, shortages: str) -> QuotaExceeded:

@@ -9,9 +9,11 @@ from accel_dask.model.cluster import ClusterView
 from accel_dask.model.counted import counted
 from accel_dask.model.datasets.dataset import Dataset, Spread
 from accel_dask.model.datasets.epoch import Epoch, EpochState, ShardSummary
-from accel_dask.model.ids import ShardId
+from accel_dask.model.ids import ShardId, WorkerId
+from accel_dask.model.member import Worker
 from accel_dask.model.serving.placement import Placement
 from accel_dask.model.serving.replica import Replica
+from accel_dask.model.views.view import derived
 from accel_dask.scheduler_plugin.placement.budget import Ledger, mib, ways_to_hold_less
 
 
@@ -59,22 +61,22 @@ def admit(view: ClusterView, dataset: Dataset, shards: Sequence[ShardSummary]) -
 def memory_is_coming_back(view: ClusterView, dataset: Dataset) -> bool:
     """Whether memory will be free soon by itself: an epoch of the tenant retires, or shard
     files that nothing wants are still being removed."""
-    for epoch in view.records(Epoch):
-        if epoch.state is EpochState.RETIRING and epoch.tenant == dataset.tenant:
-            return True
-    return any(
-        replica.file_bytes > 0
-        and replica.worker in view.workers
-        and replica.shard_id not in view.wanted_shards.get(replica.worker, frozenset())
-        for replica in view.records(Replica)
-    )
+    if any(epoch.state is EpochState.RETIRING for epoch in view.records(Epoch, dataset.tenant)):
+        return True
+    return any(_has_unwanted_files(view, worker) for worker in view.workers)
+
+
+@derived(Worker)
+def _has_unwanted_files(view: ClusterView, worker: WorkerId, /) -> bool:
+    wanted = view.wanted_shards.get(worker, frozenset())
+    return any(r.file_bytes > 0 and r.shard_id not in wanted for r in view.records(Replica, worker))
 
 
 def _held_together(view: ClusterView, dataset: Dataset) -> set[ShardId]:
     """Shards of the tenant's TOGETHER datasets: they are on the same hosts."""
     held: set[ShardId] = set()
-    for placement in view.records(Placement):
+    for placement in view.records(Placement, dataset.tenant):
         other = view.dataset(placement.dataset_id)
-        if placement.tenant == dataset.tenant and other and other.spread is Spread.TOGETHER:
+        if other and other.spread is Spread.TOGETHER:
             held.update(shard_id for shard_id, workers in placement.hosts if workers)
     return held

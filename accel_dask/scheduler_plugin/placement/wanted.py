@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, replace
+from itertools import chain
 
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.datasets.epoch import Epoch, EpochState
 from accel_dask.model.ids import DatasetId, EpochNumber, ShardId, TenantId, WorkerId
 from accel_dask.model.serving.placement import Placement
 from accel_dask.model.serving.replica import Replica, ReplicaState, replica_path
+from accel_dask.model.views.incremental import Incremental
 from accel_dask.scheduler_plugin.placement.budget import Ledger
 from accel_dask.scheduler_plugin.round import is_declared, missing_pairs
 
@@ -45,26 +47,47 @@ def wanted_loads(view: ClusterView) -> tuple[WantedLoad, ...]:
     Where tenants share a shard it may take what the one with the most room has left: the least
     one's budget must not fail the others' epochs.
     """
+    return WantedLoads().of(view)
+
+
+class WantedLoads:
+    """Gives what `wanted_loads` gives, at the cost of what has changed since the last view."""
+
+    def __init__(self) -> None:
+        self._datasets = Incremental[list[WantedLoad]]((Epoch,), depth=2)
+        self._loads: tuple[WantedLoad, ...] = ()
+
+    def of(self, view: ClusterView) -> tuple[WantedLoad, ...]:
+        if self._datasets.update(view, _of_dataset):
+            self._loads = _each_once(chain.from_iterable(self._datasets.in_order()))
+        return self._loads
+
+
+def _of_dataset(view: ClusterView, tenant: TenantId, name: str) -> list[WantedLoad] | None:
+    dataset = DatasetId(tenant, name)
+    loads: list[WantedLoad] = []
+    for epoch in view.epochs_of(dataset) if is_declared(view, dataset) else ():
+        placement = view.placement(dataset, epoch.number)
+        if epoch.state in _LOADED_STATES and placement is not None:
+            loads += _loads_of(view, epoch, placement)
+    return loads or None
+
+
+def _each_once(loads: Iterable[WantedLoad]) -> tuple[WantedLoad, ...]:
     by_tenant: dict[TenantId, list[WantedLoad]] = {}
     wanted: dict[tuple[WorkerId, ShardId], tuple[TenantId, int]] = {}
-    for epoch in view.records(Epoch):
-        if epoch.state not in _LOADED_STATES or not is_declared(view, epoch.dataset_id):
+    for load in loads:
+        slot, tenant = (load.worker, load.shard_id), load.dataset_id.tenant
+        first = wanted.get(slot)
+        if first is None:
+            queue = by_tenant.setdefault(tenant, [])
+            wanted[slot] = (tenant, len(queue))
+            queue.append(load)
             continue
-        placement = view.placement(epoch.dataset_id, epoch.number)
-        if placement is None:
-            continue
-        for load in _loads_of(view, epoch, placement):
-            slot = (load.worker, load.shard_id)
-            first = wanted.get(slot)
-            if first is None:
-                loads = by_tenant.setdefault(epoch.tenant, [])
-                wanted[slot] = (epoch.tenant, len(loads))
-                loads.append(load)
-                continue
-            owner, index = first
-            known = by_tenant[owner][index]
-            if owner != epoch.tenant and load.max_file_bytes > known.max_file_bytes:
-                by_tenant[owner][index] = replace(known, max_file_bytes=load.max_file_bytes)
+        owner, index = first
+        known = by_tenant[owner][index]
+        if owner != tenant and load.max_file_bytes > known.max_file_bytes:
+            by_tenant[owner][index] = replace(known, max_file_bytes=load.max_file_bytes)
     return tuple(_in_turn(list(by_tenant.values())))
 
 

@@ -12,7 +12,7 @@ from typing import Any
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.datasets.dataset import Dataset, PublishRequest
 from accel_dask.model.datasets.epoch import Epoch
-from accel_dask.model.guarantees import shard_sizes
+from accel_dask.model.guarantees import promises_of
 from accel_dask.model.member import Gateway, Worker
 from accel_dask.model.memory_limits import cold_limit_bytes, executor_limit_bytes
 from accel_dask.model.routing import DatasetRoute, build_routing
@@ -186,7 +186,7 @@ def _request(view: ClusterView, request: PublishRequest, now_ns: int) -> Row:
 def _executor(view: ClusterView, plan: ExecutorPlan) -> Row:
     executor: Executor | None = executor_of(view, plan)
     shards = {attachment.shard_id for attachment in plan.attachments}
-    sizes = shard_sizes(view)
+    sizes = promises_of(view, plan.worker).files
     is_cold = plan.kind is ExecutorKind.COLD
     shard_bytes = 0 if is_cold else sum(sizes.get(shard, 0) for shard in shards)
     tenant = view.tenant(plan.tenant)
@@ -212,8 +212,8 @@ def _executor(view: ClusterView, plan: ExecutorPlan) -> Row:
 
 
 def _host(view: ClusterView, worker: Worker) -> Row:
-    replicas = [r for r in view.records(Replica) if r.worker == worker.worker]
-    executors = [e for e in view.records(Executor) if e.worker == worker.worker]
+    replicas = list(view.records(Replica, worker.worker))
+    executors = list(view.records(Executor, worker.worker))
     return {
         "host": worker.worker,
         "address": worker.host,

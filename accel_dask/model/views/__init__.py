@@ -1,0 +1,1 @@
+"""What makes a change cost as much as it touches, in a cluster of any size. Entry: `view`."""

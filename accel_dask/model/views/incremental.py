@@ -1,0 +1,124 @@
+"""Results of one decision for many subjects, of which only those are made again that may differ."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Iterable
+from typing import Any, Final, Generic, TypeVar
+
+from accel_dask.model.ids import Path
+from accel_dask.model.views.tree import differences, prefixes
+from accel_dask.model.views.view import Address, Index, Reads, View, head_of
+
+V = TypeVar("V")
+W = TypeVar("W", bound=View)
+
+
+class Incremental(Generic[V]):
+    """A subject is the first `depth` names of a path in one of `sources`, such as a tenant and a
+    dataset. It is decided again when something that its last decision read has changed, or when
+    the time has come that it named by `View.expire`. For one thread at a time."""
+
+    def __init__(self, sources: Iterable[type | Index[Any, Any]], depth: int) -> None:
+        self._sources = tuple(map(head_of, sources))
+        self._depth = depth
+        self.results: Final[dict[Path, V]] = {}
+        """The results that are not None."""
+        self.decided = 0
+        """Decisions made so far."""
+        self._roots: dict[object, Any] = {}
+        """Each kind and index that was read, as in the last view."""
+        self._own = set(self._sources)
+        """Where subjects read under their own names. Most reads are such; they need no entry."""
+        self._read: dict[Path, tuple[Address, ...]] = {}
+        self._readers: dict[Address, set[Path]] = {}
+        self._deadlines: dict[Path, float] = {}
+        self._earliest = math.inf
+        self._stale: set[Path] = set()
+
+    def update(
+        self, view: W, decide: Callable[..., V | None], now: float = 0.0
+    ) -> dict[Path, V | None]:
+        """Call `decide(view, *subject)` for the stale subjects, in their order; the results that
+        have changed. If it raises, all of them stay stale."""
+        if not self.follow(view, now):
+            return {}
+        changed: dict[Path, V | None] = {}
+        unsettled = set()
+        for subject in sorted(self._stale):
+            reads, result = Reads(), None
+            if any(view.read((source, *subject)) is not None for source in self._sources):
+                self.decided += 1
+                result = decide(view.tracked(reads), *subject)
+            if reads.until <= now:
+                unsettled.add(subject)
+                reads = Reads()
+            self._note(view, subject, reads)
+            if result != self.results.get(subject):
+                changed[subject] = result
+        self._stale = unsettled
+        for subject, result in changed.items():
+            if result is None:
+                del self.results[subject]
+            else:
+                self.results[subject] = result
+        return changed
+
+    def in_order(self) -> list[V]:
+        """`results` in order of their subjects."""
+        return [self.results[subject] for subject in sorted(self.results)]
+
+    def follow(self, view: View, now: float = 0.0) -> bool:
+        """Find the subjects that are stale in `view` at `now`; whether there are any."""
+        if not self._roots:
+            self._roots = {source: view.read((source,)) for source in self._sources}
+            self._stale.update(*(prefixes(root, self._depth) for root in self._roots.values()))
+        for head, old in self._roots.items():
+            new = view.read((head,))
+            if new is not old:
+                self._touch_changed(head, old, new)
+                self._roots[head] = new
+        if self._earliest <= now:
+            self._stale.update(s for s, deadline in self._deadlines.items() if deadline <= now)
+            self._earliest = min((d for d in self._deadlines.values() if d > now), default=math.inf)
+        return bool(self._stale)
+
+    def touch(self, address: Address) -> None:
+        """Make the readers of `address` stale. A fact from outside the view has an address at which
+        there is no record: its readers read that, and its owner touches it."""
+        self._stale.update(self._readers.get(address, ()))
+        if address[0] in self._own and len(address) == self._depth + 1:
+            self._stale.add(address[1:])
+
+    def _touch_changed(self, head: object, old: Any, new: Any) -> None:
+        paths = (path for path, _, _ in differences(old, new))
+        for prefix in {path[:length] for path in paths for length in range(len(path) + 1)}:
+            self.touch((head, *prefix))
+
+    def _note(self, view: View, subject: Path, reads: Reads) -> None:
+        foreign = []
+        for address in reads.seen:
+            head = address[0]
+            if head not in self._roots:
+                self._roots[head] = view.read((head,))
+            if address[1 : self._depth + 1] == subject:
+                self._own.add(head)
+            else:
+                foreign.append(address)
+        self._subscribe(subject, tuple(foreign))
+        self._deadlines.pop(subject, None)
+        if reads.until < math.inf:
+            self._deadlines[subject] = reads.until
+            self._earliest = min(self._earliest, reads.until)
+
+    def _subscribe(self, subject: Path, addresses: tuple[Address, ...]) -> None:
+        if self._read.get(subject, ()) == addresses:
+            return
+        for address in self._read.pop(subject, ()):
+            self._readers[address].remove(subject)
+            if not self._readers[address]:
+                del self._readers[address]
+        for address in addresses:
+            self._readers.setdefault(address, set()).add(subject)
+        if addresses:
+            self._read[subject] = addresses

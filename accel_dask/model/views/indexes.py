@@ -1,0 +1,43 @@
+"""The indexes that several decisions share."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Final
+
+from accel_dask.model.ids import Path, ShardId
+from accel_dask.model.serving.executor import Executor, ExecutorKind, ExecutorPlan
+from accel_dask.model.serving.placement import Placement
+from accel_dask.model.serving.replica import Replica
+from accel_dask.model.views.view import Index
+
+_BUCKETS: Final = tuple(map(str, range(256)))
+
+
+def bucket_of(shard_id: ShardId) -> Path:
+    """Where `REPLICAS_BY_SHARD` has a shard, among others. A change copies the nodes above it, so
+    no node may have a million children."""
+    number = hash(shard_id)
+    return _BUCKETS[number & 255], _BUCKETS[number >> 8 & 255]
+
+
+def _by_tenant(record: Executor | ExecutorPlan) -> Path:
+    return record.tenant, record.worker, record.path[-1]
+
+
+REPLICAS_BY_SHARD: Final = Index(
+    Replica, lambda r: {(*bucket_of(r.shard_id), f"{r.shard_id}/{r.worker}"): r}
+)
+PLACEMENTS_BY_HOST: Final = Index(
+    Placement, lambda p: {(worker, p.tenant, f"{p.dataset}@{p.epoch}"): p for worker in p.by_host}
+)
+"""By host, then tenant."""
+PLANS_BY_TENANT: Final = Index(ExecutorPlan, lambda plan: {_by_tenant(plan): plan})
+"""By tenant, host and generation, as the next two."""
+COLD_PLANS_BY_TENANT: Final = Index(
+    ExecutorPlan, lambda plan: {_by_tenant(plan): plan} if plan.kind is ExecutorKind.COLD else {}
+)
+EXECUTORS_BY_TENANT: Final = Index(
+    Executor, lambda executor: {_by_tenant(executor): replace(executor, resident_bytes=0)}
+)
+"""Without their resident memory, which changes all the time and decides nothing."""

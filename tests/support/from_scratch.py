@@ -1,0 +1,44 @@
+"""Holds what is worked out incrementally against the same worked out from scratch."""
+
+from __future__ import annotations
+
+from accel_dask.config import MasterSettings
+from accel_dask.model.cluster import ClusterView
+from accel_dask.model.commit import Commit
+from accel_dask.model.routing import Router, build_routing
+from accel_dask.scheduler_plugin.placement.wanted import WantedLoads, wanted_loads
+from accel_dask.scheduler_plugin.reconcile import Reconciler, reconcile
+from accel_dask.scheduler_plugin.round import Round
+from flightsql_gateway.routing.last_known import LastKnown
+
+
+def listed(view: ClusterView) -> ClusterView:
+    """The records of `view`, without its indexes and whatever was derived from it."""
+    return ClusterView(view.revision, {entry.record.path: entry for entry in view.under(())})
+
+
+class Followers:
+    """All that follows a cluster from view to view."""
+
+    def __init__(self) -> None:
+        self.reconciler = Reconciler()
+        self._settings: MasterSettings | None = None
+        self._wanted = WantedLoads()
+        self._router = Router()
+        self._last_known = LastKnown(lambda: 0.0)
+
+    def commits(self, round_: Round) -> tuple[Commit, ...]:
+        if round_.settings != self._settings:  # tests change them, masters do not
+            self._settings, self.reconciler = round_.settings, Reconciler()
+        return self.reconciler.commits(round_)
+
+    def checked_commits(self, round_: Round) -> tuple[Commit, ...]:
+        """The round's commits, after commits, loads and routes were compared."""
+        view, scratch = round_.view, listed(round_.view)
+        commits = self.commits(round_)
+        expected = reconcile(round_.on(scratch))
+        assert commits == expected, ([c.because for c in commits], [c.because for c in expected])
+        assert self._wanted.of(view) == wanted_loads(scratch)
+        lost = self._last_known.follow(view)
+        assert vars(self._router.table(view, lost)) == vars(build_routing(scratch, lost))
+        return commits
