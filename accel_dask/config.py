@@ -100,9 +100,6 @@ class HostSettings:
     """Memory of DuckDB in one loader."""
     load_stall_seconds: float = 300.0
     """A load that neither computes nor writes for so long, as where its source hangs, is ended."""
-    load_patience_seconds: float = 5.0
-    """Loads run on the CPU that others leave. One that was kept waiting for so long competes as any
-    other process does until it has made up for it; 0: never."""
     drain_seconds: float = 30.0
     """A replaced executor ends when its last query has, or after this."""
     enforcement: str = "auto"

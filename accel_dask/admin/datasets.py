@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import time
 from collections.abc import Callable, Sequence
 from dataclasses import replace
@@ -98,8 +99,7 @@ def check_dataset(view: ClusterView, dataset: Dataset) -> None:
         )
     if dataset.hot_shards is not None and dataset.hot_shards < 0:
         raise ConfigError(f"dataset {dataset.dataset_id}: hot_shards must be 0 or more")
-    if dataset.poll_seconds < 0:
-        raise ConfigError(f"dataset {dataset.dataset_id}: poll_seconds must be 0 (never) or more")
+    _check_times(dataset)
     was = view.dataset(dataset.dataset_id)
     if was is None or was.source != dataset.source:  # one from before must not be stuck in a hold
         check_no_plain_secret(dataset)
@@ -115,6 +115,16 @@ def check_dataset(view: ClusterView, dataset: Dataset) -> None:
                 f"dataset {dataset.dataset_id}: there is {other.dataset_id} already, and SQL does "
                 "not tell them apart; choose another name"
             )
+
+
+def _check_times(dataset: Dataset) -> None:
+    if not 0 <= dataset.poll_seconds < math.inf:
+        raise ConfigError(f"dataset {dataset.dataset_id}: poll_seconds must be 0 (never) or more")
+    if not 0 < dataset.max_staleness_seconds < math.inf:
+        raise ConfigError(
+            f"dataset {dataset.dataset_id}: max_staleness must be a time above 0, such as 30s or "
+            f"2h, not {dataset.max_staleness_seconds:g}"
+        )
 
 
 def _check_fallback(dataset: Dataset) -> None:

@@ -15,7 +15,7 @@ from accel_dask.scheduler_plugin.pages import dashboard
 from accel_dask.scheduler_plugin.pages.web_guard import check_guarded, guard_pages
 from accel_dask.scheduler_plugin.plugin import AccelSchedulerPlugin, end_scheduler
 from accel_dask.system.logs import log_beside_dask
-from accel_dask.system.priority import end_quickly, lower_priority
+from accel_dask.system.priority import end_quickly, stay_behind_queries
 
 logger = logging.getLogger(__name__)
 
@@ -43,4 +43,4 @@ def dask_setup(scheduler: Any) -> None:
     dashboard.add_tab(scheduler)
     end_quickly()
     # No query waits for the master.
-    scheduler.add_plugin(AccelSchedulerPlugin(on_opened=lower_priority))
+    scheduler.add_plugin(AccelSchedulerPlugin(on_opened=stay_behind_queries))

@@ -32,9 +32,10 @@ from accel_dask.store.base import StateStore
 from accel_dask.store.connect import open_store
 from accel_dask.system.interruptible import begin
 from accel_dask.system.logs import log_beside_dask
-from accel_dask.system.priority import lower_priority
+from accel_dask.system.priority import stay_behind_queries
 from accel_dask.worker_plugin.agent.agent import HostAgent
 from accel_dask.worker_plugin.enforcement.enforcer import Enforcement, make_enforcer
+from accel_dask.worker_plugin.enforcement.find_cgroups import weigh_agent
 from accel_dask.worker_plugin.executors.pool import ExecutorHost
 from accel_dask.worker_plugin.loader.shard_dir import ShardDir, default_shard_dir, is_memory_fs
 
@@ -87,7 +88,7 @@ class _Host:
         self.agent.start()
         thread = self._executors.starting_thread
         if self._steps_back and thread is not None:
-            lower_priority(spared=(thread,))  # executors inherit its nice value
+            stay_behind_queries((thread,), weigh_agent)  # executors inherit its nice value
 
     def stop(self) -> None:
         try:
@@ -155,7 +156,6 @@ def _build_host(nanny: HostNanny) -> _Host:
         enforcement=settings.host.enforcement,
         policy=settings.host.cpu_policy,
         parent=settings.host.cgroup,
-        load_patience_seconds=settings.host.load_patience_seconds,
     )
     record = _worker_record(worker, settings.host, shard_dir, enforcer.describe())
     agent = HostAgent(store, settings.host, record, shard_dir, executors, enforcer)

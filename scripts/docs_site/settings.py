@@ -37,6 +37,7 @@ def dataset_settings() -> str:
     )
     texts = attribute_texts(code.Dataset)
     texts["poll"] = texts["poll_seconds"]
+    texts["max_staleness"] = texts["max_staleness_seconds"]
     return entries(
         (named(name, f"dataset-{name}", _told(default)), texts[name])
         for name, default in code.settings_of(declared).items()

@@ -24,6 +24,7 @@ from free_ports import free_port
 from simulated_world import make_dataset
 from store_support import etcd_members
 from tornado.websocket import websocket_connect
+from waiting import wait_until
 
 from accel_dask.config import StoreSettings
 from accel_dask.model.cluster import ClusterView
@@ -32,7 +33,7 @@ from accel_dask.model.tenant import Tenant
 from accel_dask.store.etcd.store import EtcdStore
 from accel_dask.store.mirror import Mirror
 from accel_dask.store.records import put_record
-from accel_dask.system.priority import BEHIND_QUERIES
+from accel_dask.system.priority import nice_behind
 
 pytestmark = pytest.mark.cluster
 
@@ -151,8 +152,8 @@ def test_the_page_its_tab_its_plot_and_its_metrics_are_there(master: MasterProce
 
 def test_the_master_lets_queries_go_first(master: MasterProcess) -> None:
     assert master.process is not None
-    found = os.getpriority(os.PRIO_PROCESS, master.process.pid)
-    assert found == max(os.getpriority(os.PRIO_PROCESS, 0), BEHIND_QUERIES)
+    pid, behind = master.process.pid, max(os.getpriority(os.PRIO_PROCESS, 0), nice_behind())
+    wait_until(lambda: os.getpriority(os.PRIO_PROCESS, pid) == behind)  # it competes if starved
 
 
 def test_the_webhook_writes_a_request_and_refuses_nonsense(

@@ -2,13 +2,24 @@
 
 from __future__ import annotations
 
+import os
 import subprocess
 import sys
+import time
 from pathlib import Path
 
 import pytest
+from freezing import frozen
+from waiting import wait_until
 
-from accel_dask.system.priority import BEHIND_QUERIES, has_autogroups, lower_priority
+from accel_dask.system.priority import (
+    BEHIND_FOR_GOOD,
+    BEHIND_QUERIES,
+    has_autogroups,
+    lower_priority,
+    may_lower,
+    nice_behind,
+)
 
 _TELL = """
 import os, threading
@@ -58,7 +69,7 @@ def own_autogroup() -> str:
 def test_all_threads_step_back_but_the_spared_one_and_those_that_it_starts() -> None:
     threads, autogroup = told_by_a_process(leads_a_session=True)
     before, main, there, spared, *later = (int(found) for found in threads.split())
-    behind = max(before, BEHIND_QUERIES)
+    behind = max(before, nice_behind())
     assert (main, there, spared) == (behind, behind, before)
     assert later == [before, behind]
     assert not has_autogroups() or autogroup.endswith(f" nice {BEHIND_QUERIES}")
@@ -99,28 +110,42 @@ if {is_quick}: end_quickly()
     assert done.stdout == (b"" if is_quick else b"collected")
 
 
-@pytest.mark.skipif(not has_autogroups(), reason="sessions do not compete on this kernel")
-def test_a_loader_without_a_control_group_competes_once_it_has_waited_for_long() -> None:
+@pytest.mark.skipif(not may_lower(), reason="no nice value can be taken back here")
+def test_a_process_that_is_starved_competes_for_a_while() -> None:
     code = """
-import time
-from pathlib import Path
-from accel_dask.worker_plugin.enforcement.step_back import lose_patience, step_back
-
-def nice():
-    return int(Path("/proc/self/autogroup").read_text().split()[-1])
-
-step_back(())
-before, until = nice(), time.monotonic() + 30
-lose_patience(0.1)
-while nice() == before and time.monotonic() < until:
-    time.sleep(0.05)
-print(before, nice())
+import sys
+from accel_dask.system import priority
+priority._COMPETE_SECONDS = 0.5
+priority._STARVED_SECONDS = 0.3
+priority.stay_behind_queries()
+print(flush=True)
+sys.stdin.read()
 """
-    done = subprocess.run(
-        [sys.executable, "-c", code],
-        capture_output=True,
-        text=True,
-        check=True,
-        start_new_session=True,
-    )
-    assert done.stdout.split() == [str(BEHIND_QUERIES), "0"]
+    usual = os.getpriority(os.PRIO_PROCESS, 0)
+    with subprocess.Popen(
+        [sys.executable, "-c", code], stdin=subprocess.PIPE, stdout=subprocess.PIPE
+    ) as child:
+        assert child.stdout is not None
+        child.stdout.readline()
+
+        def competes_after_a_wait() -> bool:
+            with frozen(child.pid):
+                time.sleep(0.5)  # the fault itself
+                return os.getpriority(os.PRIO_PROCESS, child.pid) == usual
+
+        wait_until(competes_after_a_wait)
+        wait_until(lambda: os.getpriority(os.PRIO_PROCESS, child.pid) >= BEHIND_QUERIES)
+
+
+def test_threads_that_could_not_come_back_keep_half_of_their_weight() -> None:
+    code = """
+import os, resource
+from accel_dask.system.priority import lower_priority
+resource.setrlimit(resource.RLIMIT_NICE, (0, 0))
+if os.geteuid() == 0:
+    os.setuid(65534)
+lower_priority()
+print(os.getpriority(os.PRIO_PROCESS, 0))
+"""
+    done = subprocess.run([sys.executable, "-c", code], capture_output=True, check=True)
+    assert int(done.stdout) == max(BEHIND_FOR_GOOD, os.getpriority(os.PRIO_PROCESS, 0))

@@ -665,7 +665,6 @@ def test_a_load_is_recorded_from_start_to_end(site: Site, loader: PlayedLoader) 
     assert order.shard_dir == str(site.shard_dir.path)
     assert order.spill_dir == site.settings.spill_dir
     assert order.memory_bytes == site.settings.loader_memory_bytes
-    assert order.patience_seconds == site.settings.load_patience_seconds
     assert site.replica(shard_id).state is ReplicaState.LOADING  # type: ignore[union-attr]
     assert agent.inventory()["loads"] == [shard_id]
     manifest = loader.end()

@@ -48,7 +48,7 @@ from accel_dask.store.connect import open_store
 from accel_dask.store.etcd.server import EmbeddedEtcd
 from accel_dask.store.mirror import Mirror
 from accel_dask.store.records import delete_record, ensure_meta, put_record
-from accel_dask.system.priority import BEHIND_QUERIES
+from accel_dask.system.priority import nice_behind
 from accel_dask.worker_plugin.preload_worker import run_load
 
 pytestmark = pytest.mark.cluster
@@ -462,7 +462,8 @@ def test_the_host_agent_lets_queries_go_first(site: Site, acme: Staged) -> None:
     os.kill(before.pid, signal.SIGKILL)
     wait_for("another executor", lambda: (e := acme.executor()) is not None and e.pid != before.pid)
     own = os.getpriority(os.PRIO_PROCESS, 0)
-    assert psutil.Process(site.nanny.pid).nice() == max(own, BEHIND_QUERIES)
+    nanny = psutil.Process(site.nanny.pid)  # it competes while it is starved
+    wait_for("the agent's low weight", lambda: nanny.nice() == max(own, nice_behind()))
     assert psutil.Process(acme.ready_executor().pid).nice() == own
 
 

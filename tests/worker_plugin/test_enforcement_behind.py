@@ -2,35 +2,43 @@
 
 from __future__ import annotations
 
+from pathlib import Path
+
 import pytest
 
+from accel_dask.model.ids import TenantId
 from accel_dask.worker_plugin.enforcement import background_groups
 from accel_dask.worker_plugin.enforcement.background_groups import (
-    IMPATIENT_WEIGHT,
-    LEAST_CORES,
-    WEIGHT,
+    DASK_WORKER,
+    LOADERS,
     BehindQueries,
 )
 from accel_dask.worker_plugin.enforcement.cgroups import CgroupV1Tree
+from accel_dask.worker_plugin.enforcement.confinement import Confinement, Role
+from accel_dask.worker_plugin.enforcement.cpu_shares import FULL_WEIGHT
+from accel_dask.worker_plugin.enforcement.find_cgroups import weigh_agent
 from accel_dask.worker_plugin.enforcement.group_cpu import GroupCpu
-from accel_dask.worker_plugin.enforcement.patience import LOADER_CORES, Patience
+from accel_dask.worker_plugin.enforcement.pace import (
+    LEAST_CORES,
+    LOAD_CORES,
+    LOW_WEIGHT,
+    USUAL_WEIGHT,
+    Pace,
+)
 
 TICK = 0.1
 
 
 class KernelTree(CgroupV1Tree):
-    """Two loaders in a group; what it was told."""
+    """Remembers what it was told; process 1 is in every group."""
 
     def __init__(self) -> None:
         super().__init__({})
         self.is_idle: dict[str, bool] = {}
         self.weights: dict[str, int] = {}
 
-    def groups(self, path: str = "") -> tuple[str, ...]:
-        return ("one", "two")
-
     def processes(self, path: str) -> frozenset[int]:
-        return frozenset({"loaders/one": {1}, "loaders/two": {2}}.get(path, set()))
+        return frozenset({1})
 
     def set_cpu_idle(self, path: str, is_idle: bool) -> None:
         self.is_idle[path] = is_idle
@@ -41,132 +49,81 @@ class KernelTree(CgroupV1Tree):
     def set_cpu_limit(self, path: str, percent: int) -> None: ...
 
 
-def site(
-    monkeypatch: pytest.MonkeyPatch,
-    used: dict[int, float],
-    *,
-    gives_way: bool = True,
-    patience_seconds: float = 0.0,
-) -> tuple[KernelTree, BehindQueries]:
-    """`used`: seconds of CPU of each process."""
-    monkeypatch.setattr(background_groups, "cpu_seconds", used.get)
-    tree = KernelTree()
-    groups = BehindQueries(
-        tree, GroupCpu(tree), gives_way=gives_way, patience_seconds=patience_seconds
-    )
-    return tree, groups
+def loader(urgency: float, among: str = LOADERS) -> Confinement:
+    made = Confinement(None, TenantId("acme"), Role.LOAD, str(urgency), 1, among=among)
+    made.pace.urgency = urgency
+    return made
 
 
 @pytest.mark.parametrize("gives_way", [True, False])
-def test_a_group_gives_way_while_it_gets_on_and_has_its_weight_when_it_starves(
+def test_the_dask_worker_gives_way_while_it_gets_on_and_competes_when_it_starves(
     gives_way: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    used = {1: 5.0, 2: 7.0}
-    tree, groups = site(monkeypatch, used, gives_way=gives_way)
-    groups.begin("loaders", of_loaders=False)
-    assert (tree.weights, tree.is_idle) == ({"loaders": WEIGHT}, {"loaders": False})
-    groups.look(TICK)  # what they had used before is no sign of anything
-    assert not tree.is_idle["loaders"]
-    used[1] += 2 * LEAST_CORES * TICK
-    groups.look(TICK)
-    assert tree.is_idle["loaders"] == gives_way
-    tree.weights.clear()
-    used[2] += LEAST_CORES * TICK / 2
-    groups.look(TICK)
-    assert not tree.is_idle["loaders"]
-    assert tree.weights == ({"loaders": WEIGHT} if gives_way else {})
-
-
-def test_loaders_give_way_from_the_start(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    used = {1: 0.0, 2: 0.0}
-    tree, groups = site(monkeypatch, used)
-    groups.begin("loaders", of_loaders=True)
-    assert tree.is_idle["loaders"]
-    groups.look(TICK)
-    assert not tree.is_idle["loaders"], "it got nowhere"
-    groups.begin("loaders", of_loaders=True)
-    assert tree.is_idle["loaders"]
-
-
-def test_what_a_new_process_used_counts(monkeypatch: pytest.MonkeyPatch) -> None:
-    used = {1: 0.0, 2: 0.0, 3: LEAST_CORES * TICK}
-    tree, groups = site(monkeypatch, used)
-    groups.begin("loaders", of_loaders=False)
-    monkeypatch.setattr(tree, "processes", lambda path: {3} if path == "loaders/one" else set())
-    groups.look(TICK)
-    assert tree.is_idle["loaders"]
-
-
-def test_a_group_competes_while_nobody_looks(monkeypatch: pytest.MonkeyPatch) -> None:
-    used = {1: 0.0, 2: 0.0}
-    tree, groups = site(monkeypatch, used)
-    groups.begin("loaders", of_loaders=False)
-    groups.look(TICK)
-    used[1] = 1.0
-    groups.look(TICK)
-    assert tree.is_idle["loaders"]
+    used, tree = {1: 5.0}, KernelTree()
+    monkeypatch.setattr(background_groups, "cpu_seconds", used.get)
+    groups = BehindQueries(tree, GroupCpu(tree), gives_way=gives_way)
+    groups.begin_worker()
+    groups.look_at_worker(TICK)  # what it had used before is no sign of anything
+    assert (tree.weights[DASK_WORKER], tree.is_idle[DASK_WORKER]) == (USUAL_WEIGHT, False)
+    used[1] += TICK
+    groups.look_at_worker(TICK)
+    assert tree.is_idle[DASK_WORKER] == gives_way
+    assert gives_way or tree.weights[DASK_WORKER] == LOW_WEIGHT
     groups.compete()
-    assert not tree.is_idle["loaders"]
-    groups.end("loaders")
-    tree.is_idle.clear()
-    groups.look(TICK)
-    assert tree.is_idle == {}
+    assert not tree.is_idle[DASK_WORKER]
 
 
-def test_starving_loaders_compete_as_any_process_until_they_have_made_up_for_it(
-    monkeypatch: pytest.MonkeyPatch,
+def test_loaders_give_way_until_one_is_urgent_and_then_that_one_goes_first() -> None:
+    tree, young, late = KernelTree(), loader(0.0), loader(1.0)
+    groups = BehindQueries(tree, GroupCpu(tree), gives_way=True)
+    groups.weigh_loaders([young])
+    assert tree.is_idle[LOADERS]
+    groups.weigh_loaders([young, late])
+    assert (tree.weights[LOADERS], tree.is_idle[LOADERS]) == (FULL_WEIGHT, False)
+    assert tree.weights[late.path] == 10 * tree.weights[young.path]
+    groups.weigh_loaders([young])
+    assert tree.is_idle[LOADERS]
+
+
+def test_under_a_hard_limit_an_urgent_load_takes_from_its_own_tenant_alone() -> None:
+    tree, late = KernelTree(), loader(1.0, among="")
+    BehindQueries(tree, GroupCpu(tree), gives_way=True).weigh_loaders([late])
+    assert tree.weights == {late.path: Role.HOT.weight}
+
+
+def cores_beside_a_busy_tenant(urgency: float | None, cores: int) -> float:
+    pace, total = Pace(urgency), 0.0
+    for _ in range(1000):
+        share = 0.0 if pace.gives_way else pace.weight / (pace.weight + FULL_WEIGHT)
+        pace.look(share * cores * TICK, TICK)
+        total += share * cores
+    return total / 1000
+
+
+def test_a_load_gets_more_of_a_saturated_host_with_age_and_never_more_than_a_tenant() -> None:
+    got = [cores_beside_a_busy_tenant(urgency, 2) for urgency in (None, 0.0, 0.5, 1.0)]
+    assert got == pytest.approx([LEAST_CORES, LOAD_CORES, 0.75, 1.0], rel=0.05)
+
+
+def test_neither_a_long_wait_nor_a_long_run_is_remembered_for_long() -> None:
+    pace = Pace(0.0)
+    pace.look(0.0, 3600.0)
+    assert pace.is_far_behind
+    pace.look(2.0, 1.0)
+    assert pace.weight == LOW_WEIGHT
+    pace.look(7200.0, 3600.0)
+    pace.look(0.0, 2.0)
+    assert pace.weight == USUAL_WEIGHT
+
+
+@pytest.mark.parametrize(("group", "weight"), [("accel-agent", "100"), ("of-others", "11")])
+def test_a_starved_agent_changes_the_weight_of_no_group_but_its_own(
+    group: str, weight: str, tmp_path: Path
 ) -> None:
-    used = {1: 0.0, 2: 0.0}
-    tree, groups = site(monkeypatch, used, patience_seconds=5.0)
-    groups.begin("loaders", of_loaders=True)
-    for _ in range(49):
-        groups.look(TICK)
-    assert tree.weights["loaders"] == WEIGHT
-    for _ in range(2):
-        groups.look(TICK)
-    assert (tree.weights["loaders"], tree.is_idle["loaders"]) == (IMPATIENT_WEIGHT, False)
-    groups.begin("loaders", of_loaders=True)
-    assert not tree.is_idle["loaders"], "another loader must not set the first one back"
-    used[1] += 2 * LOADER_CORES * 6  # of both, for longer than they have waited
-    groups.look(TICK)
-    assert tree.is_idle["loaders"]
-
-
-def test_the_dask_worker_stays_behind_however_long_it_waits(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    tree, groups = site(monkeypatch, {1: 0.0, 2: 0.0}, patience_seconds=5.0)
-    groups.begin("loaders", of_loaders=False)
-    for _ in range(200):
-        groups.look(TICK)
-    assert tree.weights["loaders"] == WEIGHT
-
-
-@pytest.mark.parametrize(
-    ("patience_seconds", "cores", "loaders", "is_over"),
-    [
-        (5.0, 0.0, 1, True),
-        (0.0, 0.0, 1, False),
-        (5.0, 0.1, 1, True),
-        (5.0, LOADER_CORES, 1, False),
-        (5.0, LOADER_CORES, 2, True),
-        (5.0, 0.0, 0, False),
-    ],
-)
-def test_patience_ends_with_waiting_for_less_than_a_loaders_share(
-    patience_seconds: float, cores: float, loaders: int, is_over: bool
-) -> None:
-    patience = Patience(patience_seconds)
-    for _ in range(200):
-        patience.look(cores * TICK, TICK, loaders)
-    assert patience.is_over == is_over
-
-
-def test_who_has_waited_long_does_not_compete_for_ever() -> None:
-    patience = Patience(5.0)
-    for _ in range(10_000):
-        patience.look(0.0, TICK)
-    patience.look(LOADER_CORES * 11, TICK)
-    assert not patience.is_over
+    for directory in ("self", group):
+        (tmp_path / directory).mkdir()
+    (tmp_path / "self/cgroup").write_text(f"0::/{group}\n")
+    (tmp_path / "self/mountinfo").write_text(f"1 1 0:1 / {tmp_path} rw - cgroup2 cgroup2 rw\n")
+    (tmp_path / group / "cpu.weight").write_text("11")
+    weigh_agent(False, tmp_path)
+    assert (tmp_path / group / "cpu.weight").read_text() == weight

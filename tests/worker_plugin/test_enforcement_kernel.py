@@ -18,8 +18,8 @@ import pytest
 
 from accel_dask.model.ids import TenantId
 from accel_dask.model.tenant import MIB, Quota
-from accel_dask.system.priority import has_autogroups
-from accel_dask.worker_plugin.enforcement import background_groups
+from accel_dask.system.priority import has_autogroups, may_lower
+from accel_dask.worker_plugin.enforcement import pace
 from accel_dask.worker_plugin.enforcement.confinement import Confinement, Role, group_of
 from accel_dask.worker_plugin.enforcement.enforcer import Enforcer, make_enforcer
 from accel_dask.worker_plugin.enforcement.find_cgroups import find_tree
@@ -199,9 +199,7 @@ def test_who_takes_more_than_its_share_is_demoted_while_another_works(enforcemen
 def test_loaders_and_the_dask_worker_give_way_while_they_get_on_and_else_compete(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(
-        background_groups, "LEAST_CORES", 0.001
-    )  # others at work here do not matter
+    monkeypatch.setattr(pace, "LEAST_CORES", 0.001)  # others at work here do not matter
     with an_enforcer("cgroup") as enforcer:
         loader = enforcer.confine(NOISY, Role.LOAD, f"{next(NUMBERS)}-test", 200 * MIB)
         worker = enforcer.confine(CALM, Role.HOT, f"{next(NUMBERS)}-test", 200 * MIB)
@@ -219,6 +217,31 @@ def test_loaders_and_the_dask_worker_give_way_while_they_get_on_and_else_compete
                 child.process.communicate()
             enforcer.release(confinement)
         wait_for("nobody is there to give way to", partial(competes, worker))
+
+
+@pytest.mark.parametrize("enforcement", ["cgroup", "nice"])
+def test_an_urgent_load_has_the_weight_of_queries(
+    enforcement: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    if enforcement == "nice" and not (has_autogroups() or may_lower()):
+        pytest.skip("no weight can be taken back here")
+    monkeypatch.setattr(pace, "LOAD_CORES", 0.001)  # others at work here do not matter
+    with an_enforcer(enforcement) as enforcer:
+        loader = enforcer.confine(NOISY, Role.LOAD, f"{next(NUMBERS)}-test", 200 * MIB)
+        child = Child(loader, threads=1)
+
+        def is_behind() -> bool:
+            return gives_way(loader) if enforcement == "cgroup" else nice_of(child) > 0
+
+        try:
+            enforcer.pace_load(loader, child.process.pid, 0.0)
+            wait_for("it gives way", is_behind)
+            enforcer.pace_load(loader, child.process.pid, 1.0)
+            wait_for("it competes", lambda: not is_behind())
+        finally:
+            child.process.kill()
+            child.process.communicate()
+        enforcer.release(loader)
 
 
 def competes(confinement: Confinement) -> bool:

@@ -107,6 +107,9 @@ def dataset_create(
             help="How often to look for new snapshots: 30, 5m; 0: never.",
         ),
     ] = "0",
+    max_staleness: Annotated[
+        str, typer.Option(help="Serve new data within this time, also on busy hosts: 30s, 1h.")
+    ] = "5m",
     cold: Annotated[
         ColdPolicy,
         typer.Option(help="May shards that are not in memory be read from the source's files?"),
@@ -146,6 +149,7 @@ def dataset_create(
         spread=spread,
         rollups=tuple(map(parse_rollup, rollup or [])),
         poll_seconds=seconds_or_duration("poll", poll),
+        max_staleness_seconds=seconds_or_duration("max_staleness", max_staleness),
         cold=cold,
         hot_shards=hot_shards,
     )
@@ -245,7 +249,7 @@ def dataset_show(
 @datasets.command(
     "set",
     epilog=examples(
-        "accel-dask dataset set acme.orders poll=60",
+        "accel-dask dataset set acme.orders poll=60 max_staleness=30s",
         'accel-dask dataset set acme.orders replicas=2 "row_filter=amount > 0" sort_by=day',
         "accel-dask dataset set acme.orders row_filter=",
     ),

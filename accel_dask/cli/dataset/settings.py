@@ -47,6 +47,7 @@ _SETTINGS: Final[Mapping[str, tuple[str, Callable[[str, str], Any]]]] = MappingP
         "spread": ("spread", _choice(Spread)),
         "shard_target_bytes": ("shard_target_bytes", size_of),
         "poll": ("poll_seconds", seconds_or_duration),
+        "max_staleness": ("max_staleness_seconds", seconds_or_duration),
         "cold": ("cold", _choice(ColdPolicy)),
         "hot_shards": ("hot_shards", lambda name, text: number_of(name, text) if text else None),
     }
@@ -54,7 +55,7 @@ _SETTINGS: Final[Mapping[str, tuple[str, Callable[[str, str], Any]]]] = MappingP
 _ELSEWHERE: Final = MappingProxyType(
     {"rollups": "dataset rollup", "fallback": "dataset fallback", "hold": "dataset hold"}
 )
-AT_ONCE: Final = frozenset({"poll"})
+AT_ONCE: Final = frozenset({"poll", "max_staleness"})
 """Settings that need no publish to take effect."""
 
 

@@ -43,7 +43,7 @@ from accel_dask.model.datasets.dataset import Dataset
 from accel_dask.model.names import did_you_mean
 from accel_dask.storage.options import storage_options
 from accel_dask.system.launch import die_with
-from accel_dask.system.priority import BEHIND_QUERIES, has_autogroups, set_nice
+from accel_dask.system.priority import stay_behind_queries
 
 logger = logging.getLogger(__name__)
 
@@ -271,7 +271,7 @@ class _Teller(threading.Thread):
         for second in itertools.count():
             time.sleep(1)
             if second == _SMALL_SECONDS:
-                set_nice(os.getpid(), BEHIND_QUERIES, autogroup=has_autogroups(), threads=True)
+                stay_behind_queries()
             self.tell(_Answer(rows=self.rows))
 
     def tell(self, answer: _Answer) -> None:

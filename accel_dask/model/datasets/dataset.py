@@ -111,6 +111,9 @@ class Dataset:
     default as many as fit."""
     poll_seconds: float = 0.0
     """How often the master looks for a new snapshot by itself; 0: only when told."""
+    max_staleness_seconds: float = 300.0
+    """Seconds within which new data is to be served, from the publish or the poll that finds it.
+    Its loads gain CPU weight as that time passes; beyond it the dataset is reported as late."""
     fallback: FallbackSpec | None = None
     """An engine that answers where memory does not; by default there is none."""
     hold: Hold | None = None

@@ -67,8 +67,6 @@ class LoadOrder:
     spill_dir: str = ""
     """Where a sort may spill: a plain directory, never the shard directory."""
     memory_bytes: int = 0
-    patience_seconds: float = 0.0
-    """`[host] load_patience_seconds`, for a loader without a control group."""
 
     def __str__(self) -> str:
         return f"shard {self.task.shard_id} of {self.tenant}.{self.dataset}@{self.epoch}"

@@ -124,7 +124,9 @@ def answer_served(round_: Round, request: PublishRequest) -> Commit | None:
 
 def _digest(dataset: Dataset) -> str:
     """A hash of what decides what an epoch holds, and where."""
-    return digest(replace(dataset, poll_seconds=0.0, fallback=None, hold=None))
+    return digest(
+        replace(dataset, poll_seconds=0.0, max_staleness_seconds=0.0, fallback=None, hold=None)
+    )
 
 
 def is_current(view: ClusterView, taken: TakenRequest) -> bool:
@@ -267,6 +269,7 @@ def refuse(
         state=EpochState.FAILED,
         replicas=epoch.replicas,
         source_version=epoch.source_version,
+        noticed_ns=_noticed_ns(round_, request),
         columns=epoch.columns,  # its fallback engine may answer for it
         names_in_snapshot=epoch.names_in_snapshot,
         row_filter=epoch.row_filter,
@@ -314,12 +317,20 @@ def _new_epoch(round_: Round, planned: PlannedPublish) -> Epoch:
         notices=notices,
         incomplete=snapshot.incomplete,
         source_version=planned.source_version,
+        noticed_ns=_noticed_ns(round_, request),
         served_before=_served_before(
             round_.view.serving_epoch(planned.dataset.dataset_id), snapshot
         ),
         publish_nonce=request.nonce,
         story=(StoryLine(at_ns=round_.now_ns, state=EpochState.LOADING, because=because),),
     )
+
+
+def _noticed_ns(round_: Round, request: PublishRequest) -> int:
+    """Trying again does not make data less stale."""
+    failed = round_.view.last_failure(request.dataset_id)
+    before = failed.noticed_ns if failed else 0
+    return min(before or request.requested_at_ns, round_.now_ns)
 
 
 def _served_before(serving: Epoch | None, snapshot: SourceSnapshot) -> tuple[ServedSnapshot, ...]:

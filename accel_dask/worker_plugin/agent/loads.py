@@ -22,6 +22,7 @@ from accel_dask.errors import AccelError, ConfigError, LoaderCrashed, LoadError,
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.commit import Unchanged
 from accel_dask.model.datasets.load_plan import LoadOrder, ShardManifest
+from accel_dask.model.freshness import urgency
 from accel_dask.model.ids import DatasetId, ShardId, WorkerId
 from accel_dask.model.memory_limits import loader_limit_bytes
 from accel_dask.model.serving.placement import Placement, placement_path
@@ -31,7 +32,7 @@ from accel_dask.system.ownership import make_own_directory
 from accel_dask.worker_plugin.agent.replicas import ReplicaRecords
 from accel_dask.worker_plugin.enforcement.confinement import Role
 from accel_dask.worker_plugin.enforcement.enforcer import Enforcer
-from accel_dask.worker_plugin.enforcement.kernel_files import cpu_seconds
+from accel_dask.worker_plugin.enforcement.kernel_files import cpu_seconds, is_runnable
 from accel_dask.worker_plugin.known_files import ShardFiles
 from accel_dask.worker_plugin.loader.result import LoaderProgress
 from accel_dask.worker_plugin.loader.run import clean_spill, run_loader
@@ -133,21 +134,21 @@ class HostLoads:
             raise LoaderCrashed(
                 f"{order}: the kernel refuses the loader's bounds ({error})"
             ) from error
-        if not confinement.join_files:
-            order = replace(order, patience_seconds=self._settings.load_patience_seconds)
         progress = Progress(self._settings.load_stall_seconds)
+        news, started = LoadNews(self._replicas, shard_id), time.monotonic()
 
         def why_end(pid: int) -> str:
             if self._is_closing:
                 return "its host ends"
             if not self._is_wanted(order, placement):
                 return "nothing wants it any more"
+            urgent = urgency(self._view(), order, time.time_ns(), time.monotonic() - started)
+            self._enforcer.pace_load(confinement, pid, urgent)
+            news.note_cpu(is_short=confinement.pace.is_far_behind and is_runnable(pid))
             return progress.why_end(pid, self._files.shard_dir.temporary_file(shard_id, pid))
 
         try:
-            return run_loader(
-                order, confinement.join_files, why_end, LoadNews(self._replicas, shard_id)
-            )
+            return run_loader(order, confinement.join_files, why_end, news)
         finally:
             self._enforcer.release(confinement)
 
@@ -190,10 +191,19 @@ class LoadNews:
         self._replicas = replicas
         self._shard_id = shard_id
         self._clock = clock
-        self._told = LoaderProgress()
+        self._heard = self._told = LoaderProgress()
+        self._lacks_cpu = False
         self._told_at = clock()
 
+    def note_cpu(self, *, is_short: bool) -> None:
+        """Whether the loader wants more CPU than it gets."""
+        self._lacks_cpu = is_short
+        self(self._heard)
+
     def __call__(self, progress: LoaderProgress) -> None:
+        self._heard = progress
+        if self._lacks_cpu and not progress.waits_for:
+            progress = replace(progress, waits_for="other work keeps its cores busy")
         if progress == self._told or self._clock() - self._told_at < _NEWS_SECONDS:
             return
         self._told, self._told_at = progress, self._clock()

@@ -1,89 +1,68 @@
 """Groups that stand behind the queries of all tenants: the loaders' and the Dask worker's.
 
-They have a low weight. While they get on they also give way at once to whoever wakes up; without
-that the kernel lets whoever runs finish its slice, whatever its weight. Loaders that others keep
-from their work for long get the weight of any other process for a while (`patience.py`).
+While they keep their pace (`pace.py`) they give way at once to whoever wakes up. A low weight alone
+would not do: the kernel lets whoever runs finish its slice.
 """
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from typing import Final
 
 from accel_dask.worker_plugin.enforcement.cgroups import Tree
-from accel_dask.worker_plugin.enforcement.cpu_shares import FULL_WEIGHT
+from accel_dask.worker_plugin.enforcement.confinement import Confinement
 from accel_dask.worker_plugin.enforcement.group_cpu import GroupCpu, GroupShare
 from accel_dask.worker_plugin.enforcement.kernel_files import cpu_seconds
-from accel_dask.worker_plugin.enforcement.patience import Patience
+from accel_dask.worker_plugin.enforcement.pace import USUAL_WEIGHT, Pace
 
-WEIGHT: Final = FULL_WEIGHT // 10
-IMPATIENT_WEIGHT: Final = FULL_WEIGHT // 2
-"""The weight of whatever else runs on the host, and half of an executor's."""
-LEAST_CORES: Final = 0.1
-"""A group that got less than this just now competes by its weight: it never stands still."""
-_COMPETES: Final = GroupShare(weight=WEIGHT, limit_percent=0)
-_GIVES_WAY: Final = GroupShare(weight=WEIGHT, limit_percent=0, gives_way=True)
-_IMPATIENT: Final = GroupShare(weight=IMPATIENT_WEIGHT, limit_percent=0)
+DASK_WORKER: Final = "dask-worker"
+LOADERS: Final = "loaders-of-all"
+"""One group, so that any number of loaders weigh no more than one tenant."""
 
 
 class BehindQueries:
     """Not safe to use from several threads."""
 
-    def __init__(
-        self, tree: Tree, group_cpu: GroupCpu, *, gives_way: bool, patience_seconds: float = 0.0
-    ) -> None:
-        """`patience_seconds`: of loaders, see `Patience`."""
+    def __init__(self, tree: Tree, group_cpu: GroupCpu, *, gives_way: bool) -> None:
+        """`gives_way`: whether to use the kernel's idle class."""
         self._tree = tree
         self._group_cpu = group_cpu
         self._gives_way = gives_way
-        self._patience_seconds = patience_seconds
-        self._patience: dict[str, Patience] = {}
-        self._cpu_seconds: dict[str, dict[int, float]] = {}
+        self._worker: Pace | None = None
+        self._cpu_seconds: dict[int, float] = {}
 
-    def begin(self, group: str, *, of_loaders: bool) -> None:
-        """The group is there, perhaps not for the first time, and a process is about to join it.
-        While there are loaders `look` comes soon; so they give way from the start, and have their
-        weight in time if they get nowhere."""
-        if of_loaders:
-            self._patience.setdefault(group, Patience(self._patience_seconds))
-        self._group_cpu.forget(group)
-        self._group_cpu.apply(group, self._share(group, gets_on=of_loaders))
-        if group not in self._cpu_seconds:
-            self._cpu_seconds[group] = self._cpu_seconds_now(group)
+    def weigh_loaders(self, loaders: Collection[Confinement]) -> None:
+        """Their group weighs what the most urgent one does, and each has its own weight in it."""
+        for loader in loaders:
+            self._group_cpu.apply(loader.path, GroupShare(weight=loader.weight, limit_percent=0))
+        if paces := [loader.pace for loader in loaders if loader.among == LOADERS]:
+            self._apply(LOADERS, max(paces, key=lambda pace: pace.weight))
 
-    def end(self, group: str) -> None:
-        """The group is gone."""
-        self._group_cpu.forget(group)
-        self._cpu_seconds.pop(group, None)
-        self._patience.pop(group, None)
+    def begin_worker(self) -> None:
+        """Make the Dask worker's group, perhaps not for the first time."""
+        self._tree.make(DASK_WORKER)
+        self._group_cpu.forget(DASK_WORKER)
+        self._worker, self._cpu_seconds = Pace(), self._cpu_seconds_now()
+        self.compete()
 
-    def look(self, seconds: float) -> None:
+    def look_at_worker(self, seconds: float) -> None:
         """After `seconds` more."""
-        for group in self._cpu_seconds:
-            used = self._used_cpu_seconds(group)
-            if patience := self._patience.get(group):
-                patience.look(used, seconds, len(self._cpu_seconds[group]))
-            self._group_cpu.apply(group, self._share(group, gets_on=used >= LEAST_CORES * seconds))
-
-    def _share(self, group: str, *, gets_on: bool) -> GroupShare:
-        patience = self._patience.get(group)
-        if patience is not None and patience.is_over:
-            return _IMPATIENT
-        return _GIVES_WAY if gets_on and self._gives_way else _COMPETES
+        if self._worker is None:
+            return
+        before, self._cpu_seconds = self._cpu_seconds, self._cpu_seconds_now()
+        used = sum(now - before.get(pid, 0.0) for pid, now in self._cpu_seconds.items())
+        self._worker.look(used, seconds)
+        self._apply(DASK_WORKER, self._worker)
 
     def compete(self) -> None:
         """There are no queries; nobody will look for a while."""
-        for group in self._cpu_seconds:
-            self._group_cpu.apply(group, _COMPETES)
+        if self._worker is not None:
+            self._group_cpu.apply(DASK_WORKER, GroupShare(weight=USUAL_WEIGHT, limit_percent=0))
 
-    def _used_cpu_seconds(self, group: str) -> float:
-        """Since the last call. A loader lives for a second or so: what a new one used counts."""
-        before = self._cpu_seconds[group]
-        now = self._cpu_seconds[group] = self._cpu_seconds_now(group)
-        return sum(used - before.get(pid, 0.0) for pid, used in now.items())
+    def _apply(self, group: str, pace: Pace) -> None:
+        gives_way = pace.gives_way and self._gives_way
+        share = GroupShare(weight=pace.weight, limit_percent=0, gives_way=gives_way)
+        self._group_cpu.apply(group, share)
 
-    def _cpu_seconds_now(self, group: str) -> dict[int, float]:
-        return {pid: cpu_seconds(pid) or 0.0 for pid in self._processes(group)}
-
-    def _processes(self, group: str) -> frozenset[int]:
-        paths = (group, *(f"{group}/{below}" for below in self._tree.groups(group)))
-        return frozenset().union(*(self._tree.processes(path) for path in paths))
+    def _cpu_seconds_now(self) -> dict[int, float]:
+        return {pid: cpu_seconds(pid) or 0.0 for pid in self._tree.processes(DASK_WORKER)}

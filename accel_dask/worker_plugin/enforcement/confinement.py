@@ -14,7 +14,9 @@ from typing import Final
 from accel_dask.model.ids import TenantId
 from accel_dask.model.tenant import MIB
 from accel_dask.worker_plugin.enforcement.cgroups import Tree
+from accel_dask.worker_plugin.enforcement.cpu_shares import FULL_WEIGHT
 from accel_dask.worker_plugin.enforcement.kernel_files import cpu_seconds, private_bytes
+from accel_dask.worker_plugin.enforcement.pace import Pace
 
 log = logging.getLogger(__name__)
 
@@ -69,6 +71,8 @@ class Confinement:
         self.join_files: tuple[str, ...] = ()
         """The process is to write `0` to each of them before it does anything else."""
         self.pid = 0
+        self.pace: Final = Pace()
+        """Decides the weight of a loader."""
         self.is_closed = False
         self._tree = tree
         self._lock = threading.Lock()
@@ -90,12 +94,20 @@ class Confinement:
         self.join_files = tree.join_files(self.path)
 
     @property
+    def weight(self) -> int:
+        """Its CPU weight within its group, by now."""
+        if self.role is Role.LOAD:
+            return Role.HOT.weight * self.pace.weight // FULL_WEIGHT
+        return self.role.weight
+
+    @property
     def bounds_memory(self) -> bool:
         """Whether the kernel bounds its memory; else it must be watched."""
         return self._tree is not None
 
-    def watch(self, pid: int, kill: Callable[[str], None]) -> None:
-        """The process runs as `pid`; `kill` ends it, for the reason given."""
+    def watch(self, pid: int, kill: Callable[[str], None] | None = None) -> None:
+        """The process runs as `pid`; `kill` ends it, for the reason given. Without `kill` its
+        memory is not watched."""
         self._cpu_seconds = cpu_seconds(pid) or 0.0
         self._kill = kill
         self.pid = pid
@@ -109,7 +121,7 @@ class Confinement:
 
     def _total_cpu_seconds(self) -> float:
         pids: Iterable[int] = (self.pid,) if self.pid else ()
-        if not self.pid and self._tree is not None:  # a loader, which nobody watches
+        if not self.pid and self._tree is not None:  # it is still starting
             pids = self._tree.processes(self.path)
         return sum(cpu_seconds(pid) or 0.0 for pid in pids)
 
@@ -129,7 +141,7 @@ class Confinement:
 
     def check_memory(self) -> None:
         """End the process if it is over its limit, where the kernel does not do it."""
-        if self.bounds_memory or not self.pid or self.is_closed:
+        if self.bounds_memory or self._kill is None or not self.pid or self.is_closed:
             return
         used = private_bytes(self.pid)
         if used is not None and used > self.limit_bytes:

@@ -19,7 +19,11 @@ from accel_dask.errors import ConfigError
 from accel_dask.model.ids import TenantId
 from accel_dask.model.tenant import Quota
 from accel_dask.system import priority
-from accel_dask.worker_plugin.enforcement.background_groups import BehindQueries
+from accel_dask.worker_plugin.enforcement.background_groups import (
+    DASK_WORKER,
+    LOADERS,
+    BehindQueries,
+)
 from accel_dask.worker_plugin.enforcement.cgroups import Tree
 from accel_dask.worker_plugin.enforcement.confinement import Confinement, Role, group_of
 from accel_dask.worker_plugin.enforcement.cpu_shares import (
@@ -41,9 +45,6 @@ _WATCH_SECONDS: Final = 0.02
 """Between two looks at the memory of processes that only we bound."""
 _CONTENDED: Final = 0.1
 """The share of a time in which somebody waited for a core that counts as contention."""
-_BACKGROUND: Final = "dask-worker"
-_LOADERS: Final = "loaders-of-all"
-"""Loaders compete with the queries of all tenants by a low weight, not by their tenants'."""
 
 
 class CpuPolicy(StrEnum):
@@ -94,10 +95,8 @@ def make_enforcer(
     enforcement: str = "auto",
     policy: str = "adaptive",
     parent: str = "",
-    load_patience_seconds: float = 0.0,
 ) -> Enforcer:
-    """The enforcer of this host, with what can be had here. `name`: see `find_tree`;
-    `load_patience_seconds`: see `Patience`.
+    """The enforcer of this host, with what can be had here. `name`: see `find_tree`.
 
     Raises:
         ConfigError: the settings ask for what cannot be had, or for something unknown.
@@ -111,14 +110,7 @@ def make_enforcer(
         tree, why = find_tree(name, parent)
         if tree is None and wanted is Enforcement.CGROUP:
             raise ConfigError(f"[host] enforcement = 'cgroup', but: {why}")
-    return Enforcer(
-        tree,
-        cores,
-        policy=how,
-        uses_nice=wanted is not Enforcement.NONE,
-        load_patience_seconds=load_patience_seconds,
-        why=why,
-    )
+    return Enforcer(tree, cores, policy=how, uses_nice=wanted is not Enforcement.NONE, why=why)
 
 
 class Enforcer:
@@ -131,7 +123,6 @@ class Enforcer:
         *,
         policy: CpuPolicy = CpuPolicy.ADAPTIVE,
         uses_nice: bool = True,
-        load_patience_seconds: float = 0.0,
         why: str = "",
     ) -> None:
         """`why`: the reason that there is no `tree`."""
@@ -155,12 +146,7 @@ class Enforcer:
         self._behind: BehindQueries | None = None
         if tree is not None and self._group_cpu is not None:
             gives_way = policy is CpuPolicy.ADAPTIVE
-            self._behind = BehindQueries(
-                tree,
-                self._group_cpu,
-                gives_way=gives_way,
-                patience_seconds=load_patience_seconds,
-            )
+            self._behind = BehindQueries(tree, self._group_cpu, gives_way=gives_way)
         self._weights: dict[TenantId, int] = {}
         self._nices: dict[int, int] = {}
         self._accounts: dict[TenantId, CpuAccount] = {}
@@ -214,21 +200,26 @@ class Enforcer:
             self._confinements.append(confinement)
             self._groups.add(confinement.among)
             self._strays -= {confinement.among, confinement.path}
-            if self._behind is not None and among:
-                self._behind.begin(among, of_loaders=True)
-            elif self._group_cpu is not None:
-                self._group_cpu.forget(group_of(tenant))
+            if self._group_cpu is not None:
+                self._group_cpu.forget(confinement.among)
         self._apply_weights()
         self._wake.set()
         return confinement
 
+    def pace_load(self, loader: Confinement, pid: int, urgency: float | None) -> None:
+        """The loader runs as `pid`, in a session of its own; `urgency`: as in `Pace`, by now."""
+        loader.pace.urgency = urgency
+        if loader.pid != pid:
+            loader.watch(pid)
+            self._apply_weights()
+
     def _group_for(self, tenant: TenantId, role: Role) -> str:
         """The control group for a process of the tenant; empty: the tenant's own. A hard limit is
         for its loaders too, so those are there as well."""
-        is_limited = self._limits_of(tenant).limit_percent > 0
-        if self._tree is None or self._policy is CpuPolicy.NONE or is_limited:
+        is_limited = self._tree is not None and self._limits_of(tenant).limit_percent > 0
+        if self._policy is CpuPolicy.NONE or is_limited:
             return ""
-        return _LOADERS if role is Role.LOAD else ""
+        return LOADERS if role is Role.LOAD else ""
 
     def release(self, confinement: Confinement) -> None:
         """Let go of a process that has ended."""
@@ -238,6 +229,8 @@ class Enforcer:
                 self._confinements.remove(confinement)
                 self._leaving.append(confinement)
             self._nices.pop(confinement.pid, None)
+            if self._group_cpu is not None:
+                self._group_cpu.forget(confinement.path)
         self._wake.set()
 
     def set_quotas(self, quotas: Mapping[TenantId, Quota]) -> None:
@@ -256,10 +249,9 @@ class Enforcer:
             return ()
         assert self._behind is not None
         with self._lock:
-            self._strays.discard(_BACKGROUND)
-            self._tree.make(_BACKGROUND)
-            self._behind.begin(_BACKGROUND, of_loaders=False)
-        return self._tree.join_files(_BACKGROUND)
+            self._strays.discard(DASK_WORKER)
+            self._behind.begin_worker()
+        return self._tree.join_files(DASK_WORKER)
 
     def report(self) -> dict[str, Any]:
         """For people: CPU of each tenant, and the limits of each process."""
@@ -325,7 +317,9 @@ class Enforcer:
         for confinement in tuple(self._confinements):
             tenant = confinement.tenant
             kept = used if confinement.among == group_of(tenant) else loading
-            kept[tenant] = kept.get(tenant, 0.0) + confinement.used_cpu_seconds()
+            taken = confinement.used_cpu_seconds()
+            kept[tenant] = kept.get(tenant, 0.0) + taken
+            confinement.pace.look(taken, seconds)
         in_all = sum(used.values()) + sum(loading.values())
         self._accounts = settle(
             self._accounts,
@@ -339,7 +333,7 @@ class Enforcer:
         self._apply_weights()
         if self._behind is not None:
             with self._lock:
-                self._behind.look(seconds)
+                self._behind.look_at_worker(seconds)
 
     def _remove_left(self) -> None:
         for confinement in tuple(self._leaving):
@@ -350,8 +344,8 @@ class Enforcer:
             for group in self._groups - present:
                 if self._tree is None or self._tree.remove(group):
                     self._groups.discard(group)
-                    if self._behind is not None:
-                        self._behind.end(group)
+                    if self._group_cpu is not None:
+                        self._group_cpu.forget(group)
             if self._tree is not None:
                 self._strays -= {path for path in self._strays if self._tree.remove(path)}
 
@@ -359,9 +353,10 @@ class Enforcer:
         return self._limits.get(tenant, _UNKNOWN)
 
     def _apply_weights(self) -> None:
-        if self._policy is CpuPolicy.NONE:
-            return
         with self._lock:
+            self._weigh_loaders()
+            if self._policy is CpuPolicy.NONE:
+                return
             tenants = {c.tenant for c in self._confinements if c.among == group_of(c.tenant)}
             shares = {tenant: self._limits_of(tenant).share for tenant in tenants}
             accounts = self._accounts if self._policy is CpuPolicy.ADAPTIVE else {}
@@ -378,14 +373,23 @@ class Enforcer:
             if self._uses_nice:
                 self._apply_nice(self._weights)
 
+    def _weigh_loaders(self) -> None:
+        loaders = [c for c in self._confinements if c.role is Role.LOAD]
+        if self._behind is not None:
+            self._behind.weigh_loaders(loaders)
+        elif self._uses_nice:
+            for loader in loaders:
+                self._set_nice(loader.pid, priority.nice_of(loader.pace.weight, FULL_WEIGHT))
+
     def _apply_nice(self, weights: Mapping[TenantId, int]) -> None:
+        full = FULL_WEIGHT * Role.HOT.weight
         for confinement in self._confinements:
-            full = FULL_WEIGHT * Role.HOT.weight
-            weight = weights[confinement.tenant] * confinement.role.weight
-            nice = priority.nice_of(weight, full)
-            if not confinement.pid or self._nices.get(confinement.pid) == nice:
-                continue
-            if priority.set_nice(
-                confinement.pid, nice, autogroup=self._autogroups, threads=self._nices_threads
-            ):
-                self._nices[confinement.pid] = nice
+            if confinement.role is not Role.LOAD:
+                weight = weights[confinement.tenant] * confinement.weight
+                self._set_nice(confinement.pid, priority.nice_of(weight, full))
+
+    def _set_nice(self, pid: int, nice: int) -> None:
+        if not pid or self._nices.get(pid) == nice:
+            return
+        if priority.set_nice(pid, nice, autogroup=self._autogroups, threads=self._nices_threads):
+            self._nices[pid] = nice

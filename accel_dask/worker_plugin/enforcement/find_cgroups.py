@@ -6,6 +6,7 @@ whole bounds them too.
 
 from __future__ import annotations
 
+import contextlib
 import logging
 import os
 import re
@@ -29,6 +30,7 @@ from accel_dask.worker_plugin.enforcement.kernel_files import (
     parse_cgroup_mounts,
     parse_own_groups,
 )
+from accel_dask.worker_plugin.enforcement.pace import USUAL_WEIGHT
 
 log = logging.getLogger(__name__)
 
@@ -140,6 +142,19 @@ def _version_2(name: str, parent: str, proc: Path) -> Tree | None:
     if moves:  # among the groups, where nice values mean nothing
         (delegated / _AGENT_LEAF / "cpu.weight").write_text(str(_AGENT_WEIGHT), encoding="ascii")
     return CgroupV2Tree(delegated, name)
+
+
+def weigh_agent(is_behind: bool, proc: Path = PROC) -> None:
+    """Give this process's group a low weight or the usual one, if `find_tree` has moved it into
+    one of its own. Never fails."""
+    with contextlib.suppress(OSError):
+        own = parse_own_groups((proc / "self" / "cgroup").read_text()).get("", "")
+        if Path(own).name != _AGENT_LEAF:
+            return
+        for mount in _mounts(proc):
+            if mount.version == 2:
+                weight = _AGENT_WEIGHT if is_behind else USUAL_WEIGHT
+                (_own_directory(mount, own) / "cpu.weight").write_text(str(weight), "ascii")
 
 
 def _pass_on(directory: Path, controllers: set[str]) -> None:

@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 from dataclasses import dataclass
 from pathlib import Path
@@ -82,6 +83,15 @@ def cpu_seconds(pid: int, proc: Path = PROC) -> float | None:
     except OSError:
         return None
     return (int(fields[11]) + int(fields[12])) / _TICKS_PER_SECOND
+
+
+def is_runnable(pid: int, proc: Path = PROC) -> bool:
+    """Whether some thread of a process runs, or waits for a core."""
+    with contextlib.suppress(OSError):
+        for task in (proc / str(pid) / "task").iterdir():
+            if (task / "stat").read_text().rpartition(") ")[2].startswith("R"):
+                return True
+    return False
 
 
 def private_bytes(pid: int, proc: Path = PROC) -> int | None:

@@ -20,7 +20,6 @@ from accel_dask.model.datasets.load_plan import SHARD_FORMAT, LoadOrder, ShardMa
 from accel_dask.storage.objects import Tell
 from accel_dask.system.launch import die_with
 from accel_dask.system.ownership import make_own_directory
-from accel_dask.worker_plugin.enforcement.step_back import lose_patience
 from accel_dask.worker_plugin.loader.build_shard import build, check_size, unlink_database
 from accel_dask.worker_plugin.loader.fetch import fetch
 from accel_dask.worker_plugin.loader.result import LoaderError, LoaderProgress, LoaderResult
@@ -108,8 +107,6 @@ def main() -> int:
     os.dup2(2, 1)  # whatever a library prints is not the answer
     order = decode(sys.stdin.buffer.read(), LoadOrder)
     try:
-        if order.patience_seconds > 0:
-            lose_patience(order.patience_seconds)
         result = LoaderResult(ok=load_shard(order, _Teller(answer)))
     except AccelError as error:
         result = LoaderResult(error=LoaderError(code=error.code, message=str(error)))

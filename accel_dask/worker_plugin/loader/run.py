@@ -18,7 +18,6 @@ from typing import IO, Final
 from accel_dask.codec import decode, encode
 from accel_dask.errors import InvariantViolated, LoaderCrashed, error_class
 from accel_dask.model.datasets.load_plan import LoadOrder, ShardManifest
-from accel_dask.system.priority import BEHIND_QUERIES, has_autogroups, set_nice
 from accel_dask.worker_plugin.loader.result import LoaderProgress, LoaderResult
 from accel_dask.worker_plugin.loader.shard_dir import ShardDir, is_live_loader
 
@@ -70,8 +69,6 @@ def run_loader(
 
 def _confine(order: LoadOrder, pid: int, join_files: Sequence[str]) -> None:
     """Before it is told what to do, so that all it does is bounded."""
-    if not join_files:
-        set_nice(pid, BEHIND_QUERIES, autogroup=has_autogroups(), threads=True)
     for file in join_files:
         try:
             Path(file).write_text(str(pid), encoding="ascii")
