@@ -1,0 +1,237 @@
+"""How long a change of 1 % of a table takes until it is READY, and what others pay for that.
+
+    python benchmarks/refresh.py [PART ...] [--before OTHER_TREE] [--change append|rewrite]
+
+    quiet    nothing else runs
+    busy     eight closed-loop clients of the table keep all cores busy, and another tenant, the
+             victim, asks 30 dashboard queries a second
+    crowded  other programs, eight for each core, compute without a pause
+
+The table has 100 Parquet files. A change appends one more, or rewrites the newest. One refresh
+follows the other, and the median counts. With --before another version (its environment in `.venv`)
+does the same on a cluster of its own. Exits with 1 when a limit is missed.
+"""
+
+from __future__ import annotations
+
+import argparse
+import json
+import os
+import statistics
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import Any, Final
+
+sys.path.insert(0, str(Path(__file__).resolve().parent.parent / "tests" / "support"))
+
+import pyarrow.parquet as pq
+from busy_loops import busy_loops
+from whole_cluster import ask
+
+from accel_dask.drill.clients import Load, RunningLoad, Shape
+from accel_dask.drill.workload import DASHBOARD, HEAVY, write_facts
+
+HERE: Final = Path(__file__).resolve().parent.parent
+FILES: Final = 100
+AT_MOST: Final = {"quiet": 0.5, "busy": 0.1, "crowded": None}
+"""Times the seconds of the version before."""
+VICTIM_AT_MOST: Final = 1.3
+
+# Runs in either version, so it takes its names from a module that both have.
+SERVE: Final = """
+import json, sys, time
+from accel_dask.drill.site import Dataset, DatasetId, Quota, SourceSpec, admin
+from accel_dask.local import LocalAccelCluster
+
+quota = Quota(memory_bytes_per_host=2 << 30, executor_memory_bytes=1 << 30, concurrency=8,
+              queue_wait_ms=60_000, deadline_ms=60_000, max_cpu_ms=60_000)
+with LocalAccelCluster() as cluster:
+    told = {"url": cluster.gateway_urls[0]}
+    for tenant in ("owner", "victim"):
+        told[tenant] = cluster.create_tenant(tenant, quota)
+        source = SourceSpec(connector="parquet", options=(("path", f"{sys.argv[1]}/{tenant}"),))
+        cluster.create_dataset(
+            Dataset(tenant=tenant, name="facts", source=source, sort_by=("day",)))
+        cluster.publish(tenant, "facts", timeout_seconds=600)
+    cluster.wait_routed()
+    print(json.dumps(told), flush=True)
+    for _ in sys.stdin:
+        started = time.monotonic()
+        requested = admin.publish(cluster.store, DatasetId("owner", "facts"))
+        assert admin.wait_published(cluster.mirror, requested, 1800).is_new
+        print(time.monotonic() - started, flush=True)
+"""
+
+
+@dataclass(frozen=True)
+class Measured:
+    seconds: list[float]
+    """Of each refresh."""
+    p99_ms: tuple[float, float, float] | None = None
+    """The victim's: idle, beside the clients, and beside clients and refreshes."""
+
+
+class Site:
+    """A cluster of one version, and the files of its table."""
+
+    def __init__(self, process: subprocess.Popen[str], files: Path, options: Any) -> None:
+        assert process.stdin is not None
+        assert process.stdout is not None
+        self._orders, self._answers = process.stdin, process.stdout
+        self._told = json.loads(self._answers.readline())
+        self._files = files
+        self._options = options
+        self.seconds: float = options.seconds
+
+    def refresh(self) -> float:
+        """Seconds from the publish until READY. Upstream's work is not the cluster's: the new file
+        is a copy of the newest."""
+        newest = max(self._files.iterdir())
+        newest.with_stem(f"{int(newest.stem) + 1:05d}").write_bytes(newest.read_bytes())
+        if self._options.change == "rewrite":
+            newest.unlink()
+        print(file=self._orders, flush=True)
+        return float(self._answers.readline())
+
+    def refreshes(self, seconds: float = 0.0, count: int = 1) -> list[float]:
+        """For at least so long, and at least so many."""
+        taken: list[float] = []
+        while sum(taken) < seconds or len(taken) < count:
+            taken.append(self.refresh())
+        return taken
+
+    def check(self) -> None:
+        time.sleep(1)  # the gateway follows
+        rows = sum(pq.read_metadata(file).num_rows for file in self._files.iterdir())
+        served = ask(self._told["url"], "owner", self._told["owner"], "SELECT count(*) FROM facts")
+        assert served == [(rows,)], f"{served} rows are served, and the files have {rows}"
+
+    @contextmanager
+    def clients(self, tenant: str, seconds: float) -> Iterator[RunningLoad]:
+        url, token = self._told["url"], self._told[tenant]
+        load = Load(url=url, user=tenant, token=token, statements=HEAVY, seconds=seconds)
+        if tenant == "victim":
+            load = replace(
+                load, statements=DASHBOARD, shape=Shape.OPEN, clients=24, is_favoured=True
+            )
+        running = RunningLoad(load)
+        try:
+            time.sleep(1)  # they start
+            yield running
+        finally:
+            running.end()
+
+
+@contextmanager
+def site_of(tree: Path, facts: Path, options: Any) -> Iterator[Site]:
+    with tempfile.TemporaryDirectory() as directory:
+        table, size = pq.read_table(facts), options.rows // FILES
+        for tenant in ("owner", "victim"):
+            Path(directory, tenant).mkdir()
+            for n in range(FILES):
+                pq.write_table(table.slice(n * size, size), f"{directory}/{tenant}/{n:05d}.parquet")
+        python = sys.executable if tree == HERE else str(tree / ".venv/bin/python")
+        with subprocess.Popen(
+            [python, "-c", SERVE, directory],
+            cwd=tree,
+            env={**os.environ, "PYTHONPATH": str(tree)},
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            text=True,
+        ) as process:
+            site = Site(process, Path(directory, "owner"), options)
+            yield site
+            site.check()
+
+
+def p99_of(victim: RunningLoad) -> float:
+    seen = victim.wait()
+    assert not seen.failures, seen.failures
+    return seen.percentile(0.99)
+
+
+def quiet(site: Site) -> Measured:
+    return Measured(site.refreshes(count=5))
+
+
+def busy(site: Site) -> Measured:
+    with site.clients("victim", 2) as victim:  # warms up
+        victim.wait()
+    with site.clients("victim", site.seconds) as victim:
+        idle = p99_of(victim)
+    with site.clients("owner", 86_400):
+        with site.clients("victim", site.seconds) as victim:
+            beside = p99_of(victim)
+        with site.clients("victim", site.seconds) as victim:
+            return Measured(site.refreshes(site.seconds), (idle, beside, p99_of(victim)))
+
+
+def crowded(site: Site) -> Measured:
+    with busy_loops(8 * len(os.sched_getaffinity(0))):
+        return Measured(site.refreshes(site.seconds))
+
+
+PARTS: Final = {"quiet": quiet, "busy": busy, "crowded": crowded}
+
+
+def measure(name: str, tree: Path, facts: Path, options: Any) -> dict[str, Measured]:
+    measured = {}
+    with site_of(tree, facts, options) as site:
+        for part in options.parts or PARTS:
+            one = measured[part] = PARTS[part](site)
+            print(
+                f"{name}, {part}: READY after {statistics.median(one.seconds):.2f} s "
+                f"({len(one.seconds)} refreshes, the slowest {max(one.seconds):.2f} s)",
+                flush=True,
+            )
+            if one.p99_ms:
+                text = (
+                    "  victim's p99: {:.1f} ms idle, {:.1f} beside clients, {:.1f} with refreshes"
+                )
+                print(text.format(*one.p99_ms), flush=True)
+    return measured
+
+
+def holds(what: str, ratio: float, limit: float | None) -> bool:
+    is_held = limit is None or ratio <= limit
+    verdict = f"<= {limit}  {'ok' if is_held else 'MISSED'}" if limit else ""
+    print(f"{what:36} {ratio:5.2f}  {verdict}")
+    return is_held
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(
+        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
+    parser.add_argument("parts", nargs="*", metavar="PART", help="default: all")
+    parser.add_argument("--before", type=lambda tree: Path(tree).resolve(), metavar="OTHER_TREE")
+    parser.add_argument("--change", choices=("append", "rewrite"), default="append")
+    parser.add_argument("--rows", type=int, default=6_000_000)
+    parser.add_argument("--seconds", type=float, default=60.0, help="of each measurement")
+    options = parser.parse_args()
+    if set(options.parts) - set(PARTS):
+        parser.error(f"the parts are: {', '.join(PARTS)}")
+    print(f"load average {os.getloadavg()[0]:.1f} on {os.cpu_count()} cores")
+    with tempfile.TemporaryDirectory() as directory:
+        facts = write_facts(Path(directory), options.rows, 0)
+        this = measure("this", HERE, facts, options)
+        before = measure("before", options.before, facts, options) if options.before else {}
+    held = []
+    for part, one in this.items():
+        if before:
+            ratio = statistics.median(one.seconds) / statistics.median(before[part].seconds)
+            held.append(holds(f"{part}: time against before", ratio, AT_MOST[part]))
+        if one.p99_ms:
+            ratio = one.p99_ms[2] / one.p99_ms[0]
+            held.append(holds(f"{part}: victim's p99 against idle", ratio, VICTIM_AT_MOST))
+    return 0 if all(held) else 1
+
+
+if __name__ == "__main__":
+    raise SystemExit(main())
