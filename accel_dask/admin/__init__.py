@@ -20,7 +20,6 @@ from accel_dask.admin.datasets import (
 )
 from accel_dask.admin.publishing import (
     Published,
-    Requested,
     publish,
     publish_result,
     wait_published,
@@ -35,6 +34,7 @@ from accel_dask.admin.tenants import (
     holdings,
     rotate_token,
 )
+from accel_dask.store.notices import Requested
 
 __all__ = [
     "Holdings",

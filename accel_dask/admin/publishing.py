@@ -8,19 +8,11 @@ from accel_dask.admin.datasets import find_dataset
 from accel_dask.errors import LoadError
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.datasets.epoch import OPEN_STATES, Epoch, EpochState
-from accel_dask.model.ids import DatasetId, Revision
+from accel_dask.model.ids import DatasetId
 from accel_dask.store.base import StateStore
 from accel_dask.store.mirror import Mirror
-from accel_dask.store.records import new_publish_request, put_record, read_view
-
-
-@dataclass(frozen=True, slots=True)
-class Requested:
-    """A publish request as it was written; what to wait for its end with."""
-
-    dataset: DatasetId
-    nonce: str
-    revision: Revision
+from accel_dask.store.notices import Requested, notify
+from accel_dask.store.records import read_view
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -41,8 +33,7 @@ def publish(
         ConfigError: there is no such dataset.
     """
     find_dataset(read_view(store), dataset)
-    request = new_publish_request(dataset, by, snapshot)
-    return Requested(dataset, request.nonce, put_record(store, request))
+    return notify(store, dataset, by, snapshot)
 
 
 def publish_result(view: ClusterView, requested: Requested) -> Published | None:
@@ -60,16 +51,25 @@ def publish_result(view: ClusterView, requested: Requested) -> Published | None:
     made = next((e for e in epochs if e.publish_nonce == requested.nonce), None)
     if made is not None:
         return Published(epoch=made, is_new=True) if made.state not in OPEN_STATES else None
-    if view.publish_request(dataset) is not None or view.open_epoch(dataset) is not None:
+    if _is_waiting(view, requested) or view.open_epoch(dataset) is not None:
         return None
     if view.dataset(dataset) is None or view.tenant(dataset.tenant) is None:
         raise LoadError(f"{dataset} was deleted while it was being published")
     serving = view.serving_epoch(dataset)
     for epoch in reversed(epochs):
         opened = view.entries[epoch.path].create_revision
-        if opened > requested.revision and (epoch == serving or epoch.state is EpochState.FAILED):
+        has_failed = epoch.state is EpochState.FAILED and not epoch.is_made_good
+        if opened > requested.revision and (epoch == serving or has_failed):
             return Published(epoch=epoch, is_new=True)
     return Published(epoch=serving, is_new=False) if serving is not None else None
+
+
+def _is_waiting(view: ClusterView, requested: Requested) -> bool:
+    """Whether its turn is not over. In a storm there is always some request."""
+    request = view.publish_request(requested.dataset)
+    if request is None or request.turn > requested.turn:
+        return False
+    return view.entries[request.path].create_revision <= requested.revision
 
 
 def wait_published(

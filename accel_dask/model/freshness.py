@@ -18,6 +18,9 @@ def stale_seconds(view: ClusterView, dataset: DatasetId, now_ns: int) -> float:
     times = [epoch.noticed_ns for epoch in epochs if epoch is not None]
     if request := view.publish_request(dataset):
         times.append(request.requested_at_ns)
+    declared, poll = view.dataset(dataset), view.polls.get(dataset)
+    if declared and declared.poll_seconds and declared.hold is None and poll:
+        times.append(poll.failing_since_ns)  # it might have found something
     return max(0, now_ns - min(filter(None, times), default=now_ns)) / 1e9
 
 

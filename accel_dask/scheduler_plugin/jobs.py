@@ -51,11 +51,19 @@ class Jobs:
         return tuple(self._running.items())
 
     def start(
-        self, key: Hashable, kind: str, subject: object, now: float, run: Callable[[], object]
+        self,
+        key: Hashable,
+        kind: str,
+        subject: object,
+        now: float,
+        run: Callable[[], object],
+        *,
+        is_extra: bool = False,
     ) -> bool:
-        """Run `run` in the background; False if the key is busy or all threads are."""
+        """Run `run` in the background; False if the key is busy or all threads are.
+        `is_extra`: it has a thread even then."""
         alive = sum(not job.is_done for job in self._running.values())
-        if key in self._running or alive >= _MOST:
+        if key in self._running or (alive >= _MOST and not is_extra):
             return False
         job = Job(kind, subject, now)
         self._running[key] = job

@@ -36,7 +36,8 @@ from accel_dask.scheduler_plugin.status.queries import tenant_figures
 from accel_dask.scheduler_plugin.status.summary import summarize
 from accel_dask.store.base import StateStore
 from accel_dask.store.connect import open_store
-from accel_dask.store.records import ensure_meta, new_publish_request, put_record
+from accel_dask.store.notices import notify
+from accel_dask.store.records import ensure_meta
 
 logger = logging.getLogger(__name__)
 
@@ -165,9 +166,8 @@ class AccelSchedulerPlugin(SchedulerPlugin):
         key = DatasetId(TenantId(tenant), dataset)
         if self.controller.view.dataset(key) is None:
             raise ConfigError(f"there is no dataset {key}; create it first")
-        request = new_publish_request(key, requested_by, snapshot)
-        await asyncio.to_thread(put_record, self._store, request)
-        return request.nonce
+        requested = await asyncio.to_thread(notify, self._store, key, requested_by, snapshot)
+        return requested.nonce
 
     def _sample(self) -> None:
         if self.controller is not None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable, Collection, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field, replace
 
 import pytest
@@ -12,6 +13,7 @@ from memory_store import MemoryStore
 from simulated_world import COLUMNS, make_dataset
 from waiting import wait_until
 
+from accel_dask import admin
 from accel_dask.config import MasterSettings, Settings
 from accel_dask.connectors.base import SnapshotSource, Watch
 from accel_dask.errors import (
@@ -29,13 +31,15 @@ from accel_dask.model.member import Gateway, Leader, Worker
 from accel_dask.model.serving.executor import Executor, ExecutorPlan, ExecutorState
 from accel_dask.model.serving.replica import Replica, ReplicaState
 from accel_dask.model.tenant import MIB, Quota, Tenant
-from accel_dask.scheduler_plugin import controller
+from accel_dask.scheduler_plugin import controller, jobs
 from accel_dask.scheduler_plugin.controller import Controller, Load
 from accel_dask.scheduler_plugin.epochs import requests
 from accel_dask.scheduler_plugin.epochs.poller import Poller
+from accel_dask.scheduler_plugin.status.waiting import describe_coming
 from accel_dask.store.base import Transaction
 from accel_dask.store.blobs import delete_blob, list_blobs
 from accel_dask.store.mirror import Mirror
+from accel_dask.store.notices import notify
 from accel_dask.store.records import create_record, ensure_meta, put_record
 
 FAST = MasterSettings(lease_seconds=1.0, tick_seconds=0.05, validate_seconds=5.0)
@@ -339,6 +343,78 @@ def test_a_request_that_changes_while_it_is_planned_is_planned_again(
     assert epoch is not None
     assert epoch.publish_nonce == "n2"
     assert epoch.sequence == 4
+
+
+def test_a_burst_of_notices_is_one_write_and_one_more_look_at_the_source(
+    bench: Bench, master: Controller
+) -> None:
+    source, key = bench.sources["flights"], FLIGHTS.dataset_id
+    source.gate = threading.Event()
+    first = notify(bench.store, key, "test")
+    wait_until(lambda: source.planned)
+    with ThreadPoolExecutor(8) as pool:
+        (burst,) = set(pool.map(lambda _: notify(bench.store, key, "test"), range(500)))
+    source.gate.set()
+    for requested in (first, burst):
+        assert admin.wait_published(bench.mirror, requested, 20).epoch.number == 1
+    assert source.planned == [None, None]
+
+
+@pytest.mark.parametrize("is_changing", [True, False])
+def test_every_publish_ends_with_what_was_there_though_notices_never_pause(
+    bench: Bench, master: Controller, monkeypatch: pytest.MonkeyPatch, is_changing: bool
+) -> None:
+    source, key = bench.sources["flights"], FLIGHTS.dataset_id
+    source.file_bytes, plan = MIB, source.plan
+
+    def plan_in_a_storm(snapshot: str | None) -> SourceSnapshot:
+        planned = plan(snapshot)
+        source.newest += is_changing
+        notify(bench.store, key, "storm")
+        return planned
+
+    monkeypatch.setattr(source, "plan", plan_in_a_storm)
+    for _ in range(5):
+        written = source.newest
+        published = admin.wait_published(bench.mirror, admin.publish(bench.store, key), 20)
+        assert published.epoch.sequence >= written
+
+
+def test_a_source_that_hangs_is_told_and_does_not_block_the_publish_from_another(
+    bench: Bench, master: Controller, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(requests, "_TELL_SECONDS", 0)
+    hanging, key = bench.sources["flights"], FLIGHTS.dataset_id
+    hanging.gate = threading.Event()
+    notify(bench.store, key, "test")
+    bench.wait(lambda view: "its source is slow or does not" in describe_coming(view, key))
+    wait_until(lambda: hanging.planned)
+    bench.sources["flights"] = FakeSource()
+    put_record(bench.store, replace(FLIGHTS, source=FLIGHTS.source.with_options(path="/other")))
+    bench.wait(serves(1))
+    (left,) = master._jobs.left_behind(key)
+    hanging.gate.set()
+    assert left.returned.wait(10)
+    assert not hanging.pins
+
+
+def test_hanging_sources_of_one_tenant_hold_up_no_other_tenant(
+    bench: Bench, master: Controller, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(jobs, "_MOST", 1)
+    gate = bench.sources["flights"].gate = threading.Event()
+    bench.publish(FLIGHTS, "n")
+    wait_until(lambda: bench.sources["flights"].planned)
+    own, other = make_dataset(name="b"), replace(FLIGHTS, tenant=TenantId("other"), name="b")
+    bench.sources["b"] = FakeSource()
+    put_record(bench.store, Tenant(tenant=other.tenant, quota=Quota()))
+    for dataset in (own, other):
+        put_record(bench.store, dataset)
+        bench.publish(dataset, "n")
+    bench.wait(serves(1, other))
+    bench.wait(lambda view: "of other datasets" in describe_coming(view, own.dataset_id))
+    gate.set()
+    bench.wait(serves(1, own))
 
 
 def test_who_leads_no_longer_does_not_want_what_it_reads(bench: Bench, master: Controller) -> None:

@@ -116,6 +116,7 @@ def plan_version(planned: Planned) -> SourceSnapshot:
             schema_id=digest([(f.name, str(f.type), f.nullable, f.metadata) for f in fields])[:8],
         ),
         sequence=table.version(),
+        committed_ns=max((int(c.get("timestamp", 0)) for c in table.history(1)), default=0) * 10**6,
         columns=tuple(one.column for one in held),
         files=tuple(sorted(files, key=lambda file: file.path)),
         sort_by=tuple(name for name in metadata.partition_columns if name in names),

@@ -70,6 +70,7 @@ def plan_snapshot(planned: Planned) -> SourceSnapshot:
             schema_id=str(planned.schema.schema_id),
         ),
         sequence=history_order(planned),
+        committed_ns=planned.snapshot.timestamp_ms * 10**6 if planned.snapshot else 0,
         columns=tuple(map(_column, fields)),
         files=_data_files(planned, fields),
         sort_by=_sort_columns(planned, {field.field_id: field.name for field in fields}),

@@ -246,6 +246,7 @@ class ParquetSource(SnapshotSource):
                 schema_id=hashlib.sha256(repr(list(types.items())).encode()).hexdigest()[:8],
             ),
             sequence=listing.changed_ns // 1_000,
+            committed_ns=listing.changed_ns,
             columns=tuple(
                 Column(
                     name=name,

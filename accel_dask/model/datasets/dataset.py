@@ -137,8 +137,7 @@ class Dataset:
 class PublishRequest:
     """A hint that a dataset has a new snapshot. The source is always asked again.
 
-    There is one per dataset: a later request replaces one not yet taken up, so bursts
-    coalesce.
+    There is one per dataset. Later ones coalesce into its `next`.
     """
 
     KIND: ClassVar[str] = "publish"
@@ -151,6 +150,21 @@ class PublishRequest:
     requested_at_ns: int
     snapshot: str | None = None
     """The source's own snapshot id; None: the newest."""
+    turn: int = 0
+    """How many requests were answered since the dataset last had none."""
+    next: PublishRequest | None = None
+    """Takes its place when it is answered: the source may have been asked before that one came."""
+
+    def joined_by(self, notice: PublishRequest) -> PublishRequest:
+        """What is requested after `notice`. One for the same snapshot, or again for the newest,
+        never disturbs the work on this one; one for another takes its place."""
+        if notice.snapshot != self.snapshot:
+            return replace(notice, turn=self.turn)
+        return self if self.next else replace(self, next=replace(notice, turn=self.turn + 1))
+
+    def is_same(self, other: PublishRequest | None) -> bool:
+        """Whether `other` is this request, whatever waits behind either."""
+        return other is not None and replace(other, next=self.next) == self
 
     @property
     def dataset_id(self) -> DatasetId:

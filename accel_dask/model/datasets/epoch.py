@@ -119,6 +119,8 @@ class Epoch:
     looked at."""
     source_version: str = ""
     """What the last poll of the source before it gave; empty: it was not polled."""
+    committed_ns: int = 0
+    """As in `SourceSnapshot`."""
     noticed_ns: int = 0
     """When its news was first asked for, be it of epochs that FAILED; 0: it brings none."""
     served_before: tuple[ServedSnapshot, ...] = ()

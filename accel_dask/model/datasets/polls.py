@@ -20,6 +20,8 @@ class Poll:
     """Polls in a row that failed, up to the last one."""
     error: str = ""
     """The error of the last poll; empty: it was answered."""
+    failing_since_ns: int = 0
+    """When the first of `failures` was."""
 
     @property
     def dataset_id(self) -> DatasetId:
@@ -28,12 +30,14 @@ class Poll:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Reading:
-    """A database's table that is being read for a publish."""
+    """A publish request that the master has been at for a while."""
 
     tenant: TenantId
     dataset: str
     rows: int
-    """So many were read."""
+    """So many were read, of a database's table."""
+    waits_for: str = ""
+    """What else keeps it from getting on."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

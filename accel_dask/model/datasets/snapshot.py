@@ -181,6 +181,8 @@ class SourceSnapshot:
     """Grows along a table's history; an older snapshot has a smaller one."""
     columns: tuple[Column, ...]
     files: tuple[DataFile, ...]
+    committed_ns: int = 0
+    """Unix time at which it was written at its source; 0: the source does not say."""
     sort_by: tuple[str, ...] = ()
     """The source's own sort order, or its partition columns; names of `columns`."""
     names_in_snapshot: tuple[tuple[str, str | None], ...] = ()

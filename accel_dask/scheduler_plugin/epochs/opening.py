@@ -1,6 +1,6 @@
 """From a publish request to an open epoch, or to a FAILED one that says why not. Pure.
 
-The request is deleted by the commit that answers it. Whoever waits for a request's nonce looks
+The commit that answers a request removes it (`answered`). Whoever waits for a request's nonce looks
 for the request to be gone, and then for the epoch with that `publish_nonce`: it was opened (or
 FAILED) for it. If no epoch has the nonce, there was nothing new: the dataset serves that
 snapshot already, or a later request took this one's place.
@@ -133,7 +133,7 @@ def is_current(view: ClusterView, taken: TakenRequest) -> bool:
     """Whether what was taken up is still what is asked for; else it must be planned again."""
     declared = view.get(dataset_path(taken.dataset.dataset_id))
     return (
-        view.publish_request(taken.dataset.dataset_id) == taken.request
+        taken.request.is_same(view.publish_request(taken.dataset.dataset_id))
         and declared is not None
         and declared.mod_revision == taken.dataset_revision
         and next_number(view, taken.dataset.dataset_id) == taken.number
@@ -214,7 +214,7 @@ def open_epoch(round_: Round, planned: PlannedPublish) -> Commit:
         (*_answers(planned.request), epoch.path, placement.path, quotas_unchanged(view)),
         Put(epoch),
         Put(placement),
-        Delete(planned.request.path),
+        answered(round_, planned.request),
     )
 
 
@@ -280,7 +280,7 @@ def refuse(
         f"{failed} failed: {because}",
         (*_answers(request), failed.path),
         Put(failed),
-        Delete(request.path),
+        answered(round_, request),
         *((Put(released),) if released else ()),
     )
 
@@ -303,6 +303,7 @@ def _new_epoch(round_: Round, planned: PlannedPublish) -> Epoch:
         number=next_number(round_.view, planned.dataset.dataset_id),
         snapshot_id=snapshot.snapshot_id,
         sequence=snapshot.sequence,
+        committed_ns=snapshot.committed_ns,
         state=EpochState.LOADING,
         replicas=planned.dataset.wanted_replicas,
         columns=tuple(replace(column, parts=()) for column in planned.plan.columns),
@@ -414,9 +415,15 @@ def _nothing_new(round_: Round, request: PublishRequest, serving: Epoch) -> Comm
     return round_.commit(
         f"{serving} serves snapshot {serving.snapshot_id} already: nothing new to publish",
         (*_answers(request), serving.path, *(epoch.path for epoch in changed)),
-        Delete(request.path),
+        answered(round_, request),
         *map(Put, changed),
     )
+
+
+def answered(round_: Round, request: PublishRequest) -> Put | Delete:
+    """The end of `request`: what waits behind it by now takes its place."""
+    stored = round_.view.publish_request(request.dataset_id)
+    return Put(stored.next) if stored and stored.next else Delete(request.path)
 
 
 def _answers(request: PublishRequest) -> tuple[tuple[str, ...], ...]:

@@ -17,8 +17,11 @@ _REPORT_SECONDS: Final = 15.0
 """Between two reports, at least; more where they are long."""
 _REPORTED_PER_SECOND: Final = 20
 _ERROR_LENGTH: Final = 300
-_RETRY_SECONDS: Final = 60.0
-"""A version whose epoch FAILED is published again after this, or ten polls if that is longer."""
+_WAITS_SECONDS: Final = 2.0
+"""In their place, when what a publish waits for has changed."""
+_MIN_RETRY_SECONDS: Final = 2.0
+_MAX_RETRY_SECONDS: Final = 60.0
+"""Or ten polls, if that is longer."""
 
 
 @dataclass(slots=True)
@@ -27,6 +30,7 @@ class _Seen:
     version: str | None = None
     failures: int = 0
     error: str = ""
+    failing_since_ns: int = 0
 
 
 class Poller:
@@ -63,7 +67,9 @@ class Poller:
         failed = view.last_failure(dataset.dataset_id)
         if failed is None:
             return False
-        patience = max(_RETRY_SECONDS, 10 * dataset.poll_seconds)
+        # As long again as it has been failing: a short fault is soon made good.
+        failing = max(_MIN_RETRY_SECONDS, (failed.since_ns - failed.noticed_ns) / 1e9)
+        patience = min(failing, max(_MAX_RETRY_SECONDS, 10 * dataset.poll_seconds))
         return abs(now_ns - failed.since_ns) > patience * 1e9
 
     def seen_version(self, dataset: Dataset) -> str:
@@ -78,6 +84,8 @@ class Poller:
     def could_not_ask(self, dataset: Dataset, now_ns: int, error: str) -> None:
         """The source did not answer: ask again at the next poll."""
         seen = self._seen.setdefault(dataset.dataset_id, _Seen())
+        if not seen.failures:
+            seen.failing_since_ns = now_ns
         seen.checked_ns, seen.failures, seen.error = now_ns, seen.failures + 1, error
 
     def report(self, now_ns: int, readings: tuple[Reading, ...] = ()) -> Polls | None:
@@ -89,17 +97,24 @@ class Poller:
                 checked_ns=seen.checked_ns,
                 failures=seen.failures,
                 error=seen.error[:_ERROR_LENGTH],
+                failing_since_ns=seen.failing_since_ns if seen.failures else 0,
             )
             for dataset, seen in sorted(self._seen.items())
             if seen.checked_ns
         )
         patience = max(_REPORT_SECONDS, len(polls) / _REPORTED_PER_SECOND)
+        if _waits(readings) != _waits(self._reported.readings if self._reported else ()):
+            patience = _WAITS_SECONDS
         is_early = 0 <= now_ns - self._reported_ns < patience * 1e9
         report = Polls(polls=polls, readings=readings)
         if is_early or report == (self._reported or Polls()):
             return None
         self._reported, self._reported_ns = report, now_ns
         return report
+
+
+def _waits(readings: tuple[Reading, ...]) -> set[tuple[str, str, str]]:
+    return {(reading.tenant, reading.dataset, reading.waits_for) for reading in readings}
 
 
 def _published(view: ClusterView, dataset: Dataset) -> str | None:

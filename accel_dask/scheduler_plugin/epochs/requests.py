@@ -73,6 +73,10 @@ _UNPIN: Final = "unpin"
 _SWEEP: Final = "sweep"
 _MOST_SECONDS: Final = {_PLAN: 600.0, _POLL: 60.0, _UNPIN: 60.0, _SWEEP: 60.0}
 """A source that takes longer is given up; its thread is left behind."""
+_MOST_LEFT: Final = 3
+"""Threads of one dataset that are left behind for plans that nobody wants any more."""
+_TELL_SECONDS: Final = 2.0
+"""What a request waits for is told after so long."""
 
 
 class Publishing:
@@ -90,6 +94,8 @@ class Publishing:
         self._stored: dict[str, tuple[DatasetId, EpochNumber]] = {}
         self._view: ClusterView | None = None
         self._rows_read: dict[DatasetId, int] = {}
+        self._taken_at: dict[DatasetId, float] = {}
+        """Of requests that were taken up within the last tick, by the steady clock."""
 
     def begin_term(self) -> None:
         self._stored.clear()
@@ -105,6 +111,8 @@ class Publishing:
         """Starts planning what can be taken up; commits for what was planned."""
         view = self._view = round_.view
         self._give_up_overdue(round_)
+        rested = round_.ages.now - self._settings.tick_seconds
+        self._taken_at = {key: at for key, at in self._taken_at.items() if at > rested}
         for request in view.records(PublishRequest):
             if can_take_up(view, request):
                 self._make_way(view, request.dataset_id)
@@ -140,9 +148,14 @@ class Publishing:
 
     def _make_way(self, view: ClusterView, key: DatasetId) -> None:
         """Leave behind what else is being asked of the dataset's source: it is asked again later,
-        and a slow source, or a busy machine, would hold up the publish by a minute."""
+        and a slow source, or a busy machine, would hold up the publish by a minute. So also a plan
+        of what is asked for no longer, as at an address that hangs and was corrected."""
         job, dataset = self._jobs.get(key), view.dataset(key)
-        if job is None or job.is_done or job.kind == _PLAN or dataset is None:
+        if job is None or job.is_done or dataset is None:
+            return
+        if isinstance(job.subject, TakenRequest) and (
+            self._is_wanted(job.subject) or len(self._jobs.left_behind(key)) >= _MOST_LEFT
+        ):
             return
         if dataset.source.is_engine and job.kind != _POLL:
             return  # it removes files that no pin names any more: a plan may need them again
@@ -151,6 +164,8 @@ class Publishing:
 
     def _take_up(self, round_: Round, request: PublishRequest) -> None:
         view, key = round_.view, request.dataset_id
+        if request.turn and key in self._taken_at:
+            return  # a storm has the source asked once a tick
         declared = view.get(dataset_path(key))
         dataset = view.dataset(key)
         assert declared is not None
@@ -163,7 +178,16 @@ class Publishing:
             number=next_number(view, key),
         )
         plan = partial(self._plan, taken, view.meta.cluster_id, self._jobs.left_behind(key))
-        self._jobs.start(key, _PLAN, taken, round_.ages.now, self._asked(dataset, plan))
+        # Sources of others that hang may have all threads.
+        is_first = not any(
+            isinstance(job.subject, TakenRequest)
+            and job.subject.dataset.tenant == key.tenant
+            and not job.is_done
+            for job in self._jobs.values()
+        )
+        now = round_.ages.now
+        if self._jobs.start(key, _PLAN, taken, now, self._asked(dataset, plan), is_extra=is_first):
+            self._taken_at[key] = now
 
     def _plan(
         self, taken: TakenRequest, cluster: str, left: tuple[Job, ...], source: SnapshotSource
@@ -172,6 +196,8 @@ class Publishing:
         dataset = taken.dataset
         source.watched_by(Watch(partial(self._is_wanted, taken), partial(self._note_rows, taken)))
         snapshot = source.plan(snapshot_to_publish(dataset, taken.request))
+        if not dataset.source.is_engine and not self._is_wanted(taken):  # so it leaves no pin
+            raise LoadError(f"{dataset.dataset_id}: this plan is not wanted any more")
         plan, data = load_plan(dataset, taken.number, snapshot, cut_shards(dataset, snapshot))
         if self._pins_at(dataset):
             label = pin_label(cluster, dataset.dataset_id, snapshot.snapshot_id.snapshot)
@@ -195,7 +221,7 @@ class Publishing:
     def _is_wanted(self, taken: TakenRequest) -> bool:
         """From any thread."""
         job = self._jobs.get(taken.dataset.dataset_id)
-        is_ours = job is not None and job.is_wanted
+        is_ours = job is not None and job.is_wanted and job.subject is taken
         return is_ours and self._view is not None and is_current(self._view, taken)
 
     def _note_rows(self, taken: TakenRequest, rows: int) -> None:
@@ -254,11 +280,26 @@ class Publishing:
                 self._pins.swept(dataset.dataset_id, round_.ages.now)
         for dataset in self._poller.due(round_.view, round_.now_ns):
             self._start(round_, dataset, _POLL, dataset, lambda source: source.current_version())
-        read = sorted(self._rows_read.items())
-        readings = tuple(Reading(tenant=d.tenant, dataset=d.name, rows=rows) for d, rows in read)
-        report = self._poller.report(round_.now_ns, readings)
+        report = self._poller.report(round_.now_ns, tuple(self._readings(round_)))
         if report is not None:
             put_record(self._store, report)
+
+    def _readings(self, round_: Round) -> Iterator[Reading]:
+        """What requests wait for, where nobody but this master can know."""
+        for request in round_.view.records(PublishRequest):
+            key, job = request.dataset_id, self._jobs.get(request.dataset_id)
+            if job is None:
+                if key in self._taken_at or not can_take_up(round_.view, request):
+                    continue
+                why = "the master is busy with the sources of other datasets"
+            elif round_.ages.now - job.started < _TELL_SECONDS and key not in self._rows_read:
+                continue
+            elif job.is_done:
+                why = "memory is being freed for it"
+            else:
+                why = f"its source is slow or does not answer (accel-dask source test {key})"
+            rows = 0 if job is None or job.is_done else self._rows_read.get(key, 0)
+            yield Reading(tenant=key.tenant, dataset=key.name, rows=rows, waits_for=why)
 
     def _pins_at(self, dataset: Dataset) -> bool:
         """Whether its source is told which snapshots to keep; files of our own always are."""
@@ -286,7 +327,7 @@ class Publishing:
                 if isinstance(outcome, PlannedPublish):
                     self._note_left(round_, outcome)
                 request = round_.view.publish_request(key)
-                if request is not None and request == taken.request and job.is_wanted:
+                if taken.request.is_same(request) and job.is_wanted:
                     return  # not answered yet
             case "unpin", Pin() as pin, outcome:
                 if isinstance(outcome, AccelError):

@@ -70,10 +70,12 @@ def render_overview(state: Row) -> str:
     serving = sum(row["epoch"] is not None for row in state["datasets"])
     failed = sum(row["failed"] for row in state["gateways"])
     ages = [row["data_seconds"] for row in state["datasets"] if row["data_seconds"] is not None]
+    late = sum(row["is_late"] for row in state["datasets"])
     tiles = [
         (_role(state), "this master", not state["leader"]),
         (f"{serving} / {len(state['datasets'])}", "datasets served", False),
         (age(max(ages)) if ages else "-", "oldest data", False),
+        (str(late), "late", bool(late)),
         (str(len(state["hosts"])), "hosts", not state["hosts"]),
         (f"{running} / {len(executors)}", "executors READY", running < len(executors)),
         (str(len(state["gateways"])), "gateways", False),
@@ -111,7 +113,7 @@ def _section(table: StatusTable, state: Row, wanted: str) -> str:
     if table is tables.EPOCHS:
         return _epochs({**state, "epochs": rows})
     if table is tables.DATASETS:
-        rows.sort(key=lambda row: (_is_well(row), -(row["data_seconds"] or 0)))
+        rows.sort(key=lambda row: (_is_well(row), not row["is_late"], -(row["data_seconds"] or 0)))
     return _table(table, rows)
 
 

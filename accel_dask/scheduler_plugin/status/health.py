@@ -17,6 +17,7 @@ from accel_dask.model.cluster import ClusterView
 from accel_dask.model.counted import counted
 from accel_dask.model.datasets.dataset import Dataset
 from accel_dask.model.datasets.epoch import Epoch
+from accel_dask.model.freshness import stale_seconds
 from accel_dask.model.guarantees import add_placement, shard_sizes
 from accel_dask.model.ids import DatasetId, ShardId, TenantId, WorkerId
 from accel_dask.model.member import Gateway
@@ -25,7 +26,12 @@ from accel_dask.model.serving.executor import Executor
 from accel_dask.model.serving.placement import Placement
 from accel_dask.model.tenant import MIB, Tenant
 from accel_dask.scheduler_plugin.placement.budget import mib
-from accel_dask.scheduler_plugin.status.waiting import request_waits_for, waiting_for
+from accel_dask.scheduler_plugin.status.tables import age
+from accel_dask.scheduler_plugin.status.waiting import (
+    describe_coming,
+    request_waits_for,
+    waiting_for,
+)
 
 _PATIENCE_NS: Final = 60 * 10**9
 """A publish request that waits for longer is told."""
@@ -165,6 +171,7 @@ def _of_dataset(
                 else f"fix that, then: {publish}",
             )
         yield from _of_serving(view, route)
+        yield from _of_staleness(view, dataset, now_ns)
         epoch = view.serving_epoch(key)
         if epoch is not None and epoch.incomplete:
             yield _warning(
@@ -199,6 +206,20 @@ def _of_dataset(
             key,
             f"could not be polled, {poll.failures} {times} in a row: {poll.error}",
             "look at its source; it is asked again by itself",
+        )
+
+
+def _of_staleness(view: ClusterView, dataset: Dataset, now_ns: int) -> Iterator[Problem]:
+    """Of what is on its way: failed publishes and polls are problems of their own."""
+    key = dataset.dataset_id
+    stale = stale_seconds(view, key, now_ns)
+    if stale > dataset.max_staleness_seconds and (coming := describe_coming(view, key)):
+        yield _warning(
+            key,
+            f"is late, {age(stale)} behind its source with a max_staleness of "
+            f"{age(dataset.max_staleness_seconds)}: {coming}",
+            "it goes on by itself; if it needs this long, allow more: "
+            f"accel-dask dataset set {key} max_staleness={math.ceil(2 * stale / 60)}m",
         )
 
 

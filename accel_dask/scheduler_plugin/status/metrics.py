@@ -58,6 +58,16 @@ def _datasets(state: Row) -> Iterator[Metric]:
     yield _gauge(
         "accel_dataset_age_seconds", "Since the epoch is served", of("since_seconds"), labels
     )
+    for name, field, text in (
+        ("data_age_seconds", "data_seconds", "Since the source wrote the snapshot that is served"),
+        (
+            "staleness_seconds",
+            "stale_seconds",
+            "How long new data has waited to be served, 0: none",
+        ),
+        ("max_staleness_seconds", "max_staleness_seconds", "How long new data may wait"),
+    ):
+        yield _gauge(f"accel_dataset_{name}", text, of(field), labels)
     counts: dict[tuple[str, ...], float] = {}
     for row in state["epochs"]:
         key = (row["tenant"], row["dataset"], row["state"])

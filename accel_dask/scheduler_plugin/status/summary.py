@@ -12,6 +12,7 @@ from typing import Any
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.datasets.dataset import Dataset, PublishRequest
 from accel_dask.model.datasets.epoch import Epoch
+from accel_dask.model.freshness import stale_seconds
 from accel_dask.model.guarantees import promises_of
 from accel_dask.model.member import Gateway, Worker
 from accel_dask.model.memory_limits import cold_limit_bytes, executor_limit_bytes
@@ -22,7 +23,11 @@ from accel_dask.model.slot_shares import concurrency_of
 from accel_dask.scheduler_plugin.round import executor_of
 from accel_dask.scheduler_plugin.status.health import headline, missing_replicas, problems
 from accel_dask.scheduler_plugin.status.queries import query_rows, tenant_figures
-from accel_dask.scheduler_plugin.status.waiting import request_waits_for, waiting_for
+from accel_dask.scheduler_plugin.status.waiting import (
+    describe_coming,
+    request_waits_for,
+    waiting_for,
+)
 
 Row = dict[str, Any]
 
@@ -71,17 +76,21 @@ def _dataset(view: ClusterView, dataset: Dataset, route: DatasetRoute | None, no
     sizes = [_bytes_of(view, shard.shard_id) for shard in shards]
     failed = view.last_failure(dataset.dataset_id)
     poll = view.polls.get(dataset.dataset_id) if dataset.poll_seconds else None
+    stale = stale_seconds(view, dataset.dataset_id, now_ns) if epoch else 0.0
     return {
         "tenant": dataset.tenant,
         "dataset": dataset.name,
         "state": _state(view, dataset, route),
         "missing": route.missing_because if route else "",
-        "coming": _coming(view, dataset),
+        "coming": describe_coming(view, dataset.dataset_id),
         "source": dataset.source.connector,
         "epoch": epoch.number if epoch else None,
         "snapshot": epoch.snapshot_id.snapshot if epoch and epoch.snapshot_id else "",
         "since_seconds": _age(serving.since_ns, now_ns) if serving else None,
-        "data_seconds": _age(epoch.story[0].at_ns, now_ns) if epoch and epoch.story else None,
+        "data_seconds": _data_seconds(epoch, now_ns) if epoch else None,
+        "stale_seconds": round(stale, 1),
+        "max_staleness_seconds": dataset.max_staleness_seconds,
+        "is_late": stale > dataset.max_staleness_seconds,
         "rows": sum(rows),
         "shards": len(shards),
         "shards_ready": sum(bool(view.ready_replicas(shard.shard_id)) for shard in shards),
@@ -104,20 +113,17 @@ def _dataset(view: ClusterView, dataset: Dataset, route: DatasetRoute | None, no
     }
 
 
-def _coming(view: ClusterView, dataset: Dataset) -> str:
-    """What is on its way, and what it waits for; empty: nothing."""
-    epoch = view.open_epoch(dataset.dataset_id)
-    if epoch is not None:
-        return f"epoch {epoch.number} {epoch.state}: {waiting_for(view, epoch)}"
-    request = view.publish_request(dataset.dataset_id)
-    return request_waits_for(view, request) if request else ""
+def _data_seconds(epoch: Epoch, now_ns: int) -> float | None:
+    """Since the source wrote the snapshot or, if it does not say, since it was taken up."""
+    since_ns = epoch.committed_ns or (epoch.story[0].at_ns if epoch.story else 0)
+    return _age(since_ns, now_ns) if since_ns else None
 
 
 def _state(view: ClusterView, dataset: Dataset, route: DatasetRoute | None) -> str:
     key = dataset.dataset_id
     if route is not None:
         return "lost" if route.missing_because else "served"
-    if _coming(view, dataset):
+    if describe_coming(view, key):
         return "loading"
     return "failed" if view.last_failure(key) is not None else "declared"
 

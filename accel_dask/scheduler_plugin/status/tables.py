@@ -136,6 +136,13 @@ def _snapshot(row: Row) -> str:
     return text if len(text) <= _SNAPSHOT_LENGTH else f"{text[:12]}..."
 
 
+def _stale(row: Row) -> Cell:
+    if not row["stale_seconds"]:
+        return Cell("" if row["epoch"] is None else "no")
+    text = f"{age(row['stale_seconds'])} of {age(row['max_staleness_seconds'])}"
+    return Cell(text, WARNING if row["is_late"] else "")
+
+
 def _polled(row: Row) -> Cell:
     if not row["poll_seconds"]:
         return Cell("no")
@@ -194,6 +201,7 @@ _DATASETS: Final = (
     Column("snapshot", _snapshot, NAME),
     Column("rows", _text("rows", ","), NUMBER),
     Column("age", _age("data_seconds"), NAME),
+    Column("stale", _stale),
     Column("polled", _polled),
     _extra("served for", _age("since_seconds"), NUMBER),
     _extra("shards READY", _SHARDS_READY.cell, NUMBER),

@@ -9,7 +9,8 @@ from typing import Final
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.datasets.dataset import ColdPolicy, PublishRequest
 from accel_dask.model.datasets.epoch import Epoch, EpochState
-from accel_dask.model.ids import ShardId
+from accel_dask.model.datasets.polls import POLLS_PATH, Polls
+from accel_dask.model.ids import DatasetId, ShardId
 from accel_dask.model.serving.executor import ExecutorState
 from accel_dask.model.serving.placement import Placement
 from accel_dask.model.serving.replica import Replica, ReplicaState, replica_path
@@ -64,8 +65,22 @@ def request_waits_for(view: ClusterView, request: PublishRequest) -> str:
         return f"epoch {open_epoch.number} is on its way"
     if not view.workers:
         return "no host is alive"
-    rows = view.rows_read(dataset)
-    return f"its table is being read: {rows:,} rows" if rows else "its snapshot is being planned"
+    if view.leader is None:
+        return "no master leads"
+    if rows := view.rows_read(dataset):
+        return f"its table is being read: {rows:,} rows"
+    readings = (view.find(Polls, POLLS_PATH) or Polls()).readings
+    waits = (r.waits_for for r in readings if (r.tenant, r.dataset) == dataset)
+    return next(waits, "") or "its snapshot is being planned"
+
+
+def describe_coming(view: ClusterView, dataset: DatasetId) -> str:
+    """What is on its way, and what it waits for; empty: nothing."""
+    epoch = view.open_epoch(dataset)
+    if epoch is not None:
+        return f"epoch {epoch.number} {epoch.state}: {waiting_for(view, epoch)}"
+    request = view.publish_request(dataset)
+    return request_waits_for(view, request) if request else ""
 
 
 def _for_loads(view: ClusterView, epoch: Epoch, placement: Placement) -> str:
