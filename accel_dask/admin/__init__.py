@@ -24,6 +24,7 @@ from accel_dask.admin.publishing import (
     publish_result,
     wait_published,
 )
+from accel_dask.admin.rollback import roll_back
 from accel_dask.admin.tenants import (
     Holdings,
     change_quota,
@@ -58,6 +59,7 @@ __all__ = [
     "publish",
     "publish_result",
     "release_dataset",
+    "roll_back",
     "rotate_token",
     "wait_published",
     "with_rollups",

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
-from typing import Final
+from typing import Final, TypeVar
 
 from accel_dask.errors import CommitConflict, ConfigError
 from accel_dask.model.cluster import ClusterView, Record
@@ -12,6 +12,8 @@ from accel_dask.model.commit import Commit, Put, Requirement
 from accel_dask.model.ids import Revision
 from accel_dask.store.base import StateStore
 from accel_dask.store.records import commit_records, read_view
+
+T = TypeVar("T")
 
 COMMIT_SECONDS: Final = 30.0
 Decided = tuple[Record, tuple[Requirement, ...]]
@@ -21,12 +23,21 @@ Decided = tuple[Record, tuple[Requirement, ...]]
 def change(store: StateStore, because: str, decide: Callable[[ClusterView], Decided]) -> Revision:
     """Write what `decide` makes of the records, if what it rests on still holds; else it decides
     again. What others do at the same time is never undone."""
+
+    def attempt(view: ClusterView) -> Revision:
+        record, requirements = decide(view)
+        commit = Commit(requirements=requirements, changes=(Put(record),), because=because)
+        return commit_records(store, commit, idempotent=True)
+
+    return despite_conflicts(store, attempt)
+
+
+def despite_conflicts(store: StateStore, attempt: Callable[[ClusterView], T]) -> T:
+    """Call `attempt` with the newest records until its commit meets no conflict."""
     until = time.monotonic() + COMMIT_SECONDS
     while True:
-        record, requirements = decide(read_view(store))
-        commit = Commit(requirements=requirements, changes=(Put(record),), because=because)
         try:
-            return commit_records(store, commit, idempotent=True)
+            return attempt(read_view(store))
         except CommitConflict:
             if time.monotonic() > until:
                 raise

@@ -13,9 +13,17 @@ from accel_dask.errors import ConfigError
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.commit import UnchangedUnder, unchanged
 from accel_dask.model.datasets import row_filter
-from accel_dask.model.datasets.dataset import ColdPolicy, Dataset, Hold, Rollup, dataset_path
+from accel_dask.model.datasets.dataset import (
+    MAX_RETAINED,
+    ColdPolicy,
+    Dataset,
+    Hold,
+    Rollup,
+    dataset_path,
+)
 from accel_dask.model.datasets.fallback import FallbackSpec
 from accel_dask.model.datasets.rollup import check_rollups
+from accel_dask.model.datasets.set_switch import MAX_SET_MEMBERS
 from accel_dask.model.ids import DatasetId
 from accel_dask.model.names import folded
 from accel_dask.model.serving.placement import serving_path
@@ -104,6 +112,8 @@ def check_dataset(view: ClusterView, dataset: Dataset) -> None:
     if was is None or was.source != dataset.source:  # one from before must not be stuck in a hold
         check_no_plain_secret(dataset)
     _check_fallback(dataset)
+    _check_retention(dataset)
+    _check_set(view, dataset)
     why_not = row_filter.refusal(str(dataset.dataset_id), dataset.row_filter)
     if why_not is not None:
         raise ConfigError(f"dataset {why_not}")
@@ -124,6 +134,32 @@ def _check_times(dataset: Dataset) -> None:
         raise ConfigError(
             f"dataset {dataset.dataset_id}: max_staleness must be a time above 0, such as 30s or "
             f"2h, not {dataset.max_staleness_seconds:g}"
+        )
+
+
+def _check_retention(dataset: Dataset) -> None:
+    if not (0 <= dataset.retain_epochs <= MAX_RETAINED and 0 <= dataset.retain_seconds < math.inf):
+        raise ConfigError(
+            f"dataset {dataset.dataset_id}: retain_epochs must be 0 to {MAX_RETAINED} and "
+            f"retain_for 0 or more, not {dataset.retain_epochs} and {dataset.retain_seconds:g}"
+        )
+    if dataset.most_retained and dataset.cold is ColdPolicy.ALLOW:
+        raise ConfigError(
+            f"dataset {dataset.dataset_id}: only epochs that are in memory whole are retained; "
+            "set cold=refuse, or retain_epochs=0 retain_for=0"
+        )
+
+
+def _check_set(view: ClusterView, dataset: Dataset) -> None:
+    if not dataset.epoch_set:
+        return
+    check_name("set", dataset.epoch_set)
+    others = view.records(Dataset, dataset.tenant)
+    names = {other.name for other in others if other.epoch_set == dataset.epoch_set}
+    if len(names | {dataset.name}) > MAX_SET_MEMBERS:
+        raise ConfigError(
+            f"dataset {dataset.dataset_id}: set {dataset.epoch_set} has {MAX_SET_MEMBERS} "
+            "datasets, all that one transaction switches; keep in it only what is joined"
         )
 
 

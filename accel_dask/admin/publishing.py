@@ -9,6 +9,7 @@ from accel_dask.errors import LoadError
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.datasets.epoch import OPEN_STATES, Epoch, EpochState
 from accel_dask.model.ids import DatasetId
+from accel_dask.model.sets import members_of, switch_of
 from accel_dask.store.base import StateStore
 from accel_dask.store.mirror import Mirror
 from accel_dask.store.notices import Requested, notify
@@ -61,7 +62,18 @@ def publish_result(view: ClusterView, requested: Requested) -> Published | None:
         has_failed = epoch.state is EpochState.FAILED and not epoch.is_made_good
         if opened > requested.revision and (epoch == serving or has_failed):
             return Published(epoch=epoch, is_new=True)
-    return Published(epoch=serving, is_new=False) if serving is not None else None
+    return _with_its_set(view, requested, serving) if serving is not None else None
+
+
+def _with_its_set(view: ClusterView, requested: Requested, serving: Epoch) -> Published | None:
+    """The dataset had nothing new; others of its set may have."""
+    if switch_of(view, requested.dataset) is not None:
+        return None
+    for member in members_of(view, requested.dataset):
+        failed = view.last_failure(member.dataset_id)
+        if failed and view.entries[failed.path].create_revision > requested.revision:
+            return Published(epoch=failed, is_new=True)
+    return Published(epoch=serving, is_new=False)
 
 
 def _is_waiting(view: ClusterView, requested: Requested) -> bool:

@@ -16,6 +16,7 @@ from rich.text import Text
 
 from accel_dask.cli import terminal
 from accel_dask.cli.dataset.commands import datasets
+from accel_dask.cli.dataset.holds import rollback
 from accel_dask.cli.dataset.publishing import PUBLISH_EXAMPLES, publish
 from accel_dask.cli.dataset.source_test import sources
 from accel_dask.cli.drills import drills
@@ -70,6 +71,7 @@ for command, epilog in (
     (status, STATUS_EXAMPLES),
     (logs, LOGS_EXAMPLES),
     (publish, PUBLISH_EXAMPLES),
+    (rollback, examples("accel-dask rollback acme.orders --because 'wrong currency'")),
     (query, QUERY_EXAMPLES),
     (suggest, None),
     (demo, None),

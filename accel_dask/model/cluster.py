@@ -21,6 +21,7 @@ from accel_dask.model.datasets.epoch import (
     epoch_path,
 )
 from accel_dask.model.datasets.polls import POLLS_PATH, Poll, Polls
+from accel_dask.model.datasets.set_switch import SetSwitch
 from accel_dask.model.ids import (
     DatasetId,
     EpochNumber,
@@ -63,6 +64,7 @@ Record = (
     | PublishRequest
     | Replica
     | Serving
+    | SetSwitch
     | Share
     | Tenant
     | User

@@ -78,6 +78,15 @@ class DatasetRoute:
     """Why, for people."""
     missing_because: str = ""
     """Why executors do not have all of its shards at the moment, for people; empty: they do."""
+    epoch_set: str = ""
+    same_rows_as: EpochNumber | None = None
+    served_from: int = 0
+    served_until: int = 0
+    """As in `Epoch`; 0 unless it is RETAINED."""
+
+    def answers_for(self, epoch: int) -> bool:
+        """Whether it has the very rows of that epoch."""
+        return epoch in {self.epoch, self.same_rows_as}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -140,7 +149,7 @@ class RoutingTable:
         self.revision = Revision(revision)
         self.datasets = ByDataset[DatasetRoute]().changed(datasets)
         self.replaced = ByDataset[Mapping[EpochNumber, DatasetRoute]]()
-        """Replaced epochs that executors still have whole, for transactions."""
+        """Replaced epochs that executors still have whole, for transactions and `AS OF`."""
         self.quotas = quotas
         self.users = users
         self.ticket_key = ticket_key
@@ -202,6 +211,25 @@ class RoutingTable:
         table.datasets = self.datasets.changed(older)
         return table
 
+    def retained(self, dataset: DatasetId) -> tuple[DatasetRoute, ...]:
+        """Its RETAINED epochs that executors have whole, oldest first."""
+        return tuple(r for r in self.replaced.get(dataset, {}).values() if r.served_until)
+
+    def served_before(self, dataset: DatasetId, switch: int) -> DatasetRoute | None:
+        """What a served dataset served right before `switch`, if that is still to be had."""
+        routes = (*self.retained(dataset), self.datasets[dataset])
+        return next(
+            (r for r in routes if r.served_from < switch <= (r.served_until or switch)), None
+        )
+
+    def set_of(self, dataset: DatasetId) -> tuple[DatasetId, ...]:
+        """The served datasets of its set; none if it is in no set."""
+        route = self.datasets.get(dataset)
+        if route is None or not route.epoch_set:
+            return ()
+        others = self.datasets.of(dataset.tenant).items()
+        return tuple(key for key, other in others if other.epoch_set == route.epoch_set)
+
     def datasets_of(self, tenant: TenantId) -> tuple[DatasetRoute, ...]:
         """In order of their names."""
         return tuple(route for _, route in sorted(self.datasets.of(tenant).items()))
@@ -261,7 +289,7 @@ class Router:
         replaced = (
             self._route(view, dataset, epoch)
             for epoch in view.epochs_of(key)
-            if epoch.state is EpochState.RETIRING
+            if epoch.state in {EpochState.RETAINED, EpochState.RETIRING}
         )
         whole = {route.epoch: route for route in replaced if not route.missing_because}
         serving = self._route(view, dataset, served)
@@ -293,6 +321,10 @@ class Router:
             cold_shards=placement.cold_shards if placement else frozenset(),
             cold_because=placement.cold_because if placement else "",
             missing_because=missing,
+            epoch_set=dataset.epoch_set if dataset else "",
+            same_rows_as=epoch.same_rows_as,
+            served_from=epoch.served_from,
+            served_until=epoch.served_until if epoch.state is EpochState.RETAINED else 0,
         )
 
 

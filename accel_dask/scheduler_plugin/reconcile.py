@@ -29,6 +29,7 @@ from accel_dask.model.datasets.dataset import (
     publish_path,
 )
 from accel_dask.model.datasets.epoch import OPEN_STATES, Epoch, EpochState, LastEpoch, advance
+from accel_dask.model.datasets.set_switch import SetSwitch
 from accel_dask.model.guarantees import quotas_unchanged
 from accel_dask.model.ids import DatasetId, Path, ShardId, TenantId, WorkerId
 from accel_dask.model.serving.executor import ExecutorPlan, ExecutorState, executor_path
@@ -38,9 +39,17 @@ from accel_dask.model.tenant import tenant_path
 from accel_dask.model.views.incremental import Incremental
 from accel_dask.model.views.indexes import PLACEMENTS_BY_HOST, PLANS_BY_TENANT
 from accel_dask.scheduler_plugin.ages import BUSY_HOSTS
+from accel_dask.scheduler_plugin.epochs.batching import waits_for_batch
 from accel_dask.scheduler_plugin.epochs.holds import without_failed_hold
 from accel_dask.scheduler_plugin.epochs.residency import describe_placement, left_cold, place_again
-from accel_dask.scheduler_plugin.epochs.shard_stats import with_fields
+from accel_dask.scheduler_plugin.epochs.retention import expiry, give_way, let_go, retained_of
+from accel_dask.scheduler_plugin.epochs.sets import (
+    set_commits,
+    set_waits_for,
+    switching_with,
+    why_set_fails,
+)
+from accel_dask.scheduler_plugin.epochs.switch import executors_of, switch_commit, why_too_large
 from accel_dask.scheduler_plugin.placement.budget import COLD_EPOCHS
 from accel_dask.scheduler_plugin.placement.executor_plans import executor_commit, first_cold_commits
 from accel_dask.scheduler_plugin.placement.hosts import Hosts
@@ -59,7 +68,6 @@ from accel_dask.scheduler_plugin.round import (
     missing_pairs,
     replica_failure,
     replicas_unchanged,
-    serving_plans,
     shards_on,
     uncovered_shards,
 )
@@ -80,7 +88,9 @@ class Reconciler:
     the cost of what has changed since the last one."""
 
     def __init__(self) -> None:
-        self._datasets = Incremental[_Commits]((Dataset, Epoch, Serving, PublishRequest), depth=2)
+        self._datasets = Incremental[_Commits](
+            (Dataset, Epoch, Serving, PublishRequest, SetSwitch), depth=2
+        )
         self._executors = Incremental[Commit]((ExecutorPlan, PLACEMENTS_BY_HOST), depth=2)
         self._first_cold = Incremental[_Commits]((COLD_EPOCHS,), depth=1)
         self._all = (self._datasets, self._executors, self._first_cold)
@@ -177,9 +187,12 @@ def _dataset_commits(round_: Round, dataset: DatasetId, planned: _Planned) -> It
     for epoch in view.epochs_of(dataset):
         if epoch.state is EpochState.RETIRING:
             yield from _retire(round_, epoch)
+        elif epoch.state is EpochState.RETAINED:
+            yield from expiry(round_, epoch)
         elif epoch.state is not EpochState.FAILED and is_declared(view, dataset):
             yield from _advance(round_, epoch, planned)
     yield from _forget_failed(round_, dataset)
+    yield from set_commits(round_, dataset)
 
 
 def _advance(round_: Round, epoch: Epoch, planned: _Planned) -> Iterator[Commit]:
@@ -189,7 +202,9 @@ def _advance(round_: Round, epoch: Epoch, planned: _Planned) -> Iterator[Commit]
             yield fail_epoch(round_, epoch, "it has no placement", ())
         return
     placement = Versioned(versioned.record, versioned.create_revision, versioned.mod_revision)
-    if epoch.state is EpochState.LOADING:
+    if epoch.state in OPEN_STATES and (why := why_set_fails(round_.view, epoch)):
+        yield fail_epoch(round_, epoch, why)
+    elif epoch.state is EpochState.LOADING:
         yield from _load(round_, epoch, placement, planned)
     elif epoch.state is EpochState.VALIDATING:
         yield from _validate(round_, epoch, placement, planned)
@@ -213,6 +228,7 @@ def _load(
         return
     if failed is not None:
         yield fail_epoch(round_, epoch, _describe_failure(failed), (failed.path, record.path))
+        yield from _free_for_the_next(round_, epoch, failed)
         return
     idle = _idle_host(round_, epoch, record)
     if idle is not None:
@@ -238,23 +254,38 @@ def _load(
             yield _move(round_, epoch, record, hosts)
             return
     if not missing_pairs(view, record) and not uncovered_shards(view, record):
-        differing = _differing_replicas(view, record)
-        if differing:
-            yield fail_epoch(
-                round_, epoch, differing, tuple(replicas_unchanged(view, live_pairs(view, record)))
-            )
-            return
-        because = f"{counted(len(epoch.shards), 'shard')} loaded"
-        if record.cold_shards:
-            held = len(epoch.shards) - len(record.cold_shards)
-            because = f"{counted(held, 'shard')} loaded, {describe_placement(record)}"
-        yield round_.commit(
-            because_of(epoch, f"validates: {because}"),
-            (epoch.path, record.path, *replicas_unchanged(view, live_pairs(view, record))),
-            Put(advance(epoch, EpochState.VALIDATING, because=because, at_ns=round_.now_ns)),
-        )
+        yield from _loaded(round_, epoch, record)
         return
     yield from _tell_who_waits(round_, epoch, record)
+
+
+def _loaded(round_: Round, epoch: Epoch, record: Placement) -> Iterator[Commit]:
+    """VALIDATING, unless it waits for others to share a generation with."""
+    view = round_.view
+    differing = _differing_replicas(view, record)
+    if differing:
+        yield fail_epoch(
+            round_, epoch, differing, tuple(replicas_unchanged(view, live_pairs(view, record)))
+        )
+        return
+    if set_waits_for(view, epoch) or waits_for_batch(round_, epoch):
+        return
+    because = f"{counted(len(epoch.shards), 'shard')} loaded"
+    if record.cold_shards:
+        held = len(epoch.shards) - len(record.cold_shards)
+        because = f"{counted(held, 'shard')} loaded, {describe_placement(record)}"
+    yield round_.commit(
+        because_of(epoch, f"validates: {because}"),
+        (epoch.path, record.path, *replicas_unchanged(view, live_pairs(view, record))),
+        Put(advance(epoch, EpochState.VALIDATING, because=because, at_ns=round_.now_ns)),
+    )
+
+
+def _free_for_the_next(round_: Round, epoch: Epoch, failed: Replica) -> Iterator[Commit]:
+    """Where a shard came out larger than the room for it, the next publish must find more."""
+    if failed.error_code == QuotaExceeded.code:
+        for retained in retained_of(round_.view, epoch.tenant):
+            yield let_go(round_, retained, f"{epoch} found no memory")
 
 
 def _tell_who_waits(round_: Round, epoch: Epoch, placement: Placement) -> Iterator[Commit]:
@@ -345,10 +376,8 @@ def _validate(
         executor = executor_path(plan.worker, plan.tenant, plan.generation)
         yield fail_epoch(round_, epoch, because, (record.path, plan.path, executor))
         return
-    plans = serving_plans(view, epoch, record)
-    cold = cold_serving_plans(view, epoch, record)
-    if plans is not None and cold is not None:
-        yield _serve(round_, epoch, record, (*plans, *cold))
+    if executors_of(view, epoch) is not None:
+        yield from _serve(round_, epoch)
     elif round_.ages.exceeds(epoch.path, round_.settings.validate_seconds):
         waited = f"its executors were not READY within {round_.settings.validate_seconds:g} s"
         yield fail_epoch(round_, epoch, f"{waited}: {waiting_for(view, epoch)}", (record.path,))
@@ -429,56 +458,15 @@ def _is_shared(view: ClusterView, plan: ExecutorPlan, epoch: Epoch) -> bool:
     return any(other is not None and other.state is EpochState.VALIDATING for other in others)
 
 
-def _serve(
-    round_: Round, epoch: Epoch, placement: Placement, plans: tuple[ExecutorPlan, ...]
-) -> Commit:
-    """The switch: from this revision on the dataset is answered from `epoch`."""
-    view = round_.view
-    pointer = serving_path(epoch.dataset_id)
-    before = view.serving(epoch.dataset_id)
-    old = view.serving_epoch(epoch.dataset_id)
+def _serve(round_: Round, epoch: Epoch) -> Iterator[Commit]:
+    """The switch, when all that switch with `epoch` can; the first of them makes it."""
+    before = round_.view.serving(epoch.dataset_id)
+    together = switching_with(round_.view, epoch)
     if before is not None and before.epoch > epoch.number:
-        return fail_epoch(round_, epoch, f"epoch {before.epoch} is served already", (pointer,))
-    because = f"{counted(len(epoch.shards), 'shard')} attached by {counted(len(plans), 'executor')}"
-    if placement.cold_shards:
-        because += f"; {describe_placement(placement)}"
-    serving = Serving(
-        tenant=epoch.tenant, dataset=epoch.dataset, epoch=epoch.number, since_ns=round_.now_ns
-    )
-    complete = with_fields(with_rollup_rows(view, epoch), placement, view.ready_replicas)
-    changes = [
-        Put(advance(complete, EpochState.READY, because=because, at_ns=round_.now_ns)),
-        Put(serving),
-    ]
-    requires: list[Requirement | Path] = [
-        epoch.path,
-        pointer,
-        placement.path,
-        dataset_path(epoch.dataset_id),
-        tenant_path(epoch.tenant),
-        *replicas_unchanged(view, live_pairs(view, placement)),
-    ]
-    for plan in plans:
-        requires += [plan.path, executor_path(plan.worker, plan.tenant, plan.generation)]
-    if old is not None:
-        replaced = f"epoch {epoch.number} serves now"
-        changes.append(
-            Put(advance(old, EpochState.RETIRING, because=replaced, at_ns=round_.now_ns))
-        )
-        requires.append(old.path)
-    return round_.commit(because_of(epoch, f"serves now, {because}"), requires, *changes)
-
-
-def with_rollup_rows(view: ClusterView, epoch: Epoch) -> Epoch:
-    """`epoch` with the rows of its shards' rollups, as its replicas count them."""
-    if not epoch.rollups:
-        return epoch
-    rows = {
-        replica.shard_id: replica.rollup_rows
-        for shard in epoch.shards
-        for replica in view.ready_replicas(shard.shard_id)
-    }
-    return replace(epoch, rollup_rows=tuple(rows.get(shard.shard_id, ()) for shard in epoch.shards))
+        yield fail_epoch(round_, epoch, f"epoch {before.epoch} is served already", (before.path,))
+    elif together[0].path == epoch.path and (commit := switch_commit(round_, together)):
+        why = why_too_large(commit) if len(together) > 1 else ""
+        yield fail_epoch(round_, epoch, why) if why else commit
 
 
 # -- READY
@@ -497,9 +485,18 @@ def _keep_replicated(
     try:
         hosts = planned.place_again(epoch, placement)
     except QuotaExceeded:
+        yield from _room_for_replicas(round_, epoch, placement)
         return
     if hosts != placement.hosts:
         yield _move(round_, epoch, placement, hosts)
+
+
+def _room_for_replicas(round_: Round, epoch: Epoch, placement: Placement) -> Iterator[Commit]:
+    dataset = round_.view.dataset(epoch.dataset_id)
+    if dataset is not None:
+        place = partial(place_again, dataset=dataset, epoch=epoch, placement=placement)
+        if freed := give_way(round_, epoch.tenant, str(epoch), place):
+            yield freed
 
 
 def _move(

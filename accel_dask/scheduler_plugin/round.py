@@ -18,6 +18,7 @@ from accel_dask.model.commit import (
     fence_by,
     unchanged,
 )
+from accel_dask.model.datasets.dataset import ColdPolicy
 from accel_dask.model.datasets.epoch import Epoch, EpochState
 from accel_dask.model.ids import DatasetId, Path, Revision, ShardId, TenantId, WorkerId
 from accel_dask.model.member import FencingToken, Gateway, worker_path
@@ -143,6 +144,14 @@ def uncovered_shards(view: ClusterView, placement: Placement) -> tuple[ShardId, 
     )
 
 
+def is_loaded(view: ClusterView, epoch: Epoch) -> bool:
+    """Whether live hosts have all that the epoch's placement asks for."""
+    placement = view.placement(epoch.dataset_id, epoch.number)
+    return not (
+        placement is None or missing_pairs(view, placement) or uncovered_shards(view, placement)
+    )
+
+
 def lost_hosts(view: ClusterView, placement: Placement) -> tuple[WorkerId, ...]:
     """Hosts that the placement names and that are not alive."""
     live = view.workers
@@ -161,7 +170,7 @@ def attachments_of(epoch: Epoch, shards: Iterable[ShardId]) -> frozenset[Attachm
 
 def target_epochs(view: ClusterView, tenant: TenantId) -> Iterator[Epoch]:
     """What the tenant's executors are to have: of each dataset the epoch in validation, else the
-    one served."""
+    one served, and those retained behind it."""
     for name in view.names(Epoch, tenant):
         dataset = DatasetId(tenant, name)
         if not is_declared(view, dataset):
@@ -169,7 +178,24 @@ def target_epochs(view: ClusterView, tenant: TenantId) -> Iterator[Epoch]:
         epochs = view.epochs_of(dataset)
         coming = [epoch for epoch in epochs if epoch.state is EpochState.VALIDATING]
         ready = [epoch for epoch in epochs if epoch.state is EpochState.READY]
-        yield from (coming or ready)[-1:]
+        for epoch in (coming or ready)[-1:]:
+            yield from retained_behind(view, epoch)
+            yield epoch
+
+
+def retained_behind(view: ClusterView, epoch: Epoch) -> list[Epoch]:
+    """The earlier epochs that stay in memory while `epoch` serves, oldest first."""
+    dataset = view.dataset(epoch.dataset_id)
+    if dataset is None or not dataset.most_retained:
+        return []
+    states = {EpochState.RETAINED}
+    if epoch.same_rows_as is None:
+        states.add(EpochState.READY)
+    return [
+        other
+        for other in view.epochs_of(epoch.dataset_id)
+        if other.number < epoch.number and other.state in states and other.cold is ColdPolicy.REFUSE
+    ][-dataset.most_retained :]
 
 
 def executor_of(view: ClusterView, plan: ExecutorPlan) -> Executor | None:

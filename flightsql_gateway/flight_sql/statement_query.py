@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Any
 
 import pyarrow as pa
@@ -36,10 +37,11 @@ def run(handle: StatementHandle, request: Request) -> Answer:
 
 
 def _query(handle: StatementHandle, request: Request) -> Query:
+    (sql, pins), options = request.session.split_as_of(handle.sql), request.options
     return Query(
-        sql=handle.sql,
+        sql=sql,
         identity=request.identity,
         parameters=handle.parameters,
         parameter_count=handle.parameter_count,
-        options=request.options,
+        options=replace(options, pins=(*options.pins, *pins)) if pins else options,
     )

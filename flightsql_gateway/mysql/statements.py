@@ -27,6 +27,7 @@ from flightsql_gateway.mysql.tables import METADATA, Tables
 from flightsql_gateway.mysql.variables import DEFAULTS, NO_LIMIT, SERVER_VERSION, Variables
 from flightsql_gateway.requests.options import Options
 from flightsql_gateway.requests.query import Query
+from flightsql_gateway.routing.pins import Pins
 from flightsql_gateway.sessions.session import Session
 from flightsql_gateway.sessions.turns import Turn
 
@@ -94,7 +95,8 @@ class Statements:
 
     def describe(self, statement: str) -> tuple[int, Columns]:
         """Its number of parameters, and its columns. Their types are told again when it runs."""
-        tables = self._tables()
+        statement, pins = self._session.split_as_of(statement)
+        tables = self._tables(pins)
         query = self._as_query(statement, tables)
         if query is None:
             return 0, ()
@@ -108,10 +110,11 @@ class Statements:
         """The rows of `statement`, while they are read; None: it has none."""
         self._process.statement = statement
         try:
-            tables = self._tables()
+            statement, pins = self._session.split_as_of(statement)
+            tables = self._tables(pins)
             query = self._as_query(statement, tables)
             if query is None:
-                self._control(statement)
+                self._control(self._process.statement)
                 yield None
                 return
             is_own = query.string == statement  # not a SHOW
@@ -154,7 +157,9 @@ class Statements:
         query = Query(
             sql=rows.sql,
             identity=self._identity,
-            options=Options(limits=(("deadline_ms", deadline),) if deadline else ()),
+            options=Options(
+                limits=(("deadline_ms", deadline),) if deadline else (), pins=tables.pins
+            ),
             catalog=tables.catalog(),
         )
         with self._session.run(query, self._process.is_cancelled) as answer:
@@ -227,8 +232,8 @@ class Statements:
             raise refused("SET to an expression", "write its value")
         yield name, rows.constants[0]
 
-    def _tables(self) -> Tables:
-        return Tables(self._session, self._database, self._session_rows)
+    def _tables(self, pins: Pins = ()) -> Tables:
+        return Tables(self._session, self._database, self._session_rows, pins)
 
     def _context(self, tables: Tables, parameters: dict[int, Constant] | None) -> Context:
         users = ("USER", "CURRENT_USER", "SESSION_USER", "SYSTEM_USER")

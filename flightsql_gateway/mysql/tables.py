@@ -15,6 +15,7 @@ from flightsql_gateway.mysql.information_schema import FLAVOR, Row, metadata_tab
 from flightsql_gateway.mysql.sql.parse import refused
 from flightsql_gateway.mysql.sql.scope import Output, Relation
 from flightsql_gateway.requests.query import CatalogFlavor, Query
+from flightsql_gateway.routing.pins import Pins
 from flightsql_gateway.sessions.session import Session
 
 METADATA = "information_schema"
@@ -22,13 +23,18 @@ METADATA = "information_schema"
 
 class Tables:
     def __init__(
-        self, session: Session, database: str, session_rows: Callable[[str], Iterable[Row]]
+        self,
+        session: Session,
+        database: str,
+        session_rows: Callable[[str], Iterable[Row]],
+        pins: Pins,
     ) -> None:
         """`database`: the current one. `session_rows`: as `metadata_table` takes them, by table."""
+        self.pins = pins
         self._session = session
         self._database = database
         self._session_rows = session_rows
-        self._routes = visible_routes(session.routing(), session.identity.tenant)
+        self._routes = visible_routes(session.routing(pins), session.identity.tenant)
         self._read: dict[DatasetId, DatasetRoute] = {}
         self._reads_metadata = False
 

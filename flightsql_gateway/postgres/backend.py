@@ -110,10 +110,12 @@ class Backend:
         self._runner.statements.discard("")
         self._runner.portals.discard("")
         with self._turn:
+            sql, pins = self._runner.session.split_as_of(sql)
             statements = parse(sql) or (None,)
-        for statement in statements:
+        for number, statement in enumerate(statements, 1):
+            own = pins if number == len(statements) else ()
             with self._turn:
-                portal = self._runner.bind(statement, Parameters([], ()))
+                portal = self._runner.bind(statement, Parameters([], ()), own)
             with closing(portal):
                 if portal.columns:
                     self._send(messages.row_description(portal.columns))
@@ -160,12 +162,13 @@ class Backend:
 
     def _portal(self, sql: str, parameters: Parameters) -> Portal:
         with self._turn:
+            sql, pins = self._runner.session.split_as_of(sql)
             statement, *more = parse(sql) or (None,)
             if more:
                 raise State.SYNTAX_ERROR.error(
                     "cannot insert multiple commands into a prepared statement"
                 )
-            return self._runner.bind(statement, parameters)
+            return self._runner.bind(statement, parameters, pins)
 
     def _describe(self, body: Body) -> None:
         if _names_statement(body):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
+from functools import partial
 from typing import Final
 
 import pyarrow as pa
@@ -43,6 +44,7 @@ from flightsql_gateway.postgres.translate.queries import (
 from flightsql_gateway.postgres.translate.scope import case_hint
 from flightsql_gateway.requests.options import Options
 from flightsql_gateway.requests.query import CatalogFlavor, Query
+from flightsql_gateway.routing.pins import Pins
 from flightsql_gateway.sessions.session import Session
 from flightsql_gateway.sessions.turns import Turn
 
@@ -66,8 +68,8 @@ class Runner:
         """To be held around `bind`."""
         self._routing = parts.routing
         self._backend = backend
-        self._session = Session(parts.service, identity)
-        self.transaction: Final = TransactionState(self._session, settings)
+        self.session: Final = Session(parts.service, identity)
+        self.transaction: Final = TransactionState(self.session, settings)
         self.statements: Final = Named[Prepared](
             "prepared statement",
             _MAX_STATEMENTS,
@@ -79,19 +81,23 @@ class Runner:
             "portal", _MAX_PORTALS, State.INVALID_CURSOR_NAME, State.DUPLICATE_CURSOR, Portal.close
         )
 
-    def bind(self, statement: Statement | None, parameters: Parameters) -> Portal:
+    def bind(self, statement: Statement | None, parameters: Parameters, pins: Pins) -> Portal:
         """Check and describe `statement`; nothing runs yet. `parameters` learns their types."""
         self.transaction.check(statement)
+        if pins and not isinstance(statement, QueryTree | Explain | Declare):
+            raise InvalidQuery("AS OF belongs to a query")
         match statement:
             case QueryTree():
-                return self._query(statement, parameters)
+                return self._query(statement, parameters, pins)
             case Explain(query):
-                sql = translate(query, self._context(parameters)).sql
+                sql = translate(query, self._context(parameters, pins)).sql
                 return Portal(
-                    statement, (Field("QUERY PLAN", types.TEXT),), Rows(self._ask(f"EXPLAIN {sql}"))
+                    statement,
+                    (Field("QUERY PLAN", types.TEXT),),
+                    Rows(self._ask(f"EXPLAIN {sql}", pins)),
                 )
             case Declare(_, query):
-                return Portal(statement, declared=self._query(query, parameters))
+                return Portal(statement, declared=self._query(query, parameters, pins))
             case Fetch("FETCH", cursor):
                 columns = self.portals[cursor].columns
                 return Portal(
@@ -133,16 +139,16 @@ class Runner:
 
     def close(self) -> None:
         self.portals.discard()
-        self._session.close()
+        self.session.close()
 
-    def _query(self, query: QueryTree, parameters: Parameters) -> Portal:
+    def _query(self, query: QueryTree, parameters: Parameters, pins: Pins) -> Portal:
         if function := session_function(query):
             return self._call(*function, parameters)
-        context = self._context(parameters)
+        context = self._context(parameters, pins)
         translation = translate(query, context)
-        return Portal(None, translation.columns, Rows(self._read(translation, context)))
+        return Portal(None, translation.columns, Rows(self._read(translation, context, pins)))
 
-    def _read(self, translation: Translation, context: Context) -> Batches:
+    def _read(self, translation: Translation, context: Context, pins: Pins) -> Batches:
         if translation.row is not None:
             yield pa.record_batch(
                 [pa.array([text], pa.string()) for text in translation.row],
@@ -155,23 +161,24 @@ class Runner:
         )
         needs_catalog = translation.reads_catalog or not has_executor
         yield from self._ask(
-            translation.sql, _CATALOG if needs_catalog else None, context.datasets.items()
+            translation.sql, pins, _CATALOG if needs_catalog else None, context.datasets.items()
         )
 
     def _ask(
         self,
         sql: str,
+        pins: Pins,
         catalog: CatalogFlavor | None = None,
         assumed: Iterable[tuple[str, Sequence[Column]]] = (),
     ) -> Batches:
         """`assumed`: datasets, and the columns that they had when `sql` was written."""
         timeout = timeout_ms(self.transaction.settings)
-        options = Options(limits=(("deadline_ms", timeout),) if timeout else ())
-        query = Query(sql=sql, identity=self._session.identity, options=options, catalog=catalog)
+        options = Options(limits=(("deadline_ms", timeout),) if timeout else (), pins=pins)
+        query = Query(sql=sql, identity=self.session.identity, options=options, catalog=catalog)
         self.transaction.before_reading()
-        with self._session.run(query, self._backend.is_cancelled) as answer:
+        with self.session.run(query, self._backend.is_cancelled) as answer:
             for name, columns in assumed:
-                if _shape(self._columns(name)) != _shape(columns):
+                if _shape(self._columns(pins, name)) != _shape(columns):
                     raise EpochRetired(f"the columns of {name} have just changed; ask again")
             yield from answer.batches()
 
@@ -192,24 +199,24 @@ class Runner:
 
         return Portal(None, (column,), Rows(result()))
 
-    def _context(self, parameters: Parameters) -> Context:
+    def _context(self, parameters: Parameters, pins: Pins = ()) -> Context:
         return Context(
-            identity=self._session.identity,
+            identity=self.session.identity,
             settings=self.transaction.settings,
             process_id=self._backend.process_id,
-            columns_of=self._columns,
+            columns_of=partial(self._columns, pins),
             parameters=parameters,
             check=self.turn.check,
         )
 
-    def _columns(self, name: str) -> Sequence[Column]:
-        identity, table = self._session.identity, self._session.routing()
+    def _columns(self, pins: Pins, name: str) -> Sequence[Column]:
+        identity, table = self.session.identity, self.session.routing(pins)
         dataset = DatasetId(identity.tenant, name)
         route = table.datasets.get(dataset) or table.fallbacks.get(dataset)
         if route is not None:
             return route.columns
         if dataset in table.declared:  # the planner knows why it is not there
-            self._session.check(Query(sql=f"FROM {quoted(name)}", identity=identity))
+            self.session.check(Query(sql=f"FROM {quoted(name)}", identity=identity))
         known = [key.name for key in table.declared.of(identity.tenant)]
         raise UnknownTable(
             f'relation "{name}" does not exist in tenant {identity.tenant}{case_hint(name, known)}'

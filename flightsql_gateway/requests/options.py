@@ -9,11 +9,10 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import Final
 
-from accel_dask.errors import EpochRetired, InvalidQuery
-from accel_dask.model.names import folded
+from accel_dask.errors import InvalidQuery
 from accel_dask.model.serving.shard_ref import ShardRef
-from accel_dask.query_planner.plan import QueryPlan
 from flightsql_gateway.requests.limits import PREFIX, AskedLimits, read_limits
+from flightsql_gateway.routing.pins import Pins
 
 EPOCHS: Final = "x-accel-epochs"
 """Epochs that the call must read, as in `flights@12,airlines@3`; else `EPOCH_RETIRED`."""
@@ -26,9 +25,6 @@ REQUEST: Final = "x-accel-request"
 _PIN: Final = re.compile(r"([^@,]{1,200})@(\d{1,18})")
 _SHARD: Final = re.compile(r"([^@,]{1,200})@(\d{1,18})/([0-9A-Za-z]{1,64})")
 _NAME: Final = re.compile(r"[0-9A-Za-z-]{8,64}")
-
-Pins = tuple[tuple[str, int], ...]
-"""Dataset and epoch."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -102,21 +98,3 @@ def parse_shard(text: str, tenant: str) -> ShardRef:
 def pin_of(shard: ShardRef | None) -> Pins:
     """The epoch that a call is pinned to by the shard it is narrowed to."""
     return () if shard is None else ((shard.dataset, shard.epoch),)
-
-
-def check_pins(plan: QueryPlan, pins: Pins) -> None:
-    """Raise unless every dataset of `plan` that is pinned is read at its pinned epoch.
-
-    Raises:
-        EpochRetired: one serves another epoch by now.
-    """
-    wanted = dict(pins)
-    in_any_case = {folded(name): epoch for name, epoch in pins}  # as SQL takes names
-    for used in plan.datasets:
-        name = used.dataset_id.name
-        pinned = wanted.get(name, in_any_case.get(folded(name)))
-        if pinned is not None and pinned != used.epoch:
-            raise EpochRetired(
-                f"{used.dataset_id.tenant}: the dataset {name} serves epoch {used.epoch} by now; "
-                f"the query is pinned to {pinned}. Take a new snapshot and ask again"
-            )

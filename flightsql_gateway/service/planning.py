@@ -16,9 +16,9 @@ from accel_dask.query_planner.pipeline import plan_query, shards_to_read
 from accel_dask.query_planner.plan import PlanContext, QueryPlan, Scan
 from flightsql_gateway.auth import Identity
 from flightsql_gateway.requests.limits import AskedLimits, lowered
-from flightsql_gateway.requests.options import check_pins
 from flightsql_gateway.requests.query import Query
 from flightsql_gateway.routing.cache import RoutingCache
+from flightsql_gateway.routing.pins import check_wanted, seen_by
 from flightsql_gateway.service.record import QueryRecord
 
 _LARGE_TEXT: Final = 8 * 1024
@@ -51,8 +51,9 @@ class Planner:
         """
         started = time.monotonic()
         transaction = query.transaction
-        if transaction is not None:
-            table = (table or self.routing.current()).at(transaction.epochs)
+        table, wanted = seen_by(
+            table or self.routing.current(), query.identity.tenant, query.options.pins, transaction
+        )
         context = self._context(query.identity, query.options.limits, table)
         with self._turn_to_parse(query.sql, context):
             if avoid or query.options.shard is not None:
@@ -64,8 +65,8 @@ class Planner:
         if record is not None:
             record.plan_ms += (time.monotonic() - started) * 1000
             record.plan = plan
-        check_pins(plan, query.options.pins)
-        if transaction is not None and not transaction.pin(plan):
+        check_wanted(plan, wanted)
+        if transaction is not None and not transaction.pin(plan, table, apart=wanted):
             return self.plan(query, record, None, avoid)
         if record and not query.describe_only and len(plan.parameters) != query.parameter_count:
             raise InvalidQuery(

@@ -24,6 +24,7 @@ from flightsql_gateway.figures.observations import Observations
 from flightsql_gateway.requests.calls import Call, CallWatch, NamedCalls
 from flightsql_gateway.requests.query import CatalogFlavor, Query
 from flightsql_gateway.routing.cache import RoutingCache
+from flightsql_gateway.routing.pins import seen_by
 from flightsql_gateway.routing.transactions import Transactions
 from flightsql_gateway.service.admit import open_call, open_engine_call, plan_before_waiting
 from flightsql_gateway.service.answer import Answer
@@ -103,8 +104,8 @@ class QueryService:
         """The answer of the tenant's catalog process, once there is a slot for the query."""
         tenant = query.identity.tenant
         try:
-            table = self._routing.current().at(
-                query.transaction.epochs if query.transaction else {}
+            table, _ = seen_by(
+                self._routing.current(), tenant, query.options.pins, query.transaction
             )
             slot = self.admission.admit(tenant, quota, call)
             try:
@@ -160,8 +161,9 @@ class QueryService:
         started = time.monotonic()
         call = open_engine_call(query, quota, memory, self._watch)
         try:
-            stream = self.fallback.start(query, self._routing.current(), quota, error, call)
-            _keep_to_transaction(query, stream)
+            table = self._routing.current()
+            stream = self.fallback.start(query, table, quota, error, call)
+            _keep_to_transaction(query, table, stream)
         except BaseException as failure:
             call.close()
             combined = combine_errors(error, failure)
@@ -197,11 +199,11 @@ class QueryService:
         return plan, signed
 
 
-def _keep_to_transaction(query: Query, stream: BatchStream) -> None:
+def _keep_to_transaction(query: Query, table: RoutingTable, stream: BatchStream) -> None:
     """Engines answer for the epochs that serve: close `stream` and raise unless those are the
     transaction's."""
     try:
-        if query.transaction is not None and not query.transaction.pin(stream.plan):
+        if query.transaction is not None and not query.transaction.pin(stream.plan, table):
             raise StaleEpoch("a dataset was refreshed while its engine was asked; ask again")
     except AccelError:
         stream.close()

@@ -12,6 +12,7 @@ from accel_dask.model.routing import RoutingTable
 from accel_dask.query_planner.plan import QueryPlan
 from flightsql_gateway.auth import Identity
 from flightsql_gateway.requests.query import Query
+from flightsql_gateway.routing.pins import Pins, check_names, seen_by, split_as_of
 from flightsql_gateway.routing.transactions import Transaction
 from flightsql_gateway.service.answer import Answer
 from flightsql_gateway.service.service import QueryService
@@ -41,10 +42,17 @@ class Session:
 
     close = end
 
-    def routing(self) -> RoutingTable:
+    def routing(self, pins: Pins = ()) -> RoutingTable:
         """The datasets as the next query would find them."""
         table = self._service.planner.routing.current()
-        return table if self._transaction is None else table.at(self._transaction.epochs)
+        return seen_by(table, self.identity.tenant, pins, self._transaction)[0]
+
+    def split_as_of(self, sql: str) -> tuple[str, Pins]:
+        """As `split_as_of`; raises `UnknownTable` if the clause names none of the tenant's."""
+        sql, pins = split_as_of(sql)
+        if pins:
+            check_names(self.routing(), self.identity.tenant, pins)
+        return sql, pins
 
     def run(self, query: Query, is_cancelled: Callable[[], bool]) -> Answer:
         """As `QueryService.run`; raises `EpochRetired` if the transaction's epochs are gone."""

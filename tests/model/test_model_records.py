@@ -138,7 +138,7 @@ def test_every_record_of_a_view_survives_the_codec_at_its_path() -> None:
         again = decode(encode(entry.record), RECORD_TYPES[path[0]])
         assert again == entry.record
         assert again.path == path
-    assert kinds == set(RECORD_TYPES) - {"user", "last_epoch", "polls", "share"}
+    assert kinds == set(RECORD_TYPES) - {"user", "last_epoch", "polls", "set_switch", "share"}
 
 
 def test_paths_of_epochs_sort_as_their_numbers() -> None:
@@ -196,7 +196,7 @@ def test_an_executor_plan_has_one_epoch_of_a_dataset() -> None:
             quota=Quota(),
         )
     )
-    with pytest.raises(InvariantViolated, match="two epochs of one dataset"):
+    with pytest.raises(InvariantViolated, match="2 epochs of flights"):
         check_invariants(world.view)
 
 

@@ -10,6 +10,7 @@ from accel_dask.model.cluster import ClusterView
 from accel_dask.model.datasets.dataset import ColdPolicy
 from accel_dask.model.datasets.epoch import HOLDING_STATES, OPEN_STATES, Epoch, EpochState
 from accel_dask.model.guarantees import promises
+from accel_dask.model.ids import DatasetId
 from accel_dask.model.serving.executor import ExecutorPlan
 from accel_dask.model.serving.placement import Serving
 from accel_dask.model.tenant import MIB
@@ -43,10 +44,10 @@ def dataset_contradictions(view: ClusterView, under: tuple[str, ...] = ()) -> It
 def _contradictions(view: ClusterView) -> Iterable[str]:
     yield from dataset_contradictions(view)
     for plan in view.records(ExecutorPlan):
-        datasets = {attachment.dataset for attachment in plan.attachments}
-        pairs = {(a.dataset, a.epoch) for a in plan.attachments}
-        if len(pairs) != len(datasets):
-            yield f"executor plan {plan.path} has two epochs of one dataset"
+        for name, count in Counter(name for name, _ in plan.by_epoch).items():
+            dataset = view.dataset(DatasetId(plan.tenant, name))
+            if dataset is not None and count > 1 + dataset.most_retained:
+                yield f"executor plan {plan.path} has {count} epochs of {name}"
 
 
 def _epoch_contradictions(view: ClusterView, epoch: Epoch) -> Iterable[str]:

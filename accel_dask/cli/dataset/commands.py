@@ -118,6 +118,16 @@ def dataset_create(
         int | None,
         typer.Option(help="With --cold allow: hold only the last N shards (default: what fits)."),
     ] = None,
+    epoch_set: Annotated[
+        str, typer.Option(help="Datasets that name the same set switch together.")
+    ] = "",
+    watermark: Annotated[
+        str, typer.Option(help="A column whose greatest value must be the same in all of the set.")
+    ] = "",
+    retain_epochs: Annotated[
+        int, typer.Option(help="Replaced epochs to keep in memory, for rollback and AS OF.")
+    ] = 0,
+    retain_for: Annotated[str, typer.Option(help="How long to keep each of them: 2h.")] = "0",
     check: CheckOption = True,
     publish: Annotated[bool, typer.Option("--publish", help="Load it at once.")] = False,
     is_replacing: Annotated[
@@ -152,6 +162,10 @@ def dataset_create(
         max_staleness_seconds=seconds_or_duration("max_staleness", max_staleness),
         cold=cold,
         hot_shards=hot_shards,
+        epoch_set=epoch_set,
+        watermark=watermark,
+        retain_epochs=retain_epochs,
+        retain_seconds=seconds_or_duration("retain_for", retain_for),
     )
     dataset_id = declared.dataset_id
     changes: dict[str, str] = {}

@@ -18,6 +18,7 @@ from accel_dask.errors import ConfigError
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.datasets.snapshot import SnapshotId
 from accel_dask.model.ids import DatasetId
+from accel_dask.model.sets import members_of
 from accel_dask.store.records import read_view
 
 BecauseOption = Annotated[
@@ -28,18 +29,23 @@ BecauseOption = Annotated[
 def hold(
     dataset: DatasetArgument, because: BecauseOption = "", config: ConfigOption = None
 ) -> None:
-    """Keep a dataset at the snapshot that it serves, whatever is new at its source."""
-    dataset_id = dataset_id_of(dataset)
+    """Keep a dataset and its set at the snapshot that it serves, whatever is new at its source."""
     with connection.cluster_store(config) as store:
-        held = admin.hold_dataset(store, dataset_id, because=because)
-        console.print(
-            f"{dataset_id} is held at snapshot {held.snapshot} until: "
-            f"accel-dask dataset release {dataset_id}"
-        )
-        coming = read_view(store).open_epoch(dataset_id)
-        if coming is not None and _id_of(coming.snapshot_id) != held.snapshot:
-            console.print(f"{coming} was loading another snapshot, so it is published again")
-            publish_now(store, dataset_id)
+        members = _with_its_set(read_view(store), dataset_id_of(dataset))
+        holds = {member: admin.hold_dataset(store, member, because=because) for member in members}
+        for member, held in holds.items():
+            console.print(
+                f"{member} is held at snapshot {held.snapshot} until: "
+                f"accel-dask dataset release {member}"
+            )
+            coming = read_view(store).open_epoch(member)
+            if coming is not None and _id_of(coming.snapshot_id) != held.snapshot:
+                console.print(f"{coming} was loading another snapshot, so it is published again")
+                publish_now(store, member)
+
+
+def _with_its_set(view: ClusterView, dataset: DatasetId) -> list[DatasetId]:
+    return [member.dataset_id for member in members_of(view, dataset)] or [dataset]
 
 
 def rollback(
@@ -61,13 +67,26 @@ def rollback(
 ) -> None:
     """Go back to an earlier snapshot and stay there, whatever is new at the source.
 
-    Once more: a further step back.
+    Once more: a further step back. To an epoch that is still in memory (retain_epochs) that is one
+    commit, for all datasets of a set together; any other is loaded from the source.
     """
     dataset_id = dataset_id_of(dataset)
     if snapshot and named and snapshot != named:
         raise ConfigError(f"name one snapshot: {snapshot} or {named}")
     with connection.cluster_store(config) as store:
-        wanted = snapshot or named or _one_step_back(read_view(store), dataset_id)
+        if back := admin.roll_back(store, dataset_id, snapshot or named, because):
+            for epoch in back:
+                console.print(f"{epoch} serves again: snapshot {_id_of(epoch.snapshot_id)}")
+            console.print(f"it stays there until: accel-dask dataset release {dataset_id}")
+            return
+        view = read_view(store)
+        if len(members := _with_its_set(view, dataset_id)) > 1:
+            raise ConfigError(
+                f"{', '.join(map(str, members))} go back together, and not all of them have that "
+                "epoch in memory; give each of them retain_epochs=1 for the next time. To go back "
+                f"with one alone, take it out: accel-dask dataset set {dataset_id} epoch_set="
+            )
+        wanted = snapshot or named or _one_step_back(view, dataset_id)
         publish_held(store, dataset_id, wanted, because, check=check, timeout=timeout)
 
 
@@ -80,12 +99,12 @@ def release(
     """End a hold: go on to the source's newest snapshot."""
     dataset_id = dataset_id_of(dataset)
     with connection.cluster_store(config) as store:
-        held = admin.release_dataset(store, dataset_id)
-        if held is None:
-            console.print(f"{dataset_id} was not held")
-            return
-        console.print(f"{dataset_id} is no longer held at snapshot {held.snapshot}")
-        if publish:
+        members = _with_its_set(read_view(store), dataset_id)
+        holds = {member: admin.release_dataset(store, member) for member in members}
+        for member, held in holds.items():
+            told = f"is no longer held at snapshot {held.snapshot}" if held else "was not held"
+            console.print(f"{member} {told}")
+        if publish and any(holds.values()):
             publish_now(store, dataset_id, timeout=timeout)
 
 

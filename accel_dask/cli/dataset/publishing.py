@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Collection
+from fnmatch import fnmatchcase
 from typing import Annotated, Final
 
 import typer
@@ -14,12 +15,15 @@ from accel_dask.cli import connection
 from accel_dask.cli.dataset.sources import CheckOption, check_snapshot
 from accel_dask.cli.options import ConfigOption, DatasetArgument, TimeoutOption, dataset_id_of
 from accel_dask.cli.terminal import console, examples
-from accel_dask.errors import StoreUnavailable, WaitTimedOut
+from accel_dask.errors import ConfigError, LoadError, StoreUnavailable, WaitTimedOut
 from accel_dask.model.cluster import ClusterView
+from accel_dask.model.counted import counted
+from accel_dask.model.datasets.dataset import Dataset
 from accel_dask.model.ids import DatasetId
 from accel_dask.scheduler_plugin.status.waiting import request_waits_for, waiting_for
 from accel_dask.store.base import StateStore
 from accel_dask.store.mirror import Mirror
+from accel_dask.store.notices import notify
 from accel_dask.store.records import read_view
 
 _SILENT_SECONDS = 15.0
@@ -28,7 +32,9 @@ _LINE_SECONDS: Final = 3.0
 """Between two lines, where there is no terminal for a spinner."""
 PUBLISH_SECONDS: Final = 600.0
 PUBLISH_EXAMPLES = examples(
-    "accel-dask publish acme.orders", "accel-dask publish acme.orders --snapshot 6219784250"
+    "accel-dask publish acme.orders",
+    "accel-dask publish 'acme.*'",
+    "accel-dask publish acme.orders --snapshot 6219784250",
 )
 
 
@@ -46,7 +52,14 @@ def publish(
     """Bring a dataset's newest snapshot into memory and switch to it.
 
     A snapshot that is named stays until `accel-dask dataset release`: no poll undoes it.
+    A * in the name publishes all datasets that match, side by side.
     """
+    if "*" in dataset:
+        if snapshot is not None:
+            raise ConfigError("a snapshot is of one dataset; name it without *")
+        with connection.cluster_store(config) as store:
+            _publish_matching(store, dataset, wait=wait, timeout=timeout)
+        return
     dataset_id = dataset_id_of(dataset)
     with connection.cluster_store(config) as store:
         if snapshot is not None:
@@ -59,6 +72,31 @@ def publish(
                 f"published until: accel-dask dataset release {dataset_id}"
             )
         publish_now(store, dataset_id, wait=wait, timeout=timeout)
+
+
+def _publish_matching(store: StateStore, pattern: str, *, wait: bool, timeout: float) -> None:
+    declared = (dataset.dataset_id for dataset in read_view(store).records(Dataset))
+    matching = [key for key in declared if fnmatchcase(str(key), pattern)]
+    if not matching:
+        raise ConfigError(f"no dataset is like {pattern}; `accel-dask dataset list` has them all")
+    requests = [notify(store, key, "operator") for key in matching]
+    console.print(f"publish of {counted(len(requests), 'dataset')} requested")
+    if not wait:
+        return
+    failed = []
+    with Mirror(store).start() as mirror, console.status("publishing") as spinner:
+        for requested in requests:
+            try:
+                result = _wait_showing(mirror, requested, timeout, Progress(spinner))
+            except LoadError as error:
+                console.print(str(error), style="red")
+                failed.append(str(requested.dataset))
+                continue
+            console.print(f"{result.epoch} {'READY' if result.is_new else 'has nothing new'}")
+            for notice in result.epoch.notices:
+                console.print(f"notice: {notice}", style="yellow")
+    if failed:
+        raise LoadError(f"{len(failed)} of {len(requests)} failed: {', '.join(failed)}")
 
 
 def publish_held(

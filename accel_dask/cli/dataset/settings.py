@@ -48,6 +48,10 @@ _SETTINGS: Final[Mapping[str, tuple[str, Callable[[str, str], Any]]]] = MappingP
         "shard_target_bytes": ("shard_target_bytes", size_of),
         "poll": ("poll_seconds", seconds_or_duration),
         "max_staleness": ("max_staleness_seconds", seconds_or_duration),
+        "epoch_set": ("epoch_set", lambda _, text: text),
+        "watermark": ("watermark", lambda _, text: text),
+        "retain_epochs": ("retain_epochs", number_of),
+        "retain_for": ("retain_seconds", seconds_or_duration),
         "cold": ("cold", _choice(ColdPolicy)),
         "hot_shards": ("hot_shards", lambda name, text: number_of(name, text) if text else None),
     }
@@ -55,7 +59,7 @@ _SETTINGS: Final[Mapping[str, tuple[str, Callable[[str, str], Any]]]] = MappingP
 _ELSEWHERE: Final = MappingProxyType(
     {"rollups": "dataset rollup", "fallback": "dataset fallback", "hold": "dataset hold"}
 )
-AT_ONCE: Final = frozenset({"poll", "max_staleness"})
+AT_ONCE: Final = frozenset({"poll", "max_staleness", "retain_epochs", "retain_for"})
 """Settings that need no publish to take effect."""
 
 

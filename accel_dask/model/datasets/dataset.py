@@ -52,6 +52,8 @@ class ColdPolicy(StrEnum):
     """A cold executor reads the snapshot's own files, within the tenant's cold budget."""
 
 
+MAX_RETAINED: Final = 32
+"""Epochs of one dataset: each generation of executors attaches them all."""
 EVERY_HOST: Final = 1_000_000
 """The number of replicas that means one on every host."""
 
@@ -118,6 +120,19 @@ class Dataset:
     """An engine that answers where memory does not; by default there is none."""
     hold: Hold | None = None
     """None: the newest snapshot is published when one is asked for, or found by polling."""
+    epoch_set: str = ""
+    """The tenant's datasets that name the same set are published together, and switch at once."""
+    watermark: str = ""
+    """A column, such as the day. A set switches only if all members that name one have the same
+    greatest value in it, by their sources' statistics."""
+    retain_epochs: int = 0
+    """How many replaced epochs stay in memory, for `AS OF` and rollbacks."""
+    retain_seconds: float = 0.0
+    """How long each of them stays; 0: until it is one too many. Set alone, it keeps up to 32."""
+
+    @property
+    def most_retained(self) -> int:
+        return self.retain_epochs or (MAX_RETAINED if self.retain_seconds else 0)
 
     @property
     def dataset_id(self) -> DatasetId:

@@ -27,6 +27,8 @@ class EpochState(StrEnum):
     """All shards are on their hosts; executors that hold them are being rehearsed."""
     READY = "READY"
     """The dataset's serving pointer names it."""
+    RETAINED = "RETAINED"
+    """Replaced, and still in memory for `AS OF` and rollbacks."""
     RETIRING = "RETIRING"
     """Replaced; kept until every gateway has moved on. Then the record is deleted."""
     FAILED = "FAILED"
@@ -36,7 +38,8 @@ class EpochState(StrEnum):
 EPOCH_EDGES: Final[dict[EpochState, frozenset[EpochState]]] = {
     EpochState.LOADING: frozenset({EpochState.VALIDATING, EpochState.FAILED}),
     EpochState.VALIDATING: frozenset({EpochState.READY, EpochState.FAILED, EpochState.LOADING}),
-    EpochState.READY: frozenset({EpochState.RETIRING}),
+    EpochState.READY: frozenset({EpochState.RETAINED, EpochState.RETIRING}),
+    EpochState.RETAINED: frozenset({EpochState.READY, EpochState.RETIRING}),
     EpochState.RETIRING: frozenset(),
     EpochState.FAILED: frozenset(),
 }
@@ -44,9 +47,7 @@ EPOCH_EDGES: Final[dict[EpochState, frozenset[EpochState]]] = {
 
 OPEN_STATES: Final = frozenset({EpochState.LOADING, EpochState.VALIDATING})
 """An epoch on its way; a dataset has at most one."""
-HOLDING_STATES: Final = frozenset(
-    {EpochState.LOADING, EpochState.VALIDATING, EpochState.READY, EpochState.RETIRING}
-)
+HOLDING_STATES: Final = frozenset(EpochState) - {EpochState.FAILED}
 """An epoch whose shards hosts must hold."""
 
 
@@ -127,11 +128,16 @@ class Epoch:
     """Other snapshots of its table that were served before it was opened, the last one first."""
     publish_nonce: str = ""
     """The publish request that it answers."""
+    same_rows_as: EpochNumber | None = None
     busy_hosts: tuple[WorkerId, ...] = ()
     """While LOADING: hosts where other tasks keep the Dask worker from its loads."""
     is_made_good: bool = False
     """Whether a later publish found that the snapshot served is the one that is wanted; for a
     FAILED epoch."""
+    served_from: int = 0
+    """The revision that its switch was decided on: the same for all epochs of one switch."""
+    served_until: int = 0
+    """While RETAINED: the `served_from` of the epoch that replaced it."""
     story: tuple[StoryLine, ...] = ()
 
     @property

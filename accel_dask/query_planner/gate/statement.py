@@ -205,7 +205,7 @@ _INSTEAD: Final[dict[type[exp.Expr], str]] = {
     exp.Comprehension: (
         "write list_filter(items, lambda i: i > 3) and list_transform(items, lambda i: 2 * i)"
     ),
-    exp.HistoricalData: "publish that snapshot as a dataset of its own",
+    exp.HistoricalData: "end the statement with AS OF dataset@epoch",
     exp.PositionalColumn: "write the column's name",
 }
 """What to do in place of some of them."""

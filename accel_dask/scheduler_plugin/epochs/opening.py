@@ -13,7 +13,7 @@ when the dataset has been deleted, so no number is used twice.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, make_dataclass, replace
 from typing import Final
 
 from accel_dask.codec import digest, encode
@@ -48,6 +48,8 @@ from accel_dask.model.tenant import tenant_path
 from accel_dask.model.views.indexes import PLANS_BY_TENANT
 from accel_dask.scheduler_plugin.epochs.holds import describe_stay, without_failed_hold
 from accel_dask.scheduler_plugin.epochs.residency import describe_placement, residency
+from accel_dask.scheduler_plugin.epochs.retention import give_way
+from accel_dask.scheduler_plugin.epochs.sets import has_turn, noted_in_set
 from accel_dask.scheduler_plugin.epochs.shard_stats import (
     MAX_EPOCH_BYTES,
     ROLLUP_BYTES,
@@ -59,6 +61,14 @@ _MOST_NOTICES: Final = 5
 """The most notices of a source that an epoch has."""
 _MOST_SERVED: Final = 20
 """Snapshots served before it that an epoch remembers."""
+_DECIDING: Final = (
+    "tenant", "name", "source", "columns", "row_filter", "sort_by", "replicas", "spread",
+    "shard_target_bytes", "rollups", "cold", "hot_shards",
+)  # fmt: skip
+_Declaration: Final = make_dataclass(
+    "_Declaration", (*_DECIDING, "poll_seconds", "fallback", "hold")
+)
+"""The fields that `Dataset` had when the first declarations were hashed."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -104,6 +114,7 @@ def can_take_up(view: ClusterView, request: PublishRequest) -> bool:
     return (
         is_declared(view, request.dataset_id)
         and view.open_epoch(request.dataset_id) is None
+        and has_turn(view, request.dataset_id)
         and bool(view.workers)
     )
 
@@ -123,10 +134,9 @@ def answer_served(round_: Round, request: PublishRequest) -> Commit | None:
 
 
 def _digest(dataset: Dataset) -> str:
-    """A hash of what decides what an epoch holds, and where."""
-    return digest(
-        replace(dataset, poll_seconds=0.0, max_staleness_seconds=0.0, fallback=None, hold=None)
-    )
+    """A hash of what decides what an epoch holds, and where. A new setting must not change it:
+    after an upgrade a held dataset would ask its source for a snapshot that may be gone."""
+    return digest(_Declaration(*(getattr(dataset, name) for name in _DECIDING), 0.0, None, None))
 
 
 def is_current(view: ClusterView, taken: TakenRequest) -> bool:
@@ -209,13 +219,14 @@ def open_epoch(round_: Round, planned: PlannedPublish) -> Commit:
     if placement.cold_shards:
         epoch = _because(epoch, describe_placement(placement))
     _check_size(epoch, placement)
-    return round_.commit(
+    answer = round_.commit(
         f"{epoch} opens: {epoch.reason}",
         (*_answers(planned.request), epoch.path, placement.path, quotas_unchanged(view)),
         Put(epoch),
         Put(placement),
         answered(round_, planned.request),
     )
+    return noted_in_set(view, epoch.dataset_id, epoch, answer)
 
 
 def _because(epoch: Epoch, more: str) -> Epoch:
@@ -234,6 +245,13 @@ def is_short_of_memory(view: ClusterView, planned: PlannedPublish) -> bool:
         return residency(view, dataset, _summaries(planned.plan.tasks)).is_short
     except QuotaExceeded:
         return True
+
+
+def make_room(round_: Round, planned: PlannedPublish) -> Commit | None:
+    """Ends a retained epoch that is in the way of the snapshot; None: that would not help."""
+    dataset, shards = planned.dataset, _summaries(planned.plan.tasks)
+    to = f"the publish of {dataset.dataset_id}"
+    return give_way(round_, dataset.tenant, to, lambda view: residency(view, dataset, shards))
 
 
 def refuse(
@@ -276,13 +294,14 @@ def refuse(
         publish_nonce=request.nonce,
         story=(StoryLine(at_ns=round_.now_ns, state=EpochState.FAILED, because=because),),
     )
-    return round_.commit(
+    answer = round_.commit(
         f"{failed} failed: {because}",
         (*_answers(request), failed.path),
         Put(failed),
         answered(round_, request),
         *((Put(released),) if released else ()),
     )
+    return noted_in_set(round_.view, dataset, failed, answer)
 
 
 def _new_epoch(round_: Round, planned: PlannedPublish) -> Epoch:
@@ -412,12 +431,13 @@ def _nothing_new(round_: Round, request: PublishRequest, serving: Epoch) -> Comm
     changed = [] if failed is None else [replace(failed, is_made_good=True)]
     if serving != round_.view.serving_epoch(request.dataset_id):
         changed.append(serving)
-    return round_.commit(
+    answer = round_.commit(
         f"{serving} serves snapshot {serving.snapshot_id} already: nothing new to publish",
         (*_answers(request), serving.path, *(epoch.path for epoch in changed)),
         answered(round_, request),
         *map(Put, changed),
     )
+    return noted_in_set(round_.view, request.dataset_id, None, answer)
 
 
 def answered(round_: Round, request: PublishRequest) -> Put | Delete:

@@ -41,6 +41,7 @@ from accel_dask.scheduler_plugin.epochs.opening import (
     is_current,
     is_short_of_memory,
     load_plan,
+    make_room,
     next_number,
     open_epoch,
     refuse,
@@ -245,6 +246,8 @@ class Publishing:
                 return None
             return open_epoch(round_, outcome)
         except QuotaExceeded as error:
+            if freed := make_room(round_, outcome):
+                return freed
             if self._may_wait(round_, outcome, job):
                 return None
             return refuse(round_, request, error, outcome)

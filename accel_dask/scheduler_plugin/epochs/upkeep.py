@@ -21,7 +21,9 @@ from accel_dask.model.views.view import Index, derived
 _SWEEP_SECONDS: Final = 24 * 3600.0
 _SWEEPS_AT_ONCE: Final = 32
 """A round looks at so many of the thousands that are due when a term begins."""
-_NEEDS_SOURCE: Final = frozenset({EpochState.LOADING, EpochState.VALIDATING, EpochState.READY})
+_NEEDS_SOURCE: Final = frozenset(
+    {EpochState.LOADING, EpochState.VALIDATING, EpochState.READY, EpochState.RETAINED}
+)
 """An epoch in these states may have to be loaded again: a host may be lost."""
 
 

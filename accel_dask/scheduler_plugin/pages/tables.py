@@ -36,7 +36,7 @@ tr:last-child td { border-bottom: none; }
 .chip { display: inline-block; border-radius: 9px; padding: 0 8px; font-size: 11px;
   font-weight: 600; line-height: 18px; color: #fff; background: #78818d; }
 .READY { background: #2e7d32; } .LOADING, .STARTING { background: #1565c0; }
-.VALIDATING { background: #6a1b9a; } .RETIRING { background: #9e7700; }
+.VALIDATING { background: #6a1b9a; } .RETAINED, .RETIRING { background: #9e7700; }
 .FAILED { background: #c62828; }
 .wait { color: #9a5b00; }
 .bar { position: relative; width: 100px; height: 16px; border-radius: 4px; background: #e6eaef;

@@ -81,7 +81,7 @@ def first_cold_commits(round_: Round, tenant: TenantId) -> Iterator[Commit]:
 def desired_attachments(view: ClusterView, worker: WorkerId, tenant: TenantId) -> set[Attachment]:
     """What the tenant's executor on `worker` should have attached.
 
-    Of each dataset one epoch: the one in validation, else the one served. It is attached when
+    Of each dataset the epoch in validation or served, and those retained. Each is attached when
     all of its shards here are READY; until then what a running generation had of it stays, less
     what was found damaged. After a restart of the host a dataset is there again as a whole or not
     at all: one whose files are lost does not keep the others from being answered.
@@ -201,7 +201,7 @@ def _may_attach(view: ClusterView, plan: ExecutorPlan, attachment: Attachment) -
     epoch = view.epoch(DatasetId(plan.tenant, attachment.dataset), attachment.epoch)
     return (
         epoch is not None
-        and epoch.state in (EpochState.VALIDATING, EpochState.READY)
+        and epoch.state in (EpochState.VALIDATING, EpochState.READY, EpochState.RETAINED)
         and (plan.kind is ExecutorKind.COLD or is_ready_on(view, plan.worker, attachment.shard_id))
     )
 
@@ -255,7 +255,11 @@ def _is_spare(
     """Whether queries can do without this attachment of `plan`."""
     dataset = DatasetId(plan.tenant, attachment.dataset)
     epoch = view.epoch(dataset, attachment.epoch)
-    if epoch is None or epoch.state not in (EpochState.READY, EpochState.RETIRING):
+    if epoch is None or epoch.state not in (
+        EpochState.READY,
+        EpochState.RETAINED,
+        EpochState.RETIRING,
+    ):
         return True
     if any(attachment in other.attached for other in others):
         return True

@@ -135,7 +135,7 @@ def _group(view: ClusterView, tenant: TenantId) -> Iterable[Placement]:
             dataset is not None
             and dataset.spread is Spread.TOGETHER
             and epoch is not None
-            and epoch.state is not EpochState.RETIRING
+            and epoch.state not in {EpochState.RETAINED, EpochState.RETIRING}
         ):
             yield placement
 

@@ -14,6 +14,7 @@ from accel_dask.model.ids import DatasetId, ShardId
 from accel_dask.model.serving.executor import ExecutorState
 from accel_dask.model.serving.placement import Placement
 from accel_dask.model.serving.replica import Replica, ReplicaState, replica_path
+from accel_dask.scheduler_plugin.epochs.sets import has_turn, set_waits_for
 from accel_dask.scheduler_plugin.placement.budget import Ledger
 from accel_dask.scheduler_plugin.round import (
     attachments_of,
@@ -23,6 +24,7 @@ from accel_dask.scheduler_plugin.round import (
     gateways_behind,
     held_seconds,
     is_declared,
+    is_loaded,
     live_pairs,
     lost_hosts,
     missing_pairs,
@@ -39,11 +41,14 @@ def waiting_for(view: ClusterView, epoch: Epoch) -> str:
     if epoch.state is EpochState.RETIRING:
         return _for_gateways(view, epoch)
     placement = view.placement(epoch.dataset_id, epoch.number)
-    if placement is None or epoch.state is EpochState.FAILED:
+    if placement is None or epoch.state in {EpochState.FAILED, EpochState.RETAINED}:
         return ""
     told = []
     if epoch.state is EpochState.VALIDATING:
         told.append(_for_executors(view, epoch, placement))
+    elif epoch.state is EpochState.LOADING and is_loaded(view, epoch):
+        others = set_waits_for(view, epoch) or "it switches with the next batch of its tenant"
+        told.append(f"loaded; {others}")
     else:
         told.append(_for_loads(view, epoch, placement))
         told.append(_for_threads(epoch))
@@ -63,6 +68,8 @@ def request_waits_for(view: ClusterView, request: PublishRequest) -> str:
     open_epoch = view.open_epoch(dataset)
     if open_epoch is not None:
         return f"epoch {open_epoch.number} is on its way"
+    if not has_turn(view, dataset):
+        return "an earlier publish of its set is on its way"
     if not view.workers:
         return "no host is alive"
     if view.leader is None:

@@ -1,0 +1,101 @@
+"""Back to retained epochs, by one commit: nothing is loaded, and no source or master is asked."""
+
+from __future__ import annotations
+
+import time
+from dataclasses import replace
+
+from accel_dask.admin.changes import despite_conflicts
+from accel_dask.model.cluster import ClusterView
+from accel_dask.model.commit import (
+    Change,
+    Commit,
+    Delete,
+    Put,
+    Requirement,
+    UnchangedUnder,
+    unchanged,
+)
+from accel_dask.model.datasets.dataset import Dataset, Hold
+from accel_dask.model.datasets.epoch import OPEN_STATES, Epoch, EpochState, advance
+from accel_dask.model.ids import DatasetId
+from accel_dask.model.routing import build_routing
+from accel_dask.model.serving.placement import Serving, placement_path
+from accel_dask.model.sets import members_of
+from accel_dask.store.base import StateStore
+from accel_dask.store.records import commit_records
+
+
+def roll_back(
+    store: StateStore, dataset: DatasetId, snapshot: str | None = None, because: str = ""
+) -> tuple[Epoch, ...]:
+    """Undo the last switch of `dataset` and its set, or all since it served `snapshot`, and hold
+    them there. Returns the epochs that serve again; none: they are not retained, nothing changed.
+
+    Raises:
+        OutcomeUnknown: the store's answer was lost; a second try might go two steps back.
+    """
+
+    def attempt(view: ClusterView) -> tuple[Epoch, ...]:
+        commit = rollback_commit(view, dataset, snapshot, because, time.time_ns())
+        if commit is None:
+            return ()
+        commit_records(store, commit)
+        written = (change.record for change in commit.changes if isinstance(change, Put))
+        return tuple(e for e in written if isinstance(e, Epoch) and e.state is EpochState.READY)
+
+    return despite_conflicts(store, attempt)
+
+
+def rollback_commit(
+    view: ClusterView, dataset: DatasetId, snapshot: str | None, because: str, now_ns: int
+) -> Commit | None:
+    """What `roll_back` writes. Pure."""
+    table, members = build_routing(view), members_of(view, dataset)
+    members = tuple(member for member in members if member.dataset_id in table.datasets)
+    if snapshot is None:
+        switches = [table.datasets[member.dataset_id].served_from for member in members]
+    else:
+        routes = table.retained(dataset)
+        switches = [
+            r.served_until for r in routes if r.snapshot_id and r.snapshot_id.snapshot == snapshot
+        ]
+    if not switches:
+        return None
+    changes: list[Change] = []
+    requires: list[Requirement] = [UnchangedUnder((Dataset.KIND, dataset.tenant), view.revision)]
+    for member in members:
+        route = table.served_before(member.dataset_id, max(switches))
+        if route is None or route.snapshot_id is None:
+            return None
+        epochs = view.epochs_of(member.dataset_id)
+        hold = Hold(snapshot=route.snapshot_id.snapshot, since_ns=now_ns, because=because)
+        changes.append(Put(replace(member, hold=hold)))
+        changes += [change for epoch in epochs for change in _undone(epoch, route.epoch, now_ns)]
+        requires += [
+            unchanged(view, member.path),
+            UnchangedUnder((Epoch.KIND, *member.dataset_id), view.revision),
+            *(unchanged(view, epoch.path) for epoch in epochs if epoch.number == route.epoch),
+        ]
+    return Commit(
+        requirements=tuple(requires), changes=tuple(changes), because=f"{dataset} is rolled back"
+    )
+
+
+def _undone(epoch: Epoch, target: int, now_ns: int) -> tuple[Change, ...]:
+    """What becomes of `epoch` when its dataset goes back to `target`."""
+
+    def put(state: EpochState) -> Put:
+        return Put(advance(epoch, state, because=f"rolled back to epoch {target}", at_ns=now_ns))
+
+    if epoch.number == target and epoch.state is EpochState.RETAINED:
+        pointer = Serving(
+            tenant=epoch.tenant, dataset=epoch.dataset, epoch=epoch.number, since_ns=now_ns
+        )
+        return put(EpochState.READY), Put(pointer)
+    if epoch.state in OPEN_STATES:
+        epoch = replace(epoch, is_made_good=True)
+        return put(EpochState.FAILED), Delete(placement_path(epoch.dataset_id, epoch.number))
+    if epoch.number > target and epoch.state in {EpochState.READY, EpochState.RETAINED}:
+        return (put(EpochState.RETIRING),)
+    return ()

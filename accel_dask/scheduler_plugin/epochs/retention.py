@@ -1,0 +1,94 @@
+"""Replaced epochs that stay in memory, for `AS OF` and rollbacks, and when they go. Pure.
+
+They are never loaded again, and give way to whatever is to be served.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Container, Iterable, Iterator
+from dataclasses import replace
+
+from accel_dask.errors import QuotaExceeded
+from accel_dask.model.cluster import ClusterView
+from accel_dask.model.commit import Commit, Delete, Put, apply_commit
+from accel_dask.model.datasets.epoch import Epoch, EpochState, advance
+from accel_dask.model.ids import Path, TenantId
+from accel_dask.model.serving.placement import Placement, placement_path
+from accel_dask.model.serving.replica import Replica
+from accel_dask.scheduler_plugin.round import Round, is_declared, is_loaded, retained_behind
+
+
+def replaced(round_: Round, old: Epoch, new: Epoch) -> Epoch:
+    """What becomes of the serving epoch when `new` takes its place."""
+    because = f"epoch {new.number} serves now"
+    if all(kept.number != old.number for kept in retained_behind(round_.view, new)):
+        return advance(old, EpochState.RETIRING, because=because, at_ns=round_.now_ns)
+    old = replace(old, served_until=round_.view.revision)
+    return advance(old, EpochState.RETAINED, because=because, at_ns=round_.now_ns)
+
+
+def expiry(round_: Round, epoch: Epoch) -> Iterator[Commit]:
+    """The end of a RETAINED epoch, if it is due."""
+    view, key = round_.view, epoch.dataset_id
+    dataset, serving = view.dataset(key), view.serving_epoch(key)
+    if dataset is None or serving is None or not is_declared(view, key):
+        yield let_go(round_, epoch, "its dataset was deleted")
+    elif all(kept.number != epoch.number for kept in retained_behind(view, serving)):
+        yield let_go(round_, epoch, f"retain_epochs is {dataset.most_retained}")
+    elif dataset.retain_seconds and round_.ages.exceeds(epoch.path, dataset.retain_seconds):
+        yield let_go(round_, epoch, f"retain_for is {dataset.retain_seconds:g} s")
+    elif not is_loaded(view, epoch):
+        yield let_go(round_, epoch, "a host has lost shards of it")
+
+
+def retained_of(view: ClusterView, tenant: TenantId) -> list[Epoch]:
+    """The tenant's RETAINED epochs, the one replaced first at the front."""
+    found = (e for e in view.records(Epoch, tenant) if e.state is EpochState.RETAINED)
+    return sorted(found, key=lambda epoch: epoch.served_until)
+
+
+def give_way(
+    round_: Round, tenant: TenantId, to: str, place: Callable[[ClusterView], object]
+) -> Commit | None:
+    """Ends the tenant's oldest RETAINED epoch, if `place`, which raises `QuotaExceeded` now, needs
+    more than what is retiring, and would find room without any of them."""
+    view = round_.view
+    retained = retained_of(view, tenant)
+
+    def fits_without(*states: EpochState) -> bool:
+        try:
+            place(_without(view, tenant, states))
+        except QuotaExceeded:
+            return False
+        return True
+
+    if not retained:
+        return None
+    view.expire()  # what `place` reads of the other views is not tracked
+    if fits_without(EpochState.RETIRING) or not fits_without(
+        EpochState.RETIRING, EpochState.RETAINED
+    ):
+        return None
+    return let_go(round_, retained[0], f"{to} needs its memory")
+
+
+def _without(view: ClusterView, tenant: TenantId, states: Container[EpochState]) -> ClusterView:
+    """`view` once the tenant's epochs in `states` are gone, and the files that nobody wants."""
+    epochs = (epoch for epoch in view.records(Epoch, tenant) if epoch.state in states)
+    hosts = {host for placement in view.records(Placement, tenant) for host in placement.by_host}
+    view = _deleted(view, (placement_path(epoch.dataset_id, epoch.number) for epoch in epochs))
+    wanted = view.wanted_shards
+    files = (replica for host in hosts for replica in view.records(Replica, host))
+    return _deleted(view, (r.path for r in files if r.shard_id not in wanted.get(r.worker, ())))
+
+
+def _deleted(view: ClusterView, paths: Iterable[Path]) -> ClusterView:
+    return apply_commit(
+        view, Commit(requirements=(), changes=tuple(map(Delete, paths)), because="")
+    )
+
+
+def let_go(round_: Round, epoch: Epoch, because: str) -> Commit:
+    """The commit that has a RETAINED epoch retire."""
+    retiring = advance(epoch, EpochState.RETIRING, because=because, at_ns=round_.now_ns)
+    return round_.commit(f"{epoch} is retained no longer: {because}", (epoch.path,), Put(retiring))

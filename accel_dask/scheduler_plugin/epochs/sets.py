@@ -1,0 +1,180 @@
+"""Epoch sets: a publish of one member is a publish of all, and all switch or none. Pure.
+
+The first request begins a `SetSwitch`, which asks for the other members too. Their epochs load side
+by side, validate when all are loaded, and serve by one commit. Later requests wait for the next.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import replace
+
+from accel_dask.model.cluster import ClusterView
+from accel_dask.model.commit import Commit, Delete, Put, unchanged
+from accel_dask.model.datasets.bounds import bound_key, merge_stats
+from accel_dask.model.datasets.dataset import Dataset, PublishRequest
+from accel_dask.model.datasets.epoch import OPEN_STATES, Epoch
+from accel_dask.model.datasets.set_switch import SetSwitch
+from accel_dask.model.ids import DatasetId
+from accel_dask.model.sets import members_of, switch_of
+from accel_dask.scheduler_plugin.round import Round, is_declared, is_loaded
+
+
+def set_commits(round_: Round, dataset: DatasetId) -> Iterator[Commit]:
+    """Begins the switch that a request of `dataset` calls for; ends the one filed under it."""
+    view = round_.view
+    switch = view.find(SetSwitch, (SetSwitch.KIND, *dataset))
+    if switch is not None:
+        is_open = any(epoch.state in OPEN_STATES for epoch in _epochs(view, switch))
+        if not is_open and not _asked(view, switch):
+            yield round_.commit(
+                f"the publish of {switch} is over", (switch.path,), Delete(switch.path)
+            )
+        return
+    request = view.publish_request(dataset)
+    if request is None or not is_declared(view, dataset):
+        return
+    members = members_of(view, dataset)
+    if members[0].epoch_set and not any(
+        view.open_epoch(m.dataset_id) or switch_of(view, m.dataset_id) for m in members
+    ):
+        yield _begin(round_, request, members)
+
+
+def _begin(round_: Round, first: PublishRequest, members: tuple[Dataset, ...]) -> Commit:
+    names = tuple(member.name for member in members)
+    switch = SetSwitch(
+        tenant=first.tenant, epoch_set=members[0].epoch_set, members=names, unanswered=names
+    )
+    requests = [
+        PublishRequest(
+            tenant=member.tenant,
+            name=member.name,
+            nonce=first.nonce,
+            requested_by=first.requested_by,
+            requested_at_ns=first.requested_at_ns,
+        )
+        for member in members
+        if round_.view.publish_request(member.dataset_id) is None
+    ]
+    return round_.commit(
+        f"{switch} is published, because {first.name} is: {', '.join(names)}",
+        (switch.path, *(r.path for r in requests), *(member.path for member in members)),
+        Put(switch),
+        *map(Put, requests),
+    )
+
+
+def has_turn(view: ClusterView, dataset: DatasetId) -> bool:
+    """Whether a request of `dataset` may be answered now, as far as sets go."""
+    switch, declared = switch_of(view, dataset), view.dataset(dataset)
+    if switch is not None:
+        return dataset.name in switch.unanswered
+    return declared is None or not declared.epoch_set
+
+
+def noted_in_set(
+    view: ClusterView, dataset: DatasetId, made: Epoch | None, answer: Commit
+) -> Commit:
+    """`answer` to a request of `dataset`, also telling its set which epoch it `made`."""
+    switch = switch_of(view, dataset)
+    if switch is None:
+        return answer
+    noted = replace(
+        switch,
+        unanswered=tuple(name for name in switch.unanswered if name != dataset.name),
+        epochs=(*switch.epochs, (made.dataset, made.number)) if made else switch.epochs,
+    )
+    return replace(
+        answer,
+        requirements=(*answer.requirements, unchanged(view, switch.path)),
+        changes=(*answer.changes, Put(noted)),
+    )
+
+
+def switching_with(view: ClusterView, epoch: Epoch) -> tuple[Epoch, ...]:
+    """The epochs that serve by the same commit as the open `epoch`, itself among them."""
+    switch = _switch_with(view, epoch)
+    return _epochs(view, switch) if switch else (epoch,)
+
+
+def set_waits_for(view: ClusterView, epoch: Epoch) -> str:
+    """Which other members keep the open `epoch` from being validated; empty: none."""
+    switch = _switch_with(view, epoch)
+    if switch is None:
+        return ""
+    others = (other for other in _epochs(view, switch) if other.dataset != epoch.dataset)
+    late = [*switch.unanswered, *(other.dataset for other in others if not is_loaded(view, other))]
+    return f"{switch} waits for {', '.join(late)}" if late else ""
+
+
+def why_set_fails(view: ClusterView, epoch: Epoch) -> str:
+    """Why the open `epoch` can never switch with its set; empty: it can, or has none."""
+    switch = _switch_with(view, epoch)
+    if switch is None:
+        return ""
+    why = _obstacle(view, switch, members_of(view, epoch.dataset_id))
+    return why and f"{switch} switches as one, and {why}"
+
+
+def _obstacle(view: ClusterView, switch: SetSwitch, members: tuple[Dataset, ...]) -> str:
+    coming = {epoch.dataset: epoch for epoch in _epochs(view, switch)}
+    if (
+        tuple(member.name for member in members) != switch.members
+        or _asked(view, switch) != switch.unanswered
+        or len(coming) != len(switch.epochs)
+    ):
+        return "its members have changed meanwhile; publish again"
+    failed = [epoch for epoch in coming.values() if epoch.state not in OPEN_STATES]
+    if failed:
+        first = min(failed, key=lambda epoch: len(epoch.reason))  # the others quote it
+        return f"{first} failed: {first.reason}"
+    held = [member.dataset_id for member in members if member.hold]
+    if held and any(member.hold is None and member.name in coming for member in members):
+        return f"{held[0]} is held until: accel-dask dataset release {held[0]}"
+    if switch.unanswered:
+        return ""
+    marked = (
+        (member.watermark, coming.get(member.name) or view.serving_epoch(member.dataset_id))
+        for member in members
+    )
+    return _watermarks_differ([(column, epoch) for column, epoch in marked if column and epoch])
+
+
+def _watermarks_differ(marked: list[tuple[str, Epoch]]) -> str:
+    keys, told = set(), []
+    for column, epoch in marked:
+        kind = next((c.type for c in epoch.columns if c.name == column), None)
+        if kind is None:
+            return f"{epoch.dataset} has no column {column!r}, which is to be its watermark"
+        parts = (
+            (next((s for s in shard.stats if s.name == column), None), shard.rows)
+            for shard in epoch.shards
+        )
+        # Of a shard with deletes or a row filter only that is known: it may have rows.
+        upper = merge_stats(column, kind, ((s, -1 if n is None else n) for s, n in parts)).upper
+        if upper is None:
+            return (
+                f"the source tells no greatest {column} of {epoch.dataset}: a watermark needs "
+                "rows, and statistics in all files"
+            )
+        keys.add(bound_key(kind, upper))
+        told.append(f"{epoch.dataset}.{column} is at {upper}")
+    if len(keys) <= 1:
+        return ""
+    return f"the watermarks differ: {', '.join(told)}; publish when all are written"
+
+
+def _switch_with(view: ClusterView, epoch: Epoch) -> SetSwitch | None:
+    switch = switch_of(view, epoch.dataset_id)
+    return switch if switch and (epoch.dataset, epoch.number) in switch.epochs else None
+
+
+def _epochs(view: ClusterView, switch: SetSwitch) -> tuple[Epoch, ...]:
+    found = (view.epoch(DatasetId(switch.tenant, name), number) for name, number in switch.epochs)
+    return tuple(filter(None, found))
+
+
+def _asked(view: ClusterView, switch: SetSwitch) -> tuple[str, ...]:
+    """Members that will still be answered: a deleted one has lost its request."""
+    return tuple(n for n in switch.unanswered if view.publish_request(DatasetId(switch.tenant, n)))

@@ -1,0 +1,107 @@
+"""The switch: one commit from which on validated epochs answer for their datasets. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+from typing import Final
+
+from accel_dask.codec import encode
+from accel_dask.model.cluster import ClusterView
+from accel_dask.model.commit import Commit, Put, Requirement
+from accel_dask.model.counted import counted
+from accel_dask.model.datasets.dataset import dataset_path
+from accel_dask.model.datasets.epoch import Epoch, EpochState, advance
+from accel_dask.model.ids import Path, ShardId, WorkerId
+from accel_dask.model.serving.executor import ExecutorPlan, executor_path
+from accel_dask.model.serving.placement import Placement, Serving
+from accel_dask.model.tenant import tenant_path
+from accel_dask.scheduler_plugin.epochs.residency import describe_placement
+from accel_dask.scheduler_plugin.epochs.retention import replaced
+from accel_dask.scheduler_plugin.epochs.shard_stats import with_fields
+from accel_dask.scheduler_plugin.round import (
+    Round,
+    cold_serving_plans,
+    is_loaded,
+    live_pairs,
+    replicas_unchanged,
+    serving_plans,
+)
+
+_MAX_BYTES: Final = 1_400_000
+_MAX_REQUIREMENTS: Final = 500
+"""A little less than one transaction of the store takes."""
+
+
+def executors_of(view: ClusterView, epoch: Epoch) -> tuple[ExecutorPlan, ...] | None:
+    """The READY generations that have all of a VALIDATING epoch between them; None: not yet."""
+    placement = view.placement(epoch.dataset_id, epoch.number)
+    if placement is None or epoch.state is not EpochState.VALIDATING:
+        return None
+    hot, cold = serving_plans(view, epoch, placement), cold_serving_plans(view, epoch, placement)
+    return None if hot is None or cold is None else (*hot, *cold)
+
+
+def switch_commit(round_: Round, epochs: Sequence[Epoch]) -> Commit | None:
+    """The commit that has all of `epochs` serve; None: one of them cannot yet."""
+    view = round_.view
+    changes: list[Put] = []
+    requires: list[Requirement | Path] = [tenant_path(epochs[0].tenant)]
+    pairs: list[tuple[WorkerId, ShardId]] = []
+    told = []
+    for epoch in epochs:
+        plans, placement = executors_of(view, epoch), view.placement(epoch.dataset_id, epoch.number)
+        if plans is None or placement is None or not is_loaded(view, epoch):
+            return None
+        because = (
+            f"{counted(len(epoch.shards), 'shard')} attached by {counted(len(plans), 'executor')}"
+        )
+        if placement.cold_shards:
+            because += f"; {describe_placement(placement)}"
+        changes += _changes(round_, epoch, placement, because)
+        requires += [placement.path, dataset_path(epoch.dataset_id)]
+        for plan in plans:
+            requires += [plan.path, executor_path(plan.worker, plan.tenant, plan.generation)]
+        pairs += live_pairs(view, placement)
+        told.append(f"{epoch} serves now, {because}")
+    requires += [*(change.record.path for change in changes), *replicas_unchanged(view, pairs)]
+    return round_.commit("; ".join(told), requires, *changes)
+
+
+def _changes(round_: Round, epoch: Epoch, placement: Placement, because: str) -> Iterator[Put]:
+    view, now_ns = round_.view, round_.now_ns
+    old = view.serving_epoch(epoch.dataset_id)
+    since = old.served_from if old and epoch.same_rows_as is not None else view.revision
+    complete = with_fields(with_rollup_rows(view, epoch), placement, view.ready_replicas)
+    complete = replace(complete, served_from=since)
+    yield Put(advance(complete, EpochState.READY, because=because, at_ns=now_ns))
+    yield Put(
+        Serving(tenant=epoch.tenant, dataset=epoch.dataset, epoch=epoch.number, since_ns=now_ns)
+    )
+    if old is not None:
+        yield Put(replaced(round_, old, epoch))
+
+
+def why_too_large(commit: Commit) -> str:
+    """Why no store would take the switch of a set; empty: it fits."""
+    size = sum(len(encode(change.record)) for change in commit.changes if isinstance(change, Put))
+    count = len(commit.requirements)
+    if size <= _MAX_BYTES and count <= _MAX_REQUIREMENTS:
+        return ""
+    return (
+        f"the switch of its set has {size:,} bytes and {count} conditions, and one transaction "
+        f"takes {_MAX_BYTES:,} and {_MAX_REQUIREMENTS}; raise shard_target_bytes, or take a "
+        "dataset out of the set"
+    )
+
+
+def with_rollup_rows(view: ClusterView, epoch: Epoch) -> Epoch:
+    """`epoch` with the rows of its shards' rollups, as its replicas count them."""
+    if not epoch.rollups:
+        return epoch
+    rows = {
+        replica.shard_id: replica.rollup_rows
+        for shard in epoch.shards
+        for replica in view.ready_replicas(shard.shard_id)
+    }
+    return replace(epoch, rollup_rows=tuple(rows.get(shard.shard_id, ()) for shard in epoch.shards))

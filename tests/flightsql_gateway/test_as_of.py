@@ -1,0 +1,40 @@
+"""`AS OF` is taken off the end of a statement, and nowhere else."""
+
+from __future__ import annotations
+
+import pytest
+
+from accel_dask.errors import InvalidQuery
+from flightsql_gateway.routing.pins import split_as_of
+
+
+def test_the_clause_names_datasets_and_epochs() -> None:
+    sql = "FROM t LIMIT 1 As /* then */ OF T@12,\n u@7; -- done"
+    assert split_as_of(sql) == ("FROM t LIMIT 1 ", (("t", 12), ("u", 7)))
+
+
+@pytest.mark.parametrize(
+    "sql",
+    [
+        "SELECT 'x AS OF t@1'",
+        "FROM t -- AS OF t@1",
+        'SELECT 1 AS "AS OF t@1"',
+        "SELECT 'a@1' AS of",
+    ],
+)
+def test_texts_names_and_comments_are_left_alone(sql: str) -> None:
+    assert split_as_of(sql) == (sql, ())
+
+
+@pytest.mark.parametrize(
+    "sql",
+    [
+        "FROM t AS OF t@1 WHERE x",
+        "FROM (FROM t AS OF t@1)",
+        "FROM t AS OF acme.t@1",
+        "FROM t AS OF t@1.5",
+    ],
+)
+def test_a_clause_out_of_place_says_where_it_belongs(sql: str) -> None:
+    with pytest.raises(InvalidQuery, match="very end"):
+        split_as_of(sql)
