@@ -70,6 +70,9 @@ class MasterSettings:
     """How long an epoch waits for its executors to come up; then it fails."""
     retire_grace_seconds: float = 0.0
     """A replaced epoch is kept at least this long after all gateways moved on."""
+    merge_after_seconds: float = 300.0
+    """A dataset without a refresh for so long is at rest: its small shards are merged, and served
+    as a new epoch of the same snapshot. Others get merged shards with their next refresh."""
     keep_failed: int = 5
     """FAILED epochs kept per dataset, for their reasons."""
     pin_snapshots: bool = True

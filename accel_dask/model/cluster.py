@@ -41,10 +41,16 @@ from accel_dask.model.member import (
     worker_path,
 )
 from accel_dask.model.serving.executor import Executor, ExecutorKind, ExecutorPlan
+from accel_dask.model.serving.merge import Merge
 from accel_dask.model.serving.placement import Placement, Serving, placement_path, serving_path
 from accel_dask.model.serving.replica import Replica, ReplicaState
 from accel_dask.model.tenant import Tenant, User, tenant_path
-from accel_dask.model.views.indexes import PLACEMENTS_BY_HOST, REPLICAS_BY_SHARD, bucket_of
+from accel_dask.model.views.indexes import (
+    MERGES_BY_HOST,
+    PLACEMENTS_BY_HOST,
+    REPLICAS_BY_SHARD,
+    bucket_of,
+)
 from accel_dask.model.views.mappings import Lookup
 from accel_dask.model.views.tree import EMPTY, values_of
 from accel_dask.model.views.view import Versioned as Versioned  # noqa: PLC0414 - part of this API
@@ -59,6 +65,7 @@ Record = (
     | Gateway
     | LastEpoch
     | Leader
+    | Merge
     | Placement
     | Polls
     | PublishRequest
@@ -186,13 +193,17 @@ class ClusterView(View):
 
     @property
     def wanted_shards(self) -> Mapping[WorkerId, frozenset[ShardId]]:
-        """What each host must hold: its part of every placement."""
-        return Lookup(lambda w: self._placed_on(w) or None, lambda: self.names(PLACEMENTS_BY_HOST))
+        """What each host must hold: its part of every placement, and merged shards."""
+        return Lookup(
+            lambda w: self._placed_on(w) or None,
+            lambda: sorted({*self.names(PLACEMENTS_BY_HOST), *self.names(MERGES_BY_HOST)}),
+        )
 
     @derived(Worker)
     def _placed_on(self, worker: WorkerId, /) -> frozenset[ShardId]:
         placements = self.indexed(PLACEMENTS_BY_HOST, worker)
-        return frozenset[ShardId]().union(*(placement.by_host[worker] for placement in placements))
+        merged = frozenset(merge.shard_id for merge in self.indexed(MERGES_BY_HOST, worker))
+        return merged.union(*(placement.by_host[worker] for placement in placements))
 
     def plans_on(
         self, worker: WorkerId, tenant: TenantId, kind: ExecutorKind = ExecutorKind.HOT

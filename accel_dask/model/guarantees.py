@@ -23,7 +23,7 @@ from accel_dask.model.serving.executor import ExecutorKind, ExecutorPlan
 from accel_dask.model.serving.placement import Placement
 from accel_dask.model.serving.replica import Replica
 from accel_dask.model.tenant import MIB, Quota, Tenant
-from accel_dask.model.views.indexes import PLACEMENTS_BY_HOST
+from accel_dask.model.views.indexes import MERGES_BY_HOST, PLACEMENTS_BY_HOST
 from accel_dask.model.views.view import derived
 
 _AWAY: Final = (
@@ -168,6 +168,8 @@ def promises_of(view: ClusterView, worker: WorkerId, /) -> HostPromises:
 
 def _files_on(view: ClusterView, worker: WorkerId) -> dict[ShardId, int]:
     files = {r.shard_id: r.file_bytes for r in view.records(Replica, worker) if r.file_bytes > 0}
+    for merge in view.indexed(MERGES_BY_HOST, worker):
+        files.pop(merge.shard_id, None)  # it gives way
     for placement in view.indexed(PLACEMENTS_BY_HOST, worker):
         coming = set(placement.by_host[worker]).difference(files)
         epoch = view.epoch(placement.dataset_id, placement.epoch) if coming else None

@@ -34,6 +34,7 @@ from accel_dask.scheduler_plugin.ages import Sightings
 from accel_dask.scheduler_plugin.epochs.requests import OpenSource, Publishing
 from accel_dask.scheduler_plugin.epochs.upkeep import needed_digests
 from accel_dask.scheduler_plugin.jobs import Jobs
+from accel_dask.scheduler_plugin.merges.merging import Merging
 from accel_dask.scheduler_plugin.placement.wanted import WantedLoad, WantedLoads
 from accel_dask.scheduler_plugin.reconcile import Reconciler, fail_epoch
 from accel_dask.scheduler_plugin.round import Round
@@ -109,6 +110,7 @@ class Controller:
         self._wanted = WantedLoads()
         self._jobs = Jobs(self._wake.set)
         self._publishing = Publishing(store, settings.master, self._jobs, open_source)
+        self._merging = Merging(store, self._jobs)
         self._mirror = Mirror(store, on_change=lambda _: self._wake.set())
         self._campaign = Campaign(
             store,
@@ -189,11 +191,20 @@ class Controller:
                     return
             self._want_loads(round_)
             self._publishing.look_after(round_)
-            self._collect_blobs(round_)
+            if not self._merge(round_):
+                self._collect_blobs(round_)
+
+    def _merge(self, round_: Round) -> bool:
+        """Take a step of merging; whether the view is out of date now."""
+        deleting = self._jobs.get(_BLOBS)
+        if deleting is not None and not deleting.is_done:
+            return False  # it may delete the very load plan that would be stored again
+        return any(map(self._carry_out, self._merging.commits(round_)))
 
     def _begin_term(self, token: FencingToken) -> None:
         logger.info("this master leads now, with fencing token %s", token)
         self._publishing.begin_term()
+        self._merging = Merging(self._store, self._jobs)
         self._digests = frozenset()
         self._sweep_blobs()
         self._term = token
@@ -300,7 +311,7 @@ class Controller:
                 logger.warning("load plans were not removed: %s", job.outcome)
             self._jobs.forget(_BLOBS)
         needed = needed_digests(view)
-        gone = self._publishing.unused_plans(view)
+        gone = self._publishing.unused_plans(view) | (self._merging.take_digests() - needed)
         if needed is not self._digests:
             self._plans = {digest: plan for digest, plan in self._plans.items() if digest in needed}
             self._unreadable &= needed

@@ -33,6 +33,7 @@ from accel_dask.model.datasets.set_switch import SetSwitch
 from accel_dask.model.guarantees import quotas_unchanged
 from accel_dask.model.ids import DatasetId, Path, ShardId, TenantId, WorkerId
 from accel_dask.model.serving.executor import ExecutorPlan, ExecutorState, executor_path
+from accel_dask.model.serving.merge import Merge
 from accel_dask.model.serving.placement import Placement, Serving, placement_path, serving_path
 from accel_dask.model.serving.replica import Replica, ReplicaState
 from accel_dask.model.tenant import tenant_path
@@ -50,6 +51,7 @@ from accel_dask.scheduler_plugin.epochs.sets import (
     why_set_fails,
 )
 from accel_dask.scheduler_plugin.epochs.switch import executors_of, switch_commit, why_too_large
+from accel_dask.scheduler_plugin.merges.steps import end_merge, why_merged_epoch_fails
 from accel_dask.scheduler_plugin.placement.budget import COLD_EPOCHS
 from accel_dask.scheduler_plugin.placement.executor_plans import executor_commit, first_cold_commits
 from accel_dask.scheduler_plugin.placement.hosts import Hosts
@@ -89,7 +91,7 @@ class Reconciler:
 
     def __init__(self) -> None:
         self._datasets = Incremental[_Commits](
-            (Dataset, Epoch, Serving, PublishRequest, SetSwitch), depth=2
+            (Dataset, Epoch, Serving, PublishRequest, SetSwitch, Merge), depth=2
         )
         self._executors = Incremental[Commit]((ExecutorPlan, PLACEMENTS_BY_HOST), depth=2)
         self._first_cold = Incremental[_Commits]((COLD_EPOCHS,), depth=1)
@@ -193,6 +195,7 @@ def _dataset_commits(round_: Round, dataset: DatasetId, planned: _Planned) -> It
             yield from _advance(round_, epoch, planned)
     yield from _forget_failed(round_, dataset)
     yield from set_commits(round_, dataset)
+    yield from end_merge(round_, dataset)
 
 
 def _advance(round_: Round, epoch: Epoch, planned: _Planned) -> Iterator[Commit]:
@@ -204,6 +207,8 @@ def _advance(round_: Round, epoch: Epoch, planned: _Planned) -> Iterator[Commit]
     placement = Versioned(versioned.record, versioned.create_revision, versioned.mod_revision)
     if epoch.state in OPEN_STATES and (why := why_set_fails(round_.view, epoch)):
         yield fail_epoch(round_, epoch, why)
+    elif because := why_merged_epoch_fails(round_.view, epoch):
+        yield fail_epoch(round_, epoch, because)
     elif epoch.state is EpochState.LOADING:
         yield from _load(round_, epoch, placement, planned)
     elif epoch.state is EpochState.VALIDATING:

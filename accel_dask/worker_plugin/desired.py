@@ -10,7 +10,9 @@ from accel_dask.errors import LoaderCrashed, LoadError, ShardDamaged
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.ids import Revision, ShardId, TenantId, WorkerId
 from accel_dask.model.serving.executor import Attachment, ExecutorKind, ExecutorPlan
-from accel_dask.model.serving.replica import Replica, ReplicaState
+from accel_dask.model.serving.merge import Merge
+from accel_dask.model.serving.replica import Replica, ReplicaState, replica_path
+from accel_dask.model.views.indexes import MERGES_BY_HOST
 
 
 class ShardFileState(StrEnum):
@@ -102,6 +104,13 @@ class RemoveReplica:
     shard_id: ShardId
 
 
+@dataclass(frozen=True, slots=True)
+class BuildMerge:
+    """The merged shard is wanted here, and was not tried yet."""
+
+    merge: Merge
+
+
 Instruction = (
     StartExecutor
     | DrainExecutor
@@ -110,6 +119,7 @@ Instruction = (
     | RegisterReplica
     | FailReplica
     | RemoveReplica
+    | BuildMerge
 )
 
 
@@ -122,6 +132,7 @@ def decide(view: ClusterView, worker: WorkerId, facts: LocalFacts) -> tuple[Inst
         instructions += _drain(view, worker, facts)
         instructions += _replicas(view, worker, facts)
         instructions += _removals(view, worker, facts)
+        instructions += _merges(view, worker, facts)
     return tuple(instructions)
 
 
@@ -208,6 +219,15 @@ def _removals(view: ClusterView, worker: WorkerId, facts: LocalFacts) -> Iterato
     for shard_id, state in facts.files:
         if state is not ShardFileState.CHECKING and shard_id not in wanted:
             yield RemoveShard(shard_id)
+
+
+def _merges(view: ClusterView, worker: WorkerId, facts: LocalFacts) -> Iterator[Instruction]:
+    """The smallest first."""
+    here = view.indexed(MERGES_BY_HOST, worker)
+    for merge in sorted(here, key=lambda merge: merge.max_file_bytes):
+        is_known = merge.shard_id in facts.loads or merge.shard_id in dict(facts.files)
+        if not is_known and view.get(replica_path(worker, merge.shard_id)) is None:
+            yield BuildMerge(merge)
 
 
 def _wanted(view: ClusterView, worker: WorkerId, facts: LocalFacts) -> frozenset[ShardId]:

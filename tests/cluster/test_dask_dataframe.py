@@ -118,6 +118,7 @@ def declared(source: Path, name: str = "facts") -> Dataset:
         sort_by=("id",),
         spread=Spread.SPREAD,
         shard_target_bytes=1,
+        merged_shard_bytes=0,
     )
 
 

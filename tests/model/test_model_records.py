@@ -138,7 +138,14 @@ def test_every_record_of_a_view_survives_the_codec_at_its_path() -> None:
         again = decode(encode(entry.record), RECORD_TYPES[path[0]])
         assert again == entry.record
         assert again.path == path
-    assert kinds == set(RECORD_TYPES) - {"user", "last_epoch", "polls", "set_switch", "share"}
+    assert kinds == set(RECORD_TYPES) - {
+        "user",
+        "last_epoch",
+        "merge",
+        "polls",
+        "set_switch",
+        "share",
+    }
 
 
 def test_paths_of_epochs_sort_as_their_numbers() -> None:

@@ -29,6 +29,7 @@ from accel_dask.model.datasets.snapshot import DataFile, SnapshotId, SourceSnaps
 from accel_dask.model.ids import GatewayId, Revision, TenantId, WorkerId
 from accel_dask.model.member import Gateway, Leader, Worker
 from accel_dask.model.serving.executor import Executor, ExecutorPlan, ExecutorState
+from accel_dask.model.serving.merge import Merge
 from accel_dask.model.serving.replica import Replica, ReplicaState
 from accel_dask.model.tenant import MIB, Quota, Tenant
 from accel_dask.scheduler_plugin import controller, jobs
@@ -460,6 +461,8 @@ def test_load_plans_of_epochs_that_are_gone_are_removed(bench: Bench, master: Co
         bench.sources["flights"].newest = number
         bench.publish(FLIGHTS, f"n{number}")
         bench.wait(only(number))
+    bench.wait(lambda view: bool(view.of(Merge)))  # it has a load plan too
+    put_record(bench.store, replace(FLIGHTS, merged_shard_bytes=0))
     wait_until(lambda: len(list_blobs(bench.store)) <= 1)
     assert len(list_blobs(bench.store)) == 1
 

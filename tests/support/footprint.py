@@ -36,10 +36,10 @@ class Footprint:
     keys: int
     tags: int
 
-    def more_than(self, before: Footprint) -> dict[str, Any]:
+    def more_than(self, before: Footprint, mib_each: float = _MIB_PER_PUBLISH) -> dict[str, Any]:
         """What has grown, from what to what."""
         publishes = self.publishes - before.publishes
-        most = {"files": _FEW, "threads": _FEW, "resident_mib": publishes * _MIB_PER_PUBLISH}
+        most = {"files": _FEW, "threads": _FEW, "resident_mib": publishes * mib_each}
         most["resident_mib"] += _SPARE_MIB
         grown: dict[str, Any] = {}
         for what, allowed in most.items():
@@ -73,24 +73,24 @@ def publish_many(
                 assert cursor.fetchall() == [expected]
             if version in (10, count):
                 _settle(cluster, lakehouse, dataset)
-                found.append(_footprint(cluster, lakehouse, table, version))
+                found.append(footprint_of(cluster, version, len(_tags(lakehouse, table))))
                 print(found[-1])
     return found[0], found[1]
 
 
-def _footprint(
-    cluster: LocalAccelCluster, lakehouse: Lakehouse, table: str, publishes: int
-) -> Footprint:
+def footprint_of(cluster: LocalAccelCluster, publishes: int, tags: int = 0) -> Footprint:
     files, threads, resident = {}, {}, {}
     processes = 0
     for name, pid in cluster.pids().items():
         for process in _family(psutil.Process(pid)):
             with suppress(psutil.NoSuchProcess, FileNotFoundError):
                 processes += 1
-                if process.pid == pid:
-                    files[name] = sum(1 for _ in Path(f"/proc/{pid}/fd").iterdir())
-                    threads[name] = process.num_threads()
-                    resident[name] = process.memory_info().rss / 2**20
+                is_dask_worker = "--multiprocessing-fork" in process.cmdline()
+                if process.pid == pid or is_dask_worker:
+                    who = f"Dask's {name}" if is_dask_worker else name
+                    files[who] = process.num_fds()
+                    threads[who] = process.num_threads()
+                    resident[who] = process.memory_info().rss / 2**20
     return Footprint(
         publishes=publishes,
         files=files,
@@ -99,7 +99,7 @@ def _footprint(
         processes=processes,
         shard_files=shard_files(cluster),
         keys=len(cluster.store.read(keys_only=True).items),
-        tags=len(_tags(lakehouse, table)),
+        tags=tags,
     )
 
 

@@ -228,6 +228,7 @@ def lay_out(
         sort_by=tuple(layout.sort_by.split(",")) if layout.sort_by else (),
         spread=Spread(layout.spread),
         shard_target_bytes=1,
+        merged_shard_bytes=0,
     )
 
 

@@ -115,6 +115,7 @@ def tpch_datasets(tenant: str, scale: float, *, shards: int = 16) -> tuple[Datas
             spread=Spread.SPREAD if table in FACTS else Spread.EVERYWHERE,
             # Pieces are up to twice the target.
             shard_target_bytes=max(1, lineitem // shards * 2 // 3),
+            merged_shard_bytes=0,
         )
         for table in TABLES
     )

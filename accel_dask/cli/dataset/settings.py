@@ -46,6 +46,7 @@ _SETTINGS: Final[Mapping[str, tuple[str, Callable[[str, str], Any]]]] = MappingP
         "replicas": ("replicas", number_of),
         "spread": ("spread", _choice(Spread)),
         "shard_target_bytes": ("shard_target_bytes", size_of),
+        "merged_shard_bytes": ("merged_shard_bytes", size_of),
         "poll": ("poll_seconds", seconds_or_duration),
         "max_staleness": ("max_staleness_seconds", seconds_or_duration),
         "epoch_set": ("epoch_set", lambda _, text: text),

@@ -103,7 +103,10 @@ class Dataset:
     spread: Spread = Spread.TOGETHER
     """How the shards are laid over hosts."""
     shard_target_bytes: int = 64 * 1024 * 1024
-    """Source bytes that one shard should hold, within a factor of about two."""
+    """Source bytes that one shard should hold when it is loaded, within a factor of about two."""
+    merged_shard_bytes: int = 256 * 1024 * 1024
+    """Source bytes up to which shards are merged as they age; 0: they never are. Nor are they where
+    `cold` is allowed."""
     rollups: tuple[Rollup, ...] = ()
     """Pre-aggregates that are built beside the rows."""
     cold: ColdPolicy = ColdPolicy.REFUSE
@@ -142,6 +145,11 @@ class Dataset:
     def wanted_replicas(self) -> int:
         """Replicas of each shard; more than there are hosts means one on each."""
         return EVERY_HOST if self.spread is Spread.EVERYWHERE else self.replicas
+
+    @property
+    def merges_shards(self) -> bool:
+        """Shards that may be cold are evicted and read one by one, so they keep their size."""
+        return self.merged_shard_bytes > 0 and self.cold is ColdPolicy.REFUSE
 
     @property
     def path(self) -> Path:

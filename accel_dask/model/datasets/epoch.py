@@ -69,6 +69,8 @@ class ShardSummary:
     source_bytes: int
     stats: tuple[ColumnStats, ...] = ()
     """For pruning: of all columns or, where that is too much, of those that prune most."""
+    age: int = 0
+    """As in `LoadTask`."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -129,6 +131,7 @@ class Epoch:
     publish_nonce: str = ""
     """The publish request that it answers."""
     same_rows_as: EpochNumber | None = None
+    """The published epoch whose rows it has, in other shards; None: it was published itself."""
     busy_hosts: tuple[WorkerId, ...] = ()
     """While LOADING: hosts where other tasks keep the Dask worker from its loads."""
     is_made_good: bool = False

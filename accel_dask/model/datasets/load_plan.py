@@ -14,6 +14,15 @@ SHARD_FORMAT: Final = 2
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class ValueRange:
+    """Values of a column from `lower` to `upper`, both included, written as in `ColumnStats`."""
+
+    column: str
+    lower: str
+    upper: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class LoadTask:
     """One shard: everything that a loader needs, and nothing about where it runs."""
 
@@ -29,6 +38,14 @@ class LoadTask:
     """Sum of the data files' sizes."""
     stats: tuple[ColumnStats, ...] = ()
     """The files' statistics merged: what the loaded rows must lie within."""
+    made_of: tuple[ShardId, ...] = ()
+    """Shards that have the rows of `files`. A host that holds them need not read the source."""
+    without: tuple[ValueRange, ...] = ()
+    """With one shard in `made_of`: its rows that are of other files."""
+    trimmed_bytes: int = 0
+    """Source bytes of all rows that were deleted so, whose room the shard file may still take."""
+    age: int = 0
+    """Refreshes that have left its rows as they are."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -41,6 +58,8 @@ class LoadPlan:
     snapshot_id: SnapshotId
     columns: tuple[Column, ...]
     tasks: tuple[LoadTask, ...]
+    cut: str = ""
+    """Digest of how files were made into shards. A refresh keeps shards only if it cuts alike."""
 
     @property
     def dataset_id(self) -> DatasetId:
@@ -60,6 +79,8 @@ class LoadOrder:
     """A shard file larger than this breaks the tenant's budget and is not kept."""
     source: SourceSpec | None = None
     """Says how an object store with the files is reached; secrets are named."""
+    is_merge: bool = False
+    """Whether a `Merge` wants the shard, and no epoch waits for it."""
 
     # The host's to say
     shard_dir: str = ""

@@ -7,6 +7,7 @@ from typing import Final
 
 from accel_dask.model.ids import Path, ShardId
 from accel_dask.model.serving.executor import Executor, ExecutorKind, ExecutorPlan
+from accel_dask.model.serving.merge import Merge
 from accel_dask.model.serving.placement import Placement
 from accel_dask.model.serving.replica import Replica
 from accel_dask.model.views.view import Index
@@ -32,6 +33,7 @@ PLACEMENTS_BY_HOST: Final = Index(
     Placement, lambda p: {(worker, p.tenant, f"{p.dataset}@{p.epoch}"): p for worker in p.by_host}
 )
 """By host, then tenant."""
+MERGES_BY_HOST: Final = Index(Merge, lambda m: {(w, m.tenant, m.dataset): m for w in m.workers})
 PLANS_BY_TENANT: Final = Index(ExecutorPlan, lambda plan: {_by_tenant(plan): plan})
 """By tenant, host and generation, as the next two."""
 COLD_PLANS_BY_TENANT: Final = Index(

@@ -55,6 +55,7 @@ from accel_dask.scheduler_plugin.epochs.shard_stats import (
     ROLLUP_BYTES,
     summary_stats,
 )
+from accel_dask.scheduler_plugin.epochs.sharding import cut_digest
 from accel_dask.scheduler_plugin.round import Round, is_declared
 
 _MOST_NOTICES: Final = 5
@@ -182,6 +183,7 @@ def load_plan(
         snapshot_id=snapshot.snapshot_id,
         columns=held_columns(snapshot, tasks),
         tasks=tasks,
+        cut=cut_digest(dataset, tasks[0]),
     )
     return plan, encode(plan)
 
@@ -242,14 +244,14 @@ def is_short_of_memory(view: ClusterView, planned: PlannedPublish) -> bool:
     if dataset.cold is ColdPolicy.REFUSE:
         return False
     try:
-        return residency(view, dataset, _summaries(planned.plan.tasks)).is_short
+        return residency(view, dataset, shard_summaries(planned.plan.tasks)).is_short
     except QuotaExceeded:
         return True
 
 
 def make_room(round_: Round, planned: PlannedPublish) -> Commit | None:
     """Ends a retained epoch that is in the way of the snapshot; None: that would not help."""
-    dataset, shards = planned.dataset, _summaries(planned.plan.tasks)
+    dataset, shards = planned.dataset, shard_summaries(planned.plan.tasks)
     to = f"the publish of {dataset.dataset_id}"
     return give_way(round_, dataset.tenant, to, lambda view: residency(view, dataset, shards))
 
@@ -327,7 +329,7 @@ def _new_epoch(round_: Round, planned: PlannedPublish) -> Epoch:
         replicas=planned.dataset.wanted_replicas,
         columns=tuple(replace(column, parts=()) for column in planned.plan.columns),
         names_in_snapshot=snapshot.names_in_snapshot,
-        shards=_summaries(tasks),
+        shards=shard_summaries(tasks),
         rollups=tasks[0].rollups,
         cold=planned.dataset.cold,
         hot_shards=planned.dataset.hot_shards,
@@ -368,13 +370,15 @@ def _served_before(serving: Epoch | None, snapshot: SourceSnapshot) -> tuple[Ser
     return tuple(others)[:_MOST_SERVED]
 
 
-def _summaries(tasks: Sequence[LoadTask]) -> tuple[ShardSummary, ...]:
+def shard_summaries(tasks: Sequence[LoadTask]) -> tuple[ShardSummary, ...]:
+    """What an epoch's record says of its shards."""
     return tuple(
         ShardSummary(
             shard_id=task.shard_id,
             rows=task.rows,
             source_bytes=task.source_bytes,
             stats=stats,
+            age=task.age,
         )
         for task, stats in zip(tasks, summary_stats(tasks), strict=True)
     )

@@ -47,7 +47,7 @@ from accel_dask.scheduler_plugin.epochs.opening import (
     refuse,
 )
 from accel_dask.scheduler_plugin.epochs.poller import Poller
-from accel_dask.scheduler_plugin.epochs.sharding import cut_shards
+from accel_dask.scheduler_plugin.epochs.served_shards import cut_beside_served, is_held_up_by_merge
 from accel_dask.scheduler_plugin.epochs.upkeep import (
     Pin,
     Pins,
@@ -199,7 +199,9 @@ class Publishing:
         snapshot = source.plan(snapshot_to_publish(dataset, taken.request))
         if not dataset.source.is_engine and not self._is_wanted(taken):  # so it leaves no pin
             raise LoadError(f"{dataset.dataset_id}: this plan is not wanted any more")
-        plan, data = load_plan(dataset, taken.number, snapshot, cut_shards(dataset, snapshot))
+        assert self._view is not None
+        tasks = cut_beside_served(self._store, self._view, dataset, snapshot)
+        plan, data = load_plan(dataset, taken.number, snapshot, tasks)
         if self._pins_at(dataset):
             label = pin_label(cluster, dataset.dataset_id, snapshot.snapshot_id.snapshot)
             for job in left:
@@ -231,7 +233,10 @@ class Publishing:
     def _answer(self, round_: Round, request: PublishRequest, job: Job) -> Commit | None:
         taken, outcome = job.subject, job.outcome
         assert isinstance(taken, TakenRequest)
-        if not job.is_wanted or not is_current(round_.view, taken):
+        is_held_up = isinstance(outcome, PlannedPublish) and is_held_up_by_merge(
+            round_.view, taken.dataset, outcome.plan.tasks
+        )
+        if is_held_up or not job.is_wanted or not is_current(round_.view, taken):
             logger.info("%s is planned again: what was asked has changed", request.dataset_id)
             if isinstance(outcome, PlannedPublish):
                 self._note_left(round_, outcome)

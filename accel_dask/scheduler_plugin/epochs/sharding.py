@@ -3,14 +3,14 @@
 Partitions are cut at the places where a hash of their text is least, again and again, until each
 piece is small enough. The places depend on the partitions' names alone, never on running sums:
 when one partition changes, only the shard that held it does, and all others are shared with the
-epochs before.
+epochs before. `refresh.py` shares more, where a dataset merges its shards.
 """
 
 from __future__ import annotations
 
 import hashlib
 from collections.abc import Callable, Iterable, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from itertools import groupby
 
 from accel_dask.codec import digest
@@ -71,10 +71,16 @@ def cut_shards(dataset: Dataset, snapshot: SourceSnapshot) -> tuple[LoadTask, ..
             hold or that is of a type that does not do.
     """
     sort_by = effective_sort(dataset, snapshot.columns, snapshot.sort_by)
-    rollups = resolve_rollups(dataset.dataset_id, dataset.rollups, snapshot.columns)
-    dataset = replace(dataset, rollups=rollups)
+    like = LoadTask(
+        shard_id=ShardId(""),
+        columns=snapshot.columns,
+        files=(),
+        row_filter=dataset.row_filter,
+        sort_by=sort_by,
+        rollups=resolve_rollups(dataset.dataset_id, dataset.rollups, snapshot.columns),
+    )
     pieces = _pieces(snapshot, sort_by, max(1, dataset.shard_target_bytes)) or [()]
-    return tuple(_task(dataset, snapshot.columns, sort_by, files) for files in pieces)
+    return tuple(with_files(like, files) for files in pieces)
 
 
 def effective_sort(
@@ -149,35 +155,46 @@ def _deletes(file: DataFile) -> tuple[object, ...]:
     return deletes, *(one for one in newer if one is not None)
 
 
-def _task(
-    dataset: Dataset,
-    columns: tuple[Column, ...],
-    sort_by: tuple[str, ...],
-    files: tuple[DataFile, ...],
-) -> LoadTask:
+def with_files(like: LoadTask, files: Iterable[DataFile]) -> LoadTask:
+    """The task that loads `files` as `like` loads its own."""
+    held = tuple(sorted(files, key=_file_order(like.columns, like.sort_by)))
     # Not even where it is known how many are deleted: statistics count the NULLs among them.
-    is_exact = dataset.row_filter is None and all(file.is_whole for file in files)
+    is_exact = like.row_filter is None and all(file.is_whole for file in held)
     return LoadTask(
         shard_id=shard_id_of(
-            files=files,
-            columns=columns,
-            row_filter=dataset.row_filter,
-            sort_by=sort_by,
-            rollups=dataset.rollups,
+            files=held,
+            columns=like.columns,
+            row_filter=like.row_filter,
+            sort_by=like.sort_by,
+            rollups=like.rollups,
         ),
-        columns=columns,
-        files=files,
-        row_filter=dataset.row_filter,
-        sort_by=sort_by,
-        rollups=dataset.rollups,
-        rows=sum(file.record_count for file in files) if is_exact else None,
-        source_bytes=sum(file.size_bytes for file in files),
-        stats=_merge(columns, files),
+        columns=like.columns,
+        files=held,
+        row_filter=like.row_filter,
+        sort_by=like.sort_by,
+        rollups=like.rollups,
+        rows=sum(file.record_count for file in held) if is_exact else None,
+        source_bytes=sum(file.size_bytes for file in held),
+        stats=_merge(like.columns, held),
     )
 
 
+def in_order(tasks: Sequence[LoadTask]) -> tuple[LoadTask, ...]:
+    """Tasks of one epoch, each with files, in the order of their first files."""
+    if not tasks:
+        return ()
+    order = _file_order(tasks[0].columns, tasks[0].sort_by)
+    return tuple(sorted(tasks, key=lambda task: order(task.files[0])))
+
+
+def cut_digest(dataset: Dataset, task: LoadTask) -> str:
+    """A hash of all that decides, apart from its files, what a shard like `task` is."""
+    sizes = (dataset.shard_target_bytes, dataset.merged_shard_bytes)
+    return digest((with_files(task, ()), sizes, dataset.spread, dataset.cold))
+
+
 def _merge(columns: Iterable[Column], files: Sequence[DataFile]) -> tuple[ColumnStats, ...]:
-    by_file = [(_file_stats(columns, file), file.record_count) for file in files]
+    by_file = [(file_stats(columns, file), file.record_count) for file in files]
     return tuple(
         merge_stats(
             column.name,
@@ -188,7 +205,7 @@ def _merge(columns: Iterable[Column], files: Sequence[DataFile]) -> tuple[Column
     )
 
 
-def _file_stats(columns: Iterable[Column], file: DataFile) -> dict[str, ColumnStats]:
+def file_stats(columns: Iterable[Column], file: DataFile) -> dict[str, ColumnStats]:
     """What is known of a file's columns, also of those that its partition gives a value."""
     by_name = {stats.name: stats for stats in file.stats}
     types = {column.name: column.type for column in columns}
@@ -204,8 +221,7 @@ def _file_stats(columns: Iterable[Column], file: DataFile) -> dict[str, ColumnSt
 def _pieces(
     snapshot: SourceSnapshot, sort_by: tuple[str, ...], target_bytes: int
 ) -> list[tuple[DataFile, ...]]:
-    order = _file_order(snapshot.columns, sort_by)
-    files = sorted(snapshot.files, key=lambda file: (file.partition, *order(file)))
+    files = sorted(snapshot.files, key=_file_order(snapshot.columns, sort_by))
     partitions = [
         _unit(partition, tuple(held))
         for partition, held in groupby(files, key=lambda file: file.partition)
@@ -232,7 +248,7 @@ def _files(units: Iterable[_Unit]) -> tuple[DataFile, ...]:
 def _file_order(
     columns: Iterable[Column], sort_by: tuple[str, ...]
 ) -> Callable[[DataFile], tuple[object, ...]]:
-    """Files of one partition by where they begin in the first sort column, then by path."""
+    """Files by partition, then by where they begin in the first sort column, then by path."""
     types = {column.name: column.type for column in columns}
 
     def order(file: DataFile) -> tuple[object, ...]:
@@ -240,8 +256,8 @@ def _file_order(
             if sort_by and stats.name == sort_by[0] and stats.lower is not None:
                 key = bound_key(types[stats.name], stats.lower)
                 if key is not None:
-                    return (0, key, file.path)
-        return (1, file.path)
+                    return (file.partition, 0, key, file.path)
+        return (file.partition, 1, file.path)
 
     return order
 

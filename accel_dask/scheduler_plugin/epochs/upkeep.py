@@ -16,6 +16,7 @@ from accel_dask.model.cluster import ClusterView
 from accel_dask.model.datasets.dataset import ColdPolicy, Dataset
 from accel_dask.model.datasets.epoch import Epoch, EpochState
 from accel_dask.model.ids import DatasetId
+from accel_dask.model.serving.merge import Merge
 from accel_dask.model.views.view import Index, derived
 
 _SWEEP_SECONDS: Final = 24 * 3600.0
@@ -61,7 +62,7 @@ _DIGESTS: Final = Index(Epoch, lambda e: {e.path[1:]: e.plan_digest} if _needs_s
 @derived()
 def needed_digests(view: ClusterView) -> frozenset[str]:
     """Load plans that may still be read."""
-    return frozenset(view.indexed(_DIGESTS))
+    return frozenset((*view.indexed(_DIGESTS), *(m.plan_digest for m in view.records(Merge))))
 
 
 def _needs_source(epoch: Epoch) -> bool:

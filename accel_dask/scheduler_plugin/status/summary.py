@@ -18,6 +18,7 @@ from accel_dask.model.member import Gateway, Worker
 from accel_dask.model.memory_limits import cold_limit_bytes, executor_limit_bytes
 from accel_dask.model.routing import DatasetRoute, build_routing
 from accel_dask.model.serving.executor import Executor, ExecutorKind, ExecutorPlan
+from accel_dask.model.serving.merge import Merge, merge_path
 from accel_dask.model.serving.replica import Replica
 from accel_dask.model.slot_shares import concurrency_of
 from accel_dask.scheduler_plugin.round import executor_of
@@ -75,6 +76,7 @@ def _dataset(view: ClusterView, dataset: Dataset, route: DatasetRoute | None, no
     rows = [_rows_of(view, shard.shard_id, shard.rows) for shard in shards]
     sizes = [_bytes_of(view, shard.shard_id) for shard in shards]
     failed = view.last_failure(dataset.dataset_id)
+    merge = view.find(Merge, merge_path(dataset.dataset_id))
     poll = view.polls.get(dataset.dataset_id) if dataset.poll_seconds else None
     stale = stale_seconds(view, dataset.dataset_id, now_ns) if epoch else 0.0
     return {
@@ -94,6 +96,7 @@ def _dataset(view: ClusterView, dataset: Dataset, route: DatasetRoute | None, no
         "rows": sum(rows),
         "shards": len(shards),
         "shards_ready": sum(bool(view.ready_replicas(shard.shard_id)) for shard in shards),
+        "shards_merging": len(merge.parts) if merge else 0,
         "shards_cold": _cold(view, epoch) if epoch else 0,
         "replicas": min(epoch.replicas if epoch else dataset.wanted_replicas, len(view.workers)),
         "missing_replicas": missing_replicas(view, epoch) if epoch else 0,

@@ -88,6 +88,7 @@ def dataset_note(row: Row) -> str:
         row["coming"],
         row["missing_replicas"] and f"{row['missing_replicas']} replicas missing",
         row["shards_cold"] and f"{row['shards_cold']} of {row['shards']} shards cold",
+        row["shards_merging"] and f"merging {row['shards_merging']} of {row['shards']} shards",
         failure and f"newest publish failed {age(failure['age_seconds'])} ago",
     )
     return "; ".join(filter(None, told))

@@ -37,9 +37,11 @@ from accel_dask.store.base import StateStore
 from accel_dask.store.mirror import Mirror
 from accel_dask.worker_plugin.agent.cold_sources import ColdSources
 from accel_dask.worker_plugin.agent.loads import HostLoads
+from accel_dask.worker_plugin.agent.merges import HostMerges
 from accel_dask.worker_plugin.agent.registration import HostRegistration
 from accel_dask.worker_plugin.agent.replicas import ReplicaRecords
 from accel_dask.worker_plugin.desired import (
+    BuildMerge,
     DrainExecutor,
     FailReplica,
     Instruction,
@@ -109,6 +111,7 @@ class HostAgent:
             self._file_changed,
             enforcer,
         )
+        self._merges = HostMerges(store, self.loads)
         self._confined = ConfinedExecutors(
             executors, enforcer, self.worker, lambda: self._mirror.view, self._files
         )
@@ -306,10 +309,7 @@ class HostAgent:
             case StartExecutor(plan):
                 self._start_executor(plan)
             case DrainExecutor(tenant, generation):
-                keeper = self._keepers.get((tenant, generation))
-                if keeper is not None:
-                    logger.info("%s: its plan is gone, draining", keeper)
-                    keeper.drain()
+                self._drain_executor(tenant, generation)
             case VerifyShard(shard_id):
                 if self._files.begin_check(shard_id):
                     self._checkers.submit(self._check, shard_id)
@@ -326,6 +326,8 @@ class HostAgent:
             case RemoveReplica(shard_id):
                 self._replicas.remove(shard_id, view)
                 self._files.forget(shard_id)
+            case BuildMerge(merge):
+                self._merges.start(merge, view)
             case _:
                 assert_never(instruction)
 
@@ -338,6 +340,12 @@ class HostAgent:
         with self._keepers_lock:
             self._keepers[key_of(keeper)] = keeper
         keeper.start()
+
+    def _drain_executor(self, tenant: TenantId, generation: int) -> None:
+        keeper = self._keepers.get((tenant, generation))
+        if keeper is not None:
+            logger.info("%s: its plan is gone, draining", keeper)
+            keeper.drain()
 
     def _check(self, shard_id: ShardId) -> None:
         """On a checker thread."""

@@ -25,6 +25,7 @@ from accel_dask.model.datasets.load_plan import LoadOrder, ShardManifest
 from accel_dask.model.freshness import urgency
 from accel_dask.model.ids import DatasetId, ShardId, WorkerId
 from accel_dask.model.memory_limits import loader_limit_bytes
+from accel_dask.model.serving.merge import Merge, merge_path
 from accel_dask.model.serving.placement import Placement, placement_path
 from accel_dask.store.base import StateStore
 from accel_dask.store.records import get_record
@@ -104,7 +105,7 @@ class HostLoads:
         try:
             if there := self._files.manifest(shard_id):  # another load has just written it
                 return there
-            placement = self._placement_of(order)
+            placement = self._merge_of(order) if order.is_merge else self._placement_of(order)
             self._replicas.load_started(shard_id, placement, f"loading {order} on {self._worker}")
             try:
                 manifest = self._run(order, placement)
@@ -143,7 +144,7 @@ class HostLoads:
             if not self._is_wanted(order, placement):
                 return "nothing wants it any more"
             urgent = urgency(self._view(), order, time.time_ns(), time.monotonic() - started)
-            self._enforcer.pace_load(confinement, pid, urgent)
+            self._enforcer.pace_load(confinement, pid, None if order.is_merge else urgent)
             news.note_cpu(is_short=confinement.pace.is_far_behind and is_runnable(pid))
             return progress.why_end(pid, self._files.shard_dir.temporary_file(shard_id, pid))
 
@@ -160,6 +161,15 @@ class HostLoads:
             view.revision < placement.mod_revision
             or order.task.shard_id in view.wanted_shards.get(self._worker, frozenset())
         )
+
+    def _merge_of(self, order: LoadOrder) -> Unchanged:
+        """As `_placement_of`, for the merge that wants the load."""
+        path = merge_path(DatasetId(order.tenant, order.dataset))
+        found = get_record(self._store, path)
+        merge = found.record if found else None
+        if found is None or not isinstance(merge, Merge) or merge.shard_id != order.task.shard_id:
+            raise LoadError(f"no merge wants {order} any more")
+        return Unchanged(path, found.mod_revision)
 
     def _placement_of(self, order: LoadOrder) -> Unchanged:
         """The requirement that the placement which wants the load stays as it is.

@@ -22,7 +22,7 @@ def build_rollup(connection: duckdb.DuckDBPyConnection, table: RollupTable) -> N
     keys = [_key(dimension, column) for dimension, column in table.dimensions]
     values = [_value(measure) for measure, _ in table.measures]
     numbers = ", ".join(str(number + 1) for number in range(len(keys)))
-    connection.execute(f"CREATE TABLE main.{name} ({declared})")
+    connection.execute(f"CREATE OR REPLACE TABLE main.{name} ({declared})")
     connection.execute(
         f"INSERT INTO main.{name} SELECT {', '.join([*keys, *values])} FROM main.data "
         f"GROUP BY {numbers} ORDER BY {numbers}"

@@ -1,4 +1,4 @@
-"""Build a shard's DuckDB file from its source files and validate it; used by the loader."""
+"""Build a shard's DuckDB file and validate it; used by the loader."""
 
 # ruff: noqa: S608 - SQL is built from quoted names and literals; predicates are the operator's own
 from __future__ import annotations
@@ -6,16 +6,19 @@ from __future__ import annotations
 import logging
 import math
 import re
+import shutil
 import threading
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
 from typing import Final
 
 import duckdb
 
 from accel_dask.errors import (
+    AccelError,
     LoaderCrashed,
     NotAcceleratable,
     QuotaExceeded,
@@ -43,6 +46,8 @@ from accel_dask.model.ids import DatasetId
 from accel_dask.model.names import quoted
 from accel_dask.model.type_names import VALUE_BYTES, parts_of
 from accel_dask.worker_plugin.loader.build_rollups import build_rollup, check_rollup
+from accel_dask.worker_plugin.loader.derive import check_merged, delete_ranges, rows_of_parts
+from accel_dask.worker_plugin.loader.shard_dir import ShardDir
 from accel_dask.worker_plugin.loader.validate import Loaded, is_not_null, validate
 
 logger = logging.getLogger(__name__)
@@ -60,6 +65,9 @@ _LIST_VALUES: Final = 8
 _SMALL_SOURCE_BYTES = 512 * 1024
 """Below this a shard file has small blocks: with the usual ones even one row takes half a MiB."""
 
+_Fill = Callable[[duckdb.DuckDBPyConnection, int], int | None]
+"""Puts a shard's rows into `main.data`, in so many slices; how many there must be, if known."""
+
 
 @dataclass(frozen=True, slots=True)
 class _Attempt:
@@ -76,15 +84,43 @@ def build(order: LoadOrder, file: Path, spill: Path, path_of: PathOf) -> Loaded:
     Raises:
         LoadError, QuotaExceeded: as `load_shard`.
     """
+    return _build_within_memory(order, file, spill, partial(_from_source, order.task, path_of))
+
+
+def build_from_shards(order: LoadOrder, file: Path, spill: Path) -> Loaded | None:
+    """As `build`, from the shards that the task is made of. None, and no file: it names none, the
+    host lacks one, or the result is not what the source promises."""
+    task, shards = order.task, ShardDir(Path(order.shard_dir))
+    if not task.made_of:
+        return None
+    fill = partial(_from_shards, task, shards)
+    try:
+        parts = [shards.verify(part) for part in task.made_of]
+        if task.without:
+            check_size(order, parts[0].file_bytes)
+            shutil.copyfile(shards.shard_file(parts[0].shard_id), file)
+            loaded = _build(order, _Attempt(order.memory_bytes), file, spill, fill)
+            check_size(order, file.stat().st_size)
+        else:
+            loaded = _build_within_memory(order, file, spill, fill)
+            check_merged(task, loaded, parts)
+    except (AccelError, OSError, duckdb.OutOfMemoryException) as error:
+        logger.info("%s is read from its source: %s", order, error)
+        unlink_database(file)
+        return None
+    return loaded
+
+
+def _build_within_memory(order: LoadOrder, file: Path, spill: Path, fill: _Fill) -> Loaded:
     *attempts, last = _attempts(order)
     for attempt in attempts:
         try:
-            return _build(order, attempt, file, spill, path_of)
+            return _build(order, attempt, file, spill, fill)
         except duckdb.OutOfMemoryException:
             logger.info("shard %s needs more than %s", order.task.shard_id, attempt)
             unlink_database(file)
     try:
-        return _build(order, last, file, spill, path_of)
+        return _build(order, last, file, spill, fill)
     except duckdb.OutOfMemoryException as error:
         raise QuotaExceeded(
             f"{order}: the loader's memory of {order.memory_bytes:,} bytes is not enough; "
@@ -138,7 +174,7 @@ def unlink_database(file: Path) -> None:
     file.with_name(file.name + ".wal").unlink(missing_ok=True)
 
 
-def _build(order: LoadOrder, attempt: _Attempt, file: Path, spill: Path, path_of: PathOf) -> Loaded:
+def _build(order: LoadOrder, attempt: _Attempt, file: Path, spill: Path, fill: _Fill) -> Loaded:
     task = order.task
     why_not = row_filter.refusal(str(order), task.row_filter)
     if why_not is not None:
@@ -148,28 +184,50 @@ def _build(order: LoadOrder, attempt: _Attempt, file: Path, spill: Path, path_of
         _open_database(order, attempt, file, spill) as connection,
         _size_watch(order, file, connection),
     ):
-        identities = file_identities(task.files)
-        footers = read_footers(connection, task.files, path_of)
-        gone = collect_deletes(connection, task.files, path_of=path_of)
-        gone += collect_vectors(connection, task.files, path_of=path_of)
-        connection.execute(f"CREATE TABLE main.data ({_column_list(task.columns)})")
-        by_value = leave_out_equal(connection, task, path_of)
-        rows = filtered(task, select_rows(task, footers, path_of=path_of, by_value=by_value))
-        for slice_of_rows in _slices(connection, task, rows, attempt.slices):
-            connection.execute(f"INSERT INTO main.data {slice_of_rows}{_order_by(task)}")
-        check_unchanged(identities)
-        connection.execute("DROP TABLE IF EXISTS temp.gone_rows")
-        connection.execute("DROP TABLE IF EXISTS temp.deletion_vectors")
+        promised = fill(connection, attempt.slices)
         tables = _rollup_tables(order)
         for table in tables:
             build_rollup(connection, table)
         connection.execute("CHECKPOINT")
-        promised = None
-        if task.row_filter is None and by_value is None:
-            promised = sum(f.record_count for f in task.files) - gone
         loaded = validate(connection, task, promised)
         counts = tuple(check_rollup(connection, task.shard_id, table) for table in tables)
         return replace(loaded, rollup_rows=counts)
+
+
+def _from_source(
+    task: LoadTask, path_of: PathOf, connection: duckdb.DuckDBPyConnection, slices: int
+) -> int | None:
+    identities = file_identities(task.files)
+    footers = read_footers(connection, task.files, path_of)
+    gone = collect_deletes(connection, task.files, path_of=path_of)
+    gone += collect_vectors(connection, task.files, path_of=path_of)
+    by_value = leave_out_equal(connection, task, path_of)
+    rows = filtered(task, select_rows(task, footers, path_of=path_of, by_value=by_value))
+    _insert_sorted(connection, task, rows, slices)
+    check_unchanged(identities)
+    connection.execute("DROP TABLE IF EXISTS temp.gone_rows")
+    connection.execute("DROP TABLE IF EXISTS temp.deletion_vectors")
+    if task.row_filter is None and by_value is None:
+        return sum(f.record_count for f in task.files) - gone
+    return None
+
+
+def _from_shards(
+    task: LoadTask, shards: ShardDir, connection: duckdb.DuckDBPyConnection, slices: int
+) -> int | None:
+    if task.without:
+        delete_ranges(connection, task)
+    else:
+        _insert_sorted(connection, task, rows_of_parts(connection, task, shards), slices)
+    return task.rows
+
+
+def _insert_sorted(
+    connection: duckdb.DuckDBPyConnection, task: LoadTask, rows: str, slices: int
+) -> None:
+    connection.execute(f"CREATE TABLE main.data ({_column_list(task.columns)})")
+    for slice_of_rows in _slices(connection, task, rows, slices):
+        connection.execute(f"INSERT INTO main.data {slice_of_rows}{_order_by(task)}")
 
 
 def _open_database(

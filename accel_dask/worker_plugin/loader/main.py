@@ -20,7 +20,12 @@ from accel_dask.model.datasets.load_plan import SHARD_FORMAT, LoadOrder, ShardMa
 from accel_dask.storage.objects import Tell
 from accel_dask.system.launch import die_with
 from accel_dask.system.ownership import make_own_directory
-from accel_dask.worker_plugin.loader.build_shard import build, check_size, unlink_database
+from accel_dask.worker_plugin.loader.build_shard import (
+    build,
+    build_from_shards,
+    check_size,
+    unlink_database,
+)
 from accel_dask.worker_plugin.loader.fetch import fetch
 from accel_dask.worker_plugin.loader.result import LoaderError, LoaderProgress, LoaderResult
 from accel_dask.worker_plugin.loader.shard_dir import ShardDir, file_sha256
@@ -51,7 +56,9 @@ def load_shard(order: LoadOrder, tell: Tell | None = None) -> ShardManifest:
     spill = Path(order.spill_dir) / f"{shard_id}.{os.getpid()}.spill"
     try:
         make_own_directory(spill)
-        loaded = build(order, temporary, spill, fetch(order, spill / "objects", tell))
+        loaded = build_from_shards(order, temporary, spill)
+        if loaded is None:
+            loaded = build(order, temporary, spill, fetch(order, spill / "objects", tell))
         file_bytes = temporary.stat().st_size
         check_size(order, file_bytes)
         manifest = ShardManifest(

@@ -52,12 +52,17 @@ def validate(
         _check_column(task, column, index, measured)
     return Loaded(
         rows=measured["rows"],
-        row_checksum=f"{measured['hash_xor']:016x}{measured['hash_sum'] % 2**64:016x}",
+        row_checksum=row_checksum(measured["hash_xor"], measured["hash_sum"]),
         stats=tuple(_stats(column, i, measured) for i, column in enumerate(task.columns)),
         fields=tuple(
             _stats(field, i, measured) for i, field in enumerate(fields, len(task.columns))
         ),
     )
+
+
+def row_checksum(hash_xor: int, hash_sum: int) -> str:
+    """The checksum of rows, from the XOR and the sum of their hashes."""
+    return f"{hash_xor:016x}{hash_sum % 2**64:016x}"
 
 
 def fields_in(columns: Sequence[Column]) -> dict[Column, str]:

@@ -1,0 +1,114 @@
+"""Cut a snapshot so that a refresh loads little more than what has changed. Pure.
+
+Served shards whose files are all still there stay as they are, those that lost a few are trimmed,
+and the remaining files become new shards. `merges/` joins these as they age.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Sequence
+from dataclasses import replace
+from typing import Final
+
+from accel_dask.model.datasets.dataset import Dataset, Spread
+from accel_dask.model.datasets.load_plan import LoadPlan, LoadTask
+from accel_dask.model.datasets.snapshot import DataFile, SourceSnapshot
+from accel_dask.model.ids import ShardId
+from accel_dask.model.tenant import MIB
+from accel_dask.scheduler_plugin.epochs.sharding import cut_digest, cut_shards, in_order, with_files
+from accel_dask.scheduler_plugin.epochs.trim import trim
+
+_TINY_BYTES: Final = MIB // 2
+_TINY_FILES: Final = 16
+"""A shard below both is loaded again in less time than a loader takes to start."""
+MOST_SMALL_SHARDS: Final = 32
+"""With more, merges do not keep up, for lack of CPU or memory."""
+
+
+def cut_refresh(
+    dataset: Dataset, snapshot: SourceSnapshot, served: LoadPlan, merged: LoadTask | None = None
+) -> tuple[LoadTask, ...]:
+    """The load tasks of `snapshot`, every file in exactly one, with as much of `served` as can
+    stay. `merged` takes the place of its parts, if these stay and anything else has changed.
+
+    Raises:
+        SchemaUnsupported: as `cut_shards`.
+    """
+    (empty,) = cut_shards(dataset, replace(snapshot, files=()))
+    files = {file.path: file for file in snapshot.files}
+    before = [file for shard in served.tasks for file in shard.files]
+    has_twins = len(files) < len(snapshot.files) or len({f.path for f in before}) < len(before)
+    if not dataset.merges_shards or served.cut != cut_digest(dataset, empty) or has_twins:
+        return cut_shards(dataset, snapshot)
+    unchanged = {file.path for file in before if files.get(file.path) == file}
+    if len(unchanged) == len(files) == len(before):
+        return served.tasks
+    kept, trimmed = [], []
+    for shard in served.tasks:
+        if shard.files and all(file.path in unchanged for file in shard.files):
+            kept.append(replace(shard, age=shard.age + 1, made_of=(), without=()))
+        elif dataset.spread is not Spread.SPREAD and (rest := trim(shard, unchanged)):
+            trimmed.append(rest)
+    if dataset.spread is Spread.SPREAD:
+        kept = _apart_from_new_files(kept, snapshot, dataset.shard_target_bytes)
+    kept = [*(with_merged(kept, merged) if merged else kept), *trimmed]
+    if _remaining(snapshot, kept):
+        again = {shard.shard_id for shard in _loaded_again(kept, dataset)}
+        kept = [shard for shard in kept if shard.shard_id not in again]
+    remaining = _remaining(snapshot, kept)
+    new = cut_shards(dataset, replace(snapshot, files=remaining)) if remaining else ()
+    return in_order([*kept, *new]) or (empty,)
+
+
+def merged_task(served: LoadPlan, parts: Sequence[ShardId]) -> LoadTask:
+    """The shard with all files of `parts`. Its id is that of these files, however it is built."""
+    files = (file for shard in served.tasks if shard.shard_id in parts for file in shard.files)
+    return replace(with_files(served.tasks[0], files), made_of=tuple(parts), age=1)
+
+
+def with_merged(shards: Sequence[LoadTask], merged: LoadTask) -> tuple[LoadTask, ...]:
+    """`shards` with `merged` in place of its parts; as they are, if a part is missing."""
+    others = [shard for shard in shards if shard.shard_id not in merged.made_of]
+    parts = [shard for shard in shards if shard.shard_id in merged.made_of]
+    # Ids leave out what is only known about files and columns, which may have changed.
+    is_same = {file for part in parts for file in part.files} == set(merged.files) and all(
+        part.columns == merged.columns for part in parts
+    )
+    return in_order([*others, merged]) if is_same else tuple(shards)
+
+
+def _remaining(snapshot: SourceSnapshot, shards: Iterable[LoadTask]) -> tuple[DataFile, ...]:
+    held = {file.path for shard in shards for file in shard.files}
+    return tuple(file for file in snapshot.files if file.path not in held)
+
+
+def _apart_from_new_files(
+    shards: Sequence[LoadTask], snapshot: SourceSnapshot, target_bytes: int
+) -> list[LoadTask]:
+    """The shards among whose partitions no new file falls. Queries over several hosts are cheaper
+    where each partition is on one of them; large partitions are in several shards anyway."""
+    sizes: Counter[str] = Counter()
+    for file in snapshot.files:
+        sizes[file.partition] += file.size_bytes
+    changed = {file.partition for file in _remaining(snapshot, shards)} - {""}
+    whole = [partition for partition in changed if sizes[partition] <= 2 * target_bytes]
+    return [
+        shard
+        for shard in shards
+        if not any(shard.files[0].partition <= one <= shard.files[-1].partition for one in whole)
+    ]
+
+
+def _loaded_again(shards: Sequence[LoadTask], dataset: Dataset) -> list[LoadTask]:
+    """Small shards whose files are loaded with the new ones: at most the dataset's target."""
+    left = dataset.shard_target_bytes
+    small = sorted((s for s in shards if s.source_bytes < left // 4), key=lambda s: s.source_bytes)
+    if len(small) <= MOST_SMALL_SHARDS:
+        return [s for s in small if s.source_bytes < _TINY_BYTES and len(s.files) < _TINY_FILES][:1]
+    again = []
+    for shard in small:
+        left -= shard.source_bytes
+        if left >= 0:
+            again.append(shard)
+    return again

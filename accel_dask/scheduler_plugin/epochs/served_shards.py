@@ -1,0 +1,77 @@
+"""What a refresh takes over: the shards that are served, and a merged one that waits."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Sequence
+
+from accel_dask.codec import decode
+from accel_dask.errors import QuotaExceeded, StoreError, StoreUnavailable
+from accel_dask.model.cluster import ClusterView
+from accel_dask.model.datasets.dataset import Dataset
+from accel_dask.model.datasets.epoch import ShardSummary
+from accel_dask.model.datasets.load_plan import LoadPlan, LoadTask
+from accel_dask.model.datasets.snapshot import SourceSnapshot
+from accel_dask.model.serving.merge import Merge, merge_path
+from accel_dask.scheduler_plugin.epochs.refresh import cut_refresh
+from accel_dask.scheduler_plugin.epochs.residency import residency
+from accel_dask.scheduler_plugin.epochs.sharding import cut_shards
+from accel_dask.scheduler_plugin.round import is_ready_on
+from accel_dask.store.base import StateStore
+from accel_dask.store.blobs import get_blob
+
+logger = logging.getLogger(__name__)
+
+
+def cut_beside_served(
+    store: StateStore, view: ClusterView, dataset: Dataset, snapshot: SourceSnapshot
+) -> tuple[LoadTask, ...]:
+    """The load tasks of `snapshot`.
+
+    Raises:
+        SchemaUnsupported: as `cut_shards`.
+        StoreUnavailable: the store does not answer.
+    """
+    serving = view.serving_epoch(dataset.dataset_id)
+    served = _stored(store, serving.plan_digest) if serving and dataset.merges_shards else None
+    if served is None:
+        return cut_shards(dataset, snapshot)
+    merge = view.find(Merge, merge_path(dataset.dataset_id))
+    if (
+        merge
+        and view.ready_replicas(merge.shard_id)
+        and (plan := _stored(store, merge.plan_digest))
+    ):
+        tasks = cut_refresh(dataset, snapshot, served, plan.tasks[0])
+        if not is_held_up_by_merge(view, dataset, tasks):
+            return tasks
+    return cut_refresh(dataset, snapshot, served)
+
+
+def is_held_up_by_merge(view: ClusterView, dataset: Dataset, tasks: Sequence[LoadTask]) -> bool:
+    """Whether an epoch of `tasks` takes over a merged shard that it would wait for, or lack the
+    memory for."""
+    serving = view.serving_epoch(dataset.dataset_id)
+    merged = {task.shard_id for task in tasks if len(task.made_of) > 1}
+    merged -= {shard.shard_id for shard in serving.shards} if serving else set()
+    if not merged:
+        return False
+    shards = [
+        ShardSummary(shard_id=task.shard_id, rows=task.rows, source_bytes=task.source_bytes)
+        for task in tasks
+    ]
+    try:
+        hosts = dict(residency(view, dataset, shards).hosts)
+    except QuotaExceeded:
+        return True
+    return not all(is_ready_on(view, worker, shard) for shard in merged for worker in hosts[shard])
+
+
+def _stored(store: StateStore, digest: str) -> LoadPlan | None:
+    try:
+        return decode(get_blob(store, digest), LoadPlan)
+    except StoreUnavailable:
+        raise
+    except StoreError as error:
+        logger.warning("a refresh goes on without an earlier load plan: %s", error)
+        return None

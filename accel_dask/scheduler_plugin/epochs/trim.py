@@ -1,0 +1,84 @@
+"""Find the rows of removed files in a shard, by the files' statistics. Pure.
+
+A shard does not know which file a row came from. But where the values of some column tell the
+removed files from the others, a host can copy the shard and delete by those values, which is
+several times faster than loading and sorting the other files again.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Container, Sequence
+from dataclasses import dataclass, replace
+from typing import Any, Final
+
+from accel_dask.model.datasets.bounds import bound_key
+from accel_dask.model.datasets.load_plan import LoadTask, ValueRange
+from accel_dask.model.datasets.snapshot import Column, DataFile
+from accel_dask.model.type_names import FLOATS
+from accel_dask.scheduler_plugin.epochs.sharding import file_stats, with_files
+
+_MOST_RANGES: Final = 64
+_LEAST_LIVE_SHARE: Final = 0.75
+"""Deleted rows keep their room in the file, so a shard that has lost more is loaded anew."""
+
+
+@dataclass(slots=True)
+class _Overlapping:
+    """Files that overlap each other in one column, and no other file."""
+
+    values: ValueRange
+    upper_key: Any
+    files: list[DataFile]
+
+
+def trim(shard: LoadTask, unchanged: Container[str]) -> LoadTask | None:
+    """`shard` with only files whose paths are in `unchanged`, and without those that cannot be told
+    from the others. None: too little would be left, or the result could not be checked."""
+    if shard.rows is None:
+        return None
+    least_bytes = _LEAST_LIVE_SHARE * (shard.source_bytes + shard.trimmed_bytes)
+    if sum(file.size_bytes for file in shard.files if file.path in unchanged) < least_bytes:
+        return None
+    for column in sorted(shard.columns, key=lambda column: column.name not in shard.sort_by):
+        removed = [
+            group
+            for group in _overlapping(column, shard.files)
+            if any(file.path not in unchanged for file in group.files)
+        ]
+        gone = {file.path: file.size_bytes for group in removed for file in group.files}
+        gone_bytes = sum(gone.values())
+        if 0 < len(removed) <= _MOST_RANGES and shard.source_bytes - gone_bytes >= least_bytes:
+            return replace(
+                with_files(shard, [file for file in shard.files if file.path not in gone]),
+                made_of=(shard.shard_id,),
+                without=tuple(group.values for group in removed),
+                trimmed_bytes=shard.trimmed_bytes + gone_bytes,
+            )
+    return None
+
+
+def _overlapping(column: Column, files: Sequence[DataFile]) -> list[_Overlapping]:
+    """All of `files` in groups; none, if one may have a row outside of its bounds."""
+    if column.type in FLOATS:  # NaN is in no bounds
+        return []
+    spans: list[tuple[Any, _Overlapping]] = []
+    for file in files:
+        stats = file_stats([column], file).get(column.name)
+        if stats is None or stats.null_count != 0 or stats.lower is None or stats.upper is None:
+            return []
+        lower, upper = bound_key(column.type, stats.lower), bound_key(column.type, stats.upper)
+        if lower is None or upper is None:
+            return []
+        values = ValueRange(column=column.name, lower=stats.lower, upper=stats.upper)
+        spans.append((lower, _Overlapping(values, upper, [file])))
+    groups: list[_Overlapping] = []
+    for lower_key, span in sorted(spans, key=lambda pair: pair[0]):
+        if not groups or lower_key > groups[-1].upper_key:
+            groups.append(span)
+            continue
+        last = groups[-1]
+        last.files += span.files
+        if span.upper_key > last.upper_key:
+            last.values = replace(last.values, upper=span.values.upper)
+            last.upper_key = span.upper_key
+    return groups

@@ -1,0 +1,1 @@
+"""Small shards become larger ones in the background. `merging.py` drives it."""

@@ -1,0 +1,119 @@
+"""Takes the steps of merges that need a load plan: one at a time, stored in the background."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Iterator
+from dataclasses import dataclass, replace
+from functools import partial
+from typing import Final
+
+from accel_dask.codec import decode, encode
+from accel_dask.errors import AccelError
+from accel_dask.model.cluster import ClusterView
+from accel_dask.model.commit import Commit
+from accel_dask.model.datasets.load_plan import LoadPlan
+from accel_dask.model.ids import DatasetId, TenantId
+from accel_dask.model.serving.placement import Serving
+from accel_dask.model.views.incremental import Incremental
+from accel_dask.scheduler_plugin.epochs.refresh import merged_task, with_merged
+from accel_dask.scheduler_plugin.epochs.sharding import cut_digest
+from accel_dask.scheduler_plugin.jobs import Jobs
+from accel_dask.scheduler_plugin.merges.steps import Begin, Step, commit_step, next_step, propose
+from accel_dask.scheduler_plugin.round import Round
+from accel_dask.store.base import StateStore
+from accel_dask.store.blobs import get_blob, put_blob
+
+logger = logging.getLogger(__name__)
+
+_JOB: Final = "merge"
+_RETRY_TICKS: Final = 5
+_MOST_DOUBLINGS: Final = 8
+_TRIES_PER_ROUND: Final = 8
+
+
+@dataclass(frozen=True, slots=True)
+class _Stored:
+    step: Step
+    plan: LoadPlan
+    digest: str
+
+
+@dataclass(frozen=True, slots=True)
+class _Tried:
+    """A step that comes up again has failed, or found no room: it waits longer each time."""
+
+    step: Step
+    count: int
+    not_before: float
+
+
+class Merging:
+    """The part of the master that begins merges, and serves those of datasets at rest."""
+
+    def __init__(self, store: StateStore, jobs: Jobs) -> None:
+        self._store = store
+        self._jobs = jobs
+        self._steps = Incremental[Step]((Serving,), depth=2)
+        self._tried: dict[DatasetId, _Tried] = {}
+        self._digests: set[str] = set()
+
+    def commits(self, round_: Round) -> Iterator[Commit]:
+        """The commit for a load plan that was stored; else the next one is begun."""
+        job = self._jobs.get(_JOB)
+        if job is not None:
+            if not job.is_done:
+                return
+            self._jobs.forget(_JOB)
+            stored = job.outcome
+            if isinstance(stored, AccelError):
+                logger.info("a merge is put off: %s", stored)
+            elif isinstance(stored, _Stored):
+                self._digests.add(stored.digest)
+                commit = commit_step(round_, stored.step, stored.plan, stored.digest)
+                if commit is not None and job.is_wanted:
+                    yield commit
+            return
+        for step in self._due(round_)[:_TRIES_PER_ROUND]:
+            self._note(round_, step)
+            if not isinstance(step, Begin) or propose(round_.view, step) is not None:
+                self._jobs.start(_JOB, _JOB, step, round_.ages.now, partial(self._store_plan, step))
+                return
+
+    def take_digests(self) -> frozenset[str]:
+        """Load plans stored since the last call; those that no record names are of no use."""
+        digests, self._digests = frozenset(self._digests), set()
+        return digests
+
+    def _due(self, round_: Round) -> list[Step]:
+        def decide(view: ClusterView, tenant: TenantId, name: str) -> Step | None:
+            return next_step(round_.on(view), DatasetId(tenant, name))
+
+        now = round_.ages.now
+        self._steps.update(round_.view, decide, now)
+        return [step for step in self._steps.results.values() if not self._waits(step, now)]
+
+    def _waits(self, step: Step, now: float) -> bool:
+        tried = self._tried.get(step.dataset.dataset_id)
+        return tried is not None and now < tried.not_before and tried.step == step
+
+    def _note(self, round_: Round, step: Step) -> None:
+        key, now = step.dataset.dataset_id, round_.ages.now
+        before = self._tried.get(key)
+        count = min(before.count + 1, _MOST_DOUBLINGS) if before and before.step == step else 0
+        pause = _RETRY_TICKS * round_.settings.tick_seconds
+        long_ago = now - pause * 2**_MOST_DOUBLINGS
+        self._tried = {k: tried for k, tried in self._tried.items() if tried.not_before > long_ago}
+        self._tried[key] = _Tried(step, count, now + pause * 2**count)
+
+    def _store_plan(self, step: Step) -> _Stored | None:
+        """In the background. None: the dataset's settings have changed since its last publish."""
+        served = decode(get_blob(self._store, step.served_digest), LoadPlan)
+        if served.cut != cut_digest(step.dataset, served.tasks[0]):
+            return None
+        if isinstance(step, Begin):
+            plan = replace(served, tasks=(merged_task(served, step.parts),))
+        else:
+            tasks = with_merged(served.tasks, merged_task(served, step.merge.parts))
+            plan = replace(served, epoch=step.number, tasks=tasks)
+        return _Stored(step, plan, put_blob(self._store, encode(plan)))

@@ -1,0 +1,253 @@
+"""The life of a merge: when it begins, gives way, or gets an epoch of its own. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass, replace
+from typing import Final
+
+from accel_dask.errors import QuotaExceeded
+from accel_dask.model.cluster import ClusterView
+from accel_dask.model.commit import Commit, Delete, Put
+from accel_dask.model.datasets.dataset import Dataset, Spread, dataset_path, publish_path
+from accel_dask.model.datasets.epoch import OPEN_STATES, Epoch, EpochState, ShardSummary, StoryLine
+from accel_dask.model.datasets.load_plan import LoadPlan
+from accel_dask.model.guarantees import quotas_unchanged
+from accel_dask.model.ids import DatasetId, EpochNumber, ShardId, WorkerId
+from accel_dask.model.serving.merge import Merge, merge_path
+from accel_dask.model.serving.placement import Placement
+from accel_dask.model.serving.replica import Replica, ReplicaState, replica_path
+from accel_dask.model.sets import members_of, switch_of
+from accel_dask.model.tenant import MIB
+from accel_dask.model.views.indexes import MERGES_BY_HOST
+from accel_dask.scheduler_plugin.epochs.opening import next_number, shard_summaries
+from accel_dask.scheduler_plugin.merges.policy import choose_parts, merge_limits
+from accel_dask.scheduler_plugin.placement.budget import Ledger
+from accel_dask.scheduler_plugin.placement.hosts import place
+from accel_dask.scheduler_plugin.round import (
+    Round,
+    is_declared,
+    is_ready_on,
+    lost_hosts,
+    missing_pairs,
+)
+
+_UNNAMED: Final = ShardId("merged")
+_MARGIN: Final = 2
+"""So many times the memory of merges must be spare: loads may turn out larger than expected."""
+
+
+@dataclass(frozen=True, slots=True)
+class Begin:
+    """These shards of the served load plan are worth merging."""
+
+    dataset: Dataset
+    served_digest: str
+    parts: tuple[ShardId, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class Switch:
+    """The merged shard is built, and no refresh comes to take it over."""
+
+    dataset: Dataset
+    served_digest: str
+    merge: Merge
+    number: EpochNumber
+
+
+Step = Begin | Switch
+
+
+def next_step(round_: Round, key: DatasetId) -> Step | None:
+    """What the dataset's merging needs a load plan for now; None: nothing."""
+    view = round_.view
+    dataset, serving, tenant = view.dataset(key), view.serving_epoch(key), view.tenant(key.tenant)
+    if not (dataset and serving and tenant and dataset.merges_shards) or len(serving.shards) < 2:
+        return None
+    is_at_rest = _is_at_rest(round_, serving)
+    merge = view.find(Merge, merge_path(key))
+    if merge is None:
+        hosts = len(view.workers) if dataset.spread is Spread.SPREAD else 1
+        limits = merge_limits(dataset, tenant.quota, serving.shards, hosts)
+        parts = choose_parts(serving.shards, limits, is_at_rest=is_at_rest)
+        ids = tuple(part.shard_id for part in parts)
+        return Begin(dataset, serving.plan_digest, ids) if ids else None
+    is_built = all(is_ready_on(view, worker, merge.shard_id) for worker in merge.workers)
+    if is_at_rest and is_built and _is_whole(view, serving):
+        return Switch(dataset, serving.plan_digest, merge, next_number(view, key))
+    return None
+
+
+def _is_at_rest(round_: Round, serving: Epoch) -> bool:
+    view, key = round_.view, serving.dataset_id
+    # An epoch behind a FAILED one would hide that failure.
+    if _is_requested(view, key) or view.open_epoch(key) or view.last_failure(key):
+        return False
+    newest = view.epochs_of(key)[-1]
+    if newest.number == serving.number and serving.same_rows_as is not None:
+        return True
+    return round_.ages.exceeds(newest.path, round_.settings.merge_after_seconds)
+
+
+def _is_requested(view: ClusterView, key: DatasetId) -> bool:
+    """Whether a publish of the dataset is asked for, or of its set."""
+    requests = (view.publish_request(member.dataset_id) for member in members_of(view, key))
+    return any(requests) or switch_of(view, key) is not None
+
+
+def _is_whole(view: ClusterView, epoch: Epoch) -> bool:
+    """Whether all hosts of the epoch live, and have their shards."""
+    placement = view.placement(epoch.dataset_id, epoch.number)
+    return not (placement is None or lost_hosts(view, placement) or missing_pairs(view, placement))
+
+
+def propose(view: ClusterView, step: Begin) -> Merge | None:
+    """The merge of `step`, still without its shard's id and load plan; None: there is no room."""
+    dataset = step.dataset
+    serving = view.serving_epoch(dataset.dataset_id)
+    if serving is None or not _is_whole(view, serving):
+        return None
+    others = [shard for shard in serving.shards if shard.shard_id not in step.parts]
+    ledger = Ledger(view, dataset.tenant)
+    size = ledger.bytes_of(step.parts)
+    as_served = replace(dataset, replicas=serving.replicas)
+    try:
+        workers = dict(place(view, as_served, [*others, _unnamed(size)]))[_UNNAMED]
+    except QuotaExceeded:
+        return None
+    merge = Merge(
+        tenant=dataset.tenant,
+        dataset=dataset.name,
+        shard_id=_UNNAMED,
+        parts=step.parts,
+        workers=workers,
+        max_file_bytes=size + size // 4 + 2 * MIB,  # sorted anew, rows may compress less
+        plan_digest="",
+    )
+    # Shards grow beyond the size that loads give them only while one refresh could change them all.
+    usual = 2 * dataset.shard_target_bytes
+    large = [
+        shard.shard_id
+        for shard in others
+        if min(size, shard.source_bytes) > usual and is_ready_on(view, workers[0], shard.shard_id)
+    ]
+    return merge if _has_room(view, merge, ledger.bytes_of(large)) else None
+
+
+def _unnamed(size_bytes: int) -> ShardSummary:
+    return ShardSummary(shard_id=_UNNAMED, rows=None, source_bytes=size_bytes)
+
+
+def _has_room(view: ClusterView, merge: Merge, more_bytes: int = 0) -> bool:
+    """Whether its tenant and hosts can spare the memory of all their merges, and more."""
+
+    def needed(worker: WorkerId, among: Iterable[Merge]) -> int:
+        return more_bytes + _MARGIN * sum(m.max_file_bytes for m in among if worker in m.workers)
+
+    own = dict.fromkeys((merge, *view.records(Merge, merge.tenant)))
+    spare = {
+        worker: replace(_unnamed(needed(worker, own)), shard_id=ShardId(f"merged on {worker}"))
+        for other in own
+        for worker in other.workers
+        if worker in view.workers
+    }
+    ledger = Ledger(view, merge.tenant, tuple(spare.values()))
+    for worker, room in spare.items():
+        merges = {merge, *view.indexed(MERGES_BY_HOST, worker)}
+        if ledger.host_free_bytes(worker) < needed(worker, merges):
+            return False
+        if ledger.shortage(worker, [room.shard_id]):
+            return False
+        ledger.add(worker, [room.shard_id])
+    return True
+
+
+def commit_step(round_: Round, step: Step, plan: LoadPlan, digest: str) -> Commit | None:
+    """The commit of `step`, whose load plan is stored under `digest`; None: its time has passed."""
+    view, key = round_.view, step.dataset.dataset_id
+    if next_step(round_, key) != step:
+        return None
+    if isinstance(step, Switch):
+        return _open_epoch(round_, step, plan, digest)
+    merge = propose(view, step)
+    if merge is None:
+        return None
+    return round_.commit(
+        f"{merge} begins on {', '.join(merge.workers)}",
+        (merge.path, dataset_path(key), quotas_unchanged(view)),
+        Put(replace(merge, shard_id=plan.tasks[0].shard_id, plan_digest=digest)),
+    )
+
+
+def _open_epoch(round_: Round, step: Switch, plan: LoadPlan, digest: str) -> Commit:
+    view, merge, key = round_.view, step.merge, step.merge.dataset_id
+    serving = view.serving_epoch(key)
+    assert serving is not None
+    before = view.placement(key, serving.number)
+    assert before is not None
+    because = f"{len(merge.parts)} shards of epoch {serving.number} were merged into one"
+    line = StoryLine(at_ns=round_.now_ns, state=EpochState.LOADING, because=because)
+    epoch = replace(
+        serving,
+        number=step.number,
+        state=EpochState.LOADING,
+        shards=shard_summaries(plan.tasks),
+        rollup_rows=(),
+        plan_digest=digest,
+        publish_nonce="",
+        noticed_ns=0,
+        same_rows_as=serving.same_rows_as or serving.number,
+        is_made_good=True,  # should it fail, all that was published is served all the same
+        story=(*serving.story[:1], line),  # the first line tells the age of the data
+    )
+    hosts = dict(before.hosts) | {merge.shard_id: merge.workers}
+    placement = Placement(
+        tenant=epoch.tenant,
+        dataset=epoch.dataset,
+        epoch=epoch.number,
+        hosts=tuple((shard.shard_id, hosts[shard.shard_id]) for shard in epoch.shards),
+    )
+    read = (serving.path, before.path, merge.path, publish_path(key), dataset_path(key))
+    return round_.commit(
+        f"{epoch} opens: {because}",
+        (*read, epoch.path, placement.path, quotas_unchanged(view)),
+        Put(epoch),
+        Put(placement),
+        Delete(merge.path),
+    )
+
+
+def why_merged_epoch_fails(view: ClusterView, epoch: Epoch) -> str:
+    """Why an epoch that was opened for a merge gives way; empty: it is none, or may go on."""
+    if epoch.same_rows_as is None or epoch.state not in OPEN_STATES:
+        return ""
+    if _is_requested(view, epoch.dataset_id):
+        return "it has only merged shards, and a publish goes first"
+    return "" if _is_whole(view, epoch) else "it has only merged shards, and lost a replica"
+
+
+def end_merge(round_: Round, key: DatasetId) -> Iterator[Commit]:
+    """Deletes the dataset's merge once it is of no more use, or in anybody's way."""
+    merge = round_.view.find(Merge, merge_path(key))
+    if merge is not None and (because := _why_over(round_.view, merge)):
+        yield round_.commit(f"{merge} ends: {because}", (merge.path,), Delete(merge.path))
+
+
+def _why_over(view: ClusterView, merge: Merge) -> str:
+    key = merge.dataset_id
+    dataset, serving = view.dataset(key), view.serving_epoch(key)
+    if not (dataset and serving and is_declared(view, key) and dataset.merges_shards):
+        return "its dataset wants none"
+    served = {shard.shard_id for shard in serving.shards}
+    if not served.issuperset(merge.parts):
+        return f"{serving} {'serves it' if merge.shard_id in served else 'has other shards'}"
+    for worker in merge.workers:
+        if worker not in view.workers:
+            return f"host {worker} is gone"
+        replica = view.find(Replica, replica_path(worker, merge.shard_id))
+        if replica is not None and replica.state is ReplicaState.FAILED:
+            return f"it failed on {worker}: {replica.error_code}: {replica.reason}"
+    if len({replica.row_checksum for replica in view.ready_replicas(merge.shard_id)}) > 1:
+        return "its hosts have different rows"
+    return "" if _has_room(view, merge) else "its memory is needed"

@@ -1,0 +1,62 @@
+"""Builds the merged shards that the master wants here; part of the host agent.
+
+No Dask task carries a merge: it would take a thread from the loads that epochs wait for.
+"""
+
+from __future__ import annotations
+
+import logging
+import threading
+import time
+from typing import Final
+
+from accel_dask.codec import decode
+from accel_dask.errors import AccelError
+from accel_dask.model.cluster import ClusterView
+from accel_dask.model.datasets.load_plan import LoadOrder, LoadPlan
+from accel_dask.model.serving.merge import Merge
+from accel_dask.store.base import StateStore
+from accel_dask.store.blobs import get_blob
+from accel_dask.worker_plugin.agent.loads import HostLoads
+
+logger = logging.getLogger(__name__)
+
+_RETRY_SECONDS: Final = 1.0
+
+
+class HostMerges:
+    """Runs one merge at a time, with one thread of the engine."""
+
+    def __init__(self, store: StateStore, loads: HostLoads) -> None:
+        self._store = store
+        self._loads = loads
+        self._thread: threading.Thread | None = None
+        self._not_before = 0.0
+
+    def start(self, merge: Merge, view: ClusterView) -> None:
+        """Begin `merge`, unless one is under way or has just failed."""
+        if (self._thread and self._thread.is_alive()) or time.monotonic() < self._not_before:
+            return
+        self._thread = threading.Thread(
+            target=self._build, args=(merge, view), name="merge", daemon=True
+        )
+        self._thread.start()
+
+    def _build(self, merge: Merge, view: ClusterView) -> None:
+        dataset = view.dataset(merge.dataset_id)
+        try:
+            plan = decode(get_blob(self._store, merge.plan_digest), LoadPlan)
+            order = LoadOrder(
+                tenant=merge.tenant,
+                dataset=merge.dataset,
+                epoch=plan.epoch,
+                task=plan.tasks[0],
+                threads=1,
+                max_file_bytes=merge.max_file_bytes,
+                source=dataset.source if dataset else None,
+                is_merge=True,
+            )
+            self._loads.load(order)
+        except AccelError as error:
+            logger.info("%s ended without a shard: %s", merge, error)
+            self._not_before = time.monotonic() + _RETRY_SECONDS

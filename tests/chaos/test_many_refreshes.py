@@ -1,0 +1,186 @@
+"""One dataset refreshed a thousand times under queries, while processes are killed and frozen.
+
+The table is a window of days: each refresh adds one, and now and then old ones go or one is
+rewritten. So shards are kept, trimmed and merged all the time, and nothing has a reason to grow.
+`ACCEL_CHAOS_REFRESHES` says how many refreshes there are.
+
+A process that is killed forgets what it has leaked. So scheduler and host agent are killed only
+before the first measurement and after the last; in between they are frozen.
+"""
+
+from __future__ import annotations
+
+import os
+import random
+import statistics
+import threading
+import time
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import Any
+
+import psutil
+import pyarrow as pa
+import pytest
+from answers import asks_flight
+from footprint import Footprint, footprint_of, shard_files
+from freezing import freeze, thaw
+from rolling_table import RollingTable
+from waiting import wait_until
+
+from accel_dask.errors import AccelError
+from accel_dask.local.cluster import LocalAccelCluster
+from accel_dask.model.cluster import ClusterView
+from accel_dask.model.datasets.epoch import Epoch, EpochState
+from accel_dask.model.serving.executor import Executor
+from accel_dask.model.serving.merge import Merge
+from accel_dask.scheduler_plugin.epochs.refresh import MOST_SMALL_SHARDS
+
+REFRESHES = int(os.environ.get("ACCEL_CHAOS_REFRESHES", "1000"))
+SEED = int(os.environ.get("ACCEL_CHAOS_SEED", "0")) or random.SystemRandom().randrange(10**6)
+FIRST_LOOK = min(50, REFRESHES // 2)
+DAYS = 40
+TENANT = "soak"
+MIB_PER_REFRESH = 0.02
+
+pytestmark = [pytest.mark.chaos, pytest.mark.cluster, pytest.mark.timeout(600 + 5 * REFRESHES)]
+
+
+class Soak:
+    def __init__(self, cluster: LocalAccelCluster, directory: Path) -> None:
+        self.cluster = cluster
+        self.dice = random.Random(SEED)
+        self.token = cluster.create_tenant(TENANT)
+        self.table = RollingTable(directory, DAYS)
+        self.versions = {self.table.answer(): 0}
+        """The refresh that made each right answer."""
+        self.refreshes = self.answers = self.errors = self.faults = self.most_shards = 0
+        cluster.create_dataset(self.table.dataset(TENANT))
+        cluster.publish(TENANT, "facts")
+
+    def refresh(self) -> None:
+        self.refreshes += 1
+        self.table.write(DAYS + self.refreshes)
+        if self.refreshes % 7 == 0:
+            self.table.write(self.dice.choice(self.table.days))
+        if self.refreshes % 5 == 0:
+            self.table.keep_last(DAYS)
+        self.versions[self.table.answer()] = self.refreshes
+        for _ in range(5):
+            try:
+                epoch = self.cluster.publish(TENANT, "facts", timeout_seconds=60).epoch
+            except AccelError as error:
+                print(f"refresh {self.refreshes}: {error}")
+            else:
+                self.most_shards = max(self.most_shards, len(epoch.shards))
+                return
+        raise AssertionError(f"refresh {self.refreshes} does not succeed")
+
+    def refresh_until(self, count: int) -> None:
+        with self.running(self.query, self.disturb):
+            while self.refreshes < count:
+                self.refresh()
+
+    def kill_the_long_lived(self) -> None:
+        with self.running(self.query):
+            for name in ("scheduler", "worker-0"):
+                victim = psutil.Process(self.cluster.pids()[name])
+                killer = threading.Timer(self.dice.uniform(0, 0.6), victim.kill)
+                killer.start()
+                self.refresh()
+                killer.join()
+                self.refresh()
+
+    @contextmanager
+    def running(self, *loops: Any) -> Iterator[None]:
+        stop = threading.Event()
+        with ThreadPoolExecutor() as pool:
+            futures = [pool.submit(loop, stop) for loop in loops]
+            try:
+                yield
+            finally:
+                stop.set()
+        for future in futures:
+            future.result()
+
+    def query(self, stop: threading.Event) -> None:
+        newest = 0
+        with asks_flight(self.cluster, TENANT, self.token) as ask:
+            while not stop.wait(0.03):
+                try:
+                    answer = self.table.asked(ask)
+                except pa.ArrowException as error:
+                    if "[" not in str(error) or "INTERNAL" in str(error):
+                        raise
+                    self.errors += 1
+                    continue
+                assert answer in self.versions, "an answer is of no snapshot"
+                assert self.versions[answer] >= newest, "an answer is older than the one before"
+                newest = self.versions[answer]
+                self.answers += 1
+
+    def disturb(self, stop: threading.Event) -> None:
+        dice = random.Random(SEED + self.refreshes)
+        while not stop.wait(dice.uniform(2, 8)):
+            with suppress(psutil.Error, ProcessLookupError):
+                pids = self.cluster.pids()
+                below = psutil.Process(pids["worker-0"]).children(recursive=True)
+                short_lived = [p for p in below if "accel_dask." in " ".join(p.cmdline())]
+                if short_lived and dice.random() < 0.6:
+                    dice.choice(short_lived).kill()
+                else:
+                    pid = dice.choice([*pids.values(), *(p.pid for p in below)])
+                    freeze(pid)
+                    stop.wait(dice.uniform(0.2, 3))
+                    thaw(pid)
+                self.faults += 1
+
+    def look(self) -> tuple[Footprint, float]:
+        """What is held once all is merged, and the time of a query in times of the same query on
+        the same rows in DuckDB, which the machine's load slows alike."""
+        self.cluster.mirror.wait_for(_is_merged, 120, "one epoch of one shard")
+        wait_until(lambda: shard_files(self.cluster) == 1)
+        wait_until(lambda: len(self.cluster.store.read("blob/", keys_only=True).items) == 2)
+        ratios = []
+        with asks_flight(self.cluster, TENANT, self.token) as ask, self.table.in_duckdb() as plain:
+            for _ in range(200):
+                started = time.perf_counter()
+                answer = self.table.asked(ask)
+                between = time.perf_counter()
+                assert answer == self.table.asked(plain)
+                ratios.append((between - started) / (time.perf_counter() - between))
+        found = footprint_of(self.cluster, self.refreshes), statistics.median(ratios)
+        print(time.strftime("%X"), *found)
+        return found
+
+
+def _is_merged(view: ClusterView) -> bool:
+    shards = [len(e.shards) for e in view.records(Epoch) if e.state is not EpochState.FAILED]
+    return shards == [1] and not view.of(Merge) and len(view.of(Executor)) == 1
+
+
+def test_no_answer_is_wrong_and_nothing_grows_in_a_thousand_refreshes(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    print(f"ACCEL_CHAOS_SEED={SEED}")
+    monkeypatch.setenv("ACCEL_MASTER_MERGE_AFTER_SECONDS", "1")
+    monkeypatch.setenv("ACCEL_MASTER_KEEP_FAILED", "0")
+    with LocalAccelCluster() as cluster:
+        soak = Soak(cluster, tmp_path / "facts")
+        soak.kill_the_long_lived()
+        soak.refresh_until(FIRST_LOOK)
+        (early, early_latency), pids = soak.look(), cluster.pids()
+        soak.refresh_until(REFRESHES)
+        late, late_latency = soak.look()
+        assert cluster.pids() == pids
+        soak.kill_the_long_lived()
+    print(
+        f"{soak.refreshes} refreshes, {soak.faults} faults, {soak.answers} answers, "
+        f"{soak.errors} typed errors, at most {soak.most_shards} shards"
+    )
+    assert late.more_than(early, MIB_PER_REFRESH) == {}
+    assert late_latency <= 1.3 * early_latency
+    assert soak.most_shards < MOST_SMALL_SHARDS, "merges must have kept up"
+    assert soak.answers > REFRESHES

@@ -1,0 +1,40 @@
+"""Shards are merged and trimmed by real hosts, and answers stay the same."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+from answers import asks_flight
+from footprint import shard_files
+from rolling_table import RollingTable
+from waiting import wait_until
+
+from accel_dask.local.cluster import LocalAccelCluster
+from accel_dask.model.datasets.epoch import Epoch
+
+pytestmark = pytest.mark.cluster
+
+
+def test_a_dataset_at_rest_becomes_one_shard_again_and_again(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("ACCEL_MASTER_MERGE_AFTER_SECONDS", "0")
+    table = RollingTable(tmp_path / "facts", days=8)
+    with LocalAccelCluster() as cluster:
+        token = cluster.create_tenant("acme")
+        cluster.create_dataset(table.dataset("acme"))
+        with asks_flight(cluster, "acme", token) as ask:
+            for day in (3, 5):
+                table.write(day)
+                published = cluster.publish("acme", "facts").epoch
+                cluster.wait_routed()
+                assert len(published.shards) > 1
+                assert table.asked(ask) == table.answer()
+                view = cluster.mirror.wait_for(
+                    lambda view: [len(epoch.shards) for epoch in view.records(Epoch)] == [1], 60
+                )
+                assert [epoch.same_rows_as for epoch in view.records(Epoch)] == [published.number]
+                assert table.asked(ask) == table.answer()
+                assert not cluster.publish("acme", "facts").is_new
+                wait_until(lambda: shard_files(cluster) == 1)

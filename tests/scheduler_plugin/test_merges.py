@@ -1,0 +1,198 @@
+"""Merges at the master: they go on beside refreshes, and give way to everything."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import replace
+from threading import Semaphore
+
+import pytest
+from daily_files import day_file, snapshot_of
+from memory_store import MemoryStore
+from simulated_world import SECOND, World, change_quota, make_dataset, shard_task
+
+from accel_dask.codec import encode
+from accel_dask.model.datasets.dataset import Spread
+from accel_dask.model.datasets.epoch import Epoch
+from accel_dask.model.ids import TenantId, WorkerId
+from accel_dask.model.serving.merge import Merge
+from accel_dask.model.tenant import MIB, Quota, Tenant
+from accel_dask.scheduler_plugin.epochs.opening import open_epoch
+from accel_dask.scheduler_plugin.epochs.served_shards import cut_beside_served
+from accel_dask.scheduler_plugin.jobs import Jobs
+from accel_dask.scheduler_plugin.merges.merging import Merging
+from accel_dask.store.blobs import put_blob
+
+EXECUTOR_BYTES = Quota().executor_memory_bytes
+
+
+class Site:
+    """A world with a dataset of one shard of 1 MiB for each day."""
+
+    def __init__(self, store: MemoryStore) -> None:
+        self.world = World().begin()
+        self.dataset = make_dataset(shard_target_bytes=1)
+        self._store = store
+        self._done = Semaphore(0)
+        self._jobs = Jobs(self._done.release)
+        self._merging = Merging(store, self._jobs)
+
+    @property
+    def merge(self) -> Merge | None:
+        return next(self.world.view.records(Merge), None)
+
+    @property
+    def serving(self) -> Epoch:
+        epoch = self.world.view.serving_epoch(self.dataset.dataset_id)
+        assert epoch is not None
+        return epoch
+
+    def refresh(self, days: int, first: int = 0) -> None:
+        world = self.world
+        world.declare(self.dataset)
+        world.request(self.dataset)
+        snapshot = snapshot_of(map(day_file, range(first, days)))
+        tasks = cut_beside_served(self._store, world.view, self.dataset, snapshot)
+        planned = world.planned(self.dataset, tasks, days)
+        digest = put_blob(self._store, encode(planned.plan))
+        world.apply(open_epoch(world.round(), replace(planned, plan_digest=digest)))
+        world.settle()
+        assert self.serving.sequence == days
+
+    def step(self, seconds: int = 0) -> None:
+        """Let time pass, and the master take one step of merging."""
+        self.world.now_ns += seconds * SECOND
+        assert list(self._merging.commits(self.world.round())) == []
+        if self._jobs.values():
+            assert self._done.acquire(timeout=30)
+            for commit in self._merging.commits(self.world.round()):
+                self.world.apply(commit)
+
+    def begin(self, days: int = 10) -> Merge:
+        self.refresh(days)
+        self.refresh(days + 1)
+        self.step()
+        assert self.merge is not None
+        return self.merge
+
+    def build(self, merge: Merge) -> None:
+        for worker in merge.workers:
+            self.world.load(worker, merge.shard_id, len(merge.parts) * MIB)
+        self.world.settle()
+
+
+@pytest.fixture
+def site() -> Iterator[Site]:
+    store = MemoryStore()
+    yield Site(store)
+    store.close()
+
+
+def test_refreshes_pass_a_merge_by_and_take_it_over_once_it_is_built(site: Site) -> None:
+    merge = site.begin()
+    site.refresh(12)
+    assert (len(site.serving.shards), site.merge) == (12, merge)
+    site.build(merge)
+    site.step()
+    site.refresh(13)
+    assert (len(site.serving.shards), site.merge, site.serving.number) == (4, None, 4)
+    assert len(site.world.files[WorkerId("host-1")]) == 4
+
+
+def test_a_dataset_at_rest_gets_an_epoch_of_the_same_snapshot_and_age(site: Site) -> None:
+    site.refresh(10)
+    published = site.serving
+    site.step(299)
+    assert not site.world.view.of(Merge)
+    site.step(2)
+    assert site.merge is not None
+    site.build(site.merge)
+    site.step()
+    site.world.settle()
+    merged = site.serving
+    assert (merged.number, merged.same_rows_as, len(merged.shards)) == (2, 1, 1)
+    assert (merged.snapshot_id, merged.story[0]) == (published.snapshot_id, published.story[0])
+
+
+def test_the_epoch_of_a_merge_gives_way_to_a_publish_and_is_no_failure(site: Site) -> None:
+    site.build(site.begin())
+    site.step(301)
+    key = site.dataset.dataset_id
+    assert site.world.view.open_epoch(key) is not None
+    site.world.request(site.dataset)
+    site.world.reconcile()
+    assert (site.world.view.open_epoch(key), site.world.view.last_failure(key)) == (None, None)
+    site.refresh(12)
+
+
+def test_the_epoch_of_a_merge_gives_way_to_a_publish_of_its_set(site: Site) -> None:
+    site.build(site.begin())
+    site.step(301)
+    other = make_dataset(name="other", epoch_set="daily")
+    site.world.declare(other, replace(site.dataset, epoch_set="daily"))
+    site.world.request(other)
+    site.world.reconcile()
+    assert site.world.states(site.dataset) == [(2, "READY"), (3, "FAILED")]
+
+
+def test_a_merge_of_rows_that_are_gone_is_dropped(site: Site) -> None:
+    site.build(site.begin())
+    site.refresh(12, first=1)
+    assert (len(site.serving.shards), site.merge) == (11, None)
+
+
+def test_a_refresh_may_fill_the_quota_although_a_merged_shard_waits(site: Site) -> None:
+    change_quota(site.world, memory_bytes_per_host=EXECUTOR_BYTES + 80 * MIB)
+    site.build(site.begin())
+    site.refresh(80)
+    assert len(site.world.files[WorkerId("host-1")]) == 80
+    site.step(301)
+    assert site.merge is None
+
+
+def test_another_tenant_may_fill_the_host_although_a_merged_shard_waits(site: Site) -> None:
+    site.build(site.begin())
+    other = make_dataset("other")
+    site.world.write(Tenant(tenant=TenantId("other")), other)
+    site.world.publish(other, [shard_task("s", (1024 - 11) * MIB - 2 * EXECUTOR_BYTES)])
+    site.world.reconcile()
+    assert (site.world.states(other), site.merge) == ([(1, "LOADING")], None)
+
+
+def test_a_failed_merge_changes_nothing_and_is_tried_again_later(site: Site) -> None:
+    merge = site.begin()
+    site.world.fail_load("host-1", merge.shard_id, retryable=False)
+    site.world.settle()
+    site.step()
+    assert (site.world.states(site.dataset), site.merge) == ([(2, "READY")], None)
+    site.step(6)
+    assert site.merge == merge
+
+
+@pytest.mark.parametrize("lost", ["host", "dataset", "setting"])
+def test_a_merge_ends_with_what_it_rests_on(site: Site, lost: str) -> None:
+    site.begin()
+    if lost == "host":
+        site.world.host_down("host-1")
+    elif lost == "dataset":
+        site.world.write(delete=[site.dataset.path])
+    else:
+        site.world.declare(replace(site.dataset, merged_shard_bytes=0))
+    site.world.settle()
+    assert site.merge is None
+
+
+def test_a_spread_dataset_stays_balanced_while_it_is_merged(site: Site) -> None:
+    site.world.host_up("host-2")
+    site.dataset = replace(site.dataset, spread=Spread.SPREAD)
+    site.begin(40)
+    for days in range(42, 50):
+        merge = site.merge
+        assert merge is not None
+        site.build(merge)
+        site.refresh(days)
+        assert merge.shard_id in {shard.shard_id for shard in site.serving.shards}
+        site.step()
+    sizes = {shard.shard_id: shard.source_bytes // MIB for shard in site.serving.shards}
+    one, other = (sum(sizes[shard] for shard in held) for held in site.world.files.values())
+    assert abs(one - other) <= max(sizes.values())

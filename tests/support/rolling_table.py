@@ -1,0 +1,68 @@
+"""A directory of Parquet files, one for each day, that knows the right answer on itself."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any
+
+import duckdb
+import numpy as np
+import pyarrow as pa
+import pyarrow.parquet as pq
+
+from accel_dask.model.datasets.dataset import Dataset, SourceSpec
+from accel_dask.model.ids import TenantId
+
+_ROWS = 2_000
+_SQL = "SELECT count(*), CAST(sum(value) AS BIGINT), min(day), max(day) FROM facts"
+
+Ask = Callable[[str], pa.Table]
+
+
+class RollingTable:
+    """Each file has other values than all before it, so each snapshot has an answer of its own."""
+
+    def __init__(self, directory: Path, days: int) -> None:
+        directory.mkdir()
+        self._directory = directory
+        self._dice = np.random.default_rng(0)
+        self._sums: dict[int, int] = {}
+        for day in range(days):
+            self.write(day)
+
+    @property
+    def days(self) -> list[int]:
+        return sorted(self._sums)
+
+    def dataset(self, tenant: str, **fields: Any) -> Dataset:
+        """With shards so small that each refresh adds one."""
+        source = SourceSpec(connector="parquet", options=(("path", str(self._directory)),))
+        fields = {"sort_by": ("day",), "shard_target_bytes": 64 * 1024, **fields}
+        return Dataset(tenant=TenantId(tenant), name="facts", source=source, **fields)
+
+    def write(self, day: int) -> None:
+        """Add or replace a day."""
+        values = self._dice.integers(2**40, size=_ROWS)
+        rows = pa.table({"day": np.full(_ROWS, day), "value": values})
+        pq.write_table(rows, self._directory / f"{day}.parquet")
+        self._sums[day] = int(values.sum())
+
+    def keep_last(self, days: int) -> None:
+        for day in self.days[:-days]:
+            (self._directory / f"{day}.parquet").unlink()
+            del self._sums[day]
+
+    def answer(self) -> tuple[int, ...]:
+        """What `asked` must give for the files as they are."""
+        return _ROWS * len(self._sums), sum(self._sums.values()), self.days[0], self.days[-1]
+
+    def asked(self, ask: Ask) -> tuple[int, ...]:
+        return tuple(column[0].as_py() for column in ask(_SQL).columns)
+
+    @contextmanager
+    def in_duckdb(self) -> Iterator[Ask]:
+        with duckdb.connect() as engine:
+            engine.execute(f"CREATE TABLE facts AS FROM '{self._directory}/*.parquet'")
+            yield lambda sql: engine.sql(sql).to_arrow_table()
