@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
-from itertools import repeat
 from typing import Final
 
 from accel_dask.config import MasterSettings
@@ -20,8 +19,8 @@ from accel_dask.model.commit import (
 )
 from accel_dask.model.datasets.dataset import ColdPolicy
 from accel_dask.model.datasets.epoch import Epoch, EpochState
-from accel_dask.model.ids import DatasetId, Path, Revision, ShardId, TenantId, WorkerId
-from accel_dask.model.member import FencingToken, Gateway, worker_path
+from accel_dask.model.ids import DatasetId, EpochNumber, Path, Revision, ShardId, TenantId, WorkerId
+from accel_dask.model.member import FencingToken, Gateway, Worker, worker_path
 from accel_dask.model.serving.executor import (
     Attachment,
     Executor,
@@ -34,9 +33,15 @@ from accel_dask.model.serving.replica import Replica, ReplicaState, replica_path
 from accel_dask.model.views.indexes import COLD_PLANS_BY_TENANT, EXECUTORS_BY_TENANT
 from accel_dask.scheduler_plugin.ages import Ages
 
+ShardsByEpoch = dict[tuple[str, EpochNumber], frozenset[ShardId]]
+"""Attachments, without an object for each."""
+
 _MAX_REPLICA_REQUIREMENTS: Final = 64
 """More replicas than this are required by host, in one range comparison each: a transaction
 takes a limited number of comparisons."""
+_MAX_REQUIREMENTS: Final = 256
+"""A transaction takes 512 comparisons, and a requirement is one or two."""
+_OF_HOSTS: Final = frozenset({Worker.KIND, Replica.KIND, Executor.KIND, ExecutorPlan.KIND})
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,7 +72,22 @@ class Round:
         required = dict.fromkeys(fence_by(self.view, self.token))
         for item in requires:
             required[unchanged(self.view, item) if isinstance(item, tuple) else item] = None
-        return Commit(requirements=tuple(required), changes=changes, because=because)
+        return Commit(requirements=_fitted(tuple(required)), changes=changes, because=because)
+
+
+def _fitted(requirements: tuple[Requirement, ...]) -> tuple[Requirement, ...]:
+    """Without the last facts of hosts, where a commit concerns more hosts than a transaction can
+    name. No answer rests on those: a host may as well fail just after the commit as just before."""
+    excess = len(requirements) - _MAX_REQUIREMENTS
+    if excess <= 0:
+        return requirements
+    of_hosts = [
+        fact
+        for fact in requirements
+        if (fact.prefix if isinstance(fact, UnchangedUnder) else fact.path)[0] in _OF_HOSTS
+    ]
+    dropped = set(of_hosts[-excess:])
+    return tuple(fact for fact in requirements if fact not in dropped)
 
 
 def gateways_behind(view: ClusterView, epoch: Epoch) -> tuple[list[Gateway], int]:
@@ -163,9 +183,7 @@ def shards_on(placement: Placement, worker: WorkerId) -> frozenset[ShardId]:
 
 
 def attachments_of(epoch: Epoch, shards: Iterable[ShardId]) -> frozenset[Attachment]:
-    fields = zip(repeat(epoch.dataset), repeat(epoch.number), shards)
-    # Calls no Python function for each: a new leader makes one for every replica there is.
-    return frozenset(map(tuple.__new__, repeat(Attachment), fields))
+    return frozenset(Attachment(epoch.dataset, epoch.number, shard_id) for shard_id in shards)
 
 
 def target_epochs(view: ClusterView, tenant: TenantId) -> Iterator[Epoch]:

@@ -6,6 +6,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from enum import StrEnum
 from functools import cached_property
+from itertools import groupby
+from operator import itemgetter
 from typing import ClassVar, NamedTuple
 
 from accel_dask.model.ids import (
@@ -60,10 +62,10 @@ class ExecutorPlan:
     @cached_property
     def by_epoch(self) -> Mapping[tuple[str, EpochNumber], tuple[ShardId, ...]]:
         """The attached shards by dataset and epoch."""
-        by_epoch: dict[tuple[str, EpochNumber], list[ShardId]] = {}
-        for dataset, epoch, shard_id in self.attachments:
-            by_epoch.setdefault((dataset, epoch), []).append(shard_id)
-        return {epoch: tuple(shards) for epoch, shards in by_epoch.items()}
+        by_epoch: dict[tuple[str, EpochNumber], tuple[ShardId, ...]] = {}
+        for epoch, attachments in groupby(self.attachments, itemgetter(0, 1)):
+            by_epoch[epoch] = (*by_epoch.get(epoch, ()), *map(itemgetter(2), attachments))
+        return by_epoch
 
     @property
     def path(self) -> Path:

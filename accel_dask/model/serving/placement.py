@@ -6,6 +6,8 @@ from collections import defaultdict
 from collections.abc import Mapping
 from dataclasses import dataclass
 from functools import cached_property
+from itertools import groupby
+from operator import itemgetter
 from typing import ClassVar
 
 from accel_dask.model.ids import (
@@ -37,8 +39,8 @@ class Placement:
     def groups(self) -> Mapping[tuple[WorkerId, ...], tuple[ShardId, ...]]:
         """The shards that have the same hosts. Most placements have one group."""
         groups: defaultdict[tuple[WorkerId, ...], list[ShardId]] = defaultdict(list)
-        for shard, workers in self.hosts:
-            groups[workers].append(shard)
+        for workers, placed in groupby(self.hosts, itemgetter(1)):
+            groups[workers] += map(itemgetter(0), placed)
         return {workers: tuple(shards) for workers, shards in groups.items()}
 
     @cached_property

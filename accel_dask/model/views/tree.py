@@ -3,7 +3,7 @@ so `is` tells whether anything under a prefix differs."""
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator
 from itertools import chain, compress
 from operator import is_not
 from typing import Any, Final
@@ -79,17 +79,8 @@ class Node:
 EMPTY: Final = Node({})
 
 
-def descend(node: Any, names: Sequence[str]) -> Any:
-    """The node or the value at `names` below `node`; None: there is none."""
-    for name in names:
-        if type(node) is not Node:
-            return None
-        node = node.children.get(name)
-    return node
-
-
 def values_of(node: Any) -> tuple[Any, ...]:
-    """The values of what `descend` gave, in path order."""
+    """The values below a node in path order; of a value itself, of None none."""
     if type(node) is Node:
         return node.values
     return () if node is None else (node,)

@@ -10,10 +10,10 @@ import math
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field
 from functools import wraps
-from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar
+from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar, cast
 
 from accel_dask.model.ids import Path, Revision
-from accel_dask.model.views.tree import EMPTY, Node, descend, differences, values_of
+from accel_dask.model.views.tree import EMPTY, Node, differences, values_of
 
 R = TypeVar("R")
 V = TypeVar("V")
@@ -65,12 +65,20 @@ class Reads:
 
 
 @dataclass(slots=True)
+class _Derived:
+    value: object
+    reads: Reads
+    checked: object
+    """The stamp of a root in which all of `reads` is as it was."""
+
+
+@dataclass(slots=True)
 class _Caches:
     """What was last worked out, shared by a view and all that stem from it. Each entry is checked
     against the view that asks, so threads with views of different ages need no lock."""
 
     indexes: dict[Index[Any, Any], tuple[Node | None, Node]] = field(default_factory=dict)
-    derived: dict[Path, dict[object, tuple[Any, Reads, object]]] = field(default_factory=dict)
+    derived: dict[Path, dict[object, _Derived]] = field(default_factory=dict)
 
 
 class View:
@@ -91,7 +99,7 @@ class View:
         view._indexes = {}
         if any(entry is None and len(path) == 2 for path, entry in changes.items()):
             for owner in self._caches.derived.copy():
-                if descend(view._root, owner) is None:
+                if owner and view._at(owner) is None:
                     self._caches.derived.pop(owner, None)
         return view
 
@@ -126,9 +134,14 @@ class View:
         return node
 
     def _at(self, address: Address) -> Any:
+        node: Any = self._root
         if type(address[0]) is Index:
-            return descend(self._index(address[0]), address[1:])
-        return descend(self._root, address)
+            node, address = self._index(address[0]), address[1:]
+        for name in address:
+            if type(node) is not Node:
+                return None
+            node = node.children.get(name)
+        return node
 
     def _index(self, index: Index[Any, Any]) -> Node:
         tree = self._indexes.get(index)
@@ -178,20 +191,23 @@ class View:
     def derive(self, function: Callable[..., V], owner: Path) -> V:
         """See `derived`."""
         kept = self._caches.derived.setdefault(owner, {})
-        value, reads, checked = kept.get(function, (None, None, None))
-        if reads is None or reads.until < math.inf or not self._holds(reads, checked):
+        known = kept.get(function)
+        if known is None or not self._holds(known):
             reads = Reads()
             value = function(self.tracked(reads), *owner[1:])
-        kept[function] = value, reads, self._root.stamp
+            known = kept[function] = _Derived(value, reads, self._root.stamp)
         if self._reads is not None:
-            self._reads.seen.update(reads.seen)
-            self.expire(reads.until)
-        return value  # type: ignore[return-value]
+            self._reads.seen.update(known.reads.seen)
+            self.expire(known.reads.until)
+        return cast("V", known.value)
 
-    def _holds(self, reads: Reads, checked: object) -> bool:
-        return checked is self._root.stamp or all(
-            self._at(address) is node for address, node in reads.seen.items()
-        )
+    def _holds(self, known: _Derived) -> bool:
+        if known.checked is not self._root.stamp:
+            for address, node in known.reads.seen.items():
+                if self._at(address) is not node:
+                    return False
+            known.checked = self._root.stamp
+        return known.reads.until == math.inf
 
 
 def derived(

@@ -111,9 +111,7 @@ def _route_of(
         _check_alone(route, context)
         return route
     declared = {
-        folded(dataset.name): dataset
-        for dataset in context.routing.declared.of(context.tenant)
-        if dataset.tenant == context.tenant
+        folded(dataset.name): dataset for dataset in context.routing.declared.of(context.tenant)
     }
     dataset = declared.get(name) if name is not None else None
     if dataset is not None:

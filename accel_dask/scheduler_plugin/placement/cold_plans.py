@@ -10,7 +10,12 @@ from accel_dask.model.serving.executor import Attachment, ExecutorPlan
 from accel_dask.model.tenant import Tenant
 from accel_dask.model.views.view import derived
 from accel_dask.scheduler_plugin.placement.budget import COLD_EPOCHS, COLD_HOSTS, Ledger, ranked
-from accel_dask.scheduler_plugin.round import attachments_of, cold_plans_of, is_up, target_epochs
+from accel_dask.scheduler_plugin.round import (
+    ShardsByEpoch,
+    cold_plans_of,
+    is_up,
+    target_epochs,
+)
 
 
 @derived(Tenant)
@@ -24,14 +29,13 @@ def cold_hosts(view: ClusterView, tenant: TenantId, /) -> tuple[WorkerId, ...]:
     return Ledger(view, tenant).cold_hosts
 
 
-def cold_attachments(view: ClusterView, tenant: TenantId) -> set[Attachment]:
+def cold_attachments(view: ClusterView, tenant: TenantId) -> ShardsByEpoch:
     """What a cold executor of the tenant should read: of each dataset with the policy one epoch,
     the one in validation, else the one served."""
     return {
-        attachment
+        (epoch.dataset, epoch.number): frozenset(shard.shard_id for shard in epoch.shards)
         for epoch in target_epochs(view, tenant)
         if epoch.cold is ColdPolicy.ALLOW
-        for attachment in attachments_of(epoch, (shard.shard_id for shard in epoch.shards))
     }
 
 

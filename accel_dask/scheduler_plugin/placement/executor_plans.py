@@ -35,6 +35,7 @@ from accel_dask.scheduler_plugin.placement.cold_plans import (
 )
 from accel_dask.scheduler_plugin.round import (
     Round,
+    ShardsByEpoch,
     attachments_of,
     executor_of,
     host_is_same,
@@ -78,7 +79,7 @@ def first_cold_commits(round_: Round, tenant: TenantId) -> Iterator[Commit]:
             yield commit
 
 
-def desired_attachments(view: ClusterView, worker: WorkerId, tenant: TenantId) -> set[Attachment]:
+def desired_attachments(view: ClusterView, worker: WorkerId, tenant: TenantId) -> ShardsByEpoch:
     """What the tenant's executor on `worker` should have attached.
 
     Of each dataset the epoch in validation or served, and those retained. Each is attached when
@@ -86,16 +87,16 @@ def desired_attachments(view: ClusterView, worker: WorkerId, tenant: TenantId) -
     what was found damaged. After a restart of the host a dataset is there again as a whole or not
     at all: one whose files are lost does not keep the others from being answered.
     """
-    desired: set[Attachment] = set()
+    desired: ShardsByEpoch = {}
     for epoch in target_epochs(view, tenant):
         placement = view.placement(epoch.dataset_id, epoch.number)
         if placement is None:
             continue
         here = shards_on(placement, worker)
-        if here <= view.ready_shards(worker):
-            desired |= attachments_of(epoch, here)
-        else:
-            desired |= _attached_before(view, worker, epoch, here)
+        if here and not here <= view.ready_shards(worker):
+            here = frozenset(a.shard_id for a in _attached_before(view, worker, epoch, here))
+        if here:
+            desired[epoch.dataset, epoch.number] = here
     return desired
 
 
@@ -123,13 +124,16 @@ def _on_live_host(
     view = round_.view
     declared = view.tenant(tenant)
     plans = view.plans_on(worker, tenant, kind)
-    desired: set[Attachment] = set()
+    shards: ShardsByEpoch = {}
     if declared and kind is ExecutorKind.HOT:
-        desired = desired_attachments(view, worker, tenant)
+        shards = desired_attachments(view, worker, tenant)
     elif declared and wants_cold:
-        desired = cold_attachments(view, tenant)
+        shards = cold_attachments(view, tenant)
     quota = declared.quota if declared else Quota()
-    keeper = _keeper(view, plans, desired, quota)
+    keeper = _keeper(view, plans, shards, quota)
+    if plans == (keeper,):
+        return None
+    desired = {Attachment(*epoch, shard_id) for epoch, ids in shards.items() for shard_id in ids}
     changes: list[Put | Delete] = []
     if keeper is None and desired:
         newest = plans[-1] if plans else None
@@ -153,13 +157,13 @@ def _on_live_host(
 
 
 def _keeper(
-    view: ClusterView, plans: tuple[ExecutorPlan, ...], desired: set[Attachment], quota: Quota
+    view: ClusterView, plans: tuple[ExecutorPlan, ...], desired: ShardsByEpoch, quota: Quota
 ) -> ExecutorPlan | None:
     """The generation that is as desired: the newest that runs, else the newest there is."""
     matching = [
         plan
         for plan in plans
-        if plan.attached == desired
+        if {epoch: set(shards) for epoch, shards in plan.by_epoch.items()} == desired
         and _born_with(plan.quota, plan.kind) == _born_with(quota, plan.kind)
     ]
     running = [plan for plan in matching if is_up(view, plan)]
