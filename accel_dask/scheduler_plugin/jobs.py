@@ -50,6 +50,10 @@ class Jobs:
     def items(self) -> tuple[tuple[Hashable, Job], ...]:
         return tuple(self._running.items())
 
+    def is_full(self) -> bool:
+        """Whether all threads are busy."""
+        return sum(not job.is_done for job in self._running.values()) >= _MOST
+
     def start(
         self,
         key: Hashable,
@@ -62,8 +66,7 @@ class Jobs:
     ) -> bool:
         """Run `run` in the background; False if the key is busy or all threads are.
         `is_extra`: it has a thread even then."""
-        alive = sum(not job.is_done for job in self._running.values())
-        if key in self._running or (alive >= _MOST and not is_extra):
+        if key in self._running or (self.is_full() and not is_extra):
             return False
         job = Job(kind, subject, now)
         self._running[key] = job

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import closing
 from dataclasses import replace
 
 import pytest
@@ -10,7 +11,9 @@ from prometheus_client import generate_latest
 from simulated_world import World, make_dataset
 
 from accel_dask.config import GatewaySettings
+from accel_dask.errors import ResourceExhausted
 from accel_dask.model.ids import TenantId, WorkerId
+from accel_dask.model.member import WireProtocol
 from accel_dask.model.routing import ExecutorRoute, build_routing
 from accel_dask.model.serving.executor import Executor
 from accel_dask.model.tenant import Quota, Tenant
@@ -115,3 +118,21 @@ def test_what_is_kept_of_a_tenant_goes_with_it(is_there_again: bool) -> None:
     assert app._receipts.last(tenant, 1) == ()
     assert app._receipts.history.shapes(tenant) == ()
     assert b'tenant="acme"' not in generate_latest(app._metrics.registry)
+
+
+@pytest.mark.parametrize("protocol", list(WireProtocol))
+def test_a_tenants_logins_do_not_count_against_the_next_of_its_name(protocol: WireProtocol) -> None:
+    world, tenant, quota = World().begin(), TenantId("acme"), Quota(logins_per_second=1)
+    settings = GatewaySettings(port=0, postgres_port=0, mysql_port=0)
+    with closing(GatewayApp(settings, MemoryStore(), protocol=protocol)) as app:
+        server = app._server = app._listen()
+        is_flight = protocol is WireProtocol.FLIGHT_SQL
+        logins = server._logins if is_flight else server._doorkeeper._rates
+        logins._clock, logins._sleep = Clock(), lambda _: None
+        app._applied(world.view)
+        with pytest.raises(ResourceExhausted):
+            any(logins.admit_connection(tenant, quota, "peer") for _ in range(100))
+        world.write(delete=[world.view.tenant(tenant).path])
+        app._applied(world.view)
+        assert not logins.is_known(tenant, "peer")
+        logins.admit(tenant, quota)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import heapq
 import math
 from collections.abc import Callable, Iterable
 from typing import Any, Final, Generic, TypeVar
@@ -23,7 +24,7 @@ class Incremental(Generic[V]):
         self._sources = tuple(map(head_of, sources))
         self._depth = depth
         self.results: Final[dict[Path, V]] = {}
-        """The results that are not None."""
+        """The results that are not None, in the order in which they came to be."""
         self.decided = 0
         """Decisions made so far."""
         self._roots: dict[object, Any] = {}
@@ -33,7 +34,8 @@ class Incremental(Generic[V]):
         self._read: dict[Path, tuple[Address, ...]] = {}
         self._readers: dict[Address, set[Path]] = {}
         self._deadlines: dict[Path, float] = {}
-        self._earliest = math.inf
+        self._timers: list[tuple[float, Path]] = []
+        """A heap of `_deadlines`, and of some that hold no longer."""
         self._stale: set[Path] = set()
 
     def update(
@@ -78,9 +80,11 @@ class Incremental(Generic[V]):
             if new is not old:
                 self._touch_changed(head, old, new)
                 self._roots[head] = new
-        if self._earliest <= now:
-            self._stale.update(s for s, deadline in self._deadlines.items() if deadline <= now)
-            self._earliest = min((d for d in self._deadlines.values() if d > now), default=math.inf)
+        while self._timers and self._timers[0][0] <= now:
+            deadline, subject = heapq.heappop(self._timers)
+            if self._deadlines.get(subject) == deadline:
+                del self._deadlines[subject]
+                self._stale.add(subject)
         return bool(self._stale)
 
     def touch(self, address: Address) -> None:
@@ -106,10 +110,13 @@ class Incremental(Generic[V]):
             else:
                 foreign.append(address)
         self._subscribe(subject, tuple(foreign))
-        self._deadlines.pop(subject, None)
-        if reads.until < math.inf:
+        if reads.until == math.inf:
+            self._deadlines.pop(subject, None)
+        elif reads.until != self._deadlines.get(subject):
             self._deadlines[subject] = reads.until
-            self._earliest = min(self._earliest, reads.until)
+            heapq.heappush(self._timers, (reads.until, subject))
+            if len(self._timers) > 2 * len(self._deadlines):
+                self._timers = sorted((at, one) for one, at in self._deadlines.items())
 
     def _subscribe(self, subject: Path, addresses: tuple[Address, ...]) -> None:
         if self._read.get(subject, ()) == addresses:

@@ -10,12 +10,15 @@ from typing import Final
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.datasets.dataset import Dataset
 from accel_dask.model.datasets.polls import Poll, Polls, Reading
-from accel_dask.model.ids import DatasetId
+from accel_dask.model.ids import DatasetId, TenantId
+from accel_dask.model.views.incremental import Incremental
 from accel_dask.scheduler_plugin.round import is_declared
 
 _REPORT_SECONDS: Final = 15.0
 """Between two reports, at least; more where they are long."""
 _REPORTED_PER_SECOND: Final = 20
+_MAX_REPORTED: Final = 2000
+"""Polls in a report, the failing ones first: it is one record, which every process decodes."""
 _ERROR_LENGTH: Final = 300
 _WAITS_SECONDS: Final = 2.0
 """In their place, when what a publish waits for has changed."""
@@ -40,26 +43,50 @@ class Poller:
         self._seen: dict[DatasetId, _Seen] = {}
         self._reported: Polls | None = None
         self._reported_ns = 0
+        self._has_news = False
+        self._due = Incremental[Dataset]((Dataset,), depth=2)
+        self._view = ClusterView(0, {})
+        self._now_ns = 0
 
     def due(self, view: ClusterView, now_ns: int) -> Iterator[Dataset]:
         """Datasets whose source is to be asked now: their time has come and nothing of them
-        is on its way."""
-        for dataset in view.records(Dataset):
-            key = dataset.dataset_id
-            is_polled = dataset.poll_seconds > 0 and dataset.hold is None
-            if not is_polled or not is_declared(view, key):
-                self._seen.pop(key, None)
-                continue
-            seen = self._seen.setdefault(key, _Seen())
-            is_idle = view.publish_request(key) is None and view.open_epoch(key) is None
-            # A clock that was set back must not end the polling.
-            is_early = 0 <= now_ns - seen.checked_ns < dataset.poll_seconds * 1e9
-            if is_idle and not is_early:
-                yield dataset
+        is on its way. The one that has waited longest comes first."""
+        if now_ns < self._now_ns:  # a clock that was set back must not end the polling
+            self._due = Incremental((Dataset,), depth=2)
+        for _, was, declared in view.changes_since(self._view, Dataset):
+            if was is not None and declared is None:
+                self._forget(was.record.dataset_id)
+        self._view, self._now_ns = view, now_ns
+        self._due.update(view, self._if_due, now_ns / 1e9)
+        return iter(self._due.results.values())
+
+    def _if_due(self, view: ClusterView, tenant: TenantId, name: str) -> Dataset | None:
+        key = DatasetId(tenant, name)
+        dataset = view.dataset(key) if is_declared(view, key) else None
+        if dataset is None or dataset.poll_seconds <= 0 or dataset.hold is not None:
+            self._forget(key)
+            return None
+        checked_ns = self._seen[key].checked_ns if key in self._seen else 0
+        due_ns = checked_ns + int(dataset.poll_seconds * 1e9)
+        if checked_ns <= self._now_ns < due_ns:
+            view.expire(due_ns / 1e9)
+            return None
+        is_idle = view.publish_request(key) is None and view.open_epoch(key) is None
+        return dataset if is_idle else None
+
+    def _forget(self, dataset: DatasetId) -> None:
+        self._has_news |= self._seen.pop(dataset, None) is not None
+
+    def _to_change(self, dataset: Dataset) -> _Seen:
+        if self._view.revision and self._view.get(dataset.path) is None:
+            return _Seen()  # deleted while its source was asked
+        self._has_news = True
+        self._due.touch(dataset.path)
+        return self._seen.setdefault(dataset.dataset_id, _Seen())
 
     def is_new(self, view: ClusterView, dataset: Dataset, version: str, now_ns: int) -> bool:
         """Take note of `version`; whether to publish it."""
-        seen = self._seen.setdefault(dataset.dataset_id, _Seen())
+        seen = self._to_change(dataset)
         seen.checked_ns, seen.failures, seen.error = now_ns, 0, ""
         known, seen.version = seen.version or _published(view, dataset), version
         if version != known:
@@ -79,17 +106,26 @@ class Poller:
 
     def not_requested(self, dataset: Dataset) -> None:
         """The version just taken note of could not be published: it is still new."""
-        self._seen.setdefault(dataset.dataset_id, _Seen()).version = None
+        self._to_change(dataset).version = None
 
     def could_not_ask(self, dataset: Dataset, now_ns: int, error: str) -> None:
         """The source did not answer: ask again at the next poll."""
-        seen = self._seen.setdefault(dataset.dataset_id, _Seen())
+        seen = self._to_change(dataset)
         if not seen.failures:
             seen.failing_since_ns = now_ns
         seen.checked_ns, seen.failures, seen.error = now_ns, seen.failures + 1, error
 
     def report(self, now_ns: int, readings: tuple[Reading, ...] = ()) -> Polls | None:
         """What operators should know by now; None: nothing new, or it is too early."""
+        last = self._reported or Polls()
+        patience = max(_REPORT_SECONDS, min(len(self._seen), _MAX_REPORTED) / _REPORTED_PER_SECOND)
+        if _waits(readings) != _waits(last.readings):
+            patience = _WAITS_SECONDS
+        is_early = 0 <= now_ns - self._reported_ns < patience * 1e9
+        if is_early or not (self._has_news or readings != last.readings):
+            return None
+        self._has_news = False
+        told = sorted(self._seen.items(), key=lambda item: (not item[1].failures, item[0]))
         polls = tuple(
             Poll(
                 tenant=dataset.tenant,
@@ -99,15 +135,11 @@ class Poller:
                 error=seen.error[:_ERROR_LENGTH],
                 failing_since_ns=seen.failing_since_ns if seen.failures else 0,
             )
-            for dataset, seen in sorted(self._seen.items())
+            for dataset, seen in sorted(told[:_MAX_REPORTED])
             if seen.checked_ns
         )
-        patience = max(_REPORT_SECONDS, len(polls) / _REPORTED_PER_SECOND)
-        if _waits(readings) != _waits(self._reported.readings if self._reported else ()):
-            patience = _WAITS_SECONDS
-        is_early = 0 <= now_ns - self._reported_ns < patience * 1e9
         report = Polls(polls=polls, readings=readings)
-        if is_early or report == (self._reported or Polls()):
+        if report == last:
             return None
         self._reported, self._reported_ns = report, now_ns
         return report

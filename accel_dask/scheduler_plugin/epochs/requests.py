@@ -281,12 +281,14 @@ class Publishing:
                 self._start(round_, dataset, _UNPIN, pin, partial(_unpin, pin.label))
             else:
                 self._pins.released(pin)
-        for dataset in self._pins.unswept(round_.view, planning, round_.ages.now):
+        for dataset in self._pins.unswept(round_.view, self._is_asked, round_.ages.now):
             if self._pins_at(dataset):
                 self._start(round_, dataset, _SWEEP, dataset, self._sweeping(round_, dataset))
             else:
                 self._pins.swept(dataset.dataset_id, round_.ages.now)
         for dataset in self._poller.due(round_.view, round_.now_ns):
+            if self._jobs.is_full():
+                break
             self._start(round_, dataset, _POLL, dataset, lambda source: source.current_version())
         report = self._poller.report(round_.now_ns, tuple(self._readings(round_)))
         if report is not None:
@@ -308,6 +310,9 @@ class Publishing:
                 why = f"its source is slow or does not answer (accel-dask source test {key})"
             rows = 0 if job is None or job.is_done else self._rows_read.get(key, 0)
             yield Reading(tenant=key.tenant, dataset=key.name, rows=rows, waits_for=why)
+
+    def _is_asked(self, key: DatasetId) -> bool:
+        return bool(self._jobs.get(key) or self._jobs.left_behind(key))
 
     def _pins_at(self, dataset: Dataset) -> bool:
         """Whether its source is told which snapshots to keep; files of our own always are."""

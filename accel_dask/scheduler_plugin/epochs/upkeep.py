@@ -7,9 +7,9 @@ from __future__ import annotations
 
 import math
 from collections import OrderedDict, defaultdict
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
-from itertools import islice, takewhile
+from itertools import filterfalse, islice, takewhile
 from typing import Final, NamedTuple
 
 from accel_dask.model.cluster import ClusterView
@@ -109,14 +109,14 @@ class Pins:
         self._view = view
 
     def unswept(
-        self, view: ClusterView, busy: Iterable[DatasetId], now: float
+        self, view: ClusterView, is_busy: Callable[[DatasetId], bool], now: float
     ) -> Iterator[Dataset]:
         """Datasets whose pins are to be looked at: once a day, for pins do not last for ever, and
         when a term begins, since an earlier master may have died between pinning a snapshot and
         opening an epoch. One without epochs has none. `now` is in seconds of a steady clock."""
         self._follow(view)
         due = takewhile(lambda key: self._sweep_at[key] <= now, self._sweep_at)
-        for key in sorted(set(islice(due, _SWEEPS_AT_ONCE)).difference(busy)):
+        for key in tuple(islice(filterfalse(is_busy, due), _SWEEPS_AT_ONCE)):
             if dataset := view.dataset(key):
                 yield dataset
 

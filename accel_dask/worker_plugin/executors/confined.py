@@ -10,7 +10,7 @@ from dataclasses import replace
 
 from accel_dask.errors import ExecutorUnavailable
 from accel_dask.executor.spec import ExecutorSpec
-from accel_dask.model.cluster import ClusterView
+from accel_dask.model.cluster import ClusterView, Versioned
 from accel_dask.model.ids import ShardId, TenantId, WorkerId
 from accel_dask.model.memory_limits import (
     cold_limit_bytes,
@@ -41,6 +41,7 @@ class ConfinedExecutors:
     ) -> None:
         self._executors = executors
         self._enforcer = enforcer
+        self._tenants: tuple[Versioned[Tenant], ...] = ()
         self._worker = worker
         self._view = view
         self._files = files
@@ -96,7 +97,10 @@ class ConfinedExecutors:
 
     def follow(self, view: ClusterView) -> None:
         """Let changed quotas take effect on what runs."""
-        self._enforcer.set_quotas({t.tenant: t.quota for t in view.records(Tenant)})
+        tenants = view.of(Tenant)
+        if tenants is not self._tenants:
+            self._enforcer.set_quotas({t.record.tenant: t.record.quota for t in tenants})
+            self._tenants = tenants
         with self._lock:
             running = tuple(self._confinements.values())
         for spec, confinement in running:

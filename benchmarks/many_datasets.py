@@ -1,0 +1,171 @@
+"""What many datasets cost a gateway and the master, on a real etcd.
+
+    python benchmarks/many_datasets.py [TENANTSxDATASETS ...] [--before OTHER_TREE]
+
+A dataset has 4 shards with statistics of 8 columns, and is polled. Prints the CPU time of a whole
+gateway process for each store event, one at a time; its memory for each dataset; and the CPU time
+of the master's round at rest. The first cluster has one dataset: it shows what hearing of an event
+costs. --before also measures the gateway of another version (its environment in `.venv`), at up to
+1,000 datasets. Exit code 1 if a limit is missed. Run it on a quiet machine.
+"""
+
+from __future__ import annotations
+
+import argparse
+import os
+import statistics
+import subprocess
+import sys
+import time
+from collections.abc import Callable, Iterator
+from contextlib import closing, contextmanager
+from dataclasses import replace
+from pathlib import Path
+
+import psutil
+
+sys.path.insert(0, str(Path(__file__).parents[1] / "tests" / "support"))
+
+from resting_master import resting_master, store_at_rest
+from simulator.population import Shape
+from simulator.simulation import Simulation
+from store_support import etcd_members, fresh_settings
+
+from accel_dask.config import StoreSettings
+from accel_dask.model.cluster import ClusterView, Record
+from accel_dask.model.commit import Commit, Put, path_of
+from accel_dask.model.member import Gateway, Share
+from accel_dask.model.serving.executor import Executor
+from accel_dask.store.base import StateStore
+from accel_dask.store.connect import open_store
+from accel_dask.store.records import commit_records, put_record, read_view
+
+HERE = Path(__file__).resolve().parents[1]
+EVENTS = 60
+AT_REST_MS = 2.0
+DATASET_KIB = 20.0
+OTHER = Gateway(gateway="other", address="grpc://other", applied_revision=2**62)
+
+
+def event_limit_ms(datasets: int) -> float:
+    return 0.5 if datasets <= 1000 else 1.0
+
+
+def events_of(shape: Shape, view: ClusterView) -> dict[str, list[Commit]]:
+    def puts(make: Callable[[int], Record]) -> list[Commit]:
+        return [Commit(requirements=(), changes=(Put(make(n)),), because="") for n in range(EVENTS)]
+
+    executor, steps = next(view.records(Executor)), []
+    simulation = Simulation(shape, view=view)
+    simulation.network.observers.append(lambda _, commit, __: steps.append(commit))
+    for dataset in simulation.random.choices(simulation.datasets, k=5):
+        simulation.publish(dataset)
+        simulation.settle()
+    return {
+        "heartbeat": puts(lambda n: replace(OTHER, queries=n)),
+        "report of memory": puts(lambda n: replace(executor, resident_bytes=n)),
+        "share of another": puts(
+            lambda n: Share(tenant=executor.tenant, gateway="other", slots=1, served_at=n)
+        ),
+        "step of a refresh": [
+            replace(step, requirements=())
+            for step in steps
+            if path_of(step.changes[0])[0] != Gateway.KIND
+        ],
+    }
+
+
+@contextmanager
+def gateway_of(tree: Path, store: StoreSettings) -> Iterator[int]:
+    python = sys.executable if tree == HERE else tree / ".venv" / "bin" / "python"
+    environment = os.environ | {
+        "PYTHONPATH": str(tree),
+        "ACCEL_STORE_ENDPOINTS": ",".join(store.endpoints),
+        "ACCEL_STORE_PREFIX": store.prefix,
+    }
+    command = [python, "-m", "flightsql_gateway", "--port", "0", "--log-level", "ERROR"]
+    with subprocess.Popen(command, cwd=tree, env=environment, stdout=subprocess.PIPE) as process:
+        try:
+            assert process.stdout.readline().startswith(b"READY")
+            yield process.pid
+        finally:
+            process.terminate()
+
+
+def cpu_when_idle(pid: int, seconds: float = 0.01) -> float:
+    """CPU seconds of all threads of a process, once it has next to nothing to do for `seconds`."""
+    clock = ~pid << 3 | 2  # as clock_getcpuclockid(3)
+    while True:
+        before = time.clock_gettime(clock)
+        time.sleep(seconds)
+        if (now := time.clock_gettime(clock)) - before < seconds / 10:
+            return now
+
+
+def measure(tree: Path, shape: Shape) -> tuple[dict[str, float], int, float | None]:
+    """Mean ms for each kind of event, resident bytes, and ms of a round at rest."""
+    with etcd_members() as etcd:
+        settings = fresh_settings(*etcd.endpoints)
+        with closing(open_store(settings)) as store:
+            store_at_rest(store, shape)
+            put_record(store, OTHER)
+            events, ms = events_of(shape, read_view(store)), {}
+            at_rest = round_at_rest(store) if tree == HERE else None
+            with gateway_of(tree, settings) as pid:
+                cpu_when_idle(pid, 1.0)
+                memory = psutil.Process(pid).memory_info().rss
+                for kind, commits in events.items():
+                    before = after = cpu_when_idle(pid)
+                    for commit in commits:
+                        commit_records(store, commit)
+                        after = cpu_when_idle(pid)
+                    ms[kind] = 1000 * (after - before) / len(commits)
+    return ms, memory, at_rest
+
+
+def round_at_rest(store: StateStore) -> float:
+    """Median ms of all that the control loop does after a heartbeat, reconcile included."""
+    taken = []
+    with resting_master(store) as master:
+        for _ in range(EVENTS):
+            master.hears(OTHER)
+            started = time.thread_time()
+            master.round()
+            taken.append(1000 * (time.thread_time() - started))
+    return statistics.median(taken)
+
+
+def holds(what: str, value: float, limit: float, before: float | None = None) -> bool:
+    earlier = f", before {before:.2f} ({value / before:.3f} x)" if before else ""
+    verdict = "" if value <= limit else "  MISSED"
+    print(f"  {what:<32}{value:7.2f}  limit {limit:g}{earlier}{verdict}", flush=True)
+    return value <= limit
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
+    parser.add_argument(
+        "sizes", nargs="*", default=["100x10", "1000x10"], metavar="TENANTSxDATASETS"
+    )
+    parser.add_argument("--before", type=lambda tree: Path(tree).resolve(), metavar="OTHER_TREE")
+    options = parser.parse_args()
+    smallest = Shape(hosts=20, tenants=1, datasets=1, shards=4, columns=8, poll_seconds=3600)
+    floor, least_memory, _ = measure(HERE, smallest)
+    print("one dataset, ms:", ", ".join(f"{kind} {ms:.2f}" for kind, ms in floor.items()))
+    verdicts = []
+    for size in options.sizes:
+        tenants, each = map(int, size.split("x"))
+        shape, datasets = replace(smallest, tenants=tenants, datasets=each), tenants * each
+        ms, memory, at_rest = measure(HERE, shape)
+        before = measure(options.before, shape)[0] if options.before and datasets <= 1000 else {}
+        print(f"{datasets:,} datasets, {each:,} of each tenant")
+        limit = event_limit_ms(datasets)
+        verdicts += [holds(f"ms for a {kind}", ms[kind], limit, before.get(kind)) for kind in ms]
+        kib = (memory - least_memory) / 1024 / datasets
+        verdicts.append(holds("KiB for a dataset", kib, DATASET_KIB))
+        verdicts.append(holds("ms for a round at rest", at_rest, AT_REST_MS))
+    return int(not all(verdicts))
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,100 @@
+"""What has not changed costs nothing. Work is counted in lines of Python, not in time."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable
+from contextlib import closing
+from dataclasses import replace
+from functools import partial
+
+import pytest
+from memory_store import MemoryStore
+from resting_master import resting_master, store_at_rest
+from simulated_world import SECOND, World
+from simulator.population import SOURCE_VERSION, Shape, view_at_rest
+
+from accel_dask.codec import encode
+from accel_dask.config import GatewaySettings
+from accel_dask.model.cluster import ClusterView, Record
+from accel_dask.model.datasets.dataset import Dataset
+from accel_dask.model.member import Gateway, Share
+from accel_dask.model.serving.executor import Executor
+from accel_dask.scheduler_plugin.epochs.poller import Poller
+from accel_dask.store.base import MAX_REQUEST_BYTES
+from flightsql_gateway.app import GatewayApp
+
+FEW = Shape(hosts=4, tenants=4, datasets=2, shards=2, poll_seconds=3600)
+MANY = replace(FEW, hosts=30, tenants=30, datasets=8)
+
+
+def lines_run(work: Callable[[], object]) -> int:
+    lines, before = 0, sys.gettrace()
+
+    def count(*_: object) -> object:
+        nonlocal lines
+        lines += 1
+        return count
+
+    sys.settrace(count)
+    try:
+        work()
+    finally:
+        sys.settrace(before)
+    return lines
+
+
+def noise(view: ClusterView, number: int) -> list[Record]:
+    """What a cluster at rest writes."""
+    executor = next(view.records(Executor))
+    return [
+        Gateway(gateway="other", address="", applied_revision=number),
+        Share(tenant=executor.tenant, gateway="other", slots=number),
+        replace(executor, resident_bytes=number),
+    ]
+
+
+def of_master(shape: Shape) -> int:
+    with closing(MemoryStore()) as store:
+        store_at_rest(store, shape)
+        with resting_master(store) as master:
+            counts = []
+            for number in range(5):
+                for record in noise(master.view, number):
+                    master.hears(record)
+                counts.append(lines_run(master.round))
+    return min(counts)  # what has a timer of its own may fall into one of them
+
+
+def of_gateway(shape: Shape) -> int:
+    world, counts = World(view_at_rest(shape), check_each=False), []
+    with closing(MemoryStore()) as store, closing(GatewayApp(GatewaySettings(), store)) as app:
+        for number in range(5):
+            dataset = replace(next(world.view.records(Dataset)), poll_seconds=number)
+            world.write(dataset, *noise(world.view, number))
+            counts.append(lines_run(partial(app.routing._apply, world.view)))
+    return min(counts)
+
+
+@pytest.mark.parametrize("work", [of_master, of_gateway])
+def test_thirty_times_the_datasets_are_no_more_work(work: Callable[[Shape], int]) -> None:
+    assert work(MANY) <= 1.1 * work(FEW)
+
+
+def test_sources_are_polled_in_turn_when_more_are_due_than_can_be_asked() -> None:
+    view, poller, asked = view_at_rest(FEW), Poller(), []
+    for hour in range(1, 17):
+        dataset = next(poller.due(view, hour * 3600 * SECOND))
+        poller.is_new(view, dataset, SOURCE_VERSION, hour * 3600 * SECOND)
+        poller.due(view, hour * 3600 * SECOND)
+        asked.append(dataset)
+    assert asked == 2 * [*view.records(Dataset)]
+
+
+def test_the_report_of_ten_thousand_failing_polls_fits_the_store() -> None:
+    dataset, poller = next(view_at_rest(FEW).records(Dataset)), Poller()
+    for number in range(10_000):
+        poller.could_not_ask(replace(dataset, name=f"table_{number}"), 10**18, "x" * 1000)
+    report = poller.report(10**18)
+    assert report.polls
+    assert len(encode(report)) < MAX_REQUEST_BYTES

@@ -1,0 +1,69 @@
+"""The real control loop over many datasets at rest, driven round by round."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterable, Iterator
+from contextlib import closing, contextmanager
+from itertools import islice
+from types import SimpleNamespace
+
+from simulator.population import SOURCE_VERSION, Shape, records_at_rest, worker_of
+from store_support import eventually
+
+from accel_dask.config import Settings
+from accel_dask.model.cluster import Record
+from accel_dask.model.commit import Commit, Put
+from accel_dask.scheduler_plugin.controller import Controller
+from accel_dask.store.base import StateStore
+from accel_dask.store.records import commit_records, put_record
+
+_SOURCE = SimpleNamespace(
+    current_version=lambda: SOURCE_VERSION,
+    tend_pins=lambda _: None,
+    pinned_labels=lambda _: (),
+    close=lambda: None,
+)
+_NO_LOADS = SimpleNamespace(want=lambda _: None, busy_hosts=frozenset)
+
+
+def store_at_rest(store: StateStore, shape: Shape) -> None:
+    def write(records: Iterable[Record]) -> int:
+        changes = tuple(map(Put, records))
+        return commit_records(store, Commit(requirements=(), changes=changes, because=""))
+
+    incarnation = write(worker_of(shape, shape.host(number)) for number in range(shape.hosts))
+    records = records_at_rest(shape, incarnation)
+    while batch := list(islice(records, 400)):
+        write(batch)
+
+
+class DrivenController(Controller):
+    def _run(self) -> None:
+        """The caller runs the rounds."""
+
+    def round(self) -> None:
+        self._round()
+        self._progress = time.monotonic()
+
+    def hears(self, record: Record) -> None:
+        revision = put_record(self._store, record)
+        self._mirror.wait_for(lambda view: view.revision >= revision, 30)
+
+
+@contextmanager
+def resting_master(store: StateStore) -> Iterator[DrivenController]:
+    """A leader that has asked every source all that a new leader asks."""
+    master = DrivenController(
+        store, Settings(), master="m", address="", open_source=lambda _: _SOURCE, loads=_NO_LOADS
+    )
+    with closing(master):
+        master.start(120)
+        eventually(lambda: master.is_leader and master.view.leader is not None, 60)
+        master.round()
+        while jobs := master._jobs.values():
+            for job in jobs:
+                job.returned.wait()
+            master.round()
+        yield master
+        assert len(master.story()) == 1, f"it did more than lead: {master.story()[-1]}"

@@ -1,0 +1,88 @@
+"""What must hold after every commit, at the cost of what it touches, and when all is at rest."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+
+from invariants import dataset_contradictions
+
+from accel_dask.model.cluster import ClusterView
+from accel_dask.model.datasets.dataset import PublishRequest
+from accel_dask.model.datasets.epoch import OPEN_STATES, Epoch, EpochState
+from accel_dask.model.guarantees import promises_of
+from accel_dask.model.ids import DatasetId
+from accel_dask.model.routing import RoutingTable
+from accel_dask.model.serving.executor import ExecutorPlan
+from accel_dask.model.serving.placement import Placement, Serving
+from accel_dask.model.serving.replica import Replica
+from accel_dask.model.views.indexes import PLANS_BY_TENANT
+from accel_dask.scheduler_plugin.round import is_up
+
+
+def violations(
+    before: ClusterView, after: ClusterView, tables: Iterable[RoutingTable]
+) -> Iterator[str]:
+    """What is wrong with one commit, while gateways route by `tables`."""
+    changes = {kind: [*after.changes_since(before, kind)] for kind in (Epoch, Placement, Serving)}
+    for dataset in {DatasetId(*path[1:3]) for kind in changes.values() for path, _, _ in kind}:
+        yield from dataset_contradictions(after, dataset)
+    for _, was, now in changes[Placement]:
+        if now is not None:
+            yield from _of_placement(before, after, was and was.record, now.record)
+    for _, was, now in changes[Serving]:
+        if now is not None:
+            epoch = after.serving_epoch(now.record.dataset_id)
+            if _answered(after, epoch) != {shard.shard_id for shard in epoch.shards}:
+                yield f"{epoch} serves before executors have all of it"
+            if was is not None and was.record.epoch >= epoch.number:
+                yield f"{epoch} serves after epoch {was.record.epoch}"
+    for ended in (was.record for _, was, now in changes[Epoch] if now is None):
+        routes = (table.datasets.get(ended.dataset_id) for table in tables)
+        if any(route and route.epoch == ended.number for route in routes):
+            yield f"{ended} ends while a gateway routes to it"
+    yield from _of_ended_plans(before, after)
+
+
+def _of_placement(
+    before: ClusterView, after: ClusterView, was: Placement | None, now: Placement
+) -> Iterator[str]:
+    for worker, shards in was.by_host.items() if was else ():
+        if worker in after.workers and not set(shards) <= set(now.shards_on(worker)):
+            yield f"shards of {now.dataset_id} leave {worker}, which is alive"
+    for worker in filter(after.workers.__contains__, now.by_host):
+        offered = after.workers[worker].record.memory_bytes
+        promised = promises_of(after, worker).memory_bytes
+        if promised > offered and promised > promises_of(before, worker).memory_bytes:
+            yield f"{worker} has promised {promised:,} bytes of {offered:,}"
+
+
+def _of_ended_plans(before: ClusterView, after: ClusterView) -> Iterator[str]:
+    for _, was, now in after.changes_since(before, ExecutorPlan):
+        for name, _ in was.record.by_epoch if now is None else ():
+            epoch = after.serving_epoch(DatasetId(was.record.tenant, name))
+            if epoch is not None and _answered(before, epoch) - _answered(after, epoch):
+                yield f"{epoch} loses the last executor of a shard"
+
+
+def _answered(view: ClusterView, epoch: Epoch) -> set[str]:
+    plans = (plan for plan in view.indexed(PLANS_BY_TENANT, epoch.tenant) if is_up(view, plan))
+    return {s for plan in plans for s in plan.by_epoch.get((epoch.dataset, epoch.number), ())}
+
+
+def unfinished(view: ClusterView, tables: Iterable[RoutingTable]) -> Iterator[str]:
+    """What a healthy cluster has still to do, or to clear away."""
+    yield from (f"{r.dataset_id} is to be published" for r in view.records(PublishRequest))
+    for epoch in view.records(Epoch):
+        if epoch.state in (*OPEN_STATES, EpochState.RETIRING):
+            yield f"{epoch} is {epoch.state}"
+    for table in tables:
+        for serving in view.records(Serving):
+            route = table.datasets.get(serving.dataset_id)
+            if route is None or route.epoch != serving.epoch or route.missing_because:
+                yield f"{serving.dataset_id} is not routed to: {route and route.missing_because}"
+    places = [(plan.worker, plan.tenant, plan.kind) for plan in view.records(ExecutorPlan)]
+    if len(places) != len(set(places)):
+        yield "a tenant has two generations on a host"
+    for worker in view.workers:
+        if set(view.names(Replica, worker)) != view.wanted_shards.get(worker, set()):
+            yield f"{worker} has other replicas than are placed there"

@@ -1,0 +1,172 @@
+"""A simulated cluster, and what can be done to it. One seed gives one history."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable
+from functools import partial
+
+from simulated_world import shard_task
+
+from accel_dask.config import HostSettings
+from accel_dask.errors import InvariantViolated
+from accel_dask.model.cluster import ClusterView
+from accel_dask.model.commit import Commit, path_of
+from accel_dask.model.datasets.dataset import Dataset, PublishRequest
+from accel_dask.model.datasets.load_plan import LoadTask
+from accel_dask.model.ids import DatasetId
+from accel_dask.model.member import Worker
+from accel_dask.model.serving.placement import Placement
+from simulator.checks import unfinished, violations
+from simulator.network import Faults, Network
+from simulator.population import SHARD_BYTES, Shape, shard_id, view_at_rest
+from simulator.processes import SETTINGS, Host, Master, RoutingGateway
+
+_DEPOSED_SECONDS = 0.05
+"""A replaced leader goes on for so long after its pause."""
+
+
+class Simulation:
+    """Begins at rest. Raises `InvariantViolated` at the commit that breaks one."""
+
+    def __init__(
+        self,
+        shape: Shape,
+        seed: int = 0,
+        *,
+        is_checked: bool = False,
+        view: ClusterView | None = None,
+    ) -> None:
+        """`is_checked`: every round is also decided from scratch, and must come to the same.
+        `view`: the records of `shape` at rest, if they are at hand."""
+        self.shape = shape
+        self.network = network = Network(view or view_at_rest(shape), seed)
+        self.clock, self.random = network.clock, network.random
+        self.hosts = {host.worker: Host(network, host) for host in self.view.records(Worker)}
+        self.gateways = [RoutingGateway(network, f"gateway-{number}") for number in (1, 2)]
+        self.datasets = tuple(self.view.records(Dataset))
+        self.snapshots: Counter[DatasetId] = Counter()
+        """The newest one at each dataset's source."""
+        self.masters: list[Master] = []
+        self._is_checked = is_checked
+        self._elect()
+        network.observers.append(self._committed)
+        self._tick()
+
+    @property
+    def view(self) -> ClusterView:
+        return self.network.view
+
+    @property
+    def leader(self) -> Master:
+        return self.masters[-1]
+
+    def publish(self, dataset: Dataset) -> None:
+        """A new snapshot, which has one new shard in place of the oldest."""
+        self.snapshots[dataset.dataset_id] += 1
+        self.network.write(
+            PublishRequest(
+                tenant=dataset.tenant,
+                name=dataset.name,
+                nonce=str(self.view.revision),
+                requested_by="the simulator",
+                requested_at_ns=0,
+            )
+        )
+
+    def rack(self, number: int) -> list[str]:
+        size = self.shape.rack_hosts
+        return [self.shape.host(number * size + at) for at in range(size)]
+
+    def lose(self, hosts: Iterable[str], *, keeps_files: bool = False) -> None:
+        """The hosts end now, and the store learns of each when its lease does."""
+        for host in map(self.hosts.__getitem__, hosts):
+            host.crash(keeps_files=keeps_files)
+            self.clock.after(
+                HostSettings().lease_seconds * self.random.uniform(0.7, 1), host.expire
+            )
+
+    def bring_back(self, hosts: Iterable[str]) -> None:
+        for host in map(self.hosts.__getitem__, hosts):
+            if not host.incarnation:
+                host.boot()
+
+    def pause_leader(self, seconds: float) -> None:
+        """If that outlasts its lease, another leads meanwhile, whose clock is up to an hour off."""
+        paused = self.leader
+        if paused.paused_until > self.clock.now:
+            return
+        paused.paused_until = self.clock.now + seconds
+        if seconds > SETTINGS.lease_seconds:
+            self.clock.after(SETTINGS.lease_seconds, self._elect)
+            self.clock.after(
+                seconds + _DEPOSED_SECONDS, partial(setattr, paused, "paused_until", 1e18)
+            )
+
+    def step_clock(self) -> None:
+        self.leader.ahead_seconds = self.random.uniform(-3600, 3600)
+
+    def storm(self, seconds: float, faults: Faults) -> None:
+        """Something happens about once a second, over a network with `faults`."""
+        self.network.faults = faults
+        random, end = self.random, self.clock.now + seconds
+        events = {
+            lambda: self.publish(random.choice(self.datasets)): 30,
+            lambda: self._lose_for_a_while([random.choice(list(self.hosts))]): 3,
+            lambda: self._lose_for_a_while(self.rack(random.randrange(self.shape.hosts))): 1,
+            lambda: self.pause_leader(random.uniform(1, 20)): 2,
+            self.step_clock: 2,
+        }
+        while self.clock.now < end:
+            random.choices(list(events), list(events.values()))[0]()
+            self.clock.run(random.expovariate(1))
+        self.network.faults = Faults()
+
+    def settle(self, seconds: float = 300.0) -> None:
+        """Run until nothing is written any more, and nothing is left to do."""
+        end, left = self.clock.now + seconds, "commits go on"
+        while self.clock.now < end:
+            before = self.view
+            self.clock.run(HostSettings().lease_seconds + 1)
+            if self.view is before and self.leader.is_at_rest:
+                left = next(unfinished(self.view, [g.table for g in self.gateways]), "")
+                if not left:
+                    return
+        raise InvariantViolated(f"not at rest after {seconds:g} s: {left}")
+
+    def _lose_for_a_while(self, hosts: list[str]) -> None:
+        self.lose(hosts, keeps_files=self.random.random() < 0.5)
+        self.clock.after(self.random.uniform(1, 40), partial(self.bring_back, hosts))
+
+    def _elect(self) -> None:
+        master = Master(
+            self.network,
+            self._source,
+            lambda load: self.hosts[load.worker].load(load.shard_id),
+            is_checked=self._is_checked,
+        )
+        self.masters.append(master)
+        self.step_clock()
+
+    def _source(self, dataset: Dataset) -> tuple[list[LoadTask], int]:
+        newest = self.snapshots[dataset.dataset_id]
+        numbers = range(newest, newest + self.shape.shards)
+        return [shard_task(shard_id(dataset, number), SHARD_BYTES) for number in numbers], newest
+
+    def _tick(self) -> None:
+        self.leader.wake()
+        self.clock.after(SETTINGS.tick_seconds, self._tick)
+
+    def _committed(self, before: ClusterView, commit: Commit, after: ClusterView) -> None:
+        broken = list(violations(before, after, [gateway.table for gateway in self.gateways]))
+        if any(master.has_decided(commit) for master in self.masters[:-1]):
+            broken.append("its master leads no longer")
+        if broken:
+            raise InvariantViolated(f"at {self.clock.now:.3f} s, '{commit.because}': {broken}")
+        # Hosts that a commit does not name would find nothing to do.
+        named = {name for change in commit.changes for name in path_of(change)[1:2]}
+        for _, *placements in after.changes_since(before, Placement):
+            named.update(*(entry.record.by_host for entry in placements if entry))
+        hosts = (self.hosts[name] for name in sorted(named) if name in self.hosts)
+        for process in (self.leader, *self.gateways, *hosts):
+            process.wake()
