@@ -59,7 +59,8 @@ def rounds(simulation: Simulation, what: str) -> float:
     for master in simulation.masters:
         del master.reconcile_seconds[1:]
     p99 = ms[len(ms) * 99 // 100]
-    print(f"{what:<24}{len(ms):8}{statistics.median(ms):9.2f}{p99:9.2f}{ms[-1]:9.2f}", flush=True)
+    figures = "".join(f"{one:10.2f}" for one in (statistics.median(ms), p99, ms[-1], sum(ms)))
+    print(f"{what:<24}{len(ms):8}{figures}", flush=True)
     return ms[-1]
 
 
@@ -91,7 +92,7 @@ def main() -> int:
         promises(world.view)
     simulation = Simulation(shape, options.seed, view=world.view)
     limits = {f"a full reconcile in {FULL_SECONDS:g} s": full[0] <= FULL_SECONDS}
-    print(f"{'reconcile, ms':<24}{'rounds':>8}{'median':>9}{'p99':>9}{'slowest':>9}")
+    print(f"{'reconcile, ms':<24}{'rounds':>8}{'median':>10}{'p99':>10}{'slowest':>10}{'all':>10}")
     slowest = {"at rest": rounds(simulation, "at rest")}
     for dataset in simulation.random.sample(simulation.datasets, 100):
         simulation.publish(dataset)

@@ -76,6 +76,9 @@ from accel_dask.scheduler_plugin.round import (
 from accel_dask.scheduler_plugin.status.waiting import waiting_for
 
 _PLANNED: Final = ("planned view",)
+_MAX_PLACINGS: Final = 2
+"""Datasets that one round places anew. A lost rack concerns hundreds, and switches of others must
+not wait until all of those are decided."""
 
 _Commits = tuple[Commit, ...]
 
@@ -139,12 +142,18 @@ class Reconciler:
         )
 
 
+class _NextRound(Exception):
+    """This round has placed enough."""
+
+
 class _Planned:
     """The view as this round's commits so far will leave it, so that no two of them give away
     the same room."""
 
     def __init__(self, view: ClusterView) -> None:
         self._first = self._view = self._deciding = view
+        self._asked: set[DatasetId] = set()
+        self._placings = 0
 
     @property
     def view(self) -> ClusterView:
@@ -159,8 +168,14 @@ class _Planned:
     ) -> _Commits | None:
         """The commits of one dataset, decided on the tracked `view`."""
         self._deciding = view
-        commits = _dataset_commits(round_.on(view), DatasetId(tenant, name), self)
-        return tuple(filter(self.take, commits)) or None
+        dataset, taken = DatasetId(tenant, name), list[Commit]()
+        try:
+            for commit in _dataset_commits(round_.on(view), dataset, self):
+                taken += [commit] if self.take(commit) else []
+        except _NextRound:
+            view.expire()
+        self._placings += bool(taken) and dataset in self._asked
+        return tuple(taken) or None
 
     def take(self, commit: Commit) -> bool:
         """False: it touches what an earlier commit changes, and is left for the next round."""
@@ -176,6 +191,9 @@ class _Planned:
         Raises:
             QuotaExceeded: there is no room for what lost hosts held.
         """
+        if self._placings >= _MAX_PLACINGS:
+            raise _NextRound
+        self._asked.add(epoch.dataset_id)
         dataset = self.view.dataset(epoch.dataset_id)
         if dataset is None:
             return placement.hosts

@@ -15,6 +15,7 @@ from accel_dask.store.base import Event, Listing, PutEvent, StateStore, Watch
 from accel_dask.store.keys import RECORDS, path_of
 from accel_dask.store.leases import tell
 from accel_dask.store.records import versioned_of
+from accel_dask.system.heap import trim_heap
 
 logger = logging.getLogger(__name__)
 
@@ -139,7 +140,9 @@ class Mirror:
         listing = self._store.read(RECORDS)
         self._last_contact = time.monotonic()
         self._replace(listing)
-        self._watch = watch = self._store.watch(RECORDS, listing.revision + 1)
+        del listing  # half as large as the view
+        trim_heap()
+        self._watch = watch = self._store.watch(RECORDS, self._view.revision + 1)
         try:
             while not self._closing.is_set():
                 self._follow(watch)

@@ -65,16 +65,18 @@ def new_publish_request(dataset: DatasetId, by: str, snapshot: str | None = None
     )
 
 
-def read_view(store: StateStore) -> ClusterView:
-    """All records at one revision, read now."""
-    listing = store.read(RECORDS)
+def read_view(store: StateStore, *only: type[Record]) -> ClusterView:
+    """All records at one revision, read now. Or `only` those of some types, one type after the
+    other: the view then has the revision of the first."""
+    prefixes = [keys_under((record_type.KIND,)) for record_type in only] or [RECORDS]
+    listings = [store.read(prefix) for prefix in prefixes]
     entries: dict[Path, Versioned[Record]] = {}
-    for item in listing.items:
+    for item in (item for listing in listings for item in listing.items):
         path = path_of(item.key)
         versioned = versioned_of(item)
         if path is not None and versioned is not None:
             entries[path] = versioned
-    return ClusterView(listing.revision, entries)
+    return ClusterView(listings[0].revision, entries)
 
 
 def versioned_of(item: KeyValue) -> Versioned[Record] | None:

@@ -161,7 +161,8 @@ class Shares:
         if view.revision == 0 or lease is None or lease.is_lost():
             return False
         if view.find(Gateway, (Gateway.KIND, self._gateway)) is None:
-            view = read_view(self._store)  # the mirror may take seconds after an outage
+            # The mirror may take seconds after an outage.
+            view = read_view(self._store, Share, Tenant, Gateway)
             if view.find(Gateway, (Gateway.KIND, self._gateway)) is None:
                 return True
         self._follow(view, lease)

@@ -88,12 +88,6 @@ def set_stack_size(size: int) -> None:
         libc.pthread_attr_destroy(attributes)
 
 
-def trim_heap() -> None:
-    """Give free memory of the C library's heap back to the system."""
-    with contextlib.suppress(OSError, AttributeError):  # another C library has no such call
-        ctypes.CDLL(None).malloc_trim(0)
-
-
 def _prefer_as_oom_victim() -> int | None:
     file = Path("/proc/self/oom_score_adj")
     with contextlib.suppress(OSError):

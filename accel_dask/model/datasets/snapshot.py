@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Iterable
 from dataclasses import dataclass
 from enum import StrEnum
@@ -61,6 +62,10 @@ class ColumnStats:
     upper: str | None = None
     exact: bool = False
     """True: the bounds are values that occur."""
+
+    def __post_init__(self) -> None:
+        # Every shard names the same columns, and every process has all of them.
+        object.__setattr__(self, "name", sys.intern(str(self.name)))
 
 
 def field_name(column: str, way: Iterable[str]) -> str:

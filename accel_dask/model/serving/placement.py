@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from functools import cached_property
 from itertools import groupby
 from operator import itemgetter
-from typing import ClassVar
+from typing import ClassVar, Final
 
 from accel_dask.model.ids import (
     DatasetId,
@@ -19,6 +19,8 @@ from accel_dask.model.ids import (
     WorkerId,
     epoch_segment,
 )
+
+_NONE: Final[frozenset[ShardId]] = frozenset()  # each empty one takes 216 bytes
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -58,7 +60,7 @@ class Placement:
 
     @cached_property
     def cold_shards(self) -> frozenset[ShardId]:
-        return frozenset(shard for shard, workers in self.hosts if not workers)
+        return frozenset(shard for shard, workers in self.hosts if not workers) or _NONE
 
     @property
     def dataset_id(self) -> DatasetId:
