@@ -20,7 +20,6 @@ from accel_dask.executor.confinement.limits import (
     apply_limits,
     join_groups,
     set_stack_size,
-    trim_heap,
     virtual_bytes,
 )
 from accel_dask.executor.control import LineBuffer, Message, to_line
@@ -32,6 +31,7 @@ from accel_dask.executor.spec import ExecutorSpec
 from accel_dask.executor.tickets.handler import LeaseStatus, TicketHandler
 from accel_dask.executor.tickets.server import TicketServer
 from accel_dask.model.tenant import MIB
+from accel_dask.system.heap import trim_heap
 from accel_dask.system.speedups import Speedup, is_on
 from accel_dask.wire.frames import FrameKind
 

@@ -186,10 +186,10 @@ def attachments_of(epoch: Epoch, shards: Iterable[ShardId]) -> frozenset[Attachm
     return frozenset(Attachment(epoch.dataset, epoch.number, shard_id) for shard_id in shards)
 
 
-def target_epochs(view: ClusterView, tenant: TenantId) -> Iterator[Epoch]:
-    """What the tenant's executors are to have: of each dataset the epoch in validation, else the
-    one served, and those retained behind it."""
-    for name in view.names(Epoch, tenant):
+def target_epochs(view: ClusterView, tenant: TenantId, names: Iterable[str]) -> Iterator[Epoch]:
+    """What executors are to have of the tenant's datasets `names`: the epoch in validation, else
+    the one served, and those retained behind it."""
+    for name in names:
         dataset = DatasetId(tenant, name)
         if not is_declared(view, dataset):
             continue

@@ -34,7 +34,7 @@ def cold_attachments(view: ClusterView, tenant: TenantId) -> ShardsByEpoch:
     the one in validation, else the one served."""
     return {
         (epoch.dataset, epoch.number): frozenset(shard.shard_id for shard in epoch.shards)
-        for epoch in target_epochs(view, tenant)
+        for epoch in target_epochs(view, tenant, view.names(COLD_EPOCHS, tenant))
         if epoch.cold is ColdPolicy.ALLOW
     }
 

@@ -88,7 +88,8 @@ def desired_attachments(view: ClusterView, worker: WorkerId, tenant: TenantId) -
     at all: one whose files are lost does not keep the others from being answered.
     """
     desired: ShardsByEpoch = {}
-    for epoch in target_epochs(view, tenant):
+    placed = {placement.dataset for placement in view.indexed(PLACEMENTS_BY_HOST, worker, tenant)}
+    for epoch in target_epochs(view, tenant, placed):
         placement = view.placement(epoch.dataset_id, epoch.number)
         if placement is None:
             continue
