@@ -148,8 +148,11 @@ def main() -> int:
         "sizes", nargs="*", default=["100x10", "1000x10"], metavar="TENANTSxDATASETS"
     )
     parser.add_argument("--before", type=lambda tree: Path(tree).resolve(), metavar="OTHER_TREE")
+    parser.add_argument("--columns", type=int, default=8)
     options = parser.parse_args()
-    smallest = Shape(hosts=20, tenants=1, datasets=1, shards=4, columns=8, poll_seconds=3600)
+    smallest = Shape(
+        hosts=20, tenants=1, datasets=1, shards=4, columns=options.columns, poll_seconds=3600
+    )
     floor, least_memory, _ = measure(HERE, smallest)
     print("one dataset, ms:", ", ".join(f"{kind} {ms:.2f}" for kind, ms in floor.items()))
     verdicts = []
@@ -157,12 +160,16 @@ def main() -> int:
         tenants, each = map(int, size.split("x"))
         shape, datasets = replace(smallest, tenants=tenants, datasets=each), tenants * each
         ms, memory, at_rest = measure(HERE, shape)
-        before = measure(options.before, shape)[0] if options.before and datasets <= 1000 else {}
+        before, kib_before = {}, None
+        if options.before and datasets <= 1000:
+            before, memory_before, _ = measure(options.before, shape)
+            kib_before = (memory_before - measure(options.before, smallest)[1]) / 1024 / datasets
         print(f"{datasets:,} datasets, {each:,} of each tenant")
+        print("  ms more than with one:", ", ".join(f"{ms[k] - floor[k]:.2f}" for k in ms))
         limit = event_limit_ms(datasets)
         verdicts += [holds(f"ms for a {kind}", ms[kind], limit, before.get(kind)) for kind in ms]
         kib = (memory - least_memory) / 1024 / datasets
-        verdicts.append(holds("KiB for a dataset", kib, DATASET_KIB))
+        verdicts.append(holds("KiB for a dataset", kib, DATASET_KIB, kib_before))
         verdicts.append(holds("ms for a round at rest", at_rest, AT_REST_MS))
     return int(not all(verdicts))
 

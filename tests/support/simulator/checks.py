@@ -9,12 +9,14 @@ from invariants import dataset_contradictions
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.datasets.dataset import PublishRequest
 from accel_dask.model.datasets.epoch import OPEN_STATES, Epoch, EpochState
+from accel_dask.model.datasets.set_switch import SetSwitch
 from accel_dask.model.guarantees import promises_of
 from accel_dask.model.ids import DatasetId
 from accel_dask.model.routing import RoutingTable
 from accel_dask.model.serving.executor import ExecutorPlan
 from accel_dask.model.serving.placement import Placement, Serving
 from accel_dask.model.serving.replica import Replica
+from accel_dask.model.sets import members_of
 from accel_dask.model.views.indexes import PLANS_BY_TENANT
 from accel_dask.scheduler_plugin.round import is_up
 
@@ -31,16 +33,22 @@ def violations(
             yield from _of_placement(before, after, was and was.record, now.record)
     for _, was, now in changes[Serving]:
         if now is not None:
-            epoch = after.serving_epoch(now.record.dataset_id)
-            if _answered(after, epoch) != {shard.shard_id for shard in epoch.shards}:
-                yield f"{epoch} serves before executors have all of it"
-            if was is not None and was.record.epoch >= epoch.number:
-                yield f"{epoch} serves after epoch {was.record.epoch}"
+            yield from _of_switch(after, was and was.record, now.record)
     for ended in (was.record for _, was, now in changes[Epoch] if now is None):
         routes = (table.datasets.get(ended.dataset_id) for table in tables)
         if any(route and route.epoch == ended.number for route in routes):
             yield f"{ended} ends while a gateway routes to it"
     yield from _of_ended_plans(before, after)
+
+
+def _of_switch(after: ClusterView, was: Serving | None, now: Serving) -> Iterator[str]:
+    epoch = after.serving_epoch(now.dataset_id)
+    if _answered(after, epoch) != {shard.shard_id for shard in epoch.shards}:
+        yield f"{epoch} serves before executors have all of it"
+    if was is not None and was.epoch >= epoch.number:
+        yield f"{epoch} serves after epoch {was.epoch}"
+    if any(after.open_epoch(member.dataset_id) for member in members_of(after, now.dataset_id)):
+        yield f"{epoch} switches without the rest of its set"
 
 
 def _of_placement(
@@ -72,8 +80,9 @@ def _answered(view: ClusterView, epoch: Epoch) -> set[str]:
 def unfinished(view: ClusterView, tables: Iterable[RoutingTable]) -> Iterator[str]:
     """What a healthy cluster has still to do, or to clear away."""
     yield from (f"{r.dataset_id} is to be published" for r in view.records(PublishRequest))
+    yield from (f"{switch.path} is under way" for switch in view.records(SetSwitch))
     for epoch in view.records(Epoch):
-        if epoch.state in (*OPEN_STATES, EpochState.RETIRING):
+        if epoch.state in (*OPEN_STATES, EpochState.RETAINED, EpochState.RETIRING):
             yield f"{epoch} is {epoch.state}"
     for table in tables:
         for serving in view.records(Serving):

@@ -28,8 +28,8 @@ SOURCE_VERSION = "0"
 
 @dataclass(frozen=True)
 class Shape:
-    """How large a cluster is. Of ten tenants one has two replicas and one may be read cold; of a
-    hundred one has a dataset that is spread over the hosts."""
+    """How large a cluster is. Of ten tenants one has an epoch set, one has two replicas and retains
+    epochs, and one may be read cold; of a hundred one has a dataset spread over the hosts."""
 
     hosts: int = 1000
     tenants: int = 1000
@@ -120,6 +120,10 @@ def _tenant(shape: Shape, number: int, incarnation: int) -> Iterator[Record]:
             poll_seconds=shape.poll_seconds,
             replicas=2 if number % 10 == 1 else 1,
         )
+        if index < 2 and number % 10 == 0:
+            dataset = replace(dataset, epoch_set="daily")
+        if index == 0 and number % 10 == 1:
+            dataset = replace(dataset, retain_epochs=1, retain_seconds=20)
         if index == 0 and number % 10 == 2:
             dataset = replace(dataset, cold=ColdPolicy.ALLOW, hot_shards=shape.shards // 2)
         if index == 0 and number % 100 == 3:

@@ -64,15 +64,15 @@ class Simulation:
     def publish(self, dataset: Dataset) -> None:
         """A new snapshot, which has one new shard in place of the oldest."""
         self.snapshots[dataset.dataset_id] += 1
-        self.network.write(
-            PublishRequest(
-                tenant=dataset.tenant,
-                name=dataset.name,
-                nonce=str(self.view.revision),
-                requested_by="the simulator",
-                requested_at_ns=0,
-            )
+        notice = PublishRequest(
+            tenant=dataset.tenant,
+            name=dataset.name,
+            nonce=str(self.view.revision),
+            requested_by="the simulator",
+            requested_at_ns=0,
         )
+        waiting = self.view.publish_request(dataset.dataset_id)
+        self.network.write(waiting.joined_by(notice) if waiting else notice)
 
     def rack(self, number: int) -> list[str]:
         size = self.shape.rack_hosts
