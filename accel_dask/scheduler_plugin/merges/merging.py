@@ -6,6 +6,7 @@ import logging
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from functools import partial
+from itertools import islice, takewhile
 from typing import Final
 
 from accel_dask.codec import decode, encode
@@ -14,7 +15,7 @@ from accel_dask.model.cluster import ClusterView
 from accel_dask.model.commit import Commit
 from accel_dask.model.datasets.load_plan import LoadPlan
 from accel_dask.model.ids import DatasetId, TenantId
-from accel_dask.model.serving.placement import Serving
+from accel_dask.model.serving.placement import Serving, serving_path
 from accel_dask.model.views.incremental import Incremental
 from accel_dask.scheduler_plugin.epochs.refresh import merged_task, with_merged
 from accel_dask.scheduler_plugin.epochs.sharding import cut_digest
@@ -74,7 +75,7 @@ class Merging:
                 if commit is not None and job.is_wanted:
                     yield commit
             return
-        for step in self._due(round_)[:_TRIES_PER_ROUND]:
+        for step in self._due(round_):
             self._note(round_, step)
             if not isinstance(step, Begin) or propose(round_.view, step) is not None:
                 self._jobs.start(_JOB, _JOB, step, round_.ages.now, partial(self._store_plan, step))
@@ -87,23 +88,26 @@ class Merging:
 
     def _due(self, round_: Round) -> list[Step]:
         def decide(view: ClusterView, tenant: TenantId, name: str) -> Step | None:
-            return next_step(round_.on(view), DatasetId(tenant, name))
+            key = DatasetId(tenant, name)
+            step, tried = next_step(round_.on(view), key), self._tried.get(key)
+            if tried is not None and now < tried.not_before and tried.step == step:
+                view.expire(tried.not_before)
+                return None
+            return step
 
         now = round_.ages.now
         self._steps.update(round_.view, decide, now)
-        return [step for step in self._steps.results.values() if not self._waits(step, now)]
-
-    def _waits(self, step: Step, now: float) -> bool:
-        tried = self._tried.get(step.dataset.dataset_id)
-        return tried is not None and now < tried.not_before and tried.step == step
+        return list(islice(self._steps.results.values(), _TRIES_PER_ROUND))
 
     def _note(self, round_: Round, step: Step) -> None:
         key, now = step.dataset.dataset_id, round_.ages.now
-        before = self._tried.get(key)
+        before = self._tried.pop(key, None)
         count = min(before.count + 1, _MOST_DOUBLINGS) if before and before.step == step else 0
         pause = _RETRY_TICKS * round_.settings.tick_seconds
         long_ago = now - pause * 2**_MOST_DOUBLINGS
-        self._tried = {k: tried for k, tried in self._tried.items() if tried.not_before > long_ago}
+        for old in list(takewhile(lambda k: self._tried[k].not_before <= long_ago, self._tried)):
+            del self._tried[old]
+        self._steps.touch(serving_path(key))
         self._tried[key] = _Tried(step, count, now + pause * 2**count)
 
     def _store_plan(self, step: Step) -> _Stored | None:

@@ -69,6 +69,6 @@ def choose_parts(
                 break
             if count > len(best) and (size <= _CHEAP_BYTES or largest <= _LARGEST_SHARE * size):
                 best = shards[first : first + count]
-        if len(best) == _MOST_PARTS:
+        if len(best) >= min(_MOST_PARTS, len(shards) - first):
             break
     return best if len(best) >= (2 if is_at_rest else 3) else ()
