@@ -199,7 +199,7 @@ def changes(table: Path, this: Version, before: Version) -> Figures:
     write_days(table, range(DAYS))
     for version in (this, before):
         version.serve("changed", table)
-    for what, firsts in (("added", range(DAYS, DAYS + 20, 4)), ("rewritten", range(30, DAYS, 70))):
+    for what, firsts in (("added", range(DAYS, DAYS + 12, 4)), ("rewritten", range(60, DAYS, 120))):
         times: dict[Version, list[float]] = {this: [], before: []}
         for first in firsts:
             write_days(table, range(first, first + 4))

@@ -11,6 +11,7 @@ from daily_files import day_file, snapshot_of
 from memory_store import MemoryStore
 from simulated_world import SECOND, World, change_quota, make_dataset, shard_task
 
+from accel_dask.admin.rollback import rollback_commit
 from accel_dask.codec import encode
 from accel_dask.model.datasets.dataset import Spread
 from accel_dask.model.datasets.epoch import Epoch
@@ -196,3 +197,21 @@ def test_a_spread_dataset_stays_balanced_while_it_is_merged(site: Site) -> None:
     sizes = {shard.shard_id: shard.source_bytes // MIB for shard in site.serving.shards}
     one, other = (sum(sizes[shard] for shard in held) for held in site.world.files.values())
     assert abs(one - other) <= max(sizes.values())
+
+
+def test_a_merge_is_no_step_for_retention_or_a_rollback(site: Site) -> None:
+    site.dataset = replace(site.dataset, retain_epochs=1)
+    site.build(site.begin())
+    site.step(301)
+    site.world.settle()
+    assert site.world.states(site.dataset) == [(1, "RETAINED"), (3, "READY")]
+    commit = rollback_commit(site.world.view, site.dataset.dataset_id, None, "", 0)
+    assert commit is not None
+    site.world.apply(commit)
+    site.world.settle()
+    site.step(301)
+    assert site.merge is not None
+    site.build(site.merge)
+    site.step()
+    site.world.settle()
+    assert (site.serving.number, site.serving.same_rows_as, site.serving.sequence) == (4, 1, 10)
