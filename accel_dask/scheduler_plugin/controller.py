@@ -205,7 +205,6 @@ class Controller:
         logger.info("this master leads now, with fencing token %s", token)
         self._publishing.begin_term()
         self._merging = Merging(self._store, self._jobs)
-        self._digests = frozenset()
         self._sweep_blobs()
         self._term = token
         self._tell(f"this master leads, with fencing token {token.create_revision}")
@@ -325,7 +324,8 @@ class Controller:
         """What an earlier master left. Before anything is planned in this term: a load plan
         that is being stored again must not be taken for left over."""
         stored = frozenset(list_blobs(self._store))
-        self._delete_blobs(stored - needed_digests(self._mirror.view))
+        self._digests = needed_digests(self._mirror.view)
+        self._delete_blobs(stored - self._digests)
 
     def _delete_blobs(self, digests: frozenset[str]) -> None:
         for digest in digests:

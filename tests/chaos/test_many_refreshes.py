@@ -37,6 +37,7 @@ from accel_dask.model.datasets.epoch import Epoch, EpochState
 from accel_dask.model.serving.executor import Executor
 from accel_dask.model.serving.merge import Merge
 from accel_dask.scheduler_plugin.epochs.refresh import MOST_SMALL_SHARDS
+from accel_dask.store.blobs import list_blobs
 
 REFRESHES = int(os.environ.get("ACCEL_CHAOS_REFRESHES", "1000"))
 SEED = int(os.environ.get("ACCEL_CHAOS_SEED", "0")) or random.SystemRandom().randrange(10**6)
@@ -142,7 +143,7 @@ class Soak:
         the same rows in DuckDB, which the machine's load slows alike."""
         self.cluster.mirror.wait_for(_is_merged, 120, "one epoch of one shard")
         wait_until(lambda: shard_files(self.cluster) == 1)
-        wait_until(lambda: len(self.cluster.store.read("blob/", keys_only=True).items) == 2)
+        wait_until(lambda: len(list_blobs(self.cluster.store)) == 1)
         ratios = []
         with asks_flight(self.cluster, TENANT, self.token) as ask, self.table.in_duckdb() as plain:
             for _ in range(200):

@@ -5,6 +5,7 @@ from __future__ import annotations
 import threading
 from collections.abc import Callable, Collection, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 from dataclasses import dataclass, field, replace
 
 import pytest
@@ -37,8 +38,9 @@ from accel_dask.scheduler_plugin.controller import Controller, Load
 from accel_dask.scheduler_plugin.epochs import requests
 from accel_dask.scheduler_plugin.epochs.poller import Poller
 from accel_dask.scheduler_plugin.status.waiting import describe_coming
-from accel_dask.store.base import Transaction
+from accel_dask.store.base import DeleteOp, Transaction
 from accel_dask.store.blobs import delete_blob, list_blobs
+from accel_dask.store.keys import key_of
 from accel_dask.store.mirror import Mirror
 from accel_dask.store.notices import notify
 from accel_dask.store.records import create_record, ensure_meta, put_record
@@ -465,6 +467,17 @@ def test_load_plans_of_epochs_that_are_gone_are_removed(bench: Bench, master: Co
     put_record(bench.store, replace(FLIGHTS, merged_shard_bytes=0))
     wait_until(lambda: len(list_blobs(bench.store)) <= 1)
     assert len(list_blobs(bench.store)) == 1
+
+
+def test_a_load_plan_that_the_first_round_of_a_term_frees_is_removed(bench: Bench) -> None:
+    with closing(bench.controller()) as first:
+        first.start()
+        bench.publish(FLIGHTS, "n1")
+        bench.wait(serves(1))
+    bench.store.commit(Transaction(ops=(DeleteOp(key_of(FLIGHTS.path)),)))
+    with closing(bench.controller("m2")) as second:
+        second.start()
+        wait_until(lambda: not list_blobs(bench.store), 10)
 
 
 def test_what_an_earlier_master_left_is_swept_when_a_term_begins(bench: Bench) -> None:
