@@ -75,6 +75,11 @@ class MasterSettings:
     as a new epoch of the same snapshot. Others get merged shards with their next refresh."""
     keep_failed: int = 5
     """FAILED epochs kept per dataset, for their reasons."""
+    residency_seconds: float = 30.0
+    """How often heat is collected from gateways, and shards of datasets with `cold=allow` are moved
+    between memory and their source; 0: never, they stay as they were published."""
+    turnover_per_hour: float = 1.0
+    """The part of a tenant's shard bytes that shards of more benefit may displace in an hour."""
     pin_snapshots: bool = True
     """Tag a snapshot at its source while an epoch of it is held."""
     extract_dir: str = ""

@@ -355,6 +355,8 @@ class ScanLimit(LimitExceeded):
         "Filter by the column that the dataset is sorted by. An operator can raise the limit "
         "that the message names."
     )
+    reads: tuple[Any, ...] = ()
+    """The query's `ShardReads`, where it is refused because too many of them are cold."""
 
 
 class MemoryLimit(LimitExceeded):

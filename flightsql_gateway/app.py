@@ -111,6 +111,7 @@ class GatewayApp:
             self._shares,
             self._fallback,
             self.service.transactions,
+            heat=self._observations.heat,
             address=url,
             lease_seconds=self._settings.lease_seconds,
             gets_on=self.routing.gets_on,

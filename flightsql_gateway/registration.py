@@ -10,7 +10,9 @@ from __future__ import annotations
 import logging
 import secrets
 import threading
+import time
 from collections.abc import Callable
+from functools import partial
 from typing import Final
 
 from accel_dask.errors import AccelError, StoreUnavailable
@@ -20,11 +22,13 @@ from accel_dask.model.ids import GatewayId, Revision
 from accel_dask.model.member import Gateway
 from accel_dask.model.serving.placement import Serving
 from accel_dask.store.base import Lease, StateStore
+from accel_dask.store.heat import send_reports
 from accel_dask.store.records import put_record
 from accel_dask.system.life_sign import LifeSign
 from flightsql_gateway.admission.slot_shares import Shares
 from flightsql_gateway.admission.slots import Admission
 from flightsql_gateway.fallback.governor import Fallback
+from flightsql_gateway.figures.heat import HeatCounter
 from flightsql_gateway.figures.load_figures import LoadFigures
 from flightsql_gateway.routing.transactions import Transactions
 
@@ -46,6 +50,7 @@ class Registration:
         fallback: Fallback,
         transactions: Transactions,
         *,
+        heat: HeatCounter,
         address: str,
         lease_seconds: float,
         gets_on: Callable[[], bool],
@@ -59,6 +64,7 @@ class Registration:
         self._shares = shares
         self._fallback = fallback
         self._transactions = transactions
+        self._heat = heat
         self._address = address
         self._lease_seconds = lease_seconds
         self._gets_on = gets_on
@@ -147,6 +153,8 @@ class Registration:
         put_record(self._store, self._figures.shown_in(record), lease.lease_id)
         with self._wake:
             self._written = applied
+        send = partial(send_reports, self._store, self.gateway, lease_id=lease.lease_id)
+        self._heat.report(time.monotonic(), send)
 
 
 def _awaited_revision(old: ClusterView, view: ClusterView) -> Revision:

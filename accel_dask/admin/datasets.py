@@ -19,6 +19,7 @@ from accel_dask.model.datasets.dataset import (
     Dataset,
     Hold,
     Rollup,
+    Spread,
     dataset_path,
 )
 from accel_dask.model.datasets.fallback import FallbackSpec
@@ -114,6 +115,7 @@ def check_dataset(view: ClusterView, dataset: Dataset) -> None:
     _check_fallback(dataset)
     _check_retention(dataset)
     _check_set(view, dataset)
+    _check_residency(view, dataset, was)
     why_not = row_filter.refusal(str(dataset.dataset_id), dataset.row_filter)
     if why_not is not None:
         raise ConfigError(f"dataset {why_not}")
@@ -161,6 +163,46 @@ def _check_set(view: ClusterView, dataset: Dataset) -> None:
             f"dataset {dataset.dataset_id}: set {dataset.epoch_set} has {MAX_SET_MEMBERS} "
             "datasets, all that one transaction switches; keep in it only what is joined"
         )
+
+
+def _check_residency(view: ClusterView, dataset: Dataset, was: Dataset | None) -> None:
+    if not dataset.pin_where and not dataset.guaranteed_bytes:
+        return
+    if dataset.cold is ColdPolicy.REFUSE or dataset.hot_shards is not None:
+        raise ConfigError(
+            f"dataset {dataset.dataset_id}: pin_where and guaranteed_bytes are for shards that "
+            "move by their benefit, which takes cold=allow and no hot_shards; set these, or "
+            "pin_where= guaranteed_bytes=0"
+        )
+    if dataset.guaranteed_bytes < 0:
+        raise ConfigError(f"dataset {dataset.dataset_id}: guaranteed_bytes must be 0 or more")
+    if dataset.pin_where != (was.pin_where if was else None):
+        from accel_dask.query_planner.prune.pins import pin_condition
+
+        serving = view.serving_epoch(dataset.dataset_id)
+        pin_condition(dataset, serving.columns if serving else ())
+    if dataset.guaranteed_bytes > (was.guaranteed_bytes if was else 0):
+        _check_guarantees(view, dataset)
+
+
+def _check_guarantees(view: ClusterView, dataset: Dataset) -> None:
+    """The guarantees of a tenant's datasets must fit into its quota together."""
+    tenant = view.tenant(dataset.tenant)
+    assert tenant is not None
+    hosts, quota = max(1, len(view.workers)), tenant.quota
+    own = [dataset, *(d for d in view.records(Dataset, dataset.tenant) if d.name != dataset.name)]
+    on_one = sum(d.guaranteed_bytes for d in own if d.spread is not Spread.SPREAD)
+    on_all = sum(d.guaranteed_bytes * min(d.wanted_replicas, hosts) for d in own)
+    for promised, most, field in (
+        (max(on_one, on_all // hosts), quota.shard_bytes_per_host, "memory_bytes_per_host"),
+        (on_all, quota.memory_bytes_on_all_hosts, "memory_bytes_on_all_hosts"),
+    ):
+        if promised > most:
+            raise ConfigError(
+                f"dataset {dataset.dataset_id}: the guaranteed_bytes of tenant {dataset.tenant}'s "
+                f"datasets would take {promised:,} bytes, and {field} leaves {most:,} for shards; "
+                "guarantee less, or raise that"
+            )
 
 
 def _check_fallback(dataset: Dataset) -> None:

@@ -23,6 +23,7 @@ from accel_dask.cli.drills import drills
 from accel_dask.cli.local_cluster import UP_EXAMPLES, demo, down, up
 from accel_dask.cli.logs import LOGS_EXAMPLES, logs
 from accel_dask.cli.queries import QUERY_EXAMPLES, query, suggest
+from accel_dask.cli.residency import RESIDENCY_EXAMPLES, residency
 from accel_dask.cli.settings import configs
 from accel_dask.cli.status import STATUS_EXAMPLES, status
 from accel_dask.cli.tenants import tenants, users
@@ -74,6 +75,7 @@ for command, epilog in (
     (rollback, examples("accel-dask rollback acme.orders --because 'wrong currency'")),
     (query, QUERY_EXAMPLES),
     (suggest, None),
+    (residency, RESIDENCY_EXAMPLES),
     (demo, None),
 ):
     app.command(epilog=epilog)(command)

@@ -60,11 +60,15 @@ def status(
 
 
 def _read_state(config: Path | None) -> dict[str, Any]:
+    from accel_dask.scheduler_plugin.benefit.explain import explain
     from accel_dask.scheduler_plugin.status.summary import summarize
+    from accel_dask.store.heat import read_ledgers
     from accel_dask.store.records import read_view
 
     with connection.cluster_store(config) as store:
-        return summarize(read_view(store), time.time_ns())
+        state = summarize(read_view(store), time.time_ns())
+        told = explain(read_ledgers(store), time.time_ns())
+    return state | {rows: told[rows] for rows in ("residency", "moves")}
 
 
 def _print_problems(state: dict[str, Any]) -> None:

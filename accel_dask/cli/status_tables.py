@@ -19,7 +19,7 @@ def status_tables(state: Row, *, is_all: bool = False) -> tuple[Table, ...]:
     """Hosts, gateways and engines of `state`, as `summarize` makes it. `is_all`: also what waits,
     every epoch with its reason, how budgets are enforced, executors, and tenants' slots."""
     return tuple(
-        _table(table, state[table.rows])
+        status_table(table, state[table.rows])
         for table in tables.TABLES
         if table is not tables.DATASETS and state[table.rows] and (is_all or not table.is_detail)
     )
@@ -27,7 +27,7 @@ def status_tables(state: Row, *, is_all: bool = False) -> tuple[Table, ...]:
 
 def dataset_table(datasets: Iterable[Row]) -> Table:
     """What each dataset serves, how old it is, and how its source is polled."""
-    return _table(tables.DATASETS, datasets)
+    return status_table(tables.DATASETS, datasets)
 
 
 def dataset_notes(datasets: Iterable[Row]) -> tuple[str, ...]:
@@ -39,7 +39,7 @@ def dataset_notes(datasets: Iterable[Row]) -> tuple[str, ...]:
     )
 
 
-def _table(described: StatusTable, rows: Iterable[Row]) -> Table:
+def status_table(described: StatusTable, rows: Iterable[Row]) -> Table:
     table = Table(title=described.title, title_justify="left", box=box.SIMPLE_HEAD, show_edge=False)
     columns = [column for column in described.columns if not column.is_extra]
     for column in columns:

@@ -73,7 +73,7 @@ class DatasetRoute:
     the planner chose one, a rollup."""
     cold: ColdPolicy = ColdPolicy.REFUSE
     cold_shards: frozenset[ShardId] = frozenset()
-    """Shards that stay at the source for as long as the epoch lives."""
+    """Shards that no host is to hold."""
     cold_because: str = ""
     """Why, for people."""
     missing_because: str = ""

@@ -27,7 +27,7 @@ from accel_dask.query_planner.plan import (
 from accel_dask.query_planner.prune.prune import prune
 from accel_dask.query_planner.query_limits import bound
 from accel_dask.query_planner.rollup.rollups import use_rollups
-from accel_dask.query_planner.route import route
+from accel_dask.query_planner.route import route, shard_reads
 from accel_dask.query_planner.session import answer_for_session
 
 Pass = Callable[[QueryDraft, PlanContext], QueryDraft]
@@ -68,7 +68,7 @@ def plan_of(draft: QueryDraft, context: PlanContext) -> QueryPlan:
     return QueryPlan(
         tenant=context.tenant,
         sql=draft.sql,
-        datasets=_used(draft),
+        datasets=_used(draft, context),
         fragments=draft.fragments,
         limits=context.quota,
         parameters=draft.parameters,
@@ -141,7 +141,7 @@ def _places(executors: tuple[ExecutorRoute, ...]) -> str:
     )
 
 
-def _used(draft: QueryDraft) -> tuple[UsedDataset, ...]:
+def _used(draft: QueryDraft, context: PlanContext) -> tuple[UsedDataset, ...]:
     scans = draft.scans
     read: dict[DatasetId, set[int]] = {}
     rollups: dict[DatasetId, set[str]] = {}
@@ -150,6 +150,7 @@ def _used(draft: QueryDraft) -> tuple[UsedDataset, ...]:
             rollups.setdefault(scan.route.dataset_id, set()).add(rollup_name(scan.route.table))
         read.setdefault(scan.route.dataset_id, set()).update(scan.shards)
     routes = {scan.route.dataset_id: scan.route for scan in scans}
+    reads = shard_reads(scans, draft.cold, context)
     return tuple(
         UsedDataset(
             dataset_id=dataset,
@@ -159,6 +160,7 @@ def _used(draft: QueryDraft) -> tuple[UsedDataset, ...]:
             total_shards=len(routes[dataset].shards),
             rollup=", ".join(sorted(rollups.get(dataset, ()))),
             cold_shards=sum(1 for cold in draft.cold if cold.dataset == dataset.name),
+            reads=reads.get(dataset),
         )
         for dataset in sorted(read)
     )

@@ -10,6 +10,7 @@ from sqlglot import exp
 
 from accel_dask.model.datasets.epoch import ShardSummary
 from accel_dask.model.datasets.snapshot import Column, SnapshotId
+from accel_dask.model.heat import ShardReads
 from accel_dask.model.ids import DatasetId, EpochNumber, TenantId
 from accel_dask.model.routing import DatasetRoute, ExecutorRoute, RoutingTable
 from accel_dask.model.serving.executor import Attachment
@@ -95,6 +96,8 @@ class UsedDataset:
     """The rollup that was read of it, or several; empty: its rows alone."""
     cold_shards: int = 0
     """How many of the shards read are read from the source's files."""
+    reads: ShardReads | None = None
+    """For its heat; None: the dataset is never read cold, so its heat decides nothing."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

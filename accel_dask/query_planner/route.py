@@ -10,6 +10,7 @@ from typing import Final
 from accel_dask.errors import NotResident, ScanLimit
 from accel_dask.model.counted import counted
 from accel_dask.model.datasets.dataset import ColdPolicy
+from accel_dask.model.heat import ShardReads
 from accel_dask.model.ids import DatasetId
 from accel_dask.model.routing import DatasetRoute, ExecutorRoute
 from accel_dask.model.serving.executor import Attachment
@@ -43,7 +44,11 @@ def route(draft: QueryDraft, context: PlanContext) -> QueryDraft:
         candidates = (*able, *scene.stand_ins(scene.wanted))
         return replace(draft, candidates=candidates, reasons=(*draft.reasons, reason))
     missing = scene.wanted - scene.hot_shards
-    _check_cold(scene, missing, context)
+    try:
+        _check_cold(scene, missing, context)
+    except ScanLimit as error:
+        error.reads = tuple(shard_reads(draft.scans, missing, context).values())
+        raise
     reasons = (*draft.reasons, *_cold_reasons(scene, missing))
     if missing == scene.wanted and (able := scene.able(scene.cold)):
         return replace(draft, candidates=tuple(able), cold=missing, reasons=reasons)
@@ -55,6 +60,29 @@ def route(draft: QueryDraft, context: PlanContext) -> QueryDraft:
         f"{counted(peers, 'other')}"
     )
     return replace(draft, spread=spread, cold=missing, reasons=(*reasons, reason))
+
+
+def shard_reads(
+    scans: Iterable[Scan], cold: _Shards, context: PlanContext
+) -> dict[DatasetId, ShardReads]:
+    """What `scans` read of each dataset that may be read cold."""
+    sizes: dict[DatasetId, dict[Attachment, int]] = {}
+    for scan in scans:
+        if scan.route.cold is ColdPolicy.ALLOW:
+            # A scan of a rollup has the rollup's sizes.
+            rows = replace(scan, route=context.routing.datasets[scan.route.dataset_id])
+            sizes.setdefault(scan.route.dataset_id, {}).update(
+                (attached, shard.source_bytes) for attached, shard in rows.attachments.items()
+            )
+    return {
+        dataset: ShardReads(
+            dataset_id=dataset,
+            shards=tuple(attached.shard_id for attached in read),
+            source_bytes=sum(read.values()),
+            cold_bytes=sum(size for attached, size in read.items() if attached in cold),
+        )
+        for dataset, read in sizes.items()
+    }
 
 
 @dataclass(frozen=True, slots=True)

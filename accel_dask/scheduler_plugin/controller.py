@@ -31,6 +31,8 @@ from accel_dask.model.datasets.load_plan import LoadOrder, LoadPlan
 from accel_dask.model.ids import WorkerId
 from accel_dask.model.member import META_PATH, FencingToken, Leader
 from accel_dask.scheduler_plugin.ages import Sightings
+from accel_dask.scheduler_plugin.benefit.balancer import Balancer
+from accel_dask.scheduler_plugin.epochs.opening import PlannedPublish
 from accel_dask.scheduler_plugin.epochs.requests import OpenSource, Publishing
 from accel_dask.scheduler_plugin.epochs.upkeep import needed_digests
 from accel_dask.scheduler_plugin.jobs import Jobs
@@ -109,7 +111,10 @@ class Controller:
         self._reconciler = Reconciler()
         self._wanted = WantedLoads()
         self._jobs = Jobs(self._wake.set)
-        self._publishing = Publishing(store, settings.master, self._jobs, open_source)
+        self._publishing = Publishing(
+            store, settings.master, self._jobs, open_source, self._makes_room
+        )
+        self.balancer = Balancer(store, self._jobs)
         self._merging = Merging(store, self._jobs)
         self._mirror = Mirror(store, on_change=lambda _: self._wake.set())
         self._campaign = Campaign(
@@ -193,6 +198,13 @@ class Controller:
             self._publishing.look_after(round_)
             if not self._merge(round_):
                 self._collect_blobs(round_)
+            if not self._is_behind(round_) and not self._is_uncertain:
+                any(map(self._carry_out, self.balancer.commits(round_)))
+
+    def _makes_room(self, round_: Round, planned: PlannedPublish) -> bool:
+        return self.balancer.makes_room(
+            round_, planned.dataset, planned.plan.columns, planned.shards
+        )
 
     def _merge(self, round_: Round) -> bool:
         """Take a step of merging; whether the view is out of date now."""
@@ -219,6 +231,7 @@ class Controller:
         self._reconciler = Reconciler()
         self._wanted = WantedLoads()
         self._publishing.end_term()
+        self.balancer = Balancer(self._store, self._jobs)
         self._plans.clear()
         self._loads.want(())
 

@@ -144,6 +144,7 @@ class AccelSchedulerPlugin(SchedulerPlugin):
         assert self.controller is not None, "the plugin has started"
         now_ns = time.time_ns()
         state = summarize(self.controller.view, now_ns)
+        state |= self.controller.balancer.rows(now_ns)
         state["is_leader"] = self.controller.is_leader
         state["loads"] = [load.name for load in self._loads.running()] if self._loads else []
         state["story"] = [

@@ -40,6 +40,7 @@ from accel_dask.model.tenant import tenant_path
 from accel_dask.model.views.incremental import Incremental
 from accel_dask.model.views.indexes import PLACEMENTS_BY_HOST, PLANS_BY_TENANT
 from accel_dask.scheduler_plugin.ages import BUSY_HOSTS
+from accel_dask.scheduler_plugin.benefit.moves import end_warming
 from accel_dask.scheduler_plugin.epochs.batching import waits_for_batch
 from accel_dask.scheduler_plugin.epochs.holds import without_failed_hold
 from accel_dask.scheduler_plugin.epochs.residency import describe_placement, left_cold, place_again
@@ -50,7 +51,12 @@ from accel_dask.scheduler_plugin.epochs.sets import (
     switching_with,
     why_set_fails,
 )
-from accel_dask.scheduler_plugin.epochs.switch import executors_of, switch_commit, why_too_large
+from accel_dask.scheduler_plugin.epochs.switch import (
+    executors_of,
+    switch_commit,
+    why_too_large,
+    with_rollup_rows,
+)
 from accel_dask.scheduler_plugin.merges.steps import end_merge, why_merged_epoch_fails
 from accel_dask.scheduler_plugin.placement.budget import COLD_EPOCHS
 from accel_dask.scheduler_plugin.placement.executor_plans import executor_commit, first_cold_commits
@@ -232,6 +238,8 @@ def _advance(round_: Round, epoch: Epoch, planned: _Planned) -> Iterator[Commit]
     elif epoch.state is EpochState.VALIDATING:
         yield from _validate(round_, epoch, placement, planned)
     else:
+        if placement.record.warming:
+            yield from end_warming(round_, with_rollup_rows(round_.view, epoch), placement)
         yield from _keep_replicated(round_, epoch, placement.record, planned)
 
 

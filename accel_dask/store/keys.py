@@ -5,11 +5,13 @@ from __future__ import annotations
 from typing import Final
 from urllib.parse import quote, unquote
 
-from accel_dask.model.ids import Path
+from accel_dask.model.ids import DatasetId, GatewayId, Path
 
 RECORDS: Final = "record/"
 """All records lie under it, so that listing and watching them does not touch the blobs."""
 BLOBS: Final = "blob/"
+HEAT: Final = "heat/"
+LEDGERS: Final = "ledger/"
 
 _EMPTY_SEGMENT: Final = "%"
 """Stands for an empty segment; a percent sign alone is never the result of an escape."""
@@ -49,6 +51,14 @@ def blob_prefix(digest: str) -> str:
 def blob_of(key: str) -> str:
     """The digest of the blob that the chunk at `key` belongs to."""
     return key.removeprefix(BLOBS).partition("/")[0]
+
+
+def heat_key(gateway: GatewayId) -> str:
+    return HEAT + _escape(gateway)
+
+
+def ledger_key(dataset: DatasetId) -> str:
+    return LEDGERS + "/".join(map(_escape, dataset))
 
 
 def _escape(segment: str) -> str:

@@ -11,6 +11,7 @@ from typing import Final, Protocol
 
 from accel_dask.model.serving.activity import QuerySample
 from flightsql_gateway.auth import Identity
+from flightsql_gateway.figures.heat import HeatCounter
 from flightsql_gateway.figures.receipts import Receipt
 
 log = logging.getLogger(__name__)
@@ -30,6 +31,7 @@ class Observations:
     threads."""
 
     def __init__(self, observers: tuple[Observer, ...]) -> None:
+        self.heat: Final = HeatCounter()
         self._observers = observers
         self._pending: deque[tuple[Identity, Callable[[], Receipt]]] = deque()
         self._telling = threading.Lock()

@@ -9,12 +9,13 @@ from contextlib import AbstractContextManager, ExitStack, nullcontext
 from dataclasses import replace
 from typing import Final
 
-from accel_dask.errors import InvalidQuery, ResourceExhausted
+from accel_dask.errors import InvalidQuery, ResourceExhausted, ScanLimit
 from accel_dask.model.routing import RoutingTable
 from accel_dask.query_planner.cache.plans import PlanCache
 from accel_dask.query_planner.pipeline import plan_query, shards_to_read
 from accel_dask.query_planner.plan import PlanContext, QueryPlan, Scan
 from flightsql_gateway.auth import Identity
+from flightsql_gateway.figures.heat import HeatCounter
 from flightsql_gateway.requests.limits import AskedLimits, lowered
 from flightsql_gateway.requests.query import Query
 from flightsql_gateway.routing.cache import RoutingCache
@@ -31,7 +32,8 @@ _AT_ONCE: Final = nullcontext()
 class Planner:
     """Plans on the newest routing table. Safe to use from several threads."""
 
-    def __init__(self, routing: RoutingCache) -> None:
+    def __init__(self, routing: RoutingCache, heat: HeatCounter) -> None:
+        self._heat = heat
         self.routing: Final = routing
         self._plans = PlanCache()
         self._large_plans = PlanCache(_MAX_LARGE)
@@ -56,12 +58,7 @@ class Planner:
         )
         context = self._context(query.identity, query.options.limits, table)
         with self._turn_to_parse(query.sql, context):
-            if avoid or query.options.shard is not None:
-                plan = plan_query(
-                    query.sql, replace(context, avoid=avoid, only=query.options.shard)
-                )
-            else:
-                plan = self._cache(query.sql).plan(query.sql, context)
+            plan = self._plan(query, context, avoid)
         if record is not None:
             record.plan_ms += (time.monotonic() - started) * 1000
             record.plan = plan
@@ -74,6 +71,16 @@ class Planner:
                 f"{query.parameter_count} were given"
             )
         return plan
+
+    def _plan(self, query: Query, context: PlanContext, avoid: frozenset[str]) -> QueryPlan:
+        try:
+            if avoid or query.options.shard is not None:
+                narrowed = replace(context, avoid=avoid, only=query.options.shard)
+                return plan_query(query.sql, narrowed)
+            return self._cache(query.sql).plan(query.sql, context)
+        except ScanLimit as error:
+            self._heat.refused(error.reads)
+            raise
 
     def check(self, sql: str, identity: Identity) -> None:
         """Check what holds whichever executors there are.

@@ -152,6 +152,9 @@ class QueryRecord:
         )
         if not query.describe_only:
             self._observations.add(query.identity, self._receipt)
+            read = self.plan if self.fallback else plan  # an engine's plan has no shards
+            if read is not None:
+                self._observations.heat.ran(read, executor, measured)
 
     def _receipt(self) -> Receipt:
         """All of it."""

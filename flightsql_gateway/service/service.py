@@ -49,7 +49,7 @@ class QueryService:
         catalogs: Catalogs,
     ) -> None:
         """`observations`: of every query that ended."""
-        self.planner: Final = Planner(routing)
+        self.planner: Final = Planner(routing, observations.heat)
         self.fallback: Final = fallback
         self.admission: Final = admission
         self.descriptions: Final = Descriptions(self.planner, fallback, self.run)

@@ -97,7 +97,7 @@ class Load:
         """Wait until `count` further answers have come."""
         target = self.total + count
         wait_until(lambda: self.total >= target or bool(self.errors), seconds)
-        assert self.errors == []
+        assert self.errors == [], self.errors
 
 
 @contextmanager

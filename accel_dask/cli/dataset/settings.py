@@ -55,12 +55,16 @@ _SETTINGS: Final[Mapping[str, tuple[str, Callable[[str, str], Any]]]] = MappingP
         "retain_for": ("retain_seconds", seconds_or_duration),
         "cold": ("cold", _choice(ColdPolicy)),
         "hot_shards": ("hot_shards", lambda name, text: number_of(name, text) if text else None),
+        "pin_where": ("pin_where", lambda _, text: text or None),
+        "guaranteed_bytes": ("guaranteed_bytes", lambda name, text: size_of(name, text or "0")),
     }
 )
 _ELSEWHERE: Final = MappingProxyType(
     {"rollups": "dataset rollup", "fallback": "dataset fallback", "hold": "dataset hold"}
 )
-AT_ONCE: Final = frozenset({"poll", "max_staleness", "retain_epochs", "retain_for"})
+AT_ONCE: Final = frozenset(
+    {"poll", "max_staleness", "retain_epochs", "retain_for", "pin_where", "guaranteed_bytes"}
+)
 """Settings that need no publish to take effect."""
 
 

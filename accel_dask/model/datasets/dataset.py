@@ -113,7 +113,13 @@ class Dataset:
     """Whether shards that are not in memory are read from the source's files."""
     hot_shards: int | None = None
     """With `cold` allowed: hold only so many shards in memory, the last ones of the sort order; by
-    default as many as fit."""
+    default as many as fit, and those that save queries most."""
+    pin_where: str | None = None
+    """With `cold` allowed: shards that a query with this SQL condition would read are held in
+    memory whether they are read or not; `true`: all."""
+    guaranteed_bytes: int = 0
+    """With `cold` allowed: so many bytes of its shards, each counted once, are held in memory
+    however much the tenant's other datasets would gain by them."""
     poll_seconds: float = 0.0
     """How often the master looks for a new snapshot by itself; 0: only when told."""
     max_staleness_seconds: float = 300.0

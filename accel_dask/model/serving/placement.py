@@ -23,6 +23,17 @@ from accel_dask.model.ids import (
 _NONE: Final[frozenset[ShardId]] = frozenset()  # each empty one takes 216 bytes
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class FailedAdmission:
+    """A cold shard that was to come into memory, and could not be loaded."""
+
+    shard_id: ShardId
+    at_ns: int
+    reason: str
+    is_too_large: bool = False
+    """Whether it only needs more room than it was given."""
+
+
 @dataclass(frozen=True, kw_only=True)
 class Placement:
     """The hosts that must hold each shard of one epoch. Written by the master alone."""
@@ -33,9 +44,14 @@ class Placement:
     dataset: str
     epoch: EpochNumber
     hosts: tuple[tuple[ShardId, tuple[WorkerId, ...]], ...]
-    """A shard without hosts is cold: it stays at the source for as long as this epoch lives."""
+    """A shard without hosts is cold: it is read from the source's files."""
     cold_because: str = ""
     """Why some shards are cold, for people."""
+    warming: tuple[ShardId, ...] = ()
+    """Shards that got their hosts while the epoch served, and are read cold until executors have
+    them."""
+    failed_admission: FailedAdmission | None = None
+    """The last one."""
 
     @cached_property
     def groups(self) -> Mapping[tuple[WorkerId, ...], tuple[ShardId, ...]]:

@@ -94,6 +94,10 @@ class PlannedPublish(TakenRequest):
     source_version: str = ""
     """As in `Epoch`."""
 
+    @property
+    def shards(self) -> tuple[ShardSummary, ...]:
+        return shard_summaries(self.plan.tasks)
+
 
 def next_number(view: ClusterView, dataset: DatasetId) -> EpochNumber:
     """The number of the dataset's next epoch; never one that was used before."""
@@ -210,7 +214,7 @@ def open_epoch(round_: Round, planned: PlannedPublish) -> Commit:
         return _nothing_new(round_, planned.request, looked_at)
     if serving is not None and _goes_back(serving, epoch):
         epoch = _because(epoch, f"it is older than {serving.snapshot_id}, served until now")
-    held = residency(view, dataset, epoch.shards)
+    held = residency(view, dataset, epoch.shards, epoch.columns)
     placement = Placement(
         tenant=epoch.tenant,
         dataset=epoch.dataset,
@@ -244,7 +248,7 @@ def is_short_of_memory(view: ClusterView, planned: PlannedPublish) -> bool:
     if dataset.cold is ColdPolicy.REFUSE:
         return False
     try:
-        return residency(view, dataset, shard_summaries(planned.plan.tasks)).is_short
+        return residency(view, dataset, planned.shards).is_short
     except QuotaExceeded:
         return True
 
@@ -414,7 +418,7 @@ def _warms_up(view: ClusterView, serving: Epoch, dataset: Dataset) -> bool:
         return False
     hot = len(placement.hosts) - len(placement.cold_shards)
     try:
-        return residency(view, dataset, serving.shards).hot_count > hot
+        return residency(view, dataset, serving.shards, serving.columns).hot_count > hot
     except QuotaExceeded:
         return False
 

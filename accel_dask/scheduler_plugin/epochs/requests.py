@@ -84,8 +84,15 @@ class Publishing:
     """The part of the master that talks to sources."""
 
     def __init__(
-        self, store: StateStore, settings: MasterSettings, jobs: Jobs, open_source: OpenSource
+        self,
+        store: StateStore,
+        settings: MasterSettings,
+        jobs: Jobs,
+        open_source: OpenSource,
+        makes_room: Callable[[Round, PlannedPublish], bool],
     ) -> None:
+        """`makes_room`: whether a publish should wait, because shards are evicted for it."""
+        self._makes_room = makes_room
         self._store = store
         self._settings = settings
         self._jobs = jobs
@@ -247,7 +254,9 @@ class Publishing:
             return refuse(round_, request, error)
         outcome = replace(outcome, source_version=self._poller.seen_version(taken.dataset))
         try:
-            if self._may_wait(round_, outcome, job) and is_short_of_memory(round_.view, outcome):
+            if self._makes_room(round_, outcome) or (
+                self._may_wait(round_, outcome, job) and is_short_of_memory(round_.view, outcome)
+            ):
                 return None
             return open_epoch(round_, outcome)
         except QuotaExceeded as error:

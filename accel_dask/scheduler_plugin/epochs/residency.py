@@ -1,4 +1,4 @@
-"""How much of a snapshot is held in memory, and what of it stays at the source. Pure."""
+"""Which shards of a new epoch begin in memory; `benefit` moves them from then on. Pure."""
 
 from __future__ import annotations
 
@@ -9,8 +9,11 @@ from accel_dask.errors import QuotaExceeded
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.datasets.dataset import ColdPolicy, Dataset
 from accel_dask.model.datasets.epoch import Epoch, ShardSummary
+from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.ids import ShardId
 from accel_dask.model.serving.placement import Placement
+from accel_dask.scheduler_plugin.benefit.ledgers import pins_of
+from accel_dask.scheduler_plugin.benefit.lineage import bounds_of, key_column, predecessors
 from accel_dask.scheduler_plugin.placement.budget import Ledger, mib
 from accel_dask.scheduler_plugin.placement.hosts import Hosts, place
 from accel_dask.scheduler_plugin.placement.tenant_budget import admit
@@ -30,9 +33,14 @@ class Residency:
         return sum(1 for _, workers in self.hosts if workers)
 
 
-def residency(view: ClusterView, dataset: Dataset, shards: Sequence[ShardSummary]) -> Residency:
-    """Hosts for the shards of a new epoch. Where its dataset may be read cold, for as many of
-    the last ones in sort order as `hot_shards` says and memory holds.
+def residency(
+    view: ClusterView,
+    dataset: Dataset,
+    shards: Sequence[ShardSummary],
+    columns: tuple[Column, ...] = (),
+) -> Residency:
+    """Hosts for the shards of a new epoch. Where its dataset may be read cold, for as many as
+    `hot_shards` says and memory holds.
 
     Raises:
         QuotaExceeded: memory does not hold them and the dataset may not be read cold, or no host
@@ -51,11 +59,34 @@ def residency(view: ClusterView, dataset: Dataset, shards: Sequence[ShardSummary
     except QuotaExceeded as error:
         is_short = True
         because = f"memory does not hold more: {error}"
-        hosts = _most(view, dataset, shards, wanted)
+        placed = dict(_most(view, dataset, _best_last(view, dataset, shards, columns), wanted))
+        hosts = tuple((shard.shard_id, placed[shard.shard_id]) for shard in shards)
     if not because:
         return Residency(hosts)
     _check_cold_host(view, dataset, because)
     return Residency(hosts, because, is_short)
+
+
+def _best_last(
+    view: ClusterView, dataset: Dataset, shards: Sequence[ShardSummary], columns: tuple[Column, ...]
+) -> Sequence[ShardSummary]:
+    """Best are the shards that are in memory, then pinned ones, then those that take the place of
+    shards in memory, then the last in sort order: a refresh keeps what heat has chosen."""
+    if dataset.hot_shards is not None:
+        return shards
+    pinned, _ = pins_of(dataset, columns, tuple(shards))
+    serving = view.serving_epoch(dataset.dataset_id)
+    placement = view.placement(dataset.dataset_id, serving.number) if serving else None
+    hot = {shard_id for shard_id, workers in placement.hosts if workers} if placement else set()
+    old = serving.shards if serving else ()
+    key = key_column(columns, old)
+    before = predecessors(key, *([bounds_of(s, key) for s in some] for some in (old, shards)))
+    heirs = {
+        shard.shard_id
+        for shard, indexes in zip(shards, before, strict=True)
+        if any(old[index].shard_id in hot for index in indexes)
+    }
+    return sorted(shards, key=lambda s: [s.shard_id in group for group in (hot, pinned, heirs)])
 
 
 def _most(

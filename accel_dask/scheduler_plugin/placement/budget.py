@@ -172,6 +172,18 @@ class Ledger:
         """What `host` still offers, to all tenants together."""
         return self._host(host).memory_bytes - self._promised(host).memory_bytes
 
+    def room(self, host: WorkerId) -> int:
+        """Shard bytes that the tenant may add on `host`; negative: it is above its quota there."""
+        offered = self.host_free_bytes(host) if self._has_cpu(host, self.tenant, self.quota) else 0
+        if (self.tenant, ExecutorKind.HOT) not in self._promised(host).executors:
+            offered -= self.quota.executor_memory_bytes
+        return min(self.quota.shard_bytes_per_host - self.tenant_bytes(host), max(0, offered))
+
+    @property
+    def room_in_all(self) -> int:
+        """As `room`, on all hosts together."""
+        return self.quota.memory_bytes_on_all_hosts - self._everywhere
+
     def shortage(self, host: WorkerId, shards: Iterable[ShardId]) -> str:
         """Why `host` cannot take `shards` beside what it holds; empty: it can.
 

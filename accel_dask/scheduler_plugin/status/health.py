@@ -76,7 +76,7 @@ def missing_replicas(view: ClusterView, epoch: Epoch) -> int:
     placement = view.placement(epoch.dataset_id, epoch.number)
     if placement is None:
         return 0
-    cold = placement.cold_shards
+    cold = placement.cold_shards.union(placement.warming)
     hot = [shard.shard_id for shard in epoch.shards if shard.shard_id not in cold]
     wanted = max(1, min(epoch.replicas, len(view.workers)))
     return sum(max(0, wanted - len(view.ready_replicas(shard))) for shard in hot)

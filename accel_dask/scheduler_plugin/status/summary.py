@@ -56,6 +56,8 @@ def summarize(view: ClusterView, now_ns: int) -> Row:
         "epochs": [_epoch(view, epoch, now_ns) for epoch in view.records(Epoch)],
         "requests": [_request(view, request, now_ns) for request in view.records(PublishRequest)],
         "executors": [_executor(view, plan) for plan in view.records(ExecutorPlan)],
+        "residency": [],  # ledgers are not in the view: who has them fills these in
+        "moves": [],
         "hosts": [_host(view, worker) for worker in view.records(Worker)],
         "gateways": [_gateway(gateway, now_ns) for gateway in view.records(Gateway)],
         "shares": [row for gateway in view.records(Gateway) for row in _shares(view, gateway)],

@@ -6,7 +6,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Final, NamedTuple
 
+from accel_dask.model.counted import counted
 from accel_dask.model.serving.activity import RECENT_MINUTES
+from accel_dask.scheduler_plugin.benefit.explain import SHORT_ID, figure
 
 Row = dict[str, Any]
 
@@ -92,6 +94,46 @@ def dataset_note(row: Row) -> str:
         failure and f"newest publish failed {age(failure['age_seconds'])} ago",
     )
     return "; ".join(filter(None, told))
+
+
+def gain(row: Row) -> str:
+    """What a dataset would get of more memory for its tenant."""
+    if not row["more_shards"]:
+        return "nothing"
+    return (
+        f"{figure(row['more_seconds_per_hour'])} s an hour, by "
+        f"{counted(row['more_shards'], 'shard')} in {mib(row['more_bytes'])}"
+    )
+
+
+def residency_note(row: Row) -> Cell:
+    """Pins and guarantees of a dataset, and what keeps its shards from moving."""
+    troubles = (
+        row["pinned_cold"] and f"no room for {counted(row['pinned_cold'], 'pinned shard')}",
+        row["is_below_guarantee"] and "no room for all that is guaranteed",
+        row["held_up"] and f"moves wait: {row['held_up']}",
+    )
+    told = (
+        row["pinned"] and f"{counted(row['pinned'], 'shard')} pinned",
+        row["guaranteed_bytes"] and f"{mib(row['guaranteed_bytes'])} guaranteed",
+        "" if row["is_measured"] else "savings are a guess: never read cold",
+    )
+    return Cell("; ".join(filter(None, (*told, *troubles))), WARNING if any(troubles) else "")
+
+
+def _shard(row: Row) -> str:
+    bounds = " to ".join(dict.fromkeys(filter(None, (row["lower"], row["upper"]))))
+    name: str = row["shard"][:SHORT_ID]
+    return f"{name} {row['key_column']} {bounds}" if bounds else name
+
+
+def _why_there(row: Row) -> str:
+    moved = row["moved"] and f"; {age(row['since_seconds'])} ago {row['moved']}"
+    return f"{row['why']}{moved}"
+
+
+def _figure(field: str) -> Callable[[Row], str]:
+    return lambda row: figure(row[field])
 
 
 def _text(field: str, form: str = "") -> Callable[[Row], str]:
@@ -325,12 +367,42 @@ _FAILURES: Final = (
     Column("ago", _age("age_seconds"), NUMBER),
     _QUERY_ID,
 )
+_READS: Final = Column("reads/h", _figure("reads_per_hour"), NUMBER)
+_RESIDENCY: Final = (
+    Column("dataset", dataset_name, NAME),
+    Column("hot", lambda row: f"{row['shards_hot']}/{row['shards']}", NUMBER),
+    Column("in memory", _bar("hot_bytes", whole="bytes"), NAME),
+    _READS,
+    Column("hits", lambda row: f"{row['hit_ratio']:.0%}" if row["reads_per_hour"] else "", NUMBER),
+    Column("saved s/h", _figure("saved_seconds_per_hour"), NUMBER),
+    _extra("one more GiB would buy", gain, LONG),
+    _extra("notes", residency_note, LONG),
+)
+_SHARDS: Final = (
+    Column("shard", _shard),
+    Column("is", lambda row: "hot" if row["is_hot"] else "cold", NAME),
+    Column("size", _size("bytes"), NAME),
+    _READS,
+    Column("benefit", _figure("benefit"), NUMBER),
+    Column("why", _why_there, LONG),
+)
+_MOVES: Final = (
+    Column("dataset", dataset_name, NAME),
+    Column("shard", _shard),
+    Column("ago", _age("since_seconds"), NUMBER),
+    Column("move", _text("moved"), LONG),
+    _extra("now", _text("why"), LONG),
+)
 _RECENT: Final = f"of the last {RECENT_MINUTES} minutes"
 
 DATASETS: Final = StatusTable("Datasets", "datasets", _DATASETS, "no dataset is declared")
 EPOCHS: Final = StatusTable(
     "Epochs", "epochs", _EPOCHS, "nothing was published yet", is_detail=True
 )
+RESIDENCY: Final = StatusTable("Residency by benefit", "residency", _RESIDENCY, is_detail=True)
+MOVES: Final = StatusTable("Shards that moved last", "moves", _MOVES, is_detail=True)
+SHARDS: Final = StatusTable("Shards", "shards", _SHARDS)
+"""For `accel-dask residency` alone."""
 TABLES: Final = (
     StatusTable("Running now", "running", _RUNNING, "no query runs", is_detail=True),
     StatusTable(f"Failures {_RECENT}", "failures", _FAILURES, "none", is_detail=True),
@@ -338,6 +410,8 @@ TABLES: Final = (
     DATASETS,
     StatusTable("Publish requests", "requests", _REQUESTS, is_detail=True),
     EPOCHS,
+    RESIDENCY,
+    MOVES,
     StatusTable("Hosts", "hosts", _HOSTS, "no host is alive"),
     StatusTable("Enforcement", "hosts", _ENFORCEMENT, is_detail=True),
     StatusTable("Executors", "executors", _EXECUTORS, "no executor is wanted", is_detail=True),

@@ -1,0 +1,64 @@
+"""The shards that a dataset's `pin_where` keeps in memory: those that a query with this condition
+would read."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+import sqlglot
+from sqlglot import exp
+from sqlglot.errors import SqlglotError
+
+from accel_dask.errors import ConfigError
+from accel_dask.model.datasets.dataset import Dataset
+from accel_dask.model.datasets.epoch import ShardSummary
+from accel_dask.model.datasets.row_filter import unstable_part
+from accel_dask.model.datasets.snapshot import Column
+from accel_dask.model.ids import EpochNumber, ShardId
+from accel_dask.model.names import did_you_mean, folded
+from accel_dask.model.routing import DatasetRoute
+from accel_dask.query_planner.prune.bounds import BoundsCache
+from accel_dask.query_planner.prune.shards import kept_shards
+
+
+def pin_condition(dataset: Dataset, columns: Sequence[Column]) -> exp.Expr:
+    """The dataset's `pin_where`, parsed. `columns`: the dataset's; none: they are not known yet.
+
+    Raises:
+        ConfigError: it is not a condition on these columns and constants.
+    """
+    text, subject = dataset.pin_where or "false", f"dataset {dataset.dataset_id}: pin_where"
+    example = "write a condition such as day >= '2025-01-01', or true for all shards"
+    try:
+        condition = sqlglot.condition(text, dialect="duckdb")
+    except (SqlglotError, RecursionError) as error:
+        raise ConfigError(f"{subject} cannot be {text!r}; {example}") from error
+    if (part := unstable_part(text)) is not None:
+        raise ConfigError(f"{subject} has {part}, and takes only columns and constants; {example}")
+    names = [column.name for column in columns]
+    for named in condition.find_all(exp.Column):
+        name = named.parts[0].name
+        if names and folded(name) not in map(folded, names):
+            raise ConfigError(
+                f"{subject} names {name!r}, which it does not hold{did_you_mean(name, names)}"
+            )
+    return condition
+
+
+def pinned_shards(
+    dataset: Dataset, columns: tuple[Column, ...], shards: Sequence[ShardSummary]
+) -> frozenset[ShardId]:
+    """Those of `shards` that may have a row for `pin_where`. Raises as `pin_condition`."""
+    if not dataset.pin_where:
+        return frozenset()
+    tree = sqlglot.select("1").from_("pinned").where(pin_condition(dataset, columns))
+    route = DatasetRoute(
+        dataset_id=dataset.dataset_id,
+        epoch=EpochNumber(0),
+        snapshot_id=None,
+        columns=columns,
+        shards=tuple(shards),
+        executors=(),
+    )
+    (kept,) = kept_shards(tree, [(next(tree.find_all(exp.Table)), route)], BoundsCache())
+    return frozenset(shards[index].shard_id for index in kept.shards)

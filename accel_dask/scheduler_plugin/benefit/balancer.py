@@ -1,0 +1,218 @@
+"""The part of the master that collects heat, keeps the ledgers, and has shards moved.
+
+It looks at a tenant when its shards were read or its records changed. A master that takes over
+goes on from the stored ledgers. Only the control loop calls in, but for `rows`.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Collection, Iterator
+from functools import partial
+from itertools import islice
+from typing import Final
+
+from accel_dask.errors import AccelError
+from accel_dask.model.cluster import ClusterView
+from accel_dask.model.commit import Commit
+from accel_dask.model.datasets.dataset import ColdPolicy, Dataset
+from accel_dask.model.datasets.epoch import ShardSummary
+from accel_dask.model.datasets.snapshot import Column
+from accel_dask.model.ids import DatasetId, ShardId, TenantId
+from accel_dask.model.serving.placement import Placement, Serving
+from accel_dask.model.tenant import Tenant
+from accel_dask.scheduler_plugin.benefit.account import Account, Batch
+from accel_dask.scheduler_plugin.benefit.explain import Row, explain
+from accel_dask.scheduler_plugin.benefit.ledgers import Served, pins_of, served
+from accel_dask.scheduler_plugin.benefit.source_check import check_source
+from accel_dask.scheduler_plugin.benefit.survey import is_changing
+from accel_dask.scheduler_plugin.jobs import Jobs
+from accel_dask.scheduler_plugin.round import Round
+from accel_dask.store import heat
+from accel_dask.store.base import StateStore
+
+CheckSource = Callable[[StateStore, Served, Collection[ShardId]], None]
+
+_SLICE_SECONDS: Final = 0.02
+"""Further tenants wait for the next round, so that publishes are not held up."""
+_REST_SECONDS: Final = 1.0
+"""Between two looks at one tenant."""
+_IDLE_INTERVALS: Final = 20
+"""A tenant without reads and changes is looked at once in so many intervals."""
+_CHECK_SECONDS: Final = 60.0
+_WRITES_PER_SECOND: Final = 5
+_BYTES_PER_SECOND: Final = 64 * 1024
+"""Of ledgers: etcd keeps every version until it compacts."""
+
+
+class Balancer:
+    """For one term of a master."""
+
+    def __init__(self, store: StateStore, jobs: Jobs, check: CheckSource = check_source) -> None:
+        self._store = store
+        self._jobs = jobs
+        self._check_source = check
+        self._view: ClusterView | None = None
+        self._accounts: dict[TenantId, Account] = {}
+        self._rows: dict[TenantId, Row] = {}
+        self._due: dict[TenantId, float] = {}
+        """Tenants that wait for a decision, and since when."""
+        self._looked_at: dict[TenantId, float] = {}
+        self._moving: set[TenantId] = set()
+        self._unwritten: dict[DatasetId, None] = {}
+        self._collected_at = self._written_at = float("-inf")
+
+    def rows(self, now_ns: int) -> Row:
+        """`residency` and `moves` of `explain`, as of the last look at each tenant."""
+        told = [rows for _, rows in sorted(self._rows.copy().items())]
+        return {
+            "residency": [row for rows in told for row in rows["residency"]],
+            "moves": [
+                row | {"since_seconds": row["since_seconds"] + (now_ns - rows["at_ns"]) / 1e9}
+                for rows in told
+                for row in rows["moves"]
+            ],
+        }
+
+    def commits(self, round_: Round) -> Iterator[Commit]:
+        """Moves to try; once one is made, the others are out of date."""
+        if round_.settings.residency_seconds <= 0:
+            return
+        self._notice(round_)
+        self._collect(round_)
+        self._decide(round_)
+        self._write(round_)
+        for tenant in sorted(self._moving):
+            account = self._accounts[tenant]
+            if account.batch and not account.batch.is_checked:
+                self._check(round_, account, account.batch)
+            if account.batch and account.batch.is_checked and (commit := account.step(round_)):
+                yield commit
+            if account.batch is None:
+                self._moving.discard(tenant)
+                self._due.setdefault(tenant, round_.ages.now)
+
+    def makes_room(
+        self,
+        round_: Round,
+        dataset: Dataset,
+        columns: tuple[Column, ...],
+        shards: tuple[ShardSummary, ...],
+    ) -> bool:
+        """Whether a publish should wait, because shards are evicted for what it must hold."""
+        if round_.settings.residency_seconds <= 0:
+            return False
+        self._notice(round_)
+        account = self._accounts.get(dataset.tenant)
+        if account is None:
+            return False
+        if dataset.cold is ColdPolicy.ALLOW:
+            pinned, _ = pins_of(dataset, columns, shards)
+            shards = tuple(shard for shard in shards if shard.shard_id in pinned)
+        if not shards:
+            return False
+        if not (account.batch and account.batch.is_for_publish):
+            self._follow(round_, account)
+            account.make_room(round_, dataset, shards)
+        if account.batch and account.batch.is_for_publish:
+            self._moving.add(account.tenant)
+            return True
+        return False
+
+    def _notice(self, round_: Round) -> None:
+        view, now = round_.view, round_.ages.now
+        if self._view is None:
+            for ledger in heat.read_ledgers(self._store):
+                self._account(ledger.dataset_id.tenant, now).ledgers[ledger.dataset_id] = ledger
+        before, self._view = self._view or ClusterView(0, {}), view
+        for kind in (Tenant, Dataset, Serving, Placement):
+            for (_, name, *below), _, _ in view.changes_since(before, kind):
+                tenant = TenantId(name)
+                if tenant in self._accounts or (
+                    below and served(view, DatasetId(tenant, below[0]))
+                ):
+                    self._account(tenant, now)
+
+    def _account(self, tenant: TenantId, now: float) -> Account:
+        """The tenant's account, which is due from now on."""
+        self._due.setdefault(tenant, now)
+        if tenant not in self._accounts:
+            self._accounts[tenant] = Account(tenant)
+        return self._accounts[tenant]
+
+    def _collect(self, round_: Round) -> None:
+        now, interval = round_.ages.now, round_.settings.residency_seconds
+        if not self._accounts or now - self._collected_at < interval:
+            return
+        self._collected_at = now
+        for report in heat.take_reports(self._store, round_.token):
+            if served(round_.view, report.dataset_id):
+                self._account(report.dataset_id.tenant, now).hear(report)
+        for tenant, looked_at in self._looked_at.items():
+            is_held_up = any(one.held_up for one in self._accounts[tenant].ledgers.values())
+            if is_held_up or now - looked_at >= _IDLE_INTERVALS * interval:
+                self._due.setdefault(tenant, now)
+
+    def _decide(self, round_: Round) -> None:
+        now, until = round_.ages.now, time.monotonic() + _SLICE_SECONDS
+        for tenant, since in tuple(self._due.items()):
+            if now - self._looked_at.get(tenant, float("-inf")) < _REST_SECONDS:
+                continue
+            account = self._accounts[tenant]
+            del self._due[tenant]  # first: a fault with one tenant must not stop the others
+            self._follow(round_, account)
+            is_patient = now - since < round_.settings.residency_seconds
+            if tenant in self._moving:
+                pass
+            elif not account.ledgers:
+                del self._accounts[tenant], self._looked_at[tenant], self._rows[tenant]
+            elif is_patient and is_changing(round_.view, tenant):
+                self._due[tenant] = since
+            else:
+                account.decide(round_)
+                self._moving |= {tenant} if account.batch else set()
+            if time.monotonic() > until:
+                return
+
+    def _follow(self, round_: Round, account: Account) -> None:
+        self._unwritten |= dict.fromkeys(account.follow(round_))
+        self._looked_at[account.tenant] = round_.ages.now
+        rows = explain(account.ledgers.values(), round_.now_ns)
+        self._rows[account.tenant] = rows | {"shards": (), "at_ns": round_.now_ns}
+
+    def _write(self, round_: Round) -> None:
+        if not self._unwritten or round_.ages.now - self._written_at < 1:
+            return
+        self._written_at = round_.ages.now
+        for name in list(islice(self._unwritten, _WRITES_PER_SECOND)):
+            del self._unwritten[name]
+            account = self._accounts.get(name.tenant)
+            if account is not None and name in account.ledgers:
+                size = heat.write_ledger(self._store, round_.token, account.ledgers[name])
+                self._written_at += size / _BYTES_PER_SECOND
+            else:
+                heat.delete_ledger(self._store, round_.token, name)
+
+    def _check(self, round_: Round, account: Account, batch: Batch) -> None:
+        key, now = account.tenant, round_.ages.now
+        job = self._jobs.get(key)
+        if job is None:
+            self._jobs.start(key, "check", batch, now, partial(self._faults, batch))
+            return
+        if not job.is_done and now - job.started > _CHECK_SECONDS:
+            self._jobs.give_up(key, f"its source did not answer within {_CHECK_SECONDS:g} s")
+        if job.is_done:
+            self._jobs.forget(key)
+            if job.subject is batch:
+                of_all = dict.fromkeys(batch.decided_on, str(job.outcome))
+                account.checked(round_, job.outcome if isinstance(job.outcome, dict) else of_all)
+
+    def _faults(self, batch: Batch) -> dict[DatasetId, str]:
+        """In the background."""
+        faults = {}
+        for name, now in batch.decided_on.items():
+            try:
+                self._check_source(self._store, now, batch.shards(name))
+            except AccelError as error:
+                faults[name] = f"its files cannot be read: {error}"
+        return faults

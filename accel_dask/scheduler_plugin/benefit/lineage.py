@@ -1,0 +1,79 @@
+"""Which shards of an earlier epoch a new shard takes the place of. Pure.
+
+A shard's name changes with any of its files. But queries choose shards by their bounds, so a new
+shard will be read by the queries that read the old ones within its bounds.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left, bisect_right
+from collections.abc import Iterable, Sequence
+from itertools import accumulate
+from typing import Any, Final
+
+from accel_dask.model.datasets.bounds import bound_key
+from accel_dask.model.datasets.epoch import ShardSummary
+from accel_dask.model.datasets.snapshot import Column
+
+Bounds = tuple[str | None, str | None]
+
+_MOST_PREDECESSORS: Final = 64
+
+
+def bounds_of(shard: ShardSummary, column: Column | None) -> Bounds:
+    stats = next((one for one in shard.stats if column and one.name == column.name), None)
+    return (stats.lower, stats.upper) if stats else (None, None)
+
+
+def key_column(columns: Iterable[Column], shards: Sequence[ShardSummary]) -> Column | None:
+    """The column in which most shards begin where all before them have ended."""
+    bounds: dict[str, set[Bounds]] = {}
+    for shard in shards:
+        for stats in shard.stats:
+            bounds.setdefault(stats.name, set()).add((stats.lower, stats.upper))
+
+    def apart(column: Column) -> int:
+        spans = sorted(filter(None, (_span(column, one) for one in bounds[column.name])))
+        reached = accumulate((upper for _, upper in spans), max)
+        return sum(end <= lower for end, (lower, _) in zip(reached, spans[1:], strict=False))
+
+    return max((column for column in columns if column.name in bounds), key=apart, default=None)
+
+
+def predecessors(
+    column: Column | None, old: Sequence[Bounds], new: Sequence[Bounds]
+) -> list[Sequence[int]]:
+    """For each of `new`, indexes into `old`: those of the same bounds, else those that overlap it,
+    else the one before it, as yesterday for today. Without bounds, the one at its place."""
+    spans = [_span(column, bounds) for bounds in old]
+    ordered = sorted((*span, index) for index, span in enumerate(spans) if span)
+    lowers = [lower for lower, _, _ in ordered]
+    reached = list(accumulate((upper for _, upper, _ in ordered), max))
+    found: list[Sequence[int]] = []
+    for place, bounds in enumerate(new):
+        span = _span(column, bounds)
+        if span is None or not ordered:
+            found.append([place * len(old) // len(new)] if old else [])
+            continue
+        lower, upper = span
+        end = bisect_right(lowers, upper)
+        near = ordered[max(bisect_left(reached, lower), end - _MOST_PREDECESSORS) : end]
+        found.append(
+            [index for low, high, index in near if (low, high) == span]
+            # Neighbours often share the value at which one ends and the next begins.
+            or [index for low, high, index in near if _overlap((low, high), span)]
+            or [index for _, _, index in ordered[end - 1 : end]]
+        )
+    return found
+
+
+def _overlap(one: tuple[Any, Any], other: tuple[Any, Any]) -> bool:
+    lower, upper = max(one[0], other[0]), min(one[1], other[1])
+    return bool(lower < upper or (lower, upper) in {one, other})
+
+
+def _span(column: Column | None, bounds: Bounds) -> tuple[Any, Any] | None:
+    if column is None or bounds[0] is None or bounds[1] is None:
+        return None
+    lower, upper = bound_key(column.type, bounds[0]), bound_key(column.type, bounds[1])
+    return None if lower is None or upper is None else (lower, upper)

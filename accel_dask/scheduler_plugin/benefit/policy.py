@@ -1,0 +1,231 @@
+"""Which of a tenant's shards come into memory, and which leave for them. Pure.
+
+Pinned shards come first, then those within their dataset's guarantee, then all others by benefit.
+Free memory goes to whatever is read. To displace others, a shard must save clearly more than they
+do together, the difference must soon pay for its load, and the tenant's turnover must allow it.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass
+from enum import Enum, auto
+from typing import Final, NamedTuple
+
+from accel_dask.model.ids import ShardId, WorkerId
+from accel_dask.scheduler_plugin.benefit.worth import Worth
+
+MARGIN: Final = 1.25
+"""The hysteresis: a shard must save so many times what those save that it displaces."""
+PAYBACK_HOURS: Final = 2.0
+LEAST_READS_PER_HOUR: Final = 0.01
+"""Below this a shard counts as not read."""
+_MOST_TRIES: Final = 50
+"""Searches for victims that may come to nothing in one decision; each may look at all shards."""
+
+
+class Shard(NamedTuple):
+    """A shard as the policy sees it."""
+
+    dataset: str
+    shard_id: ShardId
+    worth: Worth
+    is_hot: bool
+    hosts: tuple[WorkerId, ...]
+    """Where it is or, if it is cold, where it may go; none: it cannot move now."""
+    replicas: int = 1
+    reserved_bytes: int = 0
+    """What a host must have free for its load to begin, if that is more than its size."""
+    is_pinned: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class Room:
+    """Bytes that a tenant may still take; negative: it holds more than it may."""
+
+    by_host: Mapping[WorkerId, int]
+    in_all: int
+
+
+class Cause(Enum):
+    PIN = auto()
+    GUARANTEE = auto()
+    BENEFIT = auto()
+    QUOTA = auto()
+    PUBLISH = auto()
+
+
+@dataclass(frozen=True, slots=True)
+class Move:
+    """Shards that leave memory, and the one that they leave for, with its hosts."""
+
+    cause: Cause
+    evicted: tuple[Shard, ...]
+    admitted: Shard | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class Turnover:
+    """A token bucket for evictions by benefit, so that no workload can keep hosts loading."""
+
+    spent_bytes: float = 0.0
+    at: float = 0.0
+    """Seconds of a steady clock."""
+
+
+def decide(
+    shards: Sequence[Shard],
+    room: Room,
+    guarantees: Mapping[str, int],
+    turnover: Turnover,
+    *,
+    per_hour: float,
+    now: float,
+) -> tuple[list[Move], Turnover]:
+    """The moves that are worth making, and the turnover after them. `per_hour`: the part of the
+    bytes in memory that may be displaced in an hour, and at once."""
+    memory = _Memory(shards, room, guarantees)
+    allowed = per_hour * _bytes_of(shard for shard in shards if shard.is_hot)
+    spent = max(0.0, turnover.spent_bytes - allowed * (now - turnover.at) / 3600)
+    moves = memory.shed()
+    # Among equals the last in sort order comes first, as at a publish.
+    cold = [shard for shard in reversed(shards) if not shard.is_hot and shard.hosts]
+    cold.sort(key=lambda shard: (not shard.is_pinned, -shard.worth.benefit))
+    others = []
+    for shard in cold:
+        is_due = shard.is_pinned or memory.is_guaranteed(shard)
+        cause = Cause.PIN if shard.is_pinned else Cause.GUARANTEE
+        if is_due and (victims := memory.victims(shard, cause)) is not None:
+            moves.append(memory.admit(shard, victims, cause))
+        elif shard.worth.reads_per_hour >= LEAST_READS_PER_HOUR:
+            others.append(shard)
+    for shard in others:
+        victims = memory.victims(shard, Cause.BENEFIT, most_bytes=allowed - spent)
+        if victims is not None:
+            spent += _bytes_of(victims)
+            moves.append(memory.admit(shard, victims, Cause.BENEFIT))
+    return moves, Turnover(spent, now)
+
+
+def make_room(
+    shards: Sequence[Shard], room: Room, guarantees: Mapping[str, int], coming: Iterable[Shard]
+) -> Move | None:
+    """The evictions after which all of `coming` fit, which may be none; None: they never do."""
+    memory = _Memory(shards, room, guarantees)
+    evicted: list[Shard] = []
+    for shard in coming:
+        victims = memory.victims(shard, Cause.PUBLISH)
+        if victims is None:
+            return None
+        evicted += memory.admit(shard, victims, Cause.PUBLISH).evicted
+    return Move(Cause.PUBLISH, tuple(evicted))
+
+
+def _bytes_of(shards: Iterable[Shard]) -> int:
+    return sum(shard.worth.size_bytes * shard.replicas for shard in shards)
+
+
+def _pays(shard: Shard, victims: Iterable[Shard]) -> bool:
+    saved = shard.worth.saved_ms_per_hour
+    lost = sum(victim.worth.saved_ms_per_hour for victim in victims)
+    return saved > MARGIN * lost and (saved - lost) * PAYBACK_HOURS > shard.worth.load_ms
+
+
+class _Memory:
+    """A tenant's memory as the moves so far leave it."""
+
+    def __init__(self, shards: Sequence[Shard], room: Room, guarantees: Mapping[str, int]) -> None:
+        self._free = dict(room.by_host)
+        self._free_in_all = room.in_all
+        self._guarantees = guarantees
+        self._tries: Counter[Cause] = Counter()
+        self._held: Counter[str] = Counter()
+        hot = [shard for shard in shards if shard.is_hot]
+        for shard in hot:
+            self._held[shard.dataset] += shard.worth.size_bytes
+        movable = (shard for shard in hot if shard.hosts and not shard.is_pinned)
+        self._evictable = sorted(movable, key=lambda shard: shard.worth.benefit)
+
+    def is_guaranteed(self, cold: Shard) -> bool:
+        held = self._held[cold.dataset] + cold.worth.size_bytes
+        return held <= self._guarantees.get(cold.dataset, 0)
+
+    def shed(self) -> list[Move]:
+        """Evict where the tenant holds more than it may, as after its quota was lowered."""
+        evicted = []
+        for shard in tuple(self._evictable):
+            is_above = self._free_in_all < 0 or any(self._free[host] < 0 for host in shard.hosts)
+            if is_above and self._is_spare(shard):
+                self._evict(shard)
+                evicted.append(shard)
+        return [Move(Cause.QUOTA, tuple(evicted))] if evicted else []
+
+    def victims(self, cold: Shard, cause: Cause, most_bytes: float = 0) -> list[Shard] | None:
+        """The shards of least benefit without which `cold` fits; None: it stays cold.
+        `most_bytes` bounds them where the cause is benefit."""
+        if self._fits(cold):
+            return []
+        by_benefit = cause is Cause.BENEFIT
+        if self._tries[cause] >= _MOST_TRIES or (by_benefit and not _pays(cold, ())):
+            return None
+        victims = self._search(cold, cause)
+        if victims and (
+            not by_benefit or (_pays(cold, victims) and _bytes_of(victims) <= most_bytes)
+        ):
+            return victims
+        self._tries[cause] += 1
+        return None
+
+    def admit(self, cold: Shard, victims: Sequence[Shard], cause: Cause) -> Move:
+        for victim in victims:
+            self._evict(victim)
+        emptiest = sorted(cold.hosts, key=lambda host: -self._free[host])
+        placed = cold._replace(hosts=tuple(sorted(emptiest[: cold.replicas])))
+        self._count(placed, 1)
+        return Move(cause, tuple(victims), placed)
+
+    def _search(self, cold: Shard, cause: Cause) -> list[Shard]:
+        taken: list[Shard] = []
+        for shard in self._evictable:
+            if cause is Cause.BENEFIT and shard.worth.benefit >= cold.worth.benefit:
+                break
+            is_own = shard.dataset == cold.dataset
+            if (cause is not Cause.GUARANTEE) if is_own else self._is_spare(shard):
+                self._count(shard, -1)
+                taken.append(shard)
+                if self._fits(cold):
+                    break
+        # Those on other hosts, and small ones before a large one, may stay after all.
+        has_room, needed = self._fits(cold), []
+        for shard in reversed(taken):
+            self._count(shard, 1)
+            if has_room and not self._fits(cold):
+                self._count(shard, -1)
+                needed.append(shard)
+        for shard in needed:
+            self._count(shard, 1)
+        return needed
+
+    def _is_spare(self, hot: Shard) -> bool:
+        """Whether its dataset has its guarantee without it."""
+        left = self._held[hot.dataset] - hot.worth.size_bytes
+        return left >= self._guarantees.get(hot.dataset, 0)
+
+    def _fits(self, cold: Shard) -> bool:
+        size = max(cold.worth.size_bytes, cold.reserved_bytes)
+        return (
+            size * cold.replicas <= self._free_in_all
+            and sum(self._free[host] >= size for host in cold.hosts) >= cold.replicas
+        )
+
+    def _evict(self, hot: Shard) -> None:
+        self._evictable.remove(hot)
+        self._count(hot, -1)
+
+    def _count(self, shard: Shard, times: int) -> None:
+        size = times * shard.worth.size_bytes
+        self._held[shard.dataset] += size
+        for host in shard.hosts:
+            self._free[host] -= size
+            self._free_in_all -= size

@@ -1,0 +1,37 @@
+"""Whether a shard's files are still at its source. If not, memory has the only copy of its rows."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from functools import cache, partial
+
+from accel_dask.codec import decode
+from accel_dask.connectors.objects_of import objects_of
+from accel_dask.errors import SnapshotGone
+from accel_dask.model.datasets.load_plan import LoadPlan
+from accel_dask.model.ids import ShardId
+from accel_dask.scheduler_plugin.benefit.ledgers import Served
+from accel_dask.storage.options import is_remote
+from accel_dask.store.base import StateStore
+from accel_dask.store.blobs import get_blob
+
+
+def check_source(store: StateStore, now: Served, shards: Collection[ShardId]) -> None:
+    """Look at each file of `shards`; this may take long.
+
+    Raises:
+        AccelError: one is gone or is another one by now, or the source does not answer.
+    """
+    # With it comes the engine, which a master that moves nothing does not need.
+    from accel_dask.executor.sources.source_files import check_files
+
+    plan = decode(get_blob(store, now.epoch.plan_digest), LoadPlan)
+    files = [file for task in plan.tasks if task.shard_id in shards for file in task.files]
+    check_files(files)
+    objects = cache(partial(objects_of, now.dataset))
+    versions = {path: "" for file in files for path in file.paths}
+    versions |= {file.path: file.version for file in files}
+    for path in filter(is_remote, versions):
+        found = objects().head(path)
+        if found is None or versions[path] not in {"", found.version}:
+            raise SnapshotGone(f"{path} is gone or was replaced; publish the newest snapshot")

@@ -1,0 +1,143 @@
+"""A tenant's shards and memory in the policy's terms: what can move, and where to. Pure."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import replace
+from typing import Final
+
+from accel_dask.errors import QuotaExceeded
+from accel_dask.model.cluster import ClusterView
+from accel_dask.model.datasets.dataset import Dataset, Spread
+from accel_dask.model.datasets.epoch import Epoch, EpochState, ShardSummary
+from accel_dask.model.heat import DatasetLedger
+from accel_dask.model.ids import ShardId, TenantId, WorkerId
+from accel_dask.model.serving.placement import Placement
+from accel_dask.scheduler_plugin.benefit.ledgers import Served, served
+from accel_dask.scheduler_plugin.benefit.policy import Room, Shard
+from accel_dask.scheduler_plugin.benefit.worth import Worth, worths
+from accel_dask.scheduler_plugin.placement.budget import Ledger
+from accel_dask.scheduler_plugin.placement.hosts import place
+from accel_dask.scheduler_plugin.round import cold_plans_of, is_up
+
+PAUSE_SECONDS: Final = 600.0
+"""A dataset whose source has failed a move is left as it is for so long."""
+_PROBE: Final = ShardSummary(shard_id=ShardId("probe"), rows=0, source_bytes=0)
+_FILE_OVERHEAD_BYTES: Final = 512 * 1024
+_SAFETY: Final = 1.25
+
+
+def held_up(view: ClusterView, now: Served, now_ns: int) -> str:
+    """Why no shard of the dataset may move at the moment; empty: they may."""
+    dataset, epoch, placement = now
+    if view.open_epoch(dataset.dataset_id) is not None:
+        return "a new epoch is on its way"
+    failed = placement.failed_admission
+    if failed and not failed.is_too_large and abs(now_ns - failed.at_ns) < PAUSE_SECONDS * 1e9:
+        return f"shard {failed.shard_id} could not be loaded: {failed.reason}"
+    if not any(
+        is_up(view, plan)
+        and any((a.dataset, a.epoch) == (epoch.dataset, epoch.number) for a in plan.attachments)
+        for plan in cold_plans_of(view, dataset.tenant)
+    ):
+        return "no cold executor reads it (cold_memory_bytes)"
+    return ""
+
+
+def is_changing(view: ClusterView, tenant: TenantId) -> bool:
+    """Whether loads and switches are under way, so that the tenant's room will soon be another."""
+    passing = {EpochState.LOADING, EpochState.VALIDATING, EpochState.RETIRING}
+    return any(epoch.state in passing for epoch in view.records(Epoch, tenant)) or any(
+        placement.warming for placement in view.records(Placement, tenant)
+    )
+
+
+def room_of(view: ClusterView, tenant: TenantId) -> Room:
+    budget = Ledger(view, tenant)
+    return Room({host: budget.room(host) for host in budget.hosts}, budget.room_in_all)
+
+
+def shards_of(view: ClusterView, tenant: TenantId, ledgers: Iterable[DatasetLedger]) -> list[Shard]:
+    """The shards of `ledgers`, which are in step with `view`."""
+    # To evict a shard that another epoch holds too would free nothing.
+    holders = Counter(
+        shard_id
+        for placement in view.records(Placement, tenant)
+        for shard_id, workers in placement.hosts
+        if workers
+    )
+    shards = []
+    for ledger in ledgers:
+        now = served(view, ledger.dataset_id)
+        assert now is not None
+        placed, warming = dict(now.placement.hosts), frozenset(now.placement.warming)
+        eligible = eligible_hosts(view, now) if now.placement.cold_shards else ()
+        for entry, worth in zip(ledger.entries, worths(ledger), strict=True):
+            name = entry.shard_id
+            live = tuple(host for host in placed[name] if host in view.workers)
+            stays = ledger.held_up or holders[name] > 1 or name in warming
+            shards.append(
+                Shard(
+                    dataset=now.dataset.name,
+                    shard_id=name,
+                    worth=worth,
+                    is_hot=entry.is_hot,
+                    hosts=() if stays else live if entry.is_hot else eligible,
+                    replicas=ledger.replicas,
+                    reserved_bytes=entry.source_bytes,
+                    is_pinned=entry.is_pinned,
+                )
+            )
+    return shards
+
+
+def eligible_hosts(view: ClusterView, now: Served) -> tuple[WorkerId, ...]:
+    """Where a shard of the served epoch may come into memory."""
+    if now.dataset.spread is Spread.TOGETHER:
+        named = {host for _, hosts in now.placement.hosts for host in hosts}
+        if named:
+            return tuple(sorted(named & view.workers.keys()))
+    return _new_hosts(view, replace(now.dataset, replicas=now.epoch.replicas))
+
+
+def _new_hosts(view: ClusterView, dataset: Dataset) -> tuple[WorkerId, ...]:
+    if dataset.spread is not Spread.TOGETHER:
+        return tuple(sorted(view.workers))
+    try:
+        return place(view, dataset, [_PROBE])[0][1]
+    except QuotaExceeded:
+        return ()
+
+
+def coming_shards(
+    view: ClusterView, dataset: Dataset, shards: Sequence[ShardSummary]
+) -> Iterator[list[Shard]]:
+    """What a publish must add to memory for `shards`: first with a margin, since a shard file's
+    size is only known once it is built, then the least with which the publish begins."""
+    held = {
+        shard_id
+        for placement in view.records(Placement, dataset.tenant)
+        for shard_id, workers in placement.hosts
+        if workers
+    }
+    new = sorted((s for s in shards if s.shard_id not in held), key=lambda s: -s.source_bytes)
+    if not new:
+        return
+    hosts, replicas = _new_hosts(view, dataset), min(dataset.wanted_replicas, len(view.workers))
+    growth = max(1.0, _growth(view, view.serving_epoch(dataset.dataset_id)))
+    for factor, overhead in ((growth * _SAFETY, _FILE_OVERHEAD_BYTES), (growth, 0), (1.0, 0)):
+        sizes = (round(shard.source_bytes * factor) + overhead for shard in new)
+        yield [
+            Shard(dataset.name, shard.shard_id, Worth(0, 0, size, 0, 0), False, hosts, replicas)
+            for shard, size in zip(new, sizes, strict=True)
+        ]
+
+
+def _growth(view: ClusterView, epoch: Epoch | None) -> float:
+    built = [
+        (replica.file_bytes, shard.source_bytes)
+        for shard in (epoch.shards if epoch else ())
+        for replica in view.ready_replicas(shard.shard_id)
+    ]
+    return sum(size for size, _ in built) / max(1, sum(source for _, source in built))

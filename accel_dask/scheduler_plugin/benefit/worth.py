@@ -1,0 +1,90 @@
+"""What a shard in memory is worth: saved time per read x reads per hour / bytes. Pure."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import Final, NamedTuple
+
+from accel_dask.model.heat import DatasetLedger, HeatReport, Scanned
+from accel_dask.model.ids import ShardId
+from accel_dask.model.tenant import MIB
+from accel_dask.scheduler_plugin.benefit.heat import decayed, heated, reads_per_hour
+
+_GUESSED_COLD_FACTOR: Final = 3.0
+"""A dataset that was never read cold is taken to be so many times slower that way."""
+_GUESSED_COLD_MS_PER_BYTE: Final = 2.0 / MIB
+_GUESSED_LOAD_MS_PER_BYTE: Final = 30.0 / MIB
+_LEAST_SAVED: Final = 0.25
+"""Part of a cold read that memory is taken to save even where other, heavier queries ran on it."""
+_KEPT_OF_OLDER: Final = 0.9
+"""Weight of earlier timings when new ones come."""
+
+
+class Worth(NamedTuple):
+    """The figures of one shard."""
+
+    reads_per_hour: float
+    saved_ms_per_hour: float
+    size_bytes: int
+    """Bytes of one replica: measured, or else estimated from the dataset's other shards."""
+    load_ms: float
+    """Time to load all replicas."""
+    benefit: float
+    """Saved seconds per hour and GiB of memory, with all replicas."""
+
+
+def with_reports(
+    ledger: DatasetLedger, reports: Sequence[HeatReport], now_ns: int
+) -> DatasetLedger:
+    """`ledger` decayed to `now_ns`, and with the reads and timings of `reports`."""
+    seconds = max(0.0, (now_ns - ledger.at_ns) / 1e9)
+    reads: Counter[ShardId] = Counter()
+    for report in reports:
+        reads.update(report.reads)
+    heat = decayed(ledger.heat, seconds)
+    for index, entry in enumerate(ledger.entries):
+        count = reads.get(entry.shard_id, 0) + sum(map(reads.__getitem__, entry.formerly))
+        if count:
+            heat[index] = heated(heat[index], count)
+    return replace(
+        ledger,
+        at_ns=now_ns,
+        observed_seconds=ledger.observed_seconds + seconds,
+        heat=tuple(heat),
+        hot=_blended(ledger.hot, sum((report.hot for report in reports), Scanned())),
+        cold=_blended(ledger.cold, sum((report.cold for report in reports), Scanned())),
+    )
+
+
+def _blended(older: Scanned, newer: Scanned) -> Scanned:
+    """Timings fade by newer ones, not by time: what is in memory is not read cold any more."""
+    if not newer.source_bytes:
+        return older
+    return Scanned(older.ms * _KEPT_OF_OLDER, older.source_bytes * _KEPT_OF_OLDER) + newer
+
+
+def growth_of(ledger: DatasetLedger) -> float:
+    """Bytes of the dataset's shard files for a byte of its source."""
+    built = [entry for entry in ledger.entries if entry.file_bytes and entry.source_bytes]
+    if not built:
+        return ledger.growth
+    return sum(entry.file_bytes for entry in built) / sum(entry.source_bytes for entry in built)
+
+
+def worths(ledger: DatasetLedger) -> list[Worth]:
+    """The figures of each of the ledger's entries."""
+    hot = ledger.hot.ms_per_byte
+    cold = ledger.cold.ms_per_byte or max(_GUESSED_COLD_FACTOR * hot, _GUESSED_COLD_MS_PER_BYTE)
+    saved = max(cold - hot, _LEAST_SAVED * cold)
+    load = (ledger.loaded.ms_per_byte or _GUESSED_LOAD_MS_PER_BYTE) * ledger.replicas
+    growth = growth_of(ledger)
+    rates = reads_per_hour(ledger.heat, ledger.observed_seconds)
+    figures = []
+    for entry, rate in zip(ledger.entries, rates, strict=True):
+        size = entry.file_bytes or max(1, round(entry.source_bytes * growth))
+        saved_ms = rate * saved * entry.source_bytes
+        benefit = saved_ms / 1000 / (size * ledger.replicas / 1024 / MIB)
+        figures.append(Worth(rate, saved_ms, size, load * entry.source_bytes, benefit))
+    return figures
