@@ -14,7 +14,7 @@ from weakref import ref
 import pyarrow as pa
 
 from accel_dask.client import display
-from accel_dask.client.answers.provenance import Provenance, from_receipt
+from accel_dask.client.answers.provenance import Provenance, from_receipt, published_epoch
 from accel_dask.client.answers.running import Watched
 from accel_dask.client.answers.snapshots import AnswerCache, Pins, Snapshots
 from accel_dask.client.frames.frame import DataFrame
@@ -23,7 +23,7 @@ from accel_dask.client.lowering.nodes import Field, Scan, Text
 from accel_dask.client.lowering.rows import Compiled
 from accel_dask.client.lowering.view import Item, View, unknown_column
 from accel_dask.client.options import Fallback, Options
-from accel_dask.client.transport import FlightTransport
+from accel_dask.client.transport import FlightTransport, pin_headers
 from accel_dask.client.user_lines import warn
 from accel_dask.errors import (
     AccelError,
@@ -171,7 +171,8 @@ class Session:
             QueryError: the gateway would not take it.
         """
         text = text.strip().rstrip(";")
-        return self._frame(Text(text, _fields(self._transport.describe(text))))
+        schema = self._transport.describe(text, self._snapshots.current())
+        return self._frame(Text(text, _fields(schema)))
 
     def refresh(self) -> None:
         """Forget what is known of datasets' columns."""
@@ -179,7 +180,7 @@ class Session:
         self._seen.clear()
 
     def _scan(self, name: str) -> Scan:
-        schema = self._transport.tables(name).get(name)
+        schema = self._transport.tables(name, self._snapshots.current()).get(name)
         if schema is None:
             raise self._absent(name)
         metadata = schema.metadata or {}
@@ -265,7 +266,7 @@ class Session:
         return {**(pins or {}), **dict(compiled.pins)} if compiled.pins else pins
 
     def _watched(self, compiled: Compiled, pins: Pins | None) -> Watched:
-        name, headers = uuid.uuid4().hex, _query_headers(pins)
+        name, headers = uuid.uuid4().hex, pin_headers(pins)
         if self.options.fallback == Fallback.FORBID:
             headers["x-accel-fallback"] = "forbid"
         timeout_ms = self.options.timeout_ms
@@ -329,7 +330,7 @@ class Session:
                 continue
             seen = self._seen.get((is_table, name))
             if seen is None or seen[0] != at:
-                seen = self._seen[is_table, name] = at, self._fields_now(source)
+                seen = self._seen[is_table, name] = at, self._fields_now(source, compiled)
             _check_fields(source, seen[1])
 
     @contextmanager
@@ -349,7 +350,7 @@ class Session:
         except InvalidQuery as error:
             for source in compiled.sources:
                 try:
-                    fields = self._fields_now(source)
+                    fields = self._fields_now(source, compiled)
                 except AccelError:  # what was refused says more
                     continue
                 try:
@@ -358,10 +359,12 @@ class Session:
                     raise changed from error
             raise
 
-    def _fields_now(self, source: Scan | Text) -> tuple[Field, ...]:
+    def _fields_now(self, source: Scan | Text, compiled: Compiled) -> tuple[Field, ...]:
+        """As `compiled` finds them: an epoch that it is pinned to may be a retained one."""
+        pins = self._pins_of(compiled)
         if isinstance(source, Text):
-            return _fields(self._transport.describe(source.sql))
-        schema = self._transport.tables(source.table).get(source.table)
+            return _fields(self._transport.describe(source.sql, pins))
+        schema = self._transport.tables(source.table, pins).get(source.table)
         return () if schema is None else _fields(schema)
 
     # Snapshots
@@ -371,7 +374,7 @@ class Session:
         """Every query inside reads the epochs that serve now, or fails. Queries of other threads
         do so too, unless they are in a snapshot of their own."""
         datasets = self._transport.action("accel.datasets", {})
-        pins = {dataset["dataset"]: dataset["epoch"] for dataset in datasets}
+        pins = {dataset["dataset"]: published_epoch(dataset) for dataset in datasets}
         try:
             with self._snapshots.opened(pins):
                 yield dict(pins)
@@ -399,12 +402,6 @@ class Session:
 
     def __exit__(self, *_: object) -> None:
         self.close()
-
-
-def _query_headers(pins: Pins | None) -> dict[str, str]:
-    if not pins:
-        return {}
-    return {"x-accel-epochs": ",".join(f"{name}@{n}" for name, n in sorted(pins.items()))}
 
 
 def _fields(schema: pa.Schema) -> tuple[Field, ...]:

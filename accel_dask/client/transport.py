@@ -14,6 +14,7 @@ from typing import Any, Final
 import pyarrow as pa
 from pyarrow import flight
 
+from accel_dask.client.answers.snapshots import Pins
 from accel_dask.errors import ConfigError, ExecutorUnavailable, Unauthenticated
 from accel_dask.wire.flight_client import not_connected
 from accel_dask.wire.flight_errors import FLIGHT_FAILURES, from_flight, is_unanswered
@@ -110,12 +111,10 @@ class FlightTransport:
         """End the query of that name at the server, also before its first batch is there."""
         self.action("accel.cancel", {"request": name})
 
-    def describe(self, sql: str) -> pa.Schema:
+    def describe(self, sql: str, pins: Pins | None = None) -> pa.Schema:
         """The schema of the answer to `sql`."""
         descriptor = flight.FlightDescriptor.for_command(_command("CommandStatementQuery", sql))
-        return self._retried(
-            lambda: self._client.get_schema(descriptor, self._options({}, _CONNECT_SECONDS)).schema
-        )
+        return self._retried(lambda: self._client.get_schema(descriptor, self._pinned(pins)).schema)
 
     def names(self) -> list[str]:
         """The names of all datasets that have an epoch, in order."""
@@ -125,7 +124,7 @@ class FlightTransport:
         )
         return sorted(table["table_name"].to_pylist())
 
-    def tables(self, pattern: str = "") -> dict[str, pa.Schema]:
+    def tables(self, pattern: str = "", pins: Pins | None = None) -> dict[str, pa.Schema]:
         """The schemas of all datasets that have an epoch; with a `pattern`, as that of LIKE, of
         those whose names fit."""
         message = b"\x28\x01"  # include_schema
@@ -133,9 +132,7 @@ class FlightTransport:
             text = pattern.encode()
             message = b"\x1a" + _varint(len(text)) + text + message
         ticket = flight.Ticket(_wrapped("CommandGetTables", message))
-        table = self._retried(
-            lambda: self._client.do_get(ticket, self._options({}, _CONNECT_SECONDS)).read_all()
-        )
+        table = self._retried(lambda: self._client.do_get(ticket, self._pinned(pins)).read_all())
         return {
             name: pa.ipc.read_schema(pa.py_buffer(schema))
             for name, schema in zip(
@@ -143,12 +140,10 @@ class FlightTransport:
             )
         }
 
-    def action(self, name: str, body: Mapping[str, Any]) -> Any:
+    def action(self, name: str, body: Mapping[str, Any], pins: Pins | None = None) -> Any:
         """The JSON answer of an action."""
         sent = flight.Action(name, json.dumps(dict(body)).encode())
-        results = self._retried(
-            lambda: list(self._client.do_action(sent, self._options({}, _CONNECT_SECONDS)))
-        )
+        results = self._retried(lambda: list(self._client.do_action(sent, self._pinned(pins))))
         return json.loads(results[0].body.to_pybytes()) if results else None
 
     def close(self) -> None:
@@ -161,6 +156,9 @@ class FlightTransport:
             self._client.authenticate_basic_token(user, token, options)
         except FLIGHT_FAILURES as error:
             raise from_flight(error) from error
+
+    def _pinned(self, pins: Pins | None) -> flight.FlightCallOptions:
+        return self._options(pin_headers(pins), _CONNECT_SECONDS)
 
     def _options(self, headers: Mapping[str, str], seconds: float) -> flight.FlightCallOptions:
         bearer = self._headers.bearer
@@ -192,6 +190,13 @@ class FlightTransport:
         with self._renewing:
             if self._headers.bearer == rejected:
                 self._authenticate()
+
+
+def pin_headers(pins: Pins | None) -> dict[str, str]:
+    """The headers of a call that keeps to these epochs."""
+    if not pins:
+        return {}
+    return {"x-accel-epochs": ",".join(f"{name}@{n}" for name, n in sorted(pins.items()))}
 
 
 def _check_address(url: str) -> None:

@@ -155,6 +155,7 @@ def _used(draft: QueryDraft, context: PlanContext) -> tuple[UsedDataset, ...]:
         UsedDataset(
             dataset_id=dataset,
             epoch=routes[dataset].epoch,
+            same_rows_as=routes[dataset].same_rows_as,
             snapshot_id=routes[dataset].snapshot_id,
             shards=len(read[dataset]),
             total_shards=len(routes[dataset].shards),

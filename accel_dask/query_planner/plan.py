@@ -98,6 +98,8 @@ class UsedDataset:
     """How many of the shards read are read from the source's files."""
     reads: ShardReads | None = None
     """For its heat; None: the dataset is never read cold, so its heat decides nothing."""
+    same_rows_as: EpochNumber | None = None
+    """As in `Epoch`."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

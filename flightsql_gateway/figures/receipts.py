@@ -30,6 +30,8 @@ class DatasetReceipt:
     """The rollup that was read in place of the rows; empty: none."""
     cold_shards: int = 0
     """How many of `shards` were read from the source's files."""
+    same_rows_as: int | None = None
+    """The published epoch, where `epoch` has only merged its shards."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

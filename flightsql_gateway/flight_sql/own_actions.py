@@ -43,7 +43,7 @@ def datasets(body: bytes, request: Request) -> bytes:
     """The datasets of the caller's tenant and the epochs they serve; the body is not read."""
     del body
     listed = [
-        {"dataset": route.dataset_id.name, "epoch": route.epoch}
+        {"dataset": route.dataset_id.name, "epoch": route.epoch, "same_rows_as": route.same_rows_as}
         for route in request.table.datasets_of(request.identity.tenant)
     ]
     return json.dumps(listed).encode()

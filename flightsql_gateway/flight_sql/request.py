@@ -11,6 +11,7 @@ from flightsql_gateway.figures.receipts import Receipts
 from flightsql_gateway.flight_sql.bindings import Bindings
 from flightsql_gateway.flight_sql.open_sessions import OpenSessions
 from flightsql_gateway.requests.options import Options
+from flightsql_gateway.routing.pins import seen_by
 from flightsql_gateway.service.service import QueryService
 from flightsql_gateway.sessions.commands import command_of
 from flightsql_gateway.sessions.session import Session
@@ -38,6 +39,11 @@ class Request:
     @property
     def session(self) -> Session:
         return self.sessions.find(self.identity, self.session_id)
+
+    @property
+    def pinned_table(self) -> RoutingTable:
+        """`table` at the epochs that the call's header names, as far as they are retained."""
+        return seen_by(self.table, self.identity.tenant, self.options.pins, None)[0]
 
     def is_command(self, sql: str) -> bool:
         """Whether `sql` speaks of the session, and has no rows. Raises as `command_of`."""

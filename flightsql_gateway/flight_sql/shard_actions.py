@@ -15,9 +15,11 @@ from flightsql_gateway.requests.query import Query
 
 
 def shards(body: bytes, request: Request) -> bytes:
-    """The shards that `{"sql": "..."}`, over one dataset, reads of the epoch that serves now,
-    in the epoch's order, with what is known of their values."""
-    scans = request.service.planner.shards(_text(body, "sql"), request.identity)
+    """The shards that `{"sql": "..."}`, over one dataset, reads of the epoch that serves now or
+    is pinned, in the epoch's order, with what is known of their values."""
+    scans = request.service.planner.shards(
+        _text(body, "sql"), request.identity, request.pinned_table
+    )
     routes = {scan.route.dataset_id: scan.route for scan in scans}
     if len(routes) != 1:
         raise InvalidQuery("only a query over one dataset can be read shard by shard")
@@ -27,6 +29,7 @@ def shards(body: bytes, request: Request) -> bytes:
         "tenant": route.dataset_id.tenant,
         "dataset": route.dataset_id.name,
         "epoch": route.epoch,
+        "same_rows_as": route.same_rows_as,
         "total_shards": len(route.shards),
         "shards": [_describe(route.shards[index]) for index in kept],
     }

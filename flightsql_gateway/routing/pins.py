@@ -118,3 +118,11 @@ def check_wanted(plan: QueryPlan, wanted: Wanted) -> None:
     for used in plan.datasets:
         if isinstance(why := wanted.get(used.dataset_id), str):
             raise EpochRetired(why)
+
+
+def check_named(pins: Pins, wanted: Wanted) -> None:
+    """Raise `EpochRetired` if an epoch of `pins` is gone: a catalog tells of all datasets."""
+    names = {folded(name) for name, _ in pins}
+    for dataset, why in wanted.items():
+        if isinstance(why, str) and folded(dataset.name) in names:
+            raise EpochRetired(why)

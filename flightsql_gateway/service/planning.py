@@ -98,13 +98,13 @@ class Planner:
         context = self._context(query.identity, query.options.limits)
         return self._cache(query.sql).form_key(query.sql, context)
 
-    def shards(self, sql: str, identity: Identity) -> tuple[Scan, ...]:
+    def shards(self, sql: str, identity: Identity, table: RoutingTable) -> tuple[Scan, ...]:
         """What of each dataset `sql` reads.
 
         Raises:
             AccelError: it cannot be planned.
         """
-        context = self._context(identity)
+        context = self._context(identity, table=table)
         with self._turn_to_parse(sql, context):
             return shards_to_read(sql, context)
 

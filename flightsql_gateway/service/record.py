@@ -247,6 +247,7 @@ def _datasets(plan: QueryPlan | None, executor: ExecutorRoute | None) -> tuple[D
         DatasetReceipt(
             dataset=used.dataset_id.name,
             epoch=used.epoch,
+            same_rows_as=used.same_rows_as,
             snapshot=used.snapshot_id.snapshot if used.snapshot_id else "",
             shards=used.shards,
             total_shards=used.total_shards,

@@ -24,7 +24,7 @@ from flightsql_gateway.figures.observations import Observations
 from flightsql_gateway.requests.calls import Call, CallWatch, NamedCalls
 from flightsql_gateway.requests.query import CatalogFlavor, Query
 from flightsql_gateway.routing.cache import RoutingCache
-from flightsql_gateway.routing.pins import seen_by
+from flightsql_gateway.routing.pins import check_named, seen_by
 from flightsql_gateway.routing.transactions import Transactions
 from flightsql_gateway.service.admit import open_call, open_engine_call, plan_before_waiting
 from flightsql_gateway.service.answer import Answer
@@ -104,9 +104,10 @@ class QueryService:
         """The answer of the tenant's catalog process, once there is a slot for the query."""
         tenant = query.identity.tenant
         try:
-            table, _ = seen_by(
+            table, wanted = seen_by(
                 self._routing.current(), tenant, query.options.pins, query.transaction
             )
+            check_named(query.options.pins, wanted)
             slot = self.admission.admit(tenant, quota, call)
             try:
                 rows, parameter_count = self._catalogs.ask(query, flavor, table, call)

@@ -35,7 +35,7 @@ TWO_SHARDS = {
 class Sharded(LocalTransport):
     """Each of whose shards has all rows."""
 
-    def action(self, name: str, body: Mapping[str, Any]) -> Any:
+    def action(self, name: str, body: Mapping[str, Any], _pins: object = None) -> Any:
         return TWO_SHARDS if name == "accel.shards" else super().action(name, body)
 
 

@@ -24,7 +24,7 @@ from waiting import wait_until
 from accel_dask import admin
 from accel_dask.cli.main import app
 from accel_dask.client import connect
-from accel_dask.errors import ConfigError, LoadError
+from accel_dask.errors import ConfigError, LoadError, SchemaUnsupported
 from accel_dask.local.cluster import LocalAccelCluster, LocalOptions
 from accel_dask.model.datasets.dataset import Dataset, SourceSpec
 from accel_dask.model.ids import DatasetId, TenantId
@@ -53,7 +53,7 @@ class Shop:
         self.cluster, self.lake, self.tenant = cluster, lake, TenantId(tenant)
         self.token = cluster.create_tenant(tenant, Quota(executor_memory_bytes=256 * MIB))
 
-    def write(self, batch: int, *names: str) -> None:
+    def write(self, batch: float, *names: str) -> None:
         for name in names or ("orders", "items"):
             pq.write_table(
                 pa.table({"id": range(ROWS), "batch": [batch] * ROWS}), self.lake / "new"
@@ -75,9 +75,11 @@ class Shop:
     def publish(self) -> None:
         self.cluster.publish(self.tenant, "orders")
 
-    def command(self, *words: str) -> None:
+    def command(self, *words: str) -> str:
         config = ("--config", str(self.cluster.directory / "accel.toml"))
-        assert not CliRunner().invoke(app, [*words, *config], catch_exceptions=False).exit_code
+        result = CliRunner().invoke(app, [*words, *config], catch_exceptions=False)
+        assert not result.exit_code
+        return result.output
 
     def connect(self, protocol: str = "flight") -> Any:
         if protocol == "flight":
@@ -127,12 +129,35 @@ def test_a_set_is_read_as_it_was_and_rolled_back_without_its_source(
                 ask(reader, f"{JOIN} AS OF oders@1")
     with shop.connect() as reader:
         shop.command("rollback", "retaining.items")
-        shop.publish()
+        assert "retaining.items is held" in shop.command("publish", "retaining.*")
+        with pytest.raises(SchemaUnsupported, match="watermark names 'bach'"):
+            shop.command("dataset", "set", "retaining.items", "watermark=bach")
         assert ask(reader, JOIN) == (1, 1, ROWS)
         with pytest.raises(ConfigError, match="go back together"):
             shop.command("rollback", "retaining.items")
         shop.command("dataset", "release", "retaining.orders")
         wait_until(lambda: ask(reader, JOIN) == (2, 2, ROWS), 60)
+
+
+def test_a_snapshot_has_the_columns_of_its_retained_epoch(
+    cluster: LocalAccelCluster, tmp_path: Path
+) -> None:
+    shop = Shop(cluster, tmp_path, "retyping")
+    shop.declare("orders", "retain_epochs=1")
+    shop.write(1.5, "orders")
+    shop.publish()
+    with (
+        connect(cluster.gateway_urls[0], user=shop.tenant, token=shop.token) as notebook,
+        notebook.snapshot(),
+    ):
+        before = notebook.table("orders")
+        shop.write(2, "orders")
+        shop.publish()
+        for orders in (notebook.table("orders"), notebook.sql("FROM orders"), before):
+            assert orders[orders.id < 3].batch.sum() == 4.5
+        assert before.to_dask_dataframe().batch.max().compute(scheduler="sync") == 1.5
+    with shop.connect() as reader, pytest.raises(ERRORS, match="pinned to 9"):
+        ask(reader, "DESCRIBE orders AS OF orders@9")
 
 
 @pytest.mark.parametrize(

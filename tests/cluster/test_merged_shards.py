@@ -10,6 +10,7 @@ from footprint import shard_files
 from rolling_table import RollingTable
 from waiting import wait_until
 
+from accel_dask.client import connect, cut
 from accel_dask.local.cluster import LocalAccelCluster
 from accel_dask.model.datasets.epoch import Epoch
 
@@ -24,16 +25,24 @@ def test_a_dataset_at_rest_becomes_one_shard_again_and_again(
     with LocalAccelCluster() as cluster:
         token = cluster.create_tenant("acme")
         cluster.create_dataset(table.dataset("acme"))
-        with asks_flight(cluster, "acme", token) as ask:
+        with (
+            asks_flight(cluster, "acme", token) as ask,
+            connect(cluster.gateway_urls[0], user="acme", token=token) as notebook,
+        ):
             for day in (3, 5):
                 table.write(day)
                 published = cluster.publish("acme", "facts").epoch
                 cluster.wait_routed()
                 assert len(published.shards) > 1
                 assert table.asked(ask) == table.answer()
-                view = cluster.mirror.wait_for(
-                    lambda view: [len(epoch.shards) for epoch in view.records(Epoch)] == [1], 60
-                )
+                with notebook.snapshot() as pins:
+                    view = cluster.mirror.wait_for(
+                        lambda view: [len(epoch.shards) for epoch in view.records(Epoch)] == [1], 60
+                    )
+                    facts = notebook.table("facts")
+                    assert pins == {"facts": published.number}
+                    assert cut(facts.day, 2, labels=False).max() == 1
+                    assert facts.to_dask_dataframe().day.max().compute(scheduler="sync") == 7
                 assert [epoch.same_rows_as for epoch in view.records(Epoch)] == [published.number]
                 assert table.asked(ask) == table.answer()
                 assert not cluster.publish("acme", "facts").is_new

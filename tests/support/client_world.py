@@ -89,7 +89,7 @@ class LocalTransport:
         except duckdb.Error as error:
             raise InvalidQuery(f"{error}\n{sql}") from error
 
-    def describe(self, sql: str) -> pa.Schema:
+    def describe(self, sql: str, _pins: object = None) -> pa.Schema:
         try:
             return self.database.cursor().sql(sql).limit(0).to_arrow_table().schema
         except duckdb.Error as error:
@@ -98,7 +98,7 @@ class LocalTransport:
     def names(self) -> list[str]:
         return sorted(self.schemas)
 
-    def tables(self, _pattern: str = "") -> dict[str, pa.Schema]:
+    def tables(self, _pattern: str = "", _pins: object = None) -> dict[str, pa.Schema]:
         return dict(self.schemas)
 
     def action(self, name: str, body: Mapping[str, Any]) -> Any:

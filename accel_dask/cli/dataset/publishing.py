@@ -65,20 +65,25 @@ def publish(
         if snapshot is not None:
             publish_held(store, dataset_id, snapshot, check=check, wait=wait, timeout=timeout)
             return
-        declared = read_view(store).dataset(dataset_id)
-        if declared is not None and declared.hold is not None:
-            console.print(
-                f"{dataset_id} is held at snapshot {declared.hold.snapshot}: nothing newer is "
-                f"published until: accel-dask dataset release {dataset_id}"
-            )
+        _tell_of_hold(read_view(store).dataset(dataset_id))
         publish_now(store, dataset_id, wait=wait, timeout=timeout)
 
 
+def _tell_of_hold(dataset: Dataset | None) -> None:
+    if dataset is not None and dataset.hold is not None:
+        console.print(
+            f"{dataset.dataset_id} is held at snapshot {dataset.hold.snapshot}: nothing newer is "
+            f"published until: accel-dask dataset release {dataset.dataset_id}"
+        )
+
+
 def _publish_matching(store: StateStore, pattern: str, *, wait: bool, timeout: float) -> None:
-    declared = (dataset.dataset_id for dataset in read_view(store).records(Dataset))
+    declared = {dataset.dataset_id: dataset for dataset in read_view(store).records(Dataset)}
     matching = [key for key in declared if fnmatchcase(str(key), pattern)]
     if not matching:
         raise ConfigError(f"no dataset is like {pattern}; `accel-dask dataset list` has them all")
+    for key in matching:
+        _tell_of_hold(declared[key])
     requests = [notify(store, key, "operator") for key in matching]
     console.print(f"publish of {counted(len(requests), 'dataset')} requested")
     if not wait:

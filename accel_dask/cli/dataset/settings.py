@@ -75,7 +75,7 @@ def absolute(path: str) -> str:
 
 def is_of_source(name: str) -> bool:
     """Whether a setting can only be judged by what the source holds."""
-    return name.startswith(_OPTION) or name in {"columns", "row_filter", "sort_by"}
+    return name.startswith(_OPTION) or name in {"columns", "row_filter", "sort_by", "watermark"}
 
 
 def change_settings(dataset: Dataset, changes: Iterable[str]) -> Dataset:

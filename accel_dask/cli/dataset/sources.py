@@ -20,7 +20,7 @@ from accel_dask.model.datasets.dataset import Dataset
 from accel_dask.model.datasets.rollup import resolve_rollups
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.ids import DatasetId
-from accel_dask.model.names import quoted
+from accel_dask.model.names import did_you_mean, quoted
 
 if TYPE_CHECKING:
     from accel_dask.connectors.describe import SourceDescription
@@ -133,6 +133,12 @@ def _check_columns(dataset: Dataset, description: SourceDescription) -> None:
 
     effective_sort(dataset, description.columns)
     resolve_rollups(dataset.dataset_id, dataset.rollups, description.columns)
+    held = {column.name for column in description.columns}
+    if dataset.watermark and dataset.watermark not in held:
+        raise SchemaUnsupported(
+            f"{dataset.dataset_id}: watermark names {dataset.watermark!r}, which the dataset does "
+            f"not hold{did_you_mean(dataset.watermark, held)}"
+        )
     if dataset.row_filter is not None:
         _check_row_filter(dataset, dataset.row_filter, description)
 

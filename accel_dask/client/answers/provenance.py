@@ -16,6 +16,8 @@ class UsedDataset:
     snapshot: str = ""
     shards: int = 0
     total_shards: int = 0
+    same_rows_as: int | None = None
+    """The published epoch, where `epoch` has only merged its shards."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -77,9 +79,14 @@ _WHERE: Final = {
 }
 
 
+def published_epoch(told: Mapping[str, Any]) -> int:
+    """What to pin of a dataset that a gateway tells of: merges do not change this number."""
+    return int(told.get("same_rows_as") or told["epoch"])
+
+
 def from_receipt(receipt: Mapping[str, Any], sql: str, *, rows: int, ms: float) -> Provenance:
     """The provenance that a gateway's receipt tells; unknown fields are passed over."""
-    names = ("dataset", "epoch", "snapshot", "shards", "total_shards")
+    names = ("dataset", "epoch", "snapshot", "shards", "total_shards", "same_rows_as")
     datasets = tuple(
         UsedDataset(**{name: dataset[name] for name in names if name in dataset})
         for dataset in receipt.get("datasets", ())

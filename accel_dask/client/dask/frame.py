@@ -9,6 +9,7 @@ from collections.abc import Callable, Mapping, Sequence
 from itertools import pairwise
 from typing import TYPE_CHECKING, Any, Final
 
+from accel_dask.client.answers.provenance import published_epoch
 from accel_dask.client.dask.reads import Reading, compiled_of, read_series, read_shard
 from accel_dask.client.lowering.dtypes import Kind
 from accel_dask.client.lowering.expressions import (
@@ -58,8 +59,9 @@ def to_dask_dataframe(frame: Lazy, *, dtype_backend: str = "numpy") -> Any:
     _check_row_by_row(view)
     session = frame._session
     compiled = compiled_of(view)
-    told = session._transport.action("accel.shards", {"sql": compiled.sql})
-    _check_pin(session._pins_of(compiled) or {}, told)
+    pins = session._pins_of(compiled)
+    told = session._transport.action("accel.shards", {"sql": compiled.sql}, pins)
+    _check_pin(pins or {}, told)
     view, shards, divisions = _divided(view, told["shards"])
     reading = Reading(
         where=session._transport.where,
@@ -68,7 +70,7 @@ def to_dask_dataframe(frame: Lazy, *, dtype_backend: str = "numpy") -> Any:
         dtype_backend=dtype_backend,
         timeout_ms=session.options.timeout_ms,
         missing=_missing_in(_scan_of(view.rows), shards),
-        types=tuple(session._transport.describe(compiled.sql).types),
+        types=tuple(session._transport.describe(compiled.sql, pins).types),
     )
     if not shards:
         return dd.from_pandas(reading.empty(), npartitions=1)
@@ -128,7 +130,7 @@ def _scan_of(node: Node) -> Scan:
 
 def _check_pin(pins: Mapping[str, int], told: Mapping[str, Any]) -> None:
     pinned = pins.get(told["dataset"])
-    if pinned not in {None, told["epoch"]}:
+    if pinned not in {None, published_epoch(told)}:
         raise EpochRetired(
             f"{told['dataset']} serves epoch {told['epoch']} by now; the snapshot, or what was "
             f"asked to make the frame, has {pinned}"

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any, Final
 
 from accel_dask.client.answers.materialize import pandas_dtype
+from accel_dask.client.answers.provenance import published_epoch
 from accel_dask.client.frames.arguments import explained_function
 from accel_dask.client.frames.series import Series, column_in
 from accel_dask.client.lowering import dtypes, operations
@@ -87,7 +88,7 @@ def epochs_of(answer: Any) -> Pins:
     told = answer.attrs["accel"]
     if told["route"] == "olap":
         return ()
-    return tuple((used["dataset"], used["epoch"]) for used in told["datasets"])
+    return tuple((used["dataset"], published_epoch(used)) for used in told["datasets"])
 
 
 def pinned(coded: Expr, pins: Pins) -> Expr:
