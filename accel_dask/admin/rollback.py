@@ -72,6 +72,9 @@ def rollback_commit(
         hold = Hold(snapshot=route.snapshot_id.snapshot, since_ns=now_ns, because=because)
         changes.append(Put(replace(member, hold=hold)))
         changes += [change for epoch in epochs for change in _undone(epoch, route.epoch, now_ns)]
+        failed = [e for e in epochs if e.state is EpochState.FAILED and e.number > route.epoch]
+        # The last of them is about to be the newest epoch again.
+        changes += [Put(replace(epoch, is_made_good=True)) for epoch in failed[-1:]]
         requires += [
             unchanged(view, member.path),
             UnchangedUnder((Epoch.KIND, *member.dataset_id), view.revision),

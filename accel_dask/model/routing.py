@@ -80,13 +80,14 @@ class DatasetRoute:
     """Why executors do not have all of its shards at the moment, for people; empty: they do."""
     epoch_set: str = ""
     same_rows_as: EpochNumber | None = None
+    merges_between: tuple[EpochNumber, ...] = ()
     served_from: int = 0
     served_until: int = 0
     """As in `Epoch`; 0 unless it is RETAINED."""
 
     def answers_for(self, epoch: int) -> bool:
         """Whether it has the very rows of that epoch."""
-        return epoch in {self.epoch, self.same_rows_as}
+        return epoch in {self.epoch, self.same_rows_as, *self.merges_between}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -323,6 +324,7 @@ class Router:
             missing_because=missing,
             epoch_set=dataset.epoch_set if dataset else "",
             same_rows_as=epoch.same_rows_as,
+            merges_between=epoch.merges_between,
             served_from=epoch.served_from,
             served_until=epoch.served_until if epoch.state is EpochState.RETAINED else 0,
         )

@@ -44,7 +44,13 @@ from accel_dask.scheduler_plugin.benefit.moves import end_warming
 from accel_dask.scheduler_plugin.epochs.batching import waits_for_batch
 from accel_dask.scheduler_plugin.epochs.holds import without_failed_hold
 from accel_dask.scheduler_plugin.epochs.residency import describe_placement, left_cold, place_again
-from accel_dask.scheduler_plugin.epochs.retention import expiry, give_way, let_go, retained_of
+from accel_dask.scheduler_plugin.epochs.retention import (
+    expiry,
+    give_way,
+    let_go,
+    retained_of,
+    shrink_generation,
+)
 from accel_dask.scheduler_plugin.epochs.sets import (
     set_commits,
     set_waits_for,
@@ -300,6 +306,9 @@ def _loaded(round_: Round, epoch: Epoch, record: Placement) -> Iterator[Commit]:
         )
         return
     if set_waits_for(view, epoch) or waits_for_batch(round_, epoch):
+        return
+    if shrunk := shrink_generation(round_, epoch.tenant):
+        yield shrunk
         return
     because = f"{counted(len(epoch.shards), 'shard')} loaded"
     if record.cold_shards:

@@ -17,7 +17,7 @@ from accel_dask.model.commit import (
     fence_by,
     unchanged,
 )
-from accel_dask.model.datasets.dataset import ColdPolicy
+from accel_dask.model.datasets.dataset import ColdPolicy, Dataset
 from accel_dask.model.datasets.epoch import Epoch, EpochState
 from accel_dask.model.ids import DatasetId, EpochNumber, Path, Revision, ShardId, TenantId, WorkerId
 from accel_dask.model.member import FencingToken, Gateway, Worker, worker_path
@@ -212,8 +212,18 @@ def retained_behind(view: ClusterView, epoch: Epoch) -> list[Epoch]:
     return [
         other
         for other in view.epochs_of(epoch.dataset_id)
-        if other.number < epoch.number and other.state in states and other.cold is ColdPolicy.REFUSE
+        if other.number < epoch.number
+        and other.state in states
+        and other.cold is ColdPolicy.REFUSE
+        and not has_withheld(dataset, other, epoch)
     ][-dataset.most_retained :]
+
+
+def has_withheld(dataset: Dataset, old: Epoch, new: Epoch) -> bool:
+    """Whether `old` may have rows or columns that the operator keeps from the tenant in `new`."""
+    if new.row_filter not in {None, old.row_filter}:
+        return True
+    return bool(dataset.columns and {c.name for c in old.columns} - {c.name for c in new.columns})
 
 
 def executor_of(view: ClusterView, plan: ExecutorPlan) -> Executor | None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from dataclasses import replace
+from random import Random
 from threading import Semaphore
 
 import pytest
@@ -16,9 +17,10 @@ from accel_dask.codec import encode
 from accel_dask.model.datasets.dataset import Spread
 from accel_dask.model.datasets.epoch import Epoch
 from accel_dask.model.ids import TenantId, WorkerId
+from accel_dask.model.routing import build_routing
 from accel_dask.model.serving.merge import Merge
 from accel_dask.model.tenant import MIB, Quota, Tenant
-from accel_dask.scheduler_plugin.epochs.opening import open_epoch
+from accel_dask.scheduler_plugin.epochs.opening import can_take_up, open_epoch
 from accel_dask.scheduler_plugin.epochs.served_shards import cut_beside_served
 from accel_dask.scheduler_plugin.jobs import Jobs
 from accel_dask.scheduler_plugin.merges.merging import Merging
@@ -49,16 +51,21 @@ class Site:
         return epoch
 
     def refresh(self, days: int, first: int = 0) -> None:
+        self.open(days, first)
+        self.world.settle()
+        assert self.serving.sequence == days
+
+    def open(self, days: int, first: int = 0) -> None:
         world = self.world
         world.declare(self.dataset)
-        world.request(self.dataset)
+        request = world.request(self.dataset)
+        if not can_take_up(world.view, request):
+            world.settle()
         snapshot = snapshot_of(map(day_file, range(first, days)))
         tasks = cut_beside_served(self._store, world.view, self.dataset, snapshot)
         planned = world.planned(self.dataset, tasks, days)
         digest = put_blob(self._store, encode(planned.plan))
         world.apply(open_epoch(world.round(), replace(planned, plan_digest=digest)))
-        world.settle()
-        assert self.serving.sequence == days
 
     def step(self, seconds: int = 0) -> None:
         """Let time pass, and the master take one step of merging."""
@@ -215,3 +222,52 @@ def test_a_merge_is_no_step_for_retention_or_a_rollback(site: Site) -> None:
     site.step()
     site.world.settle()
     assert (site.serving.number, site.serving.same_rows_as, site.serving.sequence) == (4, 1, 10)
+
+
+@pytest.mark.parametrize("seed", range(6))
+def test_an_epoch_answers_for_all_that_had_its_rows_and_for_no_other(site: Site, seed: int) -> None:
+    draw, world, key = Random(seed), site.world, site.dataset.dataset_id
+    world.host_up("host-2")
+    site.dataset = replace(
+        site.dataset,
+        spread=list(Spread)[seed % 3],
+        retain_epochs=2,
+        merged_shard_bytes=5 * MIB,
+    )
+    site.refresh(20)
+    coming, days_of = iter(range(21, 200)), {1: 20}
+
+    def build() -> None:
+        for worker in site.merge.workers if site.merge else ():
+            world.load(worker, site.merge.shard_id)
+
+    def roll_back() -> None:
+        if commit := rollback_commit(world.view, key, None, "", world.now_ns):
+            world.apply(commit)
+
+    def restart() -> None:
+        host = draw.choice(["host-1", "host-2"])
+        world.host_down(host, with_files=draw.random() < 0.5)
+        world.reconcile()
+        world.host_up(host)
+        world.verify_files(host)
+
+    steps = {
+        lambda: site.open(days := next(coming), days - 20): 1,
+        lambda: site.step(301): 8,
+        build: 5,
+        world.settle: 5,
+        world.reconcile: 2,
+        roll_back: 0.5,
+        restart: 0.4,
+    }
+    for step in draw.choices(list(steps), list(steps.values()), k=80):
+        step()
+        days_of[site.serving.number] = site.serving.sequence
+        table = build_routing(world.view)
+        for route in (*table.retained(key), table.datasets[key]):
+            assert sum(shard.source_bytes for shard in route.shards) == 20 * MIB
+            for number, days in days_of.items():
+                assert route.answers_for(number) == (str(days) == route.snapshot_id.snapshot)
+    site.refresh(201, 181)
+    assert not build_routing(world.view).datasets[key].missing_because

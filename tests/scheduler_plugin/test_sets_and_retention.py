@@ -7,10 +7,11 @@ from dataclasses import replace
 from random import Random
 
 import pytest
-from simulated_world import SECOND, World, make_dataset, shard_task
+from simulated_world import COLUMNS, SECOND, World, make_dataset, shard_task
 
 from accel_dask.admin.datasets import check_dataset
 from accel_dask.admin.rollback import rollback_commit
+from accel_dask.codec import encode
 from accel_dask.errors import CommitConflict, ConfigError
 from accel_dask.model.commit import Commit
 from accel_dask.model.datasets.dataset import ColdPolicy, Dataset, Hold, Spread
@@ -22,7 +23,9 @@ from accel_dask.model.routing import build_routing
 from accel_dask.model.tenant import MIB
 from accel_dask.scheduler_plugin.epochs import switch
 from accel_dask.scheduler_plugin.epochs.opening import make_room
+from accel_dask.scheduler_plugin.epochs.poller import Poller
 from accel_dask.scheduler_plugin.status.waiting import waiting_for
+from accel_dask.store.base import MAX_REQUEST_BYTES
 from flightsql_gateway.routing.pins import seen_by
 
 ORDERS = make_dataset(name="orders", epoch_set="sales", watermark="delay", retain_epochs=2)
@@ -162,6 +165,64 @@ def test_a_rollback_is_answered_by_its_one_commit_and_ends_what_is_on_its_way() 
         assert world.days() == {day}
         assert world.view.dataset(ORDERS.dataset_id).hold.snapshot == str(day)
     assert back(world, LINES) is None
+
+
+def test_a_rollback_does_not_bring_back_a_failure_that_was_over() -> None:
+    world = sales()
+    world.open(2, lines=1)
+    world.settle()
+    world.serve(2)
+    world.apply(back(world, ORDERS))
+    world.settle()
+    assert world.view.last_failure(ORDERS.dataset_id) is None
+
+
+def test_after_a_release_a_poll_finds_what_the_rollback_broke_off() -> None:
+    world = alone(2)
+    world.publish(ALONE, ["s3"], 3)
+    world.write(replace(world.view.open_epoch(ALONE.dataset_id), source_version="3"))
+    world.apply(back(world, ALONE))
+    world.settle()
+    world.declare(ALONE)
+    assert Poller().is_new(world.view, ALONE, "3", world.now_ns)
+
+
+def test_the_watermark_is_known_where_an_epoch_has_no_room_for_all_statistics() -> None:
+    def wide(number: int) -> LoadTask:
+        (task,) = tasks_of(ORDERS, 2)
+        others = (ColumnStats(name=f"c{n:04}", lower=str(number), upper="9") for n in range(2000))
+        return replace(shard_task(f"wide{number}"), stats=(*others, *task.stats))
+
+    world = sales()
+    world.request(ORDERS)
+    world.reconcile()
+    world.answer(ORDERS, [wide(1), wide(2)], 2)
+    world.answer(LINES, tasks_of(LINES, 2), 2)
+    world.settle()
+    assert world.days() == {2}
+
+
+@pytest.mark.parametrize(
+    ("change", "retained"), [({"row_filter": "day > 1"}, 0), ({"columns": ("day",)}, 0), ({}, 2)]
+)
+def test_what_the_operator_takes_from_a_tenant_is_not_retained(
+    change: dict[str, object], retained: int
+) -> None:
+    world, dataset = alone(2), replace(ALONE, **change)
+    world.declare(dataset)
+    world.publish(dataset, [replace(shard_task("s3"), columns=COLUMNS[:1])], 3)
+    world.settle()
+    assert len(build_routing(world.view).retained(ALONE.dataset_id)) == retained
+
+
+def test_retained_epochs_give_way_before_a_generation_is_too_large_for_the_store() -> None:
+    world, dataset = World(check_each=False).begin(), make_dataset(name="d" * 60, retain_epochs=32)
+    world.declare(dataset)
+    for day in range(1, 12):
+        world.publish(dataset, [f"{n:01500}" for n in range(100)], day)
+        world.settle()
+        assert all(len(encode(plan)) < MAX_REQUEST_BYTES for plan in world.plans("host-1"))
+    assert world.states(dataset)[-2:] == [(10, "RETAINED"), (11, "READY")]
 
 
 def test_numbers_go_on_after_a_rollback_to_a_named_snapshot() -> None:

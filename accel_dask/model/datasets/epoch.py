@@ -132,6 +132,8 @@ class Epoch:
     """The publish request that it answers."""
     same_rows_as: EpochNumber | None = None
     """The published epoch whose rows it has, in other shards; None: it was published itself."""
+    merges_between: tuple[EpochNumber, ...] = ()
+    """The epochs of earlier merges that served those rows, too."""
     busy_hosts: tuple[WorkerId, ...] = ()
     """While LOADING: hosts where other tasks keep the Dask worker from its loads."""
     is_made_good: bool = False

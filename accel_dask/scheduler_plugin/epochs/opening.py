@@ -333,7 +333,7 @@ def _new_epoch(round_: Round, planned: PlannedPublish) -> Epoch:
         replicas=planned.dataset.wanted_replicas,
         columns=tuple(replace(column, parts=()) for column in planned.plan.columns),
         names_in_snapshot=snapshot.names_in_snapshot,
-        shards=shard_summaries(tasks),
+        shards=shard_summaries(tasks, planned.dataset.watermark),
         rollups=tasks[0].rollups,
         cold=planned.dataset.cold,
         hot_shards=planned.dataset.hot_shards,
@@ -374,7 +374,7 @@ def _served_before(serving: Epoch | None, snapshot: SourceSnapshot) -> tuple[Ser
     return tuple(others)[:_MOST_SERVED]
 
 
-def shard_summaries(tasks: Sequence[LoadTask]) -> tuple[ShardSummary, ...]:
+def shard_summaries(tasks: Sequence[LoadTask], watermark: str = "") -> tuple[ShardSummary, ...]:
     """What an epoch's record says of its shards."""
     return tuple(
         ShardSummary(
@@ -384,7 +384,7 @@ def shard_summaries(tasks: Sequence[LoadTask]) -> tuple[ShardSummary, ...]:
             stats=stats,
             age=task.age,
         )
-        for task, stats in zip(tasks, summary_stats(tasks), strict=True)
+        for task, stats in zip(tasks, summary_stats(tasks, watermark), strict=True)
     )
 
 

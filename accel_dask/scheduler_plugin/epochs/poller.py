@@ -9,6 +9,7 @@ from typing import Final
 
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.datasets.dataset import Dataset
+from accel_dask.model.datasets.epoch import Epoch, EpochState
 from accel_dask.model.datasets.polls import Poll, Polls, Reading
 from accel_dask.model.ids import DatasetId, TenantId
 from accel_dask.model.views.incremental import Incremental
@@ -151,6 +152,17 @@ def _waits(readings: tuple[Reading, ...]) -> set[tuple[str, str, str]]:
 
 def _published(view: ClusterView, dataset: Dataset) -> str | None:
     """The version that the newest epoch was planned at. An operator who went back to an older
-    snapshot did so knowing it: a new leader must not undo that."""
-    versions = (epoch.source_version for epoch in reversed(view.epochs_of(dataset.dataset_id)))
+    snapshot did so knowing it: a new leader must not undo that. What a rollback or a hold has
+    dropped is news again after the release."""
+    versions = (
+        epoch.source_version
+        for epoch in reversed(view.epochs_of(dataset.dataset_id))
+        if not _is_dropped(view, epoch)
+    )
     return next((version for version in versions if version), None)
+
+
+def _is_dropped(view: ClusterView, epoch: Epoch) -> bool:
+    serving = view.serving(epoch.dataset_id)
+    is_ahead = serving is not None and epoch.number > serving.epoch
+    return is_ahead and (epoch.state is EpochState.RETIRING or epoch.is_made_good)

@@ -5,17 +5,30 @@ They are never loaded again, and give way to whatever is to be served.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Container, Iterable, Iterator
 from dataclasses import replace
+from typing import Final
 
 from accel_dask.errors import QuotaExceeded
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.commit import Commit, Delete, Put, apply_commit
 from accel_dask.model.datasets.epoch import Epoch, EpochState, advance
-from accel_dask.model.ids import Path, TenantId
+from accel_dask.model.ids import Path, TenantId, WorkerId
 from accel_dask.model.serving.placement import Placement, placement_path
 from accel_dask.model.serving.replica import Replica
-from accel_dask.scheduler_plugin.round import Round, is_declared, is_loaded, retained_behind
+from accel_dask.scheduler_plugin.round import (
+    Round,
+    has_withheld,
+    is_declared,
+    is_loaded,
+    retained_behind,
+)
+
+_MAX_PLAN_BYTES: Final = 1_000_000
+"""Of a generation's attachments. They are one record, and a transaction holds 1,500,000 bytes."""
+_ATTACHMENT_BYTES: Final = 16
+"""Beside the names of its dataset and shard."""
 
 
 def replaced(round_: Round, old: Epoch, new: Epoch) -> Epoch:
@@ -33,6 +46,8 @@ def expiry(round_: Round, epoch: Epoch) -> Iterator[Commit]:
     dataset, serving = view.dataset(key), view.serving_epoch(key)
     if dataset is None or serving is None or not is_declared(view, key):
         yield let_go(round_, epoch, "its dataset was deleted")
+    elif has_withheld(dataset, epoch, serving):
+        yield let_go(round_, epoch, "the dataset has another row filter now, or fewer columns")
     elif all(kept.number != epoch.number for kept in retained_behind(view, serving)):
         yield let_go(round_, epoch, f"retain_epochs is {dataset.most_retained}")
     elif dataset.retain_seconds and round_.ages.exceeds(epoch.path, dataset.retain_seconds):
@@ -70,6 +85,31 @@ def give_way(
     ):
         return None
     return let_go(round_, retained[0], f"{to} needs its memory")
+
+
+def shrink_generation(round_: Round, tenant: TenantId) -> Commit | None:
+    """Ends the oldest RETAINED epoch on a host where the tenant's next generation would attach more
+    than the store takes: none of its datasets could switch again."""
+    view = round_.view
+    retained = retained_of(view, tenant)
+    if not retained:
+        return None
+    sizes = Counter[WorkerId]()
+    for epoch in view.records(Epoch, tenant):
+        if epoch.state is not EpochState.RETIRING:
+            sizes.update(_attachment_bytes(view, epoch))
+    for epoch in retained:
+        if any(sizes[host] > _MAX_PLAN_BYTES for host in _attachment_bytes(view, epoch)):
+            return let_go(round_, epoch, "its tenant's epochs have too many shards on one host")
+    return None
+
+
+def _attachment_bytes(view: ClusterView, epoch: Epoch) -> dict[WorkerId, int]:
+    placement = view.placement(epoch.dataset_id, epoch.number)
+    return {
+        host: len(shards) * (_ATTACHMENT_BYTES + len(epoch.dataset) + len(shards[0]))
+        for host, shards in (placement.by_host.items() if placement else ())
+    }
 
 
 def _without(view: ClusterView, tenant: TenantId, states: Container[EpochState]) -> ClusterView:

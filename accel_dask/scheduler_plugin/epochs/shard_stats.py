@@ -35,10 +35,14 @@ _FIXED_BYTES: Final = 75
 """Bytes of one column of one shard, apart from its name and bounds."""
 
 
-def summary_stats(tasks: Sequence[LoadTask]) -> tuple[tuple[ColumnStats, ...], ...]:
-    """For each of `tasks` the statistics to keep, the same columns for all."""
+def summary_stats(
+    tasks: Sequence[LoadTask], watermark: str = ""
+) -> tuple[tuple[ColumnStats, ...], ...]:
+    """For each of `tasks` the statistics to keep, the same columns for all. Without those of its
+    `watermark` the dataset's set could never switch."""
     left = min(MAX_STATS_BYTES, MAX_EPOCH_BYTES - fixed_bytes(tasks))
-    return _fitting([task.stats for task in tasks], left, tasks[0].sort_by if tasks else ())
+    first = (watermark, *tasks[0].sort_by) if tasks else ()
+    return _fitting([task.stats for task in tasks], left, first)
 
 
 def with_fields(

@@ -192,12 +192,13 @@ def _open_epoch(round_: Round, step: Switch, plan: LoadPlan, digest: str) -> Com
         serving,
         number=step.number,
         state=EpochState.LOADING,
-        shards=shard_summaries(plan.tasks),
+        shards=shard_summaries(plan.tasks, step.dataset.watermark),
         rollup_rows=(),
         plan_digest=digest,
         publish_nonce="",
         noticed_ns=0,
         same_rows_as=serving.same_rows_as or serving.number,
+        merges_between=(*serving.merges_between, serving.number) if serving.same_rows_as else (),
         is_made_good=True,  # should it fail, all that was published is served all the same
         story=(*serving.story[:1], line),  # the first line tells the age of the data
     )
