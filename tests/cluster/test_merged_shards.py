@@ -10,7 +10,8 @@ from footprint import shard_files
 from rolling_table import RollingTable
 from waiting import wait_until
 
-from accel_dask.client import connect, cut
+from accel_dask.client import connect
+from accel_dask.client.groups.cutting import cut
 from accel_dask.local.cluster import LocalAccelCluster
 from accel_dask.model.datasets.epoch import Epoch
 
