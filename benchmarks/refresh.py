@@ -62,10 +62,12 @@ with LocalAccelCluster() as cluster:
     cluster.wait_routed()
     print(json.dumps(told), flush=True)
     for _ in sys.stdin:
-        started = time.monotonic()
+        started = time.time_ns()
         requested = admin.publish(cluster.store, DatasetId("owner", "facts"))
-        assert admin.wait_published(cluster.mirror, requested, 1800).is_new
-        print(time.monotonic() - started, flush=True)
+        published = admin.wait_published(cluster.mirror, requested, 1800)
+        assert published.is_new
+        opened, *_, loaded, _ = (line.at_ns for line in published.epoch.story)
+        print(opened - started, loaded - opened, time.time_ns() - loaded, flush=True)
 """
 
 
@@ -88,6 +90,8 @@ class Site:
         self._files = files
         self._options = options
         self.seconds: float = options.seconds
+        self.steps: list[list[float]] = []
+        """Seconds of planning, loading and validating, of each refresh."""
 
     def refresh(self) -> float:
         """Seconds from the publish until READY. Upstream's work is not the cluster's: the new file
@@ -97,7 +101,8 @@ class Site:
         if self._options.change == "rewrite":
             newest.unlink()
         print(file=self._orders, flush=True)
-        return float(self._answers.readline())
+        self.steps.append([int(ns) / 1e9 for ns in self._answers.readline().split()])
+        return sum(self.steps[-1])
 
     def refreshes(self, seconds: float = 0.0, count: int = 1) -> list[float]:
         """For at least so long, and at least so many."""
@@ -190,6 +195,8 @@ def measure(name: str, tree: Path, facts: Path, options: Any) -> dict[str, Measu
                 f"({len(one.seconds)} refreshes, the slowest {max(one.seconds):.2f} s)",
                 flush=True,
             )
+            steps = map(statistics.median, zip(*site.steps[-len(one.seconds) :], strict=True))
+            print("  planning {:.2f} s, loading {:.2f}, validating {:.2f}".format(*steps))
             if one.p99_ms:
                 text = (
                     "  victim's p99: {:.1f} ms idle, {:.1f} beside clients, {:.1f} with refreshes"
