@@ -7,7 +7,7 @@
              victim, asks 30 dashboard queries a second
     crowded  other programs, eight for each core, compute without a pause
 
-The table has 100 Parquet files. A change appends one more, or rewrites the newest. One refresh
+The table has 100 Parquet files. A change appends one more, or rewrites the oldest. One refresh
 follows the other, and the median counts. With --before another version (its environment in `.venv`)
 does the same on a cluster of its own. Exits with 1 when a limit is missed.
 """
@@ -95,11 +95,13 @@ class Site:
 
     def refresh(self) -> float:
         """Seconds from the publish until READY. Upstream's work is not the cluster's: the new file
-        is a copy of the newest."""
-        newest = max(self._files.iterdir())
-        newest.with_stem(f"{int(newest.stem) + 1:05d}").write_bytes(newest.read_bytes())
+        has the rows of another."""
+        oldest, *_, newest = sorted(self._files.iterdir())
+        new = newest.with_stem(f"{int(newest.stem) + 1:05d}")
         if self._options.change == "rewrite":
-            newest.unlink()
+            oldest.rename(new)
+        else:
+            new.write_bytes(newest.read_bytes())
         print(file=self._orders, flush=True)
         self.steps.append([int(ns) / 1e9 for ns in self._answers.readline().split()])
         return sum(self.steps[-1])

@@ -991,3 +991,15 @@ def test_a_token_is_read_from_a_file_or_asked_for(
     assert read_given_token("-", None) == "typed True"
     with pytest.raises(ConfigError, match="No such file"):
         read_given_token(None, tmp_path / "other")
+
+
+def test_a_hold_that_ended_during_its_publish_is_no_success(
+    run: Run, store: MemoryStore, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    put_record(store, FULL)
+    monkeypatch.setattr(
+        publishing, "publish_now", lambda *_, **__: admin.release_dataset(store, ORDERS)
+    )
+    result = run("publish", "acme.orders", "--snapshot", "5", "--no-check")
+    assert result.exit_code
+    assert "is not held at snapshot 5" in f"{result.output} {result.exception}"

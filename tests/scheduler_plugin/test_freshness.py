@@ -19,6 +19,7 @@ from accel_dask.scheduler_plugin.epochs.opening import open_epoch, refuse
 from accel_dask.scheduler_plugin.epochs.poller import Poller
 from accel_dask.scheduler_plugin.status.metrics import AccelCollector
 from accel_dask.scheduler_plugin.status.summary import summarize
+from accel_dask.scheduler_plugin.status.tables import dataset_note
 
 FLIGHTS = make_dataset(max_staleness_seconds=40.0, poll_seconds=1.0)
 
@@ -73,6 +74,7 @@ def test_staleness_counts_from_the_first_notice_through_failures_until_ready(wor
     assert (
         "50 s behind its source with a max_staleness of 40 s: epoch 4 LOADING" in state["headline"]
     )
+    assert dataset_note(row(world)).startswith("stale for 50 s of 40 s allowed; epoch 4")
     metrics = {s.name: s.value for m in AccelCollector(lambda: state).collect() for s in m.samples}
     assert metrics["accel_dataset_staleness_seconds"] == 50
     assert metrics["accel_dataset_max_staleness_seconds"] == 40

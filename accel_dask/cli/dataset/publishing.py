@@ -126,8 +126,14 @@ def publish_held(
     served = serving.snapshot_id.snapshot if serving and serving.snapshot_id else None
     if check and declared is not None and snapshot != served:  # that one stays
         check_snapshot(declared, snapshot)
-    admin.hold_dataset(store, dataset, snapshot, because)
+    hold = admin.hold_dataset(store, dataset, snapshot, because)
     publish_now(store, dataset, wait=wait, timeout=timeout)
+    if wait and admin.find_dataset(read_view(store), dataset).hold != hold:
+        # It failed for a request that waited before ours, and ours found the hold ended.
+        raise LoadError(
+            f"{dataset} is not held at snapshot {snapshot}: that could not be loaded, or somebody "
+            "changed the hold meanwhile; see `accel-dask status --all`"
+        )
     console.print(f"it stays there until: accel-dask dataset release {dataset}")
 
 

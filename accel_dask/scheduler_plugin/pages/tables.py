@@ -74,8 +74,11 @@ def render_overview(state: Row) -> str:
     tiles = [
         (_role(state), "this master", not state["leader"]),
         (f"{serving} / {len(state['datasets'])}", "datasets served", False),
-        (age(max(ages)) if ages else "-", "oldest data", False),
-        (str(late), "late", bool(late)),
+        (
+            age(max(ages)) if ages else "-",
+            f"oldest; {late} late" if late else "oldest data",
+            late > 0,
+        ),
         (str(len(state["hosts"])), "hosts", not state["hosts"]),
         (f"{running} / {len(executors)}", "executors READY", running < len(executors)),
         (str(len(state["gateways"])), "gateways", False),

@@ -87,6 +87,8 @@ def dataset_note(row: Row) -> str:
     told = (
         held and f"held at {held['snapshot']} for {age(held['since_seconds'])}{because}",
         row["missing"],
+        row["stale_seconds"]
+        and f"stale for {age(row['stale_seconds'])} of {age(row['max_staleness_seconds'])} allowed",
         row["coming"],
         row["missing_replicas"] and f"{row['missing_replicas']} replicas missing",
         row["shards_cold"] and f"{row['shards_cold']} of {row['shards']} shards cold",
@@ -179,11 +181,8 @@ def _snapshot(row: Row) -> str:
     return text if len(text) <= _SNAPSHOT_LENGTH else f"{text[:12]}..."
 
 
-def _stale(row: Row) -> Cell:
-    if not row["stale_seconds"]:
-        return Cell("" if row["epoch"] is None else "no")
-    text = f"{age(row['stale_seconds'])} of {age(row['max_staleness_seconds'])}"
-    return Cell(text, WARNING if row["is_late"] else "")
+def _data_age(row: Row) -> Cell:
+    return Cell(_age("data_seconds")(row), WARNING if row["is_late"] else "")
 
 
 def _polled(row: Row) -> Cell:
@@ -243,8 +242,7 @@ _DATASETS: Final = (
     Column("epoch", _epoch, NAME),
     Column("snapshot", _snapshot, NAME),
     Column("rows", _text("rows", ","), NUMBER),
-    Column("age", _age("data_seconds"), NAME),
-    Column("stale", _stale),
+    Column("age", _data_age, NAME),
     Column("polled", _polled),
     _extra("served for", _age("since_seconds"), NUMBER),
     _extra("shards READY", _SHARDS_READY.cell, NUMBER),
