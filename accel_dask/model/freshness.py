@@ -24,9 +24,12 @@ def stale_seconds(view: ClusterView, dataset: DatasetId, now_ns: int) -> float:
     return max(0, now_ns - min(filter(None, times), default=now_ns)) / 1e9
 
 
-def urgency(view: ClusterView, order: LoadOrder, now_ns: int, loading_seconds: float) -> float:
+def urgency(
+    view: ClusterView, order: LoadOrder, now_ns: int, loading_seconds: float
+) -> float | None:
     """From 0, for a load of what was just noticed, to 1 when half of `max_staleness` has passed:
-    the other half is for catching up. Also 1 where queries lack the shard now.
+    the other half is for catching up. Also 1 where queries lack the shard now. None for a
+    cold shard on its way into memory, which holds up no data.
 
     `loading_seconds`: the load's own age, which counts however wrong the clocks are.
     """
@@ -34,6 +37,9 @@ def urgency(view: ClusterView, order: LoadOrder, now_ns: int, loading_seconds: f
     dataset, serving = view.dataset(key), view.serving(key)
     if dataset is None:
         return 0.0
+    placement = view.placement(key, order.epoch)
+    if placement is not None and order.task.shard_id in placement.warming:
+        return None
     is_served = serving is not None and serving.epoch == order.epoch
     if is_served and not view.ready_replicas(order.task.shard_id):
         return 1.0

@@ -109,6 +109,14 @@ def test_a_shard_that_queries_lack_is_urgent_at_once(world: World) -> None:
     assert urgency(world.view, order(1, "a"), world.now_ns, 0) == 1
 
 
+def test_a_shard_that_is_read_cold_meanwhile_is_never_urgent(world: World) -> None:
+    placement, load = world.view.placement(FLIGHTS.dataset_id, EpochNumber(1)), order(1, "a")
+    assert placement is not None
+    replicas = [replica.path for replica in world.view.records(Replica)]
+    world.write(replace(placement, warming=(load.task.shard_id,)), delete=replicas)
+    assert urgency(world.view, load, world.now_ns, 999) is None
+
+
 def test_a_failed_publish_is_tried_again_soon_and_then_ever_more_rarely(world: World) -> None:
     poller, tried = Poller(), []
     for second in range(200):
