@@ -153,7 +153,8 @@ def host_lost(site: Site) -> Iterator[None]:
     site.cluster.stop_process("worker-1", kill=True)
     for process in family:
         with suppress(psutil.NoSuchProcess):
-            process.kill()
+            if "resource_tracker" not in " ".join(process.cmdline()):  # it removes semaphores
+                process.kill()
     shutil.rmtree(site.memory / "worker-1")
     try:
         yield
