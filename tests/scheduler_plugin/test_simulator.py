@@ -56,7 +56,10 @@ def test_many_storms(seed: int) -> None:
 
 
 def test_one_seed_gives_one_history() -> None:
-    assert stormed(SMALL, 1).view.under(()) == stormed(SMALL, 1).view.under(())
+    first, second = stormed(SMALL, 1), stormed(SMALL, 1)
+    assert first.view.under(()) == second.view.under(())
+    for what in ("lost", "delayed", "doubled", "conflicts", "loads", "moves by benefit"):
+        assert first.network.counts[what] > 0
 
 
 @pytest.mark.chaos

@@ -55,7 +55,7 @@ def _of_placement(
     before: ClusterView, after: ClusterView, was: Placement | None, now: Placement
 ) -> Iterator[str]:
     for worker, shards in was.by_host.items() if was else ():
-        if worker in after.workers and not set(shards) <= set(now.shards_on(worker)):
+        if worker in after.workers and set(shards) - now.cold_shards - set(now.shards_on(worker)):
             yield f"shards of {now.dataset_id} leave {worker}, which is alive"
     for worker in filter(after.workers.__contains__, now.by_host):
         offered = after.workers[worker].record.memory_bytes

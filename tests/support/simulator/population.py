@@ -29,7 +29,7 @@ SOURCE_VERSION = "0"
 @dataclass(frozen=True)
 class Shape:
     """How large a cluster is. Of ten tenants one has an epoch set, one has two replicas and retains
-    epochs, and one may be read cold; of a hundred one has a dataset spread over the hosts."""
+    epochs, and one has room for half of its shards; of a hundred one has a spread dataset."""
 
     hosts: int = 1000
     tenants: int = 1000
@@ -46,9 +46,8 @@ class Shape:
     def host(self, number: int) -> str:
         return f"host-{number % self.hosts:04d}"
 
-    @property
-    def quota(self) -> Quota:
-        room = 4 * self.datasets * self.shards * SHARD_BYTES
+    def quota(self, *, is_short: bool) -> Quota:
+        room = self.datasets * (self.shards // 2 if is_short else 4 * self.shards) * SHARD_BYTES
         return Quota(
             memory_bytes_per_host=100 * MIB + room,
             executor_memory_bytes=100 * MIB,
@@ -109,32 +108,20 @@ def records_at_rest(shape: Shape, incarnation: int = 1) -> Iterator[Record]:
 
 def _tenant(shape: Shape, number: int, incarnation: int) -> Iterator[Record]:
     tenant = f"tenant_{number:04d}"
-    yield Tenant(tenant=tenant, quota=shape.quota)
+    is_short = number % 10 == 2
+    quota = shape.quota(is_short=is_short)
+    yield Tenant(tenant=tenant, quota=quota)
     attached: dict[tuple[str, ExecutorKind], list[Attachment]] = {}
     pair = (shape.host(number), shape.host(number + shape.hosts // 2))
     for index in range(shape.datasets):
-        dataset = Dataset(
-            tenant=tenant,
-            name=f"table_{index:04d}",
-            source=SourceSpec(connector="parquet"),
-            poll_seconds=shape.poll_seconds,
-            replicas=2 if number % 10 == 1 else 1,
-        )
-        if index < 2 and number % 10 == 0:
-            dataset = replace(dataset, epoch_set="daily")
-        if index == 0 and number % 10 == 1:
-            dataset = replace(dataset, retain_epochs=1, retain_seconds=20)
-        if index == 0 and number % 10 == 2:
-            dataset = replace(dataset, cold=ColdPolicy.ALLOW, hot_shards=shape.shards // 2)
-        if index == 0 and number % 100 == 3:
-            dataset = replace(dataset, spread=Spread.SPREAD)
+        dataset = _dataset(shape, tenant, number, index)
         epoch, hosts = _epoch(shape, dataset), []
         for at, shard in enumerate(epoch.shards):
             is_spread = dataset.spread is Spread.SPREAD
             workers = (shape.host(number + at),) if is_spread else pair[: dataset.replicas]
             attachment = Attachment(dataset.name, 1, shard.shard_id)
-            if dataset.hot_shards is not None:
-                workers = workers if at >= shape.shards - dataset.hot_shards else ()
+            if is_short:
+                workers = workers if at >= shape.shards - shape.shards // 2 else ()
                 for worker in pair:
                     attached.setdefault((worker, ExecutorKind.COLD), []).append(attachment)
             hosts.append((shard.shard_id, workers))
@@ -150,10 +137,29 @@ def _tenant(shape: Shape, number: int, incarnation: int) -> Iterator[Record]:
             tenant=tenant,
             generation=1 if kind is ExecutorKind.HOT else 2,
             attachments=tuple(sorted(attachments)),
-            quota=shape.quota,
+            quota=quota,
             kind=kind,
         )
         yield from (plan, executor_for(plan, incarnation))
+
+
+def _dataset(shape: Shape, tenant: str, number: int, index: int) -> Dataset:
+    dataset = Dataset(
+        tenant=tenant,
+        name=f"table_{index:04d}",
+        source=SourceSpec(connector="parquet"),
+        poll_seconds=shape.poll_seconds,
+        replicas=2 if number % 10 == 1 else 1,
+    )
+    if index < 2 and number % 10 == 0:
+        dataset = replace(dataset, epoch_set="daily")
+    if index == 0 and number % 10 == 1:
+        dataset = replace(dataset, retain_epochs=1, retain_seconds=20)
+    if number % 10 == 2:
+        dataset = replace(dataset, cold=ColdPolicy.ALLOW)
+    if index == 0 and number % 100 == 3:
+        dataset = replace(dataset, spread=Spread.SPREAD)
+    return dataset
 
 
 def _epoch(shape: Shape, dataset: Dataset) -> Epoch:
@@ -172,7 +178,6 @@ def _epoch(shape: Shape, dataset: Dataset) -> Epoch:
         state=EpochState.READY,
         replicas=dataset.replicas,
         cold=dataset.cold,
-        hot_shards=dataset.hot_shards,
         columns=columns,
         plan_digest=shard_id(dataset, -1),
         shards=tuple(

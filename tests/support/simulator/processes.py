@@ -37,10 +37,11 @@ from accel_dask.scheduler_plugin.placement.wanted import WantedLoad, WantedLoads
 from accel_dask.scheduler_plugin.round import Round
 from accel_dask.worker_plugin import desired
 from flightsql_gateway.registration import _awaited_revision
+from simulator.heat import HeatStore, VirtualBalancer
 from simulator.network import Network, Process
 from simulator.population import executor_for, replica_of
 
-SETTINGS = MasterSettings()
+SETTINGS = MasterSettings(residency_seconds=5, turnover_per_hour=100)
 _BATCH = 200
 """Records that a host writes at once."""
 
@@ -53,6 +54,7 @@ class Master(Process):
         network: Network,
         source: Callable[[Dataset], tuple[list[LoadTask], int]],
         load: Callable[[WantedLoad], None],
+        heat: HeatStore,
         *,
         is_checked: bool,
     ) -> None:
@@ -69,6 +71,7 @@ class Master(Process):
         self._commits = followers.checked_commits if is_checked else followers.reconciler.commits
         self._source, self._load = source, load
         self._sightings = Sightings()
+        self._balancer = VirtualBalancer(heat)
         self._wanted = WantedLoads()
         self._decided: dict[int, Commit] = {}
 
@@ -85,6 +88,9 @@ class Master(Process):
         loads = () if commits else self._wanted.of(view)
         for load in loads:
             self._load(load)
+        if not commits:
+            commits = self._balancer.next_move(round_)
+            self.network.counts["moves by benefit"] += len(commits)
         self.is_at_rest = not commits and not loads
         self._decided.update((id(commit), commit) for commit in commits)
         return commits

@@ -6,18 +6,21 @@ from collections import Counter
 from collections.abc import Iterable
 from functools import partial
 
+from accel_dask.model.heat import HeatReport, Scanned
+from accel_dask.store.heat import send_reports
 from simulated_world import shard_task
 
 from accel_dask.config import HostSettings
 from accel_dask.errors import InvariantViolated
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.commit import Commit, path_of
-from accel_dask.model.datasets.dataset import Dataset, PublishRequest
+from accel_dask.model.datasets.dataset import ColdPolicy, Dataset, PublishRequest
 from accel_dask.model.datasets.load_plan import LoadTask
 from accel_dask.model.ids import DatasetId
 from accel_dask.model.member import Worker
 from accel_dask.model.serving.placement import Placement
 from simulator.checks import unfinished, violations
+from simulator.heat import HeatStore
 from simulator.network import Faults, Network
 from simulator.population import SHARD_BYTES, Shape, shard_id, view_at_rest
 from simulator.processes import SETTINGS, Host, Master, RoutingGateway
@@ -48,6 +51,7 @@ class Simulation:
         self.snapshots: Counter[DatasetId] = Counter()
         """The newest one at each dataset's source."""
         self.masters: list[Master] = []
+        self._heat = HeatStore()
         self._is_checked = is_checked
         self._elect()
         network.observers.append(self._committed)
@@ -73,6 +77,15 @@ class Simulation:
         )
         waiting = self.view.publish_request(dataset.dataset_id)
         self.network.write(waiting.joined_by(notice) if waiting else notice)
+
+    def read(self, dataset: Dataset) -> None:
+        """A gateway reports many reads of one of its shards."""
+        shard = self.random.choice(self.view.serving_epoch(dataset.dataset_id).shards)
+        reads = {shard.shard_id: 10 ** self.random.randint(1, 5)}
+        report = HeatReport(
+            dataset_id=dataset.dataset_id, reads=reads, cold=Scanned(10, SHARD_BYTES)
+        )
+        send_reports(self._heat, f"{self.random.getrandbits(64):016x}", [report], 0)
 
     def rack(self, number: int) -> list[str]:
         size = self.shape.rack_hosts
@@ -110,7 +123,9 @@ class Simulation:
         """Something happens about once a second, over a network with `faults`."""
         self.network.faults = faults
         random, end = self.random, self.clock.now + seconds
+        cold = [dataset for dataset in self.datasets if dataset.cold is ColdPolicy.ALLOW]
         events = {
+            lambda: self.read(random.choice(cold)): 10,
             lambda: self.publish(random.choice(self.datasets)): 30,
             lambda: self._lose_for_a_while([random.choice(list(self.hosts))]): 3,
             lambda: self._lose_for_a_while(self.rack(random.randrange(self.shape.hosts))): 1,
@@ -143,6 +158,7 @@ class Simulation:
             self.network,
             self._source,
             lambda load: self.hosts[load.worker].load(load.shard_id),
+            self._heat,
             is_checked=self._is_checked,
         )
         self.masters.append(master)
