@@ -11,6 +11,7 @@ are checked after every commit. Exit code 1 if a limit is missed. Takes about 3 
 from __future__ import annotations
 
 import argparse
+import gc
 import statistics
 import sys
 import time
@@ -91,6 +92,8 @@ def main() -> int:
         world.view.replicas_of("")
         promises(world.view)
     simulation = Simulation(shape, options.seed, view=world.view)
+    with timed("a full garbage collection, which may fall into any round"):
+        gc.collect()
     limits = {f"a full reconcile in {FULL_SECONDS:g} s": full[0] <= FULL_SECONDS}
     print(f"{'reconcile, ms':<24}{'rounds':>8}{'median':>10}{'p99':>10}{'slowest':>10}{'all':>10}")
     slowest = {"at rest": rounds(simulation, "at rest")}
