@@ -11,7 +11,7 @@ from functools import partial
 import pytest
 from memory_store import MemoryStore
 from resting_master import resting_master, store_at_rest
-from simulated_world import SECOND, World
+from simulated_world import SECOND, World, make_dataset
 from simulator.population import SOURCE_VERSION, Shape, view_at_rest
 
 from accel_dask.codec import encode
@@ -98,3 +98,19 @@ def test_the_report_of_ten_thousand_failing_polls_fits_the_store() -> None:
     report = poller.report(10**18)
     assert report.polls
     assert len(encode(report)) < MAX_REQUEST_BYTES
+
+
+def test_a_retained_epoch_is_not_looked_at_until_its_time_is_over() -> None:
+    world, dataset = World().begin(), make_dataset(retain_seconds=100)
+    world.declare(dataset)
+    for sequence, shard in enumerate("ab", start=1):
+        world.publish(dataset, [shard], sequence)
+        world.settle()
+    decided = world.followers.reconciler.decided
+    for number in range(3):
+        world.write(*noise(world.view, number))
+        world.now_ns += 30 * SECOND
+        assert not world.decisions()
+    assert world.followers.reconciler.decided == decided
+    world.now_ns += 30 * SECOND
+    assert world.decisions()

@@ -318,7 +318,7 @@ class Cluster(RuleBasedStateMachine):
                 world.host_up(name, self.host_mib * MIB)
                 world.verify_files(WorkerId(name))
             world.crash_executors(WorkerId(name))
-        world.settle(60)
+        self._settle()
         check_invariants(world.view)
         for epoch in world.view.records(Epoch):
             assert epoch.state in (EpochState.READY, EpochState.FAILED), f"{epoch} is stuck"
@@ -332,12 +332,18 @@ class Cluster(RuleBasedStateMachine):
                 world.answer(dataset, [shard_task("s5")], 10_000)
             else:
                 world.publish(dataset, ["s5"], 10_000)
-            world.settle(60)
+            self._settle()
             serving = world.view.serving_epoch(dataset.dataset_id)
             if self.has_room:
                 assert serving is not None
                 assert serving.sequence == 10_000
             self._is_answered(dataset)
+
+    def _settle(self) -> None:
+        """A loaded epoch waits a second for each other publish, to share a generation with."""
+        self.world.settle(60)
+        self.world.now_ns += len(DATASETS) * SECOND
+        self.world.settle(60)
 
     def _is_answered(self, dataset: object) -> None:
         view = self.world.view

@@ -8,10 +8,10 @@ from dataclasses import replace
 from itertools import islice
 from unittest.mock import patch
 
-from accel_dask.scheduler_plugin.benefit import balancer
 from memory_store import MemoryStore
 
 from accel_dask.model.commit import Commit
+from accel_dask.scheduler_plugin.benefit import balancer
 from accel_dask.scheduler_plugin.jobs import Job, Jobs
 from accel_dask.scheduler_plugin.round import Round
 from accel_dask.store.base import Transaction

@@ -6,8 +6,6 @@ from collections import Counter
 from collections.abc import Iterable
 from functools import partial
 
-from accel_dask.model.heat import HeatReport, Scanned
-from accel_dask.store.heat import send_reports
 from simulated_world import shard_task
 
 from accel_dask.config import HostSettings
@@ -16,9 +14,11 @@ from accel_dask.model.cluster import ClusterView
 from accel_dask.model.commit import Commit, path_of
 from accel_dask.model.datasets.dataset import ColdPolicy, Dataset, PublishRequest
 from accel_dask.model.datasets.load_plan import LoadTask
+from accel_dask.model.heat import HeatReport, Scanned
 from accel_dask.model.ids import DatasetId
 from accel_dask.model.member import Worker
 from accel_dask.model.serving.placement import Placement
+from accel_dask.store.heat import send_reports
 from simulator.checks import unfinished, violations
 from simulator.heat import HeatStore
 from simulator.network import Faults, Network
