@@ -21,6 +21,7 @@ from accel_dask.store.connect import open_store
 from accel_dask.system.interruptible import wait_for_signal
 from accel_dask.system.logs import log_no_signatures
 from accel_dask.system.speedups import Speedup, is_on
+from flightsql_gateway import thread_state
 from flightsql_gateway.app import DRAIN_SECONDS, GatewayApp
 
 log = logging.getLogger("flightsql_gateway")
@@ -87,6 +88,8 @@ def _serve(options: argparse.Namespace, stop: threading.Event) -> int:
     store = open_store(settings.store, renews_apart=True)
     if is_on(Speedup.CALLING_THREADS):
         _use_calling_threads()
+    if is_on(Speedup.THREAD_STATES):
+        thread_state.allow_pinning()
     app = GatewayApp(replace(settings.gateway, **overrides), store, settings.web, options.protocol)
     try:
         url = app.start()

@@ -7,6 +7,10 @@ is given back stays (PyGILState_Ensure and PyGILState_Release, "Non-Python creat
 Python's C API). It is given back when the thread ends, by what runs destructors of thread-local
 objects (`__cxa_thread_atexit_impl`, "Destructor support for thread_local variables" of glibc);
 where the C library has none of it, threads are treated as ever.
+
+A pinned thread needs the interpreter's lock to end, and Arrow holds that lock while it waits for
+the threads of a server that is freed: both would wait for ever. So threads are pinned only in a
+process that never frees its server, and says so by `allow_pinning`.
 """
 
 from __future__ import annotations
@@ -15,12 +19,11 @@ import ctypes
 import threading
 from typing import Any, Final
 
-from accel_dask.system.speedups import Speedup, is_on
-
 _LOCKED: Final = 0
 """PyGILState_LOCKED: whoever asked had the interpreter's lock already, and keeps it."""
 
 _of_thread: Final = threading.local()
+_allowed: Final = threading.Event()
 
 
 def _give_back(_: object) -> None:
@@ -38,9 +41,14 @@ def _found_at_exit() -> Any:
         return None
 
 
-_at_exit: Final = _found_at_exit() if is_on(Speedup.THREAD_STATES) else None
+_at_exit: Final = _found_at_exit()
 _here: Final = ctypes.cast(ctypes.pythonapi.PyGILState_Release, ctypes.c_void_p)
 """Somewhere in the library that must stay loaded until then."""
+
+
+def allow_pinning() -> None:
+    """Called by a process that keeps its Flight server until it ends by `os._exit`."""
+    _allowed.set()
 
 
 def pin_thread_state() -> None:
@@ -50,7 +58,7 @@ def pin_thread_state() -> None:
         return
     _of_thread.is_known = True
     is_own = not isinstance(threading.current_thread(), threading._DummyThread)  # noqa: SLF001
-    if is_own or _at_exit is None:
+    if is_own or _at_exit is None or not _allowed.is_set():
         return
     if _at_exit(_end_of_thread, None, _here) == 0:
         ctypes.pythonapi.PyGILState_Ensure()
