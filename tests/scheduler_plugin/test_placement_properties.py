@@ -17,9 +17,10 @@ from accel_dask.model.ids import EpochNumber, ShardId, TenantId, WorkerId
 from accel_dask.model.serving.placement import Placement
 from accel_dask.model.serving.replica import Replica, ReplicaState
 from accel_dask.model.tenant import MIB, Quota, Tenant
+from accel_dask.model.views.view import Reads
 from accel_dask.scheduler_plugin.epochs.residency import residency
 from accel_dask.scheduler_plugin.placement.budget import Ledger
-from accel_dask.scheduler_plugin.placement.hosts import Hosts, place
+from accel_dask.scheduler_plugin.placement.hosts import SAMPLE_HOSTS, Hosts, place
 from accel_dask.scheduler_plugin.placement.tenant_budget import admit
 
 pytestmark = pytest.mark.property
@@ -323,3 +324,30 @@ def test_what_may_be_cold_is_hot_from_the_end_as_far_as_budgets_go_with_room_to_
     for worker in ledger.cold_hosts:
         added = any(worker in workers for _, workers in found.hosts)
         assert ledger.host_free_bytes(worker) >= 0 or not added
+
+
+def many_hosts(memory_bytes: int) -> World:
+    world = World(check_each=False).begin(hosts=0)
+    for number in range(4 * SAMPLE_HOSTS):
+        world.host_up(f"host-{number}", memory_bytes)
+    return world
+
+
+@pytest.mark.parametrize("spread", [Spread.TOGETHER, Spread.SPREAD])
+def test_of_many_hosts_with_room_one_sample_is_read(spread: Spread) -> None:
+    reads = Reads()
+    view = many_hosts(4096 * MIB).view.tracked(reads)
+    hosts = place(view, make_dataset(spread=spread), summaries(dict.fromkeys(SHARDS, MIB)))
+    assert len({workers for _, workers in hosts}) == (1 if spread is Spread.TOGETHER else 12)
+    read = {address[1:] for address in reads.seen if address[0] == Replica.KIND}
+    assert len(read) == SAMPLE_HOSTS
+
+
+@pytest.mark.parametrize("spread", [Spread.TOGETHER, Spread.SPREAD])
+def test_the_only_host_with_room_is_found_in_any_sample(spread: Spread) -> None:
+    world = many_hosts(MIB)
+    for roomy in (f"roomy-{number}" for number in range(12)):
+        world.host_up(roomy, 4096 * MIB)
+        hosts = place(world.view, make_dataset(spread=spread), summaries({"s0": MIB, "s1": MIB}))
+        assert {workers for _, workers in hosts} == {(roomy,)}
+        world.host_down(roomy)

@@ -12,14 +12,14 @@ from accel_dask.model.serving.placement import Placement
 from accel_dask.model.serving.replica import Replica
 from accel_dask.model.views.view import Index
 
-_BUCKETS: Final = tuple(map(str, range(256)))
+_BUCKETS: Final = tuple(map(str, range(512)))
 
 
 def bucket_of(shard_id: ShardId) -> Path:
     """Where `REPLICAS_BY_SHARD` has a shard, among others. A change copies the nodes above it, so
     no node may have a million children."""
     number = hash(shard_id)
-    return _BUCKETS[number & 255], _BUCKETS[number >> 8 & 255]
+    return _BUCKETS[number & 511], _BUCKETS[number >> 9 & 511]
 
 
 def _by_tenant(record: Executor | ExecutorPlan) -> Path:

@@ -7,6 +7,7 @@ is given to another one, or, where no host has room, kept for its return.
 from __future__ import annotations
 
 import heapq
+import math
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import islice
 from typing import Final
@@ -18,11 +19,13 @@ from accel_dask.model.datasets.dataset import ColdPolicy, Dataset, Spread
 from accel_dask.model.datasets.epoch import EpochState, ShardSummary
 from accel_dask.model.ids import DatasetId, ShardId, TenantId, WorkerId
 from accel_dask.model.serving.placement import Placement
-from accel_dask.scheduler_plugin.placement.budget import Ledger, ways_to_hold_less
+from accel_dask.scheduler_plugin.placement.budget import Ledger, ranked, ways_to_hold_less
 
 Hosts = tuple[tuple[ShardId, tuple[WorkerId, ...]], ...]
 """The hosts of each shard, as in `Placement.hosts`."""
 
+SAMPLE_HOSTS: Final = 64
+"""Hosts whose free memory is compared at once."""
 _MAX_TOLD: Final = 8
 """Hosts whose shortage an error tells."""
 
@@ -92,7 +95,7 @@ def _together_candidates(
     """Live hosts, best first, and whether the choice is forced by another dataset.
 
     The order is the same for every dataset of the group, so that they meet: most datasets of
-    the group first, then most of its bytes, then the emptiest host.
+    the group first, then most of its bytes, then the emptiest host of a sample.
     """
     datasets: dict[WorkerId, set[DatasetId]] = {}
     members: dict[WorkerId, set[ShardId]] = {}
@@ -114,16 +117,24 @@ def _together_candidates(
 
     for worker in sorted((worker for worker in datasets if worker in view.workers), key=rank):
         yield worker, bool(datasets[worker] - {dataset.dataset_id})
-    # The same order goes on, but of a thousand hosts only the first are asked for a shortage.
     short = []
-    for _, worker in sorted(
-        (-ledger.host_free_bytes(w), w) for w in ledger.hosts if w not in datasets
-    ):
-        if ledger.shortage(worker, group):
-            short.append(worker)
-        else:
-            yield worker, False
+    for sample in _samples(ledger):
+        for _, worker in sorted(
+            (-ledger.host_free_bytes(w), w) for w in sample if w not in datasets
+        ):
+            if ledger.shortage(worker, group):
+                short.append(worker)
+            else:
+                yield worker, False
     yield from ((worker, False) for worker in short)
+
+
+def _samples(ledger: Ledger) -> list[list[WorkerId]]:
+    """All live hosts, in groups of the tenant's own. The emptiest of a few dozen hosts is nearly
+    as empty as the emptiest of a thousand, and a placement that reads few hosts is made again
+    less often. Later groups are for when the first has no room."""
+    hosts = ranked(ledger.tenant, ledger.hosts)
+    return [hosts[first : first + SAMPLE_HOSTS] for first in range(0, len(hosts), SAMPLE_HOSTS)]
 
 
 def _group(view: ClusterView, tenant: TenantId) -> Iterable[Placement]:
@@ -175,16 +186,20 @@ def _add_replicas(
     laid: dict[WorkerId, int],
 ) -> None:
     """Add hosts to `chosen` until each shard has `wanted`."""
+    sample_of = {w: number for number, sample in enumerate(_samples(ledger)) for w in sample}
 
-    def rank(worker: WorkerId) -> tuple[int, int, WorkerId]:
-        return laid[worker], -ledger.host_free_bytes(worker), worker
+    def rank(worker: WorkerId) -> tuple[int, int, float, WorkerId]:
+        return laid[worker], sample_of[worker], -ledger.host_free_bytes(worker), worker
 
-    heap = sorted(map(rank, ledger.hosts))
+    # A host's free memory is read when its sample's turn has come.
+    heap = sorted((laid[w], number, -math.inf, w) for w, number in sample_of.items())
     for shard_id, kept in chosen.items():
         asked = []
         while len(kept) < wanted:
             if not heap:
                 raise _no_room(dataset, _shortages(ledger, (shard_id,), kept))
+            while heap[0][2] == -math.inf:
+                heapq.heapreplace(heap, rank(heap[0][-1]))
             worker = heapq.heappop(heap)[-1]
             asked.append(worker)
             if worker not in kept and not ledger.shortage(worker, (shard_id,)):
