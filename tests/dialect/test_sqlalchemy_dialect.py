@@ -14,7 +14,7 @@ import duckdb
 import pandas as pd
 import pytest
 import sqlalchemy as sa
-from base_install import PROJECT, declared, register_dialects
+from base_install import PROJECT, declared, register_dialects, run_with_base
 from gateway_world import World, flights
 from waiting import wait_until
 
@@ -248,8 +248,22 @@ def test_the_estimate_has_the_figures_of_the_plan(cursor: dbapi.Cursor) -> None:
     }
 
 
-def test_the_package_for_superset_has_the_same_version_and_dialects() -> None:
+@pytest.fixture
+def theirs() -> dict[str, Any]:
+    """The table `project` of the package for Superset."""
     file = PROJECT.parent / "integrations" / "superset" / "pyproject.toml"
-    theirs, group = tomllib.loads(file.read_text())["project"], "sqlalchemy.dialects"
+    return dict(tomllib.loads(file.read_text())["project"])
+
+
+def test_the_dialect_needs_no_more_than_the_package_for_superset_brings(
+    theirs: dict[str, Any],
+) -> None:
+    code = "import accel_dask.dialect.estimate, accel_dask.dialect.sqlalchemy"
+    done = run_with_base(code, requirements=theirs["dependencies"])
+    assert done.returncode == 0, done.stderr
+
+
+def test_the_package_for_superset_has_the_same_version_and_dialects(theirs: dict[str, Any]) -> None:
+    group = "sqlalchemy.dialects"
     assert theirs["version"] == declared()["version"]
     assert theirs["entry-points"][group] == declared()["entry-points"][group]

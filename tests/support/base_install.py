@@ -6,6 +6,7 @@ import json
 import subprocess
 import sys
 import tomllib
+from collections.abc import Sequence
 from functools import cache
 from importlib.metadata import distribution, packages_distributions
 from pathlib import Path
@@ -61,9 +62,9 @@ def distributions(requirements: list[str]) -> set[str]:
 
 
 @cache
-def _absent() -> tuple[str, ...]:
+def _absent(requirements: tuple[str, ...]) -> tuple[str, ...]:
     """What can be imported here, and not there."""
-    there = distributions(declared()["dependencies"]) | {declared()["name"]}
+    there = distributions(list(requirements)) | {declared()["name"]}
     return tuple(
         package
         for package, owners in packages_distributions().items()
@@ -71,10 +72,13 @@ def _absent() -> tuple[str, ...]:
     )
 
 
-def run_with_base(code: str, *arguments: str, **options: Any) -> subprocess.CompletedProcess[str]:
-    """Run `code` where nothing but the base dependencies is installed; `options` are those of
-    `subprocess.run`."""
-    command = (sys.executable, "-c", _BASE_ONLY + code, json.dumps(_absent()), *arguments)
+def run_with_base(
+    code: str, *arguments: str, requirements: Sequence[str] = (), **options: Any
+) -> subprocess.CompletedProcess[str]:
+    """Run `code` where nothing but `requirements` is installed, by default the base dependencies;
+    `options` are those of `subprocess.run`."""
+    absent = _absent(tuple(requirements or declared()["dependencies"]))
+    command = (sys.executable, "-c", _BASE_ONLY + code, json.dumps(absent), *arguments)
     return subprocess.run(
         command, check=False, capture_output=True, text=True, timeout=60, **options
     )
