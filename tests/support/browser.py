@@ -24,8 +24,10 @@ def browser_page() -> Iterator[Any]:
         browser.close()
 
 
-def screenshot(page: Any, name: str) -> None:
-    """Into the directory that ACCEL_SCREENSHOTS names, if it is set."""
+def screenshot(page: Any, name: str, *, full_page: bool = False) -> None:
+    """Into the directory that ACCEL_SCREENSHOTS names, if it is set. `full_page` resizes the
+    window, at which Superset takes its charts away to draw them anew."""
     if directory := os.environ.get("ACCEL_SCREENSHOTS"):
+        page.evaluate("window.scrollTo(0, 0)")
         page.wait_for_timeout(2000)  # charts are animated
-        page.screenshot(path=Path(directory, f"{name}.png"), full_page=True)
+        page.screenshot(path=Path(directory, f"{name}.png"), full_page=full_page)

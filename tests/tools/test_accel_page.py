@@ -51,7 +51,7 @@ def test_the_page_shows_queries_fits_the_window_and_filters(tmp_path: Path) -> N
             section(page, "Datasets").get_by_text("176 more").wait_for()
             page.get_by_role("button", name="Pause").click()
             page.locator("input:disabled").wait_for()
-            screenshot(page, f"accel-{width}")
+            screenshot(page, f"accel-{width}", full_page=True)
             assert page.locator("html, .scrolls").evaluate_all(_TOO_WIDE) == []
             menu, top = (page.locator(one).first.bounding_box() for one in (".navbar", ".accel"))
             assert menu["y"] + menu["height"] <= top["y"]
