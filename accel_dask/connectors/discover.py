@@ -64,7 +64,8 @@ def discover(dataset: Dataset) -> tuple[Found, ...]:
 
 def _directories(dataset: Dataset) -> Iterable[_Table]:
     """Directories with Parquet files, where those named like `month=7` belong to the one above."""
-    from accel_dask.connectors.parquet.places import place_of, table_format
+    from accel_dask.connectors.parquet.places import place_of
+    from accel_dask.connectors.parquet.table_formats import DELTA, ICEBERG, table_format
 
     base = (dataset.source.option("path") or "").rstrip("/")
     options = dict(with_secrets(dataset).source.options)
@@ -77,13 +78,13 @@ def _directories(dataset: Dataset) -> Iterable[_Table]:
     for parts, found in sorted(sizes.items()):
         path = "/".join((base, *parts))
         kind = table_format(place_of(path, options))
-        if kind == "Iceberg":
+        if kind == ICEBERG:
             table = path.removesuffix("/data")
             source = SourceSpec(connector="iceberg", options=_metadata_at(dataset.source, table))
         else:
-            connector = "delta" if kind else "parquet"
+            connector = "delta" if kind == DELTA else "parquet"
             source = replace(dataset.source.with_options(path=path), connector=connector)
-        label = "/".join(parts).removesuffix("/data" if kind == "Iceberg" else "")
+        label = "/".join(parts).removesuffix("/data" if kind == ICEBERG else "")
         yield label or PurePath(base).name, source, len(found), sum(found)
 
 

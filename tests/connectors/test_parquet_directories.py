@@ -402,22 +402,41 @@ def test_partitions_are_in_the_order_of_their_values(root: Path) -> None:
     assert months == [str(month) for month in range(1, 13)]
 
 
+@pytest.mark.parametrize("path", [".", "table", "table/data", "table/data/day=1"])
 @pytest.mark.parametrize(
-    ("metadata", "path", "way"),
+    ("metadata", "way"),
     [
-        ("_delta_log/00000000000000000000.json", "", "--delta "),
-        ("metadata/v1.metadata.json", "", "metadata_location"),
-        ("metadata/00000-a.metadata.json", "data", "--catalog-uri"),
+        ("_delta_log/00000000000000000000.json", "--delta"),
+        ("metadata/00000-a.metadata.json", "--catalog-uri"),
+        (".hoodie/hoodie.properties", "Hudi"),
     ],
 )
-def test_the_directory_of_a_table_in_another_format_is_not_read_as_plain_files(
+def test_files_of_a_table_in_another_format_are_not_read_as_plain_files(
     root: Path, metadata: str, path: str, way: str
 ) -> None:
-    """Its files hold rows that were deleted."""
-    (root / "data").mkdir()
-    write(root / "data", {"n": [1]})
-    (root / metadata).parent.mkdir()
-    (root / metadata).write_text("{}")
+    """They hold rows that were deleted."""
+    for directory in ("table/data/day=1", "table_2"):
+        (root / directory).mkdir(parents=True)
+        write(root / directory, {"n": [1]})
+    (root / "table" / metadata).parent.mkdir()
+    (root / "table" / metadata).write_text("{}")
     with pytest.raises(NotAcceleratable, match=way):
         plan(dataset(root / path))
-    assert len(plan(dataset(root / "data" / "*.parquet")).files) == 1
+    assert len(plan(dataset(root / "table" / "**" / "*.parquet")).files) == 1
+    assert len(plan(dataset(root / "table_2")).files) == 1
+
+
+def test_files_that_are_left_out_for_their_names_are_told_of(root: Path) -> None:
+    write(root, {"n": [1]})
+    for name in ("000000_0", "a.parq", "b.PARQUET", "README.md", "_SUCCESS", ".0.parquet.crc"):
+        (root / name).write_bytes((root / "0.parquet").read_bytes())
+    (notice,) = plan(dataset(root)).notices
+    assert notice.startswith(f"3 files not read, such as {root / '000000_0'}")
+
+
+def test_the_file_that_keeps_directories_from_being_columns_is_named(root: Path) -> None:
+    for directory in (root / "day=1", root / "day=2", root):
+        directory.mkdir(exist_ok=True)
+        write(directory, {"n": [1]})
+    (notice,) = plan(dataset(root)).notices
+    assert notice.endswith(f"most lie under day, and {root / '0.parquet'} does not")

@@ -34,6 +34,8 @@ class Listing:
     """Paths of files without a single byte."""
     changed_ns: int
     """When a file was last written, added or removed."""
+    others: tuple[str, ...] = ()
+    """Paths of what else is in a directory: hidden names, and files that are not `.parquet`."""
 
 
 def list_files(root: Path, pattern: str | None) -> Listing:
@@ -42,9 +44,9 @@ def list_files(root: Path, pattern: str | None) -> Listing:
     Raises:
         OSError: the directory cannot be read.
     """
-    times = [0]
+    times, others = [0], list[str]()
     if pattern is None:
-        found = dict(_walk(str(root), times)) if root.is_dir() else {str(root): root.stat()}
+        found = dict(_walk(str(root), times, others)) if root.is_dir() else {str(root): root.stat()}
     else:
         found = dict(_matching(pattern, root, times))
     listed = [listed_file(path, entry) for path, entry in sorted(found.items())]
@@ -53,6 +55,7 @@ def list_files(root: Path, pattern: str | None) -> Listing:
         files,
         tuple(file.path for file in listed if not file.size_bytes),
         max([*times, *(file.modified_ns for file in files)]),
+        tuple(sorted(others)),
     )
 
 
@@ -67,19 +70,24 @@ def listed_file(path: str, status: os.stat_result) -> ListedFile:
     )
 
 
-def _walk(directory: str, times: list[int]) -> Iterator[tuple[str, os.stat_result]]:
+def _walk(
+    directory: str, times: list[int], others: list[str]
+) -> Iterator[tuple[str, os.stat_result]]:
     """Files whose names end in `.parquet`; directories remember when entries came and went."""
     try:
         times.append(os.stat(directory).st_mtime_ns)  # noqa: PTH116 - thousands of them
-        with os.scandir(directory) as entries:
-            visible = [entry for entry in entries if not is_hidden(entry.name)]
+        with os.scandir(directory) as scan:
+            entries = list(scan)
     except FileNotFoundError:  # removed meanwhile
         return
-    for entry in visible:
-        if entry.is_dir(follow_symlinks=False):
-            yield from _walk(entry.path, times)
-        elif entry.name.endswith(".parquet"):
+    for entry in entries:
+        is_visible = not is_hidden(entry.name)
+        if is_visible and entry.is_dir(follow_symlinks=False):
+            yield from _walk(entry.path, times, others)
+        elif is_visible and entry.name.endswith(".parquet"):
             yield from _stat(entry.path)
+        else:
+            others.append(entry.path)
 
 
 def _matching(

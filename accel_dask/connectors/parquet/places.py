@@ -103,7 +103,12 @@ class ObjectPlace:
 
     def list(self) -> Listing:
         prefix = self._location if self._pattern is None else fixed_part(self._location)
-        found = [_listed(o) for o in self._objects.list(prefix) if self._is_ours(o.location)]
+        found, others = [], []
+        for listed in self._objects.list(prefix):
+            if self._is_ours(listed.location):
+                found.append(_listed(listed))
+            elif listed.size_bytes and self._pattern is None:  # directories' markers are empty
+                others.append(listed.location)
         if self._pattern is None and not found:
             # A store lists what is below a prefix, and not the object of that very name.
             alone = self._objects.head(self._location) if split(self._location)[1] else None
@@ -111,7 +116,8 @@ class ObjectPlace:
         files = tuple(sorted((f for f in found if f.size_bytes), key=lambda file: file.path))
         # Nothing tells when an object was removed: what is listed later is newer.
         now = max([time.time_ns(), *(file.modified_ns for file in files)])
-        return Listing(files, tuple(sorted(f.path for f in found if not f.size_bytes)), now)
+        empty = tuple(sorted(file.path for file in found if not file.size_bytes))
+        return Listing(files, empty, now, tuple(sorted(others)))
 
     def holds(self, directory: str, ending: str) -> bool:
         root = posixpath.normpath(f"{split(self._location)[1]}/{directory}")
@@ -153,14 +159,3 @@ def place_of(path: str, options: Mapping[str, str]) -> Place:
     if is_remote(path):
         return ObjectPlace(path, Objects(options))
     return LocalPlace(path.removeprefix("file://"))
-
-
-def table_format(place: Place) -> str:
-    """The format of the table whose directory `place` is: its files hold rows of earlier versions
-    too, and only its own metadata tells which count. Empty: it is just a directory."""
-    if place.holds("_delta_log", ".json"):
-        return "Delta Lake"
-    metadata = ("metadata", "../metadata") if place.root.name == "data" else ("metadata",)
-    if any(place.holds(directory, ".metadata.json") for directory in metadata):
-        return "Iceberg"
-    return ""

@@ -19,7 +19,10 @@ from __future__ import annotations
 
 import glob
 import hashlib
+import re
+from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
+from pathlib import PurePath
 from types import MappingProxyType
 from typing import Final
 
@@ -27,8 +30,8 @@ import duckdb
 
 from accel_dask.connectors.base import SnapshotSource, naming
 from accel_dask.connectors.parquet.files import FileFacts, read_facts
-from accel_dask.connectors.parquet.listing import ListedFile, Listing
-from accel_dask.connectors.parquet.places import Place, place_of, table_format
+from accel_dask.connectors.parquet.listing import ListedFile, Listing, is_hidden
+from accel_dask.connectors.parquet.places import Place, place_of
 from accel_dask.connectors.parquet.schema import (
     HeldInFile,
     common_schema,
@@ -38,6 +41,7 @@ from accel_dask.connectors.parquet.schema import (
     lost_digits,
     unrelated_files,
 )
+from accel_dask.connectors.parquet.table_formats import DELTA, ICEBERG, table_among, table_format
 from accel_dask.connectors.partitions import (
     KeyValues,
     PartitionKeys,
@@ -60,6 +64,7 @@ from accel_dask.errors import (
     SnapshotGone,
     SourceUnavailable,
 )
+from accel_dask.model.counted import counted
 from accel_dask.model.datasets.dataset import Dataset
 from accel_dask.model.datasets.parquet_columns import FileColumn
 from accel_dask.model.datasets.snapshot import (
@@ -77,6 +82,8 @@ from accel_dask.storage.options import STORAGE_OPTIONS
 _OPTIONS: Final = frozenset({"path", "hive", "schema"}) | STORAGE_OPTIONS
 _ATTEMPTS: Final = 5
 """To read the footers of files that do not change meanwhile."""
+_MAY_BE_PARQUET: Final = re.compile(r"^[^.]*$|\.(parq|pq)", re.IGNORECASE)
+"""Of a file's name. Hive's have no ending."""
 _NO_KEYS: Final = PartitionKeys(MappingProxyType({}))
 
 
@@ -116,7 +123,7 @@ class ParquetSource(SnapshotSource):
 
     def plan(self, snapshot: str | None) -> SourceSnapshot:
         listing = self._list()
-        self._refuse_other_formats()
+        self._refuse_other_formats(listing)
         for _ in range(_ATTEMPTS):
             found = _snapshot_of(listing.files)
             if snapshot is not None and snapshot != found:
@@ -149,25 +156,26 @@ class ParquetSource(SnapshotSource):
         with naming(self._dataset):
             return self._place.list()
 
-    def _refuse_other_formats(self) -> None:
+    def _refuse_other_formats(self, listing: Listing) -> None:
         """
         Raises:
-            NotAcceleratable: the directory is that of a table with metadata of its own.
+            NotAcceleratable: some of the files are those of a table with metadata of its own.
         """
         if glob.has_magic(self._path):
             return  # who names files means them
         with naming(self._dataset):
-            kind = table_format(self._place)
-        if kind:
-            way = {
-                "Delta Lake": f"--delta {self._path}",
-                "Iceberg": "--table with --catalog-uri, or --option metadata_location=DIRECTORY",
-            }[kind]
-            raise NotAcceleratable(
-                f"{self._where} is the directory of a table in {kind}'s format, whose files hold "
-                f"removed rows too; declare it with {way}. For plain files give a pattern, such "
-                "as '*.parquet'"
-            )
+            kind, directory = table_among(listing) or (table_format(self._place), "DIRECTORY")
+        if not kind:
+            return
+        way = {
+            DELTA: f"declare it with --delta {directory}",
+            ICEBERG: "declare it with --table and --catalog-uri, or with --option "
+            f"metadata_location={directory}",
+        }.get(kind, "that format is not read")
+        raise NotAcceleratable(
+            f"{self._where} has files of a table in {kind}'s format, which hold removed rows too; "
+            f"{way}. For plain files give a pattern, such as '*.parquet'"
+        )
 
     def _read(self, listing: Listing) -> Mapping[str, FileFacts] | SnapshotGone | NotAcceleratable:
         """The footers; or why they cannot be read, which counts if the files are still there."""
@@ -192,7 +200,7 @@ class ParquetSource(SnapshotSource):
         schema = common_schema(((file.path, facts[file.path]) for file in by_age), declared)
         root = self._place.root
         values = {file.path: key_values(file.path, root) for file in listing.files}
-        keys, notices = self._keys(tuple(values.values()), schema.types, declared)
+        keys, notices = self._keys(values, schema.types, declared)
         self._check_declared((*schema.types, *keys.types))
         taken = {folded(key) for key in keys.types}
         stored = {name: kind for name, kind in schema.types.items() if folded(name) not in taken}
@@ -272,6 +280,7 @@ class ParquetSource(SnapshotSource):
                 *((incomplete,) if incomplete else ()),
                 *left_out_notices(self._dataset, refused),
                 *notices,
+                *_unread(listing.others, root),
             ),
             incomplete=incomplete,
         )
@@ -305,17 +314,24 @@ class ParquetSource(SnapshotSource):
 
     def _keys(
         self,
-        values: Sequence[KeyValues],
+        by_path: Mapping[str, KeyValues],
         stored: Mapping[str, str],
         declared: Mapping[str, str],
     ) -> tuple[PartitionKeys, tuple[str, ...]]:
         """The columns that directory names give, and what to say of them."""
+        values = tuple(by_path.values())
         if self._hive == "false":
             return _NO_KEYS, ()
         if self._hive == "auto" and not has_common_keys(values):
             if not any(values):
                 return _NO_KEYS, ()
-            notice = "directory names do not become columns: not all files lie under the same keys"
+            keys = {path: tuple(key for key, _ in of_file) for path, of_file in by_path.items()}
+            usual = max(Counter(keys.values()).items(), key=lambda pair: (pair[1], pair[0]))[0]
+            odd = next(path for path, of_file in keys.items() if of_file != usual)
+            notice = (
+                "directory names do not become columns: not all files lie under the same keys; "
+                f"most lie under {', '.join(usual) or 'none'}, and {odd} does not"
+            )
             return _NO_KEYS, (notice,)
         return partition_keys(self._where, values, declared, stored), ()
 
@@ -326,6 +342,20 @@ def _describe_empty(paths: Sequence[str]) -> str:
     more = len(paths) - 1
     others = f" and {more} other{'s' if more > 1 else ''}" if more else ""
     return f"{paths[0]}{others} without a single byte: not read"
+
+
+def _unread(others: Sequence[str], root: PurePath) -> tuple[str, ...]:
+    """A notice of files that are left out for their names alone."""
+    unread = [
+        path
+        for path in others
+        if _MAY_BE_PARQUET.search(path.rpartition("/")[2])
+        and not any(map(is_hidden, PurePath(path).relative_to(root).parts))
+    ]
+    if not unread:
+        return ()
+    told = f"{counted(len(unread), 'file')} not read, such as {unread[0]}"
+    return (f"{told}: only names that end in .parquet are; a pattern names others",)
 
 
 def _snapshot_of(files: Sequence[ListedFile]) -> str:
