@@ -207,6 +207,9 @@ POSTGRES_VALUES = (
     ("array['a', null]", "VARCHAR[]", "[a, NULL]"),
     ("array[12.34::money]", "VARCHAR", "{$12.34}"),
     ("array[4000000000::oid]", "VARCHAR", "{4000000000}"),
+    ("'DE'::char(4)", "VARCHAR", "DE"),
+    ("array['DE'::char(4)]", "VARCHAR[]", "[DE]"),
+    ("'DE '::varchar(4)", "VARCHAR", "DE "),
     ("true", "BOOLEAN", "true"),
     ("'1 mon 2 days'::interval", "VARCHAR", "1 mon 2 days"),
     ("'10.0.0.1'::inet", "VARCHAR", "10.0.0.1/32"),
@@ -245,6 +248,18 @@ def test_values_are_exact(
     assert found is not None
     assert [column.type for column in planned.columns] == [kind for _, kind, _ in cases]
     assert list(found) == [value for _, _, value in cases]
+
+
+def test_who_loads_a_citext_is_told_that_its_case_counts(
+    worlds: Worlds, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    in_this_process(monkeypatch)
+    site = Site(started(worlds, "postgresql"), tmp_path)
+    site.execute("CREATE EXTENSION IF NOT EXISTS citext")
+    planned = site.source(query="SELECT 'Ann'::citext AS name, 'x' AS plain").plan(None)
+    (notice,) = planned.notices
+    assert notice.startswith("name: its database ignores the case")
+    assert rows_of(planned, "name") == [("Ann",)]
 
 
 REFUSED = (

@@ -143,6 +143,7 @@ def extract(order: ExtractOrder, watch: Watch = Watch()) -> Extract:  # noqa: B0
     finally:
         shutil.rmtree(incoming, ignore_errors=True)
     notices = left_out_notices(dataset, opened.refused)
+    notices += tuple(f"{column.name}: {column.notice}" for column in columns if column.notice)
     if table.dialect in _UNVERIFIED:
         notices += (_UNVERIFIED_NOTICE.format(table.dialect),)
     return Extract(files=written, notices=notices)

@@ -35,12 +35,20 @@ _END_ALONE: Final = (
     "WHERE current_setting('server_version_num')::int >= 140000"
 )
 """Else the server goes on with a long statement although its reader was ended."""
-_OTHER: Final = {"money": ("numeric", pa.decimal128(22, 3)), "oid": ("bigint", pa.int64())}
-"""Types that the driver gives as integers that mean something else: what to cast them to."""
+_OTHER: Final = {
+    "money": ("numeric", pa.decimal128(22, 3)),
+    "oid": ("bigint", pa.int64()),
+    "bpchar": ("text", pa.string()),
+}
+"""Types whose values the driver gives as they are stored, not as they are meant: what to cast them
+to. The blanks that fill a `char(n)` count for nothing in PostgreSQL, and would here."""
+_CASE_COUNTS: Final = (
+    "its database ignores the case of a citext, and here it counts; compare and group by lower()"
+)
 _ELEMENTS: Final = frozenset(
     {
-        b"bool", b"int2", b"int4", b"int8", b"float4", b"float8", b"text", b"varchar", b"bpchar",
-        b"bytea", b"date", b"time", b"timestamp", b"timestamptz",
+        b"bool", b"int2", b"int4", b"int8", b"float4", b"float8", b"text", b"varchar", b"bytea",
+        b"date", b"time", b"timestamp", b"timestamptz",
     }
 )  # fmt: skip
 """Types whose arrays are lists. Arrays of others are texts."""
@@ -69,7 +77,7 @@ def open_postgres(
 def _column(field: pa.Field) -> ReadColumn:
     told = field.metadata or {}
     kind = told.get(b"POSTGRESQL:type", b"").decode()
-    sql = identifier(field.name, '"')
+    sql = _quoted(field.name)
     if kind == "numeric":
         modifier = int(told.get(b"POSTGRESQL:typmod", b"-1")) - 4
         if modifier < 0:
@@ -86,6 +94,10 @@ def _column(field: pa.Field) -> ReadColumn:
         return ReadColumn(field.name, held, f"{sql}::{as_type} AS {sql}")
     is_list = pa.types.is_list(field.type)
     element = (field.type.value_field.metadata or {}).get(b"POSTGRESQL:type") if is_list else None
+    if element == b"bpchar":
+        return ReadColumn(field.name, field.type, f"{sql}::text[] AS {sql}")
+    if kind == "citext":
+        return ReadColumn(field.name, pa.string(), f"{sql}::text AS {sql}", notice=_CASE_COUNTS)
     if (
         element in _ELEMENTS
         or _is_plain(field.type)
@@ -94,6 +106,10 @@ def _column(field: pa.Field) -> ReadColumn:
         return ReadColumn(field.name, field.type, sql)
     # Ranges, addresses, intervals, rows.
     return ReadColumn(field.name, pa.string(), f"{sql}::text AS {sql}")
+
+
+def _quoted(name: str) -> str:
+    return identifier(name, '"')
 
 
 def _is_plain(kind: pa.DataType) -> bool:
@@ -106,7 +122,7 @@ def _read(
 ) -> Iterator[pa.RecordBatch]:
     lists = [column for column in columns if pa.types.is_list(column.type)]
     # The driver makes one list of an array with several dimensions.
-    checks = [ReadColumn(c.name, pa.bool_(), f"array_ndims({c.sql}) > 1") for c in lists]
+    checks = [ReadColumn(c.name, pa.bool_(), f"array_ndims({_quoted(c.name)}) > 1") for c in lists]
     cursor.execute(select([*columns, *checks], base, is_empty=is_empty))
     for batch in cursor.fetch_record_batch():
         for column, is_matrix in zip(lists, batch.columns[len(columns) :], strict=True):

@@ -33,6 +33,8 @@ class ReadColumn:
     """What to select for it."""
     refusal: str = ""
     """Why it cannot be held, and what to do; empty: it can."""
+    notice: str = ""
+    """What is otherwise with it here than in its database."""
 
 
 @dataclass(frozen=True, slots=True)
