@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+from contextlib import closing
 from dataclasses import replace
+from typing import Any
 
 import pytest
+from daily_files import day_file, snapshot_of
+from memory_store import MemoryStore
 from simulated_world import SECOND, World, make_dataset, shard_task
 
 from accel_dask.model.datasets.dataset import ColdPolicy, Dataset, Spread
@@ -14,6 +18,8 @@ from accel_dask.model.serving.executor import ExecutorKind, ExecutorPlan, Execut
 from accel_dask.model.serving.placement import Placement
 from accel_dask.model.tenant import MIB
 from accel_dask.scheduler_plugin.epochs.opening import is_short_of_memory
+from accel_dask.scheduler_plugin.epochs.served_shards import cut_beside_served
+from accel_dask.scheduler_plugin.epochs.sharding import cut_shards
 from accel_dask.scheduler_plugin.placement.budget import Ledger
 from accel_dask.scheduler_plugin.placement.tenant_budget import memory_is_coming_back
 from accel_dask.scheduler_plugin.status.waiting import waiting_for
@@ -264,3 +270,24 @@ def test_a_deleted_dataset_leaves_no_cold_executor() -> None:
     assert list(world.view.records(ExecutorPlan)) == []
     world.now_ns += 3600 * SECOND
     assert world.settle() == 0
+
+
+@pytest.mark.parametrize(
+    ("changes", "days", "target_mib"),
+    [
+        ({}, 100, 5),
+        ({}, 2560, 10),
+        ({"shard_target_bytes": 32 * MIB}, 100, 32),
+        ({"hot_shards": 1}, 100, 64),
+        ({"cold": ColdPolicy.REFUSE}, 100, 64),
+    ],
+)
+def test_shards_that_come_and_go_are_cut_so_that_several_fit_a_small_memory(
+    changes: dict[str, Any], days: int, target_mib: int
+) -> None:
+    dataset = replace(COLD, **changes)
+    world = world_of(dataset, memory_bytes_per_host=56 * MIB, executor_memory_bytes=16 * MIB)
+    snapshot = snapshot_of(map(day_file, range(days)))
+    with closing(MemoryStore()) as store:
+        tasks = cut_beside_served(store, world.view, dataset, snapshot)
+    assert tasks == cut_shards(replace(dataset, shard_target_bytes=target_mib * MIB), snapshot)

@@ -9,6 +9,8 @@ from typing import ClassVar, Final
 from accel_dask.model.datasets.fallback import FallbackSpec
 from accel_dask.model.ids import DatasetId, Path, TenantId
 
+SHARD_TARGET_BYTES: Final = 64 * 1024 * 1024
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SourceSpec:
@@ -102,8 +104,9 @@ class Dataset:
     """On how many hosts each shard is held (fewer where there are fewer hosts)."""
     spread: Spread = Spread.TOGETHER
     """How the shards are laid over hosts."""
-    shard_target_bytes: int = 64 * 1024 * 1024
-    """Source bytes that one shard should hold when it is loaded, within a factor of about two."""
+    shard_target_bytes: int = SHARD_TARGET_BYTES
+    """Source bytes that one shard should hold when it is loaded, within a factor of about two.
+    Where `cold` is allowed, the default shrinks to an eighth of the tenant's memory for shards."""
     merged_shard_bytes: int = 256 * 1024 * 1024
     """Source bytes up to which shards are merged as they age; 0: they never are. Nor are they where
     `cold` is allowed."""

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Sequence
+from dataclasses import replace
+from typing import Final
 
 from accel_dask.codec import decode
 from accel_dask.errors import QuotaExceeded, StoreError, StoreUnavailable
 from accel_dask.model.cluster import ClusterView
-from accel_dask.model.datasets.dataset import Dataset
+from accel_dask.model.datasets.dataset import SHARD_TARGET_BYTES, ColdPolicy, Dataset
 from accel_dask.model.datasets.epoch import ShardSummary
 from accel_dask.model.datasets.load_plan import LoadPlan, LoadTask
 from accel_dask.model.datasets.snapshot import SourceSnapshot
@@ -22,6 +24,10 @@ from accel_dask.store.blobs import get_blob
 
 logger = logging.getLogger(__name__)
 
+_SHARDS_IN_MEMORY: Final = 8
+_MOST_SHARDS: Final = 256
+"""Shards are not made smaller beyond about so many: a query pays for each."""
+
 
 def cut_beside_served(
     store: StateStore, view: ClusterView, dataset: Dataset, snapshot: SourceSnapshot
@@ -32,6 +38,7 @@ def cut_beside_served(
         SchemaUnsupported: as `cut_shards`.
         StoreUnavailable: the store does not answer.
     """
+    dataset = with_shards_that_fit(view, dataset, snapshot)
     serving = view.serving_epoch(dataset.dataset_id)
     served = _stored(store, serving.plan_digest) if serving and dataset.merges_shards else None
     if served is None:
@@ -46,6 +53,18 @@ def cut_beside_served(
         if not is_held_up_by_merge(view, dataset, tasks):
             return tasks
     return cut_refresh(dataset, snapshot, served)
+
+
+def with_shards_that_fit(view: ClusterView, dataset: Dataset, snapshot: SourceSnapshot) -> Dataset:
+    """`dataset` with smaller shards than the default, if they come and go in a memory that holds
+    only a few of that size, or none."""
+    tenant = view.tenant(dataset.tenant)
+    is_chosen = dataset.shard_target_bytes != SHARD_TARGET_BYTES or dataset.hot_shards is not None
+    if tenant is None or is_chosen or dataset.cold is ColdPolicy.REFUSE:
+        return dataset
+    least = sum(file.size_bytes for file in snapshot.files) // _MOST_SHARDS
+    fitting = max(least, tenant.quota.shard_bytes_per_host // _SHARDS_IN_MEMORY)
+    return replace(dataset, shard_target_bytes=min(fitting, SHARD_TARGET_BYTES))
 
 
 def is_held_up_by_merge(view: ClusterView, dataset: Dataset, tasks: Sequence[LoadTask]) -> bool:
