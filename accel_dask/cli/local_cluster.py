@@ -117,7 +117,9 @@ def demo(
 def up(
     directory: Annotated[
         Path | None,
-        typer.Option(help="Where it keeps its state (default: ~/.accel-dask/cluster)."),
+        typer.Option(
+            help="Where it keeps its state (default: ~/.accel-dask/cluster, or in $ACCEL_HOME)."
+        ),
     ] = None,
     workers: Annotated[int, typer.Option(help="Worker hosts.")] = 1,
     masters: Annotated[int, typer.Option(help="etcd members: 1, or 3 for a quorum.")] = 1,

@@ -98,7 +98,7 @@ class Jobs:
             outcome = run()
         except AccelError as error:
             outcome = error
-        except Exception as error:  # a connector's fault must not stop the master
+        except BaseException as error:  # also a panic of Rust: every job must end
             logger.exception("a %s job for %s failed unexpectedly", job.kind, job.subject)
             outcome = LoadError(
                 f"internal error ({type(error).__name__}) in {job.kind}; see the master's log"

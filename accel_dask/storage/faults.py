@@ -117,9 +117,11 @@ def store_error(location: str, text: str) -> ConfigError | SourceUnavailable:
     return SourceUnavailable(f"{location}: its store fails: {reason}")
 
 
-def link_error(root: str, text: str) -> ConfigError | SourceUnavailable:
+def link_error(root: str, text: str, *, has_credentials: bool) -> ConfigError | SourceUnavailable:
     """Why the files of a store cannot be linked."""
-    if _UNREACHABLE.search(text) and not _MACHINE_ROLES.search(text):
+    # Credentials that cannot sign send the library to the machine's role, too.
+    is_of_store = not has_credentials if _MACHINE_ROLES.search(text) else _UNREACHABLE.search(text)
+    if is_of_store:
         return store_error(root, text)
     signers = _BY_FAMILY[family_of(root)]["signers"]
     return AccessRefused(

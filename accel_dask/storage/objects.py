@@ -16,9 +16,9 @@ from datetime import UTC, datetime, timedelta
 from functools import partial
 from typing import Any, Final
 
-from accel_dask.errors import MissingPart, SnapshotGone, SourceUnavailable
+from accel_dask.errors import ConfigError, MissingPart, SnapshotGone, SourceUnavailable
 from accel_dask.storage.faults import is_bucket_missing, link_error, store_error
-from accel_dask.storage.options import Connection, connection, profile_credentials
+from accel_dask.storage.options import Connection, connection, has_credentials, profile_credentials
 
 _CONNECT_SECONDS: Final = 3
 _REQUEST_SECONDS: Final = 60
@@ -175,10 +175,12 @@ class Objects:
             by_root.setdefault(split(location)[0], []).append(location)
         for root, found in by_root.items():
             keys = [split(location)[1] for location in found]
-            try:
-                signed = _library().sign(self._store(root), "GET", keys, _LINK_TIME)
-            except (_library().exceptions.BaseError, ValueError) as error:  # a `SignedStore`
-                raise link_error(root, str(error)) from error
+            with _reading(root):
+                try:
+                    signed = _library().sign(self._store(root), "GET", keys, _LINK_TIME)
+                except (_library().exceptions.BaseError, ValueError) as error:  # a `SignedStore`
+                    has_any = self._renew is not None or has_credentials(self._options)
+                    raise link_error(root, str(error), has_credentials=has_any) from error
             urls |= dict(zip(found, signed, strict=True))
         return urls
 
@@ -288,6 +290,14 @@ def _reading(location: str) -> Iterator[None]:
         ) from error
     except exceptions.BaseError as error:
         raise store_error(location, str(error)) from error
+    except BaseException as error:
+        # Rust's panics are no `Exception`, and their class cannot be imported.
+        if type(error).__name__ != "PanicException":
+            raise
+        raise ConfigError(
+            f"{location}: no request can be made of its address, region and credentials; look for "
+            "blanks and line breaks in them"
+        ) from error
 
 
 def _in_short(error: SourceUnavailable) -> str:

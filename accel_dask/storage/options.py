@@ -20,6 +20,7 @@ from urllib.parse import urlsplit
 from accel_dask.errors import ConfigError, MissingPart
 
 _SCHEME: Final = re.compile(r"^([A-Za-z][A-Za-z0-9+.-]*)://")
+_URL: Final = re.compile(r"https?://[^\s/]\S*", re.IGNORECASE)
 _STORES: Final = MappingProxyType(
     {
         "s3": "s3",
@@ -161,7 +162,11 @@ class Connection:
 def connection(
     location: str, options: Mapping[str, str], environ: Mapping[str, str] = os.environ
 ) -> Connection:
-    """How to reach the store of `location`: by `options`, else by the environment."""
+    """How to reach the store of `location`: by `options`, else by the environment.
+
+    Raises:
+        ConfigError: its endpoint is no URL.
+    """
     family = family_of(location)
     if family == "adls":
         options = _of_account(location, _with_connection_string(options, environ))
@@ -171,7 +176,13 @@ def connection(
         if name.startswith(f"{family}.") and name in _NAMES
     }
     name, variables = _ENDPOINTS[family]
-    endpoint = config.get(name) or next(filter(None, map(environ.get, variables)), "")
+    variable = next(filter(environ.get, variables), variables[0])
+    endpoint = config.get(name) or environ.get(variable, "")
+    if endpoint and not _URL.fullmatch(endpoint):
+        raise ConfigError(
+            f"the endpoint of {location} must be a URL that begins with http:// or https://, "
+            f"not {endpoint.rpartition('@')[2]!r}; set it by its option, or by {variable}"
+        )
     if endpoint:
         config[name] = endpoint.rstrip("/")
     credential = _credential(family, options)

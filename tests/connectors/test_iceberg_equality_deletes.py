@@ -20,7 +20,7 @@ from pyiceberg.transforms import IdentityTransform
 from pyiceberg.typedef import Record
 from pyiceberg.types import DoubleType, IntegerType, LongType, NestedField, StringType
 
-from accel_dask.connectors.describe import describe_source
+from accel_dask.connectors.describe import describe_source, snapshots_of
 from accel_dask.connectors.olap.servers.sail import SailServer
 from accel_dask.connectors.registry import open_source
 from accel_dask.errors import NotAcceleratable
@@ -55,9 +55,13 @@ def asked(sail: SailServer, sql: str) -> pa.Table:
         return cursor.fetch_arrow_table()
 
 
-def loaded(table: Path, directory: Path, **changes: Any) -> pa.Table:
+def dataset_at(table: Path, **changes: Any) -> Dataset:
     spec = SourceSpec(connector="iceberg", options=(("metadata_location", str(table)),))
-    dataset = Dataset(tenant=TenantId("acme"), name="trips", source=spec, **changes)
+    return Dataset(tenant=TenantId("acme"), name="trips", source=spec, **changes)
+
+
+def loaded(table: Path, directory: Path, **changes: Any) -> pa.Table:
+    dataset = dataset_at(table, **changes)
     source = open_source(dataset)
     try:
         return load_snapshot(dataset, source.plan(None), directory)
@@ -104,6 +108,7 @@ def test_rows_that_sail_deletes_by_value_are_gone(sail: SailServer, tmp_path: Pa
         assert rows_of(found) == rows_of(expected)
         narrow = loaded(tmp_path / "t", tmp_path, columns=("word",))
         assert rows_of(narrow) == rows_of(expected.select(["word"]))
+        assert snapshots_of(dataset_at(tmp_path / "t"))[0].rows in {None, len(expected)}
 
 
 # --- histories that no writer at hand can make ------------------------------------------------

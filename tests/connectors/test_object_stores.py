@@ -24,6 +24,7 @@ import pyarrow.compute as pc
 import pyarrow.parquet as pq
 import pytest
 from cold_reading import COLD_QUOTA, ask_engine, assert_cold_reads_like_hot, cold_engine, table_of
+from executor_builders import make_ticket
 from faulty_store import FaultyStore, cut_off, refusing, send_less, slow_down
 from iceberg_deletes import add_equality_deletes, add_position_deletes
 from load_orders import load_order
@@ -539,8 +540,9 @@ def test_a_delta_lake_table_and_its_deletion_vectors_are_loaded(
     assert [kept.snapshot for kept in snapshots_of(declared)] == ["2", "1", "0"]
     tasks, links = linked_tasks(declared, plan(declared))
     assert_cold_reads_like_hot(tasks, tmp_path / "2" / "shards", links)
-    with pytest.raises(NotAcceleratable, match="--delta s3://lake/delta/t"):
-        plan(dataset("s3://lake/delta/t"))
+    for above in ("s3://lake/delta/t", "s3://lake/delta"):
+        with pytest.raises(NotAcceleratable, match="--delta s3://lake/delta/t"):
+            plan(dataset(above))
     with pytest.raises(ConfigError, match="no Delta Lake table"):
         plan(dataset("s3://lake/delta/none", "delta"))
     with pytest.raises(ConfigError, match=r"no bucket s3://nobody"):
@@ -625,6 +627,34 @@ def test_a_link_that_is_over_is_renewed_and_a_replaced_object_is_never_read(
         assert "was replaced" in engine.unread["sales"]
 
 
+@pytest.mark.parametrize("failure", [ColdReadFailed, ColdStoreUnavailable])
+def test_a_cold_read_that_fails_after_its_first_rows_is_no_fault_of_the_query(
+    store: ObjectStore, faulty: FaultyStore, failure: type[ColdReadFailed]
+) -> None:
+    for number in range(12):
+        store.put(f"midway/{number:02d}.parquet", visits(80_000))
+    declared = dataset("s3://lake/midway")
+    tasks, links = linked_tasks(declared, plan(declared))
+    with cold_engine(tasks, links=links) as engine:
+        ticket = make_ticket(f"SELECT * FROM {table_of(tasks[0])}", tasks[0].shard_id)
+        with closing(engine.run(ticket)) as query:
+            batches = iter(query)
+            next(batches)
+            if failure is ColdReadFailed:
+                store.put("midway/11.parquet", visits(1000, seed=5))
+            else:
+                faulty.spoil = hang_up
+                faulty.close()
+            with pytest.raises(failure) as raised:
+                list(batches)
+    assert "Traceback" not in str(raised.value)
+
+
+def hang_up(_: int, request: Any, *__: Any) -> bool:
+    request.close_connection = True
+    return False
+
+
 @pytest.mark.parametrize("is_frozen", [False, True])
 def test_a_store_that_has_died_is_named_long_before_the_query_has_no_time_left(
     store: ObjectStore, faulty: FaultyStore, caplog: pytest.LogCaptureFixture, is_frozen: bool
@@ -633,11 +663,6 @@ def test_a_store_that_has_died_is_named_long_before_the_query_has_no_time_left(
     tasks, links = linked_tasks(dataset("s3://lake/dead"), plan(dataset("s3://lake/dead")))
     sql = f"SELECT sum(page) AS pages FROM {table_of(tasks[0])}"
     thaw = threading.Event()
-
-    def hang_up(_: int, request: Any, *__: Any) -> bool:
-        request.close_connection = True
-        return False
-
     faulty.spoil = hang_up
     with cold_engine(tasks, links=links, quota=replace(COLD_QUOTA, deadline_ms=2000)) as engine:
         expected = ask_engine(engine, sql, *tasks)

@@ -551,6 +551,7 @@ def test_a_table_tells_the_snapshots_that_it_can_go_back_to(lake: Lake) -> None:
     kept = [one.snapshot for one in snapshots_of(lake.dataset())]
     assert kept == [str(table.current_snapshot().snapshot_id), str(first.snapshot_id)]
     assert str(withdrawn.snapshot_id) not in kept
+    assert snapshots_of(lake.dataset())[0].rows == len(table.scan().to_arrow())
 
 
 def test_a_rest_catalog_is_a_source(lake: Lake) -> None:
@@ -721,6 +722,8 @@ def test_wrong_options_and_tables_are_config_errors(lake: Lake) -> None:
         source(catalog_uri=lake.uri, table="t")
     with pytest.raises(ConfigError, match="did you mean 'table'"):
         source(catalog_uri=lake.uri, tabel="ns.t")
+    with pytest.raises(ConfigError, match="address begins with its kind: http://"):
+        source(catalog_uri="catalog:8181", table="ns.t")
     with pytest.raises(ConfigError, match="needs 'catalog_uri'"):
         source(table="ns.t")
     spec = SourceSpec(connector="icebrg")

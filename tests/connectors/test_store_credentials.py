@@ -20,7 +20,7 @@ from accel_dask.errors import (
     NotAcceleratable,
     SourceUnavailable,
 )
-from accel_dask.storage.faults import store_error
+from accel_dask.storage.faults import link_error, store_error
 from accel_dask.storage.objects import Objects
 from accel_dask.storage.options import connection
 
@@ -133,6 +133,30 @@ def test_a_refusal_says_who_refuses_what(
     error = store_error(location, text)
     assert type(error) is kind
     assert told in str(error)
+
+
+def test_an_endpoint_that_is_no_url_is_refused_by_the_name_of_its_variable() -> None:
+    with pytest.raises(ConfigError, match=r"http:// or https://, not 'ftp://h'.*AWS_ENDPOINT_URL$"):
+        connection("s3://lake", {}, {"AWS_ENDPOINT_URL": "ftp://h"})
+
+
+def test_a_panic_of_the_client_library_is_an_error_of_ours(monkeypatch: pytest.MonkeyPatch) -> None:
+    def panic(*_: Any, **__: Any) -> None:
+        raise type("PanicException", (BaseException,), {})("a secret")
+
+    monkeypatch.setattr("obstore.head", panic)
+    with pytest.raises(ConfigError, match=r"no request can be made.*in them$"):
+        Objects({"s3.anonymous": "true"}).head("s3://lake/a")
+
+
+@pytest.mark.parametrize(
+    ("has_credentials", "told"), [(True, "cannot sign"), (False, "Export AWS_ACCESS_KEY_ID")]
+)
+def test_who_has_no_credentials_is_not_told_that_they_cannot_sign(
+    has_credentials: bool, told: str
+) -> None:
+    text = "PUT http://169.254.169.254/latest/api/token - error sending request"
+    assert told in str(link_error("s3://lake", text, has_credentials=has_credentials))
 
 
 def test_stores_that_are_not_read_are_named() -> None:

@@ -306,14 +306,15 @@ def test_a_source_that_fails_makes_a_failed_epoch_and_the_old_one_serves_on(
     check_invariants(view)
 
 
+@pytest.mark.parametrize("fault", [ZeroDivisionError, BaseException])
 def test_a_fault_inside_a_connector_is_told_without_its_inside(
-    bench: Bench, master: Controller
+    bench: Bench, master: Controller, fault: type[BaseException]
 ) -> None:
-    bench.sources["flights"].error = ZeroDivisionError("secret /etc/path")
+    bench.sources["flights"].error = fault("secret /etc/path")
     bench.publish(FLIGHTS, "n1")
     view = bench.wait(lambda v: bool(v.epochs_of(FLIGHTS.dataset_id)))
     reason = view.epochs_of(FLIGHTS.dataset_id)[0].reason
-    assert "ZeroDivisionError" in reason
+    assert fault.__name__ in reason
     assert "secret" not in reason
 
 

@@ -146,6 +146,11 @@ def catalog_of(dataset: Dataset) -> Catalog:
         return open_glue(name, with_region(properties), uri)
     if kind != "sql":
         return load_catalog(name, type=kind, **properties, uri=uri)
+    if "://" not in uri:
+        raise ConfigError(
+            f"{dataset.dataset_id}: a catalog's address begins with its kind: http:// or https:// "
+            "for a REST catalog, thrift:// for Hive, or a database's, such as sqlite:///"
+        )
     _check_sqlite_file(dataset, uri)
     # We only read: a wrong URI must not become a new, empty catalog.
     return SqlCatalog(name, **{"init_catalog_tables": "false"} | properties, uri=uri)

@@ -45,7 +45,10 @@ _BY_TYPE: Final[tuple[tuple[type[Exception], _Kind, str], ...]] = (
     (
         ForbiddenError,
         AccessRefused,
-        "{where} refuses: {told}. It knows who asks; give them permission to read this",
+        (
+            "{where} refuses: {told}; log in by catalog.credential or catalog.token, as somebody "
+            "with permission to read this"
+        ),
     ),
     (BadRequestError, ConfigError, "{where} refuses: {told}; is the warehouse right?"),
     (ServerError, SourceUnavailable, _LATER),

@@ -236,8 +236,12 @@ class IcebergSource(SnapshotSource):
 
 
 def _rows_of(snapshot: Snapshot) -> int | None:
-    """Rows of a snapshot, as its writer summed them up."""
-    told = snapshot.summary["total-records"] if snapshot.summary else None
+    """Rows of a snapshot, as its writer summed them up. None with delete files: the sum has the
+    rows that these remove."""
+    summary = snapshot.summary
+    if summary is None or summary["total-delete-files"] not in {None, "0"}:
+        return None
+    told = summary["total-records"]
     return int(told) if told and told.isdecimal() else None
 
 

@@ -63,6 +63,7 @@ _MAY_BE_FILE: Final = re.compile(
     re.IGNORECASE,
 )
 """Where a file's name may stand. There are no comments in what `check_select` lets through."""
+_OF_PYTHON: Final = "Traceback"
 _SILENT_STORE: Final = re.compile(rf"the store of (\S.*?) {SILENT} ([^\s\"']+)")
 _LISTED: Final = re.compile(r"([^*?\[]*)/[^/*?\[]*[*?\[]")
 """What stands before the first name of a path that has such a character."""
@@ -203,6 +204,8 @@ class ColdEngine(Engine):
         kind, text = kind_of(error)
         if kind == "":  # the Parquet reader's own, of bytes that are not what it expects
             return isinstance(error, duckdb.Error | OSError) and "bad_alloc" not in text
+        if kind == "invalid":  # what Python raised inside of an open result: a store's error
+            return _OF_PYTHON in text
         if kind == "invalid input":  # of a query too, which may quote anything
             return "Parquet" in text or any(path in text for path in self._paths)
         return kind in {"io", "serialization"}
@@ -303,7 +306,7 @@ def _reason(text: str) -> str:
     """Why a file could not be read, for whoever asked."""
     if REPLACED in text:
         return f"it {REPLACED}"
-    if "Traceback" in text:  # of reading an object store
+    if _OF_PYTHON in text:  # of reading an object store
         return "its store refuses"
     return clean_text(text)
 

@@ -311,7 +311,7 @@ class Publishing:
                 if key in self._taken_at or not can_take_up(round_.view, request):
                     continue
                 why = "the master is busy with the sources of other datasets"
-            elif round_.ages.now - job.started < _TELL_SECONDS and key not in self._rows_read:
+            elif round_.ages.now - job.started < _TELL_SECONDS and not self._rows_read.get(key):
                 continue
             elif job.is_done:
                 why = "memory is being freed for it"
