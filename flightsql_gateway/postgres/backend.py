@@ -74,7 +74,7 @@ class Backend:
         """End a cycle of messages: the settings that have changed, and ReadyForQuery."""
         self._awaits_sync = False
         if not self._transaction.is_open:
-            self._runner.portals.discard()
+            self._runner.end_portals()
         before, now = self._reported, self._transaction.settings
         self._reported = now
         changes = (

@@ -39,6 +39,10 @@ class Rows:
         self._rest: pa.RecordBatch | None = None
         self._has_failed = False
 
+    def start(self) -> None:
+        """Ask now: what it reads is decided by the transaction that is open."""
+        self._rest = next(self._batches, None)
+
     def take(self, count: int | None) -> Batches:
         """The next `count` rows, or all, in batches that are not empty.
 
@@ -72,6 +76,8 @@ class Portal:
     rows: Rows | None = None
     declared: Portal | None = None
     """The cursor that running it opens."""
+    held_from: int | None = None
+    """Of a cursor WITH HOLD: how many transactions had ended when it was declared."""
 
     def close(self) -> None:
         if self.rows is not None:
@@ -110,6 +116,10 @@ class Named(Generic[T]):
             )
         self._kept[name] = thing, size
         self._bytes += size
+
+    def keep_only(self, is_kept: Callable[[T], bool]) -> None:
+        for name in [name for name, (thing, _) in self._kept.items() if not is_kept(thing)]:
+            self.discard(name)
 
     def discard(self, name: str | None = None) -> None:
         """Close the one of that name, if there is one; None: all."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
+from dataclasses import replace
 from functools import partial
 from typing import Final
 
@@ -68,6 +69,8 @@ class Runner:
         """To be held around `bind`."""
         self._routing = parts.routing
         self._backend = backend
+        self._ended = 0
+        """Transactions so far."""
         self.session: Final = Session(parts.service, identity)
         self.transaction: Final = TransactionState(self.session, settings)
         self.statements: Final = Named[Prepared](
@@ -118,11 +121,21 @@ class Runner:
             case TransactionControl():
                 tag = self.transaction.control(command)
                 if not self.transaction.is_open:
-                    self.portals.discard()
+                    self.end_portals(is_rolled_back=tag == "ROLLBACK")
                 return tag
             case Set():
                 self.transaction.set(command)
                 return command.tag
+            case Declare(name, _, True) if portal.declared and portal.declared.rows:
+                self.portals.add(name, replace(portal.declared, held_from=self._ended), 0)
+                try:
+                    portal.declared.rows.start()
+                except BaseException:
+                    self.portals.discard(name)
+                    raise
+                if not self.transaction.is_open:
+                    self._ended += 1
+                return "DECLARE CURSOR"
             case Declare(name) if portal.declared:
                 self.transaction.require("DECLARE CURSOR")
                 self.portals.add(name, portal.declared, 0)
@@ -136,6 +149,12 @@ class Runner:
                 return "SHOW" if isinstance(command, Show) else "EXPLAIN"
             case _:
                 return f"SELECT {rows}"
+
+    def end_portals(self, *, is_rolled_back: bool = False) -> None:
+        """A transaction has ended. Cursors WITH HOLD stay, unless it takes them back."""
+        gone = (None, self._ended) if is_rolled_back else (None,)
+        self.portals.keep_only(lambda portal: portal.held_from not in gone)
+        self._ended += 1
 
     def close(self) -> None:
         self.portals.discard()

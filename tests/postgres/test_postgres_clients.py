@@ -89,6 +89,25 @@ def test_a_named_cursor_reads_in_parts_beside_other_queries(world: World, driver
         assert [row[0] for row in cursor] == list(range(20, 2500))
 
 
+def test_a_cursor_with_hold_outlives_its_transaction_unless_that_is_rolled_back(
+    world: World,
+) -> None:
+    """PostgreSQL's ODBC driver reads so."""
+    held = "CURSOR WITH HOLD FOR SELECT id FROM flights ORDER BY id"
+    with connect(world) as connection:
+        connection.execute(f"DECLARE alone {held}; BEGIN; DECLARE undone {held}; ROLLBACK")
+        connection.execute(f"BEGIN; DECLARE kept {held}; FETCH 10 IN kept; COMMIT; BEGIN; ROLLBACK")
+        assert connection.execute("FETCH 2 IN kept").fetchall() == [(10,), (11,)]
+        assert len(connection.execute("FETCH ALL IN alone").fetchall()) == 2500
+        with pytest.raises(psycopg.errors.InvalidCursorName):
+            connection.execute("FETCH undone")
+        with pytest.raises(psycopg.errors.DivisionByZero):
+            connection.execute("DECLARE failed CURSOR WITH HOLD FOR SELECT 1 / (i - 7) FROM kinds")
+        connection.execute(f"DECLARE failed {held}; CLOSE ALL")
+        with pytest.raises(psycopg.errors.InvalidCursorName):
+            connection.execute("FETCH kept")
+
+
 def test_asyncpg_pools_prepares_and_reads_portals(world: World) -> None:
     async def ask() -> None:
         async with asyncpg.create_pool(url_of(world), min_size=1) as pool, pool.acquire() as one:

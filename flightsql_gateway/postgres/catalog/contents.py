@@ -94,6 +94,9 @@ def _rows(tenant: str, routes: Sequence[DatasetRoute]) -> Iterator[tuple[str, Ro
         "datallowconn": True, "datconnlimit": -1, "datcollate": "C", "datctype": "C.UTF-8",
         "dattablespace": 1663,
     }
+    yield "information_schema.character_sets", {
+        "character_set_name": "UTF8", "character_repertoire": "UCS", "form_of_use": "UTF8",
+    }
     yield "pg_tablespace", {"oid": 1663, "spcname": "pg_default", "spcowner": _OWNER}
     yield "pg_roles", {"oid": _OWNER, "rolname": tenant, "rolcanlogin": True, "rolconnlimit": -1}
     yield "pg_user", {"usesysid": _OWNER, "usename": tenant}

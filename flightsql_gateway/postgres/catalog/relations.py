@@ -113,6 +113,11 @@ pg_catalog.pg_type oid:oid typname:name typnamespace:oid typowner:oid typlen:int
 pg_catalog.pg_user usename:name usesysid:oid usecreatedb:bool usesuper:bool userepl:bool
   usebypassrls:bool passwd:text valuntil:timestamptz useconfig:_text
 pg_catalog.pg_views schemaname:name viewname:name viewowner:name definition:text
+information_schema.character_sets character_set_catalog:name character_set_schema:name
+  character_set_name:name character_repertoire:name form_of_use:name default_collate_catalog:name
+  default_collate_schema:name default_collate_name:name
+information_schema.check_constraints constraint_catalog:name constraint_schema:name
+  constraint_name:name check_clause:varchar
 information_schema.columns table_catalog:name table_schema:name table_name:name column_name:name
   ordinal_position:int4 column_default:varchar is_nullable:varchar data_type:varchar
   character_maximum_length:int4 character_octet_length:int4 numeric_precision:int4

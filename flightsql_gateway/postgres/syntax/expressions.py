@@ -85,6 +85,8 @@ class ExpressionParser:
         tokens.expect("(")
         if len(parts) == 1 and (special := self._keyword_call(name)):
             return tokens.closed(special)
+        if name == "make_interval":
+            raise not_served(name, "write n * INTERVAL '1 day'")
         is_distinct = tokens.take("distinct", "all") == "distinct"
         arguments = (
             () if tokens.take("*") or tokens.key() == ")" else tokens.listed(self.expression)

@@ -141,9 +141,10 @@ def _cursor(tokens: Tokens) -> Declare | Fetch | Release | None:
     if tokens.take("declare"):
         name = tokens.name()
         tokens.take("no scroll")
-        if not tokens.take("cursor for", "cursor without hold for"):
+        kind = tokens.take("cursor for", "cursor without hold for", "cursor with hold for")
+        if not kind:
             raise not_served("this kind of cursor", "write DECLARE name CURSOR FOR")
-        return Declare(name, QueryParser(tokens).query())
+        return Declare(name, QueryParser(tokens).query(), kind == "cursor with hold for")
     if word := tokens.take("fetch", "move"):
         tokens.take("forward", "next")
         count = tokens.integer() if tokens.peek().kind is Kind.NUMBER else 1

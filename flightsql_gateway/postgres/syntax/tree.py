@@ -191,6 +191,8 @@ class TransactionControl:
 class Declare:
     cursor: str
     query: QueryTree
+    is_held: bool
+    """WITH HOLD: it outlives its transaction."""
 
 
 @dataclass(frozen=True, slots=True)

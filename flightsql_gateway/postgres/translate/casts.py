@@ -167,7 +167,9 @@ def convert(context: Context, value: Value, to: PgType) -> Value:
     if found is None:
         raise not_served(
             f"the cast of this {source} to {to}",
-            "let the client convert it, or use round(), to_char() or to_timestamp()",
+            "write n * INTERVAL '1 day'"
+            if to == types.INTERVAL
+            else "let the client convert it, or use round(), to_char() or to_timestamp()",
         )
     return found
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
 from typing import Final
@@ -21,9 +22,10 @@ from flightsql_gateway.postgres.syntax.tree import (
     QueryTree,
     SortKey,
     Subquery,
+    TypeName,
     Window,
 )
-from flightsql_gateway.postgres.translate.calls import COMPARISONS, invoke, operate
+from flightsql_gateway.postgres.translate.calls import COMPARISONS, OVER_ROWS, invoke, operate
 from flightsql_gateway.postgres.translate.casts import (
     coerce,
     common_type,
@@ -56,6 +58,19 @@ def sort_key(sql: str, key: SortKey) -> str:
     )
 
 
+def is_aggregate(call: Call) -> bool:
+    return not call.window and bool(
+        call.name in OVER_ROWS or call.within_group or call.name.endswith(("agg", "every"))
+    )
+
+
+def _cannot_fail(node: Expression) -> bool:
+    """Overflows aside."""
+    if isinstance(node, Operation) and node.operator in ("+", "-", "*"):
+        return all(map(_cannot_fail, node.operands))
+    return isinstance(node, Name | Constant)
+
+
 class Expressions:
     """Its methods raise QueryError for what is wrong or not served."""
 
@@ -63,6 +78,17 @@ class Expressions:
         self.scope: Final = scope
         self._context = context
         self._subquery = subquery
+        self._aggregates: list[Value] = []
+
+    def selected(self, node: Expression) -> Value:
+        """A column of the answer. Its aggregates decide how many rows there are, so they stay in
+        it also where their values do not matter, as in `pg_typeof(sum(x))`."""
+        self._aggregates.clear()
+        value = self.value(node)
+        if lost := [f"{one.sql} IS NULL" for one in self._aggregates if one.sql not in value.sql]:
+            template = "CASE WHEN {lost} THEN {0} ELSE {0} END"
+            return composed(template, value.type, value, lost=" AND ".join(lost))
+        return value
 
     def value(self, node: Expression) -> Value:
         context = self._context
@@ -76,13 +102,15 @@ class Expressions:
             case Name(parts):
                 value = self.scope.column(parts)
             case Cast(inner, to):
-                value = written_cast(context, self.value(inner), to)
+                value = self._cast(inner, to)
             case Operation():
                 value = self._operation(node)
             case Quantified():
                 value = self._quantified(node)
             case Call():
                 value = self._ordered_set(node) if node.within_group else self._call(node)
+                if is_aggregate(node):
+                    self._aggregates.append(value)
             case Case():
                 value = self._case(node)
             case Subquery():
@@ -97,6 +125,24 @@ class Expressions:
 
     def _values(self, nodes: Iterable[Expression]) -> list[Value]:
         return [self.value(node) for node in nodes]
+
+    def _cast(self, node: Expression, to: TypeName) -> Value:
+        match node, to:
+            case Operation("||", (count, Constant(str(unit)))), TypeName("interval", (), False) if (
+                re.fullmatch(r" *[a-zA-Z]+", unit)
+            ):
+                return self._span(self.value(count), unit)
+            case _:
+                return written_cast(self._context, self.value(node), to)
+
+    def _span(self, count: Value, unit: str) -> Value:
+        """`(7 || ' days')::interval`, which is how Looker and many people write one."""
+        count = resolved(self._context, count)
+        if count.is_constant:
+            return constant(None if count.text is None else count.text + unit, types.INTERVAL)
+        if count.type not in (*types.INTEGERS, types.NUMERIC) or count.type.scale:
+            raise not_served("an interval from this text", "write n * INTERVAL '1 day'")
+        return operate(self._context, "*", (count, constant(f"1{unit}", types.INTERVAL)))
 
     def _parameter(self, index: int) -> Value:
         kinds, texts = self._context.parameters.kinds, self._context.parameters.texts
@@ -208,12 +254,29 @@ class Expressions:
 
     def _call(self, node: Call) -> Value:
         order = node.order
+        match node:
+            case Call("count", (Operation("row", parts),), True) if parts:
+                row = listed(resolved(self._context, part) for part in self._values(parts))
+                return Value(f"count(DISTINCT row({row})){self._tail(node)}", types.INT8)
+            case _:
+                pass
         if node.is_distinct and node.name in ("array_agg", "string_agg") and not order:
             # PostgreSQL sorts to find duplicates, and queries rely on that.
             order = tuple(SortKey(first, False, False) for first in node.arguments[:1])
         clauses = "DISTINCT " if node.is_distinct else "", self._order(order), self._tail(node)
         name = "bool_and" if node.name == "every" else node.name
-        return invoke(self._context, name, self._values(node.arguments), clauses)
+        arguments = [self._argument(node, argument) for argument in node.arguments]
+        return invoke(self._context, name, arguments, clauses)
+
+    def _argument(self, call: Call, node: Expression) -> Value:
+        """The engine computes it also for the rows that FILTER leaves out, and may fail there."""
+        value = self.value(node)
+        if call.filter is None or value.is_constant or _cannot_fail(node):
+            return value
+        condition = self.condition(call.filter)
+        if "random()" in condition or (call.is_distinct and call.name.endswith("agg")):
+            return value  # DISTINCT may be ordered by the argument itself
+        return Value(f"CASE WHEN {condition} THEN {value.sql} END", value.type)
 
     def _ordered_set(self, node: Call) -> Value:
         if node.name not in ("percentile_cont", "percentile_disc") or (
@@ -225,7 +288,7 @@ class Expressions:
             )
         key = node.within_group[0]
         fraction = coerce(self._context, self.value(node.arguments[0]), types.FLOAT8)
-        value = resolved(self._context, self.value(key.value))
+        value = resolved(self._context, self._argument(node, key.value))
         if node.name == "percentile_cont":
             value = coerce(self._context, value, types.FLOAT8)
         return Value(

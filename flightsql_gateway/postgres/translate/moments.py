@@ -61,11 +61,17 @@ _DIGIT_CODES: Final = _READ_CODES | {
     "ID": "%u",
 }
 _WORD_CODES: Final = {"MONTH": "%B", "MON": "%b", "DAY": "%A", "DY": "%a", "AM": "%p", "PM": "%p"}
+_COUNTED_CODES: Final = {
+    "Q": "quarter({0})",
+    "D": "(dayofweek({0}) + 1)",
+    "W": "((day({0}) + 6) // 7)",
+    "WW": "((dayofyear({0}) + 6) // 7)",
+}
 _CODES: Final = sorted(
-    [*_DIGIT_CODES, *_WORD_CODES, "Q", "D", "SSSS", "IDDD"], key=len, reverse=True
+    [*_DIGIT_CODES, *_WORD_CODES, *_COUNTED_CODES, "SSSS", "IDDD"], key=len, reverse=True
 )
 _FORMAT: Final = re.compile(
-    rf'(FM)?({"|".join(_CODES)})|"([^"\\]*)"|([-/:., _\d])|.', re.IGNORECASE | re.DOTALL
+    rf'(FM)?({"|".join(_CODES)})|"([^"\\]*)"|([^a-z"\\])|.', re.IGNORECASE | re.DOTALL
 )
 
 
@@ -168,6 +174,13 @@ def _now(kind: PgType, context: Context) -> Value:
     return convert(context, Value("now()", types.TIMESTAMPTZ), kind)
 
 
+def _age(context: Context, *moments: Value) -> Value:
+    pair = (_now(types.DATE, context), *moments)[-2:]
+    return composed(
+        "age({0}, {1})", types.INTERVAL, *(convert(context, one, types.TIMESTAMP) for one in pair)
+    )
+
+
 def _binned(_: Context, stride: Value, value: Value, origin: Value) -> Value:
     if "month" in (stride.known("the stride of date_bin") or ""):
         raise InvalidQuery("timestamps cannot be binned into intervals containing months or years")
@@ -196,16 +209,17 @@ def _formatted(found: re.Match[str], moment: str) -> str:
     code = written.upper()
     if found[3] is not None or found[4]:
         return quoted_text(found[4] or found[3])
-    if code in ("Q", "D"):
-        return f"quarter({moment})" if code == "Q" else f"dayofweek({moment}) + 1"
+    if code in _COUNTED_CODES and written in (code, code.lower()):
+        number = _COUNTED_CODES[code].format(moment)
+        return f"right('0' || {number}, 2)" if code == "WW" and not is_bare else number
     if code in _DIGIT_CODES and written in (code, code.lower()):
         digits = f"strftime({moment}, '{_DIGIT_CODES[code]}')"
         return f"CAST({digits} AS INTEGER)" if is_bare and code not in ("MS", "US") else digits
     if code not in _WORD_CODES:
         raise not_served(
             f"{found[0]} in a format",
-            f"served are {', '.join([*_DIGIT_CODES, *_WORD_CODES])}, Q, D and text in double "
-            f"quotes",
+            f"served are {', '.join([*_DIGIT_CODES, *_WORD_CODES, *_COUNTED_CODES])} and text in "
+            "double quotes",
         )
     word = f"strftime({moment}, '{_WORD_CODES[code]}')"
     if code in ("MONTH", "DAY") and not is_bare:
@@ -264,7 +278,7 @@ MOMENTS: Final = (
         "({0} / " + raising("{1} = 0", "division by zero", "{1}") + ")",
     ),
     *declare(
-        "now current_timestamp statement_timestamp",
+        "now current_timestamp statement_timestamp transaction_timestamp clock_timestamp",
         "",
         partial(_now, types.TIMESTAMPTZ),
     ),
@@ -276,16 +290,7 @@ MOMENTS: Final = (
     *declare("extract", "text T", _extracted, f"date time interval {_STAMPS}"),
     *declare("date_part", "text T", _date_part, f"date time interval {_STAMPS}"),
     *declare("date_bin", "interval T T", _binned, _STAMPS),
-    *declare(
-        "age",
-        "T T",
-        lambda context, *pair: composed(
-            "age({0}, {1})",
-            types.INTERVAL,
-            *(convert(context, one, types.TIMESTAMP) for one in pair),
-        ),
-        _STAMPS,
-    ),
+    *declare("age", "T; T T", _age, _STAMPS),
     *declare("isfinite", "T > bool", each=f"date {_STAMPS}"),
     *declare("make_date", "int4 int4 int4 > date"),
     *declare("make_timestamp", "int4 int4 int4 int4 int4 float8 > timestamp"),

@@ -45,6 +45,8 @@ def arithmetic(context: Context, operator: str, left: Value, right: Value) -> Va
         )
     if kind == types.NUMERIC and operator != "/":
         scale = left.type.scale + right.type.scale if operator == "*" else kind.scale
+        if operator == "*" and scale > 4:  # the engine keeps products of short ones to 18 digits
+            left = to_decimal(left, types.numeric(left.type.scale))
         return composed(template, types.numeric(scale), left, right)
     if operator == "/" and not is_guarded and not (right.text and float(right.text)):
         is_zero = "{1} = 0" if "random()" in left.sql else "{1} = 0 AND {0} IS NOT NULL"
@@ -161,7 +163,7 @@ AGGREGATES: Final = (
         each=f"{_WHOLE} numeric inexact",
     ),
     *declare("avg stddev stddev_pop stddev_samp variance var_pop var_samp", "float8 > float8"),
-    *declare("min max", "any > same"),
+    *declare("min max any_value", "any > same"),
     *declare("bool_and bool_or", "bool > bool"),
     *declare("bit_and bit_or bit_xor", "T > T", each=_WHOLE),
     *declare("array_agg", "any > array"),

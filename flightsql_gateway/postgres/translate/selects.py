@@ -23,10 +23,9 @@ from flightsql_gateway.postgres.syntax.tree import (
     Subquery,
     Target,
 )
-from flightsql_gateway.postgres.translate.calls import OVER_ROWS
 from flightsql_gateway.postgres.translate.casts import resolved
 from flightsql_gateway.postgres.translate.context import Context
-from flightsql_gateway.postgres.translate.expressions import Expressions, sort_key
+from flightsql_gateway.postgres.translate.expressions import Expressions, is_aggregate, sort_key
 from flightsql_gateway.postgres.translate.scope import (
     MAX_COLUMNS,
     Output,
@@ -98,7 +97,7 @@ class SelectWriter:
         else:
             value = null(types.UNKNOWN)
             with suppress(*(QueryError,) * self._is_empty):
-                value = self._expressions.value(node)
+                value = self._expressions.selected(node)
             self._outputs.append(Output(target.alias or column_name(node), value))
             self._positions.setdefault(node, len(self._outputs))
         if len(self._outputs) > MAX_COLUMNS:
@@ -190,11 +189,7 @@ def _has_total(node: Select) -> bool:
 
 
 def _aggregates(node: object) -> bool:
-    if (
-        isinstance(node, Call)
-        and not node.window
-        and (node.name in OVER_ROWS or node.within_group or node.name.endswith(("agg", "every")))
-    ):
+    if isinstance(node, Call) and is_aggregate(node):
         return True
     if is_dataclass(node) and not isinstance(node, Subquery):
         return any(_aggregates(getattr(node, part.name)) for part in fields(node))

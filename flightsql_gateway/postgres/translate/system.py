@@ -38,8 +38,8 @@ _FORMAT_TYPE: Final = (
 _NOTHING: Final = """
 col_description obj_description shobj_description pg_get_constraintdef pg_get_expr
 pg_get_function_arguments pg_get_function_identity_arguments pg_get_function_result
-pg_get_functiondef pg_get_indexdef pg_get_partkeydef pg_get_ruledef pg_get_serial_sequence
-pg_get_triggerdef pg_get_viewdef pg_tablespace_location pg_size_pretty
+pg_get_function_sqlbody pg_get_functiondef pg_get_indexdef pg_get_partkeydef pg_get_ruledef
+pg_get_serial_sequence pg_get_triggerdef pg_get_viewdef pg_tablespace_location pg_size_pretty
 """
 _SIZES: Final = (
     "pg_database_size pg_indexes_size pg_relation_size pg_table_size pg_total_relation_size"
@@ -49,7 +49,9 @@ _FIXED: Final[dict[str, tuple[str | None, PgType]]] = {
     **dict.fromkeys(_SIZES.split(), (None, types.INT8)),
     **{f"pg_{what}_is_visible": ("true", types.BOOL) for what in ("type", "function", "collation")},
     **dict.fromkeys(("current_database", "current_catalog"), (CATALOG, types.NAME)),
-    **dict.fromkeys(("pg_encoding_to_char", "getdatabaseencoding"), ("UTF8", types.NAME)),
+    **dict.fromkeys(
+        ("pg_encoding_to_char", "getdatabaseencoding", "pg_client_encoding"), ("UTF8", types.NAME)
+    ),
     **dict.fromkeys(
         ("pg_is_in_recovery", "pg_is_other_temp_schema", "pg_relation_is_publishable"),
         ("false", types.BOOL),

@@ -158,6 +158,11 @@ def _joined_arrays(context: Context, left: Value, right: Value) -> Value:
     )
 
 
+def _place_in_array(context: Context, items: Value, item: Value) -> Value:
+    items, wanted = unified(context, (items, array([item], item.type)))
+    return composed("list_position({0}, {1}[1])", types.INT4, items, wanted)
+
+
 def _array_text(_: Context, items: Value, separator: Value) -> Value:
     element = items.type.element
     if element is None or (element.category != "S" and element not in (*types.INTEGERS, types.OID)):
@@ -255,6 +260,7 @@ TEXTS: Final = (
         "coalesce({1}, '')) END",
     ),
     *declare("array_to_string", "array text", _array_text),
+    *declare("array_position", "array any", _place_in_array),
     *declare("cardinality", "array > int4", "len({0})"),
     *declare(
         "array_length array_upper",
