@@ -10,6 +10,7 @@ from typing import Any
 
 import adbc_driver_manager
 import pandas as pd
+import polars as pl
 import pyarrow as pa
 import pytest
 from adbc_driver_flightsql import dbapi
@@ -392,6 +393,18 @@ def test_pandas(connection: Any) -> None:
     )
     assert frame.to_dict("list") == {"carrier": ["C0", "C1", "C2"], "d": [841.5, 808.5, 825.0]}
     assert len(pd.read_sql_query("select * from flights", connection)) == 100
+
+
+def test_polars_reads_whole_in_batches_and_with_parameters(connection: Any) -> None:
+    sql = "select * from flights order by id"
+    whole = pl.read_database(sql, connection)
+    assert whole.rows() == rows(connection, sql)
+    assert pl.concat(pl.read_database(sql, connection, iter_batches=True)).equals(whole)
+    options = {"parameters": [10]}
+    few = pl.read_database(
+        "select id from flights where id < ?", connection, execute_options=options
+    )
+    assert sorted(few["id"]) == [number for number in whole["id"] if number < 10]
 
 
 # Plain Flight: one round trip, receipts, plans, cancelling

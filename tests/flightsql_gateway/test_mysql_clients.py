@@ -93,6 +93,8 @@ def test_parameters_are_counted_in_the_order_of_the_text(prepared):
          "database() AND table_name = 'u' ORDER BY column_name"), ["id", "k", "s"]),
         (("SELECT time_format(timediff(now(), convert_tz(now(), @@GLOBAL.time_zone, '+00:00')), "
          "'%H:%i') AS 'offset', @@system_time_zone"), ["00:00"]),
+        (("SELECT COLUMN_NAME FROM INFORMATION_SCHEMA.COLUMNS WHERE TABLE_NAME = 'u' AND "
+         "IS_NULLABLE COLLATE utf8mb3_general_ci = 'yes' ORDER BY 1"), ["id", "k", "s"]),
         ("SHOW GRANTS FOR CURRENT_USER()", ["GRANT SELECT ON `acme`.* TO `acme`@`%`"]),
         ("SHOW SESSION VARIABLES LIKE 'lower_case_t%'", ["lower_case_table_names"]),
         ("SHOW /*!50002 GLOBAL */ STATUS LIKE 'Ssl_cipher'", []),

@@ -44,6 +44,12 @@ def test_names_types_values_and_order_are_those_of_mariadb(client, mariadb, subj
         ("ts - d", "TIMESTAMPDIFF"),
         ("d = 20200101", "write '2026-01-31"),
         ("d = '2020-02-30'", "write '2026-01-31"),
+        ("d = s", "malformed"),
+        ("s + INTERVAL 1 DAY", "AS DATETIME"),
+        ("DATE_FORMAT(ts, '%Y-%m-%d %T.%f') + INTERVAL 1 DAY", "AS DATETIME"),
+        ("s IN (d, 'a')", "AS DATETIME"),
+        ("FROM_DAYS(k)", "out of range"),
+        ("ANY_VALUE(k)", "without GROUP BY"),
         ("CONCAT(x)", "AS DECIMAL"),
         ("s COLLATE utf8mb4_general_ci = 'a'", "LOWER"),
         ("CONVERT(s USING latin1)", "cast to"),
@@ -93,6 +99,15 @@ def test_a_setting_that_would_be_ignored_is_refused_with_those_beside_it(client,
     with pytest.raises(pymysql.NotSupportedError):
         ask(client, f"SET sql_select_limit = 1, {setting}")
     assert len(ask(client, "SELECT id FROM u")) == 12
+
+
+def test_any_value_is_one_of_its_group(client):
+    assert ask(client, "SELECT ANY_VALUE(id) % 3 FROM t WHERE NOT b GROUP BY b") == [(1,)]
+
+
+def test_the_first_of_a_month_leaves_out_shards_as_a_constant(client):
+    plan = ask(client, "EXPLAIN SELECT id FROM t WHERE d >= DATE_FORMAT('2024-03-09', '%Y-%m-01')")
+    assert ">= DATE '2024-03-01'" in plan[-1][0]
 
 
 def test_the_sessions_row_limit_holds_where_a_query_has_none(client):

@@ -25,6 +25,7 @@ from flightsql_gateway.mysql.sql.scope import Scope
 from flightsql_gateway.mysql.sql.values import (
     BOOLEAN,
     INTEGER,
+    MOMENTS,
     NULL,
     TEXT,
     Kind,
@@ -72,8 +73,14 @@ def _concat_with(separator: Value, first: Value, *others: Value) -> Value:
 def _field(value: Value, first: Value, *others: Value) -> Value:
     if len(value.sql) * len(others) > MAX_TEXT_BYTES:
         raise TextLimit("FIELD has too many values; join a table of them")
-    comparable(value, first, *others)
-    tests = [compare("=", value, other) for other in (first, *others)]
+    if {one.kind for one in (value, first, *others)} <= {Kind.TEXT, *MOMENTS}:  # all are texts here
+        return _place(*map(as_text, (value, first, *others)))
+    return _place(value, first, *others)
+
+
+def _place(value: Value, *others: Value) -> Value:
+    comparable(value, *others)
+    tests = [compare("=", value, other) for other in others]
     return choice(tests, [literal(place) for place in (*range(1, len(tests) + 1), 0)])
 
 
@@ -97,7 +104,7 @@ SCALARS: Final[dict[str, Callable[..., Value]]] = {
     "NULLIF": lambda x, y: choice([compare("=", x, y)], [NULL, x]),
 }
 _NOW: Final = frozenset(
-    ["NOW", "CURRENT_TIMESTAMP", "LOCALTIME", "LOCALTIMESTAMP", "UTC_TIMESTAMP"]
+    ["NOW", "CURRENT_TIMESTAMP", "LOCALTIME", "LOCALTIMESTAMP", "SYSDATE", "UTC_TIMESTAMP"]
 )
 _OF_NOW: Final = {
     **dict.fromkeys(["CURDATE", "CURRENT_DATE", "UTC_DATE"], "DATE"),
@@ -121,6 +128,11 @@ def call(name: str, nodes: list[exp.Expr], scope: Scope) -> Value:
     context = scope.translator.context
     if name in aggregates.FUNCTIONS:
         return _aggregate(name, nodes, scope, "")
+    if name == "ANY_VALUE" and len(nodes) == 1:
+        select, value = nodes[0].parent_select, scope.value(nodes[0])
+        if not (select and select.args.get("group")):  # MySQL's own is no aggregate
+            raise refused("ANY_VALUE without GROUP BY", "write MIN")
+        return Value(f"any_value({value})", value.type)
     if name in context.facts and not nodes:
         return literal(context.facts[name])
     if name in _NOW:

@@ -13,10 +13,11 @@ from flightsql_gateway.mysql.sql.coercions import (
     as_number,
     as_text,
     checked,
+    read_moment,
 )
 from flightsql_gateway.mysql.sql.parse import refused
 from flightsql_gateway.mysql.sql.texts import CHARACTER_SETS
-from flightsql_gateway.mysql.sql.times import date_of, read_moment, time_of
+from flightsql_gateway.mysql.sql.times import date_of, time_of
 from flightsql_gateway.mysql.sql.values import (
     DOUBLE,
     INTEGER,

@@ -32,7 +32,7 @@ from flightsql_gateway.mysql.sql.values import (
 
 NUMBER: Final = r"[-+]?(?:[0-9]{1,80}(?:\.[0-9]{0,80})?|\.[0-9]{1,80})(?:[eE][-+]?[0-9]{1,3})?"
 _CLOCK: Final = r"(?:[01][0-9]|2[0-3]):[0-9]{2}(?::[0-9]{2}(?:\.[0-9]{1,6})?)?"
-MOMENT: Final = rf"[0-9]{{4}}-[0-9]{{2}}-[0-9]{{2}}(?:[ T]{_CLOCK})?"
+MOMENT: Final = rf"[0-9]{{4}}-[0-9][0-9]?-[0-9][0-9]?(?:[ T]{_CLOCK})?"
 
 
 def _mismatch(value: Value, wanted: str, instead: str) -> UnsupportedQuery:
@@ -126,14 +126,24 @@ def as_moment(value: Value) -> Value:
         return value
     if value.kind is Kind.NULL:
         return value.cast(DATE)
-    text = value.constant
+    text = value.constant or ("" if "." in value.example else value.example)
     if isinstance(text, str) and re.fullmatch(MOMENT, text):
+        day, _, clock = text.replace("T", " ").partition(" ")
+        kind = datetime(len(clock.partition(".")[2])) if clock else DATE
+        if not value.is_constant:
+            return checked(value, MOMENT).cast(kind)
         with contextlib.suppress(ValueError):
-            if len(text) == 10:
-                return literal(dt.date.fromisoformat(text))
-            places = len(text.partition(".")[2])
-            return replace(literal(dt.datetime.fromisoformat(text)), type=datetime(places))
+            date = dt.date(*map(int, day.split("-")))
+            moment = dt.datetime.combine(date, dt.time.fromisoformat(clock)) if clock else date
+            return replace(literal(moment), type=kind)
     raise _mismatch(value, "a date", "write '2026-01-31 12:00:00', or CAST(x AS DATETIME)")
+
+
+def read_moment(value: Value) -> Value:
+    """As `as_moment`, where the form of the result does not depend on that of a text."""
+    if value.kind is Kind.TEXT and not value.is_constant:
+        return checked(value, MOMENT).cast(datetime(6))
+    return as_moment(value)
 
 
 def as_datetime(value: Value) -> Value:
@@ -172,7 +182,10 @@ def comparable(*values: Value) -> list[Value]:
     if Kind.NESTED in kinds:
         raise refused("comparing or sorting JSON values")
     if kinds & MOMENTS:
-        return [as_moment(value) for value in values]
+        texts = [value for value in values if value.kind is Kind.TEXT]
+        if values[0] in texts and texts[1:] and not all(text.is_constant for text in texts):
+            raise refused("comparing a text with both texts and dates", "CAST it AS DATETIME")
+        return [read_moment(value) for value in values]
     if Kind.TIME in kinds:
         return [as_time(value) for value in values]
     if kinds == {Kind.BOOLEAN}:

@@ -23,6 +23,7 @@ from flightsql_gateway.mysql.sql.parse import OFFSET, only, refused
 from flightsql_gateway.mysql.sql.scope import Relation, Scope
 from flightsql_gateway.mysql.sql.values import (
     BOOLEAN,
+    INTEGER,
     NULL,
     TEXT,
     Value,
@@ -103,6 +104,8 @@ def _introduced(node: exp.Expr, scope: Scope) -> Value:
 
 def _collated(node: exp.Expr, scope: Scope) -> Value:
     value, name = as_text(scope.value(node.this)), node.expression.name.lower()
+    if name.endswith("_ci") and value.type.ignores_case:
+        return value
     if name == texts.COLLATION or (name.endswith("_bin") and value.type.ignores_case):
         return replace(value, type=TEXT)
     raise refused(
@@ -221,6 +224,13 @@ def _cast(node: exp.Expr, scope: Scope) -> Value:
     return cast(scope.value(node.this), node.args["to"])
 
 
+def _extract(node: exp.Expr, scope: Scope) -> Value:
+    if node.name.upper() != "YEAR_MONTH":
+        return calls.call(times.unit_of(node.name), [node.expression], scope)
+    day = times.date_of(scope.value(node.expression))
+    return Value(f"(year({day}) * 100 + month({day}))", INTEGER)
+
+
 def _trim(node: exp.Expr, scope: Scope) -> Value:
     only(node, "this", "expression", "position")
     values = [scope.value(part) for part in (node.this, node.expression) if part is not None]
@@ -260,7 +270,7 @@ _RULES: Final[dict[type[exp.Expr], Callable[[exp.Expr, Scope], Value]]] = {
     exp.Exists: lambda node, scope: Value(
         f"(EXISTS ({scope.translator.query(node.this, scope).sql}))", BOOLEAN
     ),
-    exp.Extract: lambda node, scope: calls.call(times.unit_of(node.name), [node.expression], scope),
+    exp.Extract: _extract,
     exp.GroupConcat: calls.group_concat,
     exp.HexString: _hexadecimal,
     exp.If: _called("IF", "this", "true", "false"),

@@ -12,6 +12,7 @@ from flightsql_gateway.mysql.sql.parse import refused
 from flightsql_gateway.mysql.sql.values import (
     DOUBLE,
     INTEGER,
+    TEXT,
     Kind,
     Value,
     constant_integer,
@@ -67,7 +68,9 @@ def divide(left: Value, right: Value) -> Value:
         return Value(f"({as_double(a)} / nullif({as_double(b)}, 0))", DOUBLE)
     upper, lower = a.type.carried, b.type.carried
     carried = max(_words(upper) + _words(lower), _words(upper + lower + DIV_PRECISION_INCREMENT))
-    kind = decimal(a.type.places + DIV_PRECISION_INCREMENT, carried)
+    places = a.type.places + DIV_PRECISION_INCREMENT
+    carried = min(carried, max(2 * _WORD, upper, places + 2))  # more leave no room for whole digits
+    kind = decimal(places, carried)
     shift = 10 ** (carried - upper + lower)
     digits = f"(CAST({_unscaled(a)} AS HUGEINT) * {shift} // nullif({_unscaled(b)}, 0))"
     return Value(scaled(digits, carried), kind, unscaled=digits)
@@ -94,6 +97,8 @@ def _unscaled(number: Value) -> str:
     if number.kind is Kind.INTEGER or number.unscaled:
         return number.unscaled or number.sql
     wide = number.cast(decimal(0, number.type.carried))
+    if number.type.carried > _WORD:  # the product would have its places twice
+        return f"CAST(replace({wide.cast(TEXT)}, '.', '') AS HUGEINT)"
     return f"CAST({wide} * {10**number.type.carried} AS HUGEINT)"
 
 

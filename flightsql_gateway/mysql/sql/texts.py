@@ -61,7 +61,15 @@ def _concat(first: Value, *others: Value) -> Value:
     parts = [as_text(part) for part in (first, *others)]
     if all(isinstance(part.constant, str) for part in parts):
         return literal("".join(str(part.constant) for part in parts))
-    return Value(f"({' || '.join(map(str, parts))})", TEXT)  # the engine's concat skips NULL
+    example = "".join(map(_example, (first, *others)))
+    # The engine's concat skips NULL.
+    return Value(f"({' || '.join(map(str, parts))})", TEXT, example=example[:100])
+
+
+def _example(part: Value) -> str:
+    if isinstance(part.constant, str | int):
+        return str(part.constant)
+    return part.example or {Kind.INTEGER: "1", Kind.DATE: "2001-01-01"}.get(part.kind, "?")
 
 
 def _count(value: Value) -> str:

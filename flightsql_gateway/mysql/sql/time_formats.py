@@ -9,9 +9,9 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Final
 
-from flightsql_gateway.mysql.sql.coercions import as_text, checked
+from flightsql_gateway.mysql.sql.coercions import as_text, checked, read_moment
 from flightsql_gateway.mysql.sql.parse import refused
-from flightsql_gateway.mysql.sql.times import from_unixtime, read_moment, time_of, week, year_week
+from flightsql_gateway.mysql.sql.times import from_unixtime, time_of, week, year_week
 from flightsql_gateway.mysql.sql.values import (
     DATE,
     TEXT,
@@ -59,8 +59,11 @@ def _strftime(written: str) -> str:
 
 
 def _date_format(value: Value, form: Value) -> Value:
-    moment, parts = read_moment(value), []
-    for run in re.findall(r"%[UuVvXx]|(?:[^%]|%[^UuVvXx]|%\Z)+", _format_of(form)):
+    moment, written, parts = read_moment(value), _format_of(form), []
+    is_plain = bool(written) and set(re.findall("%.?", written)) <= _READ.keys()
+    if is_plain and isinstance(moment.constant, dt.date) and moment.constant.year >= 1000:
+        return literal(moment.constant.strftime(_strftime(written)))  # shards are pruned by it
+    for run in re.findall(r"%[UuVvXx]|(?:[^%]|%[^UuVvXx]|%\Z)+", written):
         if run not in _WEEK_MODES:
             parts.append(f"strftime({moment}, {literal(_strftime(run))})")
         elif run in {"%X", "%x"}:
@@ -69,7 +72,8 @@ def _date_format(value: Value, form: Value) -> Value:
             )
         else:
             parts.append(f"right('0' || {week(moment, literal(_WEEK_MODES[run]))}, 2)")
-    return Value(f"({' || '.join(parts)})", TEXT) if parts else null_of(value)
+    example = dt.date(2001, 1, 1).strftime(_strftime(written)) if is_plain else ""
+    return Value(f"({' || '.join(parts)})", TEXT, example=example) if parts else null_of(value)
 
 
 def _time_format(value: Value, form: Value) -> Value:

@@ -12,13 +12,12 @@ from functools import partial
 from typing import Final
 
 from flightsql_gateway.mysql.sql.coercions import (
-    MOMENT,
     as_datetime,
     as_integer,
     as_moment,
     as_number,
     as_time,
-    checked,
+    read_moment,
 )
 from flightsql_gateway.mysql.sql.numbers import scaled
 from flightsql_gateway.mysql.sql.parse import refused
@@ -82,7 +81,7 @@ def _later(start: dt.date, count: int, unit: str) -> dt.date:
 
 def difference(unit: str, first: Value, last: Value) -> Value:
     """TIMESTAMPDIFF: whole units that have passed."""
-    a, b = as_datetime(first), as_datetime(last)
+    a, b = as_datetime(read_moment(first)), as_datetime(read_moment(last))
     if unit in _MICROSECONDS:
         return Value(f"((epoch_us({b}) - epoch_us({a})) // {_MICROSECONDS[unit]})", INTEGER)
     month = 32 * _MICROSECONDS["DAY"]  # on this scale all months are alike
@@ -92,13 +91,6 @@ def difference(unit: str, first: Value, last: Value) -> Value:
         return f"((year({x}) * 12 + month({x})) * {month} + {within})"
 
     return Value(f"(({place(b)} - {place(a)}) // {month * _MONTHS[unit]})", INTEGER)
-
-
-def read_moment(value: Value) -> Value:
-    """As `as_moment`, where the client asked for it: texts of the data are read, too."""
-    if value.kind is Kind.TEXT and not value.is_constant:
-        return checked(value, MOMENT).cast(datetime(6))
-    return as_moment(value)
 
 
 def date_of(value: Value) -> Value:
@@ -145,7 +137,7 @@ def year_week(value: Value, mode: Value = _ZERO) -> Value:
 
 
 def _unix_timestamp(value: Value) -> Value:
-    moment = as_moment(value)
+    moment = read_moment(value)
     places, micros = moment.type.places, f"epoch_us({moment})"
     outside = f"{micros} NOT BETWEEN 1000000 AND {_LAST_SECOND}999999"
     digits = f"CASE WHEN {outside} THEN 0 ELSE {micros} // {10 ** (6 - places)} END"
@@ -174,6 +166,15 @@ def _make_date(year: Value, day: Value) -> Value:
     century = f"CASE WHEN {y} < 70 THEN 2000 WHEN {y} < 100 THEN 1900 ELSE 0 END"
     date = f"make_date({y} + {century}, 1, 1) + CAST({n} - 1 AS INTEGER)"
     return Value(f"CASE WHEN {n} > 0 AND {y} BETWEEN 0 AND 9999 THEN {date} END", DATE)
+
+
+def _from_days(value: Value) -> Value:
+    days = f"CAST({as_integer(value)} - 366 AS UINTEGER)"  # fails where MySQL has 0000-00-00
+    return Value(f"(DATE '0001-01-01' + CAST({days} AS INTEGER))", DATE)
+
+
+def _seconds_of_day(value: Value) -> Value:
+    return Value(f"(epoch_us({time_of(value)}) // 1000000)", INTEGER)
 
 
 def _minutes_east(zone: str) -> int | None:
@@ -209,6 +210,10 @@ def _of_date(form: str, kind: Type, value: Value) -> Value:
     return Value(form.format(read_moment(value)), kind)
 
 
+def _year(value: Value) -> Value:
+    return replace(_of_date("year({})", INTEGER, value), example="2001")
+
+
 def _of_time(form: str, value: Value) -> Value:
     return Value(form.format(value if value.kind is Kind.DATETIME else time_of(value)), INTEGER)
 
@@ -216,7 +221,7 @@ def _of_time(form: str, value: Value) -> Value:
 FUNCTIONS: Final[dict[str, Callable[..., Value]]] = {
     **{
         name.upper(): partial(_of_date, name + "({})", INTEGER)
-        for name in ("year", "quarter", "month", "day", "dayofmonth", "dayofyear")
+        for name in ("quarter", "month", "day", "dayofmonth", "dayofyear")
     },
     **{name.upper(): partial(_of_time, name + "({})") for name in ("hour", "minute", "second")},
     "CONVERT_TZ": _convert_zone,
@@ -224,11 +229,13 @@ FUNCTIONS: Final[dict[str, Callable[..., Value]]] = {
     "DATEDIFF": lambda a, b: Value(f"({date_of(a)} - {date_of(b)})", INTEGER),
     "DAYNAME": partial(_of_date, "dayname({})", TEXT),
     "DAYOFWEEK": partial(_of_date, "(dayofweek({}) + 1)", INTEGER),
+    "FROM_DAYS": _from_days,
     "LAST_DAY": partial(_of_date, "last_day({})", DATE),
     "MAKEDATE": _make_date,
     "MICROSECOND": partial(_of_time, "(microsecond({}) % 1000000)"),
     "MONTHNAME": partial(_of_date, "monthname({})", TEXT),
     "TIME": time_of,
+    "TIME_TO_SEC": _seconds_of_day,
     "TIMEDIFF": _time_difference,
     "TIMESTAMP": lambda x: as_datetime(read_moment(x)),
     "TO_DAYS": lambda x: Value(f"({date_of(x)} - DATE '0001-01-01' + 366)", INTEGER),
@@ -236,5 +243,6 @@ FUNCTIONS: Final[dict[str, Callable[..., Value]]] = {
     "WEEK": week,
     "WEEKDAY": partial(_of_date, "(isodow({}) - 1)", INTEGER),
     "WEEKOFYEAR": lambda x: week(x, literal(3)),
+    "YEAR": _year,
     "YEARWEEK": year_week,
 }

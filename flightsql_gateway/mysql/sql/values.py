@@ -80,6 +80,8 @@ class Value:
     constant: Constant = None
     unscaled: str = ""
     """A decimal's digits as an integer, where there is a cheap way to them."""
+    example: str = ""
+    """How it may be written, where all of its values are written alike."""
 
     @property
     def kind(self) -> Kind:
