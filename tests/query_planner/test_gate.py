@@ -354,7 +354,7 @@ def test_every_allowed_function_is_one_of_the_engines() -> None:
     }
     # Spelled by the grammar, or window functions without an entry.
     grammar = """
-    array cast coalesce extract grouping grouping_id ifnull percentile_cont percentile_disc
+    array cast coalesce date extract grouping grouping_id ifnull percentile_cont percentile_disc
     try try_cast current_timestamp rank_dense
     """
     assert FUNCTIONS - known - set(grammar.split()) == set()

@@ -107,6 +107,8 @@ SELECT count(DISTINCT if(x < 30, name, upper(name)) COLLATE NOCASE) FROM flights
 SELECT x FROM flights ORDER BY if(x < 30, name, upper(name)) COLLATE NOCASE, x LIMIT 6
 SELECT count(*) FROM flights WHERE name !~ '[12]' AND name!~*'N3' AND name ~* 'N'
 SELECT name !~ '1', count(*) FROM flights WHERE name !~~ 'n2%' AND name !~~* 'N3' GROUP BY 1
+SELECT date("at"), count(*), sum(x) FROM flights WHERE DATE("at") >= date('2013-01-02') GROUP BY date("at")
+SELECT x, date("at") + 1 FROM flights WHERE date(day) < '2013-01-03'
 SUMMARIZE airlines
 SUMMARIZE (SELECT name FROM flights) UNION ALL (SELECT label FROM hops)
 SUMMARIZE acme.nothing

@@ -66,8 +66,8 @@ KEYWORDS: Final = frozenset(_KEYWORD_LIST.split())
 
 _SHOWN: Final = {"coalesce": "COALESCE", "grouping": "GROUPING", "ifnull": "COALESCE", "try": "TRY"}
 """Functions that are not called as they are written."""
-_CALLED_OTHERWISE: Final = frozenset(["position", "unnest"])
-"""`position(x IN y)`, and what gives several columns of a struct."""
+_CALLED_OTHERWISE: Final = frozenset(["date", "position", "unnest"])
+"""A cast, `position(x IN y)`, and what gives several columns of a struct."""
 _INTERVALS: Final = {
     "centuries": "CENTURY",
     "century": "CENTURY",
