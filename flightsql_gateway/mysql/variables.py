@@ -56,6 +56,8 @@ DEFAULTS: Final[dict[str, Constant]] = {
     "query_cache_size": 0,
     "query_cache_type": "OFF",
     "read_only": 1,
+    "session_track_schema": 1,
+    "session_track_system_variables": "",
     "sql_auto_is_null": 0,
     "sql_mode": ",".join(_MODES),
     "sql_quote_show_create": 1,
@@ -120,6 +122,9 @@ _SETTABLE: Final[dict[str, Callable[[Constant], Constant]]] = {
     "group_concat_max_len": partial(_number, NO_LIMIT, NO_LIMIT),
     "max_execution_time": partial(_number, 0, 2**32),
     "net_write_timeout": partial(_number, 1, 60),
+    # No connection has CLIENT_SESSION_TRACK, without which MySQL tracks nothing either.
+    "session_track_schema": _switch,
+    "session_track_system_variables": lambda value: str(value)[:1000],
     "sql_mode": _modes,
     "sql_select_limit": partial(_number, 0, NO_LIMIT),
     "time_zone": _time_zone,

@@ -110,6 +110,8 @@ def test_parameters_are_counted_in_the_order_of_the_text(prepared):
         ("SHOW EVENTS", []),
         ("SHOW PLUGINS", []),
         ("SHOW WARNINGS", []),
+        ("SET session_track_schema= ON", []),
+        ("SET session_track_system_variables='autocommit,transaction_isolation'", []),
     ],
 )  # fmt: skip
 def test_what_tools_ask_while_they_browse_is_answered(client, sql, first_column):

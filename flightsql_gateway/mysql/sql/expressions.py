@@ -265,6 +265,7 @@ _RULES: Final[dict[type[exp.Expr], Callable[[exp.Expr, Scope], Value]]] = {
     exp.CurrentTime: _called("CURRENT_TIME"),
     exp.CurrentTimestamp: _called("NOW"),
     exp.CurrentUser: _called("CURRENT_USER"),
+    exp.Date: _called("DATE", "this"),
     exp.Div: partial(_binary, numbers.divide),
     exp.Escape: _escaped,
     exp.Exists: lambda node, scope: Value(
@@ -297,6 +298,8 @@ _RULES: Final[dict[type[exp.Expr], Callable[[exp.Expr, Scope], Value]]] = {
     exp.Sub: partial(_sum, "-"),
     exp.Subquery: _scalar,
     exp.Substring: _called("SUBSTRING", "this", "start", "length"),
+    exp.Time: _called("TIME", "this"),
+    exp.Timestamp: _called("TIMESTAMP", "this"),
     exp.Trim: _trim,
     exp.Window: calls.window,
     exp.Xor: partial(_binary, _either),

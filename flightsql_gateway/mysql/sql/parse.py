@@ -46,6 +46,7 @@ class _Parser(MySQLParser):
         TokenType.PARAMETER: MySQLParser.PLACEHOLDER_PARSERS[TokenType.PARAMETER],
     }
     ID_VAR_TOKENS: ClassVar = {*MySQLParser.ID_VAR_TOKENS, TokenType.CHARACTER_SET}  # `charset`
+    ODBC_DATETIME_LITERALS: ClassVar = {"d": exp.Date, "t": exp.Time, "ts": exp.Timestamp}
     _retreated = 0
 
     def _mark(self) -> exp.Expr:

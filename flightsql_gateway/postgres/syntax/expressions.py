@@ -45,6 +45,7 @@ _FRAME_WORDS: Final = (
     "rows", "range", "groups", "between", "and", "unbounded", "preceding", "following",
     "current row", "exclude", "group", "ties", "no others",
 )  # fmt: skip
+_INTERVAL_PARTS: Final = ("years", "months", "weeks", "days", "hours", "mins", "secs")
 _LONG_TYPES: Final = ("double precision", "character varying")
 QUERY_WORDS: Final = ("select", "with", "values", "table")
 
@@ -85,8 +86,6 @@ class ExpressionParser:
         tokens.expect("(")
         if len(parts) == 1 and (special := self._keyword_call(name)):
             return tokens.closed(special)
-        if name == "make_interval":
-            raise not_served(name, "write n * INTERVAL '1 day'")
         is_distinct = tokens.take("distinct", "all") == "distinct"
         arguments = (
             () if tokens.take("*") or tokens.key() == ")" else tokens.listed(self.expression)
@@ -297,6 +296,8 @@ class ExpressionParser:
                 start = self.expression() if tokens.take("from", ",") else Constant("1", "number")
                 length = (self.expression(),) if tokens.take("for", ",") else ()
                 return Call(name, (text, start, *length))
+            case "make_interval":
+                return Call(name, self._interval_parts())
             case "trim":
                 side = tokens.take("leading", "trailing", "both")
                 first = () if tokens.key() == "from" else tokens.listed(self.expression)
@@ -306,6 +307,21 @@ class ExpressionParser:
                 )
             case _:
                 return None
+
+    def _interval_parts(self) -> tuple[Expression, ...]:
+        """All arguments of `make_interval`, of which some are given by place or by name."""
+        tokens = self._tokens
+        given: dict[str, Expression] = {}
+        for part in _INTERVAL_PARTS:
+            is_named = tokens.key(1) in ("=>", ":")
+            name = tokens.expect(*_INTERVAL_PARTS) if is_named else part
+            if name in given:
+                raise tokens.unexpected()
+            tokens.take("=>", ": =")
+            given[name] = self.expression()
+            if not tokens.take(","):
+                break
+        return tuple(given.get(part, Constant("0", "number")) for part in _INTERVAL_PARTS)
 
     def _type_name(self) -> TypeName:
         tokens = self._tokens

@@ -293,6 +293,12 @@ MOMENTS: Final = (
     *declare("age", "T; T T", _age, _STAMPS),
     *declare("isfinite", "T > bool", each=f"date {_STAMPS}"),
     *declare("make_date", "int4 int4 int4 > date"),
+    *declare(
+        "make_interval",
+        "int4 int4 int4 int4 int4 int4 float8 > interval",
+        "(to_years({0}) + to_months({1}) + to_weeks({2}) + to_days({3}) + to_hours({4})"
+        " + to_minutes({5}) + to_microseconds(CAST({6} * 1e6 AS BIGINT)))",
+    ),
     *declare("make_timestamp", "int4 int4 int4 int4 int4 float8 > timestamp"),
     *declare("to_timestamp", "float8 > timestamptz"),
     *declare("to_timestamp", "text text", partial(_parsed, types.TIMESTAMPTZ)),
