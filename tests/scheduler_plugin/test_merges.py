@@ -19,6 +19,7 @@ from accel_dask.model.datasets.epoch import Epoch
 from accel_dask.model.ids import TenantId, WorkerId
 from accel_dask.model.routing import build_routing
 from accel_dask.model.serving.merge import Merge
+from accel_dask.model.serving.placement import Placement
 from accel_dask.model.tenant import MIB, Quota, Tenant
 from accel_dask.scheduler_plugin.epochs.opening import can_take_up, open_epoch
 from accel_dask.scheduler_plugin.epochs.served_shards import cut_beside_served
@@ -271,3 +272,18 @@ def test_an_epoch_answers_for_all_that_had_its_rows_and_for_no_other(site: Site,
                 assert route.answers_for(number) == (str(days) == route.snapshot_id.snapshot)
     site.refresh(201, 181)
     assert not build_routing(world.view).datasets[key].missing_because
+
+
+@pytest.mark.parametrize("change", [{"replicas": 2}, {"spread": Spread.EVERYWHERE}])
+def test_a_merged_shard_is_not_served_by_fewer_hosts_than_its_parts(
+    site: Site, change: dict[str, object]
+) -> None:
+    site.world.host_up("host-2")
+    site.build(site.begin())
+    site.dataset = replace(site.dataset, **change)
+    site.refresh(12)
+    site.step(301)
+    placements = site.world.view.records(Placement)
+    assert {len(hosts) for placement in placements for _, hosts in placement.hosts} == {2}
+    assert site.merge is not None
+    assert len(site.merge.workers) == 2

@@ -249,6 +249,8 @@ def _why_over(view: ClusterView, merge: Merge) -> str:
         replica = view.find(Replica, replica_path(worker, merge.shard_id))
         if replica is not None and replica.state is ReplicaState.FAILED:
             return f"it failed on {worker}: {replica.error_code}: {replica.reason}"
+    if len(merge.workers) != min(serving.replicas, len(view.workers)):
+        return f"{serving} has another number of replicas"
     if len({replica.row_checksum for replica in view.ready_replicas(merge.shard_id)}) > 1:
         return "its hosts have different rows"
     return "" if _has_room(view, merge) else "its memory is needed"
