@@ -196,8 +196,10 @@ class Controller:
                     return
             self._want_loads(round_)
             self._publishing.look_after(round_)
-            if not self._merge(round_):
+            # Either waits for the other: a merge may store the very load plan that is deleted.
+            if not self._merging.is_storing:
                 self._collect_blobs(round_)
+            self._merge(round_)
             if not self._is_behind(round_) and not self._is_uncertain:
                 any(map(self._carry_out, self.balancer.commits(round_)))
 
@@ -206,12 +208,10 @@ class Controller:
             round_, planned.dataset, planned.plan.columns, planned.shards
         )
 
-    def _merge(self, round_: Round) -> bool:
-        """Take a step of merging; whether the view is out of date now."""
+    def _merge(self, round_: Round) -> None:
         deleting = self._jobs.get(_BLOBS)
-        if deleting is not None and not deleting.is_done:
-            return False  # it may delete the very load plan that would be stored again
-        return any(map(self._carry_out, self._merging.commits(round_)))
+        if deleting is None or deleting.is_done:
+            any(map(self._carry_out, self._merging.commits(round_)))
 
     def _begin_term(self, token: FencingToken) -> None:
         logger.info("this master leads now, with fencing token %s", token)

@@ -11,6 +11,7 @@ from dataclasses import dataclass, field, replace
 import pytest
 from invariants import check_invariants
 from memory_store import MemoryStore
+from resting_master import DrivenController
 from simulated_world import COLUMNS, make_dataset
 from waiting import wait_until
 
@@ -37,6 +38,7 @@ from accel_dask.scheduler_plugin import controller, jobs
 from accel_dask.scheduler_plugin.controller import Controller, Load
 from accel_dask.scheduler_plugin.epochs import requests
 from accel_dask.scheduler_plugin.epochs.poller import Poller
+from accel_dask.scheduler_plugin.merges import merging
 from accel_dask.scheduler_plugin.status.waiting import describe_coming
 from accel_dask.store.base import DeleteOp, Transaction
 from accel_dask.store.blobs import delete_blob, list_blobs
@@ -180,8 +182,10 @@ class Bench:
     sources: dict[str, FakeSource]
     settings: Settings
 
-    def controller(self, name: str = "m1", loads: object = None) -> Controller:
-        return Controller(
+    def controller(
+        self, name: str = "m1", loads: object = None, kind: type[Controller] = Controller
+    ) -> Controller:
+        return kind(
             self.store,
             self.settings,
             master=name,
@@ -468,6 +472,38 @@ def test_load_plans_of_epochs_that_are_gone_are_removed(bench: Bench, master: Co
     put_record(bench.store, replace(FLIGHTS, merged_shard_bytes=0))
     wait_until(lambda: len(list_blobs(bench.store)) <= 1)
     assert len(list_blobs(bench.store)) == 1
+
+
+def test_a_merge_that_begins_again_does_not_lose_its_load_plan_with_the_one_that_ended(
+    bench: Bench, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    may_delete = threading.Event()
+    monkeypatch.setattr(merging, "_RETRY_TICKS", 0)
+    monkeypatch.setattr(
+        controller, "delete_blob", lambda *args: may_delete.wait(20) and delete_blob(*args)
+    )
+    bench.settings = Settings(master=replace(FAST, merge_after_seconds=0, lease_seconds=30))
+    bench.sources["flights"] = FakeSource(newest=2, file_bytes=MIB)
+    put_record(bench.store, replace(FLIGHTS, shard_target_bytes=1))
+    with closing(bench.controller(kind=DrivenController)) as master:
+
+        def rounds_until(condition: Callable[[], object]) -> None:
+            wait_until(lambda: master.round() or condition())
+
+        master.start()
+        bench.publish(FLIGHTS, "n1")
+        rounds_until(lambda: any(merge.plan_digest in master._digests for merge in merges(master)))
+        (merge,) = merges(master)
+        bench.store.commit(Transaction(ops=(DeleteOp(key_of(merge.path)),)))
+        rounds_until(lambda: master._jobs.get("blobs"))
+        wait_until(lambda: all(job.is_done for job in master._jobs.values() if job.kind == "merge"))
+        may_delete.set()
+        rounds_until(lambda: merges(master) and not master._jobs.get("blobs"))
+    assert merge.plan_digest in list_blobs(bench.store)
+
+
+def merges(master: Controller) -> list[Merge]:
+    return list(master.view.records(Merge))
 
 
 def test_a_load_plan_that_the_first_round_of_a_term_frees_is_removed(bench: Bench) -> None:

@@ -59,6 +59,11 @@ class Merging:
         self._tried: dict[DatasetId, _Tried] = {}
         self._digests: set[str] = set()
 
+    @property
+    def is_storing(self) -> bool:
+        """Whether a load plan is on its way that no record names yet."""
+        return self._jobs.get(_JOB) is not None
+
     def commits(self, round_: Round) -> Iterator[Commit]:
         """The commit for a load plan that was stored; else the next one is begun."""
         job = self._jobs.get(_JOB)
