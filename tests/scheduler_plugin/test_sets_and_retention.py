@@ -187,6 +187,15 @@ def test_after_a_release_a_poll_finds_what_the_rollback_broke_off() -> None:
     assert Poller().is_new(world.view, ALONE, "3", world.now_ns)
 
 
+def test_a_poll_publishes_a_dataset_that_was_declared_again_while_its_last_epoch_retired() -> None:
+    world = alone(1)
+    world.write(replace(world.view.serving_epoch(ALONE.dataset_id), source_version="1"))
+    world.write(delete=[ALONE.path])
+    world.reconcile()
+    world.declare(ALONE)
+    assert Poller().is_new(world.view, ALONE, "1", world.now_ns)
+
+
 def test_the_watermark_is_known_where_an_epoch_has_no_room_for_all_statistics() -> None:
     def wide(number: int) -> LoadTask:
         (task,) = tasks_of(ORDERS, 2)

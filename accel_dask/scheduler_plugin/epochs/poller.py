@@ -93,8 +93,8 @@ class Poller:
         if version != known:
             return True
         failed = view.last_failure(dataset.dataset_id)
-        if failed is None:
-            return False
+        if failed is None:  # what is known may be of a dataset of this name that was deleted
+            return view.serving(dataset.dataset_id) is None
         # As long again as it has been failing: a short fault is soon made good.
         failing = max(_MIN_RETRY_SECONDS, (failed.since_ns - failed.noticed_ns) / 1e9)
         patience = min(failing, max(_MAX_RETRY_SECONDS, 10 * dataset.poll_seconds))
