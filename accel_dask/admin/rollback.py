@@ -19,7 +19,7 @@ from accel_dask.model.commit import (
 from accel_dask.model.datasets.dataset import Dataset, Hold
 from accel_dask.model.datasets.epoch import OPEN_STATES, Epoch, EpochState, advance
 from accel_dask.model.ids import DatasetId
-from accel_dask.model.routing import build_routing
+from accel_dask.model.routing import DatasetRoute, build_routing
 from accel_dask.model.serving.placement import Serving, placement_path
 from accel_dask.model.sets import members_of
 from accel_dask.store.base import StateStore
@@ -68,6 +68,8 @@ def rollback_commit(
         route = table.served_before(member.dataset_id, max(switches))
         if route is None or route.snapshot_id is None:
             return None
+        if snapshot is None and member.hold and _is_newer(view, route):
+            return None  # the last switch was a rollback by the source
         epochs = view.epochs_of(member.dataset_id)
         hold = Hold(snapshot=route.snapshot_id.snapshot, since_ns=now_ns, because=because)
         changes.append(Put(replace(member, hold=hold)))
@@ -83,6 +85,12 @@ def rollback_commit(
     return Commit(
         requirements=tuple(requires), changes=tuple(changes), because=f"{dataset} is rolled back"
     )
+
+
+def _is_newer(view: ClusterView, route: DatasetRoute) -> bool:
+    """Whether `route` has a later snapshot of the table that its dataset serves."""
+    epoch, serving = view.epoch(route.dataset_id, route.epoch), view.serving_epoch(route.dataset_id)
+    return epoch is not None and serving is not None and serving.is_older_than(epoch)
 
 
 def _undone(epoch: Epoch, target: int, now_ns: int) -> tuple[Change, ...]:

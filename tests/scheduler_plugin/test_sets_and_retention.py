@@ -244,6 +244,16 @@ def test_numbers_go_on_after_a_rollback_to_a_named_snapshot() -> None:
     assert world.states(ALONE) == [(1, "RETAINED"), (4, "READY")]
 
 
+def test_a_rollback_after_one_by_the_source_does_not_go_forward_to_what_that_replaced() -> None:
+    world, held = alone(3), replace(ALONE, hold=Hold(snapshot="1", since_ns=0))
+    world.declare(held)
+    world.publish(held, ["s1"], 1)
+    world.settle()
+    assert world.states(ALONE) == [(2, "RETAINED"), (3, "RETAINED"), (4, "READY")]
+    assert back(world, ALONE) is None
+    assert back(world, ALONE, "3") is not None, "who names it means it"
+
+
 def test_a_member_that_had_nothing_new_stays_in_a_rollback_and_beside_a_pin() -> None:
     world, shops = sales(), make_dataset(name="shops", epoch_set="sales")
     world.declare(shops)

@@ -158,6 +158,13 @@ class Epoch:
         """What there is to go back to: who goes back twice goes two steps, and not forward."""
         return tuple(one for one in self.served_before if one.sequence < self.sequence)
 
+    def is_older_than(self, other: Epoch) -> bool:
+        """Whether its snapshot is. Only one table's history has an order: a dataset that was
+        declared anew over another source goes forward."""
+        own, others = self.snapshot_id, other.snapshot_id
+        is_same_table = own is None or others is None or own.table_uuid == others.table_uuid
+        return is_same_table and self.sequence < other.sequence
+
     @property
     def reason(self) -> str:
         """Why it is in the state it is in."""

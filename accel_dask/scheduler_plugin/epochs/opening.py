@@ -212,7 +212,7 @@ def open_epoch(round_: Round, planned: PlannedPublish) -> Commit:
             source_version=version,
         )
         return _nothing_new(round_, planned.request, looked_at)
-    if serving is not None and _goes_back(serving, epoch):
+    if serving is not None and epoch.is_older_than(serving):  # its table was rolled back
         epoch = _because(epoch, f"it is older than {serving.snapshot_id}, served until now")
     held = residency(view, dataset, epoch.shards, epoch.columns)
     placement = Placement(
@@ -421,15 +421,6 @@ def _warms_up(view: ClusterView, serving: Epoch, dataset: Dataset) -> bool:
         return residency(view, dataset, serving.shards, serving.columns).hot_count > hot
     except QuotaExceeded:
         return False
-
-
-def _goes_back(serving: Epoch, epoch: Epoch) -> bool:
-    """Whether the snapshot is older than the served one. Only one table's history has an order:
-    a dataset that was declared anew over another source goes forward. The source is right: its
-    table was rolled back."""
-    before, now = serving.snapshot_id, epoch.snapshot_id
-    is_same_table = before is None or now is None or before.table_uuid == now.table_uuid
-    return is_same_table and epoch.sequence < serving.sequence
 
 
 def _nothing_new(round_: Round, request: PublishRequest, serving: Epoch) -> Commit:
