@@ -639,6 +639,16 @@ def test_who_has_no_terminal_is_told_how_a_publish_goes_by_a_line_now_and_then(
     assert told.getvalue().splitlines() == ["1 of 8", "planned", "2 of 8"]
 
 
+def test_one_member_of_a_set_is_not_published_at_a_snapshot_of_its_own(
+    run: Run, store: MemoryStore
+) -> None:
+    for name in ("orders", "lines"):
+        admin.create_dataset(store, replace(FULL, name=name, hold=None, epoch_set="sales"))
+    message = refused(run("publish", "acme.orders", "--snapshot", "5", "--no-wait", "--no-check"))
+    assert "acme.lines, acme.orders switch together" in message
+    assert admin.find_dataset(read_view(store), ORDERS).hold is None
+
+
 def test_a_rollback_that_fails_leaves_the_dataset_as_it_was_though_nobody_waits_for_it(
     run: Run, store: MemoryStore
 ) -> None:

@@ -20,6 +20,7 @@ from accel_dask.model.cluster import ClusterView
 from accel_dask.model.counted import counted
 from accel_dask.model.datasets.dataset import Dataset
 from accel_dask.model.ids import DatasetId
+from accel_dask.model.sets import members_of
 from accel_dask.scheduler_plugin.status.waiting import request_waits_for, waiting_for
 from accel_dask.store.base import StateStore
 from accel_dask.store.mirror import Mirror
@@ -119,9 +120,16 @@ def publish_held(
     `check`: look first whether the source has it.
 
     Raises:
+        ConfigError: it is in a set with others.
         AccelError: as `check_snapshot`, `admin.hold_dataset` and `publish_now`.
     """
     view = read_view(store)
+    if len(members := members_of(view, dataset)) > 1:
+        raise ConfigError(
+            f"{', '.join(str(member.dataset_id) for member in members)} switch together, and a "
+            "snapshot is of one of them; publish without it. To publish one alone, take it out: "
+            f"accel-dask dataset set {dataset} epoch_set="
+        )
     declared, serving = view.dataset(dataset), view.serving_epoch(dataset)
     served = serving.snapshot_id.snapshot if serving and serving.snapshot_id else None
     if check and declared is not None and snapshot != served:  # that one stays
