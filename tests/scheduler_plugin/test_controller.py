@@ -25,8 +25,9 @@ from accel_dask.errors import (
     StoreUnavailable,
 )
 from accel_dask.model.cluster import ClusterView
-from accel_dask.model.datasets.dataset import Dataset, Hold, PublishRequest
+from accel_dask.model.datasets.dataset import ColdPolicy, Dataset, Hold, PublishRequest
 from accel_dask.model.datasets.epoch import Epoch, EpochState
+from accel_dask.model.datasets.set_switch import SetSwitch
 from accel_dask.model.datasets.snapshot import DataFile, SnapshotId, SourceSnapshot
 from accel_dask.model.ids import GatewayId, Revision, TenantId, WorkerId
 from accel_dask.model.member import Gateway, Leader, Worker
@@ -504,6 +505,27 @@ def test_a_merge_that_begins_again_does_not_lose_its_load_plan_with_the_one_that
 
 def merges(master: Controller) -> list[Merge]:
     return list(master.view.records(Merge))
+
+
+def test_a_member_that_may_be_cold_leaves_its_set_the_memory_that_the_others_need(
+    bench: Bench, master: Controller
+) -> None:
+    facts = make_dataset(name="facts", epoch_set="sales", cold=ColdPolicy.ALLOW)
+    shops = make_dataset(name="shops", epoch_set="sales")
+    gate, bench.host.loads = threading.Event(), False
+    bench.sources["facts"] = FakeSource(newest=20, file_bytes=256 * MIB)
+    bench.sources["shops"] = FakeSource(file_bytes=300 * MIB, gate=gate)
+    for dataset in (facts, shops):
+        put_record(bench.store, dataset)
+    bench.publish(facts, "n1")
+    wait_until(lambda: bench.sources["shops"].planned and list_blobs(bench.store))
+    view = bench.wait(lambda view: bool(view.of(SetSwitch)))
+    assert "that shops of its set will leave" in describe_coming(view, facts.dataset_id)
+    gate.set()
+    view = bench.wait(lambda view: bool(view.epochs_of(shops.dataset_id)))
+    assert [(e.dataset, e.state) for e in view.records(Epoch)] == [("shops", EpochState.LOADING)]
+    bench.host.loads = True
+    assert serves(1, shops)(bench.wait(serves(1, facts)))
 
 
 def test_a_load_plan_that_the_first_round_of_a_term_frees_is_removed(bench: Bench) -> None:

@@ -48,6 +48,7 @@ from accel_dask.scheduler_plugin.epochs.opening import (
 )
 from accel_dask.scheduler_plugin.epochs.poller import Poller
 from accel_dask.scheduler_plugin.epochs.served_shards import cut_beside_served, is_held_up_by_merge
+from accel_dask.scheduler_plugin.epochs.sets import placed_before
 from accel_dask.scheduler_plugin.epochs.upkeep import (
     Pin,
     Pins,
@@ -254,8 +255,13 @@ class Publishing:
             return refuse(round_, request, error)
         outcome = replace(outcome, source_version=self._poller.seen_version(taken.dataset))
         try:
-            if self._makes_room(round_, outcome) or (
-                self._may_wait(round_, outcome, job) and is_short_of_memory(round_.view, outcome)
+            if (
+                placed_before(round_.view, taken.dataset)
+                or self._makes_room(round_, outcome)
+                or (
+                    self._may_wait(round_, outcome, job)
+                    and is_short_of_memory(round_.view, outcome)
+                )
             ):
                 return None
             return open_epoch(round_, outcome)

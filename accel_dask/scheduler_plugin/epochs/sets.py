@@ -12,7 +12,7 @@ from dataclasses import replace
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.commit import Commit, Delete, Put, unchanged
 from accel_dask.model.datasets.bounds import bound_key, merge_stats
-from accel_dask.model.datasets.dataset import Dataset, PublishRequest
+from accel_dask.model.datasets.dataset import ColdPolicy, Dataset, PublishRequest
 from accel_dask.model.datasets.epoch import OPEN_STATES, Epoch
 from accel_dask.model.datasets.set_switch import SetSwitch
 from accel_dask.model.ids import DatasetId
@@ -71,6 +71,18 @@ def has_turn(view: ClusterView, dataset: DatasetId) -> bool:
     if switch is not None:
         return dataset.name in switch.unanswered
     return declared is None or not declared.epoch_set
+
+
+def placed_before(view: ClusterView, dataset: Dataset) -> list[str]:
+    """The members that must fit into memory whole and are not loaded yet, if `dataset` may be cold:
+    it takes all the memory that it finds, and evicts nothing while its epoch is on its way."""
+    switch = switch_of(view, dataset.dataset_id)
+    if switch is None or dataset.cold is ColdPolicy.REFUSE:
+        return []
+    coming = (epoch for epoch in _epochs(view, switch) if epoch.state in OPEN_STATES)
+    late = {*_asked(view, switch), *(e.dataset for e in coming if not is_loaded(view, e))}
+    members = members_of(view, dataset.dataset_id)
+    return [m.name for m in members if m.cold is ColdPolicy.REFUSE and m.name in late]
 
 
 def noted_in_set(

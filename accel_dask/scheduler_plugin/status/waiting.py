@@ -14,7 +14,7 @@ from accel_dask.model.ids import DatasetId, ShardId
 from accel_dask.model.serving.executor import ExecutorState
 from accel_dask.model.serving.placement import Placement
 from accel_dask.model.serving.replica import Replica, ReplicaState, replica_path
-from accel_dask.scheduler_plugin.epochs.sets import has_turn, set_waits_for
+from accel_dask.scheduler_plugin.epochs.sets import has_turn, placed_before, set_waits_for
 from accel_dask.scheduler_plugin.placement.budget import Ledger
 from accel_dask.scheduler_plugin.round import (
     attachments_of,
@@ -74,6 +74,8 @@ def request_waits_for(view: ClusterView, request: PublishRequest) -> str:
         return "no host is alive"
     if view.leader is None:
         return "no master leads"
+    if (declared := view.dataset(dataset)) and (first := placed_before(view, declared)):
+        return f"it gets the memory that {', '.join(first)} of its set will leave"
     if rows := view.rows_read(dataset):
         return f"its table is being read: {rows:,} rows"
     readings = (view.find(Polls, POLLS_PATH) or Polls()).readings
