@@ -26,7 +26,8 @@ from accel_dask.errors import (
 )
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.commit import Commit, fencing_token
-from accel_dask.model.datasets.epoch import EpochState
+from accel_dask.model.datasets.dataset import Dataset
+from accel_dask.model.datasets.epoch import EpochState, ShardSummary
 from accel_dask.model.datasets.load_plan import LoadOrder, LoadPlan
 from accel_dask.model.ids import WorkerId
 from accel_dask.model.member import META_PATH, FencingToken, Leader
@@ -112,7 +113,7 @@ class Controller:
         self._wanted = WantedLoads()
         self._jobs = Jobs(self._wake.set)
         self._publishing = Publishing(
-            store, settings.master, self._jobs, open_source, self._makes_room
+            store, settings.master, self._jobs, open_source, self._makes_room, self._could_evict
         )
         self.balancer = Balancer(store, self._jobs)
         self._merging = Merging(store, self._jobs)
@@ -207,6 +208,11 @@ class Controller:
         return self.balancer.makes_room(
             round_, planned.dataset, planned.plan.columns, planned.shards
         )
+
+    def _could_evict(
+        self, view: ClusterView, dataset: Dataset, shards: tuple[ShardSummary, ...]
+    ) -> bool:
+        return self.balancer.could_make_room(view, dataset, shards)
 
     def _merge(self, round_: Round) -> None:
         deleting = self._jobs.get(_BLOBS)

@@ -36,6 +36,7 @@ from accel_dask.model.serving.merge import Merge
 from accel_dask.model.serving.replica import Replica, ReplicaState
 from accel_dask.model.tenant import MIB, Quota, Tenant
 from accel_dask.scheduler_plugin import controller, jobs
+from accel_dask.scheduler_plugin.benefit.balancer import Balancer
 from accel_dask.scheduler_plugin.controller import Controller, Load
 from accel_dask.scheduler_plugin.epochs import requests
 from accel_dask.scheduler_plugin.epochs.poller import Poller
@@ -46,7 +47,7 @@ from accel_dask.store.blobs import delete_blob, list_blobs
 from accel_dask.store.keys import key_of
 from accel_dask.store.mirror import Mirror
 from accel_dask.store.notices import notify
-from accel_dask.store.records import create_record, ensure_meta, put_record
+from accel_dask.store.records import create_record, delete_record, ensure_meta, put_record
 
 FAST = MasterSettings(lease_seconds=1.0, tick_seconds=0.05, validate_seconds=5.0)
 
@@ -119,7 +120,7 @@ class FakeHost(FreeThreads):
         self.store = store
         self.name = WorkerId(name)
         self.loads = loads
-        self.refuses = False
+        self.refuses = self.removes_files = False
         self.ordered: tuple[Load, ...] = ()
         self.ever_ordered: list[Load] = []
         self._lock = threading.Lock()
@@ -160,6 +161,9 @@ class FakeHost(FreeThreads):
             for plan in view.records(ExecutorPlan):
                 if plan.worker == self.name and plan.path[1:] not in running:
                     put_record(self.store, self.executor(plan))
+            for replica in view.records(Replica, self.name) if self.removes_files else ():
+                if replica.shard_id not in view.wanted_shards.get(self.name, ()):
+                    delete_record(self.store, replica.path)
 
     def executor(self, plan: ExecutorPlan) -> Executor:
         return Executor(
@@ -526,6 +530,31 @@ def test_a_member_that_may_be_cold_leaves_its_set_the_memory_that_the_others_nee
     assert [(e.dataset, e.state) for e in view.records(Epoch)] == [("shops", EpochState.LOADING)]
     bench.host.loads = True
     assert serves(1, shops)(bench.wait(serves(1, facts)))
+
+
+def test_a_publish_gets_the_memory_of_retained_epochs_and_of_evicted_shards_together(
+    bench: Bench, master: Controller, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Of 3,712 MiB the served epoch has 900, the retained one 900, and shards that may be cold
+    1,000. Hosts build shards of half their source's size."""
+    monkeypatch.setattr(Balancer, "_faults", lambda *_: {})
+    facts = make_dataset(name="facts", cold=ColdPolicy.ALLOW)
+    bench.sources["facts"] = FakeSource(newest=4, file_bytes=500 * MIB)
+    put_record(bench.store, facts)
+    put_record(bench.store, replace(FLIGHTS, retain_epochs=1))
+    source = bench.sources["flights"]
+    for number in (1, 2):
+        source.file_bytes = (1800 + number) * MIB
+        bench.publish(FLIGHTS, f"n{number}")
+        bench.wait(serves(number))
+    bench.publish(facts, "n3")
+    bench.wait(serves(1, facts))
+    wait_until(lambda: master.balancer.rows(0)["residency"])
+    bench.host.removes_files = True
+    source.file_bytes = 2500 * MIB
+    bench.publish(FLIGHTS, "n4")
+    view = bench.wait(lambda view: view.epochs_of(FLIGHTS.dataset_id)[-1].number == 3, 30)
+    assert view.last_failure(FLIGHTS.dataset_id) is None
 
 
 def test_a_load_plan_that_the_first_round_of_a_term_frees_is_removed(bench: Bench) -> None:

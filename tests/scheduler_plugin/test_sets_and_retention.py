@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 from random import Random
 
 import pytest
@@ -293,10 +294,11 @@ def test_a_retained_epoch_is_not_loaded_again() -> None:
 def test_as_few_retained_epochs_give_way_as_a_publish_needs_and_none_in_vain() -> None:
     world = alone(3, memory_bytes_per_host=103 * MIB, executor_memory_bytes=100 * MIB)
     world.request(ALONE)
-    assert not make_room(world.round(), world.planned(ALONE, [shard_task("huge", 9 * MIB)], 4))
+    freed = partial(make_room, could_evict=lambda *_: False)
+    assert not freed(world.round(), world.planned(ALONE, [shard_task("huge", 9 * MIB)], 4))
     planned = world.planned(ALONE, [shard_task("s4")], 4)
-    world.apply(make_room(world.round(), planned))
-    assert not make_room(world.round(), planned)
+    world.apply(freed(world.round(), planned))
+    assert not freed(world.round(), planned)
     world.settle()
     world.answer(ALONE, [shard_task("s4")], 4)
     world.settle()

@@ -6,6 +6,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final
 
+from accel_dask.model.cluster import ClusterView
 from accel_dask.model.commit import Commit
 from accel_dask.model.datasets.dataset import ColdPolicy, Dataset
 from accel_dask.model.datasets.epoch import Epoch, EpochState, ShardSummary
@@ -99,7 +100,14 @@ class Account:
 
     def make_room(self, round_: Round, dataset: Dataset, needed: Sequence[ShardSummary]) -> None:
         """Begin the evictions without which a publish cannot hold `needed`, if any do that."""
-        view, kept = round_.view, {shard.shard_id for shard in needed}
+        if move := self.evictions(round_.view, dataset, needed):
+            self._begin(round_, [move], dataset.dataset_id)
+
+    def evictions(
+        self, view: ClusterView, dataset: Dataset, needed: Sequence[ShardSummary]
+    ) -> Move | None:
+        """What `make_room` would begin in `view`; None: no eviction is needed, or none helps."""
+        kept = {shard.shard_id for shard in needed}
         room = survey.room_of(view, self.tenant)
         shards = [
             shard._replace(is_pinned=True) if shard.shard_id in kept else shard
@@ -108,9 +116,8 @@ class Account:
         for coming in survey.coming_shards(view, dataset, needed):
             move = policy.make_room(shards, room, self._guarantees(), coming)
             if move is not None:
-                if move.evicted:
-                    self._begin(round_, [move], dataset.dataset_id)
-                return
+                return move if move.evicted else None
+        return None
 
     def checked(self, round_: Round, faults: Mapping[DatasetId, str]) -> None:
         """Go on with the batch, unless sources have `faults` with the files of its shards."""

@@ -119,6 +119,15 @@ class Balancer:
             return True
         return False
 
+    def could_make_room(
+        self, view: ClusterView, dataset: Dataset, shards: tuple[ShardSummary, ...]
+    ) -> bool:
+        """After `makes_room` said no: whether it would in `view`, which has more memory free."""
+        account = self._accounts.get(dataset.tenant)
+        if account is None or dataset.cold is ColdPolicy.ALLOW:
+            return False
+        return account.evictions(view, dataset, shards) is not None
+
     def _notice(self, round_: Round) -> None:
         view, now = round_.view, round_.ages.now
         if self._view is None:

@@ -12,7 +12,7 @@ when the dataset has been deleted, so no number is used twice.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, make_dataclass, replace
 from typing import Final
 
@@ -57,6 +57,9 @@ from accel_dask.scheduler_plugin.epochs.shard_stats import (
 )
 from accel_dask.scheduler_plugin.epochs.sharding import cut_digest
 from accel_dask.scheduler_plugin.round import Round, is_declared
+
+CouldEvict = Callable[[ClusterView, Dataset, tuple[ShardSummary, ...]], bool]
+"""Whether evictions would make room in a view for these shards of a dataset."""
 
 _MOST_NOTICES: Final = 5
 """The most notices of a source that an epoch has."""
@@ -253,11 +256,16 @@ def is_short_of_memory(view: ClusterView, planned: PlannedPublish) -> bool:
         return True
 
 
-def make_room(round_: Round, planned: PlannedPublish) -> Commit | None:
-    """Ends a retained epoch that is in the way of the snapshot; None: that would not help."""
-    dataset, shards = planned.dataset, shard_summaries(planned.plan.tasks)
-    to = f"the publish of {dataset.dataset_id}"
-    return give_way(round_, dataset.tenant, to, lambda view: residency(view, dataset, shards))
+def make_room(round_: Round, planned: PlannedPublish, could_evict: CouldEvict) -> Commit | None:
+    """Ends a retained epoch that is in the way of the snapshot; None: that would not help, not even
+    with evictions."""
+    dataset, shards = planned.dataset, planned.shards
+
+    def place(view: ClusterView) -> None:
+        if not could_evict(view, dataset, shards):
+            residency(view, dataset, shards)
+
+    return give_way(round_, dataset.tenant, f"the publish of {dataset.dataset_id}", place)
 
 
 def refuse(

@@ -34,6 +34,7 @@ from accel_dask.model.datasets.dataset import (
 from accel_dask.model.datasets.polls import Reading
 from accel_dask.model.ids import DatasetId, EpochNumber
 from accel_dask.scheduler_plugin.epochs.opening import (
+    CouldEvict,
     PlannedPublish,
     TakenRequest,
     answer_served,
@@ -91,9 +92,11 @@ class Publishing:
         jobs: Jobs,
         open_source: OpenSource,
         makes_room: Callable[[Round, PlannedPublish], bool],
+        could_evict: CouldEvict,
     ) -> None:
         """`makes_room`: whether a publish should wait, because shards are evicted for it."""
         self._makes_room = makes_room
+        self._could_evict = could_evict
         self._store = store
         self._settings = settings
         self._jobs = jobs
@@ -266,7 +269,7 @@ class Publishing:
                 return None
             return open_epoch(round_, outcome)
         except QuotaExceeded as error:
-            if freed := make_room(round_, outcome):
+            if freed := make_room(round_, outcome, self._could_evict):
                 return freed
             if self._may_wait(round_, outcome, job):
                 return None
