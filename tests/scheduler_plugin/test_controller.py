@@ -479,6 +479,17 @@ def test_load_plans_of_epochs_that_are_gone_are_removed(bench: Bench, master: Co
     assert len(list_blobs(bench.store)) == 1
 
 
+def test_the_load_plan_of_a_publish_with_nothing_new_goes_with_its_dataset(
+    bench: Bench, master: Controller
+) -> None:
+    for nonce in ("n1", "again"):
+        bench.publish(FLIGHTS, nonce)
+        bench.wait(only(1))
+    wait_until(lambda: "nothing new" in master.story()[-1].sentence)
+    delete_record(bench.store, FLIGHTS.path)
+    wait_until(lambda: not list_blobs(bench.store), 10)
+
+
 def test_a_merge_that_begins_again_does_not_lose_its_load_plan_with_the_one_that_ended(
     bench: Bench, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -60,7 +60,7 @@ from accel_dask.scheduler_plugin.epochs.upkeep import (
 )
 from accel_dask.scheduler_plugin.jobs import Job, Jobs
 from accel_dask.scheduler_plugin.placement.tenant_budget import memory_is_coming_back
-from accel_dask.scheduler_plugin.round import Round
+from accel_dask.scheduler_plugin.round import Round, is_declared
 from accel_dask.store.base import StateStore
 from accel_dask.store.blobs import put_blob
 from accel_dask.store.records import create_record, new_publish_request, put_record
@@ -390,12 +390,12 @@ class Publishing:
         self._stored[planned.plan_digest] = (key, planned.plan.epoch)
 
     def unused_plans(self, view: ClusterView) -> frozenset[str]:
-        """Stored load plans whose epoch numbers have passed without them: never needed again."""
+        """Stored load plans whose epoch numbers have passed, or whose dataset is gone."""
         needed = needed_digests(view)
         passed = set()
         for digest, (dataset, number) in tuple(self._stored.items()):
             epochs = view.epochs_of(dataset)
-            if epochs and epochs[-1].number >= number:
+            if (epochs and epochs[-1].number >= number) or not is_declared(view, dataset):
                 del self._stored[digest]  # or the epoch took it over
                 passed.add(digest)
         return frozenset(passed - needed)
