@@ -76,3 +76,19 @@ def connection() -> Iterator[psycopg.Connection]:
 @pytest.mark.parametrize("sql", FIRST_COLUMNS, ids=range(len(FIRST_COLUMNS)))
 def test_the_catalog_answers_what_tools_ask(connection: psycopg.Connection, sql: str) -> None:
     assert [row[0] for row in connection.execute(sql)] == FIRST_COLUMNS[sql]
+
+
+@pytest.mark.parametrize(
+    "call",
+    [
+        "has_table_privilege('nothing', 'select')",
+        "has_table_privilege('other.hidden', 'select')",
+        "has_column_privilege(current_user, 'other.hidden', 'id', 'select')",
+        "has_schema_privilege('other', 'usage')",
+    ],
+)
+def test_nobody_has_a_privilege_on_what_the_tenant_lacks(
+    connection: psycopg.Connection, call: str
+) -> None:
+    with pytest.raises(psycopg.Error, match=r"no such (relation|schema) exists"):
+        connection.execute(f"SELECT {call}")

@@ -41,6 +41,7 @@ class TicketServer:
         self._check = check
         self._listener = socket.create_server((host, 0), family=family, backlog=_BACKLOG)
         self.port: Final[int] = self._listener.getsockname()[1]
+        self._is_closed = False
         self._lock = threading.Lock()
         self._open: set[socket.socket] = set()
         self._idle: dict[socket.socket, None] = {}
@@ -52,6 +53,7 @@ class TicketServer:
 
     def close(self) -> None:
         """Take no more connections, and end those that are open."""
+        self._is_closed = True
         end(self._listener)  # wakes whoever accepts
         self._listener.close()
         self.end_all()
@@ -70,7 +72,7 @@ class TicketServer:
             except TimeoutError:
                 continue
             except OSError:
-                if self._listener.fileno() < 0:
+                if self._is_closed:
                     return
                 log.exception("a connection could not be accepted")
                 time.sleep(_SPARE_SECONDS)

@@ -79,12 +79,17 @@ class Expressions:
         self._context = context
         self._subquery = subquery
         self._aggregates: list[Value] = []
+        self._unnested: list[Value] = []
 
     def selected(self, node: Expression) -> Value:
         """A column of the answer. Its aggregates decide how many rows there are, so they stay in
-        it also where their values do not matter, as in `pg_typeof(sum(x))`."""
+        it also where their values do not matter, as in `pg_typeof(sum(x))`. So do functions that
+        return sets, but the engine allows them in no CASE."""
         self._aggregates.clear()
+        self._unnested.clear()
         value = self.value(node)
+        if any(one.sql not in value.sql for one in self._unnested):
+            raise not_served("a function of a set that ignores its values", "write the set in FROM")
         if lost := [f"{one.sql} IS NULL" for one in self._aggregates if one.sql not in value.sql]:
             template = "CASE WHEN {lost} THEN {0} ELSE {0} END"
             return composed(template, value.type, value, lost=" AND ".join(lost))
@@ -111,6 +116,8 @@ class Expressions:
                 value = self._ordered_set(node) if node.within_group else self._call(node)
                 if is_aggregate(node):
                     self._aggregates.append(value)
+                elif node.name in ("unnest", "generate_series"):
+                    self._unnested.append(value)
             case Case():
                 value = self._case(node)
             case Subquery():

@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import fields, is_dataclass
 from typing import Final
 
 from accel_dask.errors import InvalidQuery, QueryError, TextLimit
 from flightsql_gateway.postgres import types
-from flightsql_gateway.postgres.sqlstate import State
+from flightsql_gateway.postgres.sqlstate import State, not_served
 from flightsql_gateway.postgres.syntax.tree import (
     Call,
     Constant,
@@ -105,6 +105,7 @@ class SelectWriter:
 
     def _clauses(self, order: Sequence[SortKey]) -> str:
         node, condition = self._node, self._expressions.condition
+        self._refuse_twin_keys()
         clauses = {
             "FROM": self._source.sql,
             "WHERE": node.where and condition(node.where),
@@ -113,6 +114,17 @@ class SelectWriter:
             "ORDER BY": ", ".join(sort_key(self._sorted(key.value), key) for key in order),
         }
         return "".join(f" {keyword} {text}" for keyword, text in clauses.items() if text)
+
+    def _refuse_twin_keys(self) -> None:
+        """In `SELECT a, a ... GROUP BY ROLLUP (1, 2)` PostgreSQL has two keys, the engine one."""
+        if not any(map(_is_grouping, self._node.groups)):
+            return
+        first: dict[str, int] = {}
+        for key in _keys(self._node.groups):
+            if (at := self._position(key)) and first.setdefault(self._group(key), at) != at:
+                raise not_served(
+                    "one expression as two keys of grouping sets", "write both in a subquery"
+                )
 
     def _distinct(self) -> str:
         if self._node.distinct:
@@ -181,10 +193,22 @@ def _sendable(value: Value) -> Value:
     )
 
 
+def _is_grouping(node: Expression) -> bool:
+    return isinstance(node, Operation) and node.operator in _GROUPINGS
+
+
+def _keys(groups: Sequence[Expression]) -> Iterator[Expression]:
+    for node in groups:
+        if isinstance(node, Operation) and _is_grouping(node):
+            yield from _keys(node.operands)
+        else:
+            yield node
+
+
 def _has_total(node: Select) -> bool:
     """Whether it may have a row when its FROM has none."""
     if node.groups:
-        return any(isinstance(one, Operation) and one.operator in _GROUPINGS for one in node.groups)
+        return any(map(_is_grouping, node.groups))
     return node.having is not None or _aggregates(node.targets)
 
 

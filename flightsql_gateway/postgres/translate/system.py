@@ -41,6 +41,13 @@ pg_get_function_arguments pg_get_function_identity_arguments pg_get_function_res
 pg_get_function_sqlbody pg_get_functiondef pg_get_indexdef pg_get_partkeydef pg_get_ruledef
 pg_get_serial_sequence pg_get_triggerdef pg_get_viewdef pg_tablespace_location pg_size_pretty
 """
+_SUBJECT_OF: Final = {
+    "has_table_privilege": ("regclass", -2),
+    "has_any_column_privilege": ("regclass", -2),
+    "has_column_privilege": ("regclass", -3),
+    "has_schema_privilege": ("regnamespace", -2),
+}
+"""What each asks about, and which argument that is, counted from the last."""
 _SIZES: Final = (
     "pg_database_size pg_indexes_size pg_relation_size pg_table_size pg_total_relation_size"
 )
@@ -91,10 +98,24 @@ def system_call(context: Context, name: str, arguments: Sequence[Value]) -> Valu
     if name in _FIXED:
         return constant(*_FIXED[name])
     if re.fullmatch(r"has_(table|schema|database|column|any_column)_privilege", name) and arguments:
-        asked = (arguments[-1].known("a privilege") or "").lower().split(",")
-        is_held = any(word.strip() in ("select", "usage", "connect") for word in asked)
-        return constant(str(is_held), types.BOOL)
+        return _has_privilege(context, name, arguments)
     return _of_session(context, name, arguments) or _of_catalog(context, name, arguments)
+
+
+def _has_privilege(context: Context, name: str, arguments: Sequence[Value]) -> Value:
+    """Everybody may read all that the catalog lists. So only a name that is written out is looked
+    up: tools compute the others from the catalog's own rows."""
+    asked = (arguments[-1].known("a privilege") or "").lower().split(",")
+    is_held = any(word.strip() in ("select", "usage", "connect") for word in asked)
+    held = constant(str(is_held), types.BOOL)
+    kind, at = _SUBJECT_OF.get(name, ("", 0))
+    if not kind or len(arguments) < -at:
+        return held
+    subject = arguments[at]
+    if not subject.is_constant or subject.type not in (types.UNKNOWN, types.TEXT):
+        return held
+    oid = oid_of_name(context, constant(subject.text, types.TEXT), types.BY_NAME[kind])
+    return composed("CASE WHEN {0} IS NOT NULL THEN {1} END", types.BOOL, oid, held)
 
 
 def _of_session(context: Context, name: str, arguments: Sequence[Value]) -> Value | None:
