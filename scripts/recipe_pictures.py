@@ -1,4 +1,4 @@
-"""Takes the pictures of the recipes for psql, mariadb and dbt from the real tools, on a real cluster.
+"""Takes the pictures of the recipes for psql, mariadb and dbt from the tools themselves.
 
     python scripts/recipe_pictures.py
 

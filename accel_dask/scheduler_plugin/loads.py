@@ -41,6 +41,7 @@ _BUSY_SECONDS: Final = 10.0
 _STEP_SECONDS: Final = 60.0
 """Dask, which is in this process, answers at once."""
 _TICK_SECONDS: Final = 0.5
+_KEPT_NOTES: Final = 100
 
 Slot = tuple[WorkerId, ShardId]
 
@@ -244,7 +245,16 @@ class LoadDispatcher:
         )
         future.add_done_callback(lambda _: self._wake())  # Dask calls it on another thread
         self._runs[slot] = _Run(wanted, address, future)
+        self._trim_span()
         logger.info("load %s (shard %s) goes to %s", wanted.name, wanted.shard_id, address)
+
+    def _trim_span(self) -> None:
+        """Dask notes each submission in the span of its group, and never forgets one."""
+        group = self._scheduler.task_groups.get(TASK_PREFIX)
+        if group is not None and group.span_id is not None:
+            notes = self._scheduler.extensions["spans"].spans[group.span_id].metadata
+            if notes is not None:
+                del notes["collections"][:-_KEPT_NOTES]
 
     async def _end(self, slot: Slot, run: _Run, now: float) -> None:
         """Note how the load went, and let Dask forget it."""

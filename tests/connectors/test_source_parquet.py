@@ -161,6 +161,18 @@ def test_every_plan_reads_the_footers_anew(
         assert (found["n"].lower, found["n"].upper) == (str(low), str(low + 1))
 
 
+def test_the_footer_of_a_file_is_forgotten_with_the_file(
+    lake: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(parquet_files, "_SETTLED_NS", -(10**18))  # these files are young
+    files = parquet_source.place_of(str(lake), {}).list().files
+    plan(dataset(lake))
+    assert len(parquet_files._KNOWN.find(files)) == len(files)
+    Path(files[0].path).unlink()
+    plan(dataset(lake))
+    assert parquet_files._KNOWN.find(files).keys() == {file.path for file in files[1:]}
+
+
 def test_files_that_change_while_they_are_planned_are_planned_again(
     lake: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -168,8 +180,8 @@ def test_files_that_change_while_they_are_planned_are_planned_again(
     newcomers = [lake / "region=eu" / f"new{number}.parquet" for number in range(9)]
     waiting = newcomers[:1]
 
-    def read_facts(files: Any, opened: Any) -> Any:
-        found = parquet_files.read_facts(files, opened)
+    def read_facts(*arguments: Any) -> Any:
+        found = parquet_files.read_facts(*arguments)
         if waiting:
             pq.write_table(pa.table({"n": [7], "s": ["new"]}), waiting.pop())
         return found

@@ -105,6 +105,22 @@ def test_a_load_runs_on_its_own_host_and_is_forgotten() -> None:
     asyncio.run(run())
 
 
+def test_dask_keeps_no_note_of_every_load(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(module, "_KEPT_NOTES", 2)
+
+    async def run() -> None:
+        async with dispatching() as (scheduler, dispatcher), host(scheduler):
+            for shard in "abcdefgh":
+                dispatcher.want((wanted_load(shard),))
+                await until(lambda shard=shard: shard in STARTED)
+                dispatcher.want(())
+                await until(lambda: len(scheduler.tasks) == 1)
+            [span] = scheduler.extensions["spans"].spans.values()
+            assert len(span.metadata["collections"]) == 3
+
+    asyncio.run(run())
+
+
 def test_a_load_waits_for_its_host() -> None:
     async def run() -> None:
         async with dispatching() as (scheduler, dispatcher):

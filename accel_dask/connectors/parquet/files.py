@@ -7,13 +7,13 @@ import struct
 import threading
 import time
 from collections import OrderedDict
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass
 from functools import cache
 from types import MappingProxyType
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import duckdb
 
@@ -56,14 +56,16 @@ class FileFacts:
     parts have them."""
 
 
-def read_facts(files: Sequence[ListedFile], opened: Opened) -> Mapping[str, FileFacts]:
+def read_facts(files: Sequence[ListedFile], opened: Opened, source: str) -> Mapping[str, FileFacts]:
     """What the footers of `files` say, by path; those that were read before are not read again.
+    These are all files that `source` has now: the footers of its others are forgotten.
 
     Raises:
         duckdb.Error: a file is gone, or is not Parquet.
         LoadError, ConfigError: as `opened`.
     """
     known = _KNOWN.find(files)
+    _KNOWN.forget_others(source, known)
     missing = [file for file in files if file.path not in known]
     if missing:
         started_ns = time.time_ns()
@@ -75,8 +77,14 @@ def read_facts(files: Sequence[ListedFile], opened: Opened) -> Mapping[str, File
         settled = [
             f for f in missing if max(f.changed_ns, f.modified_ns) < started_ns - _SETTLED_NS
         ]
-        _KNOWN.keep(settled, known)
+        _KNOWN.keep(source, settled, known)
     return known
+
+
+class _Kept(NamedTuple):
+    source: str
+    file: ListedFile
+    facts: FileFacts
 
 
 class _KnownFooters:
@@ -84,7 +92,7 @@ class _KnownFooters:
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
-        self._facts: OrderedDict[str, tuple[ListedFile, FileFacts]] = OrderedDict()
+        self._facts: OrderedDict[str, _Kept] = OrderedDict()
         self._size = 0
 
     def find(self, files: Iterable[ListedFile]) -> dict[str, FileFacts]:
@@ -92,23 +100,32 @@ class _KnownFooters:
         with self._lock:
             for file in files:
                 kept = self._facts.get(file.path)
-                if kept is not None and kept[0] == file:
+                if kept is not None and kept.file == file:
                     self._facts.move_to_end(file.path)
-                    footers[file.path] = kept[1]
+                    footers[file.path] = kept.facts
         return footers
 
-    def keep(self, files: Iterable[ListedFile], facts: Mapping[str, FileFacts]) -> None:
+    def keep(
+        self, source: str, files: Iterable[ListedFile], facts: Mapping[str, FileFacts]
+    ) -> None:
         with self._lock:
             for file in files:
                 self._forget(self._facts.pop(file.path, None))
-                self._facts[file.path] = (file, facts[file.path])
+                self._facts[file.path] = _Kept(source, file, facts[file.path])
                 self._size += 1 + len(facts[file.path].stats)
             while self._size > _MOST_KEPT:
                 self._forget(self._facts.popitem(last=False)[1])
 
-    def _forget(self, kept: tuple[ListedFile, FileFacts] | None) -> None:
+    def forget_others(self, source: str, paths: Container[str]) -> None:
+        with self._lock:
+            of_source = [path for path, kept in self._facts.items() if kept.source == source]
+            for path in of_source:
+                if path not in paths:
+                    self._forget(self._facts.pop(path))
+
+    def _forget(self, kept: _Kept | None) -> None:
         if kept is not None:
-            self._size -= 1 + len(kept[1].stats)
+            self._size -= 1 + len(kept.facts.stats)
 
 
 _KNOWN: Final = _KnownFooters()

@@ -181,7 +181,7 @@ class ParquetSource(SnapshotSource):
         """The footers; or why they cannot be read, which counts if the files are still there."""
         try:
             with naming(self._dataset):
-                return read_facts(listing.files, self._place.opened)
+                return read_facts(listing.files, self._place.opened, self._where)
         except (SnapshotGone, NotAcceleratable) as error:
             return error
         except duckdb.IOException as error:

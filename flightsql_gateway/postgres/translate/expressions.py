@@ -114,10 +114,7 @@ class Expressions:
                 value = self._quantified(node)
             case Call():
                 value = self._ordered_set(node) if node.within_group else self._call(node)
-                if is_aggregate(node):
-                    self._aggregates.append(value)
-                elif node.name in ("unnest", "generate_series"):
-                    self._unnested.append(value)
+                self._note_rows(node, value)
             case Case():
                 value = self._case(node)
             case Subquery():
@@ -126,6 +123,12 @@ class Expressions:
                 raise not_served("a whole row as a value", "name its columns")
         context.spend(len(value.sql) + 50)
         return value
+
+    def _note_rows(self, call: Call, value: Value) -> None:
+        if is_aggregate(call):
+            self._aggregates.append(value)
+        elif call.name in ("unnest", "generate_series"):
+            self._unnested.append(value)
 
     def condition(self, node: Expression) -> str:
         return coerce(self._context, self.value(node), types.BOOL).sql
