@@ -320,6 +320,39 @@ def test_a_missing_table_an_unknown_feature_and_a_damaged_log_are_told_apart(
             open_source(Dataset(tenant=TenantId("acme"), name="visits", source=source))
 
 
+@pytest.mark.parametrize("mode", ["name", "id"])
+def test_column_mapping_that_the_protocol_lacks_is_not_in_force(tmp_path: Path, mode: str) -> None:
+    """As Trino 434 writes a table with a timestamp without zone."""
+
+    def field(name: str, kind: Any, number: int) -> dict[str, Any]:
+        told = {"delta.columnMapping.id": number, "delta.columnMapping.physicalName": f"c{number}"}
+        return {"name": name, "type": kind, "nullable": True, "metadata": told}
+
+    rows = pa.table({"n": [1, 2], "s": [{"a": 3}, {"a": 4}]})
+    write_deltalake(tmp_path / "t", rows)
+    log = tmp_path / "t/_delta_log/00000000000000000000.json"
+    actions = {k: v for line in log.read_text().splitlines() for k, v in json.loads(line).items()}
+    struct = {"type": "struct", "fields": [field("a", "long", 3)]}
+    schema = {"type": "struct", "fields": [field("n", "long", 1), field("s", struct, 2)]}
+    actions["metaData"] |= {
+        "schemaString": json.dumps(schema),
+        "configuration": {"delta.columnMapping.mode": mode, "delta.columnMapping.maxColumnId": "3"},
+    }
+    features = {"readerFeatures": ["timestampNtz"], "writerFeatures": ["timestampNtz"]}
+    actions["protocol"] = {"minReaderVersion": 3, "minWriterVersion": 7} | features
+    log.write_text("\n".join(json.dumps({kind: action}) for kind, action in actions.items()))
+    assert rows_of(read_by_deltalake(tmp_path / "t")) == rows_of(rows)
+    assert_every_version_reads_like_its_writer(tmp_path / "t", tmp_path)
+
+
+def test_a_partition_value_that_deltalake_rejects_is_told_as_that(tmp_path: Path) -> None:
+    write_deltalake(tmp_path, pa.table({"n": [1], "d": [Decimal("12.50")]}), partition_by=["d"])
+    log = tmp_path / "_delta_log/00000000000000000000.json"
+    log.write_text(log.read_text().replace('"d":"12.50"', '"d":"12.5"'))
+    with pytest.raises(NotAcceleratable, match=r"'12\.5'.*other partition columns"):
+        plan(tmp_path)
+
+
 def test_files_without_statistics_and_outside_of_the_table_are_read(tmp_path: Path) -> None:
     """As after a conversion and in a shallow clone."""
     (tmp_path / "a b").mkdir()

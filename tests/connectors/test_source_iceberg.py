@@ -794,6 +794,13 @@ def test_a_table_without_a_catalog_is_followed_by_its_directory(lake: Lake, hint
     source.close()
 
 
+def test_the_directory_of_a_table_that_a_catalog_keeps_points_to_the_catalog(lake: Lake) -> None:
+    options = (("metadata_location", simple_table(lake).location()),)
+    spec = SourceSpec(connector="iceberg", options=options)
+    with pytest.raises(ConfigError, match="give --table and --catalog-uri"):
+        open_source(replace(lake.dataset(), source=spec))
+
+
 def test_a_wrong_size_in_the_metadata_says_what_helps(lake: Lake) -> None:
     simple_table(lake)
     planned = lake.plan()

@@ -35,7 +35,7 @@ EACH = 3
 """Of so many snapshots one is read. With 1 all are, as after new tables were written."""
 
 
-@pytest.mark.parametrize("writer", ["clickhouse", "duckdb", "spark"])
+@pytest.mark.parametrize("writer", ["clickhouse", "duckdb", "spark", "trino"])
 def test_snapshots_read_as_their_writer_reads_them(
     writer: str, object_store: ObjectStore, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

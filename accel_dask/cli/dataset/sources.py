@@ -40,6 +40,8 @@ def look_at_source(dataset: Dataset) -> SourceDescription:
     """
     try:
         return _look(dataset, None)
+    except NotAcceleratable as error:  # it was reached, and the cluster would find the same
+        raise type(error)(f"{error}\nnothing was changed") from error
     except (ConfigError, LoadError) as error:
         raise type(error)(f"{error}\n{_UNCHANGED}") from error
 

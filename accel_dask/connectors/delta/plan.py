@@ -56,6 +56,8 @@ _DECIMAL: Final = re.compile(r"decimal\((\d+),\s*(\d+)\)")
 _EXACT_DIGITS: Final = 15
 """Writers note decimals as JSON numbers, some by way of a double."""
 _PHYSICAL_NAME, _FIELD_ID = "delta.columnMapping.physicalName", "delta.columnMapping.id"
+_MAPPING_VERSION: Final = 2
+"""The reader version that implies column mapping; later ones list their features."""
 _Z85: Final = string.digits + string.ascii_letters + ".-:+=^!/*?&<>()[]{}@%$#"
 _B85: Final = (
     string.digits + string.ascii_uppercase + string.ascii_lowercase + "!#$%&()*+-;<=>?@^_`{|}~"
@@ -99,11 +101,11 @@ def plan_version(planned: Planned) -> SourceSnapshot:
     refused = _refused_columns(fields, metadata.partition_columns)
     by_name = {field.name: field for field in fields if field.name not in refused}
     names = held_columns(planned.dataset, tuple(by_name), refused, planned.root)
-    by_id = metadata.configuration.get("delta.columnMapping.mode") == "id"
+    mode = _mapping_mode(table)
     held = tuple(
         _Held(
-            column=_printed(_column(by_name[name], by_id=by_id)),
-            in_files=by_name[name].metadata.get(_PHYSICAL_NAME, name),
+            column=_printed(_column(by_name[name], mode)),
+            in_files=_physical_name(by_name[name], mode) or name,
             is_partition=name in metadata.partition_columns,
         )
         for name in names
@@ -122,6 +124,22 @@ def plan_version(planned: Planned) -> SourceSnapshot:
         sort_by=tuple(name for name in metadata.partition_columns if name in names),
         notices=left_out_notices(planned.dataset, refused),
     )
+
+
+def _mapping_mode(table: DeltaTable) -> str:
+    """`none`, `name` or `id`. The table's property counts only if its protocol has the feature:
+    Trino 434 sets one without the other, and its files then have the logical names."""
+    protocol = table.protocol()
+    if protocol.min_reader_version == _MAPPING_VERSION or "columnMapping" in (
+        protocol.reader_features or ()
+    ):
+        return table.metadata().configuration.get("delta.columnMapping.mode", "none").lower()
+    return "none"
+
+
+def _physical_name(field: Field, mode: str) -> str:
+    """Empty: files have its own name."""
+    return "" if mode == "none" else str(field.metadata.get(_PHYSICAL_NAME, ""))
 
 
 def _printed(column: Column) -> Column:
@@ -186,10 +204,10 @@ def _engine_type(field: Field) -> str | None:
     return f"DECIMAL({decimal[1]},{decimal[2]})" if decimal else _TYPES.get(kind)
 
 
-def _column(field: Field, *, by_id: bool) -> Column:
+def _column(field: Field, mode: str) -> Column:
     """A field that `_refusal` has nothing against."""
-    parts = tuple(_column(part, by_id=by_id) for part in _parts(field.type))
-    kind = _engine_type(field)
+    parts = tuple(_column(part, mode) for part in _parts(field.type))
+    kind, by_id = _engine_type(field), mode == "id"
     if kind is None:
         like = {"array": "[]", "map": "MAP("}.get(field.type.type, "STRUCT(")
         kind = nested_type(like, [(part.name, part.type) for part in parts])
@@ -199,7 +217,7 @@ def _column(field: Field, *, by_id: bool) -> Column:
         nullable=field.nullable,
         field_id=int(field.metadata[_FIELD_ID]) if by_id and _FIELD_ID in field.metadata else None,
         parts=tuple(
-            replace(part, source_name=of.metadata.get(_PHYSICAL_NAME, ""))
+            replace(part, source_name=_physical_name(of, mode))
             for part, of in zip(parts, _parts(field.type), strict=True)
         ),
     )

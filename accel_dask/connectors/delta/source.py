@@ -151,6 +151,11 @@ class DeltaSource(SnapshotSource):
                 raise NotAcceleratable(
                     f"{self._where} cannot be read: {told}; drop the feature from the table"
                 ) from error
+            if "Failed to parse value" in told:  # as 12.5 for a decimal(4, 2), which Trino writes
+                raise NotAcceleratable(
+                    f"{self._where}: deltalake does not understand a value in its log: {told}; "
+                    "write the table with other partition columns"
+                ) from error
             if is_remote(self._path):
                 with naming(self._dataset):
                     raise store_error(self._path, _CAUSE.sub(": ", str(error))) from error

@@ -234,9 +234,11 @@ def _column_stats(field: NestedField, file: ManifestFile) -> ColumnStats:
     key = field.field_id
     nulls = (file.null_value_counts or {}).get(key)
     if isinstance(field.field_type, FloatType | DoubleType):
-        # NaN becomes NULL here, so the NULLs are known only where the NaNs are.
         nans = (file.nan_value_counts or {}).get(key)
-        nulls = None if nulls is None or nans is None else nulls + nans
+        if nans is None:
+            # Such bounds are from Parquet's footers, and may lack all row groups that have a NaN.
+            return ColumnStats(name=field.name)
+        nulls = None if nulls is None else nulls + nans  # NaN becomes NULL here
     return ColumnStats(
         name=field.name,
         null_count=nulls,
