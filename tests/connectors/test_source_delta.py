@@ -320,9 +320,9 @@ def test_a_missing_table_an_unknown_feature_and_a_damaged_log_are_told_apart(
             open_source(Dataset(tenant=TenantId("acme"), name="visits", source=source))
 
 
-@pytest.mark.parametrize("mode", ["name", "id"])
-def test_column_mapping_that_the_protocol_lacks_is_not_in_force(tmp_path: Path, mode: str) -> None:
-    """As Trino 434 writes a table with a timestamp without zone."""
+@pytest.mark.parametrize("mode", ["name", "id", "none"])
+def test_physical_names_never_count_unless_mapping_is_in_force(tmp_path: Path, mode: str) -> None:
+    """Trino 434 writes a mode without the feature if there is a timestamp without zone."""
 
     def field(name: str, kind: Any, number: int) -> dict[str, Any]:
         told = {"delta.columnMapping.id": number, "delta.columnMapping.physicalName": f"c{number}"}
@@ -342,7 +342,11 @@ def test_column_mapping_that_the_protocol_lacks_is_not_in_force(tmp_path: Path, 
     actions["protocol"] = {"minReaderVersion": 3, "minWriterVersion": 7} | features
     log.write_text("\n".join(json.dumps({kind: action}) for kind, action in actions.items()))
     assert rows_of(read_by_deltalake(tmp_path / "t")) == rows_of(rows)
-    assert_every_version_reads_like_its_writer(tmp_path / "t", tmp_path)
+    if mode == "none":
+        assert_every_version_reads_like_its_writer(tmp_path / "t", tmp_path)
+    else:
+        with pytest.raises(NotAcceleratable, match="its protocol lacks columnMapping"):
+            plan(tmp_path / "t")
 
 
 def test_a_partition_value_that_deltalake_rejects_is_told_as_that(tmp_path: Path) -> None:

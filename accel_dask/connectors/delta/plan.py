@@ -24,6 +24,7 @@ from accel_dask.codec import digest
 from accel_dask.connectors.partitions import ordered_text
 from accel_dask.connectors.projection import NAMELESS, held_columns, left_out_notices
 from accel_dask.connectors.type_text import printed_type
+from accel_dask.errors import NotAcceleratable
 from accel_dask.model.datasets.dataset import Dataset
 from accel_dask.model.datasets.snapshot import (
     Column,
@@ -94,14 +95,14 @@ def plan_version(planned: Planned) -> SourceSnapshot:
     """Files, columns and statistics.
 
     Raises:
-        SchemaUnsupported: as `SnapshotSource.plan`.
+        SchemaUnsupported, NotAcceleratable: as `SnapshotSource.plan`.
     """
     table, metadata = planned.table, planned.table.metadata()
     fields = table.schema().fields
     refused = _refused_columns(fields, metadata.partition_columns)
     by_name = {field.name: field for field in fields if field.name not in refused}
     names = held_columns(planned.dataset, tuple(by_name), refused, planned.root)
-    mode = _mapping_mode(table)
+    mode = _mapping_mode(planned)
     held = tuple(
         _Held(
             column=_printed(_column(by_name[name], mode)),
@@ -126,15 +127,23 @@ def plan_version(planned: Planned) -> SourceSnapshot:
     )
 
 
-def _mapping_mode(table: DeltaTable) -> str:
-    """`none`, `name` or `id`. The table's property counts only if its protocol has the feature:
-    Trino 434 sets one without the other, and its files then have the logical names."""
-    protocol = table.protocol()
-    if protocol.min_reader_version == _MAPPING_VERSION or "columnMapping" in (
-        protocol.reader_features or ()
-    ):
-        return table.metadata().configuration.get("delta.columnMapping.mode", "none").lower()
-    return "none"
+def _mapping_mode(planned: Planned) -> str:
+    """`none`, `name` or `id`.
+
+    Raises:
+        NotAcceleratable: the table has a mode, and its protocol has not the feature. Trino 434
+            writes that, with physical names in some files and logical ones in others.
+    """
+    protocol, properties = planned.table.protocol(), planned.table.metadata().configuration
+    mode: str = properties.get("delta.columnMapping.mode", "none").lower()
+    is_listed = "columnMapping" in (protocol.reader_features or ())
+    if mode != "none" and not is_listed and protocol.min_reader_version != _MAPPING_VERSION:
+        raise NotAcceleratable(
+            f"{planned.where} has delta.columnMapping.mode={mode}, but its protocol lacks "
+            "columnMapping, so the names in its files are not known; write the table anew without "
+            "column mapping"
+        )
+    return mode
 
 
 def _physical_name(field: Field, mode: str) -> str:
