@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import base64
+import json
 import re
 import string
 from collections.abc import Iterator, Mapping, Sequence
@@ -116,7 +117,7 @@ def plan_version(planned: Planned) -> SourceSnapshot:
         snapshot_id=SnapshotId(
             table_uuid=str(metadata.id),
             snapshot=str(table.version()),
-            schema_id=digest([(f.name, str(f.type), f.nullable, f.metadata) for f in fields])[:8],
+            schema_id=_schema_id(table),
         ),
         sequence=table.version(),
         committed_ns=max((int(c.get("timestamp", 0)) for c in table.history(1)), default=0) * 10**6,
@@ -125,6 +126,11 @@ def plan_version(planned: Planned) -> SourceSnapshot:
         sort_by=tuple(name for name in metadata.partition_columns if name in names),
         notices=left_out_notices(planned.dataset, refused),
     )
+
+
+def _schema_id(table: DeltaTable) -> str:
+    """The library gives a field's metadata in another order each time."""
+    return digest(json.dumps(json.loads(table.schema().to_json()), sort_keys=True))[:8]
 
 
 def _mapping_mode(planned: Planned) -> str:
