@@ -687,6 +687,7 @@ def test_a_snapshot_that_the_source_has_not_is_refused_before_anything_is_change
         assert "not 123" in message
         assert "keeps no earlier snapshots: write the right data there again" in message
         assert "accel-dask dataset hold acme.orders" in message
+        assert "--no-check" not in message, "the source was reached"
     assert declared(store) == before
     assert read_view(store).publish_request(ORDERS) is None
     assert run("publish", "acme.orders", "--snapshot", "123", "--no-check", "--no-wait").output

@@ -26,9 +26,8 @@ if TYPE_CHECKING:
     from accel_dask.connectors.describe import SourceDescription
 
 CheckOption = Annotated[bool, typer.Option(help="Look first whether the source has all that.")]
-_UNCHANGED: Final = (
-    "nothing was changed; if only the cluster's hosts can read the source, add --no-check"
-)
+_UNCHANGED: Final = "nothing was changed"
+_UNREACHED: Final = f"{_UNCHANGED}; if only the cluster's hosts can read the source, add --no-check"
 
 
 def look_at_source(dataset: Dataset) -> SourceDescription:
@@ -41,9 +40,9 @@ def look_at_source(dataset: Dataset) -> SourceDescription:
     try:
         return _look(dataset, None)
     except NotAcceleratable as error:  # it was reached, and the cluster would find the same
-        raise type(error)(f"{error}\nnothing was changed") from error
-    except (ConfigError, LoadError) as error:
         raise type(error)(f"{error}\n{_UNCHANGED}") from error
+    except (ConfigError, LoadError) as error:
+        raise type(error)(f"{error}\n{_UNREACHED}") from error
 
 
 def check_snapshot(dataset: Dataset, snapshot: str) -> None:

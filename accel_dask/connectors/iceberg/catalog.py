@@ -108,11 +108,6 @@ def opening(dataset: Dataset) -> Iterator[None]:
             raise ConfigError(f"{where}: {option('table')} {_NOT_ICEBERG}") from error
         raise ConfigError(f"{where} cannot be opened: {error}") from error
     except FileNotFoundError as error:
-        if "version-hint.text" in str(error):
-            raise ConfigError(
-                f"{where} has no version-hint.text that names its newest metadata; if a catalog "
-                "keeps the table, give --table and --catalog-uri, else name a *.metadata.json"
-            ) from error
         raise ConfigError(f"{where}: the table's metadata is not there: {error}") from error
     except Exception as error:  # drivers of any catalog raise anything
         raise catalog_error(where, error) from error

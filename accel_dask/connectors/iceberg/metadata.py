@@ -18,6 +18,7 @@ from pyiceberg.table.metadata import TableMetadataUtil
 from pyiceberg.types import NestedField
 
 from accel_dask.connectors.iceberg.file_io import ObjectsFileIO
+from accel_dask.errors import ConfigError
 
 UNPARSABLE: Final = (ValueError, ValidationError)
 """What pyiceberg raises at metadata that it does not understand."""
@@ -39,7 +40,7 @@ def newest_metadata(location: str, files: Mapping[str, str]) -> str:
         files: properties by which files are reached.
 
     Raises:
-        FileNotFoundError: it is not such a directory, or its catalog alone knows the newest one.
+        ConfigError: it is not such a directory, or its catalog alone knows the newest one.
     """
     if location.endswith(_METADATA):
         return location
@@ -48,10 +49,13 @@ def newest_metadata(location: str, files: Mapping[str, str]) -> str:
     try:
         with io.new_input(f"{directory}/version-hint.text").open() as hint:
             told = hint.read().decode().strip()
-    except FileNotFoundError:
+    except FileNotFoundError as error:
         version = _last_version(io, directory)
         if version is None:
-            raise
+            raise ConfigError(
+                f"{location} has no version-hint.text that names its newest metadata; if a catalog "
+                "keeps the table, give --table and --catalog-uri, else name a *.metadata.json"
+            ) from error
         told = str(version)
     if not told.isdecimal():
         return f"{directory}/{told.removesuffix(_METADATA)}{_METADATA}"

@@ -7,7 +7,7 @@ import struct
 import threading
 import time
 from collections import OrderedDict
-from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass
@@ -65,7 +65,7 @@ def read_facts(files: Sequence[ListedFile], opened: Opened, source: str) -> Mapp
         LoadError, ConfigError: as `opened`.
     """
     known = _KNOWN.find(files)
-    _KNOWN.forget_others(source, known)
+    _KNOWN.forget_others(source, known.keys())
     missing = [file for file in files if file.path not in known]
     if missing:
         started_ns = time.time_ns()
@@ -93,6 +93,8 @@ class _KnownFooters:
     def __init__(self) -> None:
         self._lock = threading.Lock()
         self._facts: OrderedDict[str, _Kept] = OrderedDict()
+        self._paths: dict[str, set[str]] = {}
+        """By source."""
         self._size = 0
 
     def find(self, files: Iterable[ListedFile]) -> dict[str, FileFacts]:
@@ -112,20 +114,22 @@ class _KnownFooters:
             for file in files:
                 self._forget(self._facts.pop(file.path, None))
                 self._facts[file.path] = _Kept(source, file, facts[file.path])
+                self._paths.setdefault(source, set()).add(file.path)
                 self._size += 1 + len(facts[file.path].stats)
             while self._size > _MOST_KEPT:
                 self._forget(self._facts.popitem(last=False)[1])
 
-    def forget_others(self, source: str, paths: Container[str]) -> None:
+    def forget_others(self, source: str, paths: Iterable[str]) -> None:
         with self._lock:
-            of_source = [path for path, kept in self._facts.items() if kept.source == source]
-            for path in of_source:
-                if path not in paths:
-                    self._forget(self._facts.pop(path))
+            for path in self._paths.get(source, set()).difference(paths):
+                self._forget(self._facts.pop(path))
 
     def _forget(self, kept: _Kept | None) -> None:
         if kept is not None:
             self._size -= 1 + len(kept.facts.stats)
+            self._paths[kept.source].remove(kept.file.path)
+            if not self._paths[kept.source]:
+                del self._paths[kept.source]
 
 
 _KNOWN: Final = _KnownFooters()
