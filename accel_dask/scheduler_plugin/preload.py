@@ -14,6 +14,7 @@ from accel_dask.errors import ConfigError
 from accel_dask.scheduler_plugin.pages import dashboard
 from accel_dask.scheduler_plugin.pages.web_guard import check_guarded, guard_pages
 from accel_dask.scheduler_plugin.plugin import AccelSchedulerPlugin, end_scheduler
+from accel_dask.system.dask_history import shorten_history
 from accel_dask.system.logs import log_beside_dask
 from accel_dask.system.priority import end_quickly, stay_behind_queries
 
@@ -28,7 +29,8 @@ def _set_up_pages() -> None:
     dashboard.register_pages()
 
 
-# Dask builds its web pages right after it has imported its preloads: this is the only moment.
+# Dask builds its logs and web pages right after it has imported its preloads: the only moment.
+shorten_history()
 _set_up_pages()
 
 

@@ -20,6 +20,7 @@ from typing import Any, Final, Protocol
 
 import psutil
 from distributed import Status
+from tornado.ioloop import PeriodicCallback
 
 from accel_dask.codec import decode, encode
 from accel_dask.config import HostSettings, load_settings
@@ -66,6 +67,7 @@ class HostNanny(Protocol):
     status: Status
     listen_address: str
     handlers: dict[str, Callable[..., Any]]
+    periodic_callbacks: dict[str, PeriodicCallback]
     scheduler: Any
     rpc: Any
     process: Any
@@ -121,6 +123,7 @@ async def set_up_nanny(nanny: HostNanny) -> None:
     _HOSTS[nanny] = host
     _add_handlers(nanny, host.agent)
     _outlive_scheduler(nanny)
+    _keep_no_samples(nanny)
     nanny.loop.add_callback(_keep_worker, nanny)
     await _wait_for_scheduler(nanny)
     register_though_scheduler_goes(nanny)
@@ -235,6 +238,13 @@ def _outlive_scheduler(nanny: HostNanny) -> None:
 
     nanny.handlers["close_gracefully"] = keep_or_close_gracefully
     nanny.close = keep_or_close
+
+
+def _keep_no_samples(nanny: HostNanny) -> None:
+    """A nanny samples its own resources and stacks, with lengths that it has read before any
+    preload. Nothing can read the samples."""
+    nanny.periodic_callbacks.pop("monitor").stop()
+    nanny.periodic_callbacks["forget-stacks"] = PeriodicCallback(nanny.loop.profile.clear, 10_000)
 
 
 def register_though_scheduler_goes(nanny: HostNanny) -> None:

@@ -7,10 +7,14 @@ import logging
 
 from accel_dask import server_part  # noqa: F401 - before what it looks for
 from accel_dask.access import warn_if_open
+from accel_dask.system.dask_history import shorten_history
 from accel_dask.system.priority import end_quickly
 from accel_dask.worker_plugin.plugin import HostNanny, set_up_nanny, tear_down_nanny
 
 logger = logging.getLogger(__name__)
+
+# Before `dask_setup` is called, the nanny has copied the settings for its worker.
+shorten_history()
 
 
 async def dask_setup(nanny: HostNanny) -> None:

@@ -44,7 +44,8 @@ SEED = int(os.environ.get("ACCEL_CHAOS_SEED", "0")) or random.SystemRandom().ran
 FIRST_LOOK = min(50, REFRESHES // 2)
 DAYS = 40
 TENANT = "soak"
-MIB_PER_REFRESH = 0.02
+SPARE_MIB = 5.0
+"""Of each process, however many refreshes there are: its bounded histories fill up."""
 
 pytestmark = [pytest.mark.chaos, pytest.mark.cluster, pytest.mark.timeout(600 + 5 * REFRESHES)]
 
@@ -171,6 +172,8 @@ def test_no_answer_is_wrong_and_nothing_grows_in_a_thousand_refreshes(
     with LocalAccelCluster() as cluster:
         soak = Soak(cluster, tmp_path / "facts")
         soak.kill_the_long_lived()
+        with cluster.dask_client(set_as_default=False) as client:
+            client.get_task_stream()  # Dask records tasks from the first look at its dashboard on
         soak.refresh_until(FIRST_LOOK)
         (early, early_latency), pids = soak.look(), cluster.pids()
         soak.refresh_until(REFRESHES)
@@ -181,7 +184,7 @@ def test_no_answer_is_wrong_and_nothing_grows_in_a_thousand_refreshes(
         f"{soak.refreshes} refreshes, {soak.faults} faults, {soak.answers} answers, "
         f"{soak.errors} typed errors, at most {soak.most_shards} shards"
     )
-    assert late.more_than(early, MIB_PER_REFRESH) == {}
+    assert late.more_than(early, SPARE_MIB) == {}
     assert late_latency <= 1.3 * early_latency
     assert soak.most_shards < MOST_SMALL_SHARDS, "merges must have kept up"
     assert soak.answers > REFRESHES

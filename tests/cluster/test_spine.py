@@ -8,6 +8,7 @@ import signal
 import time
 from collections.abc import Iterator
 from dataclasses import replace
+from typing import Any
 
 import pytest
 from accounts import ACCOUNTS, make_accounts, transfer, writing
@@ -49,6 +50,25 @@ def test_a_published_table_answers_queries_from_memory(
     assert published.epoch.state is EpochState.READY
     answer = ask(cluster.gateway_urls[0], "walker", token, CHECK.format(table="walk"))
     assert answer == [expected]
+
+
+def test_dask_keeps_a_short_history_in_each_of_its_processes(cluster: LocalAccelCluster) -> None:
+    def of_scheduler(dask_scheduler: Any) -> tuple[int, ...]:
+        tasks = dask_scheduler.plugins["task-stream"].buffer
+        return dask_scheduler.transition_log.maxlen, dask_scheduler.monitor.maxlen, tasks.maxlen
+
+    def of_worker(dask_worker: Any) -> tuple[int, ...]:
+        return dask_worker.state.stimulus_log.maxlen, dask_worker.monitor.maxlen
+
+    def samples_of_nanny(dask_worker: Any) -> int:
+        return len(dask_worker.monitor.quantities["time"])
+
+    with cluster.dask_client(set_as_default=False) as client:
+        client.wait_for_workers(1, timeout=60)
+        client.get_task_stream()  # as the dashboard does
+        assert client.run_on_scheduler(of_scheduler) == (100, 1000, 1000)
+        assert list(client.run(of_worker).values()) == [(100, 1000)]
+        assert list(client.run(samples_of_nanny, nanny=True).values()) == [1]
 
 
 def test_publishing_the_same_snapshot_again_makes_no_new_epoch(

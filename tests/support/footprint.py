@@ -36,11 +36,12 @@ class Footprint:
     keys: int
     tags: int
 
-    def more_than(self, before: Footprint, mib_each: float = _MIB_PER_PUBLISH) -> dict[str, Any]:
-        """What has grown, from what to what."""
-        publishes = self.publishes - before.publishes
-        most = {"files": _FEW, "threads": _FEW, "resident_mib": publishes * mib_each}
-        most["resident_mib"] += _SPARE_MIB
+    def more_than(self, before: Footprint, spare_mib: float | None = None) -> dict[str, Any]:
+        """What has grown, from what to what. A process may have `spare_mib` more; by default as
+        much as it needs to warm up."""
+        if spare_mib is None:
+            spare_mib = _SPARE_MIB + (self.publishes - before.publishes) * _MIB_PER_PUBLISH
+        most = {"files": _FEW, "threads": _FEW, "resident_mib": spare_mib}
         grown: dict[str, Any] = {}
         for what, allowed in most.items():
             then, now = getattr(before, what), getattr(self, what)
