@@ -38,6 +38,7 @@ from accel_dask.store.base import StateStore
 from accel_dask.store.connect import open_store
 from accel_dask.store.notices import notify
 from accel_dask.store.records import ensure_meta
+from accel_dask.system.heap import TRIM_MS, trim_heap
 
 logger = logging.getLogger(__name__)
 
@@ -103,9 +104,12 @@ class AccelSchedulerPlugin(SchedulerPlugin):
     def _tie_to(self, scheduler: Any) -> None:
         scheduler.handlers["accel_status"] = self._handle_status
         scheduler.handlers["accel_publish"] = self._handle_publish
-        sampler = PeriodicCallback(self._sample, 1000)
-        scheduler.periodic_callbacks["accel-dask-rates"] = sampler
-        sampler.start()
+        for name, repeated in {
+            "accel-dask-rates": PeriodicCallback(self._sample, 1000),
+            "accel-dask-trim": PeriodicCallback(trim_heap, TRIM_MS),
+        }.items():
+            scheduler.periodic_callbacks[name] = repeated
+            repeated.start()
         self._collector = AccelCollector(self.state)
         REGISTRY.register(self._collector)
 

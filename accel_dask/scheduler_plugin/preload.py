@@ -15,6 +15,7 @@ from accel_dask.scheduler_plugin.pages import dashboard
 from accel_dask.scheduler_plugin.pages.web_guard import check_guarded, guard_pages
 from accel_dask.scheduler_plugin.plugin import AccelSchedulerPlugin, end_scheduler
 from accel_dask.system.dask_history import shorten_history
+from accel_dask.system.heap import intern_no_paths, share_one_arena
 from accel_dask.system.logs import log_beside_dask
 from accel_dask.system.priority import end_quickly, stay_behind_queries
 
@@ -37,6 +38,8 @@ _set_up_pages()
 def dask_setup(scheduler: Any) -> None:
     """Called by Dask once the scheduler listens; it then starts the plugin."""
     log_beside_dask()
+    share_one_arena()
+    intern_no_paths()
     try:
         check_guarded(scheduler)
     except ConfigError as error:

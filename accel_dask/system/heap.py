@@ -1,12 +1,40 @@
-"""Gives memory back to the kernel."""
+"""Keeps the heap of a process near what it uses."""
 
 from __future__ import annotations
 
 import ctypes
+import pathlib
+import sys
 from contextlib import suppress
+from typing import Final
+
+TRIM_MS: Final = 30_000
+"""How often a process that lives for months should call `trim_heap`."""
+_M_ARENA_MAX: Final = -8
 
 
 def trim_heap() -> None:
     """Return what the C library keeps of freed memory. Only glibc can."""
     with suppress(AttributeError, OSError):
         ctypes.CDLL(None).malloc_trim(0)
+
+
+def share_one_arena() -> None:
+    """For the start of a process whose threads take turns at the GIL anyway. glibc would give them
+    eight arenas for each core, and in time each grows to the most that a thread ever needed."""
+    with suppress(AttributeError, OSError):
+        ctypes.CDLL(None).mallopt(_M_ARENA_MAX, 1)
+
+
+class _SysWithoutInterning:
+    intern = str
+
+    def __getattr__(self, name: str) -> object:
+        return getattr(sys, name)
+
+
+def intern_no_paths() -> None:
+    """For the start of a process that meets new file names for ever. `pathlib` interns each part of
+    a path, and early releases of Python 3.12, as Ubuntu 24.04's, never free an interned text."""
+    if sys.version_info < (3, 13):
+        vars(pathlib)["sys"] = _SysWithoutInterning()

@@ -31,6 +31,7 @@ from accel_dask.model.ids import WorkerId
 from accel_dask.model.member import Worker
 from accel_dask.store.base import StateStore
 from accel_dask.store.connect import open_store
+from accel_dask.system.heap import TRIM_MS, trim_heap
 from accel_dask.system.interruptible import begin
 from accel_dask.system.logs import log_beside_dask
 from accel_dask.system.priority import stay_behind_queries
@@ -124,6 +125,7 @@ async def set_up_nanny(nanny: HostNanny) -> None:
     _add_handlers(nanny, host.agent)
     _outlive_scheduler(nanny)
     _keep_no_samples(nanny)
+    nanny.periodic_callbacks["accel-dask-trim"] = PeriodicCallback(trim_heap, TRIM_MS)
     nanny.loop.add_callback(_keep_worker, nanny)
     await _wait_for_scheduler(nanny)
     register_though_scheduler_goes(nanny)
@@ -244,7 +246,8 @@ def _keep_no_samples(nanny: HostNanny) -> None:
     """A nanny samples its own resources and stacks, with lengths that it has read before any
     preload. Nothing can read the samples."""
     nanny.periodic_callbacks.pop("monitor").stop()
-    nanny.periodic_callbacks["forget-stacks"] = PeriodicCallback(nanny.loop.profile.clear, 10_000)
+    forget = PeriodicCallback(nanny.loop.profile.clear, TRIM_MS)
+    nanny.periodic_callbacks["accel-dask-stacks"] = forget
 
 
 def register_though_scheduler_goes(nanny: HostNanny) -> None:

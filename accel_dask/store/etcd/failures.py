@@ -64,7 +64,7 @@ def refusal(error: grpc.RpcError, what: str) -> StoreError | ConfigError:
     if "database space exceeded" in details:
         return StoreUnavailable(
             f"{what}: etcd's database is full (alarm NOSPACE); compact, defragment and disarm, "
-            "or raise --quota-backend-bytes; nothing was changed"
+            "and start its members with --auto-compaction-retention=10m; nothing was changed"
         )
     if "too many operations" in details:
         return StoreError(f"{what}: start the members of etcd with --max-txn-ops=512 ({details})")
