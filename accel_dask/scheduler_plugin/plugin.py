@@ -38,6 +38,7 @@ from accel_dask.store.base import StateStore
 from accel_dask.store.connect import open_store
 from accel_dask.store.notices import notify
 from accel_dask.store.records import ensure_meta
+from accel_dask.system.dask_history import FORGET_MS, forget_task_keys
 from accel_dask.system.heap import TRIM_MS, trim_heap
 
 logger = logging.getLogger(__name__)
@@ -106,6 +107,7 @@ class AccelSchedulerPlugin(SchedulerPlugin):
         scheduler.handlers["accel_publish"] = self._handle_publish
         for name, repeated in {
             "accel-dask-rates": PeriodicCallback(self._sample, 1000),
+            "accel-dask-keys": PeriodicCallback(forget_task_keys, FORGET_MS),
             "accel-dask-trim": PeriodicCallback(trim_heap, TRIM_MS),
         }.items():
             scheduler.periodic_callbacks[name] = repeated

@@ -9,6 +9,7 @@ from __future__ import annotations
 from typing import Any, Final
 
 import dask.config
+from dask.utils import key_split
 
 _LENGTHS: Final = {
     # A dozen logs for Dask's developers. Several hold each load's order, with its list of files.
@@ -19,6 +20,8 @@ _LENGTHS: Final = {
     "distributed.scheduler.dashboard.tasks.task-stream-length": 1000,
 }
 _UNSET: Final = object()
+
+FORGET_MS: Final = 30_000
 
 
 def shorten_history() -> None:
@@ -31,3 +34,9 @@ def shorten_history() -> None:
         if dask.config.get(key, _UNSET, config=chosen) is _UNSET:
             dask.config.set({key: length}, config=defaults)
     dask.config.update_defaults(defaults)
+
+
+def forget_task_keys() -> None:
+    """For scheduler and worker, every `FORGET_MS`. Dask caches the prefixes of the last 100,000
+    keys, and no load's key comes again."""
+    key_split.cache_clear()

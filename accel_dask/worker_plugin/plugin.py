@@ -31,6 +31,7 @@ from accel_dask.model.ids import WorkerId
 from accel_dask.model.member import Worker
 from accel_dask.store.base import StateStore
 from accel_dask.store.connect import open_store
+from accel_dask.system.dask_history import FORGET_MS
 from accel_dask.system.heap import TRIM_MS, trim_heap
 from accel_dask.system.interruptible import begin
 from accel_dask.system.logs import log_beside_dask
@@ -246,7 +247,7 @@ def _keep_no_samples(nanny: HostNanny) -> None:
     """A nanny samples its own resources and stacks, with lengths that it has read before any
     preload. Nothing can read the samples."""
     nanny.periodic_callbacks.pop("monitor").stop()
-    forget = PeriodicCallback(nanny.loop.profile.clear, TRIM_MS)
+    forget = PeriodicCallback(nanny.loop.profile.clear, FORGET_MS)
     nanny.periodic_callbacks["accel-dask-stacks"] = forget
 
 

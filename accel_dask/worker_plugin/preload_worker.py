@@ -12,9 +12,11 @@ import sys
 from typing import Any
 
 from distributed import get_worker
+from tornado.ioloop import PeriodicCallback
 
 from accel_dask.codec import decode
 from accel_dask.errors import AccelError, LoadError, error_class
+from accel_dask.system.dask_history import FORGET_MS, forget_task_keys
 from accel_dask.system.priority import end_quickly
 from accel_dask.worker_plugin.enforcement.step_back import step_back
 
@@ -29,6 +31,7 @@ async def dask_setup(worker: Any) -> None:
         os._exit(1)
     # The nanny answers once the worker is up, so nothing may wait for this.
     worker.loop.add_callback(_step_back, worker)
+    worker.periodic_callbacks["accel-dask-keys"] = PeriodicCallback(forget_task_keys, FORGET_MS)
     end_quickly()
 
 

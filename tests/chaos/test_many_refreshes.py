@@ -44,8 +44,12 @@ SEED = int(os.environ.get("ACCEL_CHAOS_SEED", "0")) or random.SystemRandom().ran
 FIRST_LOOK = min(50, REFRESHES // 2)
 DAYS = 40
 TENANT = "soak"
-SPARE_MIB = 5.0
-"""Of each process, however many refreshes there are: its bounded histories fill up."""
+SECOND_LOOK = max(FIRST_LOOK, min(600, REFRESHES))
+"""By then the histories that the dashboard shows are full."""
+SPARE_MIB = 8.0
+"""Of each process after the first look, however many refreshes there are: 5 % of the master."""
+SETTLED_SPARE_MIB = 2.5
+"""After the second."""
 
 pytestmark = [pytest.mark.chaos, pytest.mark.cluster, pytest.mark.timeout(600 + 5 * REFRESHES)]
 
@@ -176,6 +180,8 @@ def test_no_answer_is_wrong_and_nothing_grows_in_a_thousand_refreshes(
             client.get_task_stream()  # Dask records tasks from the first look at its dashboard on
         soak.refresh_until(FIRST_LOOK)
         (early, early_latency), pids = soak.look(), cluster.pids()
+        soak.refresh_until(SECOND_LOOK)
+        settled, _ = soak.look()
         soak.refresh_until(REFRESHES)
         late, late_latency = soak.look()
         assert cluster.pids() == pids
@@ -185,6 +191,7 @@ def test_no_answer_is_wrong_and_nothing_grows_in_a_thousand_refreshes(
         f"{soak.errors} typed errors, at most {soak.most_shards} shards"
     )
     assert late.more_than(early, SPARE_MIB) == {}
+    assert late.more_than(settled, SETTLED_SPARE_MIB) == {}
     assert late_latency <= 1.3 * early_latency
     assert soak.most_shards < MOST_SMALL_SHARDS, "merges must have kept up"
     assert soak.answers > REFRESHES

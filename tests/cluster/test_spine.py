@@ -63,12 +63,22 @@ def test_dask_keeps_a_short_history_in_each_of_its_processes(cluster: LocalAccel
     def samples_of_nanny(dask_worker: Any) -> int:
         return len(dask_worker.monitor.quantities["time"])
 
+    def keys_left(dask_scheduler: Any = None, dask_worker: Any = None) -> tuple[bool, int]:
+        from dask.utils import key_split
+
+        forgetting = (dask_scheduler or dask_worker).periodic_callbacks["accel-dask-keys"]
+        key_split(("accel-load", "of long ago"))
+        forgetting.callback()
+        return forgetting.is_running(), key_split.cache_info().currsize
+
     with cluster.dask_client(set_as_default=False) as client:
         client.wait_for_workers(1, timeout=60)
         client.get_task_stream()  # as the dashboard does
         assert client.run_on_scheduler(of_scheduler) == (100, 1000, 1000)
         assert list(client.run(of_worker).values()) == [(100, 1000)]
         assert list(client.run(samples_of_nanny, nanny=True).values()) == [1]
+        assert client.run_on_scheduler(keys_left) == (True, 0)
+        assert list(client.run(keys_left).values()) == [(True, 0)]
 
 
 def test_publishing_the_same_snapshot_again_makes_no_new_epoch(
