@@ -12,10 +12,11 @@ import ssl
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import Any
+from typing import Any, TypeVar
 from urllib.parse import urljoin
 
 import psutil
@@ -52,6 +53,7 @@ os.setuid(65534)
 os.execvp("find", ["find", *sys.argv[1:]])
 """
 """In a process of its own: code between fork and exec is not safe where there are threads."""
+_T = TypeVar("_T")
 STORE = "weed"
 """The demo's object store: whoever is on the machine can read the public flights in it."""
 PAGES = ("/", "/accel", "/accel/state.json", "/metrics", "/status", "/info/main/workers.html")
@@ -72,9 +74,17 @@ class Started:
     def processes(self) -> list[psutil.Process]:
         return [one for root in self.roots() for one in (root, *root.children(recursive=True))]
 
+    def of_each(self, look: Callable[[psutil.Process], _T]) -> list[_T]:
+        """Loaders and retired executors may end between being listed and being looked at."""
+        found = []
+        for process in self.processes():
+            with suppress(psutil.NoSuchProcess):
+                found.append(look(process))
+        return found
+
     def sockets(self, kind: str, but_of: str = "") -> list[Any]:
-        found = [process for process in self.processes() if process.name() != but_of]
-        return [one for process in found for one in process.net_connections(kind)]
+        found = self.of_each(lambda one: one.net_connections(kind) if one.name() != but_of else [])
+        return [one for sockets in found for one in sockets]
 
     def listening(self, but_of: str = "") -> dict[int, str]:
         """Addresses by port."""
@@ -202,7 +212,7 @@ def secrets_of(settings: Settings, *tokens: str) -> tuple[str, ...]:
 
 
 def test_every_way_to_start_a_cluster_opens_loopback_ports_alone(started: Started) -> None:
-    names = {process.name() for process in started.processes()}
+    names = started.of_each(psutil.Process.name)
     assert any(name.startswith("ad-") for name in names), "an executor runs"
     assert len(started.listening()) >= 8
     assert set(started.listening().values()) == {"127.0.0.1"}
