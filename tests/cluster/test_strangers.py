@@ -339,7 +339,7 @@ def test_no_other_user_reads_a_file_of_a_cluster(started: Started) -> None:
 
 
 def test_no_secret_stands_in_a_process_list(started: Started) -> None:
-    lines = [" ".join(process.cmdline()) for process in started.processes()]
+    lines = started.of_each(lambda process: " ".join(process.cmdline()))
     assert any("flightsql_gateway" in line for line in lines)
     assert len(started.secrets) >= 4
     for line in lines:
