@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import contextlib
 import datetime as dt
 import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from decimal import Decimal
 from pathlib import Path
 from typing import Any
@@ -14,6 +15,7 @@ import duckdb
 import pyarrow as pa
 import pytest
 from executor_builders import ROWS, make_shard, make_spec, make_ticket, parameters
+from waiting import wait_until
 
 from accel_dask.errors import (
     AccelError,
@@ -34,6 +36,7 @@ from accel_dask.executor.engine import running
 from accel_dask.executor.engine.batches import read_some
 from accel_dask.executor.engine.cpu_time import CpuAccount
 from accel_dask.executor.engine.engine import Engine
+from accel_dask.executor.engine.running import RunningQuery
 from accel_dask.model.ids import EpochNumber, ShardId
 from accel_dask.model.serving.executor import Attachment
 from accel_dask.model.serving.ticket import shard_relation
@@ -271,7 +274,8 @@ def test_the_quota_bounds_a_ticket_that_asks_for_more(world: World, tmp_path: Pa
     "sql",
     [
         SLOW,
-        "WITH RECURSIVE t(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM t WHERE i < 1e9) FROM t",
+        "WITH RECURSIVE t(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM t WHERE i < 1e9) "
+        "SELECT max(i) FROM t",
         "SELECT sum(length(repeat(a.range::VARCHAR, 9))) FROM range(1000000) a, range(100000) b",
     ],
     ids=["cross join", "recursion", "functions over text"],
@@ -281,6 +285,39 @@ def test_the_deadline_is_kept(world: World, sql: str) -> None:
     with pytest.raises(DeadlineExceeded, match="longer than the 200 ms"):
         world.engine.run(make_ticket(sql, timeout_ms=200))
     assert time.monotonic() - started < 1
+
+
+def begun(world: World, **overrides: object) -> RunningQuery:
+    """A query whose first rows are here, while a thread of the engine computes its last."""
+    sql = f"SELECT range AS n FROM range(300000) UNION ALL {SLOW}"
+    return world.engine.run(make_ticket(sql, timeout_ms=300, **overrides))
+
+
+def left_by_its_client(world: World) -> None:
+    begun(world).close()
+
+
+def read_no_more(world: World) -> None:
+    query = begun(world, client_idle_ms=50)
+    next(query)
+    wait_until(lambda: query._thread is None)
+    query.close()
+
+
+def beyond_its_rows(world: World) -> None:
+    with pytest.raises(RowLimit):
+        begun(world, max_result_rows=5)
+
+
+@pytest.mark.parametrize("end", [left_by_its_client, read_no_more, beyond_its_rows])
+def test_a_query_that_ends_early_does_not_wait_for_the_rest_of_its_rows(
+    world: World, end: Callable[[World], None]
+) -> None:
+    for _ in range(8):
+        before = time.process_time()
+        with contextlib.suppress(DeadlineExceeded):  # by chance, the slow half came first
+            end(world)
+        assert time.process_time() - before < 5, "the slow half takes minutes"
 
 
 def test_a_query_may_use_so_much_cpu_time(world: World) -> None:

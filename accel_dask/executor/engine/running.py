@@ -398,6 +398,10 @@ class RunningQuery:
         cursor, self._cursor = self._cursor, None
         shown, self._shown = self._shown, None
         if reader is not None:
+            if cursor is not None and not is_well:
+                # The engine's own threads compute ahead of the reader, and closing waits for them.
+                with contextlib.suppress(duckdb.Error):
+                    cursor.interrupt()
             with contextlib.suppress(pa.ArrowException, OSError):
                 reader.close()
         # Who stops a query says so before it looks for the cursor, to interrupt that: what it may
