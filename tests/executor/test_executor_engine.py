@@ -43,6 +43,10 @@ from accel_dask.model.serving.ticket import shard_relation
 from accel_dask.model.tenant import Quota
 
 SLOW = "SELECT count(*) FROM range(1000000) a, range(100000) b WHERE a.range + b.range % 9 = 7"
+RECURSION = (
+    "WITH RECURSIVE t(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM t WHERE i < 1e9) "
+    "SELECT max(i) FROM t"
+)
 EPOCH_1 = EpochNumber(1)
 
 
@@ -274,8 +278,7 @@ def test_the_quota_bounds_a_ticket_that_asks_for_more(world: World, tmp_path: Pa
     "sql",
     [
         SLOW,
-        "WITH RECURSIVE t(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM t WHERE i < 1e9) "
-        "SELECT max(i) FROM t",
+        RECURSION,
         "SELECT sum(length(repeat(a.range::VARCHAR, 9))) FROM range(1000000) a, range(100000) b",
     ],
     ids=["cross join", "recursion", "functions over text"],
