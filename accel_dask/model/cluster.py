@@ -22,6 +22,7 @@ from accel_dask.model.datasets.epoch import (
 )
 from accel_dask.model.datasets.polls import POLLS_PATH, Poll, Polls
 from accel_dask.model.datasets.set_switch import SetSwitch
+from accel_dask.model.history import LongHistory
 from accel_dask.model.ids import (
     DatasetId,
     EpochNumber,
@@ -65,6 +66,7 @@ Record = (
     | Gateway
     | LastEpoch
     | Leader
+    | LongHistory
     | Merge
     | Placement
     | Polls

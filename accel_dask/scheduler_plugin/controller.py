@@ -36,6 +36,7 @@ from accel_dask.scheduler_plugin.benefit.balancer import Balancer
 from accel_dask.scheduler_plugin.epochs.opening import PlannedPublish
 from accel_dask.scheduler_plugin.epochs.requests import OpenSource, Publishing
 from accel_dask.scheduler_plugin.epochs.upkeep import needed_digests
+from accel_dask.scheduler_plugin.history import HistoryCheck
 from accel_dask.scheduler_plugin.jobs import Jobs
 from accel_dask.scheduler_plugin.merges.merging import Merging
 from accel_dask.scheduler_plugin.placement.wanted import WantedLoad, WantedLoads
@@ -117,6 +118,7 @@ class Controller:
         )
         self.balancer = Balancer(store, self._jobs)
         self._merging = Merging(store, self._jobs)
+        self._history = HistoryCheck(store)
         self._mirror = Mirror(store, on_change=lambda _: self._wake.set())
         self._campaign = Campaign(
             store,
@@ -203,6 +205,8 @@ class Controller:
             self._merge(round_)
             if not self._is_behind(round_) and not self._is_uncertain:
                 any(map(self._carry_out, self.balancer.commits(round_)))
+            if note := self._history.commit(round_):
+                self._carry_out(note)
 
     def _makes_room(self, round_: Round, planned: PlannedPublish) -> bool:
         return self.balancer.makes_room(
@@ -223,6 +227,7 @@ class Controller:
         logger.info("this master leads now, with fencing token %s", token)
         self._publishing.begin_term()
         self._merging = Merging(self._store, self._jobs)
+        self._history = HistoryCheck(self._store)
         self._sweep_blobs()
         self._term = token
         self._tell(f"this master leads, with fencing token {token.create_revision}")

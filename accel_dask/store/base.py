@@ -202,6 +202,9 @@ class StateStore(Protocol):
         """A new lease, renewed every third of its life for as long as `may_renew` says so
         (a watchdog: it ties the lease to the progress of the work it guards)."""
 
+    def has_revision(self, revision: int) -> bool:
+        """Whether that revision of the past is not compacted yet."""
+
     def compact(self, revision: int) -> None:
         """Forget history before `revision`."""
 

@@ -144,6 +144,7 @@ def test_every_record_of_a_view_survives_the_codec_at_its_path() -> None:
         "merge",
         "polls",
         "set_switch",
+        "long_history",
         "share",
     }
 

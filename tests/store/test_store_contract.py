@@ -398,6 +398,14 @@ def test_a_watch_that_has_kept_up_survives_a_compaction(store: StateStore) -> No
     watch.close()
 
 
+def test_a_store_tells_which_revisions_it_still_has(store: StateStore) -> None:
+    first, last = put(store, "a"), put(store, "a")
+    assert store.has_revision(first)
+    store.compact(last)
+    assert not store.has_revision(first)
+    assert store.has_revision(last)
+
+
 def test_compacting_twice_is_fine_and_the_future_is_refused(store: StateStore) -> None:
     put(store, "a")
     revision = put(store, "a")

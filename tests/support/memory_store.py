@@ -111,6 +111,11 @@ class MemoryStore:
             self._changed.notify_all()
             return lease
 
+    def has_revision(self, revision: int) -> bool:
+        with self._changed:
+            self._check_open()
+            return revision >= self._compacted
+
     def compact(self, revision: int) -> None:
         with self._changed:
             self._check_open()

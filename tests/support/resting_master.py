@@ -39,6 +39,18 @@ def store_at_rest(store: StateStore, shape: Shape) -> None:
 
 
 class DrivenController(Controller):
+    @classmethod
+    def without_sources(cls, store: StateStore) -> DrivenController:
+        """No source ever changes, and nothing is loaded."""
+        return cls(
+            store,
+            Settings(),
+            master="m",
+            address="",
+            open_source=lambda _: _SOURCE,
+            loads=_NO_LOADS,
+        )
+
     def _run(self) -> None:
         """The caller runs the rounds."""
 
@@ -54,9 +66,7 @@ class DrivenController(Controller):
 @contextmanager
 def resting_master(store: StateStore) -> Iterator[DrivenController]:
     """A leader that has asked every source all that a new leader asks."""
-    master = DrivenController(
-        store, Settings(), master="m", address="", open_source=lambda _: _SOURCE, loads=_NO_LOADS
-    )
+    master = DrivenController.without_sources(store)
     with closing(master):
         master.start(120)
         eventually(lambda: master.is_leader and master.view.leader is not None, 60)

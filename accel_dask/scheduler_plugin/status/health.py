@@ -19,6 +19,7 @@ from accel_dask.model.datasets.dataset import Dataset
 from accel_dask.model.datasets.epoch import Epoch
 from accel_dask.model.freshness import stale_seconds
 from accel_dask.model.guarantees import add_placement, shard_sizes
+from accel_dask.model.history import LONG_HISTORY_PATH, LongHistory
 from accel_dask.model.ids import DatasetId, ShardId, TenantId, WorkerId
 from accel_dask.model.member import Gateway
 from accel_dask.model.routing import DatasetRoute, build_routing
@@ -143,6 +144,13 @@ def _of_cluster(view: ClusterView) -> Iterator[Problem]:
             "the cluster",
             "has no leading master: queries are answered, nothing is published",
             "start a Dask scheduler, or look at its log",
+        )
+    if history := view.find(LongHistory, LONG_HISTORY_PATH):
+        yield _warning(
+            "etcd",
+            f"keeps more than {history.hours} hours of history: once its database is full, nothing "
+            "is published",
+            "start its members with --auto-compaction-retention=10m",
         )
 
 

@@ -100,6 +100,13 @@ class EtcdStore:
             self._leases.add(lease)
         return lease
 
+    def has_revision(self, revision: int) -> bool:
+        try:
+            self._channel.read("Range", pb.RangeRequest(key=self._keys.key(""), revision=revision))
+        except WatchCompacted:
+            return False
+        return True
+
     def compact(self, revision: int) -> None:
         try:
             self._channel.write("Compact", pb.CompactionRequest(revision=revision), idempotent=True)

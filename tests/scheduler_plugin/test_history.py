@@ -1,0 +1,81 @@
+"""The master tells of a real etcd that does not compact, and of no other."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import closing
+
+import pytest
+from resting_master import DrivenController
+from store_support import etcd_members, eventually, fresh_settings
+
+from accel_dask.model.member import Gateway
+from accel_dask.scheduler_plugin.ages import Sightings
+from accel_dask.scheduler_plugin.status.health import problems
+from accel_dask.store.base import StateStore
+from accel_dask.store.connect import open_store
+from accel_dask.store.records import ensure_meta, read_view
+
+pytestmark = pytest.mark.contract
+
+WARNING = (
+    "etcd keeps more than 3 hours of history: once its database is full, nothing is published "
+    "-> start its members with --auto-compaction-retention=10m"
+)
+
+
+class Site:
+    """A leading master whose hours pass when they are told to."""
+
+    def __init__(self, store: StateStore, master: DrivenController) -> None:
+        self.store, self.master = store, master
+        self.seconds = 0.0
+
+    def an_hour_passes(self, *, is_written: bool = True) -> None:
+        self.seconds += 3600
+        if is_written:
+            self.master.hears(Gateway(gateway="g", address="grpc://g", applied_revision=0))
+        self.master.round()
+
+    def etcd_compacts(self) -> None:
+        self.store.compact(self.store.read().revision)
+
+    def told(self) -> list[str]:
+        found = problems(read_view(self.store), 0)
+        return [f"{one} -> {one.advice}" for one in found if one.subject == "etcd"]
+
+
+@pytest.fixture
+def site(monkeypatch: pytest.MonkeyPatch) -> Iterator[Site]:
+    with etcd_members() as etcd, open_store(fresh_settings(*etcd.endpoints)) as store:
+        ensure_meta(store)
+        with closing(DrivenController.without_sources(store)) as master:
+            made, look = Site(store, master), Sightings.look
+            monkeypatch.setattr(
+                Sightings, "look", lambda self, view, _, busy: look(self, view, made.seconds, busy)
+            )
+            master.start()
+            eventually(lambda: master.is_leader and master.view.leader is not None, 60)
+            master.round()
+            yield made
+
+
+def test_three_hours_of_history_are_told_until_etcd_has_compacted(site: Site) -> None:
+    for _ in range(2):
+        site.an_hour_passes()
+        assert site.told() == []
+    for _ in range(2):
+        site.an_hour_passes()
+        assert site.told() == [WARNING]
+    site.etcd_compacts()
+    for _ in range(3):
+        site.an_hour_passes()
+        assert site.told() == []
+
+
+@pytest.mark.parametrize("is_written", [True, False])
+def test_nothing_is_told_of_an_etcd_that_compacts(site: Site, is_written: bool) -> None:
+    for _ in range(5):
+        site.etcd_compacts()
+        site.an_hour_passes(is_written=is_written)
+        assert site.told() == []
