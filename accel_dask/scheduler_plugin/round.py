@@ -223,6 +223,8 @@ def has_withheld(dataset: Dataset, old: Epoch, new: Epoch) -> bool:
     """Whether `old` may have rows or columns that the operator keeps from the tenant in `new`."""
     if new.row_filter not in {None, old.row_filter}:
         return True
+    if new.source_query not in {"", old.source_query}:
+        return True
     return bool(dataset.columns and {c.name for c in old.columns} - {c.name for c in new.columns})
 
 

@@ -15,7 +15,7 @@ from accel_dask.admin.rollback import rollback_commit
 from accel_dask.codec import encode
 from accel_dask.errors import CommitConflict, ConfigError
 from accel_dask.model.commit import Commit
-from accel_dask.model.datasets.dataset import ColdPolicy, Dataset, Hold, Spread
+from accel_dask.model.datasets.dataset import ColdPolicy, Dataset, Hold, SourceSpec, Spread
 from accel_dask.model.datasets.epoch import OPEN_STATES, Epoch
 from accel_dask.model.datasets.load_plan import LoadTask
 from accel_dask.model.datasets.set_switch import SetSwitch
@@ -221,6 +221,22 @@ def test_what_the_operator_takes_from_a_tenant_is_not_retained(
     world, dataset = alone(2), replace(ALONE, **change)
     world.declare(dataset)
     world.publish(dataset, [replace(shard_task("s3"), columns=COLUMNS[:1])], 3)
+    world.settle()
+    assert len(build_routing(world.view).retained(ALONE.dataset_id)) == retained
+
+
+@pytest.mark.parametrize(
+    ("change", "retained"),
+    [({"query": "SELECT * FROM t WHERE is_public"}, 0), ({"table": "v"}, 0), ({"user": "new"}, 2)],
+)
+def test_what_is_asked_of_a_database_no_more_is_not_retained(
+    change: dict[str, str], retained: int
+) -> None:
+    source = SourceSpec(connector="engine").with_options(query="SELECT * FROM t")
+    world = alone(2, replace(ALONE, source=source))
+    dataset = replace(ALONE, source=source.with_options(**change))
+    world.declare(dataset)
+    world.publish(dataset, ["s3"], 3)
     world.settle()
     assert len(build_routing(world.view).retained(ALONE.dataset_id)) == retained
 

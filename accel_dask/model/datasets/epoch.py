@@ -110,6 +110,8 @@ class Epoch:
     opened."""
     row_filter: str | None = None
     """The dataset's row filter when the epoch was opened."""
+    source_query: str = ""
+    """Digest of the table or query that was asked of a database; empty: the source is none."""
     plan_digest: str = ""
     """SHA-256 of the load plan's blob."""
     cold: ColdPolicy = ColdPolicy.REFUSE

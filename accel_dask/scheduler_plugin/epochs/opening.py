@@ -147,6 +147,11 @@ def _digest(dataset: Dataset) -> str:
     return digest(_Declaration(*(getattr(dataset, name) for name in _DECIDING), 0.0, None, None))
 
 
+def _source_query(dataset: Dataset) -> str:
+    source = dataset.source
+    return digest((source.option("table"), source.option("query"))) if source.is_engine else ""
+
+
 def is_current(view: ClusterView, taken: TakenRequest) -> bool:
     """Whether what was taken up is still what is asked for; else it must be planned again."""
     declared = view.get(dataset_path(taken.dataset.dataset_id))
@@ -347,6 +352,7 @@ def _new_epoch(round_: Round, planned: PlannedPublish) -> Epoch:
         hot_shards=planned.dataset.hot_shards,
         declaration=_digest(planned.dataset),
         row_filter=planned.dataset.row_filter,
+        source_query=_source_query(planned.dataset),
         plan_digest=planned.plan_digest,
         notices=notices,
         incomplete=snapshot.incomplete,

@@ -47,7 +47,9 @@ def expiry(round_: Round, epoch: Epoch) -> Iterator[Commit]:
     if dataset is None or serving is None or not is_declared(view, key):
         yield let_go(round_, epoch, "its dataset was deleted")
     elif has_withheld(dataset, epoch, serving):
-        yield let_go(round_, epoch, "the dataset has another row filter now, or fewer columns")
+        yield let_go(
+            round_, epoch, "the dataset has another row filter or query now, or fewer columns"
+        )
     elif all(kept.number != epoch.number for kept in retained_behind(view, serving)):
         yield let_go(round_, epoch, f"retain_epochs is {dataset.most_retained}")
     elif dataset.retain_seconds and round_.ages.exceeds(epoch.path, dataset.retain_seconds):
