@@ -5,13 +5,14 @@ from __future__ import annotations
 import logging
 import threading
 import time
+from collections import deque
 from collections.abc import Callable, Iterable
 from typing import Final, Self
 
 from accel_dask.errors import AccelError, StoreUnavailable, WaitTimedOut
 from accel_dask.model.cluster import ClusterView, Record, Versioned
 from accel_dask.model.ids import Path
-from accel_dask.store.base import Event, Listing, PutEvent, StateStore, Watch
+from accel_dask.store.base import Event, KeyValue, PutEvent, StateStore, Watch
 from accel_dask.store.keys import RECORDS, path_of
 from accel_dask.store.leases import tell
 from accel_dask.store.records import versioned_of
@@ -139,8 +140,9 @@ class Mirror:
     def _list_and_watch(self) -> None:
         listing = self._store.read(RECORDS)
         self._last_contact = time.monotonic()
-        self._replace(listing)
+        revision, items = listing.revision, deque(listing.items)
         del listing  # half as large as the view
+        self._replace(revision, items)
         trim_heap()
         self._watch = watch = self._store.watch(RECORDS, self._view.revision + 1)
         try:
@@ -162,10 +164,12 @@ class Mirror:
             revision = more.revision
         self._show(revision, _changes_of(events))
 
-    def _replace(self, listing: Listing) -> None:
-        """Take over `listing`, decoding only what changed since the present entries."""
+    def _replace(self, revision: int, items: deque[KeyValue]) -> None:
+        """Take over a listing, decoding only what changed since the present entries. `items` is
+        emptied on the way, so that records take the memory of those before them."""
         changes: _Changes = dict.fromkeys(self._view.entries)
-        for item in listing.items:
+        while items:
+            item = items.popleft()
             path = path_of(item.key)
             if path is None:
                 continue
@@ -176,7 +180,7 @@ class Mirror:
                 and known.create_revision == item.create_revision
             )
             changes[path] = known if unchanged else versioned_of(item)
-        self._show(listing.revision, changes)
+        self._show(revision, changes)
 
     def _show(self, revision: int, changes: _Changes) -> None:
         view = self._view.changed(revision, changes)
