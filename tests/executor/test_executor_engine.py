@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import contextlib
 import datetime as dt
+import hashlib
+import math
 import threading
 import time
 from collections.abc import Callable, Iterator
@@ -32,11 +34,12 @@ from accel_dask.errors import (
     TextLimit,
     UnsupportedQuery,
 )
-from accel_dask.executor.engine import running
+from accel_dask.executor.engine import running, watchdog
 from accel_dask.executor.engine.batches import read_some
 from accel_dask.executor.engine.cpu_time import CpuAccount
 from accel_dask.executor.engine.engine import Engine
 from accel_dask.executor.engine.running import RunningQuery
+from accel_dask.executor.engine.streaming import open_stream
 from accel_dask.model.ids import EpochNumber, ShardId
 from accel_dask.model.serving.executor import Attachment
 from accel_dask.model.serving.ticket import shard_relation
@@ -321,6 +324,52 @@ def test_a_query_that_ends_early_does_not_wait_for_the_rest_of_its_rows(
         with contextlib.suppress(DeadlineExceeded):  # by chance, the slow half came first
             end(world)
         assert time.process_time() - before < 5, "the slow half takes minutes"
+
+
+class SlowToClose:
+    """A stream whose engine computes on, whatever it is told, until it is `done`."""
+
+    def __init__(self, reader: pa.RecordBatchReader) -> None:
+        self.schema, self.read_next_batch = reader.schema, reader.read_next_batch
+        self._reader = reader
+        self.is_closing, self.done = threading.Event(), threading.Event()
+
+    def close(self) -> None:
+        self.is_closing.set()
+        while not self.done.is_set():
+            hashlib.sha256(bytes(1_000_000))
+        self._reader.close()
+
+
+@pytest.mark.parametrize("is_closed", [False, True], ids=["read no more", "closed"])
+def test_a_stream_that_does_not_close_is_found_stuck_and_holds_up_no_other_deadline(
+    world: World, monkeypatch: pytest.MonkeyPatch, is_closed: bool
+) -> None:
+    def slow_to_close(*args: Any) -> Any:
+        reader, types = open_stream(*args)
+        return SlowToClose(reader), types
+
+    stuck: list[str] = []
+    engine = Engine(make_spec(world.directory, world.shard, stuck_seconds=0.2), stuck.append)
+    monkeypatch.setattr(watchdog, "STARVED_TIMES", math.inf)  # only its CPU time can tell
+    with monkeypatch.context() as patch:
+        patch.setattr(running, "open_stream", slow_to_close)
+        query = engine.run(make_ticket("FROM range(900000)", timeout_ms=60_000))
+    stream: Any = query._reader
+    try:
+        if is_closed:
+            threading.Thread(target=query.close).start()
+        else:
+            query.deadline = 0
+        assert stream.is_closing.wait(30)
+        wait_until(lambda: stuck)
+        assert "query q-1 of tenant acme did not stop" in stuck[0]
+        with pytest.raises(DeadlineExceeded):
+            engine.run(make_ticket(SLOW, timeout_ms=100))
+    finally:
+        stream.done.set()
+        query.close()
+        engine.close()
 
 
 def test_a_query_may_use_so_much_cpu_time(world: World) -> None:

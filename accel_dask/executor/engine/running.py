@@ -118,22 +118,32 @@ class RunningQuery:
 
     def stop(self, reason: StopReason) -> None:
         """Interrupt the engine, or take everything from a query that waits for its reader."""
+        self._note_stop(reason)
+        if (fetch := self._fetch) is not None:
+            fetch.stop()
+        if self._lock.acquire(blocking=False):
+            # Closing a stream waits for the engine, which the watchdog must not. The query's own
+            # thread cannot do it: that may be the one that waits for the client.
+            if self._reader is None or not _start_thread(self._let_go):
+                self._let_go()
+        elif (cursor := self._cursor) is not None:
+            with contextlib.suppress(duckdb.Error):  # closed in this moment
+                cursor.interrupt()
+
+    def _note_stop(self, reason: StopReason) -> None:
         if self._stop_reason is None:
             self._stop_reason = reason
             self._cpu_ms_at_stop = self._cpu.ms
             self.stopped_at = time.monotonic()
-        if (fetch := self._fetch) is not None:
-            fetch.stop()
-        if self._lock.acquire(blocking=False):
-            try:
-                self._drop()
-                self._give_back()
-                self._engine.watchdog.remove(self)
-            finally:
-                self._lock.release()
-        elif (cursor := self._cursor) is not None:
-            with contextlib.suppress(duckdb.Error):  # closed in this moment
-                cursor.interrupt()
+
+    def _let_go(self) -> None:
+        """Give back everything, and `_lock`, which was taken for this."""
+        try:
+            self._cpu_of(self._drop, None)
+            self._give_back()
+            self._engine.watchdog.remove(self)
+        finally:
+            self._lock.release()
 
     def check_stopped(self) -> None:
         """Raise what the watchdog stopped it for, if it did."""
@@ -247,7 +257,8 @@ class RunningQuery:
         """Give back everything. Safe to call twice and from any thread."""
         with self._lock:
             if self._thread is not None:
-                self._thread.call(self._drop)
+                self._note_stop(StopReason.CANCELLED)  # from now on it may be found stuck
+                self._cpu_of(partial(self._thread.call, self._drop), self._thread.cpu_clock)
             self._give_back()
         self._engine.watchdog.remove(self)
 
@@ -418,6 +429,15 @@ class RunningQuery:
                 _close(cursor)
         if self._inputs is not None:
             self._inputs.release()
+
+
+def _start_thread(work: Callable[[], None]) -> bool:
+    """False: there is no memory for one."""
+    try:
+        threading.Thread(target=work, name="letting-go", daemon=True).start()
+    except RuntimeError:
+        return False
+    return True
 
 
 def _close(cursor: duckdb.DuckDBPyConnection) -> None:
