@@ -11,6 +11,7 @@ from simulated_world import SECOND, World, change_quota, make_dataset, shard_tas
 from accel_dask.config import MasterSettings
 from accel_dask.errors import CommitConflict
 from accel_dask.model.commit import Incarnation, UnchangedUnder, apply_commit
+from accel_dask.model.datasets.dataset import ColdPolicy
 from accel_dask.model.ids import DatasetId, EpochNumber, ShardId, TenantId, WorkerId
 from accel_dask.model.routing import build_routing
 from accel_dask.model.serving.executor import Executor, ExecutorPlan, ExecutorState
@@ -403,6 +404,32 @@ def test_a_changed_quota_starts_a_new_generation_before_the_old_one_ends() -> No
     assert new.quota.threads == 4
     change_quota(world, deadline_ms=1)
     assert world.settle() == 0, "executors are not born with a deadline"
+
+
+@pytest.mark.parametrize(
+    "limit", ["max_result_rows", "max_result_bytes", "max_cpu_ms", "queue_length"]
+)
+def test_a_limit_that_executors_check_too_brings_new_ones_when_it_is_raised(limit: str) -> None:
+    world = serving_world()
+    (old,) = world.plans("host-1")
+    was = getattr(old.quota, limit)
+    change_quota(world, **{limit: was // 2})
+    assert world.settle() == 0
+    change_quota(world, **{limit: was * 2})
+    world.settle()
+    (new,) = world.plans("host-1")
+    assert getattr(new.quota, limit) == was * 2
+
+
+def test_a_longer_deadline_replaces_the_cold_executor_alone() -> None:
+    world, dataset = World().begin(memory_bytes=4096 * MIB), make_dataset(cold=ColdPolicy.ALLOW)
+    world.declare(dataset)
+    world.publish(dataset, ["a"])
+    world.settle()
+    change_quota(world, deadline_ms=99_000)
+    world.settle()
+    is_new = {p.kind: p.quota.deadline_ms == 99_000 for p in world.view.records(ExecutorPlan)}
+    assert is_new == {"hot": False, "cold": True}
 
 
 def test_generation_numbers_only_grow_even_when_all_plans_were_deleted() -> None:

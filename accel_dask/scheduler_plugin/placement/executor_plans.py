@@ -48,6 +48,8 @@ from accel_dask.scheduler_plugin.round import (
 )
 
 _TO: Final = {ExecutorKind.HOT: "attach", ExecutorKind.COLD: "read cold"}
+_CHECKED_AGAIN: Final = ("max_result_rows", "max_result_bytes", "max_cpu_ms", "queue_length")
+"""Limits of gateways that an executor has too, as they were at its start."""
 _MAX_SINGLE_FACTS: Final = 32
 """More epochs than this are required unchanged by tenant, not one by one: a transaction takes a
 limited number of comparisons."""
@@ -166,6 +168,7 @@ def _keeper(
         for plan in plans
         if {epoch: set(shards) for epoch, shards in plan.by_epoch.items()} == desired
         and _born_with(plan.quota, plan.kind) == _born_with(quota, plan.kind)
+        and not _is_raised(plan, quota)
     ]
     running = [plan for plan in matching if is_up(view, plan)]
     if running:
@@ -178,6 +181,13 @@ def _born_with(quota: Quota, kind: ExecutorKind) -> tuple[int, ...]:
     if kind is ExecutorKind.COLD:
         quota = quota.for_cold()
     return (quota.executor_memory_bytes, quota.threads, quota.concurrency)
+
+
+def _is_raised(plan: ExecutorPlan, quota: Quota) -> bool:
+    """Whether its executor would refuse what `quota` allows. Gateways see to lower limits."""
+    if plan.kind is ExecutorKind.COLD and quota.deadline_ms > plan.quota.deadline_ms:
+        return True  # so long does it wait for an object store
+    return any(getattr(quota, name) > getattr(plan.quota, name) for name in _CHECKED_AGAIN)
 
 
 def _is_coming_up(round_: Round, plan: ExecutorPlan, desired: set[Attachment]) -> bool:
