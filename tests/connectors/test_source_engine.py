@@ -17,6 +17,10 @@ import pyarrow as pa
 import pytest
 from accounts import ACCOUNTS, Execute, make_accounts, transfer, writing
 from olap_world import EngineWorld, Worlds, started
+from pyiceberg.io import OutputFile
+from pyiceberg.io.pyarrow import PyArrowFileIO
+from pyiceberg.serializers import ToOutputFile
+from pyiceberg.table.metadata import TableMetadata
 from waiting import wait_until
 
 from accel_dask.connectors.base import Watch
@@ -168,6 +172,18 @@ def test_a_table_that_is_reloaded_in_a_transaction_is_never_empty(
     assert counts == [[(ACCOUNTS,)]] * 2
 
 
+def write_metadata_at_once(monkeypatch: pytest.MonkeyPatch, directory: Path) -> None:
+    """As an object store does. Sail reads the newest file that it lists, also one just begun."""
+    write = ToOutputFile.table_metadata
+
+    def then_rename(metadata: TableMetadata, output: OutputFile) -> None:
+        path = Path(output.location.removeprefix("file://"))
+        write(metadata, PyArrowFileIO().new_output(str(directory / path.name)))
+        (directory / path.name).rename(path)
+
+    monkeypatch.setattr(ToOutputFile, "table_metadata", then_rename)
+
+
 def test_sail_reads_one_snapshot_of_an_iceberg_table_and_then_the_next(
     worlds: Worlds, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -176,18 +192,22 @@ def test_sail_reads_one_snapshot_of_an_iceberg_table_and_then_the_next(
     fact = site.world.iceberg["fact"]
     table = fact.catalog.create_table("accel.pairs", schema=pa.schema([("v", pa.int64())]))
     site.world.server.register("pairs", table.location())
+    write_metadata_at_once(monkeypatch, tmp_path)
 
     def append(_: Execute, chance: random.Random) -> None:
         with lock:
             amount = chance.randrange(1, 100)
             table.append(pa.table({"v": [amount, -amount]}))
 
+    def read_after_an_append() -> list[tuple[Any, ...]]:
+        commits = len(table.history())
+        wait_until(lambda: len(table.history()) > commits)
+        return rows_of(site.source(table="pairs").plan(None), "count(*), sum(v)")
+
     lock = threading.Lock()
     table.append(pa.table({"v": [0]}))
     with writing(site.execute, append):
-        seen = [
-            rows_of(site.source(table="pairs").plan(None), "count(*), sum(v)") for _ in range(3)
-        ]
+        seen = [read_after_an_append() for _ in range(3)]
     assert {total for ((_, total),) in seen} == {0}
     assert len({count for ((count, _),) in seen}) > 1
 
