@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -14,6 +15,11 @@ from scheduling import GroupScheduling, order_of
 from whole_cluster import Lakehouse
 
 from accel_dask.connectors.olap.servers.processes import NotInstalled
+from accel_dask.store.etcd.process import RETENTION_VARIABLE
+
+# Every long-running cluster has compacted its history, so every etcd that a test starts, directly
+# or through `accel-dask up`, compacts once per second.
+os.environ[RETENTION_VARIABLE] = "1s"
 
 # A machine that stands still for a while is no fault of an example.
 settings.register_profile("without deadlines", deadline=None)

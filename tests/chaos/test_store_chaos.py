@@ -32,6 +32,12 @@ def etcd() -> Iterator[EmbeddedEtcd]:
         yield running
 
 
+@pytest.fixture
+def etcd_with_history() -> Iterator[EmbeddedEtcd]:
+    with etcd_members(3, keeps_history=True) as running:
+        yield running
+
+
 def starting_at(etcd: EmbeddedEtcd, index: int) -> EtcdStore:
     """A client that turns to member `index` first."""
     endpoints = etcd.endpoints[index:] + etcd.endpoints[:index]
@@ -108,11 +114,12 @@ def kill_all(etcd: EmbeddedEtcd) -> None:
     ],
 )
 def test_nothing_acknowledged_is_lost_and_every_event_comes_once(
-    etcd: EmbeddedEtcd,
+    etcd_with_history: EmbeddedEtcd,
     fault: Callable[[EmbeddedEtcd], None],
     in_use: int,
     record_property: Callable[[str, object], None],
 ) -> None:
+    etcd = etcd_with_history
     index = (etcd.leader_index() + in_use) % 3
     with starting_at(etcd, index) as store:
         lease = store.lease(5.0)

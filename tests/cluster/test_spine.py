@@ -15,6 +15,7 @@ from accounts import ACCOUNTS, make_accounts, transfer, writing
 from adbc_driver_flightsql import dbapi
 from footprint import publish_many, shard_files
 from olap_world import Worlds, started
+from store_support import wait_compacted
 from typer.testing import CliRunner
 from waiting import wait_until
 from whole_cluster import CHECK, Lakehouse, adbc, ask, querying
@@ -50,6 +51,10 @@ def test_a_published_table_answers_queries_from_memory(
     assert published.epoch.state is EpochState.READY
     answer = ask(cluster.gateway_urls[0], "walker", token, CHECK.format(table="walk"))
     assert answer == [expected]
+
+
+def test_etcd_of_test_clusters_compacts(cluster: LocalAccelCluster) -> None:
+    wait_compacted(cluster.store)
 
 
 def test_dask_keeps_a_short_history_in_each_of_its_processes(cluster: LocalAccelCluster) -> None:

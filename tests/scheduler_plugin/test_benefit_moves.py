@@ -10,6 +10,7 @@ import pytest
 from invariants import broken_promises
 from memory_store import MemoryStore
 from simulated_world import COLUMNS, SECOND, World, change_quota, make_dataset, shard_task
+from store_support import install_leader
 from waiting import wait_until
 
 from accel_dask import admin
@@ -19,7 +20,6 @@ from accel_dask.model.datasets.load_plan import LoadTask
 from accel_dask.model.datasets.snapshot import ColumnStats
 from accel_dask.model.heat import HeatReport, Scanned
 from accel_dask.model.ids import GatewayId, ShardId
-from accel_dask.model.member import LEADER_PATH
 from accel_dask.model.routing import build_routing
 from accel_dask.model.tenant import MIB
 from accel_dask.scheduler_plugin.benefit.balancer import Balancer
@@ -28,7 +28,7 @@ from accel_dask.scheduler_plugin.jobs import Jobs
 from accel_dask.scheduler_plugin.status.health import missing_replicas
 from accel_dask.store.base import PutOp, Transaction
 from accel_dask.store.heat import read_ledgers, send_reports
-from accel_dask.store.keys import HEAT, LEDGERS, key_of
+from accel_dask.store.keys import HEAT, LEDGERS
 
 SALES = make_dataset(name="sales", cold=ColdPolicy.ALLOW)
 OTHER = replace(SALES, name="other")
@@ -56,11 +56,7 @@ class Site:
         self.store = store
         self.gone: set[str] = set()
         self.jobs = Jobs(lambda: None)
-        assert self.world.token is not None
-        elected = self.world.token.create_revision
-        while store.commit(Transaction(ops=(PutOp("filler", b""),))) < elected - 1:
-            pass
-        assert store.commit(Transaction(ops=(PutOp(key_of(LEADER_PATH), b""),))) == elected
+        install_leader(store, self.world.token)
         self.restart()
 
     def restart(self) -> None:

@@ -47,7 +47,10 @@ class Site:
 
 @pytest.fixture
 def site(monkeypatch: pytest.MonkeyPatch) -> Iterator[Site]:
-    with etcd_members() as etcd, open_store(fresh_settings(*etcd.endpoints)) as store:
+    with (
+        etcd_members(keeps_history=True) as etcd,
+        open_store(fresh_settings(*etcd.endpoints)) as store,
+    ):
         ensure_meta(store)
         with closing(DrivenController.without_sources(store)) as master:
             made, look = Site(store, master), Sightings.look

@@ -44,7 +44,7 @@ pytestmark = pytest.mark.contract
 
 @pytest.fixture(scope="module")
 def etcd() -> Iterator[EmbeddedEtcd]:
-    with etcd_members() as running:
+    with etcd_members(keeps_history=True) as running:
         yield running
 
 

@@ -59,7 +59,7 @@ IMPATIENT = Deadlines(read_attempt=0.5, read=1.5, write_attempt=1.0, write=3.0, 
 
 @pytest.fixture(scope="module")
 def etcd() -> Iterator[EmbeddedEtcd]:
-    with etcd_members() as running:
+    with etcd_members(keeps_history=True) as running:
         yield running
 
 

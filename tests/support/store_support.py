@@ -3,28 +3,38 @@
 from __future__ import annotations
 
 import itertools
+import os
 import shutil
 import socket
 import tempfile
 import threading
 import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
+from unittest.mock import patch
 
 from memory_store import MemoryStore
 
 from accel_dask.config import StoreSettings
-from accel_dask.store.base import Event, PutEvent, PutOp, StateStore, Transaction, Watch
+from accel_dask.model.member import LEADER_PATH, FencingToken
+from accel_dask.store.base import DeleteOp, Event, PutEvent, PutOp, StateStore, Transaction, Watch
+from accel_dask.store.etcd.process import RETENTION_VARIABLE
 from accel_dask.store.etcd.server import EmbeddedEtcd
+from accel_dask.store.keys import key_of
 
 _PREFIXES = (f"/accel/test{n}/v1" for n in itertools.count())
 
 
 @contextmanager
-def etcd_members(members: int = 1) -> Iterator[EmbeddedEtcd]:
-    """A real etcd that is gone, with its data, at the end."""
-    with tmpfs_dir() as data_dir, EmbeddedEtcd(data_dir, members, allow_faulty=True) as running:
+def etcd_members(members: int = 1, *, keeps_history: bool = False) -> Iterator[EmbeddedEtcd]:
+    """Run a real etcd and remove it, with its data, at the end.
+
+    `keeps_history` turns frequent compaction off, for tests that replay or compact history.
+    """
+    with tmpfs_dir() as data_dir, ExitStack() as stack:
+        with patch.dict(os.environ, {RETENTION_VARIABLE: "1h"} if keeps_history else {}):
+            running = stack.enter_context(EmbeddedEtcd(data_dir, members, allow_faulty=True))
         yield running
 
 
@@ -49,6 +59,22 @@ def short_ttl(store: StateStore) -> float:
 
 def put(store: StateStore, key: str, value: bytes = b"v", lease_id: int = 0) -> int:
     return store.commit(Transaction(ops=(PutOp(key, value, lease_id),)))
+
+
+def install_leader(store: StateStore, token: FencingToken | None) -> None:
+    """Create the leader record in an empty store, at the revision that `token` names."""
+    assert token is not None
+    while put(store, "filler") < token.create_revision - 1:
+        pass
+    assert put(store, key_of(LEADER_PATH), b"") == token.create_revision
+
+
+def wait_compacted(store: StateStore) -> None:
+    """Wait until etcd has automatically compacted everything that was written before this call."""
+    written = store.read("none/").revision
+    put(store, "compaction-probe")
+    store.commit(Transaction(ops=(DeleteOp("compaction-probe"),)))
+    eventually(lambda: not store.has_revision(written + 1), 20)
 
 
 def events_until(

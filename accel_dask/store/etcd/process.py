@@ -11,6 +11,8 @@ from accel_dask.store.etcd.cluster_file import HOST, ClusterFile, EtcdMember
 from accel_dask.system.supervisor import ProcessSpec
 
 _MOST_RESTARTS = 5
+RETENTION_VARIABLE = "ACCEL_ETCD_RETENTION"
+"""Environment variable that overrides how long members keep history, such as `1s` in tests."""
 
 
 def member_process(
@@ -59,7 +61,7 @@ def _flags(
         "log-level": "warn",
         "log-outputs": "stderr",
         "auto-compaction-mode": "periodic",
-        "auto-compaction-retention": "10m",
+        "auto-compaction-retention": os.environ.get(RETENTION_VARIABLE) or "10m",
         "quota-backend-bytes": str(512 * 1024 * 1024),
         "snapshot-count": "10000",
         "max-txn-ops": "512",
