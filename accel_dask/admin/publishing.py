@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import time
 from dataclasses import dataclass
 
+from accel_dask.admin.changes import COMMIT_SECONDS
 from accel_dask.admin.datasets import find_dataset
 from accel_dask.errors import LoadError
 from accel_dask.model.cluster import ClusterView
@@ -13,6 +15,7 @@ from accel_dask.model.sets import members_of, switch_of
 from accel_dask.store.base import StateStore
 from accel_dask.store.mirror import Mirror
 from accel_dask.store.notices import Requested, notify
+from accel_dask.store.outages import despite_outage
 from accel_dask.store.records import read_view
 
 
@@ -28,13 +31,19 @@ class Published:
 def publish(
     store: StateStore, dataset: DatasetId, snapshot: str | None = None, by: str = "operator"
 ) -> Requested:
-    """Ask for the newest snapshot of `dataset` (or for `snapshot`).
+    """Request a publish of the newest snapshot of `dataset`, or of `snapshot`.
 
     Raises:
         ConfigError: there is no such dataset.
+        StoreUnavailable, OutcomeUnknown: the store did not respond for 30 seconds.
     """
-    find_dataset(read_view(store), dataset)
-    return notify(store, dataset, by, snapshot)
+    deadline = time.monotonic() + COMMIT_SECONDS
+
+    def request() -> Requested:
+        find_dataset(read_view(store), dataset)
+        return notify(store, dataset, by, snapshot)
+
+    return despite_outage(request, lambda: time.monotonic() < deadline)
 
 
 def publish_result(view: ClusterView, requested: Requested) -> Published | None:

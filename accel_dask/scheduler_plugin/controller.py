@@ -12,6 +12,7 @@ import threading
 import time
 from collections import deque
 from dataclasses import dataclass
+from functools import partial
 from typing import Final, Protocol
 
 from accel_dask.codec import decode
@@ -105,6 +106,8 @@ class Controller:
         self._floor = 0
         self._is_uncertain = False
         self._term: FencingToken | None = None
+        """The latest term that was begun. It is suspended while its lease is in doubt."""
+        self._is_suspended = True
         self._plans: dict[str, LoadPlan] = {}
         self._digests: frozenset[str] = frozenset()
         self._unreadable: set[str] = set()
@@ -159,6 +162,7 @@ class Controller:
         self._wake.set()
         if self._thread.is_alive():
             self._thread.join(10)
+        self._publishing.end_term()
         self._campaign.close()
         self._mirror.close()
 
@@ -179,17 +183,30 @@ class Controller:
             self._progress = time.monotonic()
             self._wake.wait(self._settings.master.tick_seconds)
 
+    def _lead(self, token: FencingToken | None, view: ClusterView) -> bool:
+        """Begin, suspend or resume the term of `token`; return whether to decide on `view`."""
+        if token is None:
+            self._suspend()
+            return False
+        if token != self._term:  # also if one term ended and the next began between two rounds
+            self._suspend()
+            self._floor = 0  # a view that shows the election includes all earlier terms
+        self._find_floor()
+        if view.revision < self._floor or fencing_token(view) != token:
+            return False
+        if token != self._term:
+            self._begin_term(token)
+        if self._is_suspended:
+            self._is_suspended = False
+            self._tell(f"this master leads, with fencing token {token.create_revision}")
+        return True
+
     def _round(self) -> None:
         token = self._campaign.token()
         view = self._mirror.view
-        if token is None:
-            self._end_term()
+        if not self._lead(token, view):
             return
-        self._find_floor()
-        if view.revision < self._floor or fencing_token(view) != token:
-            return
-        if token != self._term:
-            self._begin_term(token)
+        assert token is not None
         ages = self._sightings.look(view, time.monotonic(), self._loads.busy_hosts())
         round_ = Round(view, time.time_ns(), self._settings.master, token, ages)
         written = [self._carry_out(commit) for commit in self._reconciler.commits(round_)]
@@ -228,16 +245,19 @@ class Controller:
         self._publishing.begin_term()
         self._merging = Merging(self._store, self._jobs)
         self._history = HistoryCheck(self._store)
-        self._sweep_blobs()
+        self._sweep_blobs(token)
         self._term = token
-        self._tell(f"this master leads, with fencing token {token.create_revision}")
 
-    def _end_term(self) -> None:
-        if self._term is not None:
-            logger.warning("this master leads no longer")
-            self._tell("this master leads no longer")
-        self._term = None
-        self._floor = 0
+    def _suspend(self) -> None:
+        """Stop all work of the current term and discard the results of its jobs.
+
+        If the lease turns out to have survived, the same term resumes, without a second sweep.
+        """
+        if self._is_suspended:
+            return
+        self._is_suspended = True
+        logger.warning("this master leads no longer")
+        self._tell("this master leads no longer")
         self._sightings = Sightings()
         self._reconciler = Reconciler()
         self._wanted = WantedLoads()
@@ -340,17 +360,20 @@ class Controller:
             self._unreadable &= needed
             gone |= self._digests - needed
         if gone:
-            now = round_.ages.now
-            self._jobs.start(_BLOBS, "blobs", None, now, lambda: self._delete_blobs(gone))
+            delete = partial(self._delete_blobs, gone, round_.token)
+            self._jobs.start(_BLOBS, "blobs", None, round_.ages.now, delete)
         self._digests = needed
 
-    def _sweep_blobs(self) -> None:
-        """What an earlier master left. Before anything is planned in this term: a load plan
-        that is being stored again must not be taken for left over."""
+    def _sweep_blobs(self, token: FencingToken) -> None:
+        """Delete the load plans that earlier terms left unused, before this term plans anything.
+
+        Jobs of earlier terms may still run, here or in another master. The store refuses their
+        writes and deletions, which require their term's token.
+        """
         stored = frozenset(list_blobs(self._store))
         self._digests = needed_digests(self._mirror.view)
-        self._delete_blobs(stored - self._digests)
+        self._delete_blobs(stored - self._digests, token)
 
-    def _delete_blobs(self, digests: frozenset[str]) -> None:
+    def _delete_blobs(self, digests: frozenset[str], token: FencingToken) -> None:
         for digest in digests:
-            delete_blob(self._store, digest)
+            delete_blob(self._store, digest, token)

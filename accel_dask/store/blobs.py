@@ -9,8 +9,10 @@ from typing import Final
 
 from accel_dask.codec import decode, encode
 from accel_dask.errors import InvariantViolated, StoreError
-from accel_dask.store.base import DeleteOp, PutOp, StateStore, Transaction
+from accel_dask.model.member import FencingToken
+from accel_dask.store.base import DeleteOp, Op, PutOp, StateStore, Transaction
 from accel_dask.store.keys import BLOBS, blob_key, blob_of, blob_prefix
+from accel_dask.store.leadership import is_leader
 
 CHUNK_BYTES: Final = 512 * 1024
 _MAX_BLOB_BYTES: Final = 1024 * 1024 * 1024
@@ -24,8 +26,12 @@ class BlobHeader:
     size_bytes: int
 
 
-def put_blob(store: StateStore, data: bytes) -> str:
-    """Store `data`; its SHA-256 in hex, by which it is found again."""
+def put_blob(store: StateStore, data: bytes, token: FencingToken | None = None) -> str:
+    """Store `data` and return its SHA-256 in hex, which identifies it.
+
+    Raises:
+        CommitConflict: the term of `token` is over.
+    """
     digest = hashlib.sha256(data).hexdigest()
     if store.get(blob_key(digest, 0)) is not None:
         return digest
@@ -34,7 +40,7 @@ def put_blob(store: StateStore, data: bytes) -> str:
     header = encode(BlobHeader(chunks=len(pieces), size_bytes=len(data)))
     for index, piece in enumerate((*pieces, header), start=1):
         key = blob_key(digest, index if index <= len(pieces) else 0)
-        store.commit(Transaction(ops=(PutOp(key, piece),), idempotent=True))
+        _write(store, PutOp(key, piece), token)
     return digest
 
 
@@ -69,10 +75,18 @@ def list_blobs(store: StateStore) -> tuple[str, ...]:
     return tuple(dict.fromkeys(map(blob_of, keys)))
 
 
-def delete_blob(store: StateStore, digest: str) -> None:
-    """Remove a blob, if it is there, all at once."""
-    op = DeleteOp(blob_prefix(digest), prefix=True)
-    store.commit(Transaction(ops=(op,), idempotent=True))
+def delete_blob(store: StateStore, digest: str, token: FencingToken | None = None) -> None:
+    """Remove a blob atomically, if it exists.
+
+    Raises:
+        CommitConflict: the term of `token` is over.
+    """
+    _write(store, DeleteOp(blob_prefix(digest), prefix=True), token)
+
+
+def _write(store: StateStore, op: Op, token: FencingToken | None) -> None:
+    fence = () if token is None else (is_leader(token),)
+    store.commit(Transaction(compares=fence, ops=(op,), idempotent=True))
 
 
 def _unpack(packed: bytes, digest: str, size_bytes: int) -> bytes:

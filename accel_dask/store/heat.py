@@ -13,7 +13,7 @@ from accel_dask.codec import decode, encode
 from accel_dask.errors import CommitConflict, InvariantViolated
 from accel_dask.model.heat import DatasetLedger, HeatReport
 from accel_dask.model.ids import DatasetId, GatewayId
-from accel_dask.model.member import LEADER_PATH, FencingToken
+from accel_dask.model.member import FencingToken
 from accel_dask.store.base import (
     MAX_TRANSACTION_OPS,
     CreateRevisionIs,
@@ -24,7 +24,8 @@ from accel_dask.store.base import (
     StateStore,
     Transaction,
 )
-from accel_dask.store.keys import HEAT, LEDGERS, heat_key, key_of, ledger_key
+from accel_dask.store.keys import HEAT, LEDGERS, heat_key, ledger_key
+from accel_dask.store.leadership import is_leader
 
 logger = logging.getLogger(__name__)
 
@@ -75,7 +76,7 @@ def delete_ledger(store: StateStore, token: FencingToken, dataset: DatasetId) ->
 
 
 def _as_leader(store: StateStore, token: FencingToken, ops: Sequence[Op]) -> None:
-    leads = CreateRevisionIs(key_of(LEADER_PATH), token.create_revision)
+    leads = is_leader(token)
     for at in range(0, len(ops), MAX_TRANSACTION_OPS):
         store.commit(Transaction(compares=(leads,), ops=tuple(ops[at : at + MAX_TRANSACTION_OPS])))
 

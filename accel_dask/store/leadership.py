@@ -6,10 +6,17 @@ import logging
 import threading
 import time
 from collections.abc import Callable
+from contextlib import closing
 from typing import Final, Self
 
 from accel_dask.codec import encode
-from accel_dask.errors import AccelError, CommitConflict, OutcomeUnknown, WatchCompacted
+from accel_dask.errors import (
+    AccelError,
+    CommitConflict,
+    OutcomeUnknown,
+    StoreUnavailable,
+    WatchCompacted,
+)
 from accel_dask.model.ids import Revision
 from accel_dask.model.member import LEADER_PATH, META_PATH, ClusterMeta, FencingToken, Leader
 from accel_dask.store.base import (
@@ -29,6 +36,11 @@ logger = logging.getLogger(__name__)
 
 _POLL_SECONDS: Final = 0.5
 _RETRY_SECONDS: Final = 0.5
+
+
+def is_leader(token: FencingToken) -> CreateRevisionIs:
+    """Return the comparison that holds only during the term of `token`."""
+    return CreateRevisionIs(key_of(LEADER_PATH), token.create_revision)
 
 
 class Campaign:
@@ -100,10 +112,8 @@ class Campaign:
 
     def _one_term(self) -> None:
         """Wait until nobody leads, run, and lead until it is over."""
-        listing = self._store.read(self._key)
-        leader = next((item for item in listing.items if item.key == self._key), None)
-        if leader is not None:
-            self._follow(leader.create_revision, listing.revision + 1)
+        if (leader := self._store.get(self._key)) is not None:
+            self._follow(leader.create_revision)
             return
         if not allows(self._may_renew):
             self._closing.wait(_RETRY_SECONDS)
@@ -120,7 +130,7 @@ class Campaign:
             self._won = (token, lease)
             logger.info("elected, with fencing token %s", token)
             tell(self._on_elected, token)
-            self._follow(create_revision, create_revision + 1)
+            self._follow(create_revision)
 
     def _run_for(self, lease: Lease) -> int:
         """The create revision of our leader record; 0 if somebody else was elected."""
@@ -137,21 +147,34 @@ class Campaign:
             leader = self._store.get(self._key)
             return leader.create_revision if leader and leader.lease_id == lease.lease_id else 0
 
-    def _follow(self, create_revision: int, from_revision: int) -> None:
-        """Return when the leader record created at `create_revision` is gone, or, if it is
-        ours, when our term is over."""
-        watch = self._store.watch(self._key, from_revision)
-        try:
-            while not self._closing.is_set() and not self._term_is_over():
+    def _follow(self, create_revision: int) -> None:
+        """Wait until the leader record created at `create_revision` is gone or our term is over.
+
+        Neither compaction nor an outage of the store ends a term; only the lease does.
+        """
+        while self._keeps_following():
+            try:
+                self._read_and_watch(create_revision)
+            except WatchCompacted:
+                logger.debug("reading the leader record again: its watch was compacted")
+            except StoreUnavailable as error:
+                logger.warning("the leader record cannot be read, retrying: %s", error)
+                self._closing.wait(_RETRY_SECONDS)
+            else:
+                return
+
+    def _read_and_watch(self, create_revision: int) -> None:
+        # Watch from the revision of the read: the record's own may be compacted long since.
+        listing = self._store.read(self._key)
+        if all(item.create_revision != create_revision for item in listing.items):
+            return
+        with closing(self._store.watch(self._key, listing.revision + 1)) as watch:
+            while self._keeps_following():
                 if self._is_gone(watch, create_revision):
                     return
-        except WatchCompacted:
-            logger.debug("looking at the leader record again: the watch was compacted")
-            leader = self._store.get(self._key)
-            if leader is not None and leader.create_revision == create_revision:
-                self._follow(create_revision, leader.mod_revision + 1)
-        finally:
-            watch.close()
+
+    def _keeps_following(self) -> bool:
+        return not self._closing.is_set() and not self._term_is_over()
 
     def _is_gone(self, watch: Watch, create_revision: int) -> bool:
         batch = watch.next(min(_POLL_SECONDS, self._ttl / 10))

@@ -9,7 +9,7 @@ from collections import deque
 from collections.abc import Callable, Iterable
 from typing import Final, Self
 
-from accel_dask.errors import AccelError, StoreUnavailable, WaitTimedOut
+from accel_dask.errors import AccelError, StoreUnavailable, WaitTimedOut, WatchCompacted
 from accel_dask.model.cluster import ClusterView, Record, Versioned
 from accel_dask.model.ids import Path
 from accel_dask.store.base import Event, KeyValue, PutEvent, StateStore, Watch
@@ -122,6 +122,10 @@ class Mirror:
         while not self._closing.is_set():
             try:
                 self._list_and_watch()
+            except WatchCompacted as error:
+                # Not a failure, so no growing delay: it happens at most once per compaction.
+                logger.info("listing all records again: %s", error)
+                self._backoff = _FIRST_BACKOFF_SECONDS
             except AccelError as error:
                 self._failure = error
                 if self._closing.is_set():
@@ -142,10 +146,11 @@ class Mirror:
         self._last_contact = time.monotonic()
         revision, items = listing.revision, deque(listing.items)
         del listing  # half as large as the view
-        self._replace(revision, items)
-        trim_heap()
-        self._watch = watch = self._store.watch(RECORDS, self._view.revision + 1)
+        # Start the watch first: decoding a large listing can outlast the revision.
+        self._watch = watch = self._store.watch(RECORDS, revision + 1)
         try:
+            self._replace(revision, items)
+            trim_heap()
             while not self._closing.is_set():
                 self._follow(watch)
         finally:

@@ -19,6 +19,7 @@ from accel_dask import admin
 from accel_dask.config import MasterSettings, Settings
 from accel_dask.connectors.base import SnapshotSource, Watch
 from accel_dask.errors import (
+    CommitConflict,
     OutcomeUnknown,
     SnapshotGone,
     SourceUnavailable,
@@ -30,7 +31,7 @@ from accel_dask.model.datasets.epoch import Epoch, EpochState
 from accel_dask.model.datasets.set_switch import SetSwitch
 from accel_dask.model.datasets.snapshot import DataFile, SnapshotId, SourceSnapshot
 from accel_dask.model.ids import GatewayId, Revision, TenantId, WorkerId
-from accel_dask.model.member import Gateway, Leader, Worker
+from accel_dask.model.member import LEADER_PATH, Gateway, Leader, Worker
 from accel_dask.model.serving.executor import Executor, ExecutorPlan, ExecutorState
 from accel_dask.model.serving.merge import Merge
 from accel_dask.model.serving.replica import Replica, ReplicaState
@@ -42,9 +43,9 @@ from accel_dask.scheduler_plugin.epochs import requests
 from accel_dask.scheduler_plugin.epochs.poller import Poller
 from accel_dask.scheduler_plugin.merges import merging
 from accel_dask.scheduler_plugin.status.waiting import describe_coming
-from accel_dask.store.base import DeleteOp, Transaction
+from accel_dask.store.base import DeleteOp, PutOp, Transaction
 from accel_dask.store.blobs import delete_blob, list_blobs
-from accel_dask.store.keys import key_of
+from accel_dask.store.keys import BLOBS, key_of
 from accel_dask.store.mirror import Mirror
 from accel_dask.store.notices import notify
 from accel_dask.store.records import create_record, delete_record, ensure_meta, put_record
@@ -631,6 +632,130 @@ def test_a_second_master_takes_over_and_finishes_what_the_first_began(bench: Ben
     finally:
         first.close()
         second.close()
+
+
+@pytest.fixture
+def driven(bench: Bench) -> Iterator[DrivenController]:
+    """A leader whose rounds the test runs."""
+    bench.settings = Settings(master=replace(FAST, lease_seconds=30))
+    with closing(bench.controller(kind=DrivenController)) as master:
+        assert isinstance(master, DrivenController)
+        master.start()
+        wait_until(lambda: master.round() or master.story())
+        yield master
+
+
+def run_until_planned(bench: Bench, master: DrivenController) -> None:
+    """Request a publish, and run rounds until its plan job has started."""
+    bench.publish(FLIGHTS, "n1")
+
+    def is_planning() -> bool:
+        master.round()
+        job = master._jobs.get(FLIGHTS.dataset_id)
+        return job is not None and job.kind == "plan"
+
+    wait_until(is_planning)
+
+
+def assert_first_epoch_is_served(master: DrivenController) -> None:
+    key = FLIGHTS.dataset_id
+    wait_until(lambda: master.round() or master.view.serving(key) or master.view.last_failure(key))
+    (epoch,) = master.view.epochs_of(key)
+    assert epoch.state is EpochState.READY, epoch.reason
+
+
+def elect_again(bench: Bench, master: Controller) -> None:
+    before = master._campaign.token()
+    revision = delete_record(bench.store, LEADER_PATH)
+    wait_until(lambda: master._campaign.token() not in (None, before))
+    master._mirror.wait_for(lambda view: view.revision > revision and bool(view.leader), 10)
+
+
+def test_term_that_changes_between_two_rounds_plans_again(
+    bench: Bench, driven: DrivenController
+) -> None:
+    run_until_planned(bench, driven)
+    wait_until(lambda: list_blobs(bench.store) and all(j.is_done for j in driven._jobs.values()))
+    elect_again(bench, driven)
+    assert_first_epoch_is_served(driven)
+
+
+@pytest.mark.parametrize("keeps_lease", [False, True])
+def test_load_plan_that_is_half_stored_when_leadership_is_interrupted_does_no_harm(
+    bench: Bench, driven: DrivenController, monkeypatch: pytest.MonkeyPatch, keeps_lease: bool
+) -> None:
+    commit, half_stored, proceed = bench.store.commit, threading.Event(), threading.Event()
+
+    def pause_after_first_chunk(transaction: Transaction) -> int:
+        revision = commit(transaction)
+        if writes_blob(transaction) and not half_stored.is_set():
+            half_stored.set()
+            proceed.wait(20)
+        return revision
+
+    monkeypatch.setattr(bench.store, "commit", pause_after_first_chunk)
+    run_until_planned(bench, driven)
+    assert half_stored.wait(20)
+    job = driven._jobs.get(FLIGHTS.dataset_id)
+    with monkeypatch.context() as patched:
+        patched.setattr(driven._campaign, "token", lambda: None)
+        driven.round()
+    if not keeps_lease:
+        elect_again(bench, driven)
+    may_plan_again = bench.sources["flights"].gate = threading.Event()
+    driven.round()
+    proceed.set()
+    assert job is not None
+    assert job.returned.wait(20)
+    may_plan_again.set()
+    assert_first_epoch_is_served(driven)
+
+
+def test_deposed_master_cannot_sweep_the_load_plans_of_its_successor(
+    bench: Bench, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with (
+        closing(bench.controller(kind=DrivenController)) as old,
+        closing(bench.controller("m2")) as new,
+    ):
+
+        def list_after_handover(store: MemoryStore) -> tuple[str, ...]:
+            monkeypatch.undo()
+            old._mirror.close()
+            old._campaign.close()
+            new.start()
+            bench.publish(FLIGHTS, "n1")
+            bench.wait(serves(1))
+            return list_blobs(store)
+
+        old.start()
+        wait_until(lambda: old.is_leader and old.view.leader)
+        monkeypatch.setattr(controller, "list_blobs", list_after_handover)
+        with pytest.raises(CommitConflict):
+            old.round()
+        assert list_blobs(bench.store)
+
+
+@pytest.mark.parametrize("error", [StoreUnavailable, OutcomeUnknown])
+def test_store_outage_fails_neither_the_request_nor_its_load_plan(
+    bench: Bench, driven: DrivenController, monkeypatch: pytest.MonkeyPatch, error: type[Exception]
+) -> None:
+    commit, failed = bench.store.commit, set()
+
+    def fail_once(transaction: Transaction) -> int:
+        if (is_blob := writes_blob(transaction)) not in failed:
+            failed.add(is_blob)
+            raise error("injected outage")
+        return commit(transaction)
+
+    monkeypatch.setattr(bench.store, "commit", fail_once)
+    admin.publish(bench.store, FLIGHTS.dataset_id)
+    assert_first_epoch_is_served(driven)
+    assert failed == {False, True}
+
+
+def writes_blob(transaction: Transaction) -> bool:
+    return any(isinstance(op, PutOp) and op.key.startswith(BLOBS) for op in transaction.ops)
 
 
 def test_a_loop_that_is_stuck_loses_leadership(

@@ -11,6 +11,7 @@ import pytest
 from daily_files import day_file, snapshot_of
 from memory_store import MemoryStore
 from simulated_world import SECOND, World, change_quota, make_dataset, shard_task
+from store_support import install_leader
 
 from accel_dask.admin.rollback import rollback_commit
 from accel_dask.codec import encode
@@ -36,6 +37,7 @@ class Site:
     def __init__(self, store: MemoryStore) -> None:
         self.world = World().begin()
         self.dataset = make_dataset(shard_target_bytes=1)
+        install_leader(store, self.world.token)
         self._store = store
         self._done = Semaphore(0)
         self._jobs = Jobs(self._done.release)

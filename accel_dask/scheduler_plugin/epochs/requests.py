@@ -33,6 +33,7 @@ from accel_dask.model.datasets.dataset import (
 )
 from accel_dask.model.datasets.polls import Reading
 from accel_dask.model.ids import DatasetId, EpochNumber
+from accel_dask.model.member import FencingToken
 from accel_dask.scheduler_plugin.epochs.opening import (
     CouldEvict,
     PlannedPublish,
@@ -63,6 +64,7 @@ from accel_dask.scheduler_plugin.placement.tenant_budget import memory_is_coming
 from accel_dask.scheduler_plugin.round import Round, is_declared
 from accel_dask.store.base import StateStore
 from accel_dask.store.blobs import put_blob
+from accel_dask.store.outages import despite_outage
 from accel_dask.store.records import create_record, new_publish_request, put_record
 
 logger = logging.getLogger(__name__)
@@ -189,7 +191,8 @@ class Publishing:
             dataset_revision=declared.mod_revision,
             number=next_number(view, key),
         )
-        plan = partial(self._plan, taken, view.meta.cluster_id, self._jobs.left_behind(key))
+        left = self._jobs.left_behind(key)
+        plan = partial(self._plan, taken, view.meta.cluster_id, round_.token, left)
         # Sources of others that hang may have all threads.
         is_first = not any(
             isinstance(job.subject, TakenRequest)
@@ -202,7 +205,12 @@ class Publishing:
             self._taken_at[key] = now
 
     def _plan(
-        self, taken: TakenRequest, cluster: str, left: tuple[Job, ...], source: SnapshotSource
+        self,
+        taken: TakenRequest,
+        cluster: str,
+        token: FencingToken,
+        left: tuple[Job, ...],
+        source: SnapshotSource,
     ) -> PlannedPublish:
         """In the background: snapshot, shards, stored plan, pin. `left`: jobs that still run."""
         dataset = taken.dataset
@@ -211,7 +219,9 @@ class Publishing:
         if not dataset.source.is_engine and not self._is_wanted(taken):  # so it leaves no pin
             raise LoadError(f"{dataset.dataset_id}: this plan is not wanted any more")
         assert self._view is not None
-        tasks = cut_beside_served(self._store, self._view, dataset, snapshot)
+        cut = partial(cut_beside_served, self._store, self._view, dataset, snapshot)
+        is_wanted = partial(self._is_wanted, taken)
+        tasks = despite_outage(cut, is_wanted)
         plan, data = load_plan(dataset, taken.number, snapshot, tasks)
         if self._pins_at(dataset):
             label = pin_label(cluster, dataset.dataset_id, snapshot.snapshot_id.snapshot)
@@ -229,7 +239,7 @@ class Publishing:
             number=taken.number,
             snapshot=snapshot,
             plan=plan,
-            plan_digest=put_blob(self._store, data),
+            plan_digest=despite_outage(partial(put_blob, self._store, data, token), is_wanted),
         )
 
     def _is_wanted(self, taken: TakenRequest) -> bool:

@@ -15,6 +15,7 @@ from accel_dask.model.cluster import ClusterView
 from accel_dask.model.commit import Commit
 from accel_dask.model.datasets.load_plan import LoadPlan
 from accel_dask.model.ids import DatasetId, TenantId
+from accel_dask.model.member import FencingToken
 from accel_dask.model.serving.placement import Serving, serving_path
 from accel_dask.model.views.incremental import Incremental
 from accel_dask.scheduler_plugin.epochs.refresh import merged_task, with_merged
@@ -83,7 +84,8 @@ class Merging:
         for step in self._due(round_):
             self._note(round_, step)
             if not isinstance(step, Begin) or propose(round_.view, step) is not None:
-                self._jobs.start(_JOB, _JOB, step, round_.ages.now, partial(self._store_plan, step))
+                store_plan = partial(self._store_plan, step, round_.token)
+                self._jobs.start(_JOB, _JOB, step, round_.ages.now, store_plan)
                 return
 
     def take_digests(self) -> frozenset[str]:
@@ -115,7 +117,7 @@ class Merging:
         self._steps.touch(serving_path(key))
         self._tried[key] = _Tried(step, count, now + pause * 2**count)
 
-    def _store_plan(self, step: Step) -> _Stored | None:
+    def _store_plan(self, step: Step, token: FencingToken) -> _Stored | None:
         """In the background. None: the dataset's settings have changed since its last publish."""
         served = decode(get_blob(self._store, step.served_digest), LoadPlan)
         if served.cut != cut_digest(step.dataset, served.tasks[0]):
@@ -125,4 +127,4 @@ class Merging:
         else:
             tasks = with_merged(served.tasks, merged_task(served, step.merge.parts))
             plan = replace(served, epoch=step.number, tasks=tasks)
-        return _Stored(step, plan, put_blob(self._store, encode(plan)))
+        return _Stored(step, plan, put_blob(self._store, encode(plan), token))

@@ -31,7 +31,9 @@ from accel_dask.store.transactions import check_transaction
 
 logger = logging.getLogger(__name__)
 
-_PAGE_KEYS: Final = 500
+_PAGE_KEYS: Final = (500, 5000)
+"""Keys per page in the first attempts at a listing."""
+_UNPAGED: Final = 0
 
 
 class EtcdStore:
@@ -54,11 +56,13 @@ class EtcdStore:
         self._closed = False
 
     def read(self, prefix: str = "", *, keys_only: bool = False) -> Listing:
-        while True:
+        for page_keys in _PAGE_KEYS:
             try:
-                return self._read_pages(prefix, keys_only)
+                return self._read_pages(prefix, keys_only, page_keys)
             except WatchCompacted:
                 logger.info("listing %r again: its revision was compacted between pages", prefix)
+        # A single request reads the current revision, which no compaction can remove.
+        return self._read_pages(prefix, keys_only, _UNPAGED)
 
     def get(self, key: str) -> KeyValue | None:
         answer = self._channel.read("Range", pb.RangeRequest(key=self._keys.key(key)))
@@ -138,7 +142,7 @@ class EtcdStore:
         if self._closed:
             raise StoreUnavailable("this store is closed")
 
-    def _read_pages(self, prefix: str, keys_only: bool) -> Listing:
+    def _read_pages(self, prefix: str, keys_only: bool, page_keys: int) -> Listing:
         first, end = self._keys.span(prefix)
         items: list[KeyValue] = []
         revision = 0
@@ -147,7 +151,7 @@ class EtcdStore:
             request = pb.RangeRequest(
                 key=first,
                 range_end=end,
-                limit=_PAGE_KEYS,
+                limit=page_keys,
                 revision=revision,
                 keys_only=keys_only,
             )
