@@ -4,13 +4,21 @@ from __future__ import annotations
 
 import re
 from collections import Counter
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, replace
+from itertools import takewhile
 from pathlib import PurePath
+from typing import TYPE_CHECKING
 
 from accel_dask.connectors.secret_options import with_secrets
-from accel_dask.errors import ConfigError
+from accel_dask.errors import ConfigError, LoadError
 from accel_dask.model.datasets.dataset import Dataset, SourceSpec
+from accel_dask.storage.options import is_remote
+
+if TYPE_CHECKING:
+    from accel_dask.connectors.parquet.listing import ListedFile
+    from accel_dask.connectors.parquet.places import Place
+    from accel_dask.connectors.parquet.table_formats import Table
 
 _NOT_IN_NAMES = re.compile(r"[^A-Za-z0-9]+")
 
@@ -32,9 +40,14 @@ class Found:
     """Of its Parquet files; None: its catalog was not asked."""
 
 
-def discover(dataset: Dataset) -> tuple[Found, ...]:
+def discover(
+    dataset: Dataset, skipped: Callable[[str], None] = lambda _: None
+) -> tuple[Found, ...]:
     """All tables where the source of `dataset` is, sorted by their labels. Its name counts for
     messages alone.
+
+    Args:
+        skipped: called with the reason for each directory that cannot be declared.
 
     Raises:
         ConfigError, SourceUnavailable: the catalog, directory or bucket cannot be looked at.
@@ -54,7 +67,7 @@ def discover(dataset: Dataset) -> tuple[Found, ...]:
             for name in list_tables(with_secrets(dataset))
         ]
     else:
-        tables = list(_directories(dataset))
+        tables = list(_directories(dataset, skipped))
     names = _names([label for label, *_ in tables])
     return tuple(
         Found(name=name, label=label, source=source, files=files, size_bytes=size)
@@ -62,30 +75,51 @@ def discover(dataset: Dataset) -> tuple[Found, ...]:
     )
 
 
-def _directories(dataset: Dataset) -> Iterable[_Table]:
-    """Directories with Parquet files, where those named like `month=7` belong to the one above."""
+def _directories(dataset: Dataset, skipped: Callable[[str], None]) -> Iterable[_Table]:
+    """Yield tables and directories of Parquet files; `month=7` belongs to the directory above."""
     from accel_dask.connectors.parquet.places import place_of
-    from accel_dask.connectors.parquet.table_formats import DELTA, ICEBERG, table_format
+    from accel_dask.connectors.parquet.table_formats import Format, find_tables
 
-    base = (dataset.source.option("path") or "").rstrip("/")
-    options = dict(with_secrets(dataset).source.options)
-    place = place_of(base, options)
-    sizes: dict[tuple[str, ...], list[int]] = {}
-    for file in place.list().files:
+    path = (dataset.source.option("path") or "").rstrip("/")
+    place = place_of(path, dict(with_secrets(dataset).source.options))
+    base = place.real_directory if is_remote(path) else str(place.root)
+    listing = place.list()
+    tables = find_tables(place, listing)
+    groups: dict[str, list[ListedFile]] = {}
+    for file in listing.files:
+        table = tables.get(file.path)
         above = PurePath(file.path).relative_to(place.root).parts[:-1]
-        keys = next((n for n, part in enumerate(above) if "=" in part), len(above))
-        sizes.setdefault(above[:keys], []).append(file.size_bytes)
-    for parts, found in sorted(sizes.items()):
-        path = "/".join((base, *parts))
-        kind = table_format(place_of(path, options))
-        if kind == ICEBERG:
-            table = path.removesuffix("/data")
-            source = SourceSpec(connector="iceberg", options=_metadata_at(dataset.source, table))
-        else:
-            connector = "delta" if kind == DELTA else "parquet"
-            source = replace(dataset.source.with_options(path=path), connector=connector)
-        label = "/".join(parts).removesuffix("/data" if kind == ICEBERG else "")
-        yield label or PurePath(base).name, source, len(found), sum(found)
+        directory = "/".join((base, *takewhile(lambda part: "=" not in part, above)))
+        groups.setdefault(
+            table.directory if table and table.has_metadata else directory, []
+        ).append(file)
+    for directory, files in sorted(groups.items(), key=lambda group: group[0].split("/")):
+        table = next((tables[file.path] for file in files if file.path in tables), None)
+        table = table or _table_by_footer(place, files[0], directory)
+        source = dataset.source.with_options(path=directory)
+        if table and table.format is Format.DELTA:
+            source = replace(source, connector="delta")
+        elif table and table.format is Format.ICEBERG and table.has_metadata:
+            source = SourceSpec(connector="iceberg", options=_metadata_at(source, directory))
+        elif table and table.format is not Format.SPARK_SINK:
+            skipped(table.refusal)
+            continue
+        is_below = PurePath(directory).is_relative_to(place.root)
+        parts = PurePath(directory).relative_to(place.root).parts if is_below else ()
+        label = "/".join(parts) or PurePath(directory).name
+        yield label, source, len(files), sum(file.size_bytes for file in files)
+
+
+def _table_by_footer(place: Place, file: ListedFile, directory: str) -> Table | None:
+    import duckdb
+
+    from accel_dask.connectors.parquet.files import read_facts
+    from accel_dask.connectors.parquet.table_formats import table_by_footer
+
+    try:
+        return table_by_footer(file.path, read_facts([file], place.opened, directory)[file.path])
+    except (duckdb.Error, LoadError):  # reported when the directory is declared
+        return None
 
 
 def _metadata_at(source: SourceSpec, table: str) -> tuple[tuple[str, str], ...]:

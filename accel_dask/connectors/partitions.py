@@ -57,6 +57,21 @@ class PartitionKeys:
             if key in self.types
         )
 
+    def split(
+        self, stored: Mapping[str, str], refused: Iterable[str]
+    ) -> tuple[PartitionKeys, PartitionKeys]:
+        """Return the keys that no file has as a column, and the others as the files have them.
+
+        Args:
+            stored: the types of the files' columns.
+            refused: the files' columns of unsupported types.
+        """
+        columns, keys = set(map(folded, (*stored, *refused))), set(map(folded, self.types))
+        return (
+            PartitionKeys({k: kind for k, kind in self.types.items() if folded(k) not in columns}),
+            PartitionKeys({name: kind for name, kind in stored.items() if folded(name) in keys}),
+        )
+
 
 def partition_text(values: KeyValues) -> str:
     """The partition of a file, in a text whose order is the partitions' order."""
@@ -120,7 +135,7 @@ def _type_of(
                 "declare VARCHAR"
             )
         return wanted
-    in_files = stored.get(key, "")
+    in_files = next((kind for name, kind in stored.items() if folded(name) == folded(key)), "")
     if in_files and all(value_text(in_files, text) is not None for text in texts):
         return in_files
     if texts and all(_INTEGER.fullmatch(text) and value_text("BIGINT", text) for text in texts):

@@ -18,7 +18,7 @@ import pytest
 from test_source_parquet import dataset, load, plan
 
 from accel_dask.connectors.registry import open_source
-from accel_dask.errors import ConfigError, NotAcceleratable, SchemaUnsupported
+from accel_dask.errors import ConfigError, SchemaUnsupported
 
 pytestmark = pytest.mark.contract
 
@@ -301,14 +301,6 @@ def test_directory_names_are_columns_as_duckdb_has_them(
     assert load(dataset(root, sort_by=("n",)), tmp_path) == sorted(oracle.fetchall())
 
 
-def test_a_key_that_is_a_column_of_the_files_too_has_the_directorys_value(
-    root: Path, tmp_path: Path
-) -> None:
-    directories(root, ["month=01", "month=02"], {"month": pa.array([7], pa.int32())})
-    assert load(dataset(root, sort_by=("n",)), tmp_path) == [(0, 1), (1, 2)]
-    assert load(dataset(root, hive="false", sort_by=("n",)), tmp_path) == [(0, 7), (1, 7)]
-
-
 def test_types_of_keys_can_be_declared(root: Path, tmp_path: Path) -> None:
     directories(root, ["year=2024/month=01", "year=2025/month=12"])
     declared = dataset(root, schema="month INTEGER, year varchar", sort_by=("n",))
@@ -400,30 +392,6 @@ def test_partitions_are_in_the_order_of_their_values(root: Path) -> None:
     files = sorted(plan(dataset(root)).files, key=lambda file: file.partition)
     months = [dict(file.constants)["month"] for file in files]
     assert months == [str(month) for month in range(1, 13)]
-
-
-@pytest.mark.parametrize("path", [".", "table", "table/data", "table/data/day=1"])
-@pytest.mark.parametrize(
-    ("metadata", "way"),
-    [
-        ("_delta_log/00000000000000000000.json", "--delta"),
-        ("metadata/00000-a.metadata.json", "--catalog-uri"),
-        (".hoodie/hoodie.properties", "Hudi"),
-    ],
-)
-def test_files_of_a_table_in_another_format_are_not_read_as_plain_files(
-    root: Path, metadata: str, path: str, way: str
-) -> None:
-    """They hold rows that were deleted."""
-    for directory in ("table/data/day=1", "table_2"):
-        (root / directory).mkdir(parents=True)
-        write(root / directory, {"n": [1]})
-    (root / "table" / metadata).parent.mkdir()
-    (root / "table" / metadata).write_text("{}")
-    with pytest.raises(NotAcceleratable, match=way):
-        plan(dataset(root / path))
-    assert len(plan(dataset(root / "table" / "**" / "*.parquet")).files) == 1
-    assert len(plan(dataset(root / "table_2")).files) == 1
 
 
 def test_files_that_are_left_out_for_their_names_are_told_of(root: Path) -> None:

@@ -35,9 +35,12 @@ from accel_dask.worker_plugin.loader.main import load_shard
 pytestmark = pytest.mark.contract
 
 
+OPTIONS = ("hive", "hive_conflict", "ignore_table_format", "schema")
+
+
 def dataset(path: Path | str, **changes: Any) -> Dataset:
     options = [("path", str(path))]
-    options += [(name, changes.pop(name)) for name in ("hive", "schema") if name in changes]
+    options += [(name, changes.pop(name)) for name in OPTIONS if name in changes]
     return Dataset(
         tenant=TenantId("acme"),
         name="trips",

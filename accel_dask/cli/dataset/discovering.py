@@ -62,7 +62,10 @@ def discover(
     connector = "parquet" if below else "engine" if engine else "iceberg"
     where = SourceSpec(connector=connector, options=tuple(sorted(options.items())))
     with console.status("looking at the source"):
-        found = tables_at(Dataset(tenant=TenantId(tenant), name="discover", source=where))
+        found = tables_at(
+            Dataset(tenant=TenantId(tenant), name="discover", source=where),
+            skipped=lambda reason: console.print(f"skipped: {reason}", style="yellow"),
+        )
     if not found:
         console.print(f"there are no tables at {below or engine or catalog_uri}")
         return

@@ -54,6 +54,8 @@ class FileFacts:
     stats: Mapping[str, ColumnStats]
     """Statistics of columns that can be held, in the file's own types; none of nested ones, whose
     parts have them."""
+    has_iceberg_schema: bool = False
+    """Whether the footer has the key that Iceberg's writers add."""
 
 
 def read_facts(files: Sequence[ListedFile], opened: Opened, source: str) -> Mapping[str, FileFacts]:
@@ -170,12 +172,14 @@ def _read(
         def ask(sql: str) -> list[tuple[Any, ...]]:
             return cursor.execute(sql, paths).fetchall()
 
-        columns = top_level_columns(ask(SCHEMA_SQL), ask(WRITERS_SQL))
+        writers = ask(WRITERS_SQL)
+        columns = top_level_columns(ask(SCHEMA_SQL), writers)
         groups = ask(
             "SELECT file_name, path_in_schema, column_id, row_group_num_rows, num_values, "
             "stats_null_count, stats_nan_count, stats_min_value, stats_max_value "
             "FROM parquet_metadata($1)"
         )
+    of_iceberg = {path for path, key, _ in writers if key == b"iceberg.schema"}
     rows = dict.fromkeys(columns, 0)
     by_column: dict[tuple[str, str], list[tuple[Any, ...]]] = {}
     for path, name, number, group_rows, *group in groups:
@@ -194,6 +198,7 @@ def _read(
                     if not column.parts and (held := held_type(column)) is not None
                 }
             ),
+            has_iceberg_schema=path in of_iceberg,
         )
         for path in rows
     }

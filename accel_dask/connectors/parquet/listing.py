@@ -7,6 +7,7 @@ import os
 import stat
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
+from itertools import islice
 from pathlib import Path
 
 
@@ -35,7 +36,8 @@ class Listing:
     changed_ns: int
     """When a file was last written, added or removed."""
     others: tuple[str, ...] = ()
-    """Paths of what else is in a directory: hidden names, and files that are not `.parquet`."""
+    """Paths of the other entries of the files' directories: hidden names, and names that do not end
+    in `.parquet` or do not match the pattern."""
 
 
 def list_files(root: Path, pattern: str | None) -> Listing:
@@ -48,7 +50,7 @@ def list_files(root: Path, pattern: str | None) -> Listing:
     if pattern is None:
         found = dict(_walk(str(root), times, others)) if root.is_dir() else {str(root): root.stat()}
     else:
-        found = dict(_matching(pattern, root, times))
+        found = dict(_matching(pattern, root, times, others))
     listed = [listed_file(path, entry) for path, entry in sorted(found.items())]
     files = tuple(file for file in listed if file.size_bytes)
     return Listing(
@@ -91,15 +93,36 @@ def _walk(
 
 
 def _matching(
-    pattern: str, root: Path, times: list[int]
-) -> Iterator[tuple[str, os.stat_result]]:  # fmt: skip
-    parents = set()
-    for path in glob.iglob(pattern, recursive=True):  # noqa: PTH207 - of an absolute pattern
-        if not any(map(is_hidden, Path(path).relative_to(root).parts)):
-            parents.add(os.path.dirname(path))  # noqa: PTH120 - thousands of them
-            yield from _stat(path)
-    for parent in (str(root), *parents):
+    pattern: str, root: Path, times: list[int], others: list[str]
+) -> Iterator[tuple[str, os.stat_result]]:
+    matches = {
+        path: status
+        for match in glob.iglob(pattern, recursive=True)  # noqa: PTH207 - of an absolute pattern
+        if not any(map(is_hidden, Path(match).relative_to(root).parts))
+        for path, status in _stat(match)
+    }
+    yield from matches.items()
+    parents = {str(root), *(path.rpartition("/")[0] for path in matches)}
+    for parent in parents:
         times += [status.st_mtime_ns for _, status in _stat(parent, stat.S_ISDIR)]
+    between = {p for parent in parents for p in parents_of(parent) if len(p) > len(str(root))}
+    for directory in parents | between:
+        others += [path for path in entries_of(directory) if path not in matches]
+
+
+def entries_of(directory: str, limit: int | None = None) -> tuple[str, ...]:
+    """Return the paths of the entries of `directory`; none if it is missing or not readable."""
+    try:
+        with os.scandir(directory) as scan:
+            return tuple(entry.path for entry in islice(scan, limit))
+    except (FileNotFoundError, NotADirectoryError, PermissionError):
+        return ()
+
+
+def parents_of(path: str) -> Iterator[str]:
+    """Yield the directories above `path`, innermost first, up to its bucket or below `/`."""
+    while (path := path.rpartition("/")[0]) and not path.endswith(":/"):
+        yield path
 
 
 def _stat(

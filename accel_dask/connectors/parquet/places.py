@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import glob
-import posixpath
+import io
 import re
 import tempfile
 import time
@@ -11,15 +11,22 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager
 from itertools import islice
 from pathlib import Path, PurePath, PurePosixPath
-from typing import Final, Protocol
+from typing import IO, Final, Protocol
 
 from fsspec.utils import glob_translate
 
-from accel_dask.connectors.parquet.listing import ListedFile, Listing, is_hidden, list_files
+from accel_dask.connectors.parquet.listing import (
+    ListedFile,
+    Listing,
+    entries_of,
+    is_hidden,
+    list_files,
+)
 from accel_dask.errors import ConfigError, SourceUnavailable
 from accel_dask.storage.copies import Copies, Wanted
 from accel_dask.storage.objects import ListedObject, Objects, split
 from accel_dask.storage.options import is_remote
+from accel_dask.storage.ranged import RangedFile
 
 _PATTERN: Final = re.compile(r"[*?\[]")
 _FEW: Final = 1000
@@ -41,8 +48,22 @@ class Place(Protocol):
             ConfigError: there is no such place, or it is not for us.
         """
 
-    def holds(self, directory: str, ending: str) -> bool:
-        """Whether `directory`, a path from `root` on, has a file whose name ends so."""
+    @property
+    def real_directory(self) -> str:
+        """`root` as an absolute path without symbolic links, or as a URL."""
+
+    def sample(self, directory: str, limit: int | None = _FEW) -> tuple[str, ...]:
+        """Return up to `limit` paths in `directory`, which may be outside of `root` or missing."""
+
+    def read(self, path: str) -> bytes:
+        """Return the content of a small file.
+
+        Raises:
+            SourceUnavailable: it cannot be read.
+        """
+
+    def open(self, file: ListedFile) -> IO[bytes] | io.RawIOBase:
+        """Open a listed file for random access. The caller must close it."""
 
     def opened(self, files: Sequence[ListedFile]) -> AbstractContextManager[Mapping[str, str]]:
         """Paths that the engine reads the footers of `files` by, each with the file's own."""
@@ -75,8 +96,21 @@ class LocalPlace:
         except OSError as error:
             raise SourceUnavailable(f"{self._path} cannot be listed: {error}") from error
 
-    def holds(self, directory: str, ending: str) -> bool:
-        return next((self.root / directory).glob(f"*{ending}"), None) is not None
+    @property
+    def real_directory(self) -> str:
+        return str(self.root.resolve())
+
+    def sample(self, directory: str, limit: int | None = _FEW) -> tuple[str, ...]:
+        return entries_of(directory, limit)
+
+    def read(self, path: str) -> bytes:
+        try:
+            return Path(path).read_bytes()
+        except OSError as error:
+            raise SourceUnavailable(f"{path} cannot be read: {error}") from error
+
+    def open(self, file: ListedFile) -> IO[bytes]:
+        return Path(file.path).open("rb")
 
     @contextmanager
     def opened(self, files: Sequence[ListedFile]) -> Iterator[Mapping[str, str]]:
@@ -107,7 +141,8 @@ class ObjectPlace:
         for listed in self._objects.list(prefix):
             if self._is_ours(listed.location):
                 found.append(_listed(listed))
-            elif listed.size_bytes and self._pattern is None:  # directories' markers are empty
+            elif listed.size_bytes or is_hidden(listed.location.rpartition("/")[2]):
+                # Other empty objects stand for directories.
                 others.append(listed.location)
         if self._pattern is None and not found:
             # A store lists what is below a prefix, and not the object of that very name.
@@ -119,10 +154,24 @@ class ObjectPlace:
         empty = tuple(sorted(file.path for file in found if not file.size_bytes))
         return Listing(files, empty, now, tuple(sorted(others)))
 
-    def holds(self, directory: str, ending: str) -> bool:
-        root = posixpath.normpath(f"{split(self._location)[1]}/{directory}")
-        found = self._objects.list(f"{split(self._location)[0]}/{root}")
-        return any(each.location.endswith(ending) for each in islice(found, _FEW))
+    @property
+    def real_directory(self) -> str:
+        return str(self.root).replace(":/", "://", 1)
+
+    def sample(self, directory: str, limit: int | None = _FEW) -> tuple[str, ...]:
+        return tuple(found.location for found in islice(self._objects.list(directory), limit))
+
+    def read(self, path: str) -> bytes:
+        found = self._objects.head(path)
+        if found is None:
+            raise SourceUnavailable(f"{path} was removed while it was read; publish again")
+        return bytes(self._objects.read(path, 0, found.size_bytes)[0]) if found.size_bytes else b""
+
+    def open(self, file: ListedFile) -> RangedFile:
+        return RangedFile(
+            lambda start, end: bytes(self._objects.read(file.path, start, end, file.version)[0]),
+            file.size_bytes,
+        )
 
     def _is_ours(self, location: str) -> bool:
         below = PurePosixPath(location).relative_to(self.root)

@@ -6,7 +6,12 @@ Options:
   `gs://`, `abfss://`.
 - `hive`: whether directory names such as `year=2025` are columns. By default they are where all
   files lie under the same keys; `true` refuses a directory where they do not, `false` leaves them
-  out. Where a file has such a column too, the directory's value counts, as in other engines.
+  out.
+- `hive_conflict`: which value is used where a file has a column with the name of a directory key.
+  By default the two must be equal in every row. `file` uses the column, and the directory only for
+  files without that column; `directory` always uses the directory, as Spark and DuckDB do.
+- `ignore_table_format`: `true` reads the files even if they belong to a table format such as Delta
+  Lake or DuckLake, or are not committed. The dataset then includes deleted and replaced rows.
 - `schema`: types of columns that the files, or the names of their directories, do not tell, as in
   `zip VARCHAR, seen TIMESTAMP`. Texts become other values one to one, or the load is refused. By
   default directories give BIGINT for whole numbers, DATE for ISO dates, and VARCHAR for all else.
@@ -29,7 +34,9 @@ from typing import Final
 import duckdb
 
 from accel_dask.connectors.base import SnapshotSource, naming
+from accel_dask.connectors.parquet.commits import uncommitted_files
 from accel_dask.connectors.parquet.files import FileFacts, read_facts
+from accel_dask.connectors.parquet.key_conflicts import first_conflict
 from accel_dask.connectors.parquet.listing import ListedFile, Listing, is_hidden
 from accel_dask.connectors.parquet.places import Place, place_of
 from accel_dask.connectors.parquet.schema import (
@@ -41,7 +48,7 @@ from accel_dask.connectors.parquet.schema import (
     lost_digits,
     unrelated_files,
 )
-from accel_dask.connectors.parquet.table_formats import DELTA, ICEBERG, table_among, table_format
+from accel_dask.connectors.parquet.table_formats import Format, Table, find_tables, table_by_footer
 from accel_dask.connectors.partitions import (
     KeyValues,
     PartitionKeys,
@@ -75,15 +82,19 @@ from accel_dask.model.datasets.snapshot import (
     SnapshotId,
     SourceSnapshot,
 )
+from accel_dask.model.datasets.text_values import value_text
 from accel_dask.model.names import did_you_mean, folded
 from accel_dask.model.type_names import FLOATS
 from accel_dask.storage.options import STORAGE_OPTIONS
 
-_OPTIONS: Final = frozenset({"path", "hive", "schema"}) | STORAGE_OPTIONS
+_OPTIONS: Final = (
+    frozenset({"path", "hive", "hive_conflict", "ignore_table_format", "schema"}) | STORAGE_OPTIONS
+)
 _ATTEMPTS: Final = 5
 """To read the footers of files that do not change meanwhile."""
 _MAY_BE_PARQUET: Final = re.compile(r"^[^.]*$|\.(parq|pq)", re.IGNORECASE)
 """Of a file's name. Hive's have no ending."""
+_OVERRIDE: Final = "To read every file regardless, set the option ignore_table_format=true"
 _NO_KEYS: Final = PartitionKeys(MappingProxyType({}))
 
 
@@ -98,17 +109,18 @@ class ParquetSource(SnapshotSource):
             ConfigError: they do not fit, or there is no such directory.
         """
         check_options(dataset, _OPTIONS)
-        path, hive = dataset.source.option("path"), dataset.source.option("hive") or "auto"
+        path = dataset.source.option("path")
         if not path:
             raise ConfigError(f"{dataset.dataset_id}: the parquet connector needs 'path'")
-        if hive not in {"true", "false", "auto"}:
-            raise ConfigError(f"{dataset.dataset_id}: hive is 'true' or 'false', not {hive!r}")
+        self._hive = _choice(dataset, "hive", "auto", "true", "false")
+        self._hive_conflict = _choice(dataset, "hive_conflict", "error", "file", "directory")
+        ignores_format = _choice(dataset, "ignore_table_format", "false", "true") == "true"
+        self._checks_format = place is None and not ignores_format
         self._dataset = dataset
         self._path = path.removeprefix("file://")
         with naming(self._dataset):
             self._place = place or place_of(path, dict(dataset.source.options))
         self._path = called or self._path
-        self._hive = hive
         self._types = declared_schema(
             str(dataset.dataset_id), dataset.source.option("schema") or ""
         )
@@ -123,8 +135,8 @@ class ParquetSource(SnapshotSource):
 
     def plan(self, snapshot: str | None) -> SourceSnapshot:
         listing = self._list()
-        self._refuse_other_formats(listing)
         for _ in range(_ATTEMPTS):
+            self._refuse_other_formats(listing)
             found = _snapshot_of(listing.files)
             if snapshot is not None and snapshot != found:
                 raise SnapshotGone(
@@ -157,25 +169,46 @@ class ParquetSource(SnapshotSource):
             return self._place.list()
 
     def _refuse_other_formats(self, listing: Listing) -> None:
-        """
-        Raises:
-            NotAcceleratable: some of the files are those of a table with metadata of its own.
-        """
-        if glob.has_magic(self._path):
-            return  # who names files means them
-        with naming(self._dataset):
-            kind, directory = table_among(listing) or (table_format(self._place), "DIRECTORY")
-        if not kind:
+        """Raise `NotAcceleratable` if a file belongs to a table format or is not committed."""
+        if not self._checks_format:
             return
-        way = {
-            DELTA: f"declare it with --delta {directory}",
-            ICEBERG: "declare it with --table and --catalog-uri, or with --option "
-            f"metadata_location={directory}",
-        }.get(kind, "that format is not read")
-        raise NotAcceleratable(
-            f"{self._where} has files of a table in {kind}'s format, which hold removed rows too; "
-            f"{way}. For plain files give a pattern, such as '*.parquet'"
-        )
+        with naming(self._dataset):
+            tables = find_tables(self._place, listing)
+            self._refuse_tables(t for t in tables.values() if t.format is not Format.SPARK_SINK)
+            for path, reason in uncommitted_files(self._place, listing, tables):
+                raise NotAcceleratable(
+                    f"{self._where}: {path} {reason}, so its rows are not part of the data. "
+                    "Publish again when the writer has finished, or remove the files that it left "
+                    f"behind (on Databricks, with VACUUM). {_OVERRIDE}"
+                )
+
+    def _refuse_tables(self, tables: Iterable[Table | None]) -> None:
+        if self._checks_format and (table := next(filter(None, tables), None)):
+            raise NotAcceleratable(f"{self._where}: {table.refusal}. {_OVERRIDE}")
+
+    def _refuse_key_conflicts(
+        self,
+        listing: Listing,
+        facts: Mapping[str, FileFacts],
+        values: Mapping[str, KeyValues],
+        keys: PartitionKeys,
+    ) -> None:
+        """Raise `SchemaUnsupported` if a directory key would replace other values of a column."""
+        if self._hive_conflict != "error":
+            return
+        with naming(self._dataset):
+            found = first_conflict(self._place, listing.files, facts, values, keys.types)
+        if found is not None:
+            in_file, in_directory = (
+                "NULL" if text is None else repr(text)
+                for text in (found.in_file, found.in_directory)
+            )
+            raise SchemaUnsupported(
+                f"{self._where}: column {found.column!r} is {in_file} in {found.path}, but the "
+                f"directory name says {in_directory}. To use the values in the files, set the "
+                "option hive_conflict=file (or hive=false, which ignores all directory names). To "
+                "use the directory names, set hive_conflict=directory"
+            )
 
     def _read(self, listing: Listing) -> Mapping[str, FileFacts] | SnapshotGone | NotAcceleratable:
         """The footers; or why they cannot be read, which counts if the files are still there."""
@@ -195,6 +228,7 @@ class ParquetSource(SnapshotSource):
     def _plan(
         self, listing: Listing, snapshot: str, facts: Mapping[str, FileFacts]
     ) -> SourceSnapshot:
+        self._refuse_tables(table_by_footer(file.path, facts[file.path]) for file in listing.files)
         by_age = sorted(listing.files, key=lambda file: (file.modified_ns, file.path))
         declared = {folded(name): kind for name, kind in self._types.items()}
         schema = common_schema(((file.path, facts[file.path]) for file in by_age), declared)
@@ -202,6 +236,9 @@ class ParquetSource(SnapshotSource):
         values = {file.path: key_values(file.path, root) for file in listing.files}
         keys, notices = self._keys(values, schema.types, declared)
         self._check_declared((*schema.types, *keys.types))
+        defaults = _NO_KEYS
+        if self._hive_conflict == "file":
+            keys, defaults = keys.split(schema.types, schema.refused)
         taken = {folded(key) for key in keys.types}
         stored = {name: kind for name, kind in schema.types.items() if folded(name) not in taken}
         refused = {name: why for name, why in schema.refused.items() if folded(name) not in taken}
@@ -217,6 +254,7 @@ class ParquetSource(SnapshotSource):
                 )
         held = {name: types[name] for name in names}
         keys = PartitionKeys({name: kind for name, kind in keys.types.items() if name in held})
+        self._refuse_key_conflicts(listing, facts, values, keys)
         zones = {name: schema.zones.get(name, ("",)) for name in held}
         zones |= dict.fromkeys(keys.types, ("",))
         notices += tuple(
@@ -272,6 +310,7 @@ class ParquetSource(SnapshotSource):
                     by_schema[facts[file.path].columns],
                     values[file.path],
                     keys,
+                    defaults,
                 )
                 for file in listing.files
             ),
@@ -280,7 +319,7 @@ class ParquetSource(SnapshotSource):
                 *((incomplete,) if incomplete else ()),
                 *left_out_notices(self._dataset, refused),
                 *notices,
-                *_unread(listing.others, root),
+                *(() if glob.has_magic(self._path) else _unread(listing.others, root)),
             ),
             incomplete=incomplete,
         )
@@ -336,6 +375,17 @@ class ParquetSource(SnapshotSource):
         return partition_keys(self._where, values, declared, stored), ()
 
 
+def _choice(dataset: Dataset, option: str, default: str, *others: str) -> str:
+    """Return the value of an option; raise `ConfigError` if it is not one of those given."""
+    value = dataset.source.option(option) or default
+    if value != default and value not in others:
+        allowed = " or ".join(map(repr, others))
+        raise ConfigError(
+            f"{dataset.dataset_id}: {option} is {allowed} (default: {default!r}), not {value!r}"
+        )
+    return value
+
+
 def _describe_empty(paths: Sequence[str]) -> str:
     if not paths:
         return ""
@@ -369,8 +419,23 @@ def _data_file(
     held: HeldInFile,
     values: KeyValues,
     keys: PartitionKeys,
+    defaults: PartitionKeys,
 ) -> DataFile:
+    """Describe a file. `defaults` are the directory keys that apply only to columns it lacks."""
+    types = dict(keys.types)
     constants = keys.constants(values)
+    texts = {folded(key): text for key, text in values}
+    for name, kind, _ in held.columns if defaults.types else ():
+        if name in defaults.types and all(folded(c.name) != folded(name) for c in facts.columns):
+            text = texts[folded(name)]
+            value = None if text is None else value_text(kind, text)
+            if value is None and text is not None:
+                raise SchemaUnsupported(
+                    f"{file.path} has no column {name!r}, and its directory's value {text!r} is "
+                    f"not a {kind} as in the other files. Set hive=false or hive_conflict=directory"
+                )
+            types[name] = kind
+            constants += ((name, value),)
     return DataFile(
         path=file.path,
         size_bytes=file.size_bytes,
@@ -381,11 +446,11 @@ def _data_file(
         names=held.names,
         constants=constants,
         stats=(
-            *file_stats(facts, held),
+            *(stats for stats in file_stats(facts, held) if stats.name not in types),
             *(
                 _constant_stats(name, text, facts.rows)
                 for name, text in constants
-                if keys.types[name] not in FLOATS  # which may be NaN
+                if types[name] not in FLOATS  # which may be NaN
             ),
         ),
     )

@@ -1,59 +1,150 @@
-"""Tables of other formats among Parquet files. Their files hold rows of earlier versions too, and
-only their own metadata tells which count."""
+"""Detection of table formats among Parquet files.
+
+The files of a table are not its rows: they can include deleted, replaced and uncommitted rows, and
+only the table's metadata says which are current. A table is recognized by its metadata directory,
+at any level above a file, or by the names and footers of its data files.
+"""
 
 from __future__ import annotations
 
 import re
-from contextlib import suppress
-from itertools import takewhile
+from collections.abc import Iterable, Iterator, Mapping
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
+from enum import StrEnum
+from functools import cache
 from typing import Final
 
-from accel_dask.connectors.parquet.listing import Listing
+from accel_dask.connectors.parquet.files import FileFacts
+from accel_dask.connectors.parquet.listing import Listing, parents_of
 from accel_dask.connectors.parquet.places import Place
 from accel_dask.errors import AccessRefused
 
-DELTA: Final = "Delta Lake"
-ICEBERG: Final = "Iceberg"
-HUDI: Final = "Hudi"
 
+class Format(StrEnum):
+    """A layout in which metadata decides which files count."""
+
+    DELTA = "Delta Lake"
+    ICEBERG = "Iceberg"
+    HUDI = "Hudi"
+    PAIMON = "Paimon"
+    DUCKLAKE = "DuckLake"
+    LANCE = "Lance"
+    HIVE_ACID = "Hive ACID"
+    SPARK_SINK = "Spark Structured Streaming"
+    """Its log is read, see `commits`."""
+
+
+_UUID: Final = r"[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}"
 _METADATA: Final = (
-    (DELTA, "_delta_log", ".json"),
-    (ICEBERG, "metadata", ".metadata.json"),
-    (HUDI, ".hoodie", ".properties"),
+    (Format.DELTA, "_delta_log", r"(?:/|$)"),
+    (Format.ICEBERG, "metadata", r"/[^/]*(?:\.metadata\.json(?:\.gz)?|-m\d+\.avro)$"),
+    (Format.HUDI, ".hoodie", r"(?:/|$)"),
+    (Format.PAIMON, "snapshot", r"/snapshot-\d+$"),
+    (Format.PAIMON, "schema", r"/schema-\d+$"),
+    (Format.LANCE, "_versions", r"/\d+\.manifest$"),
+    (Format.SPARK_SINK, "_spark_metadata", r"(?:/|$)"),
 )
-"""Each format's directory of metadata, and how the name of a file in there ends."""
-_MARKS: Final = (
-    (DELTA, re.compile(r"(.*?)/_delta_log(/|$)")),
-    (ICEBERG, re.compile(r"(.*)/metadata/[^/]*\.metadata\.json$")),
-    (HUDI, re.compile(r"(.*?)/\.hoodie(/|$)")),
+"""Each format's metadata directory, and a pattern for the rest of a path that identifies it."""
+_DATA: Final = (
+    (Format.HUDI, r"\.hoodie_partition_metadata[^/]*$"),
+    (Format.HUDI, rf"{_UUID}-\d+_\d+-\d+-\d+_\d{{14,17}}\.parquet$"),
+    (Format.PAIMON, rf"bucket-\w+/(?:data|changelog)-{_UUID}-\d+\.[^/]+$"),
+    (Format.DUCKLAKE, rf"ducklake-{_UUID}[^/]*$"),
+    (Format.HIVE_ACID, r"(?:base|(?:delete_)?delta_\d{7})_\d{7}(?:_\d{4})?(?:_v\d+)?(?:/|$)"),
+    (Format.HIVE_ACID, r"_orc_acid_version$"),
 )
-"""The same in paths of a listing, which may have a hidden directory without its files."""
+"""Names that identify a table whose metadata is elsewhere, such as in a database."""
+_MARKERS: Final = (*((kind, re.escape(name) + rest) for kind, name, rest in _METADATA), *_DATA)
+_MARKER: Final = re.compile(f"/(?:{'|'.join(f'({pattern})' for _, pattern in _MARKERS)})")
+_METADATA_DIRECTORIES: Final = tuple(name for _, name, _ in _METADATA)
+_ICEBERG_FILE: Final = re.compile(rf"/(?:\d{{5}}-\d+-|\d{{8}}_\d{{6}}_\w+-)?{_UUID}[^/]*$")
+"""File names of the Iceberg libraries, Trino and DuckDB; conclusive only with field ids."""
+_REQUESTS: Final = 8
 
 
-def table_format(place: Place) -> str:
-    """The format of the table whose directory `place` is, or that of its data or of a partition.
-    Empty: it is just a directory."""
-    names = place.root.parts[::-1]
-    keys = len(list(takewhile(lambda name: "=" in name, names)))
-    steps_up = {0, keys, keys + (names[keys : keys + 1] == ("data",))}
-    for steps in sorted(steps_up):
-        # Credentials may be for this directory alone.
-        with suppress(AccessRefused):
-            for kind, directory, ending in _METADATA:
-                if place.holds("../" * steps + directory, ending):
-                    return kind
-    return ""
+@dataclass(frozen=True, slots=True, order=True)
+class Table:
+    """A table that files belong to."""
+
+    directory: str
+    format: Format
+    has_metadata: bool = True
+    """False: only data files were recognized, so `directory` may be a part of the table."""
+
+    @property
+    def refusal(self) -> str:
+        """Why its files are not read as plain Parquet, and how to serve the table instead."""
+        directory = self.directory if self.has_metadata else "DIRECTORY"
+        remedy = {
+            Format.DELTA: f"Declare it with --delta {directory}",
+            Format.ICEBERG: "Declare it with --table and --catalog-uri, or with --option "
+            f"metadata_location={directory}",
+        }.get(
+            self.format,
+            f"{self.format} tables are not supported: export the table to Parquet, Iceberg or "
+            "Delta Lake, or load it through a query engine with --engine",
+        )
+        return (
+            f"{self.directory} belongs to a table in {self.format} format, whose files can "
+            f"contain deleted, replaced or uncommitted rows. {remedy}"
+        )
 
 
-def table_among(listing: Listing) -> tuple[str, str] | None:
-    """Format and directory of a table that some of the listed files are of."""
-    tables = {
-        (kind, match[1])
-        for path in listing.others
-        for kind, mark in _MARKS
-        if (match := mark.match(path))
+def find_tables(place: Place, listing: Listing) -> Mapping[str, Table]:
+    """Return the table of each listed file that belongs to one, by path.
+
+    If the listing has no files, the table that contains `place` is returned under its directory.
+    """
+    above = (place.real_directory, *parents_of(place.real_directory))
+    probes = [f"{path}/{name}" for path in above for name in _METADATA_DIRECTORIES]
+    # A file system is listed without the content of hidden and unmatched directories.
+    probes += [path for path in listing.others if path.rpartition("/")[2] in _METADATA_DIRECTORIES]
+
+    def probe(directory: str) -> tuple[str, ...]:
+        try:
+            return place.sample(directory)
+        except AccessRefused:  # the credentials may be limited to the dataset's directory
+            return ()
+
+    with ThreadPoolExecutor(_REQUESTS) as pool:
+        probed = [path for paths in pool.map(probe, probes) for path in paths]
+    paths = [file.path for file in listing.files]
+    tables: dict[str, Table] = {}
+    for table in sorted(set(_tables_in((*probed, *listing.others, *paths))), key=_precedence):
+        tables.setdefault(table.directory, table)
+
+    def best(directories: Iterable[str]) -> Table | None:
+        found = (tables[directory] for directory in directories if directory in tables)
+        return min(found, key=_precedence, default=None)
+
+    @cache
+    def table_at(directory: str) -> Table | None:
+        return best((directory, *parents_of(directory), *above))
+
+    directories = {path: path.rpartition("/")[0] for path in paths}
+    return {
+        path: owner
+        for path, directory in (directories or {place.real_directory: place.real_directory}).items()
+        if (owner := table_at(directory))
     }
-    for kind, directory in sorted(tables):
-        if any(file.path.startswith(f"{directory}/") for file in listing.files):
-            return kind, directory
+
+
+def table_by_footer(path: str, facts: FileFacts) -> Table | None:
+    """Return the Iceberg table of a data or delete file that has no metadata beside it."""
+    has_ids = all(column.field_id is not None for column in facts.columns)
+    if has_ids and (facts.has_iceberg_schema or _ICEBERG_FILE.search(path)):
+        return Table(path.rpartition("/")[0], Format.ICEBERG, has_metadata=False)
     return None
+
+
+def _tables_in(paths: Iterable[str]) -> Iterator[Table]:
+    for path in paths:
+        for match in _MARKER.finditer(path):
+            index = (match.lastindex or 1) - 1
+            yield Table(path[: match.start()], _MARKERS[index][0], index < len(_METADATA))
+
+
+def _precedence(table: Table) -> tuple[bool, int, int]:
+    """Prefer metadata to file names, then the innermost table, then the formats that are read."""
+    return not table.has_metadata, -len(table.directory), list(Format).index(table.format)

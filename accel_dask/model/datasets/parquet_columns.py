@@ -23,7 +23,7 @@ SCHEMA_SQL: Final = (
 """Given a list of patterns: the rows that `top_level_columns` takes."""
 WRITERS_SQL: Final = (
     "SELECT file_name, key, value FROM parquet_kv_metadata($1) "
-    "WHERE key IN ('ARROW:schema', 'pandas')"
+    "WHERE key IN ('ARROW:schema', 'pandas', 'iceberg.schema')"
 )
 """The same: what writers say of their columns beside the schema."""
 NULL_TYPE: Final = '"NULL"'
@@ -82,7 +82,7 @@ def top_level_columns(
     for file, key, value in writers:
         if key == b"pandas":
             nullable[file], ordered[file] = nullable_columns(value), ordered_categories(value)
-        else:
+        elif key == b"ARROW:schema":
             schemas[file] = value
     known: dict[Any, tuple[FileColumn, ...]] = {}  # files of a directory have few different ones
     columns = {}
