@@ -18,7 +18,7 @@ from accel_dask.store.etcd.renewal_slots import LeaseSlots
 
 
 def test_memory_is_shared_also_where_python_has_no_memfd(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.delattr(os, "memfd_create")
+    monkeypatch.delattr(os, "memfd_create", raising=False)
     descriptor = LeaseSlots.make()
     try:
         holder, renewing = LeaseSlots(descriptor), LeaseSlots(descriptor)

@@ -6,12 +6,12 @@ import contextlib
 import logging
 import os
 import select
-import signal
 from dataclasses import dataclass
 from pathlib import Path
 
 from accel_dask.codec import decode, encode
 from accel_dask.errors import InvariantViolated
+from accel_dask.system.pidfd import kill_pidfd, open_pidfd
 
 log = logging.getLogger(__name__)
 
@@ -84,11 +84,11 @@ class ProcessRecords:
 
 def _kill(record: ProcessRecord, wait_seconds: float) -> bool:
     with contextlib.suppress(ProcessLookupError):
-        handle = os.pidfd_open(record.pid)
+        handle = open_pidfd(record.pid)
         try:
             if record_of(record.pid, record.label) != record:
                 return False
-            signal.pidfd_send_signal(handle, signal.SIGKILL)
+            kill_pidfd(handle)
             log.warning(
                 "killed %s (pid %d), left by an earlier run of this host", record.label, record.pid
             )

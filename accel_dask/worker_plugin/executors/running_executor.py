@@ -16,6 +16,7 @@ from typing import Any
 from accel_dask.errors import AccelError
 from accel_dask.executor.control import LineBuffer, Message, to_line
 from accel_dask.executor.spec import ExecutorSpec
+from accel_dask.system.pidfd import kill_pidfd, open_pidfd
 
 log = logging.getLogger(__name__)
 
@@ -82,7 +83,7 @@ class RunningExecutor:
             self.exit_reason = self.exit_reason or because
             with contextlib.suppress(OSError):
                 if self._pidfd >= 0:
-                    signal.pidfd_send_signal(self._pidfd, signal.SIGKILL)
+                    kill_pidfd(self._pidfd)
                 self.control.shutdown(socket.SHUT_RDWR)
 
     def wait_ended(self, timeout: float | None = None) -> bool:
@@ -116,7 +117,7 @@ class RunningExecutor:
                 return
             self.pid = pid
             with contextlib.suppress(ProcessLookupError):
-                self._pidfd = os.pidfd_open(pid)
+                self._pidfd = open_pidfd(pid)
 
     def receive(self) -> list[Message] | None:
         """The executor's next messages; None when its socket has ended."""
@@ -178,7 +179,7 @@ class RunningExecutor:
                 self.exit_reason = _describe_exit(self.status)
             if self._pidfd >= 0:
                 with contextlib.suppress(OSError):
-                    signal.pidfd_send_signal(self._pidfd, signal.SIGKILL)
+                    kill_pidfd(self._pidfd)
                 os.close(self._pidfd)
                 self._pidfd = -1
             self.control.close()

@@ -1,0 +1,45 @@
+"""Process file descriptors, which identify a process even after its process ID has been reused.
+
+Python has `os.pidfd_open` only if it was built against the headers of Linux 5.3 or later, which
+conda-forge's builds are not. This module therefore makes the two system calls itself.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import os
+import signal
+from typing import Final
+
+# These numbers are the same on all architectures.
+_PIDFD_SEND_SIGNAL: Final = 424
+_PIDFD_OPEN: Final = 434
+_LIBC: Final = ctypes.CDLL(None, use_errno=True)
+
+
+def open_pidfd(pid: int) -> int:
+    """Return a descriptor that becomes readable when the process exits; see pidfd_open(2).
+
+    The caller must close it. It is not inherited by programs that the caller executes.
+
+    Raises:
+        ProcessLookupError: the process does not exist.
+    """
+    return _system_call(_PIDFD_OPEN, pid, 0)
+
+
+def kill_pidfd(descriptor: int) -> None:
+    """Send SIGKILL to the process of a descriptor; see pidfd_send_signal(2).
+
+    Raises:
+        ProcessLookupError: the process has exited and has been reaped.
+    """
+    _system_call(_PIDFD_SEND_SIGNAL, descriptor, signal.SIGKILL, 0, 0)
+
+
+def _system_call(*arguments: int) -> int:
+    result: int = _LIBC.syscall(*map(ctypes.c_long, arguments))
+    if result < 0:
+        number = ctypes.get_errno()
+        raise OSError(number, os.strerror(number))
+    return result
