@@ -12,10 +12,10 @@ export ACCEL_ETCD_ALLOW_FAULTY ?= 1
 HANGS = -o timeout_method=signal -o faulthandler_timeout=700 -o faulthandler_exit_on_timeout=true
 
 .DEFAULT_GOAL := help
-.PHONY: help demo examples test test-fast parity check chaos catalogs tools bench docs format setup clean
+.PHONY: help demo examples test test-fast coverage parity check chaos catalogs tools bench docs format hooks lock upgrade setup clean
 
 help: ## show this help
-	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | awk -F ':.*## ' '{printf "  make %-8s %s\n", $$1, $$2}'
+	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | awk -F ':.*## ' '{printf "  make %-9s %s\n", $$1, $$2}'
 
 demo: ## real flights from an object store, two tenants, an epoch switched under load (ONCE=1 to end afterwards, DATA=local without the store)
 	@scripts/setup.sh $(VENV) demo
@@ -32,6 +32,9 @@ test: ## every test but the slow fault injection, in two processes (ARGS="-n 0":
 test-fast: ## the units alone: the inner loop
 	@scripts/setup.sh $(VENV) test
 	$(BIN)/python -m pytest -q -m "not (cluster or chaos or tools or property or contract or conformance)" -n 2 $(ARGS)
+
+coverage: ## make test with line and branch coverage of the test processes, reported in htmlcov/
+	@$(MAKE) --no-print-directory test ARGS='--cov --cov-report=term --cov-report=html --timeout 600 $(ARGS)'
 
 parity: ## the client against pandas, every family with 400 examples from memory and by each OLAP engine that is installed (about 15 minutes of CPU time), and its scoreboard
 	@scripts/setup.sh $(VENV) test
@@ -78,8 +81,18 @@ docs: ## the documentation, into site/: its links are checked, and it needs no i
 	$(BIN)/python -m sphinx --fail-on-warning --keep-going --quiet docs site
 	@echo "open site/index.html"
 
+hooks: ## install the Git hooks of .pre-commit-config.yaml
+	@scripts/setup.sh $(VENV) test,check,dev
+	$(BIN)/pre-commit install
+
+lock: ## update requirements.lock after a change to pyproject.toml, keeping the other versions
+	@scripts/lock.sh $(VENV)
+
+upgrade: ## move requirements.lock to the newest allowed versions (ONLY="duckdb pandas" for some packages)
+	@scripts/lock.sh $(VENV) $(if $(ONLY),$(addprefix --upgrade-package=,$(ONLY)),--upgrade)
+
 setup: ## only make the environment
 	@scripts/setup.sh $(VENV) test,check
 
 clean: ## remove the environment and caches
-	rm -rf $(VENV) build dist site *.egg-info .pytest_cache .mypy_cache .ruff_cache .hypothesis
+	rm -rf $(VENV) build dist site *.egg-info .pytest_cache .mypy_cache .ruff_cache .hypothesis .coverage htmlcov

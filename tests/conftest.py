@@ -14,7 +14,6 @@ from olap_world import KINDS, EngineWorld, Worlds, started
 from scheduling import GroupScheduling, order_of
 from whole_cluster import Lakehouse
 
-from accel_dask.connectors.olap.servers.processes import NotInstalled
 from accel_dask.store.etcd.process import RETENTION_VARIABLE
 
 # Every long-running cluster has compacted its history, so every etcd that a test starts, directly
@@ -46,10 +45,7 @@ def lakehouse(tmp_path: Path) -> Lakehouse:
 @pytest.fixture(scope="session")
 def object_store() -> Iterator[ObjectStore]:
     """A real S3 server with an Iceberg REST catalog."""
-    try:
-        found = ObjectStore()
-    except NotInstalled as error:
-        pytest.skip(str(error))
+    found = ObjectStore()
     yield found
     found.close()
 

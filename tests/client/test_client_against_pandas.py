@@ -31,7 +31,6 @@ from olap_world import EngineWorld, start_world
 import accel_dask.client.pandas as apd
 from accel_dask.client.options import Fallback, Options
 from accel_dask.client.session import Session
-from accel_dask.connectors.olap.servers.processes import NotInstalled
 from accel_dask.errors import NotPortable
 
 EXAMPLES = int(os.environ.get("ACCEL_CLIENT_EXAMPLES", "12"))
@@ -95,10 +94,7 @@ def world(request: pytest.FixtureRequest, engines: Callable[[str], EngineWorld])
     if route == "memory":
         made = World(route, LocalTransport(), EXAMPLES)
     else:
-        try:
-            engine = engines(route)
-        except NotInstalled as error:
-            pytest.skip(str(error))
+        engine = engines(route)
         made = World(route, EngineTransport(engine), ENGINE_EXAMPLES)
     yield made
     made.session.close()

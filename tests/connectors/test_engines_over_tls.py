@@ -18,16 +18,13 @@ from postgres_server import PostgresServer
 
 from accel_dask.config import GatewaySettings
 from accel_dask.connectors.olap.registry import open_engine
-from accel_dask.connectors.olap.servers.processes import NotInstalled
 from accel_dask.connectors.olap.settings import EngineSettings
 from accel_dask.connectors.olap.streams import RunLimits
 from accel_dask.errors import AccelError, ConfigError, EngineFailed, EngineUnavailable
 
 pytestmark = [
     pytest.mark.conformance,
-    pytest.mark.skipif(
-        shutil.which("openssl") is None, reason="makes its certificates with openssl"
-    ),
+    pytest.mark.needs("openssl"),
 ]
 LIMITS = RunLimits(seconds=20.0, max_rows=10, max_bytes=10_000)
 PASSWORD = "ACCEL_ENGINE_TEST_PASSWORD"
@@ -110,10 +107,7 @@ def flight_sql(certificates: Certificates) -> Secured:
 
 @pytest.fixture(scope="module", params=[postgres, mariadb, flight_sql])
 def secured(request: pytest.FixtureRequest, certificates: Certificates) -> Iterator[Secured]:
-    try:
-        found = request.param(certificates)
-    except NotInstalled as error:
-        pytest.skip(str(error))
+    found = request.param(certificates)
     yield found
     found.close()
 

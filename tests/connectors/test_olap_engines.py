@@ -29,7 +29,6 @@ from olap_world import (
 )
 
 from accel_dask.connectors.olap.registry import open_engine
-from accel_dask.connectors.olap.servers.processes import NotInstalled
 from accel_dask.connectors.olap.settings import EngineSettings
 from accel_dask.connectors.olap.streams import EngineStream
 from accel_dask.errors import (
@@ -196,10 +195,7 @@ def test_an_engine_that_is_down_is_unavailable(kind: str, worlds: Worlds) -> Non
 def mortal(request: pytest.FixtureRequest, worlds: Worlds, tmp_path: Path) -> Iterator[EngineWorld]:
     """A server of its own, to be killed."""
     started(worlds, request.param)
-    try:
-        world = start_world(request.param, {"fact": worlds.rows["fact"]}, tmp_path / "mortal")
-    except NotInstalled as error:
-        pytest.skip(str(error))
+    world = start_world(request.param, {"fact": worlds.rows["fact"]}, tmp_path / "mortal")
     yield world
     world.close()
 

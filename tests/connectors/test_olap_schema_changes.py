@@ -20,7 +20,6 @@ from pyiceberg.types import DecimalType, DoubleType, LongType
 from test_source_iceberg import Lake, rows_of
 
 from accel_dask.connectors.olap.registry import open_engine
-from accel_dask.connectors.olap.servers.processes import NotInstalled
 from accel_dask.connectors.olap.servers.sail import SailServer
 from accel_dask.connectors.olap.settings import EngineSettings
 from accel_dask.model.datasets.snapshot import SourceSnapshot
@@ -35,10 +34,7 @@ CHANGES = ("swap", "rename", "drop and add again", "add", "append", "move")
 
 @pytest.fixture(scope="module")
 def sail(tmp_path_factory: pytest.TempPathFactory) -> Iterator[EngineWorld]:
-    try:
-        server = SailServer()
-    except NotInstalled as error:
-        pytest.skip(str(error))
+    server = SailServer()
     engine = open_engine(EngineSettings(kind="flightsql", uri=server.uri), "spark")
     with closing(EngineWorld("sail", server, engine, {})) as world:
         yield world

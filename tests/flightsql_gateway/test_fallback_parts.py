@@ -9,6 +9,7 @@ from decimal import Decimal
 from itertools import pairwise
 
 import duckdb
+import pyarrow as pa
 import pytest
 from memory_store import MemoryStore
 from olap_world import TENANT, compile_sql
@@ -47,7 +48,6 @@ from flightsql_gateway.fallback.breaker import FAILURES, Breaker
 from flightsql_gateway.fallback.reasons import reason_of
 from flightsql_gateway.fallback.slots import EngineSlots
 
-pa = pytest.importorskip("pyarrow")
 FACT = Table(
     DatasetId(TENANT, "fact"),
     tuple(

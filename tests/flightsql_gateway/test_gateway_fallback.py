@@ -20,7 +20,6 @@ from olap_world import EngineWorld, Worlds, busy_seconds, start_world, started
 from waiting import wait_until
 
 from accel_dask.cli.status_tables import status_tables
-from accel_dask.connectors.olap.servers.processes import NotInstalled
 from accel_dask.errors import (
     AccelError,
     ByteLimit,
@@ -69,12 +68,7 @@ def engine(
 ) -> Iterator[EngineWorld]:
     """An engine of its own with `flights`."""
     started(worlds, request.param)
-    try:
-        found = start_world(
-            request.param, {"flights": flights()}, tmp_path_factory.mktemp("flights")
-        )
-    except NotInstalled as error:
-        pytest.skip(str(error))
+    found = start_world(request.param, {"flights": flights()}, tmp_path_factory.mktemp("flights"))
     yield found
     found.close()
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import pickle
-import shutil
 from collections.abc import Iterator
 
 import pytest
@@ -20,9 +19,7 @@ from accel_dask.wire.flight_client import TLS_CA_FILE
 
 pytestmark = [
     pytest.mark.conformance,
-    pytest.mark.skipif(
-        shutil.which("openssl") is None, reason="makes its certificates with openssl"
-    ),
+    pytest.mark.needs("openssl"),
 ]
 
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import datetime as dt
-import shutil
 import subprocess
 from contextlib import closing
 from decimal import Decimal
@@ -35,7 +34,7 @@ def prepared(gateway):
         yield connection.cursor(prepared=True)
 
 
-@pytest.mark.skipif(shutil.which("mariadb") is None, reason="needs mariadb-client-core")
+@pytest.mark.needs("mariadb")
 def test_the_mariadb_command_browses_and_asks(gateway):
     script = "SHOW DATABASES; USE acme; SHOW TABLES LIKE 'f%'; DESC u; SELECT AVG(id) FROM u"
     argv = ["mariadb", "--no-defaults", "-h127.0.0.1", f"-P{gateway.port}", "-uacme"]
@@ -144,7 +143,7 @@ def test_long_nested_and_unsigned_values_arrive_whole(gateway):
         assert ask(wide, "SELECT * FROM odd") == [('[{"a":1}]', 2**64 - 1, last)]
 
 
-@pytest.mark.skipif(shutil.which("openssl") is None, reason="makes certificates with openssl")
+@pytest.mark.needs("openssl")
 def test_a_gateway_with_a_certificate_takes_tls_only(tmp_path):
     path = Certificates(tmp_path).path
     settings = GatewaySettings(tls_cert_file=path("server.pem"), tls_key_file=path("server.key"))

@@ -10,7 +10,6 @@ from mariadb_server import MariaDbServer
 from mysql_cases import T, ask, cases, connect, differences, load
 from mysql_world import client, gateway
 
-from accel_dask.connectors.olap.servers.processes import NotInstalled
 from accel_dask.model.datasets.dataset import Dataset, SourceSpec
 from accel_dask.model.datasets.fallback import FallbackPolicy, FallbackSpec
 from accel_dask.store.records import put_record
@@ -21,10 +20,7 @@ pytestmark = pytest.mark.conformance
 
 @pytest.fixture(scope="module")
 def mariadb():
-    try:
-        server = MariaDbServer()
-    except NotInstalled as error:
-        pytest.skip(str(error))
+    server = MariaDbServer()
     with closing(server), server.connect() as connection:
         load(connection, "utf8mb4_nopad_bin")
         yield connection

@@ -199,7 +199,6 @@ def test_the_figures_are_there_for_machines_too() -> None:
 
 @pytest.mark.parametrize("kind", ["png", "svg"])
 def test_a_picture_is_written(kind: str, tmp_path: Path) -> None:
-    pytest.importorskip("matplotlib")
     file = tmp_path / "pictures" / f"drill.{kind}"
     plot(measured_all(), Limits(), file, "a machine")
     start = file.read_bytes()[:200]

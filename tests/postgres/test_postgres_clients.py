@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import datetime as dt
-import shutil
 import subprocess
 from collections.abc import Iterator
 from contextlib import closing
@@ -30,7 +29,7 @@ def world() -> Iterator[World]:
         yield running
 
 
-@pytest.mark.skipif(not shutil.which("psql"), reason="apt-get install postgresql-client")
+@pytest.mark.needs("psql")
 @pytest.mark.parametrize(
     ("command", "shown"),
     [

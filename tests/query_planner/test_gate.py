@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import duckdb
 import pytest
 
 from accel_dask.errors import (
@@ -345,7 +346,6 @@ def test_the_allow_list_names_nothing_that_grows_with_an_argument() -> None:
 
 
 def test_every_allowed_function_is_one_of_the_engines() -> None:
-    duckdb = pytest.importorskip("duckdb")
     known = {
         name.lower()
         for (name,) in duckdb.sql(

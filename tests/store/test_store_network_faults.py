@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import base64
 import json
-import shutil
 import subprocess
 import threading
 import time
@@ -457,7 +456,7 @@ def _ask(address: str, path: str, body: Mapping[str, object]) -> None:
     urllib.request.urlopen(request, timeout=10).close()
 
 
-@pytest.mark.skipif(shutil.which("openssl") is None, reason="makes its certificates with openssl")
+@pytest.mark.needs("openssl")
 def test_tls_with_client_certificates(etcd: EmbeddedEtcd) -> None:
     with tmpfs_dir() as directory:
         _make_certificates(directory)

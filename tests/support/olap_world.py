@@ -11,7 +11,6 @@ from typing import Any
 import duckdb
 import psutil
 import pyarrow as pa
-import pytest
 from answers import Answer, to_answer
 from mariadb_server import MariaDbServer
 from portable_random import TABLES, load_edges, make_edges
@@ -317,7 +316,4 @@ class Worlds:
 
 def started(worlds: Worlds, kind: str) -> EngineWorld:
     """The engine of `kind`; the test is skipped where this machine does not have it."""
-    try:
-        return worlds.start(kind)
-    except NotInstalled as error:
-        pytest.skip(str(error))
+    return worlds.start(kind)

@@ -12,8 +12,6 @@ import pytest
 from postgres_server import PostgresServer
 from postgres_world import KINDS
 
-from accel_dask.connectors.olap.servers.processes import NotInstalled
-
 Pair = tuple[psycopg.Connection, psycopg.Connection]
 FLOAT4, FLOAT8, NUMERIC = 700, 701, 1700
 
@@ -56,10 +54,7 @@ def numbers(cursor: psycopg.Cursor, at: int, kind: int) -> list[Any]:
 @contextmanager
 def real_postgres() -> Iterator[psycopg.Connection]:
     """It has `kinds`, and orders texts as the gateway says that it does."""
-    try:
-        server = PostgresServer()
-    except NotInstalled as error:
-        pytest.skip(str(error))
+    server = PostgresServer()
     with closing(server):
         server.execute("CREATE DATABASE accel TEMPLATE template0 LOCALE_PROVIDER libc")
         with psycopg.connect(server.uri, user="accel", dbname="accel", autocommit=True) as real:

@@ -1,0 +1,29 @@
+name: CI
+
+on:
+  push:
+    branches: [main]
+  pull_request:
+
+permissions:
+  contents: read
+
+concurrency:
+  group: ci-${{ github.ref }}
+  cancel-in-progress: ${{ github.event_name == 'pull_request' }}
+
+jobs:
+  test:
+    strategy:
+      fail-fast: false
+      matrix:
+        python: ["3.11", "3.12", "3.13", "3.14", "3.15"]
+    uses: ./.github/workflows/run.yml
+    with:
+      command: .ci/run
+      python: ${{ matrix.python }}
+
+  demo:
+    uses: ./.github/workflows/run.yml
+    with:
+      command: make demo ONCE=1

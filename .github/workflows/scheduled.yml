@@ -1,0 +1,29 @@
+name: Scheduled
+
+on:
+  schedule:
+    - cron: "23 2 * * *"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  chaos:
+    uses: ./.github/workflows/run.yml
+    with:
+      command: make chaos
+      minutes: 240
+
+  # Shows whether the next `make upgrade` would break something.
+  latest-dependencies:
+    uses: ./.github/workflows/run.yml
+    with:
+      command: make upgrade && .ci/run
+      python: "3.15"
+
+  coverage:
+    uses: ./.github/workflows/run.yml
+    with:
+      command: make coverage
+      python: "3.15"
