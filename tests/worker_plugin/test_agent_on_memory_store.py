@@ -429,6 +429,21 @@ def test_an_executor_that_keeps_dying_has_to_wait(
     wait_for("READY", lambda: site.executor().state is ExecutorState.READY)  # type: ignore[union-attr]
 
 
+def test_store_outage_during_a_start_is_not_recorded_as_a_failed_executor(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(keeper_module, "_FIRST_BACKOFF_SECONDS", 0.01)
+    shard_id = site.shard()
+    site.place(shard_id)
+    site.started()
+    site.executors.fails_with = StoreUnavailable("injected outage")
+    site.plan(shard_id)
+    wait_for("a second try", lambda: site.executors.tries > 1)
+    assert site.executor() is None
+    site.executors.fails_with = None
+    assert wait_for("the executor", site.executor).state is ExecutorState.READY
+
+
 def test_an_executor_that_cannot_start_says_why_and_is_tried_again(
     site: Site, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -13,7 +13,7 @@ from collections import deque
 from dataclasses import dataclass, replace
 from typing import Final, Protocol
 
-from accel_dask.errors import AccelError, ExecutorUnavailable, StoreError
+from accel_dask.errors import AccelError, ExecutorUnavailable, StoreError, StoreUnavailable
 from accel_dask.model.commit import Commit, Incarnation, Put
 from accel_dask.model.ids import Revision, TenantId
 from accel_dask.model.member import worker_path
@@ -196,6 +196,9 @@ class ExecutorKeeper:
     def _launch(self) -> bool:
         try:
             running = self._host.launch(self.plan)
+        except StoreUnavailable as error:  # not recorded as a failure, which would fail the epoch
+            logger.warning("%s cannot read its load plans yet: %s", self, error)
+            return False
         except Exception as error:
             expected = isinstance(error, AccelError)
             logger.error("%s could not be started: %s", self, error, exc_info=not expected)
