@@ -42,6 +42,13 @@ from accel_dask.local.ports import (
     Ports,
     kept_ports,
     port_notices,
+    protocol_notices,
+)
+from accel_dask.local.start_options import (
+    StartOptions,
+    load_options,
+    save_options,
+    variable_notices,
 )
 from accel_dask.scheduler_plugin.status.health import Problem, Severity, problems
 from accel_dask.store.records import read_view
@@ -54,6 +61,7 @@ if TYPE_CHECKING:
 
 _TRY: Final = "query --user skyways 'SELECT count(*) FROM flights'"
 _PORT_HELP: Final = "(default: as at the last start, else {} or, if that is taken, any); 0: any."
+_LAST_HELP: Final = "(default: as at the last start, else {})."
 _USUAL: Final = GatewaySettings()
 UP_EXAMPLES = examples(
     "accel-dask up --detach", "accel-dask up --detach --workers 2 --directory /data/accel"
@@ -121,9 +129,15 @@ def up(
             help="Where it keeps its state (default: ~/.accel-dask/cluster, or in $ACCEL_HOME)."
         ),
     ] = None,
-    workers: Annotated[int, typer.Option(help="Worker hosts.")] = 1,
-    masters: Annotated[int, typer.Option(help="etcd members: 1, or 3 for a quorum.")] = 1,
-    gateways: Annotated[int, typer.Option(help="Gateway processes.")] = 1,
+    workers: Annotated[
+        int | None, typer.Option(help=f"Worker hosts {_LAST_HELP.format(1)}")
+    ] = None,
+    masters: Annotated[
+        int | None, typer.Option(help=f"etcd members: 1, or 3 for a quorum {_LAST_HELP.format(1)}")
+    ] = None,
+    gateways: Annotated[
+        int | None, typer.Option(help=f"Gateway processes {_LAST_HELP.format(1)}")
+    ] = None,
     gateway_port: Annotated[
         int | None,
         typer.Option(help=f"Port of the first gateway {_PORT_HELP.format(GATEWAY_PORT)}", min=0),
@@ -133,20 +147,27 @@ def up(
         typer.Option(help=f"Port of the Dask dashboard {_PORT_HELP.format(DASHBOARD_PORT)}", min=0),
     ] = None,
     postgres: Annotated[
-        bool, typer.Option("--postgres", help="Also speak PostgreSQL's protocol.")
-    ] = False,
+        bool | None,
+        typer.Option(help=f"Run a gateway for PostgreSQL's protocol {_LAST_HELP.format('no')}"),
+    ] = None,
     postgres_port: Annotated[
         int | None,
         typer.Option(help=f"Port of --postgres {_PORT_HELP.format(_USUAL.postgres_port)}", min=0),
     ] = None,
-    mysql: Annotated[bool, typer.Option("--mysql", help="Also speak MySQL's protocol.")] = False,
+    mysql: Annotated[
+        bool | None,
+        typer.Option(help=f"Run a gateway for MySQL's protocol {_LAST_HELP.format('no')}"),
+    ] = None,
     mysql_port: Annotated[
         int | None,
         typer.Option(help=f"Port of --mysql {_PORT_HELP.format(_USUAL.mysql_port)}", min=0),
     ] = None,
     detach: Annotated[bool, typer.Option("--detach", help="Go to the background.")] = False,
 ) -> None:
-    """Start a cluster on this machine. The same directory brings the same cluster back."""
+    """Start a cluster on this machine. The same directory brings the same cluster back.
+
+    Options are remembered in the directory: an omitted one has its value from the last start.
+    """
     running = find_current()
     if running is not None:
         raise ConfigError(
@@ -158,32 +179,44 @@ def up(
     directory = directory or home() / "cluster"
     asked = AskedPorts(gateway=gateway_port, dashboard=dashboard_port)
     last = kept_ports(directory)
+    given = {
+        "workers": workers,
+        "masters": masters,
+        "gateways": gateways,
+        "postgres": postgres,
+        "postgres_port": postgres_port,
+        "mysql": mysql,
+        "mysql_port": mysql_port,
+    }
+    last_options = load_options(directory)
+    used = last_options.updated(given, os.environ)
     if detach:
         _detach()
-        _print_up(require_current(), asked, last)
+        _print_up(require_current(), asked, last, used, last_options)
         return
     from accel_dask.local.cluster import LocalAccelCluster, LocalOptions
 
     options = LocalOptions(
         directory=directory,
-        workers=workers,
-        masters=masters,
-        gateways=gateways,
+        workers=used.workers,
+        masters=used.masters,
+        gateways=used.gateways,
         gateway_port=gateway_port,
         dashboard_port=dashboard_port,
-        postgres=postgres or postgres_port is not None,
-        postgres_port=postgres_port,
-        mysql=mysql or mysql_port is not None,
-        mysql_port=mysql_port,
+        postgres=used.postgres,
+        postgres_port=used.postgres_port,
+        mysql=used.mysql,
+        mysql_port=used.mysql_port,
     )
     cluster = LocalAccelCluster(options)
     is_up = False
     with until_interrupted() as interrupted:
         try:
             cluster.start(lambda text: console.print(text, style="dim"))
+            save_options(directory, used)
             cluster.wait_answered()
             remember(cluster, *read_tokens(cluster.directory))
-            _print_up(require_current(), asked, last)
+            _print_up(require_current(), asked, last, used, last_options)
             console.print("up until Ctrl-C", style="bold")
             is_up = True
             wait_for_signal(interrupted)
@@ -215,9 +248,12 @@ def down(
         remove_orphaned_shards()
         console.print(f"{kept} is removed")
     elif kept.is_dir():
+        is_default = kept.resolve() == (home() / "cluster").resolve()
         console.print(
             "its data stays in memory and on disk for the next `accel-dask up`; "
             "`accel-dask down --delete` removes it"
+            if is_default
+            else f"its data stays in memory and on disk for `accel-dask up --directory {kept}`"
         )
 
 
@@ -276,13 +312,26 @@ def _detach() -> None:
     console.print(f"up (process {require_current().pid}, log {log})")
 
 
-def _print_up(current: Current, asked: AskedPorts, last: Ports) -> None:
-    """Where it is, what is not as usual, and what to do next."""
+def _print_up(
+    current: Current,
+    asked: AskedPorts,
+    last: Ports,
+    options: StartOptions,
+    last_options: StartOptions,
+) -> None:
+    """Print the options in use, the addresses, what changed since the last start, and a hint."""
+    console.print(f"directory  {current.directory}")
+    console.print(f"options    {options}")
     console.print(f"gateway    {', '.join(current.gateways)}")
     for protocol, url in current.protocols.items():
         console.print(f"{protocol:<10} {url}")
     console.print(f"dashboard  {current.dashboard}")
-    for notice in port_notices(asked, last, current.gateways[0], current.dashboard):
+    given_ports = {"postgres": options.postgres_port, "mysql": options.mysql_port}
+    for notice in (
+        *port_notices(asked, last, current.gateways[0], current.dashboard),
+        *protocol_notices(given_ports, last, current.protocols),
+        *variable_notices(last_options, options),
+    ):
         console.print(notice, style="yellow")
     for problem in _unanswered(current):
         console.print(f"{problem} -> {problem.advice}", style="bold red")

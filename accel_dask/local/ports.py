@@ -4,7 +4,7 @@ again after a restart, and reserved for as long as it runs.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from itertools import chain, islice, repeat
 from pathlib import Path
@@ -69,6 +69,16 @@ def port_notices(asked: AskedPorts, last: Ports, gateway: str, dashboard: str) -
             yield f"the {part} has port {port} as at the last start; --{part}-port changes it"
         else:
             yield f"port {before or usual} is in use, so the {part} has {port} from now on"
+
+
+def protocol_notices(
+    given: Mapping[str, int | None], last: Ports, urls: Mapping[str, str]
+) -> Iterator[str]:
+    """Yield a notice for each protocol in `urls` whose port changed although none was `given`."""
+    for protocol, url in urls.items():
+        port, before = urlsplit(url).port, last.protocols.get(protocol)
+        if given.get(protocol) is None and before not in (None, port):
+            yield f"port {before} is in use, so the {protocol} gateway has {port} from now on"
 
 
 class ReservedPorts:

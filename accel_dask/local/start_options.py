@@ -1,0 +1,93 @@
+"""The options of `accel-dask up`, which are remembered in the cluster's directory.
+
+An option that is omitted has its value from the last successful start. The ports of the first
+gateway and of the dashboard follow the same rule in `ports.py`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, fields, replace
+from pathlib import Path
+from typing import Any, Final
+
+from accel_dask.codec import decode, encode
+from accel_dask.config import Settings
+from accel_dask.errors import ConfigError, InvariantViolated
+from accel_dask.local.ports import kept_ports
+
+_FILE: Final = "options.json"
+_PROTOCOLS: Final = ("postgres", "mysql")
+_SETTING_PREFIXES: Final = tuple(f"ACCEL_{section.name.upper()}_" for section in fields(Settings))
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class StartOptions:
+    """The options of one start, named as on the command line."""
+
+    workers: int = 1
+    masters: int = 1
+    gateways: int = 1
+    postgres: bool = False
+    postgres_port: int | None = None
+    mysql: bool = False
+    mysql_port: int | None = None
+    variables: tuple[str, ...] = ()
+    """Names of the environment variables that overrode settings. Their values may be secrets."""
+
+    def updated(self, given: Mapping[str, Any], environ: Mapping[str, str]) -> StartOptions:
+        """Return these options with the `given` ones that are not None.
+
+        Raises:
+            ConfigError: a protocol is turned off and given a port.
+        """
+        changes = {name: value for name, value in given.items() if value is not None}
+        for protocol in _PROTOCOLS:
+            if f"{protocol}_port" in changes and not changes.setdefault(protocol, True):
+                raise ConfigError(
+                    f"--no-{protocol} contradicts --{protocol}-port; omit one of them"
+                )
+        variables = tuple(sorted(name for name in environ if name.startswith(_SETTING_PREFIXES)))
+        return replace(self, **changes, variables=variables)
+
+    def __str__(self) -> str:
+        words = [f"--{name} {getattr(self, name)}" for name in ("workers", "masters", "gateways")]
+        for protocol in _PROTOCOLS:
+            is_on, port = getattr(self, protocol), getattr(self, f"{protocol}_port")
+            words.append(f"--{protocol}" if is_on else f"--no-{protocol}")
+            if is_on and port:
+                words.append(f"--{protocol}-port {port}")
+        return " ".join(words)
+
+
+def load_options(directory: Path) -> StartOptions:
+    """Return the options of the last start of the cluster in `directory`, or the defaults."""
+    try:
+        return decode((directory / _FILE).read_bytes(), StartOptions)
+    except (OSError, InvariantViolated):
+        ports = kept_ports(directory)  # of an earlier version or of `LocalAccelCluster`
+        return StartOptions(
+            workers=max(1, len(list(directory.glob("logs/worker-*.log")))),
+            masters=max(1, len(list(directory.glob("etcd/*/member")))),
+            gateways=max(1, len(ports.gateways)),
+            postgres="postgres" in ports.protocols,
+            mysql="mysql" in ports.protocols,
+        )
+
+
+def save_options(directory: Path, options: StartOptions) -> None:
+    """Remember `options`. Port 0 means any port once; later starts reuse the one that it got."""
+    saved = replace(
+        options, postgres_port=options.postgres_port or None, mysql_port=options.mysql_port or None
+    )
+    (directory / _FILE).write_bytes(encode(saved))
+
+
+def variable_notices(last: StartOptions, now: StartOptions) -> Iterator[str]:
+    """Yield a notice for each setting that only the last start had in its environment."""
+    for name in last.variables:
+        if name not in now.variables:
+            yield (
+                f"{name} was set at the last start and is not set now, so its default applies; "
+                "to keep it, run `accel-dask down`, set it, and start again"
+            )

@@ -1,0 +1,110 @@
+"""`accel-dask up` remembers its options."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable
+from contextlib import nullcontext
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+from typer.testing import CliRunner
+
+from accel_dask.cli import local_cluster
+from accel_dask.cli.main import app
+from accel_dask.errors import ConfigError
+from accel_dask.local.cluster import LocalAccelCluster, LocalOptions
+from accel_dask.local.ports import Ports, keep_ports, protocol_notices
+
+Up = Callable[[str], tuple[LocalOptions, str]]
+
+
+@pytest.fixture
+def up(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Up:
+    """Run the command without starting processes; return the cluster's options and the output."""
+    started: list[LocalOptions] = []
+
+    def start(cluster: LocalAccelCluster, _: object) -> None:
+        cluster.directory.mkdir(exist_ok=True)
+        cluster.gateway_urls = ("grpc://127.0.0.1:31337",)
+        cluster.dashboard_url = "http://127.0.0.1:8787"
+        started.append(replace(cluster.options, directory=None))
+
+    monkeypatch.setenv("ACCEL_HOME", str(tmp_path))
+    monkeypatch.setattr(LocalAccelCluster, "start", start)
+    monkeypatch.setattr(LocalAccelCluster, "wait_answered", lambda _: True)
+    monkeypatch.setattr(local_cluster, "until_interrupted", lambda: nullcontext(threading.Event()))
+    monkeypatch.setattr(local_cluster, "ignore_interrupts", lambda: None)
+    monkeypatch.setattr(local_cluster, "wait_for_signal", lambda _: None)
+    monkeypatch.setattr(local_cluster, "_unanswered", lambda _: [])
+
+    def run(arguments: str) -> tuple[LocalOptions, str]:
+        result = CliRunner().invoke(app, ["up", *arguments.split()], catch_exceptions=False)
+        return started[-1], " ".join(result.output.split())
+
+    return run
+
+
+def test_omitted_options_have_their_values_from_the_last_start(up: Up) -> None:
+    assert up("")[0] == LocalOptions()
+    arguments = "--workers 2 --masters 3 --gateways 4 --postgres --mysql --mysql-port 3307"
+    expected = LocalOptions(
+        workers=2, masters=3, gateways=4, postgres=True, mysql=True, mysql_port=3307
+    )
+    assert up(arguments)[0] == expected
+    options, output = up("")
+    assert options == expected
+    assert arguments in output
+
+
+def test_explicit_options_replace_remembered_ones(up: Up) -> None:
+    up("--workers 2 --postgres --mysql-port 3307")
+    expected = LocalOptions(mysql=True, mysql_port=0)
+    assert up("--workers 1 --no-postgres --mysql-port 0")[0] == expected
+    assert up("")[0] == LocalOptions(mysql=True)
+
+
+def test_options_belong_to_their_directory(up: Up, tmp_path: Path) -> None:
+    up(f"--postgres --directory {tmp_path / 'other'}")
+    options, output = up("")
+    assert options == LocalOptions()
+    assert str(tmp_path / "cluster") in output
+
+
+@pytest.mark.parametrize("arguments", ["--masters 2", "--no-mysql --mysql-port 3307"])
+def test_refused_options_are_not_remembered(up: Up, arguments: str) -> None:
+    up("--postgres")
+    with pytest.raises(ConfigError):
+        up(f"--no-postgres {arguments}")
+    assert up("")[0] == LocalOptions(postgres=True)
+
+
+def test_options_are_inferred_for_a_cluster_of_an_earlier_version(up: Up, tmp_path: Path) -> None:
+    directory = tmp_path / "cluster"
+    for name in ("etcd/m0/member", "etcd/m1/member", "etcd/m2/member", "logs"):
+        (directory / name).mkdir(parents=True)
+    for name in ("worker-0.log", "worker-1.log"):
+        (directory / "logs" / name).touch()
+    keep_ports(directory, Ports(gateways=(1, 2), protocols={"postgres": 3}))
+    assert up("")[0] == LocalOptions(workers=2, masters=3, gateways=2, postgres=True)
+
+
+def test_missing_environment_setting_is_reported_and_its_value_is_not_stored(
+    up: Up, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    name = "ACCEL_GATEWAY_TLS_CERT_FILE"
+    monkeypatch.setenv(name, "private-value")
+    assert name not in up("")[1]
+    assert "private-value" not in (tmp_path / "cluster" / "options.json").read_text()
+    monkeypatch.delenv(name)
+    assert name in up("")[1]
+
+
+def test_protocol_port_that_changed_is_reported() -> None:
+    last = Ports(protocols={"postgres": 15432, "mysql": 13306})
+    urls = {"postgres": "postgresql://127.0.0.1:40000", "mysql": "mysql://127.0.0.1:13306"}
+    (notice,) = protocol_notices({}, last, urls)
+    assert "15432" in notice
+    assert "40000" in notice
+    assert list(protocol_notices({"postgres": 40000}, last, urls)) == []
