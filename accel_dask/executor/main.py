@@ -142,7 +142,10 @@ class ExecutorProcess:
         assert self._desk is not None
         match order:
             case {"ping": number}:
-                unread = self._engine.unread if isinstance(self._engine, ColdEngine) else {}
+                unread = {}
+                if isinstance(self._engine, ColdEngine):
+                    self._engine.read_failures.probe_in_background()
+                    unread = self._engine.read_failures.reasons()
                 self._say({"pong": number, "in_flight": self._desk.in_flight, "unread": unread})
                 self._check_address_space()
             case {"lease": float() | int() as deadline}:

@@ -35,6 +35,8 @@ class ExecutorSpec:
     """Holds `<shard id>.duckdb` of every attachment."""
     cold: tuple[ColdShard, ...] | None = None
     """The sources of every attachment of a cold executor; None: the executor is hot."""
+    unread: tuple[tuple[str, str], ...] = ()
+    """`Executor.unread` of the tenant's executors on this host when this one was started."""
     quota: Quota
     """A cold executor's as `Quota.for_cold` has it."""
     ticket_key: str

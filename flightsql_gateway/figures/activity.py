@@ -16,6 +16,7 @@ from typing import Final, TypeVar
 from accel_dask.errors import InvalidQuery
 from accel_dask.model.serving.activity import RECENT_MINUTES, Activity, Failures, QuerySample
 from accel_dask.sql_tokens import outline
+from flightsql_gateway.figures.dataset_failures import DatasetFailures
 from flightsql_gateway.figures.receipts import Receipt
 
 T = TypeVar("T", Receipt, QuerySample)
@@ -41,9 +42,11 @@ class RecentQueries:
         self._clock = clock
         self._lock = threading.Lock()
         self._minutes: dict[int, defaultdict[str, _Minute]] = {}
+        self._dataset_failures = DatasetFailures(clock)
 
     def add(self, receipt: Receipt) -> None:
         """A query ended. For most this is one comparison."""
+        self._dataset_failures.add(receipt)
         with self._lock:
             minute = self._current()[receipt.tenant]
             if receipt.has_failed:
@@ -78,6 +81,7 @@ class RecentQueries:
                 Failures(count=counts[receipt.tenant, receipt.outcome], last=_sample(receipt))
                 for receipt in _in_turns(last[key] for key, _ in counts.most_common())
             ),
+            dataset_failures=self._dataset_failures.current(),
         )
 
     def _current(self) -> defaultdict[str, _Minute]:

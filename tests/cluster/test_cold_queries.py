@@ -6,6 +6,7 @@ import datetime as dt
 import json
 import os
 import signal
+import time
 from collections import Counter
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
@@ -32,6 +33,7 @@ from accel_dask.model.datasets.dataset import ColdPolicy, Dataset, SourceSpec, S
 from accel_dask.model.ids import DatasetId, TenantId
 from accel_dask.model.serving.executor import Executor, ExecutorKind, ExecutorPlan, ExecutorState
 from accel_dask.model.tenant import MIB, Quota
+from accel_dask.scheduler_plugin.status.health import Problem, Severity, problems
 
 pytestmark = pytest.mark.cluster
 
@@ -331,12 +333,35 @@ def test_a_file_that_changed_is_an_error_that_names_it_until_the_next_publish(
     (tmp_path / "new").replace(file)
     with pytest.raises(dbapi.Error, match=r"COLD_READ_FAILED.*was replaced"):
         ask(url, "changed", token, sql)
+
+    def reported(view: ClusterView) -> list[Problem]:
+        return [one for one in problems(view, time.time_ns()) if one.subject == "changed.facts"]
+
+    (problem,) = reported(cluster.mirror.wait_for(reported, 30))
+    assert problem.severity is Severity.ERROR
+    assert problem.advice.endswith("accel-dask publish changed.facts")
     cluster.publish("changed", "facts")
     cluster.wait_routed()
+    assert reported(cluster.view) == []
     assert ask(url, "changed", token, sql) == [(200, 19900)]
-    file.unlink()
+    moved = file.rename(tmp_path / "moved")
     with pytest.raises(dbapi.Error, match=r"COLD_READ_FAILED.*is gone"):
         ask(url, "changed", token, sql)
+    cluster.mirror.wait_for(reported, 30)
+    other = _parquet("other", tmp_path / "more", tenant=dataset.tenant, cold=ColdPolicy.ALLOW)
+    (tmp_path / "more").mkdir()
+    pq.write_table(pa.table({"x": [1]}), tmp_path / "more" / "one.parquet")
+    publish_all(cluster, [replace(other, hot_shards=0)])
+
+    def is_reported_by_new_executor(view: ClusterView) -> bool:
+        plans = [plan for plan in view.records(ExecutorPlan) if plan.tenant == "changed"]
+        newer = {p.path[1:] for p in plans if any(a.dataset == "other" for a in p.attachments)}
+        return any(one.unread for one in view.records(Executor) if one.path[1:] in newer)
+
+    cluster.mirror.wait_for(is_reported_by_new_executor, 30)
+    moved.rename(file)
+    cluster.mirror.wait_for(lambda view: not reported(view), 90, "the end, without any query")
+    assert ask(url, "changed", token, sql) == [(200, 19900)]
 
 
 def test_more_than_may_be_read_cold_is_refused_by_its_limit(

@@ -624,7 +624,8 @@ def test_a_link_that_is_over_is_renewed_and_a_replaced_object_is_never_read(
         store.put("links/a.parquet", visits(1000, seed=5))
         with pytest.raises(ColdReadFailed, match=r"read for tenant .*: it was replaced or removed"):
             ask_engine(engine, sql, *tasks)
-        assert "was replaced" in engine.unread["sales"]
+        assert "was replaced" in engine.read_failures.reasons()["sales@3"]
+        assert not engine._is_readable(tasks[0].shard_id)
 
 
 @pytest.mark.parametrize("failure", [ColdReadFailed, ColdStoreUnavailable])
@@ -666,7 +667,8 @@ def test_a_store_that_has_died_is_named_long_before_the_query_has_no_time_left(
     faulty.spoil = hang_up
     with cold_engine(tasks, links=links, quota=replace(COLD_QUOTA, deadline_ms=2000)) as engine:
         expected = ask_engine(engine, sql, *tasks)
-        assert engine.unread == {}
+        assert engine.read_failures.reasons() == {}
+        assert engine._is_readable(tasks[0].shard_id)
         if is_frozen:
             faulty.spoil = lambda *_: thaw.wait(20) and False
         else:
@@ -675,13 +677,13 @@ def test_a_store_that_has_died_is_named_long_before_the_query_has_no_time_left(
         told = f"the store of acme.sales does not answer at {host}, "
         with pytest.raises(ColdStoreUnavailable, match=f"^{re.escape(told)}"):
             ask_engine(engine, sql, *tasks, timeout_ms=2000)
-        assert engine.unread["sales"].startswith(told)
+        assert engine.read_failures.reasons()["sales@3"].startswith(told)
         assert host in caplog.text
         assert "X-Amz" not in caplog.text, "the link"
         thaw.set()
         if is_frozen:
             assert ask_engine(engine, sql, *tasks) == expected
-            assert engine.unread == {}
+            assert engine.read_failures.reasons() == {}
     if not is_frozen:
         with (
             cold_engine(tasks, links=links, needed=True) as engine,

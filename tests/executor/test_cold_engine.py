@@ -27,9 +27,11 @@ from accel_dask.errors import (
     UnsupportedQuery,
 )
 from accel_dask.executor.engine.cold_engine import ColdEngine
+from accel_dask.executor.engine.read_failures import ReadFailures
 from accel_dask.model.datasets.dataset import Dataset, SourceSpec
 from accel_dask.model.datasets.load_plan import LoadTask
-from accel_dask.model.ids import TenantId
+from accel_dask.model.ids import EpochNumber, ShardId, TenantId
+from accel_dask.model.serving.ticket import EpochToken
 from accel_dask.scheduler_plugin.epochs.sharding import cut_shards
 
 ROWS = 100_000
@@ -184,6 +186,56 @@ def test_a_file_that_is_gone_is_an_error_that_falls_back(
     assert caught.value.retryable
     assert caught.value.falls_back
     assert count(engine, tasks[1], tasks[2]) == ROWS
+
+
+@pytest.mark.parametrize("is_replaced", [False, True])
+def test_broken_file_is_reported_until_it_is_back_whatever_other_queries_do(
+    engine: ColdEngine, tasks: tuple[LoadTask, ...], tmp_path: Path, is_replaced: bool
+) -> None:
+    failures, file = engine.read_failures, file_of(tasks[0])
+    original = file.rename(tmp_path / "original")
+    if is_replaced:
+        pq.write_table(pa.table({"id": [1]}), file)
+    with pytest.raises(ColdReadFailed):
+        count(engine, *tasks)
+    count(engine, tasks[1])
+    for _ in range(2):
+        failures.probe()
+        assert list(failures.reasons()) == ["sales@3"]
+    original.replace(file)
+    failures.probe()
+    assert failures.reasons() == {}
+
+
+def test_next_executor_keeps_reporting_only_files_that_are_still_broken(
+    tasks: tuple[LoadTask, ...],
+) -> None:
+    unread = (("sales@3", "gone"), ("sales@2", "gone"))
+    for expected in ({}, {"sales@3": "gone"}):
+        if expected:
+            file_of(tasks[1]).unlink()
+        with cold_engine(tasks, unread=unread) as engine:
+            engine.read_failures.probe()
+            engine.read_failures.probe()
+            assert engine.read_failures.reasons() == expected
+
+
+def test_failure_that_no_probe_confirms_ends_with_its_query_or_after_a_quiet_minute() -> None:
+    now = 0.0
+    failures = ReadFailures(lambda _: True, lambda: now)
+    token = EpochToken(dataset="sales", epoch=EpochNumber(3), shards=(ShardId("a"), ShardId("b")))
+    failures.failed(token, "sum", "damaged page")
+    failures.succeeded(token, "count")
+    failures.succeeded(replace(token, shards=token.shards[:1]), "sum")
+    failures.probe()
+    failures.probe()
+    assert failures.reasons() == {"sales@3": "damaged page"}
+    now = 61.0
+    failures.probe()
+    assert failures.reasons() == {}
+    failures.failed(token, "sum", "damaged page")
+    failures.succeeded(token, "sum")
+    assert failures.reasons() == {}
 
 
 def test_a_file_that_changes_while_it_is_read_never_gives_a_whole_answer(

@@ -22,7 +22,7 @@ from accel_dask.model.tenant import Quota
 from accel_dask.sql_tokens import outline, tokens
 from flightsql_gateway.figures.activity import RecentQueries
 from flightsql_gateway.figures.load_figures import LoadFigures
-from flightsql_gateway.figures.receipts import Receipt
+from flightsql_gateway.figures.receipts import DatasetReceipt, Receipt
 
 RECORD = Gateway(gateway=GatewayId("g"), address="", applied_revision=Revision(1))
 
@@ -68,6 +68,29 @@ def test_failures_are_counted_for_some_minutes() -> None:
     assert [one.count for one in recent.activity(()).failures] == [1]
     now = 560
     assert recent.activity(()) == Activity()
+
+
+def test_failures_of_the_cluster_are_reported_by_dataset_until_they_are_over() -> None:
+    now = 0
+    recent = RecentQueries(lambda: now)
+
+    def after(outcome: str, sql: str, shards: int = 2) -> list[tuple[str, str, int]]:
+        used = DatasetReceipt(dataset="orders", epoch=1, snapshot="", shards=shards, total_shards=2)
+        recent.add(replace(receipt("acme", 1, outcome, sql), datasets=(used,), executor="w/1"))
+        return [(one.dataset, one.code, one.count) for one in recent.activity(()).dataset_failures]
+
+    for of_user in ("INVALID_QUERY", "ROW_LIMIT", "RESOURCE_EXHAUSTED", "QUERY_CANCELLED"):
+        assert after(of_user, "a") == []
+    after("EXECUTOR_UNAVAILABLE", "a")
+    assert after("EXECUTOR_UNAVAILABLE", "a") == [("orders", "EXECUTOR_UNAVAILABLE", 2)]
+    assert after("OK", "b", shards=1), "it may have avoided that executor"
+    assert after("OK", "b") == []
+    after("ENGINE_FAILED", "a")
+    assert after("OK", "b") == [("orders", "ENGINE_FAILED", 1)]
+    assert after("OK", "a") == []
+    assert after("ACCEL_ERROR", "a")
+    now = 61
+    assert after("OK", "b") == []
 
 
 def test_the_record_stays_small_whatever_is_asked() -> None:

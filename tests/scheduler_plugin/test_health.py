@@ -21,6 +21,7 @@ from accel_dask.model.ids import WorkerId
 from accel_dask.model.member import LEADER_PATH, Gateway
 from accel_dask.model.memory_limits import MIN_EXECUTOR_BYTES
 from accel_dask.model.routing import build_routing
+from accel_dask.model.serving.activity import Activity, DatasetFailure
 from accel_dask.model.serving.executor import Executor
 from accel_dask.model.tenant import MIB
 from accel_dask.query_planner.pipeline import plan_query
@@ -265,10 +266,32 @@ def test_a_hold_is_shown_until_it_is_released_and_is_no_problem(world: World) ->
 def test_a_dataset_whose_files_cannot_be_read_is_named(world: World) -> None:
     (executor,) = world.view.records(Executor)
     why = "the store of acme.flights does not answer at 127.0.0.1:9000"
-    world.write(replace(executor, unread=((FLIGHTS.name, why),)))
-    assert headline(world).startswith(f"{FLIGHTS.dataset_id} could not be read by ")
-    assert f"{why} -> mend its store, or publish" in headline(world)
+    for subject in (FLIGHTS.name, f"{FLIGHTS.name}@1"):
+        world.write(replace(executor, unread=((subject, why),)))
+        (problem,) = problems(world.view, world.now_ns)
+        assert problem.subject == str(FLIGHTS.dataset_id)
+        assert why in problem.problem
+        assert problem.advice.endswith(f"accel-dask publish {FLIGHTS.dataset_id}")
+    world.write(replace(executor, unread=((f"{FLIGHTS.name}@7", why),)))
+    assert told(world) == [], "that epoch is not served"
     world.write(executor)
+    assert told(world) == []
+
+
+def test_failing_queries_are_reported_until_the_dataset_is_published(world: World) -> None:
+    (gateway,) = world.view.records(Gateway)
+    failure = DatasetFailure(
+        tenant="acme", dataset="flights", epoch=1, code="ENGINE_FAILED", count=3, query_id="q7"
+    )
+    failures = (failure, replace(failure, dataset="deleted"))
+    world.write(replace(gateway, activity=Activity(dataset_failures=failures)))
+    (problem,) = problems(world.view, world.now_ns)
+    assert (problem.severity, problem.subject) == (Severity.WARNING, "acme.flights")
+    assert "ENGINE_FAILED" in problem.problem
+    assert "q7" in problem.problem
+    world.publish(FLIGHTS, ["a", "c"], 2)
+    world.settle()
+    world.write(replace(gateway, activity=Activity(dataset_failures=failures)))
     assert told(world) == []
 
 

@@ -29,6 +29,7 @@ from accel_dask.errors import (
 )
 from accel_dask.executor.engine.engine import Engine
 from accel_dask.executor.engine.errors import clean_text, kind_of
+from accel_dask.executor.engine.read_failures import ReadFailures
 from accel_dask.executor.sources.deletes import collect_deletes
 from accel_dask.executor.sources.deletion_vectors import collect_vectors, read_part
 from accel_dask.executor.sources.equality_deletes import leave_out_equal
@@ -84,8 +85,8 @@ class ColdEngine(Engine):
         self._paths = frozenset(_paths(self._tasks.values()))
         self._places = {path: _place(path) for path in self._paths}
         self._open_store()
-        self.unread: dict[str, str] = {}
-        """Datasets whose files could not be read when they were last asked for, and why."""
+        self.read_failures = ReadFailures(self._is_readable)
+        self.read_failures.inherit(dict(self.spec.unread), self.spec.attachments)
         self._locks = {shard_id: threading.Lock() for shard_id in self._tasks}
         self._prepared: set[ShardId] = set()
         # A path is looked at twice: as the pattern that stands in the SQL, and as what it matched.
@@ -166,14 +167,30 @@ class ColdEngine(Engine):
             self._check(task)
 
     def ended(self, ticket: Ticket, error: BaseException | None) -> None:
-        names = [token.dataset for token in ticket.tokens]
         if isinstance(error, ColdReadFailed):
             # Of a join, the error tells whose file it is, if it knows.
             owner = rf"\b{re.escape(self.spec.tenant)}\.(%s)\b"
-            named = [name for name in names if re.search(owner % re.escape(name), str(error))]
-            self.unread = self.unread | dict.fromkeys(named or names, str(error))
-        elif error is None and self.unread:
-            self.unread = {name: why for name, why in self.unread.items() if name not in names}
+            text = str(error)
+            named = [t for t in ticket.tokens if re.search(owner % re.escape(t.dataset), text)]
+            for token in named or ticket.tokens:
+                self.read_failures.failed(token, ticket.sql, text)
+        elif error is None and not ticket.describe_only:
+            for token in ticket.tokens:
+                self.read_failures.succeeded(token, ticket.sql)
+
+    def _is_readable(self, shard_id: ShardId) -> bool:
+        """Return whether every file of a shard is the planned one and can be opened."""
+        task = self._tasks[shard_id]
+        try:
+            check_files(task.files)
+            for path in _paths([task]):
+                self._read_part(path, 0, 1)
+        except LoadError:
+            return False
+        except OSError:
+            self._end_if_moved()  # only a new executor may open a file that was restored
+            return False
+        return True
 
     def translate(self, error: BaseException) -> AccelError:
         if self._is_of_file(error):

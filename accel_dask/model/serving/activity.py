@@ -8,6 +8,8 @@ from typing import Final
 
 RECENT_MINUTES: Final = 5
 """How long a slow or failed query is told of, up to a minute more."""
+FAILURE_SECONDS: Final = 60.0
+"""A failure that has not recurred for this long is over, unless it is known to persist."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -35,6 +37,20 @@ class Failures:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class DatasetFailure:
+    """Queries of one dataset that currently fail because of the cluster, not of their SQL."""
+
+    tenant: str
+    dataset: str
+    """Empty if the queries failed without a plan."""
+    epoch: int
+    code: str
+    count: int
+    query_id: str
+    """Of the latest failed query."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class TenantLatency:
     """Of a tenant's queries in the last ten seconds."""
 
@@ -50,3 +66,4 @@ class Activity:
     """Those that have run for longest."""
     slowest: tuple[QuerySample, ...] = ()
     failures: tuple[Failures, ...] = ()
+    dataset_failures: tuple[DatasetFailure, ...] = ()

@@ -100,8 +100,7 @@ class Executor:
     resident_bytes: int = 0
     reason: str = ""
     unread: tuple[tuple[str, str], ...] = ()
-    """Of a cold one, datasets whose files could not be read when a query last wanted them, and why.
-    """
+    """For a cold executor, each `dataset@epoch` whose files it cannot read, with the error."""
 
     @property
     def path(self) -> Path:

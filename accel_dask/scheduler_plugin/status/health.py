@@ -13,6 +13,14 @@ from enum import StrEnum
 from typing import Final
 
 from accel_dask.connectors.secret_options import VARIABLE_PREFIX, plain_secrets
+from accel_dask.errors import (
+    EngineDisagrees,
+    EngineFailed,
+    EngineUnavailable,
+    ExecutorUnavailable,
+    NotResident,
+    StaleEpoch,
+)
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.counted import counted
 from accel_dask.model.datasets.dataset import Dataset
@@ -23,6 +31,7 @@ from accel_dask.model.history import LONG_HISTORY_PATH, LongHistory
 from accel_dask.model.ids import DatasetId, ShardId, TenantId, WorkerId
 from accel_dask.model.member import Gateway
 from accel_dask.model.routing import DatasetRoute, build_routing
+from accel_dask.model.serving.activity import DatasetFailure
 from accel_dask.model.serving.executor import Executor
 from accel_dask.model.serving.placement import Placement
 from accel_dask.model.tenant import MIB, Tenant
@@ -36,6 +45,17 @@ from accel_dask.scheduler_plugin.status.waiting import (
 
 _PATIENCE_NS: Final = 60 * 10**9
 """A publish request that waits for longer is told."""
+_REMEDIES: Final = {
+    **dict.fromkeys(
+        (ExecutorUnavailable.code, NotResident.code, StaleEpoch.code),
+        "check that the gateway can reach the hosts, and see the hosts' logs for executors "
+        "that exit (accel-dask status --all lists them)",
+    ),
+    EngineUnavailable.code: "check that its fallback engine runs and accepts the login",
+    EngineFailed.code: "see the log of its fallback engine",
+    EngineDisagrees.code: "give the fallback engine's table the column types of the dataset",
+}
+"""Advice by the error code of failing queries."""
 
 
 class Severity(StrEnum):
@@ -67,7 +87,7 @@ def problems(view: ClusterView, now_ns: int) -> tuple[Problem, ...]:
     for dataset in view.records(Dataset):
         key = dataset.dataset_id
         listed += _of_dataset(view, dataset, routes.get(key), now_ns)
-    listed += [*_of_cold_reads(view), *_of_engines(view)]
+    listed += [*_of_cold_reads(view), *_of_failed_queries(view), *_of_engines(view)]
     return tuple(sorted(listed, key=lambda problem: problem.severity is not Severity.ERROR))
 
 
@@ -255,14 +275,50 @@ def _of_serving(view: ClusterView, route: DatasetRoute) -> Iterator[Problem]:
 
 
 def _of_cold_reads(view: ClusterView) -> Iterator[Problem]:
+    """Yield one problem for each served dataset whose files an executor cannot read."""
+    failures: dict[DatasetId, tuple[Epoch, set[str], str]] = {}
     for executor in view.records(Executor):
-        for name, because in executor.unread:
-            key = DatasetId(executor.tenant, name)
-            yield _error(
-                key,
-                f"could not be read by {executor.worker} when it was last asked for: {because}",
-                f"mend its store, or publish what is there now: accel-dask publish {key}",
-            )
+        for subject, because in executor.unread:
+            name, _, number = subject.partition("@")  # older hosts send no epoch
+            epoch = view.serving_epoch(DatasetId(executor.tenant, name))
+            if epoch is not None and number in {"", str(epoch.number)}:
+                _, hosts, _ = failures.setdefault(epoch.dataset_id, (epoch, set(), because))
+                hosts.add(executor.worker)
+    for key, (epoch, hosts, because) in failures.items():
+        placement = view.placement(key, epoch.number)
+        # If all shards are in memory, the files are read only while an executor is unavailable.
+        is_needed = placement is not None and bool(placement.cold_shards or placement.warming)
+        yield (_error if is_needed else _warning)(
+            key,
+            f"could not be read by {', '.join(sorted(hosts))}: {because}",
+            f"restore access to its files, or publish the current ones: accel-dask publish {key}",
+        )
+
+
+def _of_failed_queries(view: ClusterView) -> Iterator[Problem]:
+    """Yield a warning for each dataset whose queries fail because of the cluster."""
+    failures: dict[tuple[str, str], list[tuple[Gateway, DatasetFailure]]] = {}
+    for gateway in view.records(Gateway):
+        for failure in gateway.activity.dataset_failures:
+            key = DatasetId(TenantId(failure.tenant), failure.dataset)
+            serving = view.serving(key)
+            if not failure.dataset and view.tenant(key.tenant) is not None:
+                subject = f"tenant {key.tenant}"
+            elif view.dataset(key) and (serving is None or serving.epoch == failure.epoch):
+                subject = str(key)
+            else:  # deleted or published again since
+                continue
+            failures.setdefault((subject, failure.code), []).append((gateway, failure))
+    for (subject, code), reports in sorted(failures.items()):
+        gateway, example = reports[0]
+        yield _warning(
+            subject,
+            f"has failing queries: {sum(failure.count for _, failure in reports)} ended with "
+            f"{code}, such as query {example.query_id} at {gateway.address}",
+            _REMEDIES.get(
+                code, "see the logs of the gateway and the hosts, and report it as a bug"
+            ),
+        )
 
 
 def _of_engines(view: ClusterView) -> Iterator[Problem]:

@@ -214,6 +214,7 @@ class HostAgent:
         if meta is None:
             raise InvariantViolated("the cluster has no meta record, so no key for tickets")
         is_cold = plan.kind is ExecutorKind.COLD
+        earlier = self._mirror.view.records(Executor, self.worker, plan.tenant)
         spec = ExecutorSpec(
             tenant=plan.tenant,
             worker=self.worker,
@@ -222,6 +223,7 @@ class HostAgent:
             attachments=plan.attachments,
             shard_dir=str(self._shard_dir.path),
             cold=self._sources.shards(self._mirror.view, plan) if is_cold else None,
+            unread=tuple(failure for executor in earlier for failure in executor.unread),
             quota=plan.quota.for_cold() if is_cold else plan.quota,
             ticket_key=tenant_key(bytes.fromhex(meta.ticket_key), plan.tenant).hex(),
             host=self._settings.host,
