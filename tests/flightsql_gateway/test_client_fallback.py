@@ -131,7 +131,12 @@ def test_a_notebook_shows_a_box_in_place_of_a_warning(
     recwarn: pytest.WarningsRecorder,
 ) -> None:  # fmt: skip
     shown: list[str] = []
-    display = SimpleNamespace(HTML=lambda text: text, display=shown.append)
+
+    def show(text: str, display_id: bool = False) -> None:
+        if not display_id:  # a slow query also shows a progress line, which has an ID
+            shown.append(text)
+
+    display = SimpleNamespace(HTML=lambda text: text, display=show)
     ipython = SimpleNamespace(get_ipython=lambda: SimpleNamespace(kernel=object()), display=display)
     monkeypatch.setitem(sys.modules, "IPython", ipython)
     monkeypatch.setitem(sys.modules, "IPython.display", display)
