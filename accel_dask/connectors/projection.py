@@ -8,6 +8,7 @@ from typing import Final
 
 from accel_dask.errors import ConfigError, SchemaUnsupported
 from accel_dask.model.datasets.dataset import Dataset
+from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.names import did_you_mean, folded
 
 NAMELESS: Final = "has no name, and SQL cannot ask for it; give it one"
@@ -63,6 +64,31 @@ def left_out_notices(dataset: Dataset, refused: Mapping[str, str]) -> tuple[str,
     if dataset.columns:
         return ()
     return tuple(f"column {name!r} is left out: it {why}" for name, why in refused.items())
+
+
+def left_out_by_default(dataset: Dataset, caveats: Mapping[str, str]) -> Mapping[str, str]:
+    """Return the columns that are refused because the dataset does not list them, with reasons.
+
+    Args:
+        caveats: for each column that can only be served as stored, the meaning that this loses.
+    """
+    return {
+        name: f"{caveat}. To serve the stored values, list the column in --columns"
+        for name, caveat in caveats.items()
+        if name not in dataset.columns
+    }
+
+
+def stored_value_notices(columns: Sequence[Column], caveats: Mapping[str, str]) -> tuple[str, ...]:
+    """Return a notice for each served column that does not behave as it does at its source."""
+    notices = [
+        f"column {column.name!r} is served as stored: it {caveats[column.name]}"
+        for column in columns
+        if column.name in caveats
+    ]
+    if padded := ", ".join(repr(column.name) for column in columns if column.is_padded):
+        notices.append(f"trailing spaces are removed from the char(n) columns {padded}")
+    return tuple(notices)
 
 
 def _for_example(available: Sequence[str]) -> str:

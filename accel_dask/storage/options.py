@@ -6,10 +6,12 @@ metadata and its data.
 
 from __future__ import annotations
 
+import configparser
 import json
 import os
 import re
 from collections.abc import Iterable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from pathlib import Path
@@ -77,6 +79,10 @@ _ENDPOINTS: Final = MappingProxyType(
 )
 """By family: what the client library calls an endpoint, and the variables that have it."""
 _PROFILE_VARIABLES: Final = ("AWS_PROFILE", "AWS_DEFAULT_PROFILE")
+_PROFILE_SOURCES: Final = (
+    "aws_access_key_id", "credential_process", "role_arn", "sso_session", "sso_start_url",
+)  # fmt: skip
+"""Settings with which a profile in AWS's configuration file provides credentials."""
 _KEY_VARIABLES: Final = (
     "AWS_ACCESS_KEY_ID",
     "AWS_WEB_IDENTITY_TOKEN_FILE",
@@ -257,8 +263,13 @@ def _needs_profile(config: Mapping[str, Any], environ: Mapping[str, str]) -> boo
         return True
     if any(map(environ.get, _KEY_VARIABLES)):
         return False
-    default = Path.home() / ".aws" / "credentials"
-    return Path(environ.get("AWS_SHARED_CREDENTIALS_FILE") or default).is_file()
+    home = Path.home() / ".aws"
+    if Path(environ.get("AWS_SHARED_CREDENTIALS_FILE") or home / "credentials").is_file():
+        return True
+    profiles = configparser.RawConfigParser(strict=False)
+    with suppress(configparser.Error, UnicodeDecodeError):
+        profiles.read(environ.get("AWS_CONFIG_FILE") or home / "config")
+    return any(profiles.has_option("default", name) for name in _PROFILE_SOURCES)
 
 
 def profile_credentials() -> Any:

@@ -274,6 +274,7 @@ def write_log(
     protocol: dict[str, Any],
     *columns: tuple[str, Any],
     file: dict[str, Any] | None = None,
+    schema: str = "",
 ) -> None:
     """A table's first version as other writers may make it."""
     fields = [{"name": n, "type": kind, "nullable": True, "metadata": {}} for n, kind in columns]
@@ -283,8 +284,8 @@ def write_log(
             "metaData": {
                 "id": "0a1b",
                 "format": {"provider": "parquet", "options": {}},
-                "schemaString": json.dumps({"type": "struct", "fields": fields}),
-                "partitionColumns": [],
+                "schemaString": schema or json.dumps({"type": "struct", "fields": fields}),
+                "partitionColumns": list((file or {}).get("partitionValues", ())),
                 "configuration": {},
             }
         },

@@ -6,9 +6,13 @@ import base64
 import threading
 from collections.abc import Iterator
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
 from typing import Any, ClassVar
 
+import pyarrow as pa
 import pytest
+from deltalake import write_deltalake
+from object_store import ACCESS_KEY, SECRET_KEY, ObjectStore
 from source_loads import dataset, plan
 
 from accel_dask.connectors.delta import source as delta_source
@@ -178,6 +182,33 @@ def test_the_log_of_a_delta_table_is_read_with_an_aws_profile(
     told = delta_source._storage("s3://lake/t", {}) or {}
     assert {"access_key_id": "own", "session_token": "own too"}.items() <= told.items()
     assert told["region"] == "eu-west-1"
+
+
+def test_a_delta_source_renews_the_credentials_of_a_profile_without_a_foreign_token(
+    object_store: ObjectStore, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    keys = {"access_key_id": ACCESS_KEY, "secret_access_key": SECRET_KEY}
+    reach = keys | {"endpoint": object_store.endpoint, "allow_http": "true", "region": "us-east-1"}
+    write_deltalake("s3://lake/profiled", pa.table({"n": [1]}), storage_options=reach)
+    object_store.put_bytes("profiled/_delta_log/_last_checkpoint", b'{"version": 0, "size": 3}')
+
+    class Profile:
+        config: ClassVar = {"region": "us-east-1"}
+
+        def __call__(self) -> dict[str, str | None]:
+            return {**keys, "token": None}
+
+    (tmp_path / "config").write_text("[default]\ncredential_process = fetch-keys\n")
+    monkeypatch.delenv("AWS_ACCESS_KEY_ID", raising=False)
+    monkeypatch.setenv("AWS_CONFIG_FILE", str(tmp_path / "config"))
+    monkeypatch.setenv("AWS_ENDPOINT_URL", object_store.endpoint)
+    monkeypatch.setenv("AWS_SESSION_TOKEN", "of other keys")
+    monkeypatch.setattr(delta_source, "profile_credentials", Profile)
+    source = delta_source.DeltaSource(dataset("s3://lake/profiled", "delta"))
+    assert len(source.plan(None).files) == 1
+    keys["access_key_id"] = "revoked"
+    with pytest.raises(AccessRefused):
+        source.current_version()
 
 
 @pytest.mark.parametrize("header", [None, "Basic own"])

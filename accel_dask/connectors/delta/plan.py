@@ -17,13 +17,19 @@ import pyarrow as pa
 import pyarrow.compute as pc
 import pyarrow.parquet as pq
 from deltalake import DeltaTable
-from deltalake.fs import DeltaStorageHandler
 from deltalake.schema import ArrayType, Field, MapType, PrimitiveType, StructType
-from pyarrow.fs import FileSystem, PyFileSystem
+from pyarrow.fs import FileSystem
 
 from accel_dask.codec import digest
+from accel_dask.connectors.delta.log import ORIGINAL_TYPE, DeltaLog
 from accel_dask.connectors.partitions import ordered_text
-from accel_dask.connectors.projection import NAMELESS, held_columns, left_out_notices
+from accel_dask.connectors.projection import (
+    NAMELESS,
+    held_columns,
+    left_out_by_default,
+    left_out_notices,
+    stored_value_notices,
+)
 from accel_dask.connectors.type_text import printed_type
 from accel_dask.errors import NotAcceleratable
 from accel_dask.model.datasets.dataset import Dataset
@@ -36,6 +42,7 @@ from accel_dask.model.datasets.snapshot import (
     SnapshotId,
     SourceSnapshot,
 )
+from accel_dask.model.datasets.spark_schema import spark_annotations
 from accel_dask.model.type_names import FLOATS, nested_type, parts_of
 
 _TYPES: Final = MappingProxyType(
@@ -78,6 +85,8 @@ class Planned:
     table: DeltaTable
     root: str
     """The table's directory."""
+    files: FileSystem
+    """Reads paths relative to `root`."""
     where: str
     """For messages: the dataset and its table."""
 
@@ -100,18 +109,26 @@ def plan_version(planned: Planned) -> SourceSnapshot:
     """
     table, metadata = planned.table, planned.table.metadata()
     fields = table.schema().fields
-    refused = _refused_columns(fields, metadata.partition_columns)
+    annotations = spark_annotations(table.schema().to_json().encode())
+    caveats = {name: found.caveat for name, found in annotations.items() if found.caveat}
+    refused = {
+        **left_out_by_default(planned.dataset, caveats),
+        **_refused_columns(fields, metadata.partition_columns),
+    }
     by_name = {field.name: field for field in fields if field.name not in refused}
     names = held_columns(planned.dataset, tuple(by_name), refused, planned.root)
     mode = _mapping_mode(planned)
     held = tuple(
         _Held(
-            column=_printed(_column(by_name[name], mode)),
+            column=replace(
+                _printed(_column(by_name[name], mode)), is_padded=annotations[name].is_padded
+            ),
             in_files=_physical_name(by_name[name], mode) or name,
             is_partition=name in metadata.partition_columns,
         )
         for name in names
     )
+    columns = tuple(one.column for one in held)
     files = _data_files(planned, held, metadata.partition_columns)
     return SourceSnapshot(
         snapshot_id=SnapshotId(
@@ -120,11 +137,14 @@ def plan_version(planned: Planned) -> SourceSnapshot:
             schema_id=_schema_id(table),
         ),
         sequence=table.version(),
-        committed_ns=max((int(c.get("timestamp", 0)) for c in table.history(1)), default=0) * 10**6,
-        columns=tuple(one.column for one in held),
+        committed_ns=DeltaLog(planned.files).commit_times([table.version()])[0] * 10**6,
+        columns=columns,
         files=tuple(sorted(files, key=lambda file: file.path)),
         sort_by=tuple(name for name in metadata.partition_columns if name in names),
-        notices=left_out_notices(planned.dataset, refused),
+        notices=(
+            *left_out_notices(planned.dataset, refused),
+            *stored_value_notices(columns, caveats),
+        ),
     )
 
 
@@ -167,11 +187,6 @@ def file_paths(table: DeltaTable) -> frozenset[str]:
     return frozenset(unquote(path) for path in stored if not _ABSOLUTE.match(path))
 
 
-def file_system(table: DeltaTable) -> FileSystem:
-    """The table's directory."""
-    return PyFileSystem(DeltaStorageHandler.from_table(table._table))  # noqa: SLF001 - no other way
-
-
 def _refused_columns(
     fields: Sequence[Field], partition_columns: Sequence[str]
 ) -> Mapping[str, str]:
@@ -188,6 +203,8 @@ def _refused_columns(
 
 def _refusal(field: Field) -> str:
     """Why the engine cannot hold the field; empty: it can."""
+    if original := field.metadata.get(ORIGINAL_TYPE):
+        return f"contains values of the type {original}, which is not supported"
     parts = _parts(field.type)
     if not parts and _engine_type(field) is None:
         return f"has the type {getattr(field.type, 'type', 'variant')}, which is not held"
@@ -244,7 +261,7 @@ def _data_files(
     actions = pa.table(planned.table.get_add_actions())
     parts = ((name, _part(actions, "partition", name)) for name in partition_columns)
     partitions = {name: column for name, column in parts if column is not None}
-    values = {name: column.to_pylist() for name, column in partitions.items()}
+    values = {name: _partition_values(column) for name, column in partitions.items()}
     texts = {name: _texts(column) for name, column in partitions.items()}
     stats = [_stats(actions, one) for one in held if not one.is_partition]
     names = tuple((one.column.name, one.in_files) for one in held if not one.is_partition)
@@ -257,7 +274,7 @@ def _data_files(
         yield DataFile(
             path=path if _ABSOLUTE.match(path) else f"{planned.root}/{path}",
             size_bytes=file["size_bytes"],
-            record_count=_count_rows(planned.table, file["path"]) if rows is None else rows,
+            record_count=_count_rows(planned.files, file["path"]) if rows is None else rows,
             partition="/".join(
                 f"{name}{ordered_text(column[index])}" for name, column in values.items()
             ),
@@ -269,15 +286,23 @@ def _data_files(
         )
 
 
+def _partition_values(column: pa.ChunkedArray) -> list[Any]:
+    """Return values that order the partitions; strings for years that Python cannot represent."""
+    try:
+        return list(column.to_pylist())
+    except OverflowError:
+        return list(_texts(column))
+
+
 def _part(actions: pa.Table, of: str, name: str) -> pa.ChunkedArray | None:
     """A column of a column."""
     index = actions[of].type.get_field_index(name) if of in actions.schema.names else -1
     return None if index < 0 else pc.struct_field(actions[of], [index])
 
 
-def _count_rows(table: DeltaTable, stored: str) -> int:
+def _count_rows(files: FileSystem, stored: str) -> int:
     """By the file's footer: its writer noted no statistics."""
-    files, path = file_system(table), unquote(stored)
+    path = unquote(stored)
     if _ABSOLUTE.match(stored):
         files, path = FileSystem.from_uri(stored)
     with files.open_input_file(path) as file:

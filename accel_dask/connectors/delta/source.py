@@ -2,19 +2,24 @@
 
 from __future__ import annotations
 
+import os
 import re
+import tempfile
 from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
 from types import MappingProxyType
 from typing import Final
 
 import pyarrow as pa
 from deltalake import DeltaTable
 from deltalake.exceptions import DeltaError, TableNotFoundError
-from pyarrow.fs import FileType
+from deltalake.fs import DeltaStorageHandler
+from pyarrow.fs import FileSystem, FileType, PyFileSystem
 
 from accel_dask.connectors.base import KeptSnapshot, SnapshotSource, naming
-from accel_dask.connectors.delta.plan import Planned, file_paths, file_system, plan_version
+from accel_dask.connectors.delta.log import DeltaLog
+from accel_dask.connectors.delta.plan import Planned, file_paths, plan_version
 from accel_dask.connectors.projection import check_options
 from accel_dask.errors import (
     AccelError,
@@ -31,6 +36,7 @@ from accel_dask.storage.options import (
     connection,
     is_remote,
     profile_credentials,
+    scheme_of,
 )
 
 _OPTIONS: Final = frozenset({"path"}) | STORAGE_OPTIONS
@@ -40,6 +46,17 @@ _PATIENCE: Final = MappingProxyType(
 """With an object store; by itself the library waits for three minutes."""
 _CAUSE: Final = re.compile(r"\s*\x1b\[31m↳\x1b\[0m\s*")
 """Stands in the library's errors before what caused them."""
+_CORRECTABLE: Final = re.compile(
+    r"Unsupported Delta table type|_last_checkpoint|Invalid Checkpoint|Feature '"
+)
+"""Errors of the library that a corrected copy of the log may avoid."""
+_CATALOG_MANAGED: Final = re.compile(
+    r"catalog[-_ ]?(managed|owned)|max_catalog_version", re.IGNORECASE
+)
+_THROUGH_CATALOG: Final = (
+    "Read it through the catalog's Iceberg REST endpoint instead (--catalog-uri and --table; in "
+    "Unity Catalog, enable Iceberg reads on the table), or copy it to an external Delta Lake table"
+)
 
 
 class DeltaSource(SnapshotSource):
@@ -60,58 +77,86 @@ class DeltaSource(SnapshotSource):
             raise ConfigError(f"{dataset.dataset_id}: the delta connector needs 'path'")
         self._dataset = dataset
         self._path = path.removeprefix("file://").rstrip("/") or "/"
-        self._storage = _storage(self._path, dict(dataset.source.options))
-        self._open()
+        if scheme_of(self._path) == "uc":
+            raise ConfigError(
+                f"{self._where}: Unity Catalog names are not supported as paths. Give the storage "
+                f"location of an external table. If the table is managed: {_THROUGH_CATALOG}"
+            )
+        self._copies = ExitStack()
+        with self._operation():
+            self._open()
 
     def current_version(self) -> str:
-        table = self._open()  # a table that was created anew in its place would go unnoticed else
-        return f"{table.metadata().id}/{table.version()}"
+        with self._operation():
+            table = self._open()  # opened again, to notice a table that was dropped and created
+            return f"{table.metadata().id}/{table.version()}"
 
     def plan(self, snapshot: str | None) -> SourceSnapshot:
-        newest = self._open()
-        table = newest
-        if snapshot not in {None, str(newest.version())}:
-            table = self._open_version(newest, str(snapshot))
-            gone = _first_missing(table, newest)
-            if gone:
-                raise SnapshotGone(
-                    f"{self._where}: {gone} of version {snapshot} is gone, as after VACUUM; the "
-                    f"newest version is {newest.version()}"
-                )
-        with self._reading():
+        with self._operation():
+            table = newest = self._open()
+            if snapshot not in {None, str(newest.version())}:
+                table = self._open_version(newest, str(snapshot))
+                gone = _first_missing(self._files(), table, newest)
+                if gone:
+                    raise SnapshotGone(
+                        f"{self._where}: {gone} of version {snapshot} is gone, as after VACUUM; "
+                        f"the newest version is {newest.version()}"
+                    )
             return plan_version(
-                Planned(dataset=self._dataset, table=table, root=self._path, where=self._where)
+                Planned(
+                    dataset=self._dataset,
+                    table=table,
+                    root=self._path,
+                    files=self._files(),
+                    where=self._where,
+                )
             )
 
     def history(self) -> tuple[KeptSnapshot, ...]:
         """Versions whose log and files are there. VACUUM takes the oldest, so that from the first
         one that is whole all later ones are taken to be."""
-        newest = self._open()
-        with self._reading():
-            commits = tuple(newest.history())
-        first_gone = len(commits)
-        low = 1  # the newest is there
-        while low < first_gone:
-            middle = (low + first_gone) // 2
-            if self._is_whole(newest, str(commits[middle]["version"])):
-                low = middle + 1
-            else:
-                first_gone = middle
-        return tuple(
-            KeptSnapshot(
-                snapshot=str(commit["version"]), committed_at_ms=int(commit.get("timestamp", 0))
+        with self._operation():
+            newest, log = self._open(), DeltaLog(self._files())
+            versions = [version for version in log.versions() if version <= newest.version()]
+            first_gone = len(versions)
+            low = 1  # the newest is there
+            while low < first_gone:
+                middle = (low + first_gone) // 2
+                if self._is_whole(newest, str(versions[middle])):
+                    low = middle + 1
+                else:
+                    first_gone = middle
+            kept = versions[:first_gone]
+            return tuple(
+                KeptSnapshot(snapshot=str(version), committed_at_ms=time)
+                for version, time in zip(kept, log.commit_times(kept), strict=True)
             )
-            for commit in commits[:first_gone]
-        )
 
     @property
     def _where(self) -> str:
         return f"{self._dataset.dataset_id} ({self._path})"
 
-    def _open(self) -> DeltaTable:
-        """The table as it is now."""
-        with self._reading():
-            return DeltaTable(self._path, storage_options=self._storage)
+    @contextmanager
+    def _operation(self) -> Iterator[None]:
+        """Renew the credentials, translate errors, and remove copies of the log afterwards."""
+        with naming(self._dataset):
+            self._storage = _storage(self._path, dict(self._dataset.source.options))
+        with self._copies, self._reading():
+            yield
+
+    def _files(self) -> FileSystem:
+        return PyFileSystem(DeltaStorageHandler(self._path, self._storage))
+
+    def _open(self, version: int | None = None) -> DeltaTable:
+        """Open a version (None: the newest). It is valid until the `_operation` ends."""
+        try:
+            return DeltaTable(self._path, version=version, storage_options=self._storage)
+        except DeltaError as error:
+            if not _CORRECTABLE.search(str(error)):
+                raise
+        copy = self._copies.enter_context(tempfile.TemporaryDirectory(prefix="accel-delta-log-"))
+        DeltaLog(self._files()).copy(Path(copy), version)
+        return DeltaTable(copy, version=version)
 
     def _open_version(self, newest: DeltaTable, wanted: str) -> DeltaTable:
         if not wanted.isdecimal() or int(wanted) > newest.version():
@@ -120,7 +165,7 @@ class DeltaSource(SnapshotSource):
             )
         try:
             with self._reading():
-                return DeltaTable(self._path, version=int(wanted), storage_options=self._storage)
+                return self._open(int(wanted))
         except SourceUnavailable as error:
             raise SnapshotGone(
                 f"{self._where}: version {wanted} is not in the table's log any more; the newest "
@@ -129,7 +174,7 @@ class DeltaSource(SnapshotSource):
 
     def _is_whole(self, newest: DeltaTable, version: str) -> bool:
         try:
-            return not _first_missing(self._open_version(newest, version), newest)
+            return not _first_missing(self._files(), self._open_version(newest, version), newest)
         except SnapshotGone:
             return False
 
@@ -147,6 +192,12 @@ class DeltaSource(SnapshotSource):
             ) from error
         except (DeltaError, pa.ArrowException, OSError) as error:
             told = _CAUSE.sub(": ", str(error)).partition("\n")[0][:500] or type(error).__name__
+            if _CATALOG_MANAGED.search(told.replace(self._path, "")):
+                raise NotAcceleratable(
+                    f"{self._where} is managed by a catalog such as Unity Catalog (table feature "
+                    "catalogManaged): only the catalog knows its latest commits, so its directory "
+                    f"cannot be read. {_THROUGH_CATALOG}"
+                ) from error
             if "Unsupported" in told:
                 raise NotAcceleratable(
                     f"{self._where} cannot be read: {told}; drop the feature from the table"
@@ -170,15 +221,19 @@ def _storage(path: str, options: Mapping[str, str]) -> dict[str, str] | None:
     told = {name: str(value) for name, value in reached.config.items()}
     if reached.needs_profile:  # the library does not look there
         profile = profile_credentials()
-        known = profile()
+        try:
+            known = profile()
+        except Exception as error:  # of botocore, such as for an expired SSO session
+            raise ConfigError(f"the AWS profile gives no credentials: {error}") from error
         told |= {name: known[name] for name in ("access_key_id", "secret_access_key")}
-        told |= {"session_token": known["token"]} if known["token"] else {}
+        if known["token"] or "AWS_SESSION_TOKEN" in os.environ:  # which belongs to other keys
+            told["session_token"] = known["token"] or ""
         told = profile.config | told
     return told | {"allow_http": str(reached.allows_http).lower()} | _PATIENCE
 
 
-def _first_missing(table: DeltaTable, newest: DeltaTable) -> str | None:
+def _first_missing(files: FileSystem, table: DeltaTable, newest: DeltaTable) -> str | None:
     """The first file of `table` that is gone. Those that `newest` has, too, are taken to be there,
     and so are those that lie outside of the table."""
-    found = file_system(table).get_file_info(sorted(file_paths(table) - file_paths(newest)))
+    found = files.get_file_info(sorted(file_paths(table) - file_paths(newest)))
     return next((info.path for info in found if info.type == FileType.NotFound), None)

@@ -37,7 +37,7 @@ from accel_dask.connectors.iceberg.catalog_types import (
 )
 from accel_dask.connectors.iceberg.file_io import FILE_IO, ObjectsFileIO
 from accel_dask.connectors.iceberg.metadata import with_known_types
-from accel_dask.errors import AccelError, ConfigError
+from accel_dask.errors import AccelError, ConfigError, NotAcceleratable
 from accel_dask.model.datasets.dataset import Dataset
 from accel_dask.model.names import did_you_mean
 from accel_dask.storage.options import SIGNER, storage_options
@@ -45,6 +45,7 @@ from accel_dask.storage.options import SIGNER, storage_options
 _CONNECT_SECONDS, _CALL_SECONDS = 5.0, 30.0
 _SQLITE_FILE = re.compile(r"sqlite(\+\w+)?:///(?P<path>[^?]+)")
 _LISTED = 10
+_UNRESTRICTED: tuple[object, ...] = (None, [], True, {"type": "true"})
 _NOT_ICEBERG = "is no Iceberg table; name its directory with --parquet or --delta"
 
 
@@ -56,7 +57,7 @@ class _BoundedRestCatalog(RestCatalog):
         session.request = functools.partial(  # type: ignore[method-assign]
             session.request, timeout=(_CONNECT_SECONDS, _CALL_SECONDS)
         )
-        session.hooks["response"].append(_make_parsable)
+        session.hooks["response"].extend((_refuse_restrictions, _make_parsable))
         return session
 
     def _response_to_table(
@@ -65,6 +66,8 @@ class _BoundedRestCatalog(RestCatalog):
         table = super()._response_to_table(identifier_tuple, table_response)
         # Properties of the table itself do not count: who writes to it must not get our login.
         told = {**self.properties, **table_response.config}
+        if str(told.get("scan-planning-mode")).lower() == "server":
+            raise _restricted("requires server-side scan planning (scan-planning-mode=server)")
         if str(told.get("s3.remote-signing-enabled")).lower() == "true":
             signer = {SIGNER: json.dumps(self._signer(told))}
             table.io = ObjectsFileIO({**table.io.properties, **signer})
@@ -78,6 +81,23 @@ class _BoundedRestCatalog(RestCatalog):
         if self._auth_manager is not None and (login := self._auth_manager.auth_header()):
             headers["Authorization"] = login
         return {"url": urljoin(f"{server.rstrip('/')}/", path.lstrip("/")), "headers": headers}
+
+
+def _refuse_restrictions(response: Response, **_: object) -> None:
+    """Raise `NotAcceleratable` for a table with row filters or masks; pyiceberg ignores them."""
+    if response.ok and b'"read-restrictions"' in response.content:
+        restrictions = response.json().get("read-restrictions") or {}
+        required = [name for name, value in restrictions.items() if value not in _UNRESTRICTED]
+        if required:
+            raise _restricted(f"sends read-restrictions ({', '.join(required)})")
+
+
+def _restricted(how: str) -> NotAcceleratable:
+    return NotAcceleratable(
+        f"the catalog {how} for this table. That is not supported, and reading the files directly "
+        "would bypass the catalog's row filters and column masks. Use credentials to which no "
+        "restrictions apply, or load the table through a query engine that applies them (--engine)"
+    )
 
 
 def _make_parsable(response: Response, **_: object) -> None:

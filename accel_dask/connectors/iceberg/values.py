@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import re
 import struct
 from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
@@ -56,6 +57,9 @@ _TYPES: dict[type[IcebergType], str] = {
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _EPOCH_DAY = date(1970, 1, 1).toordinal()
 _DAY_MICROSECONDS = 86_400_000_000
+_CYCLE_DAYS = 146_097
+"""The Gregorian calendar repeats after 400 years."""
+_UNUSUAL_YEAR = re.compile(r"(0000|-\d+|\d{5,})-\d\d-\d\d")
 
 
 def engine_type(iceberg_type: IcebergType) -> str | None:
@@ -120,9 +124,11 @@ def bound_text(iceberg_type: IcebergType, bound: bytes | None) -> str | None:
     if bound is None:
         return None
     try:
-        return _bound_text(iceberg_type, bound)
+        text = _bound_text(iceberg_type, bound)
     except (struct.error, ValueError, OverflowError):
         return None
+    is_string = isinstance(iceberg_type, StringType)
+    return None if text and not is_string and _UNUSUAL_YEAR.match(text) else text
 
 
 def _bound_text(iceberg_type: IcebergType, bound: bytes) -> str | None:
@@ -177,7 +183,7 @@ def value_text(iceberg_type: IcebergType, value: Any) -> str | None:
 def _number_text(iceberg_type: IcebergType, value: int) -> str:
     match iceberg_type:
         case DateType():
-            return date.fromordinal(_EPOCH_DAY + value).isoformat()
+            return _date(value)
         case TimeType():
             time = _EPOCH + timedelta(microseconds=value % _DAY_MICROSECONDS)
             return time.strftime("%H:%M:%S.%f")
@@ -194,5 +200,13 @@ def _number_text(iceberg_type: IcebergType, value: int) -> str:
 
 
 def _instant(microseconds: int) -> str:
-    instant = _EPOCH + timedelta(microseconds=microseconds)
-    return instant.replace(tzinfo=None).isoformat(sep=" ", timespec="microseconds")
+    days, rest = divmod(microseconds, _DAY_MICROSECONDS)
+    return f"{_date(days)} {_number_text(TimeType(), rest)}"
+
+
+def _date(days: int) -> str:
+    """Return the ISO date of a day number, also outside of Python's years 1 to 9999."""
+    cycles, rest = divmod(days, _CYCLE_DAYS)
+    day = date.fromordinal(_EPOCH_DAY + rest)
+    year = day.year + 400 * cycles
+    return f"{'-' if year < 0 else ''}{abs(year):04d}-{day:%m-%d}"

@@ -19,6 +19,7 @@ import duckdb
 
 from accel_dask.connectors.parquet.listing import ListedFile
 from accel_dask.model.datasets.bounds import merge_stats
+from accel_dask.model.datasets.pandas_index import StoredIndex, stored_index
 from accel_dask.model.datasets.parquet_columns import (
     SCHEMA_SQL,
     WRITERS_SQL,
@@ -39,6 +40,7 @@ _SETTLED_NS: Final = 1_000_000_000
 """A file changed later than so long ago may change again without another time of change."""
 # Statistics of these types are not texts that cast back to the same value.
 _NO_BOUNDS: Final = ("BLOB", "UUID", "INT96")
+_NO_INDEX: Final = StoredIndex()
 
 Opened = Callable[[Sequence[ListedFile]], AbstractContextManager[Mapping[str, str]]]
 """Gives the paths that the engine reads the footers of files by, each with the file's own, for as
@@ -56,6 +58,7 @@ class FileFacts:
     parts have them."""
     has_iceberg_schema: bool = False
     """Whether the footer has the key that Iceberg's writers add."""
+    index: StoredIndex = _NO_INDEX
 
 
 def read_facts(files: Sequence[ListedFile], opened: Opened, source: str) -> Mapping[str, FileFacts]:
@@ -180,6 +183,7 @@ def _read(
             "FROM parquet_metadata($1)"
         )
     of_iceberg = {path for path, key, _ in writers if key == b"iceberg.schema"}
+    indexes = {path: stored_index(value) for path, key, value in writers if key == b"pandas"}
     rows = dict.fromkeys(columns, 0)
     by_column: dict[tuple[str, str], list[tuple[Any, ...]]] = {}
     for path, name, number, group_rows, *group in groups:
@@ -199,6 +203,7 @@ def _read(
                 }
             ),
             has_iceberg_schema=path in of_iceberg,
+            index=indexes.get(path, _NO_INDEX),
         )
         for path in rows
     }

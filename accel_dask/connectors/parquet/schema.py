@@ -7,7 +7,7 @@ without loss is; what cannot is refused only if the dataset holds that column.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
 from accel_dask.connectors.parquet.files import FileFacts, single_as_double
@@ -22,6 +22,7 @@ from accel_dask.model.datasets.parquet_types import (
     refusal,
 )
 from accel_dask.model.datasets.snapshot import ColumnStats
+from accel_dask.model.datasets.spark_schema import Annotation
 from accel_dask.model.datasets.text_values import TEXT_TYPES, known_type
 from accel_dask.model.names import folded
 from accel_dask.model.type_names import FLOATS, fields_of, nested_type, parts_of
@@ -130,6 +131,39 @@ def _settled(kind: str) -> str:
         return _OF_NOTHING
     parts = [(name, _settled(part)) for name, part in parts_of(kind)]
     return nested_type(kind, parts) if parts else kind
+
+
+def annotations_of(facts: Iterable[FileFacts], names: Iterable[str]) -> Mapping[str, Annotation]:
+    """Return the annotation of each of the columns `names`: what any file with rows says."""
+    by_folded = {folded(name): name for name in names}
+    found = dict.fromkeys(by_folded.values(), Annotation())
+    every = tuple(facts)
+    for columns in dict.fromkeys(f.columns for f in [f for f in every if f.rows] or every):
+        for column in columns:
+            if name := by_folded.get(folded(column.name)):
+                found[name] = Annotation(
+                    found[name].caveat or column.annotation.caveat,
+                    found[name].is_padded or column.annotation.is_padded,
+                )
+    return found
+
+
+def index_notices(facts: Iterable[FileFacts], held: Collection[str]) -> tuple[str, ...]:
+    """Return notices about the named levels of pandas' index in the files."""
+    indexes = {fact.index for fact in facts}
+    named = sorted({name for index in indexes for name in index.named if name in held})
+    ranges = sorted({name for index in indexes for name in index.ranges})
+    return (
+        *(
+            f"the pandas index {name!r} is served as a column, as by reset_index()"
+            for name in named
+        ),
+        *(
+            f"the pandas index {name!r} is not served from files that record it only as a range. "
+            "Write them with to_parquet(index=True)"
+            for name in ranges
+        ),
+    )
 
 
 def unrelated_files(files: Iterable[tuple[str, FileFacts]]) -> tuple[str, ...]:

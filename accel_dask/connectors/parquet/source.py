@@ -41,10 +41,12 @@ from accel_dask.connectors.parquet.listing import ListedFile, Listing, is_hidden
 from accel_dask.connectors.parquet.places import Place, place_of
 from accel_dask.connectors.parquet.schema import (
     HeldInFile,
+    annotations_of,
     common_schema,
     declared_schema,
     file_stats,
     held_in_file,
+    index_notices,
     lost_digits,
     unrelated_files,
 )
@@ -61,7 +63,9 @@ from accel_dask.connectors.projection import (
     NAMELESS,
     check_options,
     held_columns,
+    left_out_by_default,
     left_out_notices,
+    stored_value_notices,
 )
 from accel_dask.connectors.type_text import printed_type
 from accel_dask.errors import (
@@ -244,6 +248,10 @@ class ParquetSource(SnapshotSource):
         refused = {name: why for name, why in schema.refused.items() if folded(name) not in taken}
         if stored.pop("", None):
             refused[""] = NAMELESS
+        annotations = annotations_of((facts[file.path] for file in by_age), stored)
+        caveats = {name: found.caveat for name, found in annotations.items() if found.caveat}
+        refused |= left_out_by_default(self._dataset, caveats)
+        stored = {name: kind for name, kind in stored.items() if name not in refused}
         types = stored | dict(keys.types)
         names = held_columns(self._dataset, tuple(types), refused, self._path)
         for name in names:
@@ -285,6 +293,17 @@ class ParquetSource(SnapshotSource):
                 f"{named} share no column: if they are several tables, give the directory of one",
             )
         incomplete = _describe_empty(listing.empty)
+        columns = tuple(
+            Column(
+                name=name,
+                is_padded=kind == "VARCHAR" and name in stored and annotations[name].is_padded,
+                type=printed_type(kind),
+                zone=zones[name][0] if len(zones[name]) == 1 else "",
+                has_na=nullable.get(name) == frozenset([True]),
+                is_ordered=name in schema.ordered,
+            )
+            for name, kind in held.items()
+        )
         return SourceSnapshot(
             snapshot_id=SnapshotId(
                 table_uuid=hashlib.sha256(self._path.encode()).hexdigest()[:32],
@@ -293,16 +312,7 @@ class ParquetSource(SnapshotSource):
             ),
             sequence=listing.changed_ns // 1_000,
             committed_ns=listing.changed_ns,
-            columns=tuple(
-                Column(
-                    name=name,
-                    type=printed_type(kind),
-                    zone=zones[name][0] if len(zones[name]) == 1 else "",
-                    has_na=nullable.get(name) == frozenset([True]),
-                    is_ordered=name in schema.ordered,
-                )
-                for name, kind in held.items()
-            ),
+            columns=columns,
             files=tuple(
                 _data_file(
                     file,
@@ -318,6 +328,8 @@ class ParquetSource(SnapshotSource):
             notices=(
                 *((incomplete,) if incomplete else ()),
                 *left_out_notices(self._dataset, refused),
+                *stored_value_notices(columns, caveats),
+                *index_notices(facts.values(), held),
                 *notices,
                 *(() if glob.has_magic(self._path) else _unread(listing.others, root)),
             ),

@@ -351,6 +351,8 @@ def _values(columns: Sequence[Column], readings: Sequence[Reading]) -> Mapping[i
 
 def _value(index: int, column: Column, reading: Reading) -> str:
     """SQL for a column's value in a scan of `select_group`."""
+    if column.is_padded:
+        return f"rtrim({_value(index, replace(column, is_padded=False), reading)}, ' ')"
     if reading.conversion is not None:
         return reading.conversion.sql(f"c{index}", column.name)
     value = "NULL" if _is_missing(column, reading) else quoted_text(reading.constant or "")

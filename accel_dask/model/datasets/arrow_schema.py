@@ -36,6 +36,8 @@ Kinds = tuple[tuple[str, "Kinds"], ...]
 _EXTENSIONS: Final[Mapping[str, str]] = MappingProxyType(
     {"pandas.period": "PERIOD", "arrow.bool8": "BOOL8"}
 )
+_NATIVE_EXTENSIONS: Final = frozenset({"arrow.uuid", "arrow.json"})
+"""Parquet has types of its own for these."""
 _ZONE: Final = re.compile(r"[A-Za-z][\w+-]*(/[\w+-]+)*")
 _HOURS: Final = re.compile(r"([+-])(\d\d):00")
 _MOST_ZONE: Final = 40
@@ -78,6 +80,23 @@ def arrow_zones(value: bytes) -> Mapping[str, str]:
         value: as of `arrow_kinds`.
     """
     return MappingProxyType({name: zone for name, zone in _read(value, _zone) if zone})
+
+
+@lru_cache(maxsize=256)
+def arrow_extensions(value: bytes) -> Mapping[str, str]:
+    """Return, by top-level column, the first extension type in it whose meaning is not kept.
+
+    Args:
+        value: as of `arrow_kinds`.
+    """
+    return MappingProxyType({name: kind for name, kind in _read(value, _extension) if kind})
+
+
+def _extension(field: _Table) -> tuple[str, str]:
+    own = (entry.text(1) for entry in field.tables(6) if entry.text(0) == "ARROW:extension:name")
+    unknown = [name for name in own if name not in _EXTENSIONS and name not in _NATIVE_EXTENSIONS]
+    unknown += [_extension(part)[1] for part in field.tables(5)]
+    return field.text(0), next(filter(None, unknown), "")
 
 
 def _read(value: bytes, look: Callable[[_Table], tuple[str, T]]) -> list[tuple[str, T]]:

@@ -7,13 +7,22 @@ as DOUBLE, and takes durations for integers. So types are named here after the f
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from itertools import groupby
 from operator import itemgetter
 from typing import Any, Final
 
-from accel_dask.model.datasets.arrow_schema import Kinds, arrow_kinds, arrow_parts, arrow_zones
+from accel_dask.model.datasets.arrow_schema import (
+    Kinds,
+    arrow_extensions,
+    arrow_kinds,
+    arrow_parts,
+    arrow_zones,
+)
+from accel_dask.model.datasets.calendars import CALENDAR_KEYS, Calendar, calendar_of
+from accel_dask.model.datasets.pandas_index import StoredIndex, stored_index
 from accel_dask.model.datasets.pandas_metadata import nullable_columns, ordered_categories
+from accel_dask.model.datasets.spark_schema import SPARK_SCHEMA, Annotation, spark_annotations
 
 SCHEMA_SQL: Final = (
     "SELECT file_name, name, field_id, duckdb_type, type, type_length, precision, scale, "
@@ -21,15 +30,18 @@ SCHEMA_SQL: Final = (
     "ORDER BY file_name, column_id"
 )
 """Given a list of patterns: the rows that `top_level_columns` takes."""
+_ANNOTATION_KEYS: Final = (b"ARROW:schema", SPARK_SCHEMA, *CALENDAR_KEYS)
+_KEYS: Final = (b"pandas", b"iceberg.schema", *_ANNOTATION_KEYS)
 WRITERS_SQL: Final = (
-    "SELECT file_name, key, value FROM parquet_kv_metadata($1) "
-    "WHERE key IN ('ARROW:schema', 'pandas', 'iceberg.schema')"
+    "SELECT file_name, key, coalesce(value, '') FROM parquet_kv_metadata($1) "  # noqa: S608
+    f"WHERE key IN {tuple(key.decode() for key in _KEYS)}"
 )
 """The same: what writers say of their columns beside the schema."""
 NULL_TYPE: Final = '"NULL"'
 """The type of a column without a single value."""
 MOST_DIGITS: Final = 38
 """Of a decimal that is held."""
+_PLAIN: Final = Annotation()
 _TIMES: Final = frozenset({"US", "NS", "TZ"})
 
 
@@ -51,6 +63,10 @@ class FileColumn:
     """Whether it is one of `ordered_categories`."""
     parts: tuple[FileColumn, ...] = ()
     """Of a struct its fields, of a list its element, of a map key and value."""
+    calendar: Calendar | None = None
+    """How its dates or timestamps are corrected; None: they need no correction."""
+    annotation: Annotation = _PLAIN
+    """What the writer's metadata says about a top-level column."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,9 +95,14 @@ def top_level_columns(
     """
     schemas: dict[str, bytes] = {}
     nullable, ordered = {}, {}
+    indexes: dict[str, StoredIndex] = {}
+    footers: dict[str, dict[bytes, bytes]] = {}
     for file, key, value in writers:
+        if key in _ANNOTATION_KEYS:
+            footers.setdefault(file, {})[key] = value
         if key == b"pandas":
             nullable[file], ordered[file] = nullable_columns(value), ordered_categories(value)
+            indexes[file] = stored_index(value)
         elif key == b"ARROW:schema":
             schemas[file] = value
     known: dict[Any, tuple[FileColumn, ...]] = {}  # files of a directory have few different ones
@@ -89,10 +110,29 @@ def top_level_columns(
     for file, rows in groupby(nodes, itemgetter(0)):
         told = schemas.get(file, b""), nullable.get(file), ordered.get(file, frozenset())
         tree = tuple(row[1:] for row in rows)
-        if (tree, told) not in known:
-            known[tree, told] = _columns(_tree(iter(tree)), *told)
-        columns[file] = known[tree, told]
+        footer, index = footers.get(file, {}), indexes.get(file, StoredIndex())
+        identity = tree, told, tuple(footer.items()), index
+        if identity not in known:
+            plain = _columns(_tree(iter(tree)), *told)
+            known[identity] = tuple(_annotated(column, footer, index) for column in plain)
+        columns[file] = known[identity]
     return columns
+
+
+def _annotated(column: FileColumn, footer: Mapping[bytes, bytes], index: StoredIndex) -> FileColumn:
+    annotation = spark_annotations(footer.get(SPARK_SCHEMA, b"")).get(column.name, _PLAIN)
+    if column.name in index.unnamed:
+        annotation = Annotation("is the stored index of a pandas DataFrame, not one of its columns")
+    elif extension := arrow_extensions(footer.get(b"ARROW:schema", b"")).get(column.name):
+        annotation = Annotation(
+            f"has the Arrow extension type {extension}, of which only the storage type can be read"
+        )
+    return replace(_with_calendar(column, footer), annotation=annotation)
+
+
+def _with_calendar(column: FileColumn, footer: Mapping[bytes, bytes]) -> FileColumn:
+    parts = tuple(_with_calendar(part, footer) for part in column.parts)
+    return replace(column, parts=parts, calendar=calendar_of(column.type, footer))
 
 
 def _columns(

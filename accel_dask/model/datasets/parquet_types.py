@@ -12,6 +12,7 @@ from dataclasses import dataclass, replace
 from types import MappingProxyType
 from typing import Final
 
+from accel_dask.model.datasets.calendars import AMBIGUOUS
 from accel_dask.model.datasets.parquet_columns import MOST_DIGITS, NULL_TYPE, FileColumn
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.datasets.text_values import pattern_of
@@ -70,6 +71,7 @@ INT96_AS: Final = "int96_as='struct'"
 """The argument of `read_parquet` with which the nanoseconds of INT96 times are not cut off."""
 HOLDS: Final = "of a Parquet file holds"
 """Stands in the error of a value that a checked conversion would change."""
+_AMBIGUOUS: Final = "{ambiguous}"
 LOSS: Final = "values that would lose digits"
 
 
@@ -192,9 +194,12 @@ class Conversion:
             column: an identifier in SQL.
             name: as the column's owner knows it, for the error.
         """
-        message = f"column {name!r} {HOLDS} {self.refuses}"
-        failure = f"error({quoted_text(message)})"
-        return self.expression.replace("{0}", column).replace("{loss}", failure)
+        failures = {"{loss}": self.refuses, _AMBIGUOUS: AMBIGUOUS}
+        sql = self.expression.replace("{0}", column)
+        for placeholder, values in failures.items():
+            message = f"column {name!r} {HOLDS} {values}"
+            sql = sql.replace(placeholder, f"error({quoted_text(message)})")
+        return sql
 
 
 def _checked(read_as: str, result: str, is_exact: str, *, is_int96: bool = False) -> Conversion:
@@ -234,7 +239,10 @@ def conversion(
         return Conversion(held)
     if file_column.parts or parts_of(held):
         return _of_nested(file_column, held, parts, find)
-    return _of_plain(file_column, held)
+    found = _of_plain(file_column, held)
+    if found is None or file_column.calendar is None:
+        return found
+    return replace(found, expression=file_column.calendar.sql(found.expression, held, _AMBIGUOUS))
 
 
 def _of_plain(file_column: FileColumn, held: str) -> Conversion | None:

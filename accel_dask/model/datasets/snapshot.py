@@ -42,6 +42,8 @@ class Column:
     """Its value in files that lack it, in text that DuckDB casts to its type; None: NULL."""
     is_ordered: bool = False
     """Whether pandas wrote it as a category with an order of its own, which files do not keep."""
+    is_padded: bool = False
+    """Whether it is a `char(n)` column at the source. Trailing spaces are removed on reading."""
     parts: tuple[Column, ...] = ()
     """Of a nested column whose parts have field ids, or other names in files: a struct's fields, a
     list's `element`, or a map's `key` and `value`. Empty: files have the names in `type`."""

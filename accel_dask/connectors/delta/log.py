@@ -1,0 +1,200 @@
+"""Direct access to the files of a Delta Lake log, for valid tables that `deltalake` rejects.
+
+The library parses `commitInfo` strictly although it is free-form, requires the checkpoint that the
+hint `_last_checkpoint` names, and rejects a whole table for one column of an unknown type. Commit
+times are therefore read here, and such tables are opened from a corrected local copy of their log.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from collections import Counter
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from functools import lru_cache
+from pathlib import Path
+from typing import Any, Final
+from urllib.parse import unquote
+
+import pyarrow as pa
+import pyarrow.parquet as pq
+from deltalake.exceptions import DeltaError
+from deltalake.schema import Schema
+from pyarrow.fs import FileSelector, FileSystem
+
+ORIGINAL_TYPE: Final = "accel.originalType"
+"""In a copy, the field metadata that names the type for which `void` was substituted."""
+_LOG: Final = "_delta_log"
+_COMMIT: Final = re.compile(r"(\d{20})\.json")
+_CHECKPOINT: Final = re.compile(
+    r"(\d{20})\.checkpoint(?:\.\d{10}\.(\d{10})|\.[0-9a-f-]{36})?\.(?:parquet|json)"
+)
+_TYPE_FEATURES: Final = re.compile(r"(geospatial|collations|userDefinedType)(-\w+)?")
+"""Table features that only permit column types, and do not change how other columns are read."""
+_REQUESTS: Final = 8
+
+
+class DeltaLog:
+    """The log of the table whose directory is the root of `files`.
+
+    All methods may raise `OSError` and the errors of `deltalake` and `pyarrow`.
+    """
+
+    def __init__(self, files: FileSystem) -> None:
+        self._files = files
+
+    def versions(self) -> tuple[int, ...]:
+        """Return the versions that have a commit file, newest first."""
+        commits = map(_COMMIT.fullmatch, self._names())
+        return tuple(sorted((int(commit[1]) for commit in commits if commit), reverse=True))
+
+    def commit_times(self, versions: Sequence[int]) -> tuple[int, ...]:
+        """Return the Unix time in milliseconds of each commit; 0 if its file is gone."""
+        with ThreadPoolExecutor(_REQUESTS) as pool:
+            return tuple(pool.map(self._commit_time, versions))
+
+    def copy(self, directory: Path, version: int | None) -> None:
+        """Write a corrected copy of what `version` (None: the newest) needs below `directory`."""
+        target = directory / _LOG
+        (target / "_sidecars").mkdir(parents=True)
+
+        def copy_file(name: str) -> Iterable[str]:
+            corrected = _corrected_json if name.endswith(".json") else _corrected_parquet
+            content, sidecars = corrected(self._read(name))
+            (target / name).write_bytes(content)
+            return sidecars
+
+        with ThreadPoolExecutor(_REQUESTS) as pool:
+            copied = pool.map(copy_file, _segment(self._names(), version))
+            for path in {path for sidecars in copied for path in sidecars}:
+                name = f"_sidecars/{unquote(path).rpartition('/')[2]}"
+                (target / name).write_bytes(self._read(name))
+
+    def _names(self) -> list[str]:
+        listed = self._files.get_file_info(FileSelector(_LOG, allow_not_found=True))
+        return [info.base_name for info in listed]
+
+    def _read(self, name: str) -> bytes:
+        with self._files.open_input_file(f"{_LOG}/{name}") as file:
+            return bytes(file.read())
+
+    def _commit_time(self, version: int) -> int:
+        name = f"{version:020}.json"
+        try:
+            lines = self._read(name).splitlines()
+        except FileNotFoundError:  # only a checkpoint of this version is left
+            return 0
+        for line in lines:
+            info = _action(line).get("commitInfo") if b'"commitInfo"' in line else None
+            for key in ("inCommitTimestamp", "timestamp"):
+                if isinstance(info, dict) and isinstance(info.get(key), int):
+                    return int(info[key])
+        return int(self._files.get_file_info(f"{_LOG}/{name}").mtime_ns or 0) // 10**6
+
+
+def _segment(names: Iterable[str], version: int | None) -> list[str]:
+    """Return the files of the last complete checkpoint up to `version`, and the commits since."""
+    matches = (_COMMIT.fullmatch(name) or _CHECKPOINT.fullmatch(name) for name in sorted(names))
+    files = [match for match in matches if match and (version is None or int(match[1]) <= version)]
+    checkpoints = [match for match in files if match.re is _CHECKPOINT]
+    parts = Counter(match.groups() for match in checkpoints)
+    complete = [match for match in checkpoints if parts[match.groups()] >= int(match[2] or 1)]
+    start = complete[-1][1] if complete else ""
+    if files and not complete and int(files[0][1]) > 0:
+        raise DeltaError(
+            f"the commits before version {int(files[0][1])} are gone, and no complete checkpoint "
+            "replaces them; restore the checkpoint file"
+        )
+    return [
+        *(match[0] for match in complete if match[1] == start),
+        *(match[0] for match in files if match.re is _COMMIT and match[1] >= start),
+    ]
+
+
+def _action(line: bytes) -> dict[str, Any]:
+    """Parse a line of a commit; the library reports those that are damaged."""
+    try:
+        action = json.loads(line)
+    except ValueError:
+        return {}
+    return action if isinstance(action, dict) else {}
+
+
+def _corrected_json(content: bytes) -> tuple[bytes, list[str]]:
+    """Return a corrected commit or checkpoint, and the paths of its sidecar files."""
+    lines, sidecars = [], []
+    for line in content.splitlines():
+        action = _action(line)
+        if "sidecar" in action:
+            sidecars.append(action["sidecar"]["path"])
+        changed = {key: fix(action[key]) for key, fix in _CORRECTIONS.items() if action.get(key)}
+        lines.append(json.dumps(action | changed).encode() if changed else line)
+    return b"\n".join(lines), sidecars
+
+
+def _corrected_parquet(content: bytes) -> tuple[bytes, list[str]]:
+    """Return a corrected checkpoint, and the paths of its sidecar files."""
+    table = pq.read_table(pa.BufferReader(content), coerce_int96_timestamp_unit="us")
+    for key, fix in _CORRECTIONS.items():
+        if (index := table.schema.get_field_index(key)) >= 0:
+            values = [action and fix(action) for action in table[key].to_pylist()]
+            table = table.set_column(index, table.field(key), pa.array(values, table[key].type))
+    sidecars = table["sidecar"].drop_null().to_pylist() if "sidecar" in table.column_names else ()
+    buffer = pa.BufferOutputStream()
+    pq.write_table(table, buffer)
+    return buffer.getvalue().to_pybytes(), [sidecar["path"] for sidecar in sidecars]
+
+
+def _corrected_protocol(protocol: dict[str, Any]) -> dict[str, Any]:
+    return protocol | {
+        key: [name for name in protocol[key] if not _TYPE_FEATURES.fullmatch(name)]
+        for key in ("readerFeatures", "writerFeatures")
+        if protocol.get(key)
+    }
+
+
+def _corrected_metadata(metadata: dict[str, Any]) -> dict[str, Any]:
+    try:
+        schema = _corrected_type(json.loads(metadata["schemaString"]), [])
+    except (ValueError, TypeError, KeyError):  # the library reports a damaged schema
+        return metadata
+    return metadata | {"schemaString": json.dumps(schema)}
+
+
+_CORRECTIONS: Final[Mapping[str, Callable[[dict[str, Any]], dict[str, Any]]]] = {
+    "protocol": _corrected_protocol,
+    "metaData": _corrected_metadata,
+}
+
+
+def _corrected_type(kind: Any, replaced: list[str]) -> Any:
+    """Return `kind` with `void` for each unknown type, whose name is appended to `replaced`."""
+    if isinstance(kind, str) and _is_known(kind):
+        return kind
+    if isinstance(kind, str) or kind["type"] not in {"struct", "array", "map"}:
+        replaced.append(kind if isinstance(kind, str) else kind.get("class") or kind["type"])
+        return "void"
+    if kind["type"] == "struct":
+        return kind | {"fields": list(map(_corrected_field, kind["fields"]))}
+    parts = (key for key in ("elementType", "keyType", "valueType") if key in kind)
+    return kind | {key: _corrected_type(kind[key], replaced) for key in parts}
+
+
+def _corrected_field(field: dict[str, Any]) -> dict[str, Any]:
+    replaced: list[str] = []
+    corrected = field | {"type": _corrected_type(field["type"], replaced)}
+    if not replaced:
+        return corrected
+    metadata = (field.get("metadata") or {}) | {ORIGINAL_TYPE: replaced[0]}
+    return corrected | {"nullable": True, "metadata": metadata}
+
+
+@lru_cache(maxsize=256)
+def _is_known(kind: str) -> bool:
+    field = {"name": "c", "type": kind, "nullable": True, "metadata": {}}
+    try:
+        Schema.from_json(json.dumps({"type": "struct", "fields": [field]}))
+    except (ValueError, DeltaError):
+        return False
+    return True

@@ -1,0 +1,138 @@
+"""Dates and timestamps that Spark and Hive store in another calendar or time zone. Pure.
+
+Parquet counts days in the proleptic Gregorian calendar. Spark 2, later versions in the rebase mode
+`LEGACY`, and Hive count days before 1582-10-15 in the Julian calendar, and say so in the footer.
+Reading such a value means keeping its year, month and day, which changes its number.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from dataclasses import dataclass, replace
+from typing import Final
+
+from accel_dask.model.datasets.snapshot import ColumnStats
+from accel_dask.model.datasets.spark_schema import SPARK_SCHEMA
+from accel_dask.model.names import quoted_text
+
+_SPARK_VERSION: Final = b"org.apache.spark.version"
+_SPARK_ZONE: Final = b"org.apache.spark.timeZone"
+_LEGACY: Final = b"org.apache.spark.legacyDateTime"
+_LEGACY_INT96: Final = b"org.apache.spark.legacyINT96"
+_HIVE_ZONE: Final = b"writer.time.zone"
+_HIVE_PROLEPTIC: Final = b"writer.date.proleptic"
+CALENDAR_KEYS: Final = (
+    _SPARK_VERSION, _SPARK_ZONE, _LEGACY, _LEGACY_INT96, _HIVE_ZONE, _HIVE_PROLEPTIC,
+)  # fmt: skip
+"""The footer keys that `calendar_of` reads, in addition to Spark's schema."""
+AMBIGUOUS: Final = (
+    "dates before 1582-10-15 or timestamps before 1900 that Spark or Hive may have written in the "
+    "Julian calendar, and whose exact value cannot be determined (rewrite the file with Spark 3 or "
+    "later, with spark.sql.parquet.datetimeRebaseModeInWrite and int96RebaseModeInWrite set to "
+    "CORRECTED)"
+)
+"""Describes the values on which the SQL of `Calendar` fails."""
+
+_INSTANT: Final = "TIMESTAMP WITH TIME ZONE"
+_UTC: Final = re.compile(r"|(Etc/)?(UTC|UCT|GMT|Zulu|Universal|Greenwich|UT|Z)?([+-]?0+(:00)?)?")
+_OFFSET: Final = re.compile(r"(?:GMT|UTC|UT)?([+-])(\d\d):(\d\d)")
+_DAY_US: Final = 86_400_000_000
+_GREGORIAN_DAY: Final = -141_427
+"""1582-10-15, in days since 1970."""
+_STANDARD_TIME_DAY: Final = -25_567
+"""1900-01-01. Before it, the offsets of a time zone depend on the writer's Java version."""
+_JULIAN_MARCH: Final = 719_470
+"""Days from 0000-03-01 in the Julian calendar to 1970-01-01."""
+
+
+@dataclass(frozen=True, slots=True)
+class Calendar:
+    """How a column's stored numbers differ from Parquet's definition."""
+
+    is_certain: bool = True
+    """Whether old values are known to be Julian; otherwise they are refused."""
+    zone: str = ""
+    """The writer's time zone; empty: UTC, not recorded, or the column has dates."""
+    is_local: bool = False
+    """Whether values are wall-clock times that the writer converted from `zone` to UTC."""
+
+    def sql(self, value: str, kind: str, failure: str) -> str:
+        """Return SQL for the corrected `value`, an expression of the date or timestamp type `kind`.
+
+        Args:
+            failure: SQL that raises the error for `AMBIGUOUS` values.
+        """
+        if kind == "DATE":
+            day = f"({value} - DATE '1970-01-01')"
+            old = f"{value} + {_shift(day)}" if self.is_certain else failure
+            return f"CASE WHEN {day} < {_GREGORIAN_DAY} THEN {old} ELSE {value} END"
+        micros = f"epoch_us({value})"
+        limit = _STANDARD_TIME_DAY if self.zone else _GREGORIAN_DAY
+        old = failure
+        if self.is_certain and not self.zone:
+            shift = _shift(
+                f"(({micros} - ({micros} % {_DAY_US} + {_DAY_US}) % {_DAY_US}) // {_DAY_US})"
+            )
+            make = "make_timestamptz" if kind == _INSTANT else "make_timestamp"
+            old = f"{make}({micros} + {shift}::BIGINT * {_DAY_US})::{kind}"
+        if self.is_local and self.zone and kind != _INSTANT:
+            value = f"{_wall_clock(micros, self.zone)}::{kind}"
+        return f"CASE WHEN {micros} < {limit * _DAY_US} THEN {old} ELSE {value} END"
+
+
+def _shift(day: str) -> str:
+    """Return SQL for the days to add to a Julian `day`: one less per omitted leap day."""
+    since = f"({day} + {_JULIAN_MARCH})"
+    return f"(2 - floor({since} / 36525) + floor({since} / 146100))::INTEGER"
+
+
+def _wall_clock(micros: str, zone: str) -> str:
+    if offset := _OFFSET.fullmatch(zone):
+        minutes = int(offset[1] + "1") * (int(offset[2]) * 60 + int(offset[3]))
+        return f"make_timestamp({micros} + {minutes * 60_000_000})"
+    # Braces would be taken for the placeholders of `Conversion`.
+    return f"timezone({quoted_text(zone.replace('{', ''))}, make_timestamptz({micros}))"
+
+
+def calendar_of(kind: str, footer: Mapping[bytes, bytes]) -> Calendar | None:
+    """Return the calendar of a column of the stored type `kind`, or None if it is Parquet's own.
+
+    Args:
+        footer: the file's key-value metadata.
+    """
+    is_int96 = kind.startswith("INT96")
+    if not is_int96 and kind not in {"DATE", "TIMESTAMP", _INSTANT}:
+        return None
+    if _HIVE_ZONE in footer or _HIVE_PROLEPTIC in footer:
+        if is_int96:
+            return Calendar(is_certain=False, zone=_zone(footer.get(_HIVE_ZONE)), is_local=True)
+        return Calendar() if kind == "DATE" and footer.get(_HIVE_PROLEPTIC) == b"false" else None
+    version = tuple(map(int, re.findall(rb"\d{1,4}", footer.get(_SPARK_VERSION, b""))[:2]))
+    if kind == "TIMESTAMP" and version >= (3, 2):
+        return None  # TIMESTAMP_NTZ is never rebased; earlier versions do not mark their instants
+    key, corrected_since = (_LEGACY_INT96, (3, 1)) if is_int96 else (_LEGACY, (3, 0))
+    if key in footer or (version and version < corrected_since):
+        return Calendar(zone="" if kind == "DATE" else _zone(footer.get(_SPARK_ZONE)))
+    if not version and (SPARK_SCHEMA in footer or (is_int96 and _LEGACY in footer)):
+        return Calendar(is_certain=False)  # Spark before 2.4.6, or a program that imitates Spark
+    return None
+
+
+def _zone(value: bytes | None) -> str:
+    zone = (value or b"").decode(errors="replace")
+    return "" if _UTC.fullmatch(zone) else zone
+
+
+def without_julian_bounds(kind: str, stats: ColumnStats) -> ColumnStats:
+    """Return a file's statistics without the old bounds that `Calendar` could change."""
+    if kind != "DATE" and not kind.startswith("TIMESTAMP"):
+        return stats
+    limit = "1582-10-15" if kind == "DATE" else "1900-01-01"
+    lower, upper = (
+        None if bound is None or bound < limit or "(BC)" in bound else bound
+        for bound in (stats.lower, stats.upper)
+    )
+    if (lower, upper) == (stats.lower, stats.upper):
+        return stats
+    return replace(stats, lower=lower, upper=upper, exact=False)

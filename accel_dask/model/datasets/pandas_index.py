@@ -1,0 +1,38 @@
+"""The index of a pandas DataFrame, which `to_parquet` stores as extra columns. Pure."""
+
+from __future__ import annotations
+
+import json
+import re
+from dataclasses import dataclass
+from functools import lru_cache
+from typing import Final
+
+_UNNAMED: Final = re.compile(r"__index_level_\d+__|__null_dask_index__")
+
+
+@dataclass(frozen=True, slots=True)
+class StoredIndex:
+    """The levels of the index of a file, by column name."""
+
+    unnamed: tuple[str, ...] = ()
+    """Row labels under a generated name; they are not data of the table."""
+    named: tuple[str, ...] = ()
+    ranges: tuple[str, ...] = ()
+    """Named levels that are recorded as a range in the footer, and have no column."""
+
+
+@lru_cache(maxsize=256)
+def stored_index(value: bytes) -> StoredIndex:
+    """Return the index that the footer key `pandas` describes; none if `value` is not valid."""
+    try:
+        levels = json.loads(value)["index_columns"]
+        columns = [level for level in levels if isinstance(level, str)]
+        ranges = [str(level["name"] or "") for level in levels if not isinstance(level, str)]
+    except (ValueError, TypeError, KeyError, RecursionError):
+        return StoredIndex()
+    return StoredIndex(
+        tuple(name for name in columns if _UNNAMED.fullmatch(name)),
+        tuple(name for name in columns if not _UNNAMED.fullmatch(name)),
+        tuple(name for name in ranges if name and not _UNNAMED.fullmatch(name)),
+    )
