@@ -218,9 +218,9 @@ class SchemaUnsupported(LoadError):
 
 
 class ValidationFailed(LoadError):
-    """The rows that were loaded contradict the source's statistics."""
+    """A file of the source cannot be read, or the loaded rows do not match its metadata."""
 
-    advice = "The files contradict their own statistics. Write them anew, then publish again."
+    advice = "Rewrite the files that the message names, then publish again."
 
 
 class ShardDamaged(LoadError):

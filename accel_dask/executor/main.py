@@ -90,6 +90,7 @@ class ExecutorProcess:
         if isinstance(self._engine, ColdEngine) and self._engine.links is not None:
             self._engine.links.ask = lambda location: self._say({"link": location})
         rows = self._engine.rehearse()
+        inspected = self._engine.inspect() if isinstance(self._engine, ColdEngine) else ()
         set_stack_size(CONNECTION_STACK_BYTES)
         desk = self._desk = TicketHandler(self._engine, self._lease_status)
         tickets = TicketServer(
@@ -111,6 +112,7 @@ class ExecutorProcess:
                     "pid": os.getpid(),
                     "start_ms": round(start_ms),
                     "rows": rows,
+                    "inspected": inspected,
                     "limits": limits.describe(),
                 }
             }

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from accel_dask.model.datasets.load_plan import LoadTask
-from accel_dask.model.ids import TenantId, WorkerId
+from accel_dask.model.ids import EpochNumber, ShardId, TenantId, WorkerId
 from accel_dask.model.serving.executor import Attachment
 from accel_dask.model.tenant import MIB, Quota
 
@@ -19,6 +19,22 @@ class ColdShard:
     """The executor is of no use if it cannot be read."""
     links: tuple[tuple[str, str], ...] = ()
     """URLs that open its files in an object store, by their locations."""
+    distrusted: tuple[str, ...] = ()
+    """The columns whose statistics in the files' footers must not be used."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Inspection:
+    """What a cold executor reads of an epoch that is being validated, before it is READY."""
+
+    dataset: str
+    epoch: EpochNumber
+    shards: tuple[tuple[ShardId, str | None], ...]
+    """The cold shards, each with the source's upper bound of `watermark`."""
+    watermark: str = ""
+    """The column whose greatest value is to be measured, if any."""
+    samples: tuple[LoadTask, ...] = ()
+    """Single files whose rows are compared with their statistics."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -37,6 +53,7 @@ class ExecutorSpec:
     """The sources of every attachment of a cold executor; None: the executor is hot."""
     unread: tuple[tuple[str, str], ...] = ()
     """`Executor.unread` of the tenant's executors on this host when this one was started."""
+    inspections: tuple[Inspection, ...] = ()
     quota: Quota
     """A cold executor's as `Quota.for_cold` has it."""
     ticket_key: str

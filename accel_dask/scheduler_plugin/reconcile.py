@@ -58,7 +58,6 @@ from accel_dask.scheduler_plugin.epochs.sets import (
     why_set_fails,
 )
 from accel_dask.scheduler_plugin.epochs.switch import (
-    executors_of,
     switch_commit,
     why_too_large,
     with_rollup_rows,
@@ -73,6 +72,7 @@ from accel_dask.scheduler_plugin.round import (
     cold_plans_of,
     cold_serving_plans,
     executor_of,
+    executors_of,
     gateways_behind,
     held_seconds,
     host_is_same,

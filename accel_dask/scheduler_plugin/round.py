@@ -19,6 +19,7 @@ from accel_dask.model.commit import (
 )
 from accel_dask.model.datasets.dataset import ColdPolicy, Dataset
 from accel_dask.model.datasets.epoch import Epoch, EpochState
+from accel_dask.model.datasets.measurements import InspectionResult
 from accel_dask.model.ids import DatasetId, EpochNumber, Path, Revision, ShardId, TenantId, WorkerId
 from accel_dask.model.member import FencingToken, Gateway, Worker, worker_path
 from accel_dask.model.serving.executor import (
@@ -295,6 +296,28 @@ def cold_serving_plans(
         if needed <= plan.attached and is_up(view, plan)
     ]
     return tuple(plans) or None
+
+
+def executors_of(view: ClusterView, epoch: Epoch) -> tuple[ExecutorPlan, ...] | None:
+    """The READY generations that have all of a VALIDATING epoch between them; None: not yet."""
+    placement = view.placement(epoch.dataset_id, epoch.number)
+    if placement is None or epoch.state is not EpochState.VALIDATING:
+        return None
+    hot, cold = serving_plans(view, epoch, placement), cold_serving_plans(view, epoch, placement)
+    return None if hot is None or cold is None else (*hot, *cold)
+
+
+def inspection_results(view: ClusterView, epoch: Epoch) -> tuple[InspectionResult, ...]:
+    """Return what running cold executors found in the epoch's cold shards."""
+    if epoch.cold is ColdPolicy.REFUSE:
+        return ()
+    executors = (executor_of(view, plan) for plan in cold_plans_of(view, epoch.tenant))
+    return tuple(
+        result
+        for executor in filter(None, executors)
+        for result in executor.inspected
+        if (result.dataset, result.epoch) == (epoch.dataset, epoch.number)
+    )
 
 
 def replica_failure(

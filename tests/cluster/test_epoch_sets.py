@@ -139,6 +139,19 @@ def test_a_set_is_read_as_it_was_and_rolled_back_without_its_source(
         wait_until(lambda: ask(reader, JOIN) == (2, 2, ROWS), 60)
 
 
+def test_cold_executors_measure_the_watermark(cluster: LocalAccelCluster, tmp_path: Path) -> None:
+    shop = Shop(cluster, tmp_path, "measuring")
+    for name in ("orders", "items"):
+        shop.declare(name, "epoch_set=sales", "watermark=batch", "cold=allow", "hot_shards=0")
+    shop.write(2, "items")
+    with pytest.raises(LoadError, match=r"items.batch is at 2, orders.batch is at 1"):
+        shop.publish()
+    shop.write(2, "orders")
+    shop.publish()
+    with shop.connect() as reader:
+        assert ask(reader, JOIN) == (2, 2, ROWS)
+
+
 def test_a_snapshot_has_the_columns_of_its_retained_epoch(
     cluster: LocalAccelCluster, tmp_path: Path
 ) -> None:

@@ -193,7 +193,6 @@ def typed(draw: random.Random, rows: int) -> pa.Table:
 def test_every_type_lands_exactly_within_the_bounds_that_were_planned(
     tmp_path: Path, seed: int
 ) -> None:
-    """The loader checks bounds."""
     draw, path = random.Random(seed), tmp_path / "t"
     for rows in (1, 2, 30):
         write_deltalake(path, typed(draw, rows), mode="append")

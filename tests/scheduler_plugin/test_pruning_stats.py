@@ -21,13 +21,13 @@ from accel_dask.model.ids import ShardId, TenantId
 from accel_dask.model.serving.placement import Placement
 from accel_dask.model.serving.replica import Replica
 from accel_dask.scheduler_plugin.epochs.opening import open_epoch
-from accel_dask.scheduler_plugin.epochs.shard_stats import (
+from accel_dask.scheduler_plugin.epochs.sharding import cut_shards
+from accel_dask.scheduler_plugin.shard_stats import (
     MAX_FIELDS_BYTES,
     MAX_STATS_BYTES,
     summary_stats,
-    with_fields,
+    with_measurements,
 )
-from accel_dask.scheduler_plugin.epochs.sharding import cut_shards
 from accel_dask.store.base import MAX_REQUEST_BYTES
 
 
@@ -90,15 +90,17 @@ def test_an_epoch_that_is_served_knows_of_fields_what_was_measured_and_fits() ->
     world.load_missing()
     measured = ColumnStats(name="s\0x", null_count=0, lower="1", upper="2", exact=True)
     loaded = next(one for one in world.view.records(Replica) if one.shard_id == "a")
+    column = ColumnStats(name="delay", null_count=0, lower="1", upper="2", exact=True)
+    loaded = replace(loaded, stats=(column,))
     world.write(replace(loaded, fields=(measured,)))  # the other is of an older host
     world.settle()
     epoch = world.view.serving_epoch(dataset.dataset_id)
     assert epoch is not None
-    assert {one.shard_id: one.stats for one in epoch.shards} == {"a": (measured,), "b": ()}
+    assert {one.shard_id: one.stats for one in epoch.shards} == {"a": (column, measured), "b": ()}
     many = replace(epoch, shards=epoch.shards * 250)
-    fields = {"a": tuple(wide(1, 32)), "b": tuple(wide(2, 32))}
+    world.write(replace(loaded, fields=tuple(wide(1, 32))))
     (placement,) = world.view.records(Placement)
-    full = with_fields(many, placement, lambda shard: [replace(loaded, fields=fields[shard])])
+    full = with_measurements(world.view, many, placement)
     assert len(encode(many)) < len(encode(full)) < len(encode(many)) + MAX_FIELDS_BYTES * 1.1
 
 
@@ -116,7 +118,13 @@ def test_long_bounds_are_cut_and_still_bound() -> None:
         assert len(stats.upper or "") < 60
         assert stats.exact is (low == "a" and high == "b")
     uppers = [stats.upper for (stats,) in summary_stats(tasks)]
-    assert uppers == ["x" * 47 + "y", None, "ac", "b", "x" * 47 + "y"]
+    assert uppers == [
+        "x" * 47 + "y",
+        "😀" * 47 + "😁",
+        "ab" + "😀" * 45 + "😁",
+        "b",
+        "x" * 47 + "y",
+    ]
 
 
 def test_columns_of_which_nothing_is_known_are_left_out() -> None:

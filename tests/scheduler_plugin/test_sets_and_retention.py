@@ -6,6 +6,7 @@ from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from random import Random
+from string import ascii_lowercase
 
 import pytest
 from simulated_world import COLUMNS, SECOND, World, make_dataset, shard_task
@@ -20,7 +21,9 @@ from accel_dask.model.datasets.epoch import OPEN_STATES, Epoch
 from accel_dask.model.datasets.load_plan import LoadTask
 from accel_dask.model.datasets.set_switch import SetSwitch
 from accel_dask.model.datasets.snapshot import ColumnStats
+from accel_dask.model.ids import ShardId, WorkerId
 from accel_dask.model.routing import build_routing
+from accel_dask.model.serving.replica import Replica, replica_path
 from accel_dask.model.tenant import MIB
 from accel_dask.scheduler_plugin.epochs import switch
 from accel_dask.scheduler_plugin.epochs.opening import make_room
@@ -35,8 +38,7 @@ ALONE = make_dataset(retain_epochs=2)
 
 
 def tasks_of(dataset: Dataset, day: int) -> list[LoadTask]:
-    stats = (ColumnStats(name="delay", lower="0", upper=str(day), null_count=0),)
-    return [replace(shard_task(f"{dataset.name}{day}"), stats=stats)]
+    return [shard_task(f"{dataset.name}{day}")]
 
 
 class Sales(World):
@@ -45,6 +47,16 @@ class Sales(World):
     def apply(self, commit: Commit) -> None:
         super().apply(commit)
         assert len(self.days()) <= 1, commit.because
+
+    def load(self, worker: WorkerId, shard_id: ShardId, *sizes: int) -> None:
+        """Report the day in the shard's name as the greatest `delay`, and no value of `day`."""
+        super().load(worker, shard_id, *sizes)
+        day = shard_id.lstrip(ascii_lowercase)
+        stats = (
+            ColumnStats(name="delay", lower="0", upper=day, exact=True),
+            ColumnStats(name="day"),
+        )
+        self.write(replace(self.view.find(Replica, replica_path(worker, shard_id)), stats=stats))
 
     def days(self) -> set[int]:
         served = (self.view.serving_epoch(one.dataset_id) for one in (ORDERS, LINES))
@@ -111,12 +123,13 @@ def test_a_member_that_fails_takes_the_others_along_and_the_next_publish_succeed
 
 
 @pytest.mark.parametrize("lines", [1, 3])
-def test_sources_that_are_not_written_equally_far_fail_before_anything_is_loaded(
+def test_sources_that_are_not_written_equally_far_fail_before_executors_start(
     lines: int,
 ) -> None:
     world = sales()
     world.open(2, lines)
-    world.reconcile()
+    world.settle()
+    assert generations(world) == 1
     assert f"lines.delay is at {lines}, orders.delay is at 2" in world.failure(ORDERS)
 
 
@@ -126,7 +139,7 @@ def test_sources_that_are_not_written_equally_far_fail_before_anything_is_loaded
         ({"epoch_set": ""}, "members have changed"),
         ({"hold": Hold(snapshot="1", since_ns=0)}, "dataset release acme.lines"),
         ({"watermark": "dya"}, "no column 'dya'"),
-        ({"watermark": "day"}, "no greatest day of lines"),
+        ({"watermark": "day"}, "lines.day has no greatest value"),
     ],
 )
 def test_a_set_that_cannot_switch_says_why(change: dict[str, object], why: str) -> None:
@@ -199,9 +212,8 @@ def test_a_poll_publishes_a_dataset_that_was_declared_again_while_its_last_epoch
 
 def test_the_watermark_is_known_where_an_epoch_has_no_room_for_all_statistics() -> None:
     def wide(number: int) -> LoadTask:
-        (task,) = tasks_of(ORDERS, 2)
         others = (ColumnStats(name=f"c{n:04}", lower=str(number), upper="9") for n in range(2000))
-        return replace(shard_task(f"wide{number}"), stats=(*others, *task.stats))
+        return replace(shard_task(f"wide{number}"), stats=tuple(others))
 
     world = sales()
     world.request(ORDERS)

@@ -58,6 +58,7 @@ def load_snapshot(dataset: Dataset, planned: SourceSnapshot, directory: Path) ->
         order = load_order(dataset, task, directory)
         manifest = load_shard(order)
         assert task.rows in {None, manifest.rows}
+        assert not manifest.contradictions
     assert_cold_reads_like_hot(tasks, directory / "shards", links_of(tasks))
     with duckdb.connect() as engine:
         engine.execute("SET TimeZone = 'UTC'")

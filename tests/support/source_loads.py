@@ -43,7 +43,7 @@ def load(declared: Dataset, planned: SourceSnapshot, path: Path) -> pa.Table:
     for task in cut_shards(declared, planned):
         order = load_order(declared, task, path)
         try:
-            load_shard(order)
+            assert not load_shard(order).contradictions
         finally:
             assert list((path / "spill").iterdir()) == []
         with duckdb.connect(path / "shards" / f"{task.shard_id}.duckdb", read_only=True) as shard:

@@ -32,6 +32,7 @@ from accel_dask.errors import (
     SnapshotGone,
     ValidationFailed,
 )
+from accel_dask.executor.sources import source_rows
 from accel_dask.model.datasets.load_plan import LoadOrder, LoadTask
 from accel_dask.model.datasets.snapshot import Column, ColumnStats, DataFile, DeleteFile, Matching
 from accel_dask.model.ids import EpochNumber, ShardId, TenantId
@@ -316,11 +317,12 @@ def test_files_that_are_replaced_while_they_are_read_are_not_served(
     assert other.size_bytes == files[1].size_bytes
 
     def replace_file(*arguments: Any, **named: Any) -> str:
-        Path(other.path).replace(files[1].path)
+        if Path(other.path).exists():
+            Path(other.path).replace(files[1].path)
         return original(*arguments, **named)
 
-    original = build_shard.select_rows
-    monkeypatch.setattr(build_shard, "select_rows", replace_file)
+    original = source_rows.select_rows
+    monkeypatch.setattr(source_rows, "select_rows", replace_file)
     order = order_for(tmp_path, *files)
     with pytest.raises(SnapshotGone, match=r"2\.parquet was replaced while it was read"):
         load_shard(order)
@@ -328,23 +330,33 @@ def test_files_that_are_replaced_while_they_are_read_are_not_served(
 
 
 @pytest.mark.parametrize(
-    ("stats", "message"),
+    "stats",
     [
-        (ColumnStats(name="n", null_count=0), "column n: expected 0 NULLs, found 1"),
-        (ColumnStats(name="n", null_count=3), "column n: expected 3 NULLs, found 1"),
-        (ColumnStats(name="n", lower="2", upper="9"), "column n: expected nothing below 2, found"),
-        (ColumnStats(name="n", lower="0", upper="1"), "column n: expected nothing above 1, found"),
-        (ColumnStats(name="m", lower="0"), "column m: expected values from 0 on, found only NULLs"),
+        ColumnStats(name="n", null_count=0),
+        ColumnStats(name="n", null_count=3),
+        ColumnStats(name="n", lower="2", upper="9"),
+        ColumnStats(name="n", lower="0", upper="1"),
     ],
 )
-def test_rows_that_contradict_the_sources_statistics_are_not_served(
-    tmp_path: Path, stats: ColumnStats, message: str
+def test_rows_that_contradict_the_sources_statistics_are_loaded_and_reported(
+    tmp_path: Path, stats: ColumnStats
 ) -> None:
     nothing = pa.array([None] * 3, pa.int64())
     file = write(tmp_path / "1.parquet", {"n": [1, None, 2], "m": nothing})
     columns = (Column(name="n", type="BIGINT"), Column(name="m", type="BIGINT"))
     order = order_for(tmp_path, file, columns=columns, stats=(stats,))
-    with pytest.raises(ValidationFailed, match=message):
+    manifest = load_shard(order)
+    assert manifest.rows == 3
+    assert [contradiction.column for contradiction in manifest.contradictions] == ["n"]
+
+
+def test_a_load_that_loses_rows_fails(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    original = source_rows.select_rows
+    monkeypatch.setattr(
+        source_rows, "select_rows", lambda *given, **named: f"{original(*given, **named)} LIMIT 1"
+    )
+    order = order_for(tmp_path, write(tmp_path / "1.parquet", {"n": [1, 2], "s": ["a", "b"]}))
+    with pytest.raises(ValidationFailed, match=SHARD):
         load_shard(order)
     assert left_in(order) == []
 
@@ -358,8 +370,6 @@ def test_a_file_that_is_not_the_planned_one_is_snapshot_gone(tmp_path: Path) -> 
     ):
         with pytest.raises(SnapshotGone, match=way_out):
             load_shard(order_for(tmp_path, wrong))
-    with pytest.raises(ValidationFailed, match="has 1 rows, the snapshot says 2"):
-        load_shard(order_for(tmp_path, replace(file, record_count=2)))
 
 
 def test_a_shard_above_the_budget_is_not_kept(tmp_path: Path) -> None:

@@ -22,6 +22,7 @@ from pyarrow.fs import FileSystem
 
 from accel_dask.codec import digest
 from accel_dask.connectors.delta.log import ORIGINAL_TYPE, DeltaLog
+from accel_dask.connectors.delta.statistics import guaranteed_stats
 from accel_dask.connectors.partitions import ordered_text
 from accel_dask.connectors.projection import (
     NAMELESS,
@@ -43,7 +44,7 @@ from accel_dask.model.datasets.snapshot import (
     SourceSnapshot,
 )
 from accel_dask.model.datasets.spark_schema import spark_annotations
-from accel_dask.model.type_names import FLOATS, nested_type, parts_of
+from accel_dask.model.type_names import nested_type, parts_of
 
 _TYPES: Final = MappingProxyType(
     {
@@ -62,8 +63,6 @@ _TYPES: Final = MappingProxyType(
     }
 )
 _DECIMAL: Final = re.compile(r"decimal\((\d+),\s*(\d+)\)")
-_EXACT_DIGITS: Final = 15
-"""Writers note decimals as JSON numbers, some by way of a double."""
 _PHYSICAL_NAME, _FIELD_ID = "delta.columnMapping.physicalName", "delta.columnMapping.id"
 _MAPPING_VERSION: Final = 2
 """The reader version that implies column mapping; later ones list their features."""
@@ -263,7 +262,7 @@ def _data_files(
     partitions = {name: column for name, column in parts if column is not None}
     values = {name: _partition_values(column) for name, column in partitions.items()}
     texts = {name: _texts(column) for name, column in partitions.items()}
-    stats = [_stats(actions, one) for one in held if not one.is_partition]
+    stats = [(one.column, _stats(actions, one)) for one in held if not one.is_partition]
     names = tuple((one.column.name, one.in_files) for one in held if not one.is_partition)
     keys = tuple(one.column.name for one in held if one.is_partition)
     is_by_id = any(one.column.field_id is not None for one in held)
@@ -271,17 +270,22 @@ def _data_files(
     files = actions.select([name for name in known if name in actions.schema.names]).to_pylist()
     for index, file in enumerate(files):
         path, rows, vector = unquote(file["path"]), file["num_records"], file.get(known[-1])
+        if rows is None or rows <= 0:  # a wrong count of zero would hide the file from queries
+            rows = _count_rows(planned.files, file["path"])
         yield DataFile(
             path=path if _ABSOLUTE.match(path) else f"{planned.root}/{path}",
             size_bytes=file["size_bytes"],
-            record_count=_count_rows(planned.files, file["path"]) if rows is None else rows,
+            record_count=rows,
             partition="/".join(
                 f"{name}{ordered_text(column[index])}" for name, column in values.items()
             ),
             matching=Matching.FIELD_ID if is_by_id else Matching.NAME,
             names=None if is_by_id else names,
             constants=tuple((name, texts[name][index]) for name in keys),
-            stats=tuple(column[index] for column in stats),
+            stats=tuple(
+                guaranteed_stats(column, logged[index], rows, bool(vector))
+                for column, logged in stats
+            ),
             deletion_vector=_deletion_vector(planned.root, vector) if vector else None,
         )
 
@@ -318,20 +322,16 @@ def _texts(values: pa.ChunkedArray) -> list[str | None]:
 
 
 def _stats(actions: pa.Table, held: _Held) -> Sequence[ColumnStats]:
-    """Of each file."""
+    """Return the statistics of each file as they are in the log."""
     name, kind, nothing = held.column.name, held.column.type, [None] * actions.num_rows
     if parts_of(kind):  # what there is, is of the parts
         return [ColumnStats(name=name)] * actions.num_rows
     nulls = _part(actions, "null_count", held.in_files)
     lower, upper = (_part(actions, bound, held.in_files) for bound in ("min", "max"))
-    decimal = _DECIMAL.fullmatch(kind.lower())
-    if kind == "BLOB" or (decimal and int(decimal[1]) > _EXACT_DIGITS):
+    if kind == "BLOB":  # not convertible to strings
         lower = upper = None
-    if upper is not None and pa.types.is_timestamp(upper.type):
-        # Writers cut them to milliseconds.
-        upper = pc.add(upper, pa.scalar(999, pa.duration("us")))
     return [
-        ColumnStats(name=name, null_count=None if kind in FLOATS else null, lower=low, upper=high)
+        ColumnStats(name=name, null_count=null, lower=low, upper=high)
         for null, low, high in zip(
             nothing if nulls is None else nulls.to_pylist(),
             nothing if lower is None else _texts(lower),

@@ -158,7 +158,7 @@ def _data_file(
     return DataFile(
         path=file.file_path,
         size_bytes=file.file_size_in_bytes,
-        record_count=file.record_count,
+        record_count=_row_count(planned, file),
         partition=_partition_text(spec, file),
         matching=Matching.FIELD_ID if names is None else Matching.NAME,
         names=None if names is None else _named(read, names),
@@ -176,6 +176,14 @@ def _data_file(
         if live.equality_deletes
         else None,
     )
+
+
+def _row_count(planned: Planned, file: ManifestFile) -> int:
+    """Return the file's row count. A wrong count of zero would hide the file from queries."""
+    if file.record_count > 0:
+        return file.record_count
+    with planned.table.io.new_input(file.file_path).open() as opened:
+        return int(pq.read_metadata(opened).num_rows)
 
 
 def _delete_files(planned: Planned, live: LiveFile) -> tuple[DeleteFile, ...]:

@@ -218,6 +218,8 @@ def _statistics(column: FileColumn, held: str, groups: Iterable[tuple[Any, ...]]
             known_nulls = nulls
         # Backslashes may be the engine's escapes of bytes that are no text.
         known = not column.type.startswith(_NO_BOUNDS) and "\\" not in f"{lower}{upper}"
+        if held in FLOATS and "nan" in f"{lower}{upper}":  # it also disturbs the other bound
+            known = False
         stats = ColumnStats(
             name=column.name,
             null_count=known_nulls,

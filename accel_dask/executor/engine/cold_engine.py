@@ -14,6 +14,7 @@ import re
 import threading
 import time
 from collections.abc import Callable, Iterable, Iterator
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 import duckdb
@@ -29,21 +30,24 @@ from accel_dask.errors import (
 )
 from accel_dask.executor.engine.engine import Engine
 from accel_dask.executor.engine.errors import clean_text, kind_of
+from accel_dask.executor.engine.inspection import check_sample, measure_watermark
 from accel_dask.executor.engine.read_failures import ReadFailures
-from accel_dask.executor.sources.deletes import collect_deletes
-from accel_dask.executor.sources.deletion_vectors import collect_vectors, read_part
-from accel_dask.executor.sources.equality_deletes import leave_out_equal
+from accel_dask.executor.sources.deletion_vectors import read_part
 from accel_dask.executor.sources.source_files import (
     REPLACED,
     SILENT,
     check_files,
     filtered,
     local_path,
-    read_footers,
-    select_rows,
 )
-from accel_dask.executor.spec import ColdShard
+from accel_dask.executor.sources.source_rows import open_rows
+from accel_dask.executor.spec import ColdShard, Inspection
 from accel_dask.model.datasets.load_plan import LoadTask
+from accel_dask.model.datasets.measurements import (
+    InspectionResult,
+    distrusted_columns,
+    one_per_column,
+)
 from accel_dask.model.ids import ShardId
 from accel_dask.model.names import quoted_text
 from accel_dask.model.serving.ticket import Ticket, shard_database, shard_relation
@@ -58,6 +62,8 @@ log = logging.getLogger(__name__)
 _LOCK_POLL_SECONDS: Final = 0.02
 _REHEARSAL_SECONDS: Final = 10.0
 """For reading footers before READY; an executor that is not READY in 30 s is given up."""
+_SAMPLING_SECONDS: Final = 3.0
+"""After this time no further sample files are read."""
 _MAY_BE_FILE: Final = re.compile(
     r"""(?:\b(?:FROM|JOIN|TABLE|DESC|DESCRIBE|SHOW|SUMMARIZE|PIVOT|UNPIVOT)|,|\()\s*"""
     r"""(?:'((?:[^']|'')*)'|"((?:[^"]|"")*)")""",
@@ -82,6 +88,7 @@ class ColdEngine(Engine):
         self._tasks: dict[ShardId, LoadTask] = {
             shard.task.shard_id: shard.task for shard in self.spec.cold
         }
+        self._distrusted = {s.task.shard_id: set(s.distrusted) for s in self.spec.cold}
         self._paths = frozenset(_paths(self._tasks.values()))
         self._places = {path: _place(path) for path in self._paths}
         self._open_store()
@@ -131,14 +138,67 @@ class ColdEngine(Engine):
             for task in tasks:
                 try:
                     if time.monotonic() < until:
-                        self._make_view(task, cursor)
-                        self._prepared.add(task.shard_id)
+                        self._relation(cursor, task)
                     else:  # footers are read when a query wants them
                         check_files(task.files)
                 except (LoadError, duckdb.Error) as error:
                     silent = self._silent_store(str(error))
                     raise silent or ColdReadFailed(f"{self._owners(task)}: {error}") from error
         return sum(file.record_count for task in tasks for file in task.files)
+
+    def inspect(self) -> tuple[InspectionResult, ...]:
+        """Carry out the inspections of the spec. Call it before any query runs.
+
+        Raises:
+            ColdReadFailed: a shard cannot be read for its watermark.
+        """
+        until = time.monotonic() + _SAMPLING_SECONDS
+        return tuple(self._inspect(inspection, until) for inspection in self.spec.inspections)
+
+    def _inspect(self, inspection: Inspection, until: float) -> InspectionResult:
+        with self.cursor() as cursor:
+            contradictions = one_per_column(
+                contradiction
+                for number, sample in enumerate(inspection.samples)
+                if number == 0 or time.monotonic() < until
+                for contradiction in check_sample(cursor, sample, self._read_part)
+            )
+        first = self._tasks[inspection.shards[0][0]]
+        if distrusted := distrusted_columns(first.columns, contradictions):
+            for dataset, epoch, shard_id in self.spec.attachments:
+                if (dataset, epoch) == (inspection.dataset, inspection.epoch):
+                    self._distrusted[shard_id] |= distrusted
+                    self._prepared.discard(shard_id)
+        watermark = None
+        if column := next((c for c in first.columns if c.name == inspection.watermark), None):
+            shards = [
+                (
+                    self._tasks[shard_id],
+                    None if column.name in self._distrusted[shard_id] else upper,
+                )
+                for shard_id, upper in inspection.shards
+            ]
+            with self.cursor() as cursor:
+                try:
+                    relation_of = partial(self._relation, cursor)
+                    watermark = measure_watermark(cursor, column, shards, relation_of)
+                except (LoadError, duckdb.Error) as error:
+                    silent = self._silent_store(str(error))
+                    raise silent or ColdReadFailed(f"{self._owners(first)}: {error}") from error
+        return InspectionResult(
+            dataset=inspection.dataset,
+            epoch=inspection.epoch,
+            shard_count=len(inspection.shards),
+            contradictions=contradictions,
+            watermark=watermark,
+        )
+
+    def _relation(self, cursor: duckdb.DuckDBPyConnection, task: LoadTask) -> str:
+        """Return the name of the shard's view, which is created if it does not exist."""
+        if task.shard_id not in self._prepared:
+            self._make_view(task, cursor)
+            self._prepared.add(task.shard_id)
+        return shard_relation(task.shard_id)
 
     def prepare(
         self, ticket: Ticket, cursor: duckdb.DuckDBPyConnection, check_stopped: Callable[[], None]
@@ -261,15 +321,15 @@ class ColdEngine(Engine):
 
     def _make_view(self, task: LoadTask, cursor: duckdb.DuckDBPyConnection) -> None:
         """What an earlier attempt has left, interrupted, is made again."""
-        footers = read_footers(cursor, task.files)
         cursor.execute(f"ATTACH IF NOT EXISTS ':memory:' AS \"{shard_database(task.shard_id)}\"")
-        gone_rows = shard_relation(task.shard_id, "gone_rows")
-        collect_deletes(cursor, task.files, gone_rows)
-        vectors = shard_relation(task.shard_id, "deletion_vectors")
-        collect_vectors(cursor, task.files, vectors, read=self._read_part)
-        by_value = leave_out_equal(cursor, task)
-        rows = select_rows(task, footers, gone_rows, vectors=vectors, by_value=by_value)
-        rows = filtered(task, rows)
+        source = open_rows(
+            cursor,
+            task,
+            gone_rows=shard_relation(task.shard_id, "gone_rows"),
+            vectors=shard_relation(task.shard_id, "deletion_vectors"),
+            read=self._read_part,
+        )
+        rows = filtered(task, source.select(self._distrusted[task.shard_id]))
         cursor.execute(f"CREATE OR REPLACE VIEW {shard_relation(task.shard_id)} AS {rows}")
 
     def _failed(self, task: LoadTask, error: LoadError) -> ColdReadFailed:

@@ -12,7 +12,7 @@ import glob
 import math
 import os
 import re
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Container, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 
@@ -59,6 +59,14 @@ _BY_VECTOR = (
     " AND get_bit(v.deleted, CAST(d.file_row_number AS INTEGER)) = 1"
 )
 
+_CHUNKS_SQL = (
+    "SELECT file_name, sum(row_group_num_rows) FILTER (column_id = 0), "
+    "list(DISTINCT path_in_schema) FILTER (type LIKE '%BYTE_ARRAY' AND ("
+    "(stats_min IS NOT NULL AND stats_min_value IS NULL) OR "
+    "(stats_max IS NOT NULL AND stats_max_value IS NULL))) FROM parquet_metadata($1) GROUP BY 1"
+)
+"""Selects the `rows` and `signed_bounds` of each file that has row groups."""
+
 ByValue = Callable[[Mapping[int, str]], str]
 """Leaves out rows that equality deletes removed: gives the joins to put after a scan of data files,
 given SQL for each column's value there, by field id."""
@@ -69,7 +77,15 @@ class Footer:
     """What we need of a Parquet file's footer."""
 
     rows: int = 0
+    """The sum over the row groups. Some writers record a wrong total for the file."""
     columns: tuple[FileColumn, ...] = ()
+    signed_bounds: frozenset[str] = frozenset()
+    """The paths of strings and decimals that have only Parquet's deprecated `min` and `max`. These
+    compare bytes as signed numbers, but DuckDB skips row groups as if they were ordinary bounds."""
+
+    def has_signed_bounds(self, name: str) -> bool:
+        """Return whether the column `name`, or a part of it, has bounds in the wrong order."""
+        return any(path == name or path.startswith(f"{name}, ") for path in self.signed_bounds)
 
 
 def local_path(location: str) -> str:
@@ -89,33 +105,26 @@ def read_footers(
 
     Raises:
         SnapshotGone: a file is missing or is another one by now.
-        ValidationFailed: a file is not Parquet, or has another number of rows than promised.
+        ValidationFailed: a file is not Parquet.
     """
     if not files:
         return {}
     check_files(files)
     paths = [[glob.escape(path_of(file.path)) for file in files]]
     try:
-        rows: dict[str, int] = dict(
-            connection.execute(
-                "SELECT file_name, num_rows FROM parquet_file_metadata($1)", paths
-            ).fetchall()
-        )
+        chunks = connection.execute(_CHUNKS_SQL, paths).fetchall()
         columns = top_level_columns(
             connection.execute(SCHEMA_SQL, paths).fetchall(),
             connection.execute(WRITERS_SQL, paths).fetchall(),
         )
     except (duckdb.InvalidInputException, duckdb.IOException, duckdb.SerializationException) as e:
         raise ValidationFailed(f"a data file cannot be read as Parquet: {e}") from e
-    footers = {path: Footer(rows[path], columns[path]) for path in rows}
     for file in files:
-        footer = footers.get(path_of(file.path))
-        if footer is None or footer.rows != file.record_count:
-            raise ValidationFailed(
-                f"{file.path} has {footer.rows if footer else 'unknown'} rows, "
-                f"the snapshot says {file.record_count}"
-            )
-    return footers
+        if path_of(file.path) not in columns:
+            raise ValidationFailed(f"{file.path} cannot be read as Parquet")
+    return {path: Footer(0, columns[path]) for path in columns} | {
+        path: Footer(rows, columns[path], frozenset(signed or ())) for path, rows, signed in chunks
+    }
 
 
 def check_files(files: Iterable[DataFile]) -> None:
@@ -196,11 +205,18 @@ def select_rows(
     path_of: PathOf = local_path,
     vectors: str = VECTORS,
     by_value: ByValue | None = None,
+    *,
+    distrusted: Container[str] = (),
+    file_column: str = "",
 ) -> str:
     """A SELECT of all rows of the shard, columns as ordered, deleted rows left out.
 
     With position deletes, `gone_rows` must have been made before, with deletion vectors `vectors`;
     `by_value` is for equality deletes.
+
+    Args:
+        distrusted: the columns by whose footer statistics DuckDB must not skip rows.
+        file_column: if given, the name of an additional column with the path of each row's file.
 
     Raises:
         NotAcceleratable, SchemaUnsupported: a file that would not be read right.
@@ -211,19 +227,21 @@ def select_rows(
         if not footers[path].rows:
             continue  # what types an empty file has means nothing
         columns = (*task.columns, *(file.equality.columns if file.equality else ()))
-        readings = readings_of(columns, file, footers[path])
+        readings = readings_of(columns, file, footers[path], distrusted)
         has_positions = any(delete.equality is None for delete in file.deletes)
         left_out = _BY_POSITION.format(gone_rows) if has_positions else ""
         left_out += _BY_VECTOR.format(vectors) if file.deletion_vector is not None else ""
         if file.equality is not None and by_value is not None:
             left_out += by_value(_values(columns, readings))
         groups.setdefault(readings, {}).setdefault(left_out, []).append(path)
+    more = f"d.accel_file AS {quoted(file_column)}" if file_column else ""
     selects = [
-        select_group(task.columns, readings, paths, left_out)
+        select_group(task.columns, readings, paths, left_out, more)
         for readings, by_deletes in groups.items()
         for left_out, paths in by_deletes.items()
     ]
-    return " UNION ALL ".join(selects) or _select_nothing(task.columns)
+    named = (Column(name=file_column, type="VARCHAR"),) if file_column else ()
+    return " UNION ALL ".join(selects) or _select_nothing((*task.columns, *named))
 
 
 def columns_read(task: LoadTask, file: DataFile, footer: Footer) -> frozenset[str]:
@@ -249,9 +267,12 @@ class Reading:
     name: str | None = None
     constant: str | None = None
     conversion: Conversion | None = None
+    ignores_statistics: bool = False
 
 
-def readings_of(columns: Sequence[Column], file: DataFile, footer: Footer) -> tuple[Reading, ...]:
+def readings_of(
+    columns: Sequence[Column], file: DataFile, footer: Footer, distrusted: Container[str] = ()
+) -> tuple[Reading, ...]:
     constants = dict(file.constants)
     by_id = _by_field_id(file, footer) if file.matching is Matching.FIELD_ID else None
     by_name = _by_name(columns, file, footer) if by_id is None else {}
@@ -272,7 +293,12 @@ def readings_of(columns: Sequence[Column], file: DataFile, footer: Footer) -> tu
         elif there.type == NULL_TYPE:
             reading = Reading(constant=constants.get(column.name))
         else:
-            reading = replace(reading, conversion=_conversion(column, there, file.path, find))
+            reading = replace(
+                reading,
+                conversion=_conversion(column, there, file.path, find),
+                ignores_statistics=column.name in distrusted
+                or footer.has_signed_bounds(there.name),
+            )
         readings.append(reading)
     return tuple(readings)
 
@@ -354,7 +380,9 @@ def _value(index: int, column: Column, reading: Reading) -> str:
     if column.is_padded:
         return f"rtrim({_value(index, replace(column, is_padded=False), reading)}, ' ')"
     if reading.conversion is not None:
-        return reading.conversion.sql(f"c{index}", column.name)
+        # DuckDB does not push conditions through TRY, which changes no value of a bare column.
+        stored = f"TRY(c{index})" if reading.ignores_statistics else f"c{index}"
+        return reading.conversion.sql(stored, column.name)
     value = "NULL" if _is_missing(column, reading) else quoted_text(reading.constant or "")
     return f"CAST({value} AS {column.type})"
 
@@ -396,7 +424,7 @@ def select_group(
     schema = ", ".join([schema, *arguments])
     listed = ", ".join([*expressions, *([more] if more else [])])
     select = f"SELECT {listed} FROM read_parquet({file_list(paths)}, {schema}"
-    if not joins:
+    if not joins and not more:
         return select + ")"
     return f"{select}, filename='accel_file', file_row_number=true) AS d{joins}"
 

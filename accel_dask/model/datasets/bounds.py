@@ -5,12 +5,17 @@ from __future__ import annotations
 import math
 import re
 from collections.abc import Iterable
+from dataclasses import replace
 from decimal import Decimal, InvalidOperation
+from typing import Final
 
 from accel_dask.model.datasets.snapshot import ColumnStats
 from accel_dask.model.type_names import FLOATS, INTEGERS
 
 BoundKey = int | float | Decimal | str
+
+MEASURED_CHARACTERS: Final = 128
+"""Longer strings are truncated in the statistics that a loader reports."""
 
 # ISO texts of four-digit years order as their instants do; anything else has no key.
 _ISO = {
@@ -48,6 +53,23 @@ def _number(column_type: str, text: str) -> BoundKey | None:
         return None
     text = text.removesuffix("+00")
     return text.rstrip("0").rstrip(".") if "." in text else text
+
+
+def above_prefix(prefix: str) -> str | None:
+    """Return a string above all that begin with `prefix`, or None if there is none."""
+    while prefix and ord(prefix[-1]) in {0xD7FF, 0x10FFFF}:  # no character follows these
+        prefix = prefix[:-1]
+    return prefix[:-1] + chr(ord(prefix[-1]) + 1) if prefix else None
+
+
+def shortened(stats: ColumnStats, characters: int) -> ColumnStats:
+    """Return `stats` with bounds of at most `characters` characters; only strings have more."""
+    lower, upper = stats.lower, stats.upper
+    if max(len(lower or ""), len(upper or "")) <= characters:
+        return stats
+    if upper is not None and len(upper) > characters:
+        upper = above_prefix(upper[:characters])
+    return replace(stats, lower=lower and lower[:characters], upper=upper, exact=False)
 
 
 def merge_stats(

@@ -8,6 +8,7 @@ from typing import ClassVar, Final
 
 from accel_dask.errors import IllegalTransition
 from accel_dask.model.datasets.dataset import ColdPolicy, Rollup
+from accel_dask.model.datasets.measurements import Contradiction, Watermark
 from accel_dask.model.datasets.snapshot import Column, ColumnStats, SnapshotId
 from accel_dask.model.ids import (
     DatasetId,
@@ -119,6 +120,10 @@ class Epoch:
     hot_shards: int | None = None
     notices: tuple[str, ...] = ()
     """The first of those of `SourceSnapshot`, when the source was last looked at."""
+    contradictions: tuple[Contradiction, ...] = ()
+    """Columns whose source statistics are known to be wrong, and are not used."""
+    watermark: Watermark | None = None
+    """The dataset's watermark as measured before the switch; None if it had none."""
     incomplete: str = ""
     """Why the snapshot's files are incomplete, as in `SourceSnapshot`, when the source was last
     looked at."""

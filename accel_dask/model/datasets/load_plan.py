@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from accel_dask.model.datasets.dataset import Rollup, SourceSpec
+from accel_dask.model.datasets.measurements import Contradiction
 from accel_dask.model.datasets.snapshot import Column, ColumnStats, DataFile, SnapshotId
 from accel_dask.model.ids import DatasetId, EpochNumber, ShardId, TenantId
 
@@ -37,7 +38,7 @@ class LoadTask:
     source_bytes: int = 0
     """Sum of the data files' sizes."""
     stats: tuple[ColumnStats, ...] = ()
-    """The files' statistics merged: what the loaded rows must lie within."""
+    """The files' statistics merged. The loader reports rows that contradict them."""
     made_of: tuple[ShardId, ...] = ()
     """Shards that have the rows of `files`. A host that holds them need not read the source."""
     without: tuple[ValueRange, ...] = ()
@@ -109,6 +110,8 @@ class ShardManifest:
     """Exact, of every column, as loaded."""
     fields: tuple[ColumnStats, ...] = ()
     """As `stats`, of the first fields of structs."""
+    contradictions: tuple[Contradiction, ...] = ()
+    """Where the rows contradict the source's statistics."""
     load_ms: int
     peak_memory_bytes: int
     rollup_rows: tuple[int, ...] = ()

@@ -10,6 +10,7 @@ from itertools import groupby
 from operator import itemgetter
 from typing import ClassVar, NamedTuple
 
+from accel_dask.model.datasets.measurements import InspectionResult
 from accel_dask.model.ids import (
     EpochNumber,
     Path,
@@ -99,6 +100,8 @@ class Executor:
     """From the order to READY."""
     resident_bytes: int = 0
     reason: str = ""
+    inspected: tuple[InspectionResult, ...] = ()
+    """What a cold executor found in the epochs that were being validated when it started."""
     unread: tuple[tuple[str, str], ...] = ()
     """For a cold executor, each `dataset@epoch` whose files it cannot read, with the error."""
 

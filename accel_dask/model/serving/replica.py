@@ -7,6 +7,7 @@ from enum import StrEnum
 from typing import Any, ClassVar, Final
 
 from accel_dask.errors import IllegalTransition
+from accel_dask.model.datasets.measurements import Contradiction
 from accel_dask.model.datasets.snapshot import ColumnStats
 from accel_dask.model.ids import Path, Revision, ShardId, WorkerId
 
@@ -54,6 +55,9 @@ class Replica:
     row_checksum: str = ""
     rollup_rows: tuple[int, ...] = ()
     """Rows of the shard's rollups, as in `ShardManifest`."""
+    stats: tuple[ColumnStats, ...] = ()
+    """The measured statistics of its columns, as in `ShardManifest`."""
+    contradictions: tuple[Contradiction, ...] = ()
     fields: tuple[ColumnStats, ...] = ()
     """Of fields of structs, as in `ShardManifest`."""
     error_code: str = ""

@@ -23,6 +23,7 @@ from accel_dask.scheduler_plugin.benefit.policy import Shard
 from accel_dask.scheduler_plugin.benefit.survey import eligible_hosts
 from accel_dask.scheduler_plugin.placement.budget import Ledger
 from accel_dask.scheduler_plugin.round import Round, host_is_same, replica_failure, serving_plans
+from accel_dask.scheduler_plugin.shard_stats import with_measurements
 
 _COLD_BECAUSE: Final = "memory goes to the shards that save most (accel-dask residency)"
 _REASON_CHARACTERS: Final = 300
@@ -103,11 +104,12 @@ def end_warming(
             because, rests_on, Put(_with_hosts(record, dict.fromkeys(homeless, ())))
         )
     elif serving_plans(view, complete, coming) is not None:
+        measured = with_measurements(view, complete, record)
         yield round_.commit(
             f"{complete} serves {counted(len(warming), 'more shard')} from memory",
             rests_on,
             Put(replace(record, warming=())),
-            *([Put(complete)] if complete.rollups else []),
+            *([Put(measured)] if complete.rollups or measured != complete else []),
         )
 
 

@@ -40,6 +40,7 @@ from accel_dask.model.datasets.epoch import (
     last_epoch_path,
 )
 from accel_dask.model.datasets.load_plan import LoadPlan, LoadTask
+from accel_dask.model.datasets.measurements import Contradiction, contradiction_notices
 from accel_dask.model.datasets.snapshot import Column, SourceSnapshot
 from accel_dask.model.guarantees import quotas_unchanged
 from accel_dask.model.ids import DatasetId, EpochNumber, Revision
@@ -50,13 +51,14 @@ from accel_dask.scheduler_plugin.epochs.holds import describe_stay, without_fail
 from accel_dask.scheduler_plugin.epochs.residency import describe_placement, residency
 from accel_dask.scheduler_plugin.epochs.retention import give_way
 from accel_dask.scheduler_plugin.epochs.sets import has_turn, noted_in_set
-from accel_dask.scheduler_plugin.epochs.shard_stats import (
+from accel_dask.scheduler_plugin.epochs.sharding import cut_digest
+from accel_dask.scheduler_plugin.epochs.watermarks import lacks_watermark
+from accel_dask.scheduler_plugin.round import Round, is_declared
+from accel_dask.scheduler_plugin.shard_stats import (
     MAX_EPOCH_BYTES,
     ROLLUP_BYTES,
     summary_stats,
 )
-from accel_dask.scheduler_plugin.epochs.sharding import cut_digest
-from accel_dask.scheduler_plugin.round import Round, is_declared
 
 CouldEvict = Callable[[ClusterView, Dataset, tuple[ShardSummary, ...]], bool]
 """Whether evictions would make room in a view for these shards of a dataset."""
@@ -138,7 +140,7 @@ def answer_served(round_: Round, request: PublishRequest) -> Commit | None:
     is_served = snapshot_to_publish(dataset, request) == serving.snapshot_id.snapshot
     if not is_served or serving.declaration != _digest(dataset):
         return None
-    return None if _warms_up(view, serving, dataset) else _nothing_new(round_, request, serving)
+    return _nothing_new(round_, request, serving) if _can_stay(view, serving, dataset) else None
 
 
 def _digest(dataset: Dataset) -> str:
@@ -211,11 +213,11 @@ def open_epoch(round_: Round, planned: PlannedPublish) -> Commit:
     view, dataset = round_.view, planned.dataset
     epoch = _new_epoch(round_, planned)
     serving = view.serving_epoch(dataset.dataset_id)
-    if serving is not None and _is_same(serving, epoch) and not _warms_up(view, serving, dataset):
+    if serving is not None and _is_same(serving, epoch) and _can_stay(view, serving, dataset):
         version = epoch.source_version or serving.source_version
         looked_at = replace(
             serving,
-            notices=epoch.notices,
+            notices=(*epoch.notices, *contradiction_notices(serving.contradictions)),
             incomplete=epoch.incomplete,
             source_version=version,
         )
@@ -346,7 +348,7 @@ def _new_epoch(round_: Round, planned: PlannedPublish) -> Epoch:
         replicas=planned.dataset.wanted_replicas,
         columns=tuple(replace(column, parts=()) for column in planned.plan.columns),
         names_in_snapshot=snapshot.names_in_snapshot,
-        shards=shard_summaries(tasks, planned.dataset.watermark),
+        shards=shard_summaries(tasks),
         rollups=tasks[0].rollups,
         cold=planned.dataset.cold,
         hot_shards=planned.dataset.hot_shards,
@@ -355,6 +357,7 @@ def _new_epoch(round_: Round, planned: PlannedPublish) -> Epoch:
         source_query=_source_query(planned.dataset),
         plan_digest=planned.plan_digest,
         notices=notices,
+        contradictions=_inherited(round_.view.serving_epoch(planned.dataset.dataset_id), snapshot),
         incomplete=snapshot.incomplete,
         source_version=planned.source_version,
         noticed_ns=_noticed_ns(round_, request),
@@ -364,6 +367,14 @@ def _new_epoch(round_: Round, planned: PlannedPublish) -> Epoch:
         publish_nonce=request.nonce,
         story=(StoryLine(at_ns=round_.now_ns, state=EpochState.LOADING, because=because),),
     )
+
+
+def _inherited(serving: Epoch | None, snapshot: SourceSnapshot) -> tuple[Contradiction, ...]:
+    """Return the known contradictions of the table: the files that showed them may now be cold."""
+    if serving is None or serving.snapshot_id is None:
+        return ()
+    is_same_table = serving.snapshot_id.table_uuid == snapshot.snapshot_id.table_uuid
+    return serving.contradictions if is_same_table else ()
 
 
 def _noticed_ns(round_: Round, request: PublishRequest) -> int:
@@ -388,7 +399,7 @@ def _served_before(serving: Epoch | None, snapshot: SourceSnapshot) -> tuple[Ser
     return tuple(others)[:_MOST_SERVED]
 
 
-def shard_summaries(tasks: Sequence[LoadTask], watermark: str = "") -> tuple[ShardSummary, ...]:
+def shard_summaries(tasks: Sequence[LoadTask]) -> tuple[ShardSummary, ...]:
     """What an epoch's record says of its shards."""
     return tuple(
         ShardSummary(
@@ -398,7 +409,7 @@ def shard_summaries(tasks: Sequence[LoadTask], watermark: str = "") -> tuple[Sha
             stats=stats,
             age=task.age,
         )
-        for task, stats in zip(tasks, summary_stats(tasks, watermark), strict=True)
+        for task, stats in zip(tasks, summary_stats(tasks), strict=True)
     )
 
 
@@ -423,6 +434,11 @@ def _is_same(serving: Epoch, epoch: Epoch) -> bool:
         and (serving.cold, serving.hot_shards) == (epoch.cold, epoch.hot_shards)
         and [s.shard_id for s in serving.shards] == [s.shard_id for s in epoch.shards]
     )
+
+
+def _can_stay(view: ClusterView, serving: Epoch, dataset: Dataset) -> bool:
+    """Return whether a new epoch of the served snapshot would gain nothing."""
+    return not _warms_up(view, serving, dataset) and not lacks_watermark(view, dataset, serving)
 
 
 def _warms_up(view: ClusterView, serving: Epoch, dataset: Dataset) -> bool:

@@ -11,12 +11,12 @@ from dataclasses import replace
 
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.commit import Commit, Delete, Put, unchanged
-from accel_dask.model.datasets.bounds import bound_key, merge_stats
 from accel_dask.model.datasets.dataset import ColdPolicy, Dataset, PublishRequest
 from accel_dask.model.datasets.epoch import OPEN_STATES, Epoch
 from accel_dask.model.datasets.set_switch import SetSwitch
 from accel_dask.model.ids import DatasetId
 from accel_dask.model.sets import members_of, switch_of
+from accel_dask.scheduler_plugin.epochs.watermarks import why_watermarks_differ
 from accel_dask.scheduler_plugin.round import Round, is_declared, is_loaded
 
 
@@ -150,31 +150,7 @@ def _obstacle(view: ClusterView, switch: SetSwitch, members: tuple[Dataset, ...]
         (member.watermark, coming.get(member.name) or view.serving_epoch(member.dataset_id))
         for member in members
     )
-    return _watermarks_differ([(column, epoch) for column, epoch in marked if column and epoch])
-
-
-def _watermarks_differ(marked: list[tuple[str, Epoch]]) -> str:
-    keys, told = set(), []
-    for column, epoch in marked:
-        kind = next((c.type for c in epoch.columns if c.name == column), None)
-        if kind is None:
-            return f"{epoch.dataset} has no column {column!r}, which is to be its watermark"
-        parts = (
-            (next((s for s in shard.stats if s.name == column), None), shard.rows)
-            for shard in epoch.shards
-        )
-        # Of a shard with deletes or a row filter only that is known: it may have rows.
-        upper = merge_stats(column, kind, ((s, -1 if n is None else n) for s, n in parts)).upper
-        if upper is None:
-            return (
-                f"the source tells no greatest {column} of {epoch.dataset}: a watermark needs "
-                "rows, and statistics in all files"
-            )
-        keys.add(bound_key(kind, upper))
-        told.append(f"{epoch.dataset}.{column} is at {upper}")
-    if len(keys) <= 1:
-        return ""
-    return f"the watermarks differ: {', '.join(told)}; publish when all are written"
+    return why_watermarks_differ(view, [(name, epoch) for name, epoch in marked if name and epoch])
 
 
 def _switch_with(view: ClusterView, epoch: Epoch) -> SetSwitch | None:

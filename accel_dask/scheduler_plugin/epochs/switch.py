@@ -12,34 +12,26 @@ from accel_dask.model.commit import Commit, Put, Requirement
 from accel_dask.model.counted import counted
 from accel_dask.model.datasets.dataset import dataset_path
 from accel_dask.model.datasets.epoch import Epoch, EpochState, advance
+from accel_dask.model.datasets.measurements import contradiction_notices
 from accel_dask.model.ids import Path, ShardId, WorkerId
-from accel_dask.model.serving.executor import ExecutorPlan, executor_path
+from accel_dask.model.serving.executor import executor_path
 from accel_dask.model.serving.placement import Placement, Serving
 from accel_dask.model.tenant import tenant_path
 from accel_dask.scheduler_plugin.epochs.residency import describe_placement
 from accel_dask.scheduler_plugin.epochs.retention import replaced
-from accel_dask.scheduler_plugin.epochs.shard_stats import with_fields
+from accel_dask.scheduler_plugin.epochs.watermarks import watermark_of
 from accel_dask.scheduler_plugin.round import (
     Round,
-    cold_serving_plans,
+    executors_of,
     is_loaded,
     live_pairs,
     replicas_unchanged,
-    serving_plans,
 )
+from accel_dask.scheduler_plugin.shard_stats import with_measurements
 
 _MAX_BYTES: Final = 1_400_000
 _MAX_REQUIREMENTS: Final = 500
 """A little less than one transaction of the store takes."""
-
-
-def executors_of(view: ClusterView, epoch: Epoch) -> tuple[ExecutorPlan, ...] | None:
-    """The READY generations that have all of a VALIDATING epoch between them; None: not yet."""
-    placement = view.placement(epoch.dataset_id, epoch.number)
-    if placement is None or epoch.state is not EpochState.VALIDATING:
-        return None
-    hot, cold = serving_plans(view, epoch, placement), cold_serving_plans(view, epoch, placement)
-    return None if hot is None or cold is None else (*hot, *cold)
 
 
 def switch_commit(round_: Round, epochs: Sequence[Epoch]) -> Commit | None:
@@ -72,8 +64,11 @@ def _changes(round_: Round, epoch: Epoch, placement: Placement, because: str) ->
     view, now_ns = round_.view, round_.now_ns
     old = view.serving_epoch(epoch.dataset_id)
     since = old.served_from if old and epoch.same_rows_as is not None else view.revision
-    complete = with_fields(with_rollup_rows(view, epoch), placement, view.ready_replicas)
-    complete = replace(complete, served_from=since)
+    dataset = view.dataset(epoch.dataset_id)
+    watermark = watermark_of(view, epoch, dataset.watermark) if dataset else None
+    complete = with_measurements(view, with_rollup_rows(view, epoch), placement)
+    complete = replace(complete, served_from=since, watermark=watermark)
+    because = "; ".join((because, *contradiction_notices(complete.contradictions)))
     yield Put(advance(complete, EpochState.READY, because=because, at_ns=now_ns))
     yield Put(
         Serving(tenant=epoch.tenant, dataset=epoch.dataset, epoch=epoch.number, since_ns=now_ns)

@@ -192,7 +192,7 @@ def _open_epoch(round_: Round, step: Switch, plan: LoadPlan, digest: str) -> Com
         serving,
         number=step.number,
         state=EpochState.LOADING,
-        shards=shard_summaries(plan.tasks, step.dataset.watermark),
+        shards=shard_summaries(plan.tasks),
         rollup_rows=(),
         plan_digest=digest,
         publish_nonce="",

@@ -224,6 +224,7 @@ class HostAgent:
             shard_dir=str(self._shard_dir.path),
             cold=self._sources.shards(self._mirror.view, plan) if is_cold else None,
             unread=tuple(failure for executor in earlier for failure in executor.unread),
+            inspections=self._sources.inspections(self._mirror.view, plan) if is_cold else (),
             quota=plan.quota.for_cold() if is_cold else plan.quota,
             ticket_key=tenant_key(bytes.fromhex(meta.ticket_key), plan.tenant).hex(),
             host=self._settings.host,

@@ -3,24 +3,32 @@
 from __future__ import annotations
 
 import threading
-from collections.abc import Mapping, Set
+from collections.abc import Iterator, Mapping, Sequence, Set
 from dataclasses import replace
+from typing import Final
 
 from accel_dask.codec import decode
 from accel_dask.connectors.objects_of import objects_of
 from accel_dask.errors import ExecutorUnavailable
-from accel_dask.executor.spec import ColdShard
+from accel_dask.executor.spec import ColdShard, Inspection
 from accel_dask.model.cluster import ClusterView
+from accel_dask.model.contradictions import loaded_contradictions
 from accel_dask.model.datasets.epoch import Epoch, EpochState
 from accel_dask.model.datasets.load_plan import LoadPlan, LoadTask
+from accel_dask.model.datasets.measurements import distrusted_columns
 from accel_dask.model.ids import DatasetId, EpochNumber, ShardId
 from accel_dask.model.serving.executor import ExecutorPlan
+from accel_dask.model.tenant import MIB
 from accel_dask.storage.objects import Objects
 from accel_dask.storage.options import is_remote
 from accel_dask.store.base import StateStore
 from accel_dask.store.blobs import get_blob
 
 _Tasks = Mapping[ShardId, LoadTask]
+
+_SAMPLE_FILES: Final = 16
+_SAMPLE_BYTES: Final = 32 * MIB
+"""The most files, and bytes, of an epoch's cold shards whose statistics are checked."""
 
 
 class ColdSources:
@@ -48,6 +56,7 @@ class ColdSources:
             epoch = view.epoch(dataset, number)
             tasks = self._tasks(dataset, number, epoch)
             needed = _needed(view, epoch)
+            distrusted = _distrusted(view, epoch)
             attached = [
                 a.shard_id for a in plan.attachments if (a.dataset, a.epoch) == (name, number)
             ]
@@ -58,10 +67,29 @@ class ColdSources:
                     task=tasks[shard_id],
                     is_needed=shard_id in needed,
                     links=tuple((path, links[path]) for path in sorted(remote[shard_id])),
+                    distrusted=distrusted,
                 )
                 for shard_id in attached
             ]
         return tuple(shards)
+
+    def inspections(self, view: ClusterView, plan: ExecutorPlan) -> tuple[Inspection, ...]:
+        """Return an inspection for each epoch of `plan` that is validated and has cold shards.
+
+        Raises:
+            StoreError: a load plan cannot be read.
+        """
+        found = []
+        for name, number in sorted(plan.by_epoch):
+            key = DatasetId(plan.tenant, name)
+            dataset, epoch = view.dataset(key), view.epoch(key, number)
+            needed = _needed(view, epoch)
+            if dataset is None or epoch is None or not needed:
+                continue
+            load_plan = decode(get_blob(self._store, epoch.plan_digest), LoadPlan)
+            tasks = [task for task in load_plan.tasks if task.shard_id in needed]
+            found.append(plan_inspection(epoch, tasks, dataset.watermark))
+        return tuple(found)
 
     def link(self, view: ClusterView, plan: ExecutorPlan, location: str) -> str | None:
         """Another URL for a file of `plan` whose last one is over; None: it has no such file.
@@ -96,6 +124,38 @@ class ColdSources:
         }
         with self._lock:
             self._known = {key: known for key, known in self._known.items() if key in used}
+
+
+def plan_inspection(epoch: Epoch, cold: Sequence[LoadTask], watermark: str) -> Inspection:
+    """Return the inspection of the `cold` shards of `epoch`."""
+    return Inspection(
+        dataset=epoch.dataset,
+        epoch=epoch.number,
+        shards=tuple(
+            (task.shard_id, next((s.upper for s in task.stats if s.name == watermark), None))
+            for task in cold
+        ),
+        watermark=watermark,
+        samples=tuple(_samples(cold)),
+    )
+
+
+def _samples(tasks: Sequence[LoadTask]) -> Iterator[LoadTask]:
+    """Yield files that are spread evenly over `tasks`, beginning with the last one."""
+    files = [(task, f) for task in tasks for f in task.files if f.size_bytes <= _SAMPLE_BYTES]
+    count, left = min(len(files), _SAMPLE_FILES), _SAMPLE_BYTES
+    for number in range(count):
+        task, file = files[-1 - number * len(files) // count]
+        if file.size_bytes <= left:
+            left -= file.size_bytes
+            yield replace(task, files=(replace(file, stats=()),), stats=file.stats)
+
+
+def _distrusted(view: ClusterView, epoch: Epoch | None) -> tuple[str, ...]:
+    if epoch is None:
+        return ()
+    contradictions = (*epoch.contradictions, *loaded_contradictions(view, epoch))
+    return tuple(sorted(distrusted_columns(epoch.columns, contradictions)))
 
 
 def _links(view: ClusterView, dataset: DatasetId, paths: Set[str]) -> Mapping[str, str]:

@@ -8,8 +8,10 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable
 from dataclasses import replace
+from itertools import accumulate
 from typing import Any, Final
 
+from accel_dask.codec import encode
 from accel_dask.errors import AccelError, CommitConflict, OutcomeUnknown, StoreUnavailable
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.commit import (
@@ -22,6 +24,7 @@ from accel_dask.model.commit import (
     UnchangedUnder,
 )
 from accel_dask.model.datasets.load_plan import ShardManifest
+from accel_dask.model.datasets.snapshot import ColumnStats
 from accel_dask.model.ids import Revision, ShardId, WorkerId
 from accel_dask.model.member import worker_path
 from accel_dask.model.serving.executor import ExecutorPlan
@@ -33,6 +36,8 @@ from accel_dask.store.records import commit_records, get_record
 logger = logging.getLogger(__name__)
 
 _TRIES: Final = 5
+_MAX_STATS_BYTES: Final = 500_000
+"""The most bytes of statistics in a record: a third of what one transaction can write."""
 
 Change = Callable[[Replica | None], Replica | None]
 """The new record from the one there is; None leaves it alone."""
@@ -72,6 +77,8 @@ def ready(new: Replica) -> Change:
             "file_bytes": new.file_bytes,
             "row_checksum": new.row_checksum,
             "rollup_rows": new.rollup_rows,
+            "stats": new.stats,
+            "contradictions": new.contradictions,
             "fields": new.fields,
             "load_ms": new.load_ms,
             "error_code": "",
@@ -111,6 +118,27 @@ def failed(new: Replica) -> Change:
     return change
 
 
+def with_manifest(replica: Replica, manifest: ShardManifest) -> Replica:
+    """Return `replica` with what the loader recorded about its file."""
+    return replace(
+        replica,
+        rows=manifest.rows,
+        file_bytes=manifest.file_bytes,
+        row_checksum=manifest.row_checksum,
+        rollup_rows=manifest.rollup_rows,
+        stats=_fitting(manifest.stats),
+        contradictions=manifest.contradictions,
+        fields=manifest.fields,
+        load_ms=manifest.load_ms,
+    )
+
+
+def _fitting(stats: tuple[ColumnStats, ...]) -> tuple[ColumnStats, ...]:
+    """Return the statistics of as many leading columns as fit into a record."""
+    sizes = accumulate(len(encode(column)) for column in stats)
+    return stats[: sum(size <= _MAX_STATS_BYTES for size in sizes)]
+
+
 class ReplicaRecords:
     """Writes this host's `Replica` records, each commit bound to the host's incarnation."""
 
@@ -130,15 +158,7 @@ class ReplicaRecords:
         self._change(shard_id, loading(self._blank(shard_id)), because, (placement,))
 
     def register(self, manifest: ShardManifest, because: str) -> None:
-        new = replace(
-            self._blank(manifest.shard_id),
-            rows=manifest.rows,
-            file_bytes=manifest.file_bytes,
-            row_checksum=manifest.row_checksum,
-            rollup_rows=manifest.rollup_rows,
-            fields=manifest.fields,
-            load_ms=manifest.load_ms,
-        )
+        new = with_manifest(self._blank(manifest.shard_id), manifest)
         self._change(manifest.shard_id, ready(new), because)
 
     def load_gets_on(self, shard_id: ShardId, fetched_bytes: int, waits_for: str) -> None:

@@ -276,6 +276,7 @@ class ExecutorKeeper:
             start_ms=running.start_ms,
             resident_bytes=self._resident_bytes(running),
             unread=running.unread,
+            inspected=running.inspected,
         )
 
     def _resident_bytes(self, running: RunningExecutor) -> int:

@@ -13,9 +13,11 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
+from accel_dask.codec import decode, encode
 from accel_dask.errors import AccelError
 from accel_dask.executor.control import LineBuffer, Message, to_line
 from accel_dask.executor.spec import ExecutorSpec
+from accel_dask.model.datasets.measurements import InspectionResult
 from accel_dask.system.pidfd import kill_pidfd, open_pidfd
 
 log = logging.getLogger(__name__)
@@ -60,6 +62,8 @@ class RunningExecutor:
         """Queries under way at its last ping."""
         self.unread: tuple[tuple[str, str], ...] = ()
         """See `Executor.unread`."""
+        self.inspected: tuple[InspectionResult, ...] = ()
+        """See `Executor.inspected`."""
         self._pings = 0
 
     def __repr__(self) -> str:
@@ -164,6 +168,7 @@ class RunningExecutor:
         self.address = f"{f'[{host}]' if ':' in host else host}:{ready['port']}"
         self.start_ms = round((time.monotonic() - self._asked_at) * 1000)
         self.limits = ready["limits"]
+        self.inspected = decode(encode(ready["inspected"]), tuple[InspectionResult, ...])
         self.is_ready = True
         self.settled.set()
 

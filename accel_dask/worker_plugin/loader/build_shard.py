@@ -13,7 +13,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 import duckdb
 
@@ -26,19 +26,21 @@ from accel_dask.errors import (
     SnapshotGone,
     ValidationFailed,
 )
-from accel_dask.executor.sources.deletes import collect_deletes
-from accel_dask.executor.sources.deletion_vectors import collect_vectors
-from accel_dask.executor.sources.equality_deletes import leave_out_equal
 from accel_dask.executor.sources.source_files import (
     PathOf,
     check_unchanged,
     file_identities,
     filtered,
-    read_footers,
-    select_rows,
 )
+from accel_dask.executor.sources.source_rows import open_rows
 from accel_dask.model.datasets import row_filter
 from accel_dask.model.datasets.load_plan import LoadOrder, LoadTask
+from accel_dask.model.datasets.measurements import (
+    ALL_COLUMNS,
+    Contradiction,
+    distrusted_columns,
+    one_per_column,
+)
 from accel_dask.model.datasets.parquet_types import HOLDS
 from accel_dask.model.datasets.rollup import RollupTable, rollup_table
 from accel_dask.model.datasets.snapshot import Column
@@ -48,6 +50,7 @@ from accel_dask.model.type_names import VALUE_BYTES, parts_of
 from accel_dask.worker_plugin.loader.build_rollups import build_rollup, check_rollup
 from accel_dask.worker_plugin.loader.derive import check_merged, delete_ranges, rows_of_parts
 from accel_dask.worker_plugin.loader.shard_dir import ShardDir
+from accel_dask.worker_plugin.loader.source_statistics import check_each_file
 from accel_dask.worker_plugin.loader.validate import Loaded, is_not_null, validate
 
 logger = logging.getLogger(__name__)
@@ -65,8 +68,15 @@ _LIST_VALUES: Final = 8
 _SMALL_SOURCE_BYTES = 512 * 1024
 """Below this a shard file has small blocks: with the usual ones even one row takes half a MiB."""
 
-_Fill = Callable[[duckdb.DuckDBPyConnection, int], int | None]
-"""Puts a shard's rows into `main.data`, in so many slices; how many there must be, if known."""
+
+class _Filled(NamedTuple):
+    rows: int | None
+    """How many rows the shard must have, if that is known."""
+    contradictions: tuple[Contradiction, ...] = ()
+
+
+_Fill = Callable[[duckdb.DuckDBPyConnection, int], _Filled]
+"""Puts a shard's rows into `main.data`, in the given number of slices."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -96,6 +106,10 @@ def build_from_shards(order: LoadOrder, file: Path, spill: Path) -> Loaded | Non
     fill = partial(_from_shards, task, shards)
     try:
         parts = [shards.verify(part) for part in task.made_of]
+        known = one_per_column(found for part in parts for found in part.contradictions)
+        if distrusted_columns(task.columns, known) & {one.column for one in task.without}:
+            logger.info("%s is read from its source, whose statistics are wrong", order)
+            return None
         if task.without:
             check_size(order, parts[0].file_bytes)
             shutil.copyfile(shards.shard_file(parts[0].shard_id), file)
@@ -108,7 +122,7 @@ def build_from_shards(order: LoadOrder, file: Path, spill: Path) -> Loaded | Non
         logger.info("%s is read from its source: %s", order, error)
         unlink_database(file)
         return None
-    return loaded
+    return replace(loaded, contradictions=one_per_column((*loaded.contradictions, *known)))
 
 
 def _build_within_memory(order: LoadOrder, file: Path, spill: Path, fill: _Fill) -> Loaded:
@@ -184,42 +198,57 @@ def _build(order: LoadOrder, attempt: _Attempt, file: Path, spill: Path, fill: _
         _open_database(order, attempt, file, spill) as connection,
         _size_watch(order, file, connection),
     ):
-        promised = fill(connection, attempt.slices)
+        filled = fill(connection, attempt.slices)
         tables = _rollup_tables(order)
         for table in tables:
             build_rollup(connection, table)
         connection.execute("CHECKPOINT")
-        loaded = validate(connection, task, promised)
+        loaded = validate(connection, task, filled.rows)
         counts = tuple(check_rollup(connection, task.shard_id, table) for table in tables)
-        return replace(loaded, rollup_rows=counts)
+        contradictions = one_per_column((*loaded.contradictions, *filled.contradictions))
+        return replace(loaded, rollup_rows=counts, contradictions=contradictions)
 
 
 def _from_source(
     task: LoadTask, path_of: PathOf, connection: duckdb.DuckDBPyConnection, slices: int
-) -> int | None:
+) -> _Filled:
+    """Load the rows from the files.
+
+    DuckDB skips row groups by the statistics in footers, for a row filter and for slices. The rows
+    are therefore also counted without statistics, and loaded without them if the counts differ.
+    """
     identities = file_identities(task.files)
-    footers = read_footers(connection, task.files, path_of)
-    gone = collect_deletes(connection, task.files, path_of=path_of)
-    gone += collect_vectors(connection, task.files, path_of=path_of)
-    by_value = leave_out_equal(connection, task, path_of)
-    rows = filtered(task, select_rows(task, footers, path_of=path_of, by_value=by_value))
-    _insert_sorted(connection, task, rows, slices)
+    source = open_rows(connection, task, path_of=path_of)
+    contradictions = [*source.contradictions, *check_each_file(connection, source)]
+    unpruned = filtered(task, source.select({column.name for column in task.columns}))
+    is_known = task.row_filter is None and source.count is not None
+    expected = source.count if is_known else _count(connection, unpruned)
+    _insert_sorted(connection, task, filtered(task, source.select()), slices)
+    loaded = "SELECT * FROM main.data"
+    if {_count(connection, loaded), _count(connection, filtered(task, loaded))} != {expected}:
+        connection.execute("DROP TABLE main.data")
+        _insert_sorted(connection, task, unpruned, slices)
+        detail = "the bounds in a Parquet footer exclude rows of its file"
+        contradictions.append(Contradiction(column=ALL_COLUMNS, detail=detail))
     check_unchanged(identities)
     connection.execute("DROP TABLE IF EXISTS temp.gone_rows")
     connection.execute("DROP TABLE IF EXISTS temp.deletion_vectors")
-    if task.row_filter is None and by_value is None:
-        return sum(f.record_count for f in task.files) - gone
-    return None
+    return _Filled(expected, tuple(contradictions))
+
+
+def _count(connection: duckdb.DuckDBPyConnection, select: str) -> int:
+    ((rows,),) = connection.execute(f"SELECT count(*) FROM ({select})").fetchall()
+    return int(rows)
 
 
 def _from_shards(
     task: LoadTask, shards: ShardDir, connection: duckdb.DuckDBPyConnection, slices: int
-) -> int | None:
+) -> _Filled:
     if task.without:
         delete_ranges(connection, task)
     else:
         _insert_sorted(connection, task, rows_of_parts(connection, task, shards), slices)
-    return task.rows
+    return _Filled(task.rows)
 
 
 def _insert_sorted(

@@ -71,6 +71,7 @@ def load_shard(order: LoadOrder, tell: Tell | None = None) -> ShardManifest:
             columns=order.task.columns,
             stats=loaded.stats,
             fields=loaded.fields,
+            contradictions=loaded.contradictions,
             rollup_rows=loaded.rollup_rows,
             load_ms=round((time.monotonic() - started) * 1000),
             peak_memory_bytes=_peak_memory_bytes(),

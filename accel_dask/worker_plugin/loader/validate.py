@@ -1,22 +1,25 @@
-"""Compare what was loaded with what the source promised; used by the loader, on every shard."""
+"""Check that a shard is complete, and measure its statistics; used by the loader.
 
-# ruff: noqa: S608 - SQL is built from quoted names and literals
+Rows that contradict the source's statistics are reported, not rejected: the rows are the table.
+"""
+
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import Final
 
 import duckdb
 
 from accel_dask.errors import ValidationFailed
+from accel_dask.executor.sources.measuring import column_values, measure
+from accel_dask.model.datasets.bounds import MEASURED_CHARACTERS, shortened
 from accel_dask.model.datasets.load_plan import LoadTask
+from accel_dask.model.datasets.measurements import Contradiction, find_contradictions
 from accel_dask.model.datasets.snapshot import Column, ColumnStats, field_name
 from accel_dask.model.names import folded, quoted, quoted_text
 from accel_dask.model.type_names import fields_of, parts_of
 
-_BOUND_CHARACTERS: Final = 128
-"""Longer texts are cut in the statistics; a cut lower bound is still a lower bound."""
 _MOST_FIELDS: Final = 32
 """Fields of structs that are measured, those of the fewest levels first."""
 
@@ -30,6 +33,7 @@ class Loaded:
     stats: tuple[ColumnStats, ...]
     fields: tuple[ColumnStats, ...] = ()
     """Of fields of structs."""
+    contradictions: tuple[Contradiction, ...] = ()
     rollup_rows: tuple[int, ...] = ()
 
 
@@ -39,23 +43,32 @@ def validate(
     """Check `main.data` against `task`, in one pass over it.
 
     Args:
-        promised_rows: how many rows there must be; None where a row filter leaves it open.
+        promised_rows: how many rows there must be; None if that is not known.
 
     Raises:
-        ValidationFailed: names the column, what was expected and what was found.
+        ValidationFailed: the shard has other columns or another number of rows.
     """
     _check_schema(connection, task)
-    fields = fields_in(task.columns)
-    measured = _measure(connection, task, fields)
-    _check_rows(task, measured["rows"], promised_rows)
-    for index, column in enumerate(task.columns):
-        _check_column(task, column, index, measured)
+    names = ", ".join(quoted(column.name) for column in task.columns)
+    ((rows, stats, hashes),) = measure(
+        connection,
+        f"SELECT *, hash({names}) AS accel_hash FROM main.data",  # noqa: S608 - quoted names
+        column_values(task.columns) | fields_in(task.columns),
+        ["coalesce(bit_xor(accel_hash), 0)", "coalesce(sum(accel_hash), 0)"],
+    )
+    if promised_rows is not None and rows != promised_rows:
+        raise ValidationFailed(
+            f"shard {task.shard_id}: expected {promised_rows} rows, found {rows}"
+        )
+    claimed_rows = sum(file.record_count for file in task.files)
+    short = tuple(shortened(one, MEASURED_CHARACTERS) for one in stats)
     return Loaded(
-        rows=measured["rows"],
-        row_checksum=row_checksum(measured["hash_xor"], measured["hash_sum"]),
-        stats=tuple(_stats(column, i, measured) for i, column in enumerate(task.columns)),
-        fields=tuple(
-            _stats(field, i, measured) for i, field in enumerate(fields, len(task.columns))
+        rows=rows,
+        row_checksum=row_checksum(*hashes),
+        stats=short[: len(task.columns)],
+        fields=short[len(task.columns) :],
+        contradictions=tuple(
+            find_contradictions(task.columns, task.stats, claimed_rows, stats, rows)
         ),
     )
 
@@ -94,83 +107,3 @@ def _check_schema(connection: duckdb.DuckDBPyConnection, task: LoadTask) -> None
 def is_not_null(column: Column) -> bool:
     """Whether the shard refuses NULLs in `column`. Floats may hold NaN, which becomes NULL."""
     return not column.nullable and column.type not in {"FLOAT", "DOUBLE"}
-
-
-def _measure(
-    connection: duckdb.DuckDBPyConnection, task: LoadTask, fields: Mapping[Column, str]
-) -> Mapping[str, Any]:
-    """Everything that is checked or recorded, by one query."""
-    names = ", ".join(quoted(column.name) for column in task.columns)
-    wanted = [
-        "count(*) AS rows",
-        "coalesce(bit_xor(accel_hash), 0) AS hash_xor",
-        "coalesce(sum(accel_hash), 0) AS hash_sum",
-    ]
-    promised = {stats.name: stats for stats in task.stats}
-    values = {column: quoted(column.name) for column in task.columns} | {**fields}
-    for index, (column, name) in enumerate(values.items()):
-        wanted.append(f"count({name}) AS count_{index}")
-        if column.type == "BLOB" or parts_of(column.type):
-            continue
-        wanted.append(f"CAST(min({name}) AS VARCHAR) AS min_{index}")
-        wanted.append(f"CAST(max({name}) AS VARCHAR) AS max_{index}")
-        bounds = promised.get(column.name)
-        if bounds and bounds.lower is not None:
-            lower = f"CAST({quoted_text(bounds.lower)} AS {column.type})"
-            wanted.append(f"coalesce(min({name}) >= {lower}, true) AS above_{index}")
-        if bounds and bounds.upper is not None:
-            upper = f"CAST({quoted_text(bounds.upper)} AS {column.type})"
-            wanted.append(f"coalesce(max({name}) <= {upper}, true) AS below_{index}")
-    cursor = connection.execute(
-        f"SELECT {', '.join(wanted)} FROM (SELECT *, hash({names}) AS accel_hash FROM main.data)"
-    )
-    found = cursor.fetchone()
-    assert found is not None
-    assert cursor.description is not None
-    return dict(zip((described[0] for described in cursor.description), found, strict=True))
-
-
-def _check_rows(task: LoadTask, rows: int, promised: int | None) -> None:
-    if promised is not None and rows != promised:
-        raise ValidationFailed(f"shard {task.shard_id}: expected {promised} rows, found {rows}")
-
-
-def _check_column(task: LoadTask, column: Column, index: int, measured: Mapping[str, Any]) -> None:
-    promised = next((s for s in task.stats if s.name == column.name), None)
-    if promised is None:
-        return
-    is_whole = task.row_filter is None and all(file.is_whole for file in task.files)
-    nulls = measured["rows"] - measured[f"count_{index}"]
-    where = f"shard {task.shard_id}: column {column.name}"
-    expected = promised.null_count
-    if expected is not None and (nulls > expected or (is_whole and nulls != expected)):
-        at_most = "" if is_whole else "at most "
-        raise ValidationFailed(f"{where}: expected {at_most}{expected} NULLs, found {nulls}")
-    if is_whole and promised.lower is not None and measured["rows"] and nulls == measured["rows"]:
-        raise ValidationFailed(
-            f"{where}: expected values from {promised.lower} on, found only NULLs"
-        )
-    if not measured.get(f"above_{index}", True):
-        raise ValidationFailed(
-            f"{where}: expected nothing below {promised.lower}, found {measured[f'min_{index}']}"
-        )
-    if not measured.get(f"below_{index}", True):
-        raise ValidationFailed(
-            f"{where}: expected nothing above {promised.upper}, found {measured[f'max_{index}']}"
-        )
-
-
-def _stats(column: Column, index: int, measured: Mapping[str, Any]) -> ColumnStats:
-    lower: str | None = measured.get(f"min_{index}")
-    upper: str | None = measured.get(f"max_{index}")
-    is_long = any(text and len(text) > _BOUND_CHARACTERS for text in (lower, upper))
-    if is_long:
-        lower = lower[:_BOUND_CHARACTERS] if lower else None
-        upper = upper if upper and len(upper) <= _BOUND_CHARACTERS else None
-    return ColumnStats(
-        name=column.name,
-        null_count=measured["rows"] - measured[f"count_{index}"],
-        lower=lower,
-        upper=upper,
-        exact=lower is not None and upper is not None and not is_long,
-    )

@@ -1,0 +1,118 @@
+"""Convert the statistics in a Delta Lake log to bounds that the protocol guarantees.
+
+`minValues` and `maxValues` are not always bounds as they are written: strings and timestamps are
+truncated, and numbers keep the digits of the type that the column had when the file was added.
+"""
+
+from __future__ import annotations
+
+import math
+import re
+import struct
+from collections.abc import Callable, Mapping
+from datetime import datetime, timedelta
+from types import MappingProxyType
+from typing import Final
+
+from accel_dask.model.datasets.bounds import above_prefix
+from accel_dask.model.datasets.snapshot import Column, ColumnStats
+from accel_dask.model.type_names import FLOATS
+
+_Bounds = tuple[str | None, str | None]
+
+_DECIMAL: Final = re.compile(r"DECIMAL\((\d+),")
+_EXACT_DIGITS: Final = 15
+"""Decimals are written as JSON numbers, by some writers through a double."""
+_REPLACEMENT: Final = "\ufffd"
+"""Replaces a character that was truncated between two of its bytes."""
+_SUFFIXES: Final = f"{_REPLACEMENT}?\x7f\U0010ffff"
+"""Characters that writers append to a truncated maximum, or leave in place of half a character.
+Appending one does not always give an upper bound: U+FFFD sorts before every emoji."""
+_LAST_ODD_OFFSET: Final = 1972
+"""Until this year some time zones had offsets with seconds, which the log's format omits."""
+
+
+def guaranteed_stats(column: Column, logged: ColumnStats, rows: int, deleted: bool) -> ColumnStats:
+    """Return what the `logged` statistics of a file of `rows` rows guarantee about `column`.
+
+    Args:
+        deleted: whether the file has a deletion vector. Its null count is then only meaningful if
+            it is zero or the number of rows.
+    """
+    bounds = logged.lower, logged.upper
+    decimal = _DECIMAL.match(column.type)
+    if decimal and int(decimal[1]) > _EXACT_DIGITS:
+        bounds = None, None
+    elif column.type in _WIDENINGS:
+        bounds = _WIDENINGS[column.type](*bounds)
+    nulls = logged.null_count
+    # NaN is served as NULL, and the log does not count it.
+    if column.type in FLOATS or (deleted and nulls not in {0, rows}):
+        nulls = None
+    return ColumnStats(name=column.name, null_count=nulls, lower=bounds[0], upper=bounds[1])
+
+
+def _strings(lower: str | None, upper: str | None) -> _Bounds:
+    """Treat both values as prefixes: the log does not record whether they were truncated."""
+    return (
+        None if lower is None else lower.rstrip(_REPLACEMENT),
+        None if upper is None else above_prefix(upper.rstrip(_SUFFIXES)),
+    )
+
+
+def _floats(lower: str | None, upper: str | None) -> _Bounds:
+    """Drop both bounds if one is NaN, which also disturbs the comparisons that give the other."""
+    has_nan = any(math.isnan(float(bound)) for bound in (lower, upper) if bound)
+    return (None, None) if has_nan else (lower, upper)
+
+
+def _doubles(lower: str | None, upper: str | None) -> _Bounds:
+    """Round outward to single precision: the column may have been widened from FLOAT, and then
+    `1.1` in the log stands for 1.100000023841858."""
+    lower, upper = _floats(lower, upper)
+    return (
+        None if lower is None else repr(-_single_at_least(-float(lower))),
+        None if upper is None else repr(_single_at_least(float(upper))),
+    )
+
+
+def _single_at_least(number: float) -> float:
+    """Return the least FLOAT that is not below `number`, or `number` if it is out of range."""
+    try:
+        packed = struct.pack("<f", number)
+    except OverflowError:
+        return number
+    if struct.unpack("<f", packed)[0] < number:
+        (bits,) = struct.unpack("<I", packed)
+        packed = struct.pack("<I", bits + (1 if number > 0 else -1))
+    return float(struct.unpack("<f", packed)[0])
+
+
+def _timestamps(lower: str | None, upper: str | None) -> _Bounds:
+    return _moved(lower, is_upper=False), _moved(upper, is_upper=True)
+
+
+def _moved(text: str | None, *, is_upper: bool) -> str | None:
+    """Move a timestamp outward by the most that truncation can have removed."""
+    if text is None:
+        return None
+    try:
+        value = datetime.fromisoformat(text.removesuffix("+00"))
+        if value.year <= _LAST_ODD_OFFSET:  # also covers writers that truncate toward 1970
+            value += timedelta(minutes=1 if is_upper else -1)
+        elif is_upper:
+            value += timedelta(microseconds=999 if value.microsecond else 999_999)
+    except (ValueError, OverflowError):  # outside the years 1 to 9999
+        return None
+    return value.isoformat(" ", "microseconds") + ("+00" if text.endswith("+00") else "")
+
+
+_WIDENINGS: Final[Mapping[str, Callable[[str | None, str | None], _Bounds]]] = MappingProxyType(
+    {
+        "VARCHAR": _strings,
+        "FLOAT": _floats,
+        "DOUBLE": _doubles,
+        "TIMESTAMP": _timestamps,
+        "TIMESTAMP WITH TIME ZONE": _timestamps,
+    }
+)

@@ -1,0 +1,17 @@
+"""Collect the known contradictions between an epoch's rows and its source's statistics."""
+
+from __future__ import annotations
+
+from accel_dask.model.cluster import ClusterView
+from accel_dask.model.datasets.epoch import Epoch
+from accel_dask.model.datasets.measurements import Contradiction, one_per_column
+
+
+def loaded_contradictions(view: ClusterView, epoch: Epoch) -> tuple[Contradiction, ...]:
+    """Return the contradictions that loaders found in the epoch's shards."""
+    return one_per_column(
+        contradiction
+        for shard in epoch.shards
+        for replica in view.ready_replicas(shard.shard_id)
+        for contradiction in replica.contradictions
+    )

@@ -1,0 +1,138 @@
+"""What reading a source's rows showed, and where that contradicts the source's statistics."""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Any, Final
+
+from accel_dask.model.datasets.bounds import bound_key
+from accel_dask.model.datasets.snapshot import Column, ColumnStats
+from accel_dask.model.ids import EpochNumber
+
+ALL_COLUMNS: Final = ""
+"""The column of a contradiction that concerns a whole file, such as a wrong row count."""
+_DETAIL_CHARACTERS: Final = 160
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Contradiction:
+    """Evidence that the source's statistics of a column are wrong."""
+
+    column: str
+    detail: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Watermark:
+    """The greatest value of a column, as measured in the rows."""
+
+    column: str
+    value: str | None = None
+    """None if the column has no values, or if there is a `problem`."""
+    problem: str = ""
+    """Why the greatest value cannot be determined, and what to do about it."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class InspectionResult:
+    """What a cold executor found in the cold shards of an epoch before it became READY."""
+
+    dataset: str
+    epoch: EpochNumber
+    shard_count: int
+    """The number of shards that were cold at the time; it only grows until the epoch serves."""
+    contradictions: tuple[Contradiction, ...] = ()
+    watermark: Watermark | None = None
+
+
+def find_contradictions(
+    columns: Iterable[Column],
+    claimed: Iterable[ColumnStats],
+    claimed_rows: int,
+    measured: Iterable[ColumnStats],
+    measured_rows: int,
+) -> Iterator[Contradiction]:
+    """Yield the columns in which pruning by the `claimed` statistics could lose a measured row.
+
+    The measured rows may be a subset of those that the claims describe, as after deletes.
+    """
+    claims: Mapping[str, ColumnStats] = {stats.name: stats for stats in claimed}
+    facts = {stats.name: stats for stats in measured}
+    for column in columns:
+        claim, fact = claims.get(column.name), facts.get(column.name)
+        if claim is None or fact is None:
+            continue
+        if claim.null_count == 0 and fact.null_count:
+            detail = f"expected no NULLs, found {fact.null_count:,}"
+        elif claim.null_count == claimed_rows and fact.null_count != measured_rows:
+            detail = "expected only NULLs, found values"
+        elif _is_outside(column.type, fact.lower, claim.lower, is_upper=False):
+            detail = f"expected nothing below {claim.lower!r}, found {fact.lower!r}"
+        elif _is_outside(column.type, fact.upper, claim.upper, is_upper=True):
+            detail = f"expected nothing above {claim.upper!r}, found {fact.upper!r}"
+        else:
+            continue
+        yield Contradiction(column=column.name, detail=detail[:_DETAIL_CHARACTERS])
+
+
+def _is_outside(column_type: str, value: str | None, bound: str | None, *, is_upper: bool) -> bool:
+    limit = None if bound is None else _key(column_type, bound)
+    if value is None or limit is None:
+        return False
+    key = _key(column_type, value)  # None for infinite dates and years outside of 1 to 9999
+    return key is None or bool(key > limit if is_upper else key < limit)
+
+
+def _key(column_type: str, text: str) -> Any:
+    key = bound_key(column_type, text)
+    if column_type == "FLOAT" and key is not None:  # 1.1 and 1.100000023841858 are one value
+        with suppress(OverflowError):
+            return struct.unpack("<f", struct.pack("<f", key))[0]
+    return key
+
+
+def one_per_column(contradictions: Iterable[Contradiction]) -> tuple[Contradiction, ...]:
+    """Return the first contradiction of each column."""
+    first: dict[str, Contradiction] = {}
+    for contradiction in contradictions:
+        first.setdefault(contradiction.column, contradiction)
+    return tuple(first.values())
+
+
+def distrusted_columns(
+    columns: Iterable[Column], contradictions: Iterable[Contradiction]
+) -> frozenset[str]:
+    """Return the names of the columns whose source statistics must not be used."""
+    named = {contradiction.column for contradiction in contradictions}
+    return frozenset(c.name for c in columns if c.name in named or ALL_COLUMNS in named)
+
+
+def contradiction_notices(contradictions: Sequence[Contradiction]) -> tuple[str, ...]:
+    """Return the notice for the dataset's owner, if there are contradictions."""
+    if not contradictions:
+        return ()
+    first, others = contradictions[0], len(contradictions) - 1
+    subject = "" if first.column == ALL_COLUMNS else f" of column {first.column!r}"
+    more = f", as are those of {others} more" if others else ""
+    return (
+        (
+            f"the source's statistics{subject} are wrong ({first.detail}){more}; they are ignored, "
+            "so queries may read more cold shards. Rewrite the files or recompute their statistics"
+        ),
+    )
+
+
+def greatest(column: Column, values: Iterable[str | None]) -> Watermark:
+    """Return the greatest of the measured maximums `values`, of which None stands for no rows."""
+    keys: dict[str, Any] = {v: bound_key(column.type, v) for v in values if v is not None}
+    for value, key in keys.items():
+        if key is None:
+            problem = (
+                f"the {column.type} value {value!r} cannot be compared; use a column of numbers, "
+                "strings, or dates or timestamps in the years 1 to 9999"
+            )
+            return Watermark(column=column.name, problem=problem)
+    return Watermark(column=column.name, value=max(keys, key=keys.__getitem__, default=None))

@@ -1,0 +1,167 @@
+"""Which statistics of its shards an epoch's record carries for pruning. Pure.
+
+An epoch opens with the source's statistics. When it begins to serve, and when shards are admitted
+to memory later, measured statistics replace them in every shard that was loaded.
+
+The record is written whole at each of its steps, so all shards together have a fixed share of
+what one transaction may hold. Columns that the shards are sorted by come first, then those whose
+bounds differ most from shard to shard.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Container, Sequence
+from dataclasses import replace
+from typing import Final
+
+from accel_dask.codec import encode
+from accel_dask.model.cluster import ClusterView
+from accel_dask.model.contradictions import loaded_contradictions
+from accel_dask.model.datasets.bounds import bound_key, shortened
+from accel_dask.model.datasets.epoch import Epoch, ShardSummary
+from accel_dask.model.datasets.load_plan import LoadTask
+from accel_dask.model.datasets.measurements import (
+    contradiction_notices,
+    distrusted_columns,
+    one_per_column,
+)
+from accel_dask.model.datasets.snapshot import ColumnStats
+from accel_dask.model.serving.placement import Placement
+from accel_dask.model.serving.replica import Replica
+from accel_dask.scheduler_plugin.round import inspection_results
+
+MAX_EPOCH_BYTES: Final = 600_000
+"""The most bytes of an epoch with its placement. The switch writes two epochs in one transaction,
+which holds 1,500,000 bytes."""
+MAX_STATS_BYTES: Final = 300_000
+"""The most bytes of statistics of all shards of an epoch."""
+MAX_FIELDS_BYTES: Final = 100_000
+"""As `MAX_STATS_BYTES`, of fields of structs, which are known once the shards are loaded."""
+_SHARD_BYTES: Final = 200
+"""Bytes of a shard in the epoch and in its placement, without statistics."""
+ROLLUP_BYTES: Final = 12
+"""Bytes of one rollup's rows in one shard."""
+MAX_BOUND_CHARACTERS: Final = 48
+_FIXED_BYTES: Final = 75
+"""Bytes of one column of one shard, apart from its name and bounds."""
+
+
+def summary_stats(tasks: Sequence[LoadTask]) -> tuple[tuple[ColumnStats, ...], ...]:
+    """For each of `tasks` the statistics to keep, the same columns for all."""
+    left = min(MAX_STATS_BYTES, MAX_EPOCH_BYTES - fixed_bytes(tasks))
+    return _fitting([task.stats for task in tasks], left, tasks[0].sort_by if tasks else ())
+
+
+def with_measurements(view: ClusterView, epoch: Epoch, placement: Placement) -> Epoch:
+    """Return `epoch` with the statistics that were measured, as far as they fit into its record.
+
+    Shards that are not in memory keep their statistics, except for the columns in which rows of
+    any shard contradicted the source.
+    """
+    measured = [_measured(shard, view.ready_replicas(shard.shard_id)) for shard in epoch.shards]
+    contradictions = one_per_column(
+        (
+            *loaded_contradictions(view, epoch),
+            *(one for result in inspection_results(view, epoch) for one in result.contradictions),
+            *(() if all(measured) else epoch.contradictions),
+        )
+    )
+    distrusted = distrusted_columns(epoch.columns, contradictions)
+    shards = [
+        found or replace(shard, stats=tuple(s for s in shard.stats if s.name not in distrusted))
+        for shard, found in zip(epoch.shards, measured, strict=True)
+    ]
+    trusted = [shard.stats for shard in shards]
+    outdated = contradiction_notices(epoch.contradictions)
+    notices = (notice for notice in epoch.notices if notice not in outdated)
+    bare = replace(
+        epoch,
+        shards=tuple(replace(shard, stats=()) for shard in shards),
+        contradictions=contradictions,
+        notices=(*notices, *contradiction_notices(contradictions)),
+    )
+    left = MAX_EPOCH_BYTES - len(encode(bare)) - len(encode(placement))
+    dataset, types = view.dataset(epoch.dataset_id), {c.name: c.type for c in epoch.columns}
+    columns = _fitting(
+        [[_comparable(s, types[s.name]) for s in stats if s.name in types] for stats in trusted],
+        min(MAX_STATS_BYTES, left),
+        dataset.sort_by if dataset else (),
+        {stats.name for shard in epoch.shards for stats in shard.stats},
+    )
+    fields = _fitting(
+        [[s for s in stats if s.name not in types] for stats in trusted],
+        min(MAX_FIELDS_BYTES, left - len(encode(columns))),
+    )
+    parts = zip(bare.shards, columns, fields, strict=True)
+    return replace(bare, shards=tuple(replace(one, stats=(*c, *f)) for one, c, f in parts))
+
+
+def _measured(shard: ShardSummary, replicas: Sequence[Replica]) -> ShardSummary | None:
+    """Return `shard` with the statistics of a replica, or None if no replica reports any."""
+    replica = next((one for one in replicas if one.stats), None)
+    if replica is None:
+        return None
+    # An unknown count also marks a shard that cannot be trimmed, which limits merges.
+    rows = None if shard.rows is None and replica.rows else replica.rows
+    return replace(shard, rows=rows, stats=(*replica.stats, *replica.fields))
+
+
+def _comparable(stats: ColumnStats, column_type: str) -> ColumnStats:
+    """Return `stats` without bounds that have no known order, such as infinite dates."""
+    lower, upper = (
+        None if bound is None or bound_key(column_type, bound) is None else bound
+        for bound in (stats.lower, stats.upper)
+    )
+    if (lower, upper) == (stats.lower, stats.upper):
+        return stats
+    return replace(stats, lower=lower, upper=upper, exact=False)
+
+
+def _fitting(
+    by_shard: Sequence[Sequence[ColumnStats]],
+    left: int,
+    sort_by: Sequence[str] = (),
+    preferred: Container[str] = (),
+) -> tuple[tuple[ColumnStats, ...], ...]:
+    """What of each shard's statistics goes into `left` bytes, the same columns for all."""
+    by_task = [
+        {one.name: shortened(one, MAX_BOUND_CHARACTERS) for one in stats if _says_anything(one)}
+        for stats in by_shard
+    ]
+    names = dict.fromkeys(name for stats in by_task for name in stats)
+    chosen: set[str] = set()
+    for name in sorted(names, key=lambda name: _rank(name, sort_by, preferred, by_task)):
+        size = sum(_size(stats[name]) for stats in by_task if name in stats)
+        if size <= left:
+            chosen.add(name)
+            left -= size
+    return tuple(
+        tuple(column for name, column in stats.items() if name in chosen) for stats in by_task
+    )
+
+
+def fixed_bytes(tasks: Sequence[LoadTask]) -> int:
+    """Bytes of the shards in the records once their rollups are counted, without statistics."""
+    rollups = len(tasks[0].rollups) if tasks else 0
+    return (_SHARD_BYTES + ROLLUP_BYTES * rollups) * len(tasks)
+
+
+def _says_anything(stats: ColumnStats) -> bool:
+    return (stats.lower, stats.upper, stats.null_count) != (None, None, None)
+
+
+def _rank(
+    name: str,
+    sort_by: Sequence[str],
+    preferred: Container[str],
+    by_task: Sequence[dict[str, ColumnStats]],
+) -> tuple[int, bool, int]:
+    """Rank sort columns first, then preferred ones, then by the number of distinct lower bounds."""
+    place = sort_by.index(name) if name in sort_by else len(sort_by)
+    lowers = {stats[name].lower for stats in by_task if name in stats}
+    return place, name not in preferred, -len(lowers)
+
+
+def _size(stats: ColumnStats) -> int:
+    texts = (stats.name, stats.lower or "", stats.upper or "")
+    return _FIXED_BYTES + sum(len(text.encode()) for text in texts)
