@@ -15,8 +15,9 @@ _SQL: Final = """
 SELECT table_schema, table_name FROM information_schema.tables
 WHERE table_schema NOT IN
     ('information_schema', 'pg_catalog', 'mysql', 'sys', 'performance_schema', '_statistics_')
-ORDER BY table_schema, table_name
+ORDER BY table_schema, table_name LIMIT 1000000
 """
+"""An explicit LIMIT overrides MySQL's `sql_select_limit`."""
 
 
 def list_tables(dataset: Dataset) -> tuple[str, ...]:

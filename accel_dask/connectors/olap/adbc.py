@@ -23,12 +23,39 @@ from accel_dask.model.names import quoted_text
 
 log = logging.getLogger(__name__)
 
+_POSTGRES_SETTINGS: Final = {
+    "array_nulls": "on",
+    "bytea_output": "hex",
+    "client_encoding": "UTF8",
+    "DateStyle": "ISO",  # the output format; the order of day and month in input is unchanged
+    "default_transaction_isolation": "read committed",
+    "default_transaction_read_only": "on",
+    "extra_float_digits": "3",
+    "gin_fuzzy_search_limit": "0",  # any other value drops random rows
+    "idle_in_transaction_session_timeout": "0",
+    "IntervalStyle": "postgres",
+    "lc_numeric": "C",
+    "lc_time": "C",
+    "quote_all_identifiers": "off",
+    "standard_conforming_strings": "on",
+    "TimeZone": "UTC",
+    "timezone_abbreviations": "Default",
+    "transform_null_equals": "off",
+    "xmlbinary": "base64",
+}
+"""Settings that change results, and that a server, database or role may have other defaults for.
+`lc_monetary` is not among them: it defines what a stored `money` value means."""
 _POSTGRES_SESSION: Final = (
-    "SET default_transaction_read_only = on",
-    "SET TimeZone = 'UTC'",
-    "SET client_encoding = 'UTF8'",
-    "SET standard_conforming_strings = on",
-    "SET extra_float_digits = 1",
+    # Tables are still found by the role's path, but nothing may hide a built-in function.
+    (
+        "SELECT pg_catalog.set_config('search_path', pg_catalog.concat('pg_catalog, ', "
+        "pg_catalog.current_setting('search_path')), false) "
+        "WHERE (pg_catalog.current_schemas(true))[1] OPERATOR(pg_catalog.<>) 'pg_catalog'"
+    ),
+    "SELECT "
+    + ", ".join(
+        f"set_config('{name}', '{value}', false)" for name, value in _POSTGRES_SETTINGS.items()
+    ),
 )
 _GONE: Final = (
     "unavailable", "connection refused", "connection reset", "could not connect", "no connection",

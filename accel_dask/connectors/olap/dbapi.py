@@ -106,6 +106,8 @@ class OlapEngine:
             with connection.cursor() as cursor:
                 for statement in self._session:
                     cursor.execute(statement)
+                    if cursor.description:
+                        cursor.fetchall()
         except Exception as error:
             self._drop(connection)
             raise self._translated(error) from error

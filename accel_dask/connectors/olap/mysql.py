@@ -29,21 +29,36 @@ log = logging.getLogger(__name__)
 _KILL_SECONDS: Final = 1
 _BATCH_ROWS: Final = 1000
 _GONE: Final = frozenset({1040, 1045, 1053, 1158, 1159, 1160, 1161, 1927, 2002, 2003, 2006, 2013})
+_ALL_ROWS: Final = 2**64 - 1
+_COMMON_SESSION: Final = (
+    (
+        f"SET SESSION sql_select_limit = {_ALL_ROWS}, max_join_size = {_ALL_ROWS}, "
+        "sql_big_selects = 1, sql_safe_updates = 0, sql_auto_is_null = 0, "
+        "group_concat_max_len = 1073741824, div_precision_increment = 4, "
+        "max_sort_length = 8192, sort_buffer_size = 2097152, max_error_count = 64, "
+        "time_zone = '+00:00', timestamp = DEFAULT, lc_time_names = 'en_US', "
+        "default_week_format = 0"
+    ),
+    "SET SESSION TRANSACTION ISOLATION LEVEL REPEATABLE READ, READ ONLY",
+)
+"""Settings that change results, and that `SET GLOBAL` or `init_connect` may have changed."""
 _SESSION: Final[dict[str, tuple[str, ...]]] = {
     "mariadb": (
-        "SET SESSION sql_mode = 'STRICT_ALL_TABLES,NO_ENGINE_SUBSTITUTION'",
+        (
+            "SET SESSION sql_mode = 'STRICT_ALL_TABLES,NO_ENGINE_SUBSTITUTION', "
+            "default_regex_flags = '', max_recursive_iterations = 4294967295, "
+            "system_versioning_asof = DEFAULT"
+        ),
         "SET NAMES utf8mb4 COLLATE utf8mb4_nopad_bin",
-        "SET SESSION time_zone = '+00:00'",
-        "SET SESSION TRANSACTION READ ONLY",
+        *_COMMON_SESSION,
     ),
     "mysql": (
         "SET SESSION sql_mode = 'STRICT_ALL_TABLES'",
         "SET NAMES utf8mb4 COLLATE utf8mb4_0900_bin",
-        "SET SESSION time_zone = '+00:00'",
-        "SET SESSION TRANSACTION READ ONLY",
+        *_COMMON_SESSION,
     ),
-    "starrocks": ("SET time_zone = 'UTC'",),
-    "doris": ("SET time_zone = 'UTC'",),
+    "starrocks": ("SET time_zone = 'UTC'", f"SET sql_select_limit = {2**63 - 1}"),
+    "doris": ("SET time_zone = 'UTC'", f"SET sql_select_limit = {2**63 - 1}"),
     "plain": (),
 }
 """Makes every session one in which what the dialect writes means what it should."""
