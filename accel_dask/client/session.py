@@ -24,7 +24,6 @@ from accel_dask.client.lowering.rows import Compiled
 from accel_dask.client.lowering.view import Item, View, unknown_column
 from accel_dask.client.options import Fallback, Options
 from accel_dask.client.transport import FlightTransport, pin_headers
-from accel_dask.client.user_lines import warn
 from accel_dask.errors import (
     AccelError,
     ConfigError,
@@ -37,6 +36,7 @@ from accel_dask.errors import (
     TextLimit,
     UnknownTable,
 )
+from accel_dask.model.type_names import enum_labels, enum_type
 from accel_dask.wire.flight_client import trusted_certificates
 
 _URL: Final = "ACCEL_URL"
@@ -184,7 +184,6 @@ class Session:
         if schema is None:
             raise self._absent(name)
         metadata = schema.metadata or {}
-        _warn_of_orders(schema)
         sort_by = metadata.get(b"accel:sort_by", b"").decode()
         return Scan(name, _fields(schema), tuple(sort_by.split("\x1f")) if sort_by else ())
 
@@ -409,10 +408,13 @@ def _fields(schema: pa.Schema) -> tuple[Field, ...]:
     for field in schema:
         metadata = field.metadata or {}
         nulls = metadata.get(b"accel:nulls", b"")
+        labels = enum_labels(metadata.get(b"ARROW:FLIGHT:SQL:TYPE_NAME", b"").decode())
         fields.append(
             Field(
                 field.name,
-                dtypes.nullable(
+                dtypes.DType(dtypes.Kind.CATEGORY, "INTEGER", "", labels)
+                if labels
+                else dtypes.nullable(
                     dtypes.zoned(dtypes.of_arrow(field.type), metadata.get(b"accel:zone", b"")),
                     metadata.get(b"accel:na") == b"1",
                 ),
@@ -423,17 +425,6 @@ def _fields(schema: pa.Schema) -> tuple[Field, ...]:
             )
         )
     return tuple(fields)
-
-
-def _warn_of_orders(schema: pa.Schema) -> None:
-    """Files keep the texts of categories, and not their order."""
-    ordered = [field.name for field in schema if (field.metadata or {}).get(b"accel:ordered")]
-    if ordered:
-        warn(
-            f"{', '.join(ordered)}: written as ordered categories, here texts, which compare and "
-            "sort by their letters; for their own order map them to numbers, as in "
-            f"df[{ordered[0]!r}].map({{'low': 0, 'high': 1}})"
-        )
 
 
 def _is_same(one: Scan, other: Scan) -> bool:
@@ -475,6 +466,8 @@ def _check_fields(source: Scan | Text, now: tuple[Field, ...]) -> None:
 
 
 def _told(field: Field) -> str:
+    if field.dtype.categories:
+        return enum_type(map(str, field.dtype.categories))
     zone = f" in {field.dtype.zone}" if field.dtype.kind is dtypes.Kind.TIMESTAMPTZ else ""
     return f"{field.dtype.sql}{zone}{' (nullable)' if field.dtype.has_na else ''}"
 

@@ -117,7 +117,7 @@ def _table_by_footer(place: Place, file: ListedFile, directory: str) -> Table | 
     from accel_dask.connectors.parquet.table_formats import table_by_footer
 
     try:
-        return table_by_footer(file.path, read_facts([file], place.opened, directory)[file.path])
+        return table_by_footer(file.path, read_facts([file], place, directory)[file.path])
     except (duckdb.Error, LoadError):  # reported when the directory is declared
         return None
 

@@ -8,6 +8,8 @@ import pyarrow as pa
 from sqlalchemy import types
 from sqlalchemy.sql.compiler import GenericTypeCompiler
 
+from accel_dask.model.type_names import enum_labels
+
 _TYPE_NAME: Final = b"ARROW:FLIGHT:SQL:TYPE_NAME"
 
 
@@ -69,6 +71,8 @@ def type_of(field: pa.Field) -> types.TypeEngine[Any]:
     name, kind = field.metadata[_TYPE_NAME].decode(), field.type
     if name in _PLAIN:
         return _PLAIN[name]()
+    if enum_labels(name):
+        return types.VARCHAR()
     if pa.types.is_timestamp(kind):
         return types.TIMESTAMP(timezone=kind.tz is not None)
     if pa.types.is_decimal(kind):

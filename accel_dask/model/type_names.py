@@ -7,7 +7,7 @@ from collections.abc import Iterable, Sequence
 from functools import lru_cache
 from typing import Final
 
-from accel_dask.model.names import folded, quoted
+from accel_dask.model.names import folded, quoted, quoted_text
 
 FLOATS: Final = frozenset(["FLOAT", "DOUBLE"])
 INTEGERS: Final = frozenset(
@@ -21,6 +21,37 @@ VALUE_BYTES: Final = {
     **dict.fromkeys(["HUGEINT", "UHUGEINT", "INTERVAL", "UUID"], 16),
 }
 """Of one value in memory, of types without a length; 8 of all others."""
+_LABEL: Final = re.compile(r"'((?:[^']|'')*)'")
+_ENUM: Final = re.compile(
+    rf"ENUM ?\(\s*{_LABEL.pattern}(\s*,\s*{_LABEL.pattern})*\s*\)", re.IGNORECASE
+)
+_MAX_ENUM_CHARACTERS: Final = 32_000
+"""The type is stored in etcd and is written into SQL statements."""
+
+
+def enum_type(labels: Iterable[str]) -> str:
+    """Return the type whose values are `labels`, in ascending order."""
+    return f"ENUM({', '.join(map(quoted_text, labels))})"
+
+
+@lru_cache(maxsize=1024)
+def enum_labels(kind: str) -> tuple[str, ...]:
+    """Return the labels of an ENUM in ascending order, or nothing for any other type."""
+    if not _ENUM.fullmatch(kind):
+        return ()
+    return tuple(label.replace("''", "'") for label in _LABEL.findall(kind))
+
+
+def enum_refusal(labels: Sequence[str]) -> str:
+    """Return why `labels` cannot be those of an ENUM column, or an empty string if they can."""
+    if len(enum_type(labels)) > _MAX_ENUM_CHARACTERS:
+        return f"has {len(labels):,} ordered labels, more than {_MAX_ENUM_CHARACTERS:,} characters"
+    if not labels or len(set(labels)) < len(labels):
+        return "has no labels, or the same label twice"
+    for label in labels:
+        if any(part in label for part in ("\0", "{0}", "{loss}")):  # see `Conversion`
+            return f"has the label {label!r}, which is not supported"
+    return ""
 
 
 def fields_of(kind: str) -> list[tuple[str, str]]:
@@ -72,11 +103,13 @@ def wrong_names(parts: Iterable[str]) -> str:
 
 def split_arguments(text: str) -> list[str]:
     """`text` at its outermost commas."""
-    parts, depth, is_quoted, start = [], 0, False, 0
+    parts, depth, quote, start = [], 0, "", 0
     for index, character in enumerate(text):
-        if character == '"':
-            is_quoted = not is_quoted
-        elif not is_quoted:
+        if quote:
+            quote = "" if character == quote else quote
+        elif character in "\"'":
+            quote = character
+        else:
             depth += (character in "([") - (character in ")]")
             if character == "," and depth == 0:
                 parts.append(text[start:index])

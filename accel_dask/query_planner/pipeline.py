@@ -15,6 +15,7 @@ from accel_dask.model.serving.ticket import DATA_TABLE
 from accel_dask.query_planner.bind.resolve import resolve
 from accel_dask.query_planner.distribute.split import split
 from accel_dask.query_planner.engine_faults import work_around_engine_bugs
+from accel_dask.query_planner.enum_order import keep_enum_order
 from accel_dask.query_planner.gate.parse import parse
 from accel_dask.query_planner.month_starts import optimize_date_trunc
 from accel_dask.query_planner.plan import (
@@ -33,8 +34,8 @@ from accel_dask.query_planner.session import answer_for_session
 Pass = Callable[[QueryDraft, PlanContext], QueryDraft]
 
 PASSES: Final[tuple[Pass, ...]] = (
-    parse, resolve, prune, answer_for_session, use_rollups, work_around_engine_bugs, bound, route,
-    split, optimize_date_trunc,
+    parse, resolve, keep_enum_order, prune, answer_for_session, use_rollups,
+    work_around_engine_bugs, bound, route, split, optimize_date_trunc,
 )  # fmt: skip
 
 

@@ -5,9 +5,11 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 
 from accel_dask.errors import StaleEpoch, UnknownTable
+from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.ids import DatasetId
 from accel_dask.model.names import folded, quoted
 from accel_dask.model.routing import DatasetRoute
+from accel_dask.model.type_names import enum_labels
 from accel_dask.query_planner.plan import QueryPlan
 from flightsql_gateway.catalog.tables import visible_routes
 from flightsql_gateway.mysql.columns import sql_type
@@ -19,6 +21,11 @@ from flightsql_gateway.routing.pins import Pins
 from flightsql_gateway.sessions.session import Session
 
 METADATA = "information_schema"
+
+
+def _output(column: Column) -> Output:
+    enum = column.type if enum_labels(column.type) and not column.is_ordered else ""
+    return Output(column.name, quoted(column.name), sql_type(column.type), enum)
 
 
 class Tables:
@@ -60,7 +67,7 @@ class Tables:
         self._read[route.dataset_id] = route
         return Relation(
             f"{quoted(route.dataset_id.tenant)}.{quoted(route.dataset_id.name)}",
-            tuple(Output(c.name, quoted(c.name), sql_type(c.type)) for c in route.columns),
+            tuple(map(_output, route.columns)),
         )
 
     def catalog(self) -> CatalogFlavor | None:

@@ -192,24 +192,3 @@ def test_sql_made_for_the_other_family_of_types_is_not_used() -> None:
     _check_fields(made_for, fields[0])
     with pytest.raises(SchemaChanged, match=r"'n' was BIGINT \(nullable\) and is BIGINT"):
         _check_fields(made_for, fields[1])
-
-
-def test_who_reads_ordered_categories_is_told_that_they_are_texts(tmp_path: Path) -> None:
-    """Files do not keep their order: silver would be more than gold without a word."""
-    order = pd.CategoricalDtype(["bronze", "silver", "gold"], ordered=True)
-    written = pd.DataFrame({"level": ["gold", "silver"], "plain": ["a", "b"]})
-    written.astype({"level": order, "plain": "category"}).to_parquet(tmp_path / "1.parquet")
-    source = SourceSpec(connector="parquet", options=(("path", str(tmp_path)),))
-    dataset = Dataset(tenant=TenantId("acme"), name="t", source=source)
-    route = DatasetRoute(
-        dataset_id=dataset.dataset_id, epoch=EpochNumber(1), snapshot_id=None,
-        columns=open_source(dataset).plan(None).columns, shards=(), executors=(),
-    )  # fmt: skip
-    session, transport = local_session()
-    transport.put("t", pa.Table.from_pandas(written))
-    transport.schemas["t"] = pa.ipc.read_schema(pa.py_buffer(_serialized(route)))
-    with pytest.warns(UserWarning, match=r"^level: written as ordered categories, here texts"):
-        ours = session.table("t")
-    ranks = ours.level.map({"bronze": 0, "silver": 1, "gold": 2})
-    assert (ranks >= 1).compute().tolist() == [True, True]
-    session.close()

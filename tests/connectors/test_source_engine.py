@@ -21,6 +21,7 @@ from pyiceberg.io import OutputFile
 from pyiceberg.io.pyarrow import PyArrowFileIO
 from pyiceberg.serializers import ToOutputFile
 from pyiceberg.table.metadata import TableMetadata
+from source_loads import load
 from waiting import wait_until
 
 from accel_dask.connectors.base import Watch
@@ -212,6 +213,7 @@ def test_sail_reads_one_snapshot_of_an_iceberg_table_and_then_the_next(
     assert len({count for ((count, _),) in seen}) > 1
 
 
+NIL = "00000000-0000-0000-0000-000000000000"
 POSTGRES_VALUES = (
     ("1.5::numeric(30,10)", "DECIMAL(30,10)", "1.5000000000"),
     ("12.34::money", "DECIMAL(22,3)", "12.340"),
@@ -225,15 +227,24 @@ POSTGRES_VALUES = (
     ),
     ("""'{"a": 1}'::jsonb""", "JSON", '{"a": 1}'),
     ("array['a', null]", "VARCHAR[]", "[a, NULL]"),
-    ("array[12.34::money]", "VARCHAR", "{$12.34}"),
-    ("array[4000000000::oid]", "VARCHAR", "{4000000000}"),
+    ("array[12.34::money]", "DECIMAL(22,3)[]", "[12.340]"),
+    ("array[4000000000::oid]", "BIGINT[]", "[4000000000]"),
     ("'DE'::char(4)", "VARCHAR", "DE"),
     ("array['DE'::char(4)]", "VARCHAR[]", "[DE]"),
     ("'DE '::varchar(4)", "VARCHAR", "DE "),
     ("true", "BOOLEAN", "true"),
-    ("'1 mon 2 days'::interval", "VARCHAR", "1 mon 2 days"),
-    ("'10.0.0.1'::inet", "VARCHAR", "10.0.0.1/32"),
-    ("'12:00+02'::timetz", "VARCHAR", "12:00:00+02"),
+    ("'NaN'::numeric(5, 2)", "DECIMAL(5,2)", None),
+    ("'{1.5,NaN,NULL}'::numeric(6, 2)[]", "DECIMAL(6,2)[]", "[1.50, NULL, NULL]"),
+    ("'-1 year 2 days -3:04:05.000006'::interval", "INTERVAL", "-1 year 2 days -03:04:05.000006"),
+    ("'30000 hours'::interval", "INTERVAL", "30000:00:00"),
+    ("'{9 days,NULL}'::interval[]", "INTERVAL[]", "[9 days, NULL]"),
+    ("null::interval[]", "INTERVAL[]", None),
+    (f"array['{NIL}'::uuid]", "UUID[]", f"[{NIL}]"),
+    ("array['[1]'::jsonb]", "JSON[]", "[[1]]"),
+    ("array[true, null]", "BOOLEAN[]", "[true, NULL]"),
+    ("B'0101'", "VARCHAR", "0101"),
+    ("'08-00-2B-01-02-03'::macaddr", "VARCHAR", "08:00:2b:01:02:03"),
+    ("1::information_schema.cardinal_number", "INTEGER", "1"),
     ("0.1::real", "FLOAT", "0.1"),
 )
 MARIADB_VALUES = (
@@ -253,41 +264,85 @@ MARIADB_VALUES = (
 )
 def test_values_are_exact(
     kind: str,
-    cases: tuple[tuple[str, str, str], ...],
+    cases: tuple[tuple[str, str, str | None], ...],
     worlds: Worlds,
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     in_this_process(monkeypatch)
     query = "SELECT " + ", ".join(f"{sql} AS v{n}" for n, (sql, _, _) in enumerate(cases))
-    planned = Site(started(worlds, kind), tmp_path).source(query=f"{query} -- all").plan(None)
+    source = Site(started(worlds, kind), tmp_path).source(query=f"{query} -- all")
+    planned = source.plan(None)
+    load(source.dataset, planned, tmp_path / "host")
     with duckdb.connect() as engine:
         engine.execute("SET TimeZone = 'UTC'")
-        path = planned.files[0].path
-        found = engine.execute(f"SELECT COLUMNS(*)::VARCHAR FROM read_parquet('{path}')").fetchone()
+        (shard,) = (tmp_path / "host" / "shards").glob("*.duckdb")
+        engine.execute(f"ATTACH '{shard}' AS shard (READ_ONLY)")
+        found = engine.execute("SELECT COLUMNS(*)::VARCHAR FROM shard.data").fetchone()
     assert found is not None
     assert [column.type for column in planned.columns] == [kind for _, kind, _ in cases]
     assert list(found) == [value for _, _, value in cases]
 
 
-def test_who_loads_a_citext_is_told_that_its_case_counts(
-    worlds: Worlds, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    in_this_process(monkeypatch)
-    site = Site(started(worlds, "postgresql"), tmp_path)
-    site.execute("CREATE EXTENSION IF NOT EXISTS citext")
-    planned = site.source(query="SELECT 'Ann'::citext AS name, 'x' AS plain").plan(None)
-    (notice,) = planned.notices
-    assert notice.startswith("name: its database ignores the case")
-    assert rows_of(planned, "name") == [("Ann",)]
+def test_collations_are_reported(database: Site) -> None:
+    if database.world.name == "postgresql":
+        database.execute(
+            "CREATE EXTENSION IF NOT EXISTS citext",
+            "CREATE COLLATION IF NOT EXISTS nocase "
+            "(provider = icu, locale = 'und-u-ks-level2', deterministic = false)",
+        )
+        columns = 'a citext, b text COLLATE nocase, c text, d text[], e text COLLATE "C", f int'
+        expected = [("a", "citext", True), ("b", "nocase", True), ("c, d", "en-US", False)]
+    else:
+        columns = "a text, b char(2), c text COLLATE latin1_general_cs, e json, f int"
+        expected = [("a, b", "utf8mb4_general_ci", True), ("c", "latin1_general_cs", False)]
+    database.execute("DROP TABLE IF EXISTS words", f"CREATE TABLE words ({columns})")
+    notices = database.source(table="words").plan(None).notices
+    for notice, (names, collation, ignores_case) in zip(notices, expected, strict=True):
+        assert notice.startswith(f"{names}: ")
+        assert collation in notice
+        assert ("case" in notice.replace(collation, "")) == ignores_case
+
+
+def test_enum_columns_have_their_labels_in_order(database: Site, tmp_path: Path) -> None:
+    kind = "ENUM('low', 'it''s', '😀', 'unused', 'high')"
+    is_postgres = database.world.name == "postgresql"
+    if is_postgres:
+        database.execute(
+            "CREATE TYPE level AS ENUM ('low', 'it''s', '😀', 'high')",
+            "ALTER TYPE level ADD VALUE 'unused' BEFORE 'high'",
+            "CREATE DOMAIN grade AS level",
+            "CREATE TABLE tasks (p grade, several level[] DEFAULT '{high,low}')",
+        )
+    else:
+        database.execute(f"CREATE TABLE tasks (p {kind}, several SET('b', 'a'))")
+    database.execute("INSERT INTO tasks (p) VALUES ('high'), ('😀'), ('low'), (NULL)")
+    source = database.source(table="tasks", partition_by="p")
+    planned = source.plan(None)
+    types = [column.type for column in planned.columns]
+    assert types == [kind, f"{kind}[]" if is_postgres else "VARCHAR"]
+    assert is_postgres or any(notice.startswith("several: ") for notice in planned.notices)
+    loaded = load(source.dataset, planned, tmp_path / "host")
+    assert set(loaded["p"].to_pylist()) == {"high", "😀", "low", None}
+    source.pin(planned, f"accel-x-{planned.snapshot_id.snapshot}")
+    assert source.plan(planned.snapshot_id.snapshot).columns == planned.columns
+    (queried,) = database.source(query="SELECT p AS q FROM tasks").plan(None).columns
+    assert queried.type == (kind if is_postgres else "ENUM('low', '😀', 'high')")
 
 
 REFUSED = (
     ("postgresql", "'infinity'::date", "'infinity', which is no date.*nullif.v, 'infinity'"),
     ("postgresql", "'-infinity'::timestamptz", "'infinity', which is no point in time"),
     ("postgresql", "array['infinity'::date]", "'infinity', which is no list"),
-    ("postgresql", "'NaN'::numeric(5, 2)", "'nan'.*nullif.v, 'NaN'"),
-    ("postgresql", "array[[1, 2], [3, 4]]", "several dimensions', which is no list.*v::text"),
+    ("postgresql", "'[0:1]={1,2}'::int[]", r"bounds \[0:1\].*unnest.v"),
+    ("postgresql", "'10.0.0.1'::inet", "type inet.*host"),
+    ("postgresql", "'12:00+02'::timetz", "type timetz"),
+    ("postgresql", "int4range(1, 9)", "type int4range.*lower"),
+    ("postgresql", "array[point(1, 2)]", r"type point\[\]"),
+    ("postgresql", "null::pg_am", "type pg_am.*its fields"),
+    ("postgresql", "null::aclitem", "type aclitem"),
+    ("postgresql", "array[1.5]", "numeric without a precision"),
+    ("postgresql", "array[[1, 2], [3, 4]]", "several dimensions', which is no list.*to_jsonb.v"),
     ("postgresql", "1.5::numeric", "numeric without a precision"),
     ("postgresql", "1.5::numeric(50, 2)", "38 digits are held"),
     ("sail", "INTERVAL 1 DAY", "is of type duration.us.; cast it"),
@@ -500,7 +555,7 @@ def test_postgres_tells_cheaply_whether_a_table_changed(worlds: Worlds, tmp_path
     site = Site(started(worlds, "postgresql"), tmp_path)
     make_accounts(site.execute)
     site.execute("SELECT pg_stat_force_next_flush()")
-    source = site.source(table="accounts")
+    source = site.source(table="accounts", recheck_seconds="inf")
     before = source.current_version()
     site.execute("CREATE TABLE IF NOT EXISTS other (i int)", "INSERT INTO other VALUES (1)")
     assert source.current_version() == before
@@ -513,6 +568,108 @@ def test_postgres_tells_cheaply_whether_a_table_changed(worlds: Worlds, tmp_path
     site.execute("INSERT INTO newer VALUES (1, 0)")
     assert len({before, changed, altered, inherited, source.current_version()}) == 5
     site.execute("DROP TABLE newer")
+
+
+def test_postgres_version_changes_with_the_catalog(worlds: Worlds, tmp_path: Path) -> None:
+    site = Site(started(worlds, "postgresql"), tmp_path)
+    site.execute(
+        "CREATE TYPE mood AS ENUM ('sad', 'glad')",
+        "CREATE TABLE altered (id int, secret text, note char(9), m mood) PARTITION BY LIST (id)",
+        "CREATE TABLE altered_1 (LIKE altered)",
+        "CREATE TABLE allowed (id int)",
+        "CREATE ROLE readers",
+        "CREATE ROLE poller LOGIN IN ROLE readers",
+        "GRANT SELECT ON altered TO readers",
+    )
+    source = site.source(table="altered", user="poller", recheck_seconds="inf")
+    versions = [source.current_version()]
+    for change in (
+        "ALTER TABLE altered ATTACH PARTITION altered_1 FOR VALUES IN (1)",
+        "ALTER TABLE altered DROP COLUMN secret",
+        "ALTER TABLE altered RENAME note TO remark",
+        "ALTER TABLE altered ALTER remark TYPE text",
+        "ALTER TYPE mood RENAME VALUE 'sad' TO 'blue'",
+        "ALTER TYPE mood ADD VALUE 'calm' BEFORE 'glad'",
+        "TRUNCATE altered",
+        "SELECT pg_stat_reset()",
+        "REVOKE readers FROM poller",
+        "ALTER TABLE altered ENABLE ROW LEVEL SECURITY",
+        "CREATE POLICY listed ON altered USING (id IN (SELECT id FROM allowed))",
+        "INSERT INTO allowed VALUES (1)",
+        "ALTER TABLE altered DISABLE ROW LEVEL SECURITY",
+        "ALTER ROLE poller SET track_counts = off",
+        "SET track_counts = off; INSERT INTO altered VALUES (1)",
+    ):
+        site.execute(*change.split("; "))
+        versions.append(source.current_version())
+        assert versions[-1] != versions[-2], change
+
+
+def test_unreported_changes_are_found_by_reading_again(worlds: Worlds, tmp_path: Path) -> None:
+    site = Site(started(worlds, "postgresql"), tmp_path)
+    site.execute("CREATE TABLE uncounted (id int)")
+    source = site.source(table="uncounted", recheck_seconds="0.2")
+    version, first = source.current_version(), source.plan(None).snapshot_id
+    wait_until(lambda: source.current_version() != version)
+    assert source.plan(None).snapshot_id == first
+    version = source.current_version()
+    site.execute("SET track_counts = off", "INSERT INTO uncounted VALUES (1)")
+    wait_until(lambda: source.current_version() != version)
+    assert source.plan(None).snapshot_id != first
+
+
+def test_defaults_of_a_postgres_role_change_no_result(worlds: Worlds, tmp_path: Path) -> None:
+    site = Site(started(worlds, "postgresql"), tmp_path)
+    defaults = (
+        "DateStyle = 'German'", "IntervalStyle = 'iso_8601'", "bytea_output = 'escape'",
+        "extra_float_digits = -5", "transform_null_equals = on", "array_nulls = off",
+        "TimeZone = 'Asia/Tokyo'", "search_path = shadow, pg_catalog",
+    )  # fmt: skip
+    site.execute(
+        "CREATE ROLE unusual LOGIN SUPERUSER",
+        "CREATE SCHEMA shadow",
+        "CREATE FUNCTION shadow.lower(text) RETURNS text RETURN 'shadowed'",
+        "CREATE TABLE shadow.on_path AS SELECT 'A' AS a",
+        *(f"ALTER ROLE unusual SET {default}" for default in defaults),
+    )
+    query = (
+        "SELECT concat_ws('|', timestamptz '2020-01-02 00:00+00', interval '1 day', 'a'::bytea, "
+        "1 / 3::float8, a = NULL, ('{NULL}'::text[])[1], lower(a)) AS v FROM on_path"
+    )
+    assert rows_of(site.source(query=query, user="unusual").plan(None)) == [
+        ("2020-01-02 00:00:00+00|1 day|\\x61|0.3333333333333333|a",)
+    ]
+
+
+def test_global_settings_of_mariadb_change_no_result(
+    worlds: Worlds, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    in_this_process(monkeypatch)
+    site = Site(started(worlds, "mariadb"), tmp_path)
+    settings = {
+        "sql_select_limit": 1000, "max_join_size": 10, "group_concat_max_len": 4,
+        "div_precision_increment": 0, "lc_time_names": "'de_DE'", "default_week_format": 3,
+        "max_recursive_iterations": 2,
+    }  # fmt: skip
+    query = (
+        "WITH RECURSIVE r AS (SELECT 1 AS n UNION ALL SELECT n + 1 FROM r WHERE n < 5) "
+        "SELECT concat_ws('|', 1 / 3, monthname('2021-01-01'), week('2021-01-01'), "
+        "(SELECT group_concat(n) FROM r)) AS v FROM seq_1_to_2500"
+    )
+    site.execute(*(f"SET GLOBAL {name} = {value}" for name, value in settings.items()))
+    try:
+        rows = rows_of(site.source(query=query).plan(None))
+        assert rows == [("0.3333|January|0|1,2,3,4,5",)] * 2500
+        monkeypatch.setattr("accel_dask.connectors.olap.mysql._SESSION", {"mariadb": ()})
+        site.execute("SET GLOBAL max_join_size = DEFAULT")
+        with pytest.raises(SourceUnavailable, match=r"2,500.*1,000"):
+            site.source(table="seq_1_to_2500", dialect="mariadb").plan(None)
+    finally:
+        site.execute(*(f"SET GLOBAL {name} = DEFAULT" for name in settings))
+    with pytest.raises(SourceUnavailable, match="max_allowed_packet"):
+        site.source(query="SELECT repeat('x', seq * 1e8) FROM seq_1_to_2", dialect="mariadb").plan(
+            None
+        )
 
 
 def test_foreign_tables_of_postgres_are_read_at_each_look(worlds: Worlds, tmp_path: Path) -> None:

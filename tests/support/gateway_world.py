@@ -206,8 +206,13 @@ class World:
         *,
         worker: str = "w1",
         generation: int = 1,
+        retyped: tuple[Column, ...] = (),
     ) -> FakeExecutor:
-        """Start an executor with these epochs (number and shards) and route to it."""
+        """Start an executor with these epochs (number and shards) and route to it.
+
+        `retyped` replaces columns of all tables, for types that Arrow does not have.
+        """
+        by_name = {column.name: column for column in retyped}
         attachments: list[Attachment] = []
         shards: dict[ShardId, pa.Table] = {}
         records = []
@@ -219,8 +224,16 @@ class World:
                 ids.append(shard)
                 shards[shard] = part
                 attachments.append(Attachment(name, EpochNumber(number), shard))
-            records.append(_epoch(tenant, name, number, ids, parts))
+            epoch = _epoch(tenant, name, number, ids, parts)
+            columns = tuple(by_name.get(column.name, column) for column in epoch.columns)
+            records.append(replace(epoch, columns=columns))
         executor = FakeExecutor(tenant, tenant_key(self.key, TenantId(tenant)), shards)
+        for shard in shards:
+            for column in retyped:
+                table = f"{shard_database(shard)}.main.data"
+                executor.database.execute(
+                    f"ALTER TABLE {table} ALTER {column.name} TYPE {column.type}"
+                )
         executor.attached = frozenset(attachments)
         self.executors.append(executor)
         for epoch in records:

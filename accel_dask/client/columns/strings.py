@@ -13,6 +13,7 @@ from accel_dask.client.frames.series import Series
 from accel_dask.client.lowering import dtypes, operations
 from accel_dask.client.lowering.dtypes import DType, Kind
 from accel_dask.client.lowering.expressions import Expr, Literal, call, literal
+from accel_dask.client.lowering.operations import decoded
 from accel_dask.client.lowering.patterns import (
     ABSENT_GROUP,
     EDGE_ADVICE,
@@ -35,6 +36,8 @@ class Strings:
     """Operations on a column of texts."""
 
     def __init__(self, series: Series) -> None:
+        if series._expr.dtype.categories:
+            series = series._with(decoded(series._expr))
         kind = series._expr.dtype.kind
         if kind not in {Kind.STRING, Kind.NULL}:
             advice = {

@@ -10,7 +10,7 @@ from accel_dask.client.lowering import dtypes
 from accel_dask.client.lowering.dtypes import DType, Kind
 from accel_dask.client.lowering.expressions import Expr, Literal, call, retyped
 from accel_dask.client.lowering.frequencies import floored
-from accel_dask.client.lowering.operations import unless
+from accel_dask.client.lowering.operations import category_names, decoded, unless
 from accel_dask.client.unsupported import refuse
 
 _NULLABLE: Final = re.compile(r"U?Int\d+|Float\d+|boolean|string")
@@ -33,12 +33,13 @@ def astype(expr: Expr, dtype: Any) -> Expr:
     """
     name = _name(dtype)
     if name.lower() in {"category", "object"}:
-        return expr
+        return decoded(expr) if name.lower() == "object" else expr
     found = _converted(expr, name.lower(), dtype)
     return retyped(found, _NULLABLE.fullmatch(name) is not None)
 
 
 def _converted(expr: Expr, name: str, dtype: Any) -> Expr:
+    expr = decoded(expr)
     kind = expr.dtype.kind
     if name.startswith("int"):
         return _to_int(expr)
@@ -115,11 +116,7 @@ def _to_text(expr: Expr) -> Expr:
         case Kind.BOOL:
             return call("bool_text", dtypes.STRING, expr)
         case Kind.CATEGORY:
-            operands: list[Expr] = []
-            for code, label in enumerate(expr.dtype.categories):
-                is_it = call("eq", dtypes.BOOL, expr, Literal(expr.dtype, code))
-                operands += (is_it, Literal(dtypes.STRING, str(label)))
-            return call("case", dtypes.STRING, *operands, Literal(dtypes.NULL, None))
+            return category_names(expr)
         case kind if kind in dtypes.WITHOUT_ORDER:
             raise refuse(f"astype(str) of a {kind} column", "convert what is in it")
         case kind:

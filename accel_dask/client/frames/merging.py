@@ -77,8 +77,10 @@ def merge(
         left_keys, right_keys = [one.get(k) for k in common], [other.get(k) for k in common]
     if len(left_keys) != len(right_keys) or not left_keys:
         raise UnsupportedOperation("merge: left and right have different numbers of keys")
-    for a, b in zip(left_keys, right_keys, strict=True):
-        _check_keys(a, b)
+    for position, (a, b) in enumerate(zip(left_keys, right_keys, strict=True)):
+        mine, others = operations.matchable(a.expr, b.expr)
+        left_keys[position], right_keys[position] = replace(a, expr=mine), replace(b, expr=others)
+        _check_keys(left_keys[position], right_keys[position])
     if validate is not None:
         _check_unique(left, left_keys, right, right_keys, validate)
     index = _common_labels(left_keys, right_keys) if is_of_labels else None
@@ -228,12 +230,12 @@ def _joined(
 
     for item in one.columns:
         if item.label in shared:
-            add(item.label, Side.BOTH, item.expr, by_label[item.label].expr)
+            add(item.label, Side.BOTH, of_left[item.label].expr, by_label[item.label].expr)
         else:
             add(_suffixed(item.label, overlap, suffixes[0]), Side.LEFT, item.expr, None)
     for item in other.columns:
         if item.label in shared and item.label not in one.labels:
-            add(item.label, Side.BOTH, of_left[item.label].expr, item.expr)
+            add(item.label, Side.BOTH, of_left[item.label].expr, by_label[item.label].expr)
         elif item.label not in shared:
             add(_suffixed(item.label, overlap, suffixes[1]), Side.RIGHT, None, item.expr)
     for position, label in enumerate(index or ()):

@@ -256,10 +256,11 @@ class Series(Operators, Aggregates, WindowMethods, NestedParts, Lazy):
         if isinstance(values, Series):
             values._ready("isin")
             self._ready("isin")
-            operations.check_alike(self._expr, values._expr, "isin")
+            mine, members = operations.matchable(self._expr, values._expr)
+            operations.check_alike(mine, members, "isin")
             is_own = self._expr.dtype.has_na and self._expr.dtype.is_number
             dtype = dtypes.nullable(dtypes.BOOL, is_own)
-            in_rows = InRows(dtype, self._expr, values._view.rows, values._expr)
+            in_rows = InRows(dtype, mine, values._view.rows, members)
             return self._with(in_rows)
         return self._with(operations.is_in(self._expr, list(values)))
 

@@ -188,6 +188,9 @@ def compare(op: str, left: Expr, right: Expr) -> Expr:
     if Kind.NULL in kinds:
         return _with_missing(op, left, right)
     left, right = (_beside(one, other) for one, other in ((left, right), (right, left)))
+    is_by_label = op in {"eq", "ne"} and kinds == {Kind.CATEGORY, Kind.STRING}
+    if is_by_label and not isinstance(right, Literal):
+        left, right = matchable(left, right)
     if Kind.CATEGORY in {left.dtype.kind, right.dtype.kind}:
         if left.dtype != right.dtype and op in {"eq", "ne"} and isinstance(right, Literal):
             return Literal(dtypes.BOOL, op == "ne")  # no label of its categories
@@ -251,6 +254,29 @@ def code_of(label: Literal, dtype: DType) -> Literal:
     if label.value in dtype.categories:
         return Literal(dtype, dtype.categories.index(label.value))
     return label
+
+
+def category_names(expr: Expr) -> Expr:
+    """Return the labels of a categorical as strings."""
+    operands: list[Expr] = []
+    for code, label in enumerate(expr.dtype.categories):
+        is_it = call("eq", dtypes.BOOL, expr, Literal(expr.dtype, code))
+        operands += (is_it, Literal(dtypes.STRING, str(label)))
+    return call("case", dtypes.STRING, *operands, Literal(dtypes.NULL, None))
+
+
+def decoded(expr: Expr) -> Expr:
+    """Return a categorical of strings as plain strings, and any other expression unchanged."""
+    categories = expr.dtype.categories
+    is_of_strings = categories and all(isinstance(label, str) for label in categories)
+    return category_names(expr) if is_of_strings else expr
+
+
+def matchable(left: Expr, right: Expr) -> tuple[Expr, Expr]:
+    """Return two columns for a test of equality: pandas matches other categories by label."""
+    if left.dtype.categories == right.dtype.categories:
+        return left, right
+    return decoded(left), decoded(right)
 
 
 def check_alike(left: Expr, right: Expr, what: str) -> None:

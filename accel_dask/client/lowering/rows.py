@@ -169,9 +169,10 @@ class _Lowering:
         alias = self._alias()
         self._sources[node] = None
         self._read[node.table, ""] = None
+        enums = {one.name for one in node.fields if one.dtype.categories}
         scope: dict[ScopeKey, Binding] = {}
         for name in _names_of(node, above):
-            scope[node, name] = Reference(alias, name)
+            scope[node, name] = Reference(alias, name, is_enum=name in enums)
             self._read[node.table, name] = None
         return Select(_aliased(exp.Table(this=sql.name(node.table)), alias), scope)
 

@@ -32,6 +32,8 @@ class Reference(NamedTuple):
 
     table: str
     column: str
+    is_enum: bool = False
+    """Whether it is an ENUM, which the client computes with by its codes."""
 
 
 class Bound(NamedTuple):
@@ -132,7 +134,8 @@ class Values:
     def _column(self, expr: Column) -> exp.Expr:
         binding = self.scope[expr.source, expr.name]
         if isinstance(binding, Reference):
-            return sql.column(binding.table, binding.column)
+            column = sql.column(binding.table, binding.column)
+            return sql.cast(sql.func("enum_code", column), "INTEGER") if binding.is_enum else column
         return self.inner(binding.scope).of(binding.expr)
 
     def _logic(self, expr: Call, wanted: bool) -> exp.Expr:

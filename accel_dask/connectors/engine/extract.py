@@ -27,7 +27,7 @@ from accel_dask.codec import decode, encode
 from accel_dask.connectors.base import Watch
 from accel_dask.connectors.engine.faults import translated
 from accel_dask.connectors.engine.file_store import FileStore, file_store
-from accel_dask.connectors.engine.tables import OpenTable, schema_of
+from accel_dask.connectors.engine.tables import OpenTable, collation_notices, schema_of
 from accel_dask.connectors.engine.write_files import Order, write_files
 from accel_dask.connectors.olap.registry import open_engine
 from accel_dask.connectors.olap.settings import EngineSettings
@@ -94,6 +94,8 @@ class Extract:
     files: tuple[str, ...]
     """Their names in the order's location."""
     notices: tuple[str, ...] = ()
+    types: tuple[tuple[str, str], ...] = ()
+    """See `Pin.types`."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -120,7 +122,7 @@ def extract(order: ExtractOrder, watch: Watch = Watch()) -> Extract:  # noqa: B0
         table = _with_dialect(order.table)
     incoming = Path(tempfile.mkdtemp(prefix=f"{INCOMING}{os.getpid()}-", dir=store.workspace))
     try:
-        with translated(f"{dataset.dataset_id} ({table})"), _opened(table, order.seconds) as opened:
+        with translated(f"{dataset.dataset_id} ({table})"), _opened(table, order) as opened:
             names = held_columns(dataset, tuple(opened.held), opened.refused, str(table))
             by = table.partition_by
             if by and by not in opened.held:
@@ -144,9 +146,11 @@ def extract(order: ExtractOrder, watch: Watch = Watch()) -> Extract:  # noqa: B0
         shutil.rmtree(incoming, ignore_errors=True)
     notices = left_out_notices(dataset, opened.refused)
     notices += tuple(f"{column.name}: {column.notice}" for column in columns if column.notice)
+    notices += tuple(collation_notices(columns))
     if table.dialect in _UNVERIFIED:
         notices += (_UNVERIFIED_NOTICE.format(table.dialect),)
-    return Extract(files=written, notices=notices)
+    types = tuple((column.name, column.served_type) for column in columns if column.served_type)
+    return Extract(files=written, notices=notices, types=types)
 
 
 def _with_dialect(table: EngineTable) -> EngineTable:
@@ -171,11 +175,11 @@ def _counted(batches: Iterable[pa.RecordBatch], watch: Watch) -> Iterator[pa.Rec
         watch.tell_rows(rows)
 
 
-def _opened(table: EngineTable, seconds: float) -> AbstractContextManager[OpenTable]:
+def _opened(table: EngineTable, order: ExtractOrder) -> AbstractContextManager[OpenTable]:
     from accel_dask.connectors.olap.adbc import FlightSqlEngine, PostgresEngine
     from accel_dask.connectors.olap.mysql import MySqlEngine
 
-    engine = open_engine(table.settings, table.dialect)
+    engine, seconds = open_engine(table.settings, table.dialect), order.seconds
     if isinstance(engine, PostgresEngine):
         from accel_dask.connectors.engine.postgres import open_postgres
 
@@ -183,7 +187,9 @@ def _opened(table: EngineTable, seconds: float) -> AbstractContextManager[OpenTa
     if isinstance(engine, MySqlEngine):
         from accel_dask.connectors.engine.mysql import open_mysql
 
-        return open_mysql(engine, table.dialect, table.table, table.query, seconds)
+        return open_mysql(
+            engine, table.dialect, table.table, table.query, seconds, is_empty=order.is_empty
+        )
     from accel_dask.connectors.engine.flight_sql import open_flight_sql
 
     assert isinstance(engine, FlightSqlEngine)

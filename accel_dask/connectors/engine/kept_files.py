@@ -29,6 +29,8 @@ class Pin:
     files: tuple[str, ...]
     read_ns: int
     """When they were read."""
+    types: tuple[tuple[str, str], ...] = ()
+    """Name and type of each column that the files store as strings."""
 
 
 class KeptFiles:

@@ -11,19 +11,20 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
+from dataclasses import replace
 from functools import partial
 from typing import Any, Final
 
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from accel_dask.connectors.engine.postgres_types import PostgresColumn, read_column
 from accel_dask.connectors.engine.tables import (
     OpenTable,
     ReadColumn,
     base_of,
     batch_of,
     cast,
-    decimal_type,
     identifier,
     not_held,
     select,
@@ -35,28 +36,37 @@ _END_ALONE: Final = (
     "WHERE current_setting('server_version_num')::int >= 140000"
 )
 """Else the server goes on with a long statement although its reader was ended."""
-_OTHER: Final = {
-    "money": ("numeric", pa.decimal128(22, 3)),
-    "oid": ("bigint", pa.int64()),
-    "bpchar": ("text", pa.string()),
-}
-"""Types whose values the driver gives as they are stored, not as they are meant: what to cast them
-to. The blanks that fill a `char(n)` count for nothing in PostgreSQL, and would here."""
-_CASE_COUNTS: Final = (
-    "its database ignores the case of a citext, and here it counts; compare and group by lower()"
+_TYPES_SQL: Final = """
+WITH RECURSIVE step(place, type, arrays) AS (
+    SELECT place, type, 0 FROM unnest(ARRAY[{types}]::oid[]) WITH ORDINALITY AS u(type, place)
+    UNION ALL
+    SELECT place, CASE typtype WHEN 'd' THEN typbasetype ELSE typelem END,
+        arrays + (typtype <> 'd')::int
+    FROM step JOIN pg_type t ON t.oid = type WHERE typtype = 'd' OR {is_array}
 )
-_ELEMENTS: Final = frozenset(
-    {
-        b"bool", b"int2", b"int4", b"int8", b"float4", b"float8", b"text", b"varchar", b"bytea",
-        b"date", b"time", b"timestamp", b"timestamptz",
-    }
-)  # fmt: skip
-"""Types whose arrays are lists. Arrays of others are texts."""
+SELECT typname::text, typtype::text, arrays, typcollation <> 0,
+    ARRAY(SELECT enumlabel::text FROM pg_enum WHERE enumtypid = type ORDER BY enumsortorder)
+FROM step JOIN pg_type t ON t.oid = type WHERE typtype <> 'd' AND NOT ({is_array}) ORDER BY place
+""".replace("{is_array}", "typinput = 'array_in'::regproc")
+"""For each type: what remains of it without domains and arrays."""
+_COLLATIONS_SQL: Final = """
+SELECT coalesce(CASE WHEN c.collprovider = 'd' THEN
+        coalesce(d ->> 'datlocale', d ->> 'daticulocale', d ->> 'datcollate')
+    ELSE c.collname::text END, 'C'), coalesce(c.collisdeterministic, true)
+FROM unnest(ARRAY[{names}]::text[]) WITH ORDINALITY AS u(name, place)
+    LEFT JOIN pg_collation c ON c.oid = name::regcollation,
+    (SELECT to_jsonb(b) FROM pg_database b WHERE datname = current_database()) AS database(d)
+ORDER BY place
+"""
+"""For each collation: its name, or the database's locale, whose column depends on the version."""
+_BYTE_ORDER: Final = frozenset(
+    {"c", "posix", "c.utf8", "c.utf-8", "ucs_basic", "pg_c_utf8", "pg_unicode_fast"}
+)
 _FIRST_DAY: Final = -2_440_588
 """4714-11-24 BC, the first that PostgreSQL knows, in days from 1970 on. The driver makes `infinity`
 and `-infinity` into moments before it."""
 _DAY_US: Final = 86_400_000_000
-_WAYS_OUT: Final = {"nan": "select nullif({0}, 'NaN')", "inf": "select nullif({0}, 'infinity')"}
+_INFINITY: Final = "select nullif({0}, 'infinity')"
 
 
 @contextmanager
@@ -69,76 +79,101 @@ def open_postgres(
         cursor.execute(_END_ALONE)
         cursor.fetchall()
         cursor.execute("BEGIN ISOLATION LEVEL READ COMMITTED READ ONLY")
-        cursor.execute(f"SELECT * FROM {base} LIMIT 0")  # noqa: S608 - the owner's
-        columns = tuple(map(_column, cursor.fetch_arrow_table().schema))
+        columns = tuple(map(read_column, _describe(cursor, base)))
         yield OpenTable(columns, partial(_read, cursor, base))
 
 
-def _column(field: pa.Field) -> ReadColumn:
-    told = field.metadata or {}
-    kind = told.get(b"POSTGRESQL:type", b"").decode()
-    sql = _quoted(field.name)
-    if kind == "numeric":
-        modifier = int(told.get(b"POSTGRESQL:typmod", b"-1")) - 4
-        if modifier < 0:
-            why = (
-                f"is a numeric without a precision; give it one in a --query: {sql}::numeric(38, 6)"
+def _describe(cursor: Any, base: str) -> list[PostgresColumn]:
+    """Return the columns of `base`, and lock its tables against ALTER and TRUNCATE."""
+    names = cursor.adbc_execute_schema(f"SELECT * FROM {base}").names  # noqa: S608 - the owner's
+    if not names:
+        return []
+    oids = _of_null_row(cursor, base, [f"pg_typeof(q.{_quoted(name)})::oid" for name in names])
+    cursor.execute(_TYPES_SQL.replace("{types}", ", ".join(oids)))
+    columns, strings = {}, []
+    for name, row in zip(names, cursor.fetchall(), strict=True):
+        kind, category, arrays, is_collatable, labels = row
+        columns[name] = PostgresColumn(
+            name=name,
+            type=kind + "[]" * (arrays - 1),  # an array of a domain over an array is refused
+            category=category if arrays < 2 else "b",
+            is_array=arrays > 0,
+            labels=tuple(labels),
+        )
+        strings += [name] * is_collatable
+    for name, collation, is_deterministic in _collations(cursor, base, strings):
+        if collation.lower() not in _BYTE_ORDER:
+            columns[name] = replace(
+                columns[name], collation=collation, is_deterministic=is_deterministic
             )
-            return ReadColumn(field.name, pa.null(), sql, why)
-        precision, scale = modifier >> 16, ((modifier & 0x7FF) ^ 0x400) - 0x400
-        held = decimal_type(precision, scale)
-        why = "" if held else f"is a numeric({precision}, {scale}), and 38 digits are held"
-        return ReadColumn(field.name, held or pa.null(), sql, why)
-    if kind in _OTHER:
-        as_type, held = _OTHER[kind]
-        return ReadColumn(field.name, held, f"{sql}::{as_type} AS {sql}")
-    is_list = pa.types.is_list(field.type)
-    element = (field.type.value_field.metadata or {}).get(b"POSTGRESQL:type") if is_list else None
-    if element == b"bpchar":
-        return ReadColumn(field.name, field.type, f"{sql}::text[] AS {sql}")
-    if kind == "citext":
-        return ReadColumn(field.name, pa.string(), f"{sql}::text AS {sql}", notice=_CASE_COUNTS)
-    if (
-        element in _ELEMENTS
-        or _is_plain(field.type)
-        or isinstance(field.type, (pa.UuidType, pa.JsonType))
-    ):
-        return ReadColumn(field.name, field.type, sql)
-    # Ranges, addresses, intervals, rows.
-    return ReadColumn(field.name, pa.string(), f"{sql}::text AS {sql}")
+    numerics = [column for column in columns.values() if column.type == "numeric"]
+    for column, modifier in zip(numerics, _modifiers(cursor, base, numerics), strict=True):
+        columns[column.name] = replace(column, modifier=modifier)
+    return list(columns.values())
+
+
+def _of_null_row(cursor: Any, base: str, expressions: Sequence[str]) -> list[str]:
+    """Evaluate `expressions` over a row `q` of NULLs of the column types; return SQL literals."""
+    items = ", ".join(f"quote_nullable({expression})" for expression in expressions)
+    cursor.execute(
+        f"SELECT {items} FROM (SELECT) AS one "  # noqa: S608 - the owner's
+        f"LEFT JOIN (SELECT * FROM {base} LIMIT 0) AS q ON true"
+    )
+    return [column[0].as_py() for column in cursor.fetch_arrow_table().columns]
+
+
+def _collations(cursor: Any, base: str, names: Sequence[str]) -> list[tuple[str, str, bool]]:
+    """Return each of the columns `names` with its collation and whether that is deterministic."""
+    if not names:
+        return []
+    found = _of_null_row(cursor, base, [f"pg_collation_for(q.{_quoted(name)})" for name in names])
+    cursor.execute(_COLLATIONS_SQL.replace("{names}", ", ".join(found)))
+    return [(name, row[0], row[1]) for name, row in zip(names, cursor.fetchall(), strict=True)]
+
+
+def _modifiers(cursor: Any, base: str, numerics: Sequence[PostgresColumn]) -> list[int]:
+    """Return the `typmod` of each column. The driver reports it for elements, not for arrays."""
+    if not numerics:
+        return []
+    items = ", ".join(_quoted(column.name) + "[1]" * column.is_array for column in numerics)
+    schema = cursor.adbc_execute_schema(f"SELECT {items} FROM {base}")  # noqa: S608 - the owner's
+    return [int((field.metadata or {}).get(b"POSTGRESQL:typmod", b"-1")) for field in schema]
 
 
 def _quoted(name: str) -> str:
     return identifier(name, '"')
 
 
-def _is_plain(kind: pa.DataType) -> bool:
-    is_special = isinstance(kind, pa.BaseExtensionType) or pa.types.is_interval(kind)
-    return not (is_special or pa.types.is_nested(kind))
-
-
 def _read(
     cursor: Any, base: str, columns: Sequence[ReadColumn], is_empty: bool
 ) -> Iterator[pa.RecordBatch]:
     lists = [column for column in columns if pa.types.is_list(column.type)]
-    # The driver makes one list of an array with several dimensions.
-    checks = [ReadColumn(c.name, pa.bool_(), f"array_ndims({_quoted(c.name)}) > 1") for c in lists]
+    # The driver drops the dimensions and the lower bound of an array.
+    checks = [
+        ReadColumn(
+            column.name,
+            pa.string(),
+            "CASE WHEN array_ndims({0}) > 1 OR array_lower({0}, 1) <> 1 "
+            "THEN array_dims({0}) END".format(_quoted(column.name)),
+        )
+        for column in lists
+    ]
     cursor.execute(select([*columns, *checks], base, is_empty=is_empty))
     for batch in cursor.fetch_record_batch():
-        for column, is_matrix in zip(lists, batch.columns[len(columns) :], strict=True):
-            if pc.any(is_matrix).as_py():
-                raise not_held(column, "an array of several dimensions", "select {0}::text")
+        for column, bounds in zip(lists, batch.columns[len(columns) :], strict=True):
+            if found := pc.min(bounds).as_py():
+                what = "of several dimensions" if "][" in found else f"with the bounds {found}"
+                way_out = "select to_jsonb({0}) or ARRAY(SELECT unnest({0}))"
+                raise not_held(column, f"an array {what}", way_out)
         yield batch_of(columns, list(map(_exact, columns, batch.columns)))
     cursor.execute("ROLLBACK")  # others may alter the table while its rows are written to files
 
 
 def _exact(column: ReadColumn, values: pa.Array) -> pa.Array:
-    if isinstance(values, pa.ExtensionArray) and values.type != column.type:
-        values = values.storage  # numeric: text
     elements = values.flatten() if pa.types.is_list(column.type) else values
     is_date = pa.types.is_date(elements.type)
     if is_date or pa.types.is_timestamp(elements.type):
         least = pc.min(elements.cast(pa.int32() if is_date else pa.int64())).as_py()
         if least is not None and least < _FIRST_DAY * (1 if is_date else _DAY_US):
-            raise not_held(column, "infinity", _WAYS_OUT["inf"])
-    return cast(column, values, _WAYS_OUT)
+            raise not_held(column, "infinity", _INFINITY)
+    return cast(column, values, {})

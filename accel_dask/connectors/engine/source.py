@@ -10,6 +10,8 @@ Options:
 - `user`, `password_env` or `password_file`, `tls_ca_file`.
 - `dialect`: for engines other than those of the scheme's name: `starrocks`, `doris`, `dremio`.
 - `seconds`: the longest that reading may take; 3600 by default.
+- `recheck_seconds`: a polled table is read at least this often, even if the database reports no
+  change; 600 by default.
 - `extract_dir`: where its data is put for hosts to load, in place of the master's setting; for an
   object store also `s3.endpoint` and the like, see `storage.options`.
 
@@ -42,6 +44,7 @@ from accel_dask.connectors.engine.versions import (
     no_version,
     partition_versions,
     postgres_version,
+    recheck_period,
 )
 from accel_dask.connectors.olap.registry import open_engine
 from accel_dask.connectors.olap.settings import EngineSettings, kind_at
@@ -55,10 +58,11 @@ from accel_dask.storage.options import STORAGE_OPTIONS
 _OPTIONS: Final = frozenset(
     {
         "uri", "table", "query", "partition_by", "user", "password", "tls_ca_file", "dialect",
-        "seconds", "extract_dir",
+        "seconds", "recheck_seconds", "extract_dir",
     }
 ) | STORAGE_OPTIONS  # fmt: skip
 _SECONDS: Final = 3600.0
+_RECHECK_SECONDS: Final = 600.0
 _LOOK_SECONDS: Final = 30.0
 """Somebody waits. It takes long where the table is locked."""
 
@@ -75,10 +79,15 @@ class EngineSource(SnapshotSource):
         check_options(dataset, _OPTIONS)
         self.dataset = dataset
         self._table = engine_table(dataset)
-        self._seconds = _seconds(dataset)
+        self._seconds = _seconds(dataset, "seconds", _SECONDS)
+        self._recheck_seconds = _seconds(dataset, "recheck_seconds", _RECHECK_SECONDS)
         self._watch = Watch()
 
     def current_version(self) -> str:
+        period = recheck_period(str(self.dataset.dataset_id), self._recheck_seconds, time.time())
+        return f"{self._reported_version()}/{period}"
+
+    def _reported_version(self) -> str:
         table = self._table
         kind = table.settings.kind
         if kind != "postgresql" and not (table.dialect in VERSIONED and table.table):
@@ -107,20 +116,27 @@ class EngineSource(SnapshotSource):
             return self._planned(order, pin)
         read_ns = time.time_ns()
         done = run_extract(order, self._watch)
-        return self._planned(order, Pin(files=done.files, read_ns=read_ns), done.notices)
+        pin = Pin(files=done.files, read_ns=read_ns, types=done.types)
+        return self._planned(order, pin, done.notices)
 
     def look(self, snapshot: str | None) -> SourceSnapshot:  # noqa: ARG002 - the master has them
         with tempfile.TemporaryDirectory(prefix="accel-look-") as directory:
             seconds = min(self._seconds, _LOOK_SECONDS)
             order = replace(self._order(directory), is_empty=True, seconds=seconds)
             done = extract(order)
-            planned = self._planned(order, Pin(files=done.files, read_ns=0), done.notices)
+            pin = Pin(files=done.files, read_ns=0, types=done.types)
+            planned = self._planned(order, pin, done.notices)
         return replace(planned, files=())
 
     def pin(self, planned: SourceSnapshot, label: str) -> None:
         store = store_of(self._order(self._location()))
         files = tuple(store.name_of(file.path) for file in planned.files)
-        self._kept().pin(label, Pin(files=files, read_ns=planned.sequence * 1000))
+        types = tuple(
+            (column.name, column.type)
+            for column in planned.columns
+            if column.type.startswith(("ENUM(", "INTERVAL"))
+        )
+        self._kept().pin(label, Pin(files=files, read_ns=planned.sequence * 1000, types=types))
 
     def unpin(self, label: str) -> None:
         self._kept().unpin([label])
@@ -168,11 +184,16 @@ class EngineSource(SnapshotSource):
             replace(self.dataset, source=SourceSpec(connector="parquet", options=options)),
             store_of(order).place(pin.files, pin.read_ns),
             str(self._table),
+            dict(pin.types),
         )
         planned = source.plan(None)
-        by = self._table.partition_by
+        by, is_mysql = self._table.partition_by, self._table.settings.kind == "mysql"
         return replace(
             planned,
+            columns=tuple(
+                replace(column, is_ordered=column.is_ordered and not is_mysql)
+                for column in planned.columns
+            ),
             sort_by=tuple(column.name for column in planned.columns if column.name == by),
             notices=(*notices, *(_without_files(text, planned) for text in planned.notices)),
         )
@@ -217,12 +238,12 @@ def engine_settings(dataset: Dataset) -> EngineSettings:
     )
 
 
-def _seconds(dataset: Dataset) -> float:
-    text = dataset.source.option("seconds")
+def _seconds(dataset: Dataset, option: str, default: float) -> float:
+    text = dataset.source.option(option)
     try:
-        seconds = float(text) if text else _SECONDS
+        seconds = float(text) if text else default
     except ValueError:
         seconds = 0.0
     if not seconds > 0:
-        raise ConfigError(f"{dataset.dataset_id}: seconds is a number above 0, not {text!r}")
+        raise ConfigError(f"{dataset.dataset_id}: {option} is a number above 0, not {text!r}")
     return seconds

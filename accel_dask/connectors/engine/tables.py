@@ -35,6 +35,12 @@ class ReadColumn:
     """Why it cannot be held, and what to do; empty: it can."""
     notice: str = ""
     """What is otherwise with it here than in its database."""
+    served_type: str = ""
+    """DuckDB's type for values that Parquet has no type for, and that are stored as strings."""
+    collation: str = ""
+    """The name of its collation, if that does not compare strings by their bytes."""
+    ignores_case: bool = False
+    """Whether different strings can be equal under that collation."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,6 +67,24 @@ def decimal_type(precision: int, scale: int) -> pa.DataType | None:
     own count; None: there are too many."""
     scale, precision = max(scale, 0), max(precision - min(scale, 0), scale)
     return pa.decimal128(precision, scale) if precision <= MOST_DIGITS else None
+
+
+def collation_notices(columns: Sequence[ReadColumn]) -> Iterator[str]:
+    """Yield one notice for each collation among `columns`."""
+    names: dict[tuple[str, bool], list[str]] = {}
+    for column in columns:
+        if column.collation:
+            names.setdefault((column.collation, column.ignores_case), []).append(column.name)
+    for (collation, ignores_case), found in names.items():
+        effect = (
+            "case and accents are significant here; compare and group by lower()"
+            if ignores_case
+            else "ORDER BY, <, min and max can differ; for a closer order use lower()"
+        )
+        yield (
+            f"{', '.join(found)}: strings are compared by their bytes, not by the database's "
+            f"collation {collation}, so {effect}"
+        )
 
 
 def cast(column: ReadColumn, values: pa.Array, ways_out: Mapping[str, str]) -> pa.Array:
@@ -110,10 +134,11 @@ def identifier(name: str, quote: str) -> str:
     return quote + name.replace(quote, quote * 2) + quote
 
 
-def select(columns: Sequence[ReadColumn], base: str, *, is_empty: bool) -> str:
+def select(columns: Sequence[ReadColumn], base: str, *, is_empty: bool, modifier: str = "") -> str:
     """The statement that reads `columns`."""
     limit = " LIMIT 0" if is_empty else ""
-    return f"SELECT {', '.join(column.sql for column in columns)} FROM {base}{limit}"  # noqa: S608
+    items = ", ".join(column.sql for column in columns)
+    return f"SELECT {modifier}{items} FROM {base}{limit}"  # noqa: S608
 
 
 def batch_of(columns: Sequence[ReadColumn], arrays: Sequence[pa.Array]) -> pa.RecordBatch:

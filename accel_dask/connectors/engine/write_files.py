@@ -68,16 +68,14 @@ def write_files(
     partitions: set[str] = set()
     with duckdb.connect(config=config) as engine:
         engine.execute("SET TimeZone = 'UTC'")
-        if any(isinstance(field.type, (pa.UuidType, pa.JsonType)) for field in schema):
+        values = (kind.value_type if pa.types.is_list(kind) else kind for kind in schema.types)
+        if any(isinstance(kind, (pa.UuidType, pa.JsonType)) for kind in values):
             engine.execute("SET arrow_lossless_conversion = true")  # else they become texts
         engine.execute(f"SET temp_directory = {quoted_text(str(directory / 'spill'))}")
         engine.register("incoming", reader)
         try:
             rows = engine.sql(_sorted_sql(schema, order)).to_arrow_reader(_STEP_ROWS * 8)
-            kinds = [
-                pa.bool_() if isinstance(field.type, pa.Bool8Type) else field.type
-                for field in rows.schema
-            ]
+            kinds = map(_stored_type, rows.schema.types)
             stored = pa.schema(list(map(pa.field, schema.names, kinds)))
             stream = _Stream(rows)
             while stream.fill():
@@ -94,6 +92,12 @@ def write_files(
                 raise source.error from error
             raise
         return tuple(written) or (_write(directory, "", stored, []),)
+
+
+def _stored_type(kind: pa.DataType) -> pa.DataType:
+    if pa.types.is_list(kind):
+        return pa.list_(kind.value_field.with_type(_stored_type(kind.value_type)))
+    return pa.bool_() if isinstance(kind, pa.Bool8Type) else kind
 
 
 class _Rows:

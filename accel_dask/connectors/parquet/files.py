@@ -7,19 +7,23 @@ import struct
 import threading
 import time
 from collections import OrderedDict
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import AbstractContextManager, contextmanager
-from dataclasses import dataclass
+from contextlib import contextmanager
+from dataclasses import dataclass, field
 from functools import cache
 from types import MappingProxyType
 from typing import Any, Final, NamedTuple
 
 import duckdb
 
+from accel_dask.connectors.parquet.categories import Categories, read_categories
 from accel_dask.connectors.parquet.listing import ListedFile
+from accel_dask.connectors.parquet.places import Place
+from accel_dask.errors import SnapshotGone
 from accel_dask.model.datasets.bounds import merge_stats
 from accel_dask.model.datasets.pandas_index import StoredIndex, stored_index
+from accel_dask.model.datasets.pandas_metadata import ordered_categories
 from accel_dask.model.datasets.parquet_columns import (
     SCHEMA_SQL,
     WRITERS_SQL,
@@ -42,10 +46,6 @@ _SETTLED_NS: Final = 1_000_000_000
 _NO_BOUNDS: Final = ("BLOB", "UUID", "INT96")
 _NO_INDEX: Final = StoredIndex()
 
-Opened = Callable[[Sequence[ListedFile]], AbstractContextManager[Mapping[str, str]]]
-"""Gives the paths that the engine reads the footers of files by, each with the file's own, for as
-long as it is open."""
-
 
 @dataclass(frozen=True, slots=True)
 class FileFacts:
@@ -59,15 +59,18 @@ class FileFacts:
     has_iceberg_schema: bool = False
     """Whether the footer has the key that Iceberg's writers add."""
     index: StoredIndex = _NO_INDEX
+    categories: Mapping[str, frozenset[Categories]] = field(default_factory=dict)
+    """The categories of each ordered string column; none for other ordered columns, including
+    those that the writer moved into directory names."""
 
 
-def read_facts(files: Sequence[ListedFile], opened: Opened, source: str) -> Mapping[str, FileFacts]:
+def read_facts(files: Sequence[ListedFile], place: Place, source: str) -> Mapping[str, FileFacts]:
     """What the footers of `files` say, by path; those that were read before are not read again.
     These are all files that `source` has now: the footers of its others are forgotten.
 
     Raises:
         duckdb.Error: a file is gone, or is not Parquet.
-        LoadError, ConfigError: as `opened`.
+        LoadError, ConfigError: as `place`.
     """
     known = _KNOWN.find(files)
     _KNOWN.forget_others(source, known.keys())
@@ -77,7 +80,7 @@ def read_facts(files: Sequence[ListedFile], opened: Opened, source: str) -> Mapp
         with _engine_for(len(missing)) as engine:
             groups = [missing[at : at + _BATCH] for at in range(0, len(missing), _BATCH)]
             with ThreadPoolExecutor(min(len(groups), _READERS)) as readers:
-                for facts in readers.map(lambda group: _read(engine, group, opened), groups):
+                for facts in readers.map(lambda group: _read(engine, group, place), groups):
                     known |= facts
         settled = [
             f for f in missing if max(f.changed_ns, f.modified_ns) < started_ns - _SETTLED_NS
@@ -167,10 +170,10 @@ def _standing_engine() -> duckdb.DuckDBPyConnection:
 
 
 def _read(
-    engine: duckdb.DuckDBPyConnection, files: Sequence[ListedFile], opened: Opened
+    engine: duckdb.DuckDBPyConnection, files: Sequence[ListedFile], place: Place
 ) -> dict[str, FileFacts]:
-    with opened(files) as places, engine.cursor() as cursor:
-        paths = [[glob.escape(place) for place in places]]
+    with place.opened(files) as places, engine.cursor() as cursor:
+        paths = [[glob.escape(path) for path in places]]
 
         def ask(sql: str) -> list[tuple[Any, ...]]:
             return cursor.execute(sql, paths).fetchall()
@@ -184,6 +187,8 @@ def _read(
         )
     of_iceberg = {path for path, key, _ in writers if key == b"iceberg.schema"}
     indexes = {path: stored_index(value) for path, key, value in writers if key == b"pandas"}
+    pandas = {path: value for path, key, value in writers if key == b"pandas"}
+    listed = {file.path: file for file in files}
     rows = dict.fromkeys(columns, 0)
     by_column: dict[tuple[str, str], list[tuple[Any, ...]]] = {}
     for path, name, number, group_rows, *group in groups:
@@ -204,9 +209,27 @@ def _read(
             ),
             has_iceberg_schema=path in of_iceberg,
             index=indexes.get(path, _NO_INDEX),
+            categories=_categories(place, listed[places[path]], columns[path], pandas.get(path)),
         )
         for path in rows
     }
+
+
+def _categories(
+    place: Place, file: ListedFile, columns: Sequence[FileColumn], pandas: bytes | None
+) -> Mapping[str, frozenset[Categories]]:
+    """Return `FileFacts.categories`, given the file's columns and its pandas metadata."""
+    ordered = {column.name for column in columns if column.is_ordered}
+    if pandas is not None:
+        ordered |= ordered_categories(pandas) - {column.name for column in columns}
+    found = dict.fromkeys(ordered, frozenset[Categories]())
+    if strings := [c.name for c in columns if c.is_ordered and c.type == "VARCHAR"]:
+        try:
+            with place.open(file) as content:
+                found |= read_categories(content, strings)
+        except OSError as error:
+            raise SnapshotGone(f"{file.path} cannot be read: {error}") from error
+    return found
 
 
 def _statistics(column: FileColumn, held: str, groups: Iterable[tuple[Any, ...]]) -> ColumnStats:

@@ -10,6 +10,7 @@ import re
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
+from accel_dask.connectors.parquet.categories import Categories, ordered_type
 from accel_dask.connectors.parquet.files import FileFacts, single_as_double
 from accel_dask.errors import ConfigError
 from accel_dask.model.datasets.parquet_columns import NULL_TYPE, FileColumn
@@ -49,7 +50,6 @@ class _Column:
     refused: str = ""
     zones: set[str] = field(default_factory=set)
     nullable: set[bool] = field(default_factory=set)
-    is_ordered: bool = False
     declared: str = ""
     """The type that its owner wants."""
 
@@ -69,7 +69,7 @@ class DirectorySchema:
     nullable: Mapping[str, frozenset[bool]] = field(default_factory=dict)
     """Whether files have the column as one of pandas' nullable types; both: some have."""
     ordered: frozenset[str] = frozenset()
-    """Columns that are categories with an order of their own in some files."""
+    """Folded names of the ordered categories whose order the files do not store."""
 
 
 def declared_schema(where: str, option: str) -> Mapping[str, str]:
@@ -99,7 +99,11 @@ def common_schema(
     case are one column, unless one file has both. `declared`: types by folded name."""
     columns: dict[str, _Column] = {}
     seen: set[tuple[tuple[FileColumn, ...], bool]] = set()
+    categories: dict[str, dict[Categories, str]] = {}
     for path, facts in files:
+        for name, lists in facts.categories.items() if facts.rows else ():
+            found = categories.setdefault(folded(name), {})
+            found.update({labels: path for labels in lists if labels not in found})
         if (facts.columns, facts.rows > 0) in seen:
             continue
         seen.add((facts.columns, facts.rows > 0))
@@ -111,6 +115,9 @@ def common_schema(
             _add(known, column, path, has_rows=facts.rows > 0)
             if folded(column.name) in twins:
                 known.conflict = f"stands twice in {path}, in upper and lower case; rewrite it"
+    for key, found in categories.items():
+        if found and key not in declared and columns[key].kind == "VARCHAR":
+            _keep_order(columns[key], found)
     every = tuple(columns.values())
     for known in every:
         if known.kind and known.refused:
@@ -121,8 +128,18 @@ def common_schema(
         {c.name: c.conflict for c in every if c.conflict},
         {c.name: tuple(sorted(c.zones)) for c in every if c.kind == _INSTANT},
         {c.name: frozenset(c.nullable) for c in every if any(c.nullable)},
-        frozenset(c.name for c in every if c.is_ordered),
+        frozenset(key for key, found in categories.items() if not found),
     )
+
+
+def _keep_order(column: _Column, found: Mapping[Categories, str]) -> None:
+    kind, why = ordered_type(found)
+    column.kind = kind or column.kind
+    if why:
+        column.conflict = (
+            f"{why}; declare the order with the option schema=\"{column.name} ENUM('low', 'high')\""
+            f', or ignore it with schema="{column.name} VARCHAR"'
+        )
 
 
 def _settled(kind: str) -> str:
@@ -202,7 +219,6 @@ def _add(known: _Column, column: FileColumn, path: str, *, has_rows: bool) -> No
         known.is_of_rows = True
     kind = held_type(column)
     known.zones.add(column.zone)
-    known.is_ordered |= column.is_ordered
     if column.has_na is not None:
         known.nullable.add(column.has_na)
     if kind is None:

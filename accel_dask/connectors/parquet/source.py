@@ -99,15 +99,22 @@ _ATTEMPTS: Final = 5
 _MAY_BE_PARQUET: Final = re.compile(r"^[^.]*$|\.(parq|pq)", re.IGNORECASE)
 """Of a file's name. Hive's have no ending."""
 _OVERRIDE: Final = "To read every file regardless, set the option ignore_table_format=true"
+_DECLARE_ORDER: Final = "; to set the order, use the option schema=\"{} ENUM('low', 'high')\""
 _NO_KEYS: Final = PartitionKeys(MappingProxyType({}))
 
 
 class ParquetSource(SnapshotSource):
     """Parquet files under one path; see `SnapshotSource`."""
 
-    def __init__(self, dataset: Dataset, place: Place | None = None, called: str = "") -> None:
+    def __init__(
+        self,
+        dataset: Dataset,
+        place: Place | None = None,
+        called: str = "",
+        types: Mapping[str, str] | None = None,
+    ) -> None:
         """Check the options. Other sources that have files name their `place`, and what users call
-        it.
+        it. Their `types` replace the option `schema`.
 
         Raises:
             ConfigError: they do not fit, or there is no such directory.
@@ -125,7 +132,7 @@ class ParquetSource(SnapshotSource):
         with naming(self._dataset):
             self._place = place or place_of(path, dict(dataset.source.options))
         self._path = called or self._path
-        self._types = declared_schema(
+        self._types = types or declared_schema(
             str(dataset.dataset_id), dataset.source.option("schema") or ""
         )
 
@@ -218,7 +225,7 @@ class ParquetSource(SnapshotSource):
         """The footers; or why they cannot be read, which counts if the files are still there."""
         try:
             with naming(self._dataset):
-                return read_facts(listing.files, self._place.opened, self._where)
+                return read_facts(listing.files, self._place, self._where)
         except (SnapshotGone, NotAcceleratable) as error:
             return error
         except duckdb.IOException as error:
@@ -271,6 +278,13 @@ class ParquetSource(SnapshotSource):
             for name, found in zones.items()
             if len(found) > 1
         )
+        notices += tuple(
+            f"{name}: it was written as an ordered category, but the files store that order only "
+            "for top-level string columns, so its values are compared in their natural order"
+            + (_DECLARE_ORDER.format(name) if held[name] == "VARCHAR" else "")
+            for name in held
+            if folded(name) in schema.ordered - declared.keys()
+        )
         nullable = {name: schema.nullable[name] for name in held if name in schema.nullable}
         nullable = {name: found for name, found in nullable.items() if name not in keys.types}
         notices += tuple(
@@ -300,7 +314,7 @@ class ParquetSource(SnapshotSource):
                 type=printed_type(kind),
                 zone=zones[name][0] if len(zones[name]) == 1 else "",
                 has_na=nullable.get(name) == frozenset([True]),
-                is_ordered=name in schema.ordered,
+                is_ordered="ENUM(" in kind,
             )
             for name, kind in held.items()
         )

@@ -99,6 +99,23 @@ def _extension(field: _Table) -> tuple[str, str]:
     return field.text(0), next(filter(None, unknown), "")
 
 
+@lru_cache(maxsize=256)
+def arrow_ordered(value: bytes) -> frozenset[str]:
+    """Return the top-level columns that are or contain an ordered dictionary.
+
+    Args:
+        value: as of `arrow_kinds`.
+    """
+    return frozenset(name for name, is_ordered in _read(value, _ordered) if is_ordered)
+
+
+def _ordered(field: _Table) -> tuple[str, bool]:
+    encoding = field.table(4)
+    is_ordered = encoding is not None and bool(encoding.number(2, "B"))
+    is_polars = any(entry.text(0).startswith("_PL_ENUM_VALUES") for entry in field.tables(6))
+    return field.text(0), is_ordered or is_polars or any(_ordered(p)[1] for p in field.tables(5))
+
+
 def _read(value: bytes, look: Callable[[_Table], tuple[str, T]]) -> list[tuple[str, T]]:
     """What `look` finds in each field of the schema; nothing if `value` is none."""
     try:

@@ -35,7 +35,7 @@ def nullable_columns(value: bytes) -> frozenset[str]:
 
 @lru_cache(maxsize=256)
 def ordered_categories(value: bytes) -> frozenset[str]:
-    """The columns that were categories with an order of their own. Files have the texts alone.
+    """The columns that were categories with an order of their own.
 
     Args:
         value: as for `nullable_columns`.

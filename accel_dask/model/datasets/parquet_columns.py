@@ -16,6 +16,7 @@ from accel_dask.model.datasets.arrow_schema import (
     Kinds,
     arrow_extensions,
     arrow_kinds,
+    arrow_ordered,
     arrow_parts,
     arrow_zones,
 )
@@ -60,7 +61,7 @@ class FileColumn:
     has_na: bool | None = None
     """Whether it is one of `nullable_columns`; None: pandas did not write the file."""
     is_ordered: bool = False
-    """Whether it is one of `ordered_categories`."""
+    """Whether it was written as an ordered category."""
     parts: tuple[FileColumn, ...] = ()
     """Of a struct its fields, of a list its element, of a map key and value."""
     calendar: Calendar | None = None
@@ -139,6 +140,10 @@ def _columns(
     root: _Node, schema: bytes, nullable: frozenset[str] | None, ordered: frozenset[str]
 ) -> tuple[FileColumn, ...]:
     kinds, parts, zones = arrow_kinds(schema), arrow_parts(schema), arrow_zones(schema)
+    if schema:  # pandas' metadata outlives a cast to plain strings
+        ordered = arrow_ordered(schema) | {
+            node.name for node in root.below if node.name in ordered and node.kind != "VARCHAR"
+        }
     return tuple(
         _file_column(
             node,

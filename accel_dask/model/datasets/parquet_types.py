@@ -17,7 +17,7 @@ from accel_dask.model.datasets.parquet_columns import MOST_DIGITS, NULL_TYPE, Fi
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.datasets.text_values import pattern_of
 from accel_dask.model.names import folded, quoted_text
-from accel_dask.model.type_names import FLOATS, nested_type, parts_of, wrong_names
+from accel_dask.model.type_names import FLOATS, enum_labels, nested_type, parts_of, wrong_names
 
 _DECIMAL: Final = re.compile(r"DECIMAL\((\d+),\s*(\d+)\)")
 _SIGNED: Final = ("TINYINT", "SMALLINT", "INTEGER", "BIGINT", "HUGEINT")
@@ -276,6 +276,11 @@ def _declared(kind: str, held: str) -> Conversion | None:
     if kind in _DIGITS and _digits(held):
         found = _checked(kind, f"{{0}}::{held}", f"TRY_CAST({{0}} AS {held}) IS NOT NULL")
         return replace(found, refuses=f"numbers that are no {held}")
+    if kind == "VARCHAR" and enum_labels(held):
+        found = _checked(kind, f"{{0}}::{held}", f"TRY_CAST({{0}} AS {held}) IS NOT NULL")
+        return replace(
+            found, refuses="strings that are not labels of its ENUM; see the option schema"
+        )
     pattern = pattern_of(held)
     if pattern is None or kind not in {"VARCHAR", "JSON"}:
         return None

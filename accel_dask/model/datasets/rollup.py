@@ -20,7 +20,7 @@ from accel_dask.model.datasets.dataset import Rollup
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.ids import DatasetId
 from accel_dask.model.names import did_you_mean, folded, quoted
-from accel_dask.model.type_names import FLOATS, INTEGERS
+from accel_dask.model.type_names import FLOATS, INTEGERS, enum_labels
 
 GRAINS: Final = ("minute", "hour", "day", "week", "month", "quarter", "year")
 MAX_ROLLUPS: Final = 8
@@ -337,7 +337,7 @@ def _check_dimension(where: str, dimension: Dimension, column: Column) -> None:
 
 
 def _is_scalar(kind: str) -> bool:
-    return kind in _SCALARS or kind in FLOATS or _DECIMAL.fullmatch(kind) is not None
+    return kind in _SCALARS or kind in FLOATS or bool(_DECIMAL.fullmatch(kind) or enum_labels(kind))
 
 
 def _cannot(where: str, text: str, column: Column, why: str) -> SchemaUnsupported:

@@ -41,7 +41,8 @@ class Column:
     default: str | None = None
     """Its value in files that lack it, in text that DuckDB casts to its type; None: NULL."""
     is_ordered: bool = False
-    """Whether pandas wrote it as a category with an order of its own, which files do not keep."""
+    """For an ENUM: whether its source also compares values in the order of the labels. MySQL only
+    sorts in that order, and compares them as strings."""
     is_padded: bool = False
     """Whether it is a `char(n)` column at the source. Trailing spaces are removed on reading."""
     parts: tuple[Column, ...] = ()

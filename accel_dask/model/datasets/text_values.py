@@ -14,7 +14,7 @@ from types import MappingProxyType
 from typing import Final
 from uuid import UUID
 
-from accel_dask.model.type_names import INTEGERS
+from accel_dask.model.type_names import INTEGERS, enum_labels, enum_refusal, enum_type
 
 _DECIMAL: Final = re.compile(r"DECIMAL\((\d+),\s*(\d+)\)")
 _BITS: Final = MappingProxyType({"TINYINT": 8, "SMALLINT": 16, "INTEGER": 32, "BIGINT": 64})
@@ -32,11 +32,12 @@ _PATTERNS: Final[Mapping[str, str]] = MappingProxyType(
         "TIMESTAMP": f"{_DAY}([ T]{_TIME})?",
         "TIMESTAMP_NS": f"{_DAY}([ T]{_TIME.replace('6', '9')})?",
         "TIMESTAMP WITH TIME ZONE": f"{_DAY}[ T]{_TIME}{_ZONE}",
+        "INTERVAL": "-?[0-9]+ months -?[0-9]+ days -?[0-9]+ microseconds",
         "UUID": "[0-9a-fA-F]{8}(-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}",
     }
 )
 """Regular expressions, for Python and for the engine."""
-TEXT_TYPES: Final = ("VARCHAR", *_PATTERNS, "DECIMAL(p,s)")
+TEXT_TYPES: Final = ("VARCHAR", *_PATTERNS, "DECIMAL(p,s)", "ENUM('a', 'b')")
 """What a text can be read as."""
 _OTHER_NAMES: Final[Mapping[str, str]] = MappingProxyType(
     {
@@ -53,6 +54,8 @@ _OTHER_NAMES: Final[Mapping[str, str]] = MappingProxyType(
 
 def known_type(text: str) -> str | None:
     """One of `TEXT_TYPES` by one of its names in SQL; None: it is none."""
+    if labels := enum_labels(text.strip()):
+        return None if enum_refusal(labels) else enum_type(labels)
     kind = " ".join(text.upper().split())
     decimal = re.fullmatch(r"(?:DECIMAL|NUMERIC) ?\( ?(\d\d?) ?, ?(\d\d?) ?\)", kind)
     if decimal:
@@ -75,6 +78,8 @@ def value_text(kind: str, text: str) -> str | None:
     """`text` as the engine casts it to the type `kind`; None: it is no value of it."""
     if kind == "VARCHAR":
         return text
+    if labels := enum_labels(kind):
+        return text if text in labels else None
     pattern = pattern_of(kind)
     if pattern is None or not re.fullmatch(pattern, text):
         return None
@@ -121,6 +126,7 @@ _CANONICAL: Final[Mapping[str, Callable[[str], str]]] = MappingProxyType(
         "TIMESTAMP": lambda text: datetime.fromisoformat(text).isoformat(sep=" "),
         "TIMESTAMP_NS": _nanoseconds,
         "TIMESTAMP WITH TIME ZONE": _instant,
+        "INTERVAL": str,
         "UUID": lambda text: str(UUID(text)),
     }
 )

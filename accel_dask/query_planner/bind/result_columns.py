@@ -98,11 +98,15 @@ def is_by_all(by: exp.Expr) -> bool:
 
 
 def _either(ours: OutputColumn, theirs: OutputColumn) -> OutputColumn:
+    are_known = bool(ours.expressions and theirs.expressions)
+    expressions = (*ours.expressions, *theirs.expressions) if are_known else ()
     if ours.type != theirs.type:
-        return OutputColumn(ours.name)
+        return OutputColumn(ours.name, expressions=expressions)
     is_known = bool(ours.origins and theirs.origins)
     return ours._replace(
-        is_field=False, origins=(*ours.origins, *theirs.origins) if is_known else ()
+        is_field=False,
+        origins=(*ours.origins, *theirs.origins) if is_known else (),
+        expressions=expressions,
     )
 
 
@@ -127,7 +131,7 @@ def _columns_of(item: exp.Expr, joined: Joined, types: Types) -> Output:
         inner = inner.this
     if isinstance(inner, exp.Column):
         key = joined.key_of(inner)
-        column = joined.column(name or folded(inner.name), key)
+        column = joined.column(name or folded(inner.name), key)._replace(expressions=(inner,))
         if key is not None or not inner.table:
             return Output((column,))
         field = joined.field_of(inner)
@@ -142,7 +146,8 @@ def _columns_of(item: exp.Expr, joined: Joined, types: Types) -> Output:
     unnested = inner.find(exp.Unnest, exp.Explode) if special is not None else None
     if unnested is not None and _may_be_several(unnested, types):
         return UNKNOWN_OUTPUT
-    return Output((OutputColumn(name),), is_complete=unnested is None and (is_plain or bool(name)))
+    column = OutputColumn(name, expressions=(inner,))
+    return Output((column,), is_complete=unnested is None and (is_plain or bool(name)))
 
 
 def _may_be_several(unnested: exp.Expr, types: Types) -> bool:

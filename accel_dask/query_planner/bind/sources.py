@@ -98,6 +98,8 @@ class OutputColumn(NamedTuple):
     origins: Origins = ()
     is_field: bool = False
     """`s.x` of a struct, without a name of its own: ORDER BY x does not mean it."""
+    expressions: tuple[exp.Expr, ...] = ()
+    """What computes it, in each branch of a set operation; empty: not known."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -354,7 +356,9 @@ class Joined:
         if key is None:
             return OutputColumn(name)
         found = next((m for m in self.members if m.source is key[0]), None)
-        return OutputColumn(name, type_of(key), found.origins(key[1]) if found is not None else ())
+        origins = found.origins(key[1]) if found is not None else ()
+        expressions = key[0].columns.get(key[1], OutputColumn()).expressions
+        return OutputColumn(name, type_of(key), origins, expressions=expressions)
 
     def starred(self) -> Iterator[tuple[str, Key | None]]:
         """The names of `*`, if it is known, and whose columns they are, if that is certain."""

@@ -82,7 +82,7 @@ to_json unnest
 """
 
 _OTHER = """
-array cast coalesce current_catalog current_database current_schema current_user
+array cast coalesce current_catalog current_database current_schema current_user enum_code
 gen_random_uuid if ifnull nullif session_user try try_cast typeof uuid uuidv4 uuidv7 version
 """
 
@@ -122,6 +122,7 @@ TYPES_WITH_ARGUMENTS: Final = frozenset(
         "datetime",
         "dec",
         "decimal",
+        "enum",
         "float",
         "interval",
         "list",

@@ -210,7 +210,7 @@ _INSTEAD: Final[dict[type[exp.Expr], str]] = {
 }
 """What to do in place of some of them."""
 TYPE_NAMES: Final = """
-    ARRAY BIGINT BIT BLOB BOOLEAN BPCHAR CHAR DATE DATETIME DECIMAL DOUBLE FLOAT INT INT128
+    ARRAY BIGINT BIT BLOB BOOLEAN BPCHAR CHAR DATE DATETIME DECIMAL DOUBLE ENUM FLOAT INT INT128
     INTERVAL JSON LIST MAP NCHAR NULL NVARCHAR SMALLINT STRUCT TEXT TIME TIMESTAMP TIMESTAMPLTZ
     TIMESTAMPNTZ TIMESTAMPTZ TIMESTAMP_MS TIMESTAMP_NS TIMESTAMP_S TIMETZ TINYINT UBIGINT UINT
     UINT128 USMALLINT UTINYINT UUID VARBINARY VARCHAR
@@ -314,6 +314,8 @@ def _check_node(node: exp.Expr) -> None:
     elif isinstance(node, exp.DataType) and not isinstance(node, exp.IntervalSpan):
         if node.this not in _ALLOWED_TYPES or node.args.get("collate"):
             raise UnsupportedQuery(f"the type {str(node)[:40]} is not served here")
+        if node.this is exp.DType.ENUM and not all(label.is_string for label in node.expressions):
+            raise UnsupportedQuery("the labels of an ENUM must be string literals")
     elif isinstance(node, exp.CTE) and node.args.get("key_expressions"):
         raise UnsupportedQuery("USING KEY is not served here")
     elif isinstance(node, exp.Placeholder) and node.this and not str(node.this).isdigit():

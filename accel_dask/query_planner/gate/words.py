@@ -13,7 +13,7 @@ from sqlglot.tokenizer_core import Token, TokenType
 
 _T = TokenType
 _NEVER_KEYWORDS: Final = frozenset([
-    _T.ALTER, _T.DROP, _T.ENUM, _T.FORCE, _T.GEOMETRY, _T.GRANT, _T.INET, _T.INSTALL, _T.LOCK,
+    _T.ALTER, _T.DROP, _T.FORCE, _T.GEOMETRY, _T.GRANT, _T.INET, _T.INSTALL, _T.LOCK,
     _T.NULLABLE, _T.OBJECT, _T.REF, _T.REVOKE, _T.RLIKE, _T.ROLLBACK, _T.STRAIGHT_JOIN,
     _T.TINYTEXT, _T.UNCACHE, _T.UNKNOWN, _T.VARIANT, _T.VECTOR, _T.XOR,
 ])  # fmt: skip
@@ -56,6 +56,7 @@ _RULES: Final[dict[TokenType, _Rule]] = {
     _T.BETWEEN: lambda before, after: before in _BEFORE_OPERANDS,  # noqa: ARG005
     # `ORDER BY range RANGE BETWEEN 1 PRECEDING AND CURRENT ROW`
     _T.RANGE: lambda before, after: before in _BEFORE_OPERANDS or after not in _BEGIN_FRAMES,
+    _T.ENUM: lambda before, after: before not in _BEFORE_TYPES or after is not _T.L_PAREN,
     _T.INSERT: lambda before, after: after is not _T.INTO,  # noqa: ARG005
     _T.INTERVAL: lambda before, after: after in _OPERATORS,  # noqa: ARG005
     _T.MAP: lambda before, after: after not in {_T.L_PAREN, _T.L_BRACE},  # noqa: ARG005

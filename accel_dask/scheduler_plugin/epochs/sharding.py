@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from itertools import groupby
 
 from accel_dask.codec import digest
-from accel_dask.errors import SchemaUnsupported
+from accel_dask.errors import QueryError, SchemaUnsupported
 from accel_dask.model.datasets.bounds import bound_key, merge_stats
 from accel_dask.model.datasets.calendars import without_julian_bounds
 from accel_dask.model.datasets.dataset import Dataset, Rollup
@@ -24,6 +24,7 @@ from accel_dask.model.datasets.snapshot import Column, ColumnStats, DataFile, So
 from accel_dask.model.ids import ShardId
 from accel_dask.model.names import did_you_mean
 from accel_dask.model.type_names import FLOATS
+from accel_dask.query_planner.enum_order import filter_with_enum_order
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,7 +77,7 @@ def cut_shards(dataset: Dataset, snapshot: SourceSnapshot) -> tuple[LoadTask, ..
         shard_id=ShardId(""),
         columns=snapshot.columns,
         files=(),
-        row_filter=dataset.row_filter,
+        row_filter=_row_filter(dataset, snapshot),
         sort_by=sort_by,
         rollups=resolve_rollups(dataset.dataset_id, dataset.rollups, snapshot.columns),
     )
@@ -311,3 +312,13 @@ def _leaves(units: Sequence[_Unit], target_bytes: int) -> list[tuple[Sequence[_U
 
 def _size(units: Iterable[_Unit]) -> int:
     return sum(unit.size_bytes for unit in units)
+
+
+def _row_filter(dataset: Dataset, snapshot: SourceSnapshot) -> str | None:
+    """Return the dataset's row filter as loaders evaluate it."""
+    if dataset.row_filter is None:
+        return None
+    try:
+        return filter_with_enum_order(dataset.dataset_id, dataset.row_filter, snapshot.columns)
+    except QueryError as error:
+        raise SchemaUnsupported(f"{dataset.dataset_id}: in its row_filter, {error}") from error

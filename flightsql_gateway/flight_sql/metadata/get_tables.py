@@ -36,8 +36,6 @@ it UTC. Answers are in UTC whatever it says."""
 
 NA = "accel:na"
 """Metadata of a column: `1`, its writer had one of pandas' nullable types, such as `Int64`."""
-ORDERED = "accel:ordered"
-"""Metadata of a text that was written as a category with an order of its own."""
 
 _SCHEMA = pa.schema(
     [
@@ -90,7 +88,6 @@ def _serialized(route: DatasetRoute) -> bytes:
                 **missing_metadata(nulls, column),
                 **({ZONE: column.zone} if column.zone else {}),
                 **({NA: "1"} if column.has_na else {}),
-                **({ORDERED: "1"} if column.is_ordered else {}),
             }
         )
         for field, column in zip(

@@ -196,7 +196,7 @@ def _order_by(order: exp.Expr, scope: Scope) -> str:
         (key,) = comparable(as_shown(scope.value(ordered.this)))
         if key.is_constant:
             raise refused("ORDER BY a constant inside of a call", "write the expression")
-        keys.append(f"{key} {direction(ordered)}")
+        keys.append(f"{key.sort_key} {direction(ordered)}")
     return f" ORDER BY {', '.join(keys)}"
 
 

@@ -37,6 +37,8 @@ def cast(value: Value, to: exp.Expr) -> Value:
         raise refused(f"this size of {name}", "write numbers")
     sizes = [int(size.name) for size in to.expressions]
     if name == "CHAR" or (name == "CHARACTER_SET" and to.text("kind").lower() in CHARACTER_SETS):
+        if value.kind is Kind.TEXT and (value.enum or value.type.engine != TEXT.engine):
+            value = value.cast(TEXT)  # drops the order of an ENUM
         return Value(f"left({as_text(value)}, {sizes[0]})", TEXT) if sizes else as_text(value)
     if name == "BINARY" and not sizes:
         return as_bytes(value)

@@ -88,7 +88,9 @@ def grouping(node: exp.Expr, scope: Scope, exact: Sequence[Named]) -> str:
         sql = f"ROLLUP ({', '.join(map(str, keys))})"
         tests.append("count(*) > 0")  # MySQL has no total of no rows
         if not node.args.get("order"):  # and puts each total behind its group
-            order = " ORDER BY " + ", ".join(f"grouping({key}), {key} NULLS FIRST" for key in keys)
+            order = " ORDER BY " + ", ".join(
+                f"grouping({key}), {key.sort_key} NULLS FIRST" for key in keys
+            )
     if having := node.args.get("having"):
         grouped = {folded(column.name) for column in scope.visible if column.value in keys}
         preferred = [
@@ -112,7 +114,7 @@ def ordering(node: exp.Expr, scope: Scope) -> str:
         key = alias.value if alias else _key(ordered.this, scope)
         comparable(key)
         if not key.is_constant:
-            keys.append(f"{_reference(key, scope.aliases)} {direction(ordered)}")
+            keys.append(f"{_reference(key.sort_key, scope.aliases)} {direction(ordered)}")
     return f" ORDER BY {', '.join(keys)}" if keys else ""
 
 

@@ -219,7 +219,9 @@ def unified(values: Sequence[Value]) -> tuple[list[Value], Type]:
     elif kinds == {Kind.TIME}:
         common = Type(Kind.TIME, "TIME", places)
     elif Kind.TEXT in kinds:
-        return [as_text(value) for value in values], TEXT
+        # The planner gives string constants the type of an ENUM among them.
+        enums = {value.type for value in values if value.type.engine.startswith("ENUM(")}
+        return [as_text(value) for value in values], enums.pop() if len(enums) == 1 else TEXT
     else:
         raise refused(f"mixing {' and '.join(sorted(kinds))}", "CAST them to one type")
     return [value if value.type == common else value.cast(common) for value in values], common

@@ -151,7 +151,8 @@ class _Translator:
                 parts.append(f"({side.sql})")
         word = node.key.upper() + ("" if node.args.get("distinct") else " ALL")
         columns = (
-            c._replace(type=kind) for c, (_, kind) in zip(sides[0].columns, common, strict=True)
+            c._replace(type=kind, enum="")
+            for c, (_, kind) in zip(sides[0].columns, common, strict=True)
         )
         return Relation(f" {word} ".join(parts), tuple(columns))
 
@@ -209,9 +210,10 @@ class _Translator:
         self.spend(len(sql) + 100 * len(rows.columns))
         for column in rows.columns:
             value = Value(f"{alias}.{column.engine_name}", column.type)
-            if value.kind is Kind.TEXT and value.type.engine != TEXT.engine:  # such as a UUID
-                value = value.cast(TEXT)
-            columns.append(Named(folded(name), column.name, value))
+            is_ordered = value.type.engine.startswith(("ENUM(", "INTERVAL")) and not column.enum
+            if value.kind is Kind.TEXT and value.type.engine != TEXT.engine and not is_ordered:
+                value = value.cast(TEXT)  # such as a UUID
+            columns.append(Named(folded(name), column.name, replace(value, enum=column.enum)))
         return _From(f"{sql} AS {alias}", columns, columns)
 
     def _join(self, left: _From, join: exp.Join, scope: Scope) -> _From:
@@ -249,7 +251,9 @@ def _using(first: _From, second: _From, names: set[str], scope: Scope) -> tuple[
 def _projected(outputs: Sequence[Named], rest: str, distinct: str = "") -> Relation:
     numbered = list(enumerate(outputs, 1))
     items = ", ".join(f"{output.value} AS c{n}" for n, output in numbered)
-    columns = tuple(Output(output.name, f"c{n}", output.value.type) for n, output in numbered)
+    columns = tuple(
+        Output(output.name, f"c{n}", output.value.type, output.value.enum) for n, output in numbered
+    )
     return Relation(f"SELECT {distinct}{items}{rest}", columns)
 
 

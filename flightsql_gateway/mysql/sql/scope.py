@@ -21,6 +21,8 @@ class Output(NamedTuple):
     """For the client."""
     engine_name: str
     type: Type
+    enum: str = ""
+    """See `Value.enum`."""
 
 
 @dataclass(frozen=True, slots=True)

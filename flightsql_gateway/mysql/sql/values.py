@@ -82,6 +82,9 @@ class Value:
     """A decimal's digits as an integer, where there is a cheap way to them."""
     example: str = ""
     """How it may be written, where all of its values are written alike."""
+    enum: str = ""
+    """For a column that is an ENUM in MySQL: DuckDB's type for it. MySQL sorts such a column in the
+    order of its labels, and treats it as a string everywhere else."""
 
     @property
     def kind(self) -> Kind:
@@ -90,6 +93,10 @@ class Value:
     @property
     def is_constant(self) -> bool:
         return self.constant is not None or self.sql == "NULL"
+
+    @property
+    def sort_key(self) -> Value:
+        return Value(f"CAST({self.sql} AS {self.enum})", self.type) if self.enum else self
 
     def cast(self, to: Type) -> Value:
         return Value(f"CAST({self.sql} AS {to.engine})", to)

@@ -15,6 +15,7 @@ from flightsql_gateway.postgres.translate.casts import (
     comparable,
     convert,
     unified,
+    without_enum,
 )
 from flightsql_gateway.postgres.translate.context import Context
 from flightsql_gateway.postgres.translate.moments import MOMENTS
@@ -130,7 +131,7 @@ def _variadic(context: Context, name: str, arguments: Sequence[Value]) -> Value 
         case "format", [pattern, *rest]:
             return _format(context, pattern.known("a format"), rest)
         case "date" | "text" | "int4" | "int8" | "float8", [value]:
-            return convert(context, value, types.BY_NAME[name])
+            return convert(context, without_enum(context, value), types.BY_NAME[name])
         case _:
             return None
 

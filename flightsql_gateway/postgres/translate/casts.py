@@ -117,6 +117,15 @@ def resolved(context: Context, value: Value) -> Value:
     return convert(context, value, types.TEXT) if value.type == types.UNKNOWN else value
 
 
+def without_enum(context: Context, value: Value) -> Value:
+    """Return `value` as plain text if it could be an ENUM, or an array of one, in DuckDB."""
+    kind = types.widened(value.type)
+    columns = (column for found in context.datasets.values() for column in found)
+    if value.is_constant or (kind.element or kind) != types.TEXT:
+        return value
+    return _engine_cast(value, kind) if any("ENUM(" in c.type for c in columns) else value
+
+
 def written_cast(context: Context, value: Value, to: TypeName) -> Value:
     """`value::to`."""
     kind = types.BY_NAME.get(to.name)
@@ -125,6 +134,8 @@ def written_cast(context: Context, value: Value, to: TypeName) -> Value:
         raise not_served(
             f"the type {to.name}", instead.get(to.name, "pg_type lists those that are")
         )
+    if kind.category == "S":
+        value = without_enum(context, value)
     match to.name, to.modifiers:
         case _, ():
             return convert(context, value, types.array_of(kind) if to.is_array else kind)
@@ -160,7 +171,8 @@ def convert(context: Context, value: Value, to: PgType) -> Value:
     if to.element:
         return _to_array(context, value, to.element)
     if source == to:
-        is_native = source.engine == to.engine or source.engine.startswith("DECIMAL")
+        # An ENUM is a text that keeps its order until `written_cast` converts it.
+        is_native = source.engine == to.engine or source.engine.startswith(("DECIMAL", "ENUM("))
         return value if is_native else _engine_cast(value, to)
     by_category = {"S": _to_text, "N": _to_number, "D": _to_moment}
     found = by_category.get(to.category, _to_other)(context, value, to)

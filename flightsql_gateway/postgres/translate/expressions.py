@@ -33,6 +33,7 @@ from flightsql_gateway.postgres.translate.casts import (
     convert,
     resolved,
     unified,
+    without_enum,
     written_cast,
 )
 from flightsql_gateway.postgres.translate.context import Context
@@ -168,7 +169,10 @@ class Expressions:
         match node.operator, node.operands:
             case "array", operands:
                 items = unified(self._context, self._values(operands))
-                return array(items, items[0].type if items else types.TEXT)
+                found = array(items, items[0].type if items else types.TEXT)
+                if without_enum(self._context, found) is found or all(i.is_constant for i in items):
+                    return found
+                return replace(found, sql=f"[{listed(items)}]")  # a cast would drop an ENUM's order
             case "in", (Operation("row") as row, *rows):
                 return self.value(
                     Operation("or", tuple(Operation("=", (row, other)) for other in rows))

@@ -1,0 +1,103 @@
+"""Ordered categories in Parquet files: pandas' ordered categoricals, Arrow's ordered dictionaries
+and Polars' Enum. They are served as an ENUM.
+
+The footer only marks such a column. Its categories are the dictionary page of each row group.
+"""
+
+from __future__ import annotations
+
+import io
+from collections.abc import Collection, Iterable, Iterator, Mapping
+from graphlib import CycleError, TopologicalSorter
+from itertools import pairwise
+from typing import IO, Final
+
+import pyarrow as pa
+import pyarrow.parquet as pq
+
+from accel_dask.model.type_names import enum_refusal, enum_type
+
+Categories = tuple[str, ...]
+"""In ascending order. Empty: the file has values, but not their order."""
+
+_BUFFER_BYTES: Final = 64 * 1024
+_POLARS_KEYS: Final = (b"_PL_ENUM_VALUES2", b"_PL_ENUM_VALUES")
+
+
+def read_categories(
+    file: IO[bytes] | io.RawIOBase, names: Collection[str]
+) -> dict[str, frozenset[Categories]]:
+    """Return the distinct lists of categories that the string columns `names` have in a file."""
+    try:
+        reader = pq.ParquetFile(
+            file, read_dictionary=list(names), buffer_size=_BUFFER_BYTES, pre_buffer=False
+        )
+        return {name: frozenset(_dictionaries(reader, name)) for name in names}
+    except (pa.ArrowException, KeyError, ValueError):  # a schema that only DuckDB can read
+        return dict.fromkeys(names, frozenset([()]))
+
+
+def _dictionaries(reader: pq.ParquetFile, name: str) -> Iterator[Categories]:
+    metadata = reader.schema_arrow.field(name).metadata or {}
+    if encoded := next(filter(None, map(metadata.get, _POLARS_KEYS)), None):
+        yield tuple(_polars_labels(encoded))
+        return
+    leaf = [column.path for column in reader.schema].index(name)
+    for number in range(reader.num_row_groups):
+        group = reader.metadata.row_group(number)
+        if not group.num_rows:
+            continue
+        batch = next(reader.iter_batches(1, row_groups=[number], columns=[name], use_threads=False))
+        if not group.column(leaf).has_dictionary_page:
+            yield ()
+        elif labels := tuple(batch.column(name).dictionary.to_pylist()):
+            yield labels
+
+
+def _polars_labels(encoded: bytes) -> Iterator[str]:
+    """Decode `3;low4;high`."""
+    while encoded:
+        length, _, rest = encoded.partition(b";")
+        yield rest[: int(length)].decode()
+        encoded = rest[int(length) :]
+
+
+def ordered_type(found: Mapping[Categories, str]) -> tuple[str, str]:
+    """Return the type that keeps the order of all lists of categories, or why there is none.
+
+    Args:
+        found: each distinct list, with the path of a file that has it.
+    """
+    if () in found:
+        return "", f"is an ordered category, but {found[()]} does not store the order"
+    is_alphabetical = all(list(labels) == sorted(labels) for labels in found)
+    labels = sorted(set[str]().union(*found)) if is_alphabetical else _merged(found)
+    if labels is None:
+        first, second, *_ = sorted(found.items(), key=lambda item: item[1])
+        return "", (
+            "has ordered categories that do not determine one order, such as "
+            f"{list(first[0][:8])} in {first[1]} and {list(second[0][:8])} in {second[1]}"
+        )
+    if why := enum_refusal(labels):
+        return ("VARCHAR", "") if is_alphabetical else ("", why)
+    return enum_type(labels), ""
+
+
+def _merged(lists: Iterable[Categories]) -> list[str] | None:
+    """Return the only order that agrees with all `lists`, or None if there is not exactly one."""
+    sorter = TopologicalSorter[str]()
+    for labels in lists:
+        sorter.add(labels[0])
+        for lower, higher in pairwise(labels):
+            sorter.add(higher, lower)
+    try:
+        sorter.prepare()
+    except CycleError:
+        return None
+    merged: list[str] = []
+    while ready := sorter.get_ready():
+        if len(ready) > 1:
+            return None
+        merged += ready
+        sorter.done(*ready)
+    return merged
