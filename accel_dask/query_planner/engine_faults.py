@@ -16,7 +16,7 @@ from accel_dask.model.engine_faults.date_part import TYPES, PartOfTime, parts_of
 from accel_dask.model.engine_faults.date_trunc import Truncation, short_truncations
 from accel_dask.model.names import folded
 from accel_dask.query_planner.bind.scopes import Names
-from accel_dask.query_planner.gate.names import kept_names
+from accel_dask.query_planner.gate.implicit_names import check_field_names, kept_names
 from accel_dask.query_planner.plan import Edit, ParsedQuery, PlanContext, QueryDraft
 
 _TIMES: Final = TYPES | {"TIMESTAMP", "TIMESTAMP WITH TIME ZONE"}
@@ -52,6 +52,7 @@ def work_around_engine_bugs(draft: QueryDraft, context: PlanContext) -> QueryDra
     if not all(fault.is_understood for fault in faults):
         raise UnsupportedQuery(f"the query {engine_faults.refusal(parsed.text)}")
     edits = [Edit(start=a, end=b, replacement=new) for fault in faults for a, b, new in fault.edits]
+    check_field_names(parsed, edits)
     edits = [*edits, *kept_names(parsed, edits)]
     edited = replace(parsed, edits=(*parsed.edits, *edits))
     reasons = [_TRUNCATED] * bool(truncated) + [_TAKEN] * bool(parts)

@@ -23,7 +23,7 @@ from accel_dask.model.type_names import enum_labels, enum_type, parts_of
 from accel_dask.query_planner.bind.nodes import bare, column_at
 from accel_dask.query_planner.bind.scopes import Names
 from accel_dask.query_planner.bind.sources import UNKNOWN_OUTPUT, OutputColumn
-from accel_dask.query_planner.gate.names import kept_names
+from accel_dask.query_planner.gate.implicit_names import check_field_names, kept_names
 from accel_dask.query_planner.gate.parse import parse
 from accel_dask.query_planner.gate.sized_calls import is_generated
 from accel_dask.query_planner.physical import SPAN, SplicedText, apply_edits, placeholders
@@ -72,6 +72,7 @@ def keep_enum_order(draft: QueryDraft, context: PlanContext) -> QueryDraft:
     edits = casts.edits()
     if not edits and not casts.depends_on_values:
         return draft
+    check_field_names(draft.parsed, edits)
     return rewritten(draft, [*edits, *kept_names(draft.parsed, edits)], context)
 
 

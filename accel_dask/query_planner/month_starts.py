@@ -16,6 +16,7 @@ from sqlglot import exp
 
 from accel_dask.model.names import folded
 from accel_dask.query_planner.bind.scopes import Names
+from accel_dask.query_planner.gate.implicit_names import is_part_of_name
 from accel_dask.query_planner.plan import Fragment, ParsedQuery, PlanContext, QueryDraft
 
 _DAY_OF: Final = {"month": "day", "year": "dayofyear"}
@@ -82,6 +83,8 @@ def _is_listed(call: exp.Expr, compared: Set[str]) -> bool:
     """Whether it is an item of a SELECT with a name that is not `compared` with anything, or one
     that it groups or orders by."""
     parent = call.parent
+    if is_part_of_name(call):
+        return False
     if isinstance(parent, exp.Alias):
         return isinstance(parent.parent, exp.Select) and folded(parent.alias) not in compared
     if isinstance(parent, exp.Ordered):

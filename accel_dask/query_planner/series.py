@@ -6,14 +6,13 @@ other gets an allowance, and the engine checks it before it makes the first row.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from typing import Final
 
 from sqlglot import exp
 
 from accel_dask.errors import TextLimit, UnsupportedQuery
 from accel_dask.model.names import quoted_text
-from accel_dask.query_planner.gate.names import kept_names
 from accel_dask.query_planner.gate.sized_calls import MAX_LIST, called
 from accel_dask.query_planner.physical import SplicedText
 from accel_dask.query_planner.plan import Edit, Series
@@ -45,17 +44,14 @@ def counted_series(calls: Sequence[exp.Expr], spare_rows: int) -> tuple[Series, 
     return tuple(series)
 
 
-def guard_edits(series: Sequence[Series], text: SplicedText) -> Iterator[Edit]:
+def guard_edits(series: Sequence[Series], text: SplicedText) -> list[Edit]:
     """Edits that make a series fail if it exceeds its allowance. They repeat its arguments, so
     parameters in `text` must have numbers.
 
     Raises:
         UnsupportedQuery: the parser did not note where it stands.
     """
-    edits = [_guard(one, text) for one in series if one.refusal]
-    if edits:
-        yield from edits
-        yield from kept_names(text.parsed, edits)
+    return [_guard(one, text) for one in series if one.refusal]
 
 
 def _guard(series: Series, text: SplicedText) -> Edit:

@@ -14,7 +14,7 @@ from sqlglot import exp
 from accel_dask.model.names import folded
 from accel_dask.query_planner.bind.nodes import column_at
 from accel_dask.query_planner.bind.scopes import Names
-from accel_dask.query_planner.gate.names import kept_names
+from accel_dask.query_planner.gate.implicit_names import kept_names
 from accel_dask.query_planner.gate.parse import session_value
 from accel_dask.query_planner.physical import SplicedText
 from accel_dask.query_planner.plan import Edit, PlanContext, QueryDraft

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import suppress
 
 import duckdb
 import pytest
@@ -25,7 +26,7 @@ x+1
 (x + x)*2
 x - 1 - 2 * x % 3
 x/2
-date_trunc('month', day)
+date_trunc('month', t::date)
 max("Y y")
 sum(x)/count(*)
 'a'
@@ -79,6 +80,14 @@ not exists (select * from f where x > 100)
 (select max(q.x) from (select x from f) as q)
 (select max(a.x) from f a join f b on a.x = b.x, f c left outer join f d using (x, day))
 coalesce((select avg(x) from f cross join (select 1)), 0)
+x::int::Text || 'a' || x + 1 like 'b' || 'c'
+-1::real
+sum(x)::numeric(10,2)
+try_cast(x as double precision)
+cast(null as varchar(3)[])
+case when x > 1 then 'a' end
+case x when 1 then 2 when 3 then 4 else day end::bigint
+max(t) > date '2024-01-01' or max(t) < timestamp '2024-01-01'
 """
 
 
@@ -93,10 +102,6 @@ def engine() -> Iterator[duckdb.DuckDBPyConnection]:
 def test_a_derived_name_is_the_one_that_duckdb_gives(
     engine: duckdb.DuckDBPyConnection, text: str
 ) -> None:
-    text = text.replace("date_trunc('month', day)", "date_trunc('month', day::date)")
-    if "::" in text:
-        assert derived_name(text) is None
-        return
     names = engine.sql(f"SELECT {text} FROM f GROUP BY ALL").columns
     # A plain column is named by the table; see `merge`.
     expected = {"x": "X"}.get(names[0], names[0]) if text == "X" else names[0]
@@ -110,10 +115,10 @@ def test_a_derived_name_is_the_one_that_duckdb_gives(
     "text",
     [
         "x // 2",
-        "case when x then 1 end",
-        "x::int",
+        "x::timestamp with time zone",
+        "x::struct(a int)",
+        "x::float(3)",
         "foo(x)",
-        "x || 'a'",
         "",
         "- -1",
         "x > 3 > 1",
@@ -125,7 +130,7 @@ def test_a_derived_name_is_the_one_that_duckdb_gives(
         "(select all x from f)",
         "(select x from f order by all)",
         "position('a' in (x))",
-        "max(x) > date '2024-01-01'",
+        "t + interval 1 day",
     ],
 )
 def test_what_is_not_plain_has_no_derived_name(text: str) -> None:
@@ -156,6 +161,13 @@ def test_every_function_is_named_as_duckdb_names_it() -> None:
                 assert derived_name(text) in {name, None}, text
                 found.add(function)
     assert len(found) > 0.9 * len(FUNCTIONS)
+
+
+def test_every_type_is_named_as_duckdb_names_it() -> None:
+    types = duckdb.sql("SELECT DISTINCT type_name FROM duckdb_types()").fetchall()
+    for text in (f"x::{spell(name)}" for (name,) in types for spell in (str.lower, str.upper)):
+        with suppress(duckdb.ParserException):
+            assert derived_name(text) in {duckdb.SQLExpression(text).get_name(), None}
 
 
 def test_the_reserved_words_are_the_engines() -> None:

@@ -16,7 +16,7 @@ import pytest
 from cut_site import Site, cut_site
 from planner_spread_world import SpreadWorld, world_of
 
-from accel_dask.errors import QueryError
+from accel_dask.errors import QueryError, UnsupportedQuery
 
 QUERIES: Final = int(os.environ.get("ACCEL_RANDOM_NAMES", "1000"))
 SEED: Final = os.environ.get("ACCEL_RANDOM_SEED", "1")
@@ -62,6 +62,8 @@ class Names:
         sql = f"SELECT {', '.join(items)} FROM {source}{where}{group}"
         if self._is(15):
             sql += f" UNION ALL SELECT {', '.join(name() for _ in items)} FROM events"
+        if self._is(25):
+            sql = f"SELECT to_json(whole) FROM ({sql}) whole"
         cte = pick(
             "SELECT * FROM events",
             "SELECT k, x AS g, y FROM events",
@@ -95,6 +97,7 @@ class Names:
             column,
             f"({column} + {self._column(tables)})",
             f"{column}.abs()",
+            self._pick(f"struct_pack({column})", f"({column}, {self._column(tables)})"),
             self._pick(*tables),
         )
 
@@ -170,7 +173,11 @@ def site() -> Iterator[Site]:
 def test_names_mean_the_same_over_shards(site: Site) -> None:
     answered = 0
     for sql, expected in asked(site.oracle, "cut"):
-        physical = site.physical(sql)
+        try:
+            physical = site.physical(sql)
+        except UnsupportedQuery:
+            assert "to_json(whole)" in sql  # a derived name that only DuckDB knows
+            continue
         try:
             found = site.engine.execute(physical).fetchall()
         except MAY_FAIL:

@@ -55,6 +55,10 @@ _SHARD = re.compile(r'"?\bs_[0-9a-f]{8,64}\b"?(\s*\.\s*"?main\b"?)?(\s*\.\s*"?\w
 _PATH = re.compile(
     r"(?<![\w)])(?:file://)?(?:\.{0,2}/)+[\w.@+~%-]+(?:/[\w.@+~%-]*)*|\b[\w.-]+\.duckdb\b[.\w]*"
 )
+_COLUMN_PREFIX = re.compile(r"\baccel_c\d+:")
+"""What the planner puts before the name of a column that comes from several executors."""
+_PART_COLUMN = re.compile(r'"?\baccel_[ckop]\d+(?:_\d+)?\b"?')
+"""The planner's name for an expression that other executors compute."""
 _READ_ONLY = re.compile(r"read-only mode")
 
 
@@ -63,6 +67,7 @@ def clean_text(text: str) -> str:
     text = re.split(r"\n\s*\n?LINE \d+:", text, maxsplit=1)[0]
     text = re.split(r"\n\s*Stack Trace:", text, maxsplit=1)[0]
     text = _PATH.sub("<...>", _SHARD.sub("the table", text))
+    text = _PART_COLUMN.sub("<...>", _COLUMN_PREFIX.sub("", text))
     text = " ".join(text.split())
     return text if len(text) <= MAX_TEXT else text[: MAX_TEXT - 3] + "..."
 

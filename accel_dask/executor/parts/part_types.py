@@ -1,8 +1,9 @@
 """The engine's own types of a part's columns, which Arrow alone does not keep.
 
-Several of them arrive as something near (a HUGEINT as a DECIMAL, a UUID as text). A part's schema
-names those in its metadata, and the executor that asked casts them back: a part that is read from
-a peer has the very types that it would have if it were read here.
+Several of them arrive as something near (a HUGEINT as a DECIMAL, a UUID as text, a TUPLE as a
+STRUCT with generated field names). A part's schema names those in its metadata, and the executor
+that asked casts them back: a part that is read from a peer has the very types that it would have if
+it were read here.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ from accel_dask.model.names import quoted
 
 _KEY: Final = b"accel.types"
 _QUOTED: Final = re.compile(r"'(?:[^']|'')*'|\"(?:[^\"]|\"\")*\"")
-_CAST_BACK: Final = re.compile(r"\b(?:HUGEINT|UUID|JSON|ENUM)\b")
+_CAST_BACK: Final = re.compile(r"\b(?:HUGEINT|UUID|JSON|ENUM|TUPLE)\b")
 _LOST: Final = re.compile(r"\b(?:UHUGEINT|BIT|TIME WITH TIME ZONE)\b")
 
 

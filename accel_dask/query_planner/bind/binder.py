@@ -369,8 +369,8 @@ class _Walk:
         lists, outer = unnest.expressions[0], self._outer or Joined()
         of_lists = outer.type_of(lists) if isinstance(lists, exp.Column) else ""
         element = of_lists[: of_lists.rindex("[")] if of_lists.endswith("]") else ""
-        more = [OutputColumn(folded(place.name), "BIGINT")] if place is not None else []
-        return output_of([OutputColumn(folded(names[0]), element), *more])
+        more = [OutputColumn.named(place.name, "BIGINT")] if place is not None else []
+        return output_of([OutputColumn.named(names[0], element), *more])
 
     def _table(self, node: exp.Table) -> Source:
         self._seen.add(id(node))
@@ -394,7 +394,7 @@ class _Walk:
         self.nodes.append(node)
         self.links.append([])
         return output_of(
-            OutputColumn(folded(column.name), column.type, (Origin(Place(number, index)),))
+            OutputColumn.named(column.name, column.type, (Origin(Place(number, index)),))
             for index, column in enumerate(route.columns)
         )
 

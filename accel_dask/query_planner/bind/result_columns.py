@@ -51,7 +51,11 @@ def combined(operation: exp.SetOperation, left: Output, right: Output) -> Output
         names = {*left.names, *right.names}
         if "" in names or not right.are_all:  # one may be the same as another
             return Output(left.columns, is_complete=False, are_all=False)
-        more = [OutputColumn(name) for name in right.names if name not in left.names]
+        more = [
+            OutputColumn(column.name, spelling=column.spelling)
+            for column in right.columns
+            if column.name not in left.names
+        ]
         return Output((*left.sealed().columns, *more), is_complete=False)
     is_complete = left.is_complete and right.is_complete
     if not is_complete or len(left.columns) != len(right.columns):
@@ -66,7 +70,7 @@ def generated(source: exp.Expr) -> Output:
     rows = source if isinstance(source, exp.Values) else source.this
     if isinstance(rows, exp.Values):
         width = len(rows.expressions[0].expressions) if rows.expressions else 0
-        return output_of(OutputColumn(f"col{place}") for place in range(width))
+        return output_of(OutputColumn.named(f"col{place}") for place in range(width))
     function, alias = called(rows), folded(source.alias)
     if source.args.get("ordinality"):
         is_named = len(source.alias_column_names) == 2
@@ -74,7 +78,7 @@ def generated(source: exp.Expr) -> Output:
     # An alias names the column as well, which still answers to the function's name.
     words = source.root().find_all(exp.Identifier) if alias else ()
     has_one_name = all(folded(word.name) != function or is_series(word.parent) for word in words)
-    return Output((OutputColumn(alias or function),), is_complete=has_one_name)
+    return Output((OutputColumn.named(source.alias or function),), is_complete=has_one_name)
 
 
 def ordered_by(by: exp.Expr, names: Iterable[str]) -> list[int]:
@@ -101,7 +105,7 @@ def _either(ours: OutputColumn, theirs: OutputColumn) -> OutputColumn:
     are_known = bool(ours.expressions and theirs.expressions)
     expressions = (*ours.expressions, *theirs.expressions) if are_known else ()
     if ours.type != theirs.type:
-        return OutputColumn(ours.name, expressions=expressions)
+        return OutputColumn(ours.name, expressions=expressions, spelling=ours.spelling)
     is_known = bool(ours.origins and theirs.origins)
     return ours._replace(
         is_field=False,
@@ -125,13 +129,14 @@ def _columns_of(item: exp.Expr, joined: Joined, types: Types) -> Output:
         return _changed(item, all_columns(joined))
     if isinstance(item, exp.Column) and isinstance(item.this, exp.Star):
         return _changed(item.this, _behind_dot(item, joined))
-    name = folded(item.alias) if isinstance(item, exp.Alias) else ""
+    name = item.alias if isinstance(item, exp.Alias) else ""
     inner = item.this if isinstance(item, exp.Alias) else item
     while isinstance(inner, exp.Paren) and IS_PLUS not in inner.meta:
         inner = inner.this
     if isinstance(inner, exp.Column):
         key = joined.key_of(inner)
-        column = joined.column(name or folded(inner.name), key)._replace(expressions=(inner,))
+        column = joined.column(folded(inner.name), key).renamed(name or joined.spelling_of(inner))
+        column = column._replace(expressions=(inner,))
         if key is not None or not inner.table:
             return Output((column,))
         field = joined.field_of(inner)
@@ -146,7 +151,7 @@ def _columns_of(item: exp.Expr, joined: Joined, types: Types) -> Output:
     unnested = inner.find(exp.Unnest, exp.Explode) if special is not None else None
     if unnested is not None and _may_be_several(unnested, types):
         return UNKNOWN_OUTPUT
-    column = OutputColumn(name, expressions=(inner,))
+    column = OutputColumn(expressions=(inner,)).renamed(name)
     return Output((column,), is_complete=unnested is None and (is_plain or bool(name)))
 
 
@@ -170,9 +175,7 @@ def _behind_dot(item: exp.Column, joined: Joined) -> Output:
         return _of_source(sources[0], joined) if is_own and len(sources) == 1 else UNKNOWN_OUTPUT
     key = joined.unqualified(name)
     fields = fields_of(type_of(key)) if key is not None else []
-    return (
-        output_of(OutputColumn(folded(field)) for field, _ in fields) if fields else UNKNOWN_OUTPUT
-    )
+    return output_of(OutputColumn.named(field) for field, _ in fields) if fields else UNKNOWN_OUTPUT
 
 
 def _of_source(source: Source, joined: Joined) -> Output:
@@ -193,13 +196,13 @@ def _changed(star: exp.Expr, columns: Output) -> Output:
         isinstance(one, exp.Column) and one.table for one in without
     ):
         return UNKNOWN_OUTPUT
-    given = {folded(one.this.name): folded(one.alias) for one in renamed}
-    new = {folded(one.alias) for one in replaced}
+    given = {folded(one.this.name): one.alias for one in renamed}
+    new = {folded(one.alias): one.alias for one in replaced}
     return output_of(
         (
-            OutputColumn(given.get(column.name, column.name))
+            OutputColumn.named(given.get(column.name, new[column.name]))
             if column.name in new
-            else column._replace(name=given.get(column.name, column.name))
+            else column.renamed(given.get(column.name, column.spelling or column.name))
             for column in columns.columns
             if column.name not in left_out
         ),

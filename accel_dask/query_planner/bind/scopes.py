@@ -154,6 +154,11 @@ class Scope:
         found = self._names.table_column(column)
         return found[1] if found is not None else None
 
+    def spelling_of(self, column: exp.Column) -> str:
+        """Return the name, in its letter case, of the result column that `column` becomes."""
+        known = self._names.bindings.columns.get(id(column))
+        return (known[1] if known is not None else self._all).spelling_of(column)
+
     def type_of(self, column: exp.Expr) -> str:
         """DuckDB's name of the type of a table's column, or of a field of one; empty: not known."""
         known = self.column(column)

@@ -100,6 +100,17 @@ class OutputColumn(NamedTuple):
     """`s.x` of a struct, without a name of its own: ORDER BY x does not mean it."""
     expressions: tuple[exp.Expr, ...] = ()
     """What computes it, in each branch of a set operation; empty: not known."""
+    spelling: str = ""
+    """`name` in the letter case that DuckDB shows; '' if that is not known."""
+
+    @classmethod
+    def named(cls, spelling: str, kind: str = "", origins: Origins = ()) -> OutputColumn:
+        """Return a column whose name is defined as `spelling`."""
+        return cls(folded(spelling), kind, origins, spelling=spelling)
+
+    def renamed(self, spelling: str) -> OutputColumn:
+        """Return the same column under the name `spelling`."""
+        return self._replace(name=folded(spelling), spelling=spelling)
 
 
 @dataclass(frozen=True, slots=True)
@@ -133,16 +144,17 @@ class Output:
         given = alias.args.get("columns") if isinstance(alias, exp.TableAlias) else None
         if not self.are_all or len(given or ()) > len(self.columns):
             return UNKNOWN_OUTPUT
-        names = [*(folded(name.name) for name in given or ()), *self.names[len(given or ()) :]]
-        if not given and len({*names} - {""}) == sum(map(bool, names)):
+        names = [str(name.name) for name in given or ()]
+        names += [column.spelling or column.name for column in self.columns[len(names) :]]
+        if not given and len({*self.names} - {""}) == sum(map(bool, names)):
             return self
         columns, taken = [], set[str]()
         for column, name in zip(self.columns, names, strict=True):
             free, numbers = name, count(1)
-            while free in taken:
+            while folded(free) in taken:
                 free = f"{name}_{next(numbers)}"
-            taken |= {free} if name else set()
-            columns.append(column._replace(name=free))
+            taken |= {folded(free)} if name else set()
+            columns.append(column.renamed(free))
         return output_of(columns, is_complete=self.is_complete)
 
 
@@ -223,6 +235,8 @@ class Merged(NamedTuple):
     key: Key | None
     """Whose value it has; None: that depends on the row."""
     sources: frozenset[Source]
+    spelling: str = ""
+    """As in `OutputColumn`; '' after a FULL JOIN, where DuckDB names it as it is written."""
 
 
 class Condition(NamedTuple):
@@ -353,12 +367,23 @@ class Joined:
 
     def column(self, name: str, key: Key | None) -> OutputColumn:
         """What a SELECT gives as `name` that takes a source's column."""
+        spelling = self._spelling(name, key)
         if key is None:
-            return OutputColumn(name)
+            return OutputColumn(name, spelling=spelling)
         found = next((m for m in self.members if m.source is key[0]), None)
         origins = found.origins(key[1]) if found is not None else ()
         expressions = key[0].columns.get(key[1], OutputColumn()).expressions
-        return OutputColumn(name, type_of(key), origins, expressions=expressions)
+        return OutputColumn(name, type_of(key), origins, expressions=expressions, spelling=spelling)
+
+    def spelling_of(self, column: exp.Column) -> str:
+        """Return the name, in its letter case, of the result column that `column` becomes."""
+        name = "" if column.table else folded(column.name)
+        return self._spelling(name, self.find(column)) or str(column.name)
+
+    def _spelling(self, name: str, key: Key | None) -> str:
+        if key is not None:
+            return _spelling_of(key)
+        return self.merged[name].spelling if name in self.merged else ""
 
     def starred(self) -> Iterator[tuple[str, Key | None]]:
         """The names of `*`, if it is known, and whose columns they are, if that is certain."""
@@ -388,11 +413,12 @@ def merged_columns(
     for name in names:
         ours, theirs = left.unqualified(name), right.unqualified(name)
         key = {"INNER": ours, "LEFT": ours, "SEMI": ours, "ANTI": ours, "RIGHT": theirs}.get(how)
+        spelling = _spelling_of(key) if key is not None else ""
         if how == "INNER" and (ours is None or theirs is None or not _is_one_type(ours, theirs)):
             key = None
         members = left.members if how in {"SEMI", "ANTI"} else (*left.members, *right.members)
         sources = frozenset(m.source for m in members if name in m.source.columns)
-        found[name] = Merged(key, sources)
+        found[name] = Merged(key, sources, spelling)
     return found
 
 
@@ -417,6 +443,14 @@ def type_of(key: Key) -> str:
     """Empty: not known."""
     column = key[0].columns.get(key[1])
     return column.type if column is not None else ""
+
+
+def _spelling_of(key: Key) -> str:
+    source, name = key
+    column = source.columns.get(name) or next(
+        (column for column in source.output.columns if column.name == name), OutputColumn()
+    )
+    return column.spelling
 
 
 def _is_one_type(one: Key, other: Key) -> bool:

@@ -18,7 +18,11 @@ from accel_dask.query_planner.distribute.blocks import (
     source_parts,
     span_of,
 )
-from accel_dask.query_planner.gate.grammar import IS_PLUS
+from accel_dask.query_planner.gate.implicit_names import (
+    UNNAMED_FIELD,
+    is_unnamed_field,
+    without_parentheses,
+)
 from accel_dask.query_planner.gate.names import derived_name
 from accel_dask.query_planner.physical import SplicedText
 from accel_dask.query_planner.plan import Edit
@@ -47,11 +51,9 @@ def item_name(item: exp.Expr, block: Block, text: SplicedText) -> str:
     """
     if isinstance(item, exp.Alias):
         return quoted(item.alias)
-    plain = item
-    while isinstance(plain, exp.Paren) and IS_PLUS not in plain.meta:
-        plain = plain.this
+    plain = without_parentheses(item)
     if isinstance(plain, exp.Column):
-        return quoted(_column_name(plain, block))
+        return quoted(block.scope.spelling_of(plain))
     span = span_of(item, text)
     given = _given_name(span[1], text)
     if given:
@@ -90,11 +92,6 @@ def _given_name(end: int, text: SplicedText) -> str:
         (e.replacement for e in text.edits
          if e.start == e.end == end and e.replacement.startswith(" AS ")), ""
     )  # fmt: skip
-
-
-def _column_name(column: exp.Column, block: Block) -> str:
-    known = block.scope.column(column)
-    return known.name if known is not None else str(column.name)
 
 
 class SourceWriter:
@@ -162,6 +159,8 @@ class SourceWriter:
     def _replace(self, root: exp.Expr, *, is_item: bool) -> None:
         scope = self._block.scope
         for node in _nodes_outside(root):
+            if is_unnamed_field(node):
+                raise NotMergeable(UNNAMED_FIELD)
             if isinstance(node, exp.Query):
                 if not self._names.is_closed(node):
                     raise NotMergeable("a subquery uses columns of its rows")
@@ -182,7 +181,8 @@ class SourceWriter:
     def _put(self, node: exp.Column, key: Key) -> None:
         span = span_of(node, self._text)
         if key not in self._known:
-            self._known[key] = f"{_COLUMN}{len(self.columns)}"
+            # The executor removes the prefix from error messages, which then name the column.
+            self._known[key] = quoted(f"{_COLUMN}{len(self.columns)}:{node.name}")
             self.columns.append((self._known[key], span))
         self.edits.append(Edit(start=span[0], end=span[1], replacement=self._known[key]))
 

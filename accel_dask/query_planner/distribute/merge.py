@@ -41,6 +41,7 @@ from accel_dask.query_planner.distribute.items import (
     star_names,
 )
 from accel_dask.query_planner.distribute.ties import FirstRows, directions, first_rows, more_places
+from accel_dask.query_planner.gate.implicit_names import UNNAMED_FIELD, is_unnamed_field
 from accel_dask.query_planner.physical import SplicedText, relation_of, shard_ids, table_edit
 from accel_dask.query_planner.plan import Edit
 
@@ -432,6 +433,7 @@ class _Writer:
         pending = [(root, False)]
         while pending:
             node, is_windowed = pending.pop()
+            field_name = self._field_name(node) if is_unnamed_field(node) else ""
             if not is_windowed and is_aggregate(node):
                 continue
             if isinstance(node, exp.Query):
@@ -450,11 +452,24 @@ class _Writer:
                 continue
             if place is not None:
                 start, end = span_of(node, self._text)
-                merge.edits.append(Edit(start=start, end=end, replacement=f"{_KEY}{place}"))
+                merge.edits.append(
+                    Edit(start=start, end=end, replacement=f"{field_name}{_KEY}{place}")
+                )
                 continue
             if isinstance(node, exp.Column):
                 raise NotMergeable(f"{node.name} is not one of its groups")
             pending += below(node, is_windowed)
+
+    def _field_name(self, argument: exp.Expr) -> str:
+        """Return the explicit name for a `struct_pack` argument that is evaluated per group.
+
+        Raises:
+            NotMergeable: it is not a plain column. DuckDB names only that as it is written.
+        """
+        scope = self._block.scope
+        if scope.column(argument) is None or folded(argument.name) in scope.aliases:
+            raise NotMergeable(UNNAMED_FIELD)
+        return f"{quoted(argument.name)} := "
 
     def _aliases(self) -> frozenset[str]:
         return self._block.scope.aliases

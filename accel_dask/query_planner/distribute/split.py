@@ -8,6 +8,7 @@ from accel_dask.query_planner.bind.columns import UsedColumns
 from accel_dask.query_planner.bind.scopes import Names
 from accel_dask.query_planner.distribute.spread import spread_fragment
 from accel_dask.query_planner.distribute.ties import first_rows_edits, tie_edits
+from accel_dask.query_planner.gate.implicit_names import kept_names
 from accel_dask.query_planner.physical import (
     SplicedText,
     kind_at,
@@ -38,11 +39,13 @@ def split(draft: QueryDraft, context: PlanContext) -> QueryDraft:
         named = columns.of(scan) if len(scan.shards) > 1 else None
         edits.append(table_edit(scan.reference, relation_of(scan.route, shard_ids(scan), named)))
     text = SplicedText(draft.parsed, [*draft.parsed.edits, *edits])
-    text.edits.extend(names.own_prefixes(text, context.tenant))
+    prefixes = [*names.own_prefixes(text, context.tenant)]
+    text.edits.extend(prefixes)
     if any(series.refusal for series in draft.series):
         text.edits.extend(numbered_marks(draft.parsed))
-        text.edits.extend(guard_edits(draft.series, text))
+    guards = guard_edits(draft.series, text)
     ties = [*tie_edits(draft.parsed.tree, text, names)]
+    text.edits.extend([*guards, *kept_names(draft.parsed, [*prefixes, *guards, *ties])])
     if ties:
         text.edits.extend([*ties, *first_rows_edits(draft.parsed.tree, text, names)])
     fragment = Fragment(

@@ -17,7 +17,7 @@ from accel_dask.errors import ScanLimit, UnsupportedQuery
 from accel_dask.model.counted import counted
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.ids import DatasetId, ShardId
-from accel_dask.model.names import quoted
+from accel_dask.model.names import folded, quoted
 from accel_dask.model.routing import DatasetRoute, ExecutorRoute
 from accel_dask.query_planner.bind.columns import UsedColumns, least_width
 from accel_dask.query_planner.bind.nodes import opaque_part
@@ -40,6 +40,7 @@ from accel_dask.query_planner.distribute.merge import Merge, merge_edits, part_s
 from accel_dask.query_planner.distribute.samples import Sample, sample_of
 from accel_dask.query_planner.distribute.set_orders import order_edits
 from accel_dask.query_planner.distribute.ties import tie_edits
+from accel_dask.query_planner.gate.implicit_names import kept_names
 from accel_dask.query_planner.physical import (
     SplicedText,
     kind_at,
@@ -108,12 +109,13 @@ class _Splitter:
         )
         self._limits = context.quota
         self._tenant = context.tenant
-        self._text = SplicedText(
-            draft.parsed, [*draft.parsed.edits, *parameter_edits(draft.parsed)]
-        )
-        self._text.edits.extend(self._names.own_prefixes(self._text, context.tenant))
-        self._text.edits.extend(guard_edits(draft.series, self._text))
-        self._text.edits.extend(tie_edits(draft.parsed.tree, self._text, self._names))
+        self._text = SplicedText(draft.parsed, draft.parsed.edits)
+        edits = self._text.edits
+        edits.extend(parameter_edits(draft.parsed))
+        edits.extend(self._names.own_prefixes(self._text, context.tenant))
+        edits.extend(guard_edits(draft.series, self._text))
+        edits.extend(tie_edits(draft.parsed.tree, self._text, self._names))
+        edits.extend(kept_names(draft.parsed, edits[len(draft.parsed.edits) :]))
         self._columns = UsedColumns(self._names)
         self._merges: list[Merge] = []
         self._why_not: dict[int, str] = {}
@@ -328,7 +330,7 @@ class _Splitter:
         known = self._known.get(parts)
         if known is not None:
             return known
-        name = f"input_{len(self.inputs)}"
+        name = self._free_input_name()
         count = len({part.executors[0].address for part in parts})
         shards = [shard for part in parts for shard in part.reads[0][1]]
         self.inputs.append(
@@ -343,6 +345,14 @@ class _Splitter:
         )
         self._known[parts] = name
         return name
+
+    def _free_input_name(self) -> str:
+        """Return a name for the next input that no CTE of the statement hides."""
+        taken = {source.name for source in self.inputs}
+        if "input_" in self._parsed.text.lower():
+            taken |= {folded(cte.alias) for cte in self._parsed.tree.find_all(exp.CTE)}
+        names = (f"input_{number}" for number in range(len(taken) + 1))
+        return next(name for name in names if name not in taken)
 
     def _check(self, scan: Scan, width: int, shares: list[tuple[ShardId, ...]]) -> None:
         """Refuse what cannot fit, if that is certain: all rows of these shares, of which each

@@ -7,15 +7,13 @@ results, its name must not change with it. Only plain expressions and subqueries
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable
 from typing import Final
 
 from sqlglot import exp
 
 from accel_dask.model.names import quoted
 from accel_dask.query_planner.gate.functions import FUNCTIONS, SIZED
-from accel_dask.query_planner.physical import SplicedText, numbered_marks
-from accel_dask.query_planner.plan import Edit, ParsedQuery
 
 _KEYWORD_LIST: Final = """
 abort absolute access action add admin after aggregate all also alter always analyse analyze and
@@ -92,12 +90,28 @@ _JOINS: Final = {
     word.lower(): word for word in ("JOIN", "INNER", "CROSS", "SEMI", "ANTI", *sorted(_OUTER))
 }
 _SHOWN_CONSTANTS: Final = {"true": "true", "false": "false", "null": "NULL"}
+_SHOWN_TYPES: Final = {
+    "char": "VARCHAR",
+    "character": "VARCHAR",
+    "nchar": "VARCHAR",
+    "dec": "DECIMAL",
+    "int": "INTEGER",
+    "numeric": "DECIMAL",
+    "real": "FLOAT",
+} | {
+    name.lower(): name
+    for name in (
+        "BIGINT", "BIT", "BOOLEAN", "DECIMAL", "FLOAT", "GEOMETRY", "INTEGER", "INTERVAL",
+        "SMALLINT", "TIME", "TIMESTAMP", "VARCHAR", "VARIANT",
+    )
+}  # fmt: skip
+"""Types that are part of DuckDB's grammar. Other type names are shown as written."""
 _NUMBER: Final = re.compile(r"\d+(?:\.\d+)?")
 
 _TOKEN: Final = re.compile(
     r"""\s*(?:(?P<number>\d+(?:\.\d+)?)(?![\w.])|(?P<text>'(?:[^']|'')*'|\$\d+)
     |(?P<name>(?:[^\W\d][\w$]*|"(?:[^"]|"")+")(?:\.(?:[^\W\d][\w$]*|"(?:[^"]|"")+"))*)
-    |(?P<symbol><>|[<>!=]=|[-+*/%(),<>=]))""",
+    |(?P<symbol>::|\|\||\[\]|<>|[<>!=]=|[-+*/%(),<>=]))""",
     re.VERBOSE,
 )
 _PLAIN: Final = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
@@ -115,23 +129,6 @@ def derived_name(text: str) -> str | None:
         return name if reader.is_done else None
     except (_Unnamed, IndexError):
         return None
-
-
-def kept_names(parsed: ParsedQuery, edits: Sequence[Edit]) -> Iterator[Edit]:
-    """Keep the names of columns that the engine would derive from text that `edits` change."""
-    text = SplicedText(parsed, numbered_marks(parsed))
-    given = {edit.start for edit in parsed.edits if edit.start == edit.end}
-    for select in parsed.tree.find_all(exp.Select) if edits else ():
-        for item in select.expressions:
-            is_named = item.alias or item.is_star or isinstance(item, exp.Aliases)
-            span = None if is_named else text.span(item)
-            if span is None or span[1] in given:
-                continue
-            is_edited = any(span[0] <= edit.start and edit.end <= span[1] for edit in edits)
-            if is_edited and not has_columns_call(item):
-                written = text.cut(*span)
-                name = item.name if isinstance(item, exp.Column) else derived_name(written)
-                yield Edit(start=span[1], end=span[1], replacement=f" AS {quoted(name or written)}")
 
 
 def has_columns_call(item: exp.Expr) -> bool:
@@ -184,9 +181,9 @@ class _Reader:
         return f"(NOT {self._negated()})" if self._skip("not") else self._comparison()
 
     def _comparison(self) -> str:
-        name = self._sum()
+        name = self._concatenation()
         if self._next() in _COMPARISONS:
-            name = f"({name} {_COMPARISONS[self._take()]} {self._sum()})"
+            name = f"({name} {_COMPARISONS[self._take()]} {self._concatenation()})"
         elif self._skip("is"):
             negation = "NOT " * self._skip("not")
             self._expect("null")
@@ -195,7 +192,7 @@ class _Reader:
             is_not = self._skip("not")
             if self._next().lower() in _LIKES:
                 operator = "!" * is_not + _LIKES[self._take().lower()]
-                return f"({name} {operator} {self._sum()})"
+                return f"({name} {operator} {self._concatenation()})"
             if self._skip("between"):
                 lower = self._sum()
                 self._expect("and")
@@ -296,6 +293,12 @@ class _Reader:
             name += f" NULLS {last}"
         return name
 
+    def _concatenation(self) -> str:
+        name = self._sum()
+        while self._skip("||"):
+            name = f"({name} || {self._sum()})"
+        return name
+
     def _sum(self) -> str:
         name = self._product()
         while self._next() in {"+", "-"}:
@@ -309,6 +312,12 @@ class _Reader:
         return name
 
     def _factor(self) -> str:
+        name = self._operand()
+        while self._skip("::"):
+            name = f"CAST({name} AS {self._type()})"
+        return name
+
+    def _operand(self) -> str:
         kind, text = self._tokens[self._at]
         self._at += 1
         if kind in {"number", "text"}:
@@ -322,9 +331,44 @@ class _Reader:
             name = f"({self._query()})" if is_query else self.expression()
             self._expect(")")
             return name
+        if text.lower() == "case":
+            return self._case()
         if self._next() == "(":
             return self._call(text)
+        if text.lower() in {"date", "timestamp"} and self._next().startswith("'"):
+            return f"CAST({self._take()} AS {_SHOWN_TYPES.get(text.lower(), text)})"
         return _SHOWN_CONSTANTS.get(text.lower()) or _column(text)
+
+    def _case(self) -> str:
+        operand = "" if self._next().lower() == "when" else self.expression()
+        name = "CASE "
+        while self._skip("when"):
+            condition = f"({operand} = {self.expression()})" if operand else self.expression()
+            self._expect("then")
+            name += f" WHEN ({condition}) THEN ({self.expression()})"
+        otherwise = self.expression() if self._skip("else") else "NULL"
+        self._expect("end")
+        return f"{name} ELSE {otherwise} END"
+
+    def _type(self) -> str:
+        written = self._take()
+        word = written.lower()
+        if word == "double" and self._skip("precision"):
+            name = "DOUBLE"
+        elif word in _SHOWN_TYPES:
+            name = _SHOWN_TYPES[word]
+        elif word == "json":
+            name = quoted(written)
+        elif word in {"double", "text"} or _quoted_if_needed(written) == written:
+            name = written
+        else:
+            raise _Unnamed
+        if name in {"DECIMAL", "VARCHAR"} and self._skip("("):
+            name += f"({self._listed(self._take)})"
+            self._expect(")")
+        while self._skip("[]"):
+            name += "[]"
+        return name
 
     def _signed(self, sign: str) -> str:
         name = self._factor()
@@ -359,6 +403,12 @@ class _Reader:
                 self._at += 1
             self._expect(")")
             return "count_star()"
+        if name in {"cast", "try_cast"}:
+            value = self.expression()
+            self._expect("as")
+            cast = f"{name.upper()}({value} AS {self._type()})"
+            self._expect(")")
+            return cast
         if name == "extract":
             return self._extracted()
         head = ""

@@ -15,8 +15,8 @@ from accel_dask.model.names import folded, quoted_text
 from accel_dask.query_planner.gate.ctes import cte_of, find_ctes
 from accel_dask.query_planner.gate.functions import SIZED
 from accel_dask.query_planner.gate.grammar import LACKS_FROM
+from accel_dask.query_planner.gate.implicit_names import kept_names
 from accel_dask.query_planner.gate.lexemes import Kind, Lexeme, check_calls, render, tokenize
-from accel_dask.query_planner.gate.names import kept_names
 from accel_dask.query_planner.gate.sized_calls import called, is_generated, is_series
 from accel_dask.query_planner.gate.statement import check_tree, parse_statement
 from accel_dask.query_planner.plan import (

@@ -25,6 +25,7 @@ from accel_dask.query_planner.bind.nodes import opaque_part, own_nodes
 from accel_dask.query_planner.bind.scopes import Names, Scope
 from accel_dask.query_planner.distribute.aggregates import call_name, is_aggregate
 from accel_dask.query_planner.gate.functions import AGGREGATES
+from accel_dask.query_planner.gate.implicit_names import UNNAMED_FIELD, is_unnamed_field
 from accel_dask.query_planner.gate.names import derived_name
 from accel_dask.query_planner.physical import SplicedText
 from accel_dask.query_planner.plan import Edit, Scan
@@ -167,6 +168,8 @@ class RollupMatch:
             raise NoMatch(f"it has {type(node).__name__.upper()}")
         if isinstance(node, exp.Star) and not isinstance(node.parent, exp.Count):
             raise NoMatch("it has a *")
+        if is_unnamed_field(node) and self._scope.resolve(node) is None:
+            raise NoMatch(UNNAMED_FIELD)  # dimensions keep their names, aggregates do not
         if isinstance(node, exp.Dot):
             raise NoMatch("it has a name after a dot that is not a column")
         if isinstance(node, exp.Func) and not is_aggregate(node):

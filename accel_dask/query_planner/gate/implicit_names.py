@@ -1,0 +1,167 @@
+"""Names that DuckDB derives from the text of an expression, which no rewrite may change.
+
+DuckDB derives a name for a select-list item without an alias, for a PIVOT aggregate without an
+alias, and for a `struct_pack` argument without a name. Such a name can become part of a value, for
+example in `to_json(t)`, UNPIVOT or SUMMARIZE. A rewrite that changes the expression must therefore
+make the name explicit. If the name is not known, an optional rewrite is skipped, and a required one
+refuses the query.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+from sqlglot import exp
+
+from accel_dask.errors import UnsupportedQuery
+from accel_dask.model.names import folded, quoted
+from accel_dask.query_planner.gate.ctes import cte_of
+from accel_dask.query_planner.gate.grammar import IS_PLUS
+from accel_dask.query_planner.gate.names import derived_name, has_columns_call
+from accel_dask.query_planner.physical import SplicedText, numbered_marks
+from accel_dask.query_planner.plan import Edit, ParsedQuery
+
+UNNAMED_FIELD: Final = "struct_pack has an argument without a name; write struct_pack(name := ...)"
+"""Why a rewrite does not apply."""
+
+_UNNAMED_SUBQUERY: Final = "unnamed_subquery"
+_AROUND_RELATIONS: Final = (exp.From, exp.Join, exp.CTE, exp.Lateral, exp.Summarize)
+
+
+def is_unnamed_field(node: exp.Expr) -> bool:
+    """Return whether `node` is a `struct_pack` argument that DuckDB names after its expression.
+
+    The name depends on how DuckDB binds the argument: it is spelled as in the table, as in the
+    query if it is a group key, and may follow an alias. Lambda parameters are never rewritten.
+    """
+    call = node.parent
+    if node.arg_key != "expressions" or isinstance(node, exp.PropertyEQ | exp.Kwarg):
+        return False
+    is_method = isinstance(call, exp.Anonymous) and folded(call.name) == "struct_pack"
+    return (is_method or isinstance(call, exp.Struct)) and not isinstance(node, exp.Identifier)
+
+
+def is_part_of_name(node: exp.Expr) -> bool:
+    """Return whether the text of `node` is part of a name that DuckDB derives."""
+    around: exp.Expr | None = node
+    while around is not None:
+        if is_unnamed_field(around) or _is_named_by_text(around):
+            return True
+        around = around.parent
+    return False
+
+
+def kept_names(parsed: ParsedQuery, edits: Sequence[Edit]) -> Iterator[Edit]:
+    """Yield aliases for the columns whose derived names `edits` would change.
+
+    A column whose derived name is not known is named by its text as written.
+
+    Raises:
+        UnsupportedQuery: such a name is not known, and the query may use it as a value.
+    """
+    text = SplicedText(parsed, numbered_marks(parsed))
+    given = {
+        edit.start
+        for edit in parsed.edits
+        if edit.start == edit.end and edit.replacement.startswith(" AS ")
+    }
+    marks = {(mark.start, mark.end) for mark in parsed.marks}
+    for owner in parsed.tree.find_all(exp.Select, exp.Pivot) if edits else ():
+        for item in filter(_is_named_by_text, owner.expressions):
+            span = text.span(item)
+            if span is None or span[1] in given:
+                continue
+            inside = [edit for edit in edits if span[0] <= edit.start and edit.end <= span[1]]
+            if not inside or has_columns_call(item):
+                continue
+            written, plain = text.cut(*span), without_parentheses(item)
+            if isinstance(plain, exp.Column):
+                last = text.name_span(plain.this)
+                if last is not None and all(edit.end <= last[0] for edit in inside):
+                    continue  # only its qualifier changes
+            name = plain.name if isinstance(plain, exp.Column) else derived_name(written)
+            if name is None and _may_use_names(owner):
+                raise UnsupportedQuery(
+                    f"the column {written[:80]} has no alias, and the query uses column names as "
+                    "values or to match columns; name the column with AS"
+                )
+            if name is None and all((edit.start, edit.end) in marks for edit in inside):
+                continue  # DuckDB's own name is wrong at most in the number of a parameter
+            yield Edit(start=span[1], end=span[1], replacement=f" AS {quoted(name or written)}")
+
+
+def check_field_names(parsed: ParsedQuery, edits: Sequence[Edit]) -> None:
+    """Check that `edits` change no expression that names a field of a struct.
+
+    Raises:
+        UnsupportedQuery: they do.
+    """
+    text = SplicedText(parsed, ())
+    for field in filter(is_unnamed_field, parsed.tree.walk()):
+        span = text.span(field)
+        if span is not None and any(span[0] <= e.start and e.end <= span[1] for e in edits):
+            written = parsed.text[slice(*span)][:80]
+            raise UnsupportedQuery(
+                f"the field name that struct_pack derives from {written} is not supported; "
+                f"write struct_pack(name := {written})"
+            )
+
+
+def without_parentheses(node: exp.Expr) -> exp.Expr:
+    """Return the expression inside any parentheses, which do not affect its name."""
+    while isinstance(node, exp.Paren) and IS_PLUS not in node.meta:
+        node = node.this
+    return node
+
+
+def _is_named_by_text(item: exp.Expr) -> bool:
+    """Return whether `item` is a select-list item or PIVOT aggregate that names its columns."""
+    owner = item.parent
+    if item.arg_key != "expressions" or not isinstance(owner, exp.Select | exp.Pivot):
+        return False
+    # The columns of a single aggregate are named after the pivoted values alone.
+    if isinstance(owner, exp.Pivot) and (
+        owner.unpivot or (owner.fields and len(owner.expressions) == 1)
+    ):
+        return False
+    return not (item.alias or item.is_star or isinstance(item, exp.Aliases))
+
+
+def _may_use_names(owner: exp.Expr) -> bool:
+    """Return whether the column names of a SELECT or PIVOT may affect more than the header."""
+    node = owner
+    while isinstance(parent := node.parent, exp.Subquery | exp.SetOperation | exp.Table):
+        if parent.args.get("by_name"):
+            return True
+        if node.arg_key == "expression":  # the first branch names the columns
+            return False
+        node = parent
+    if not isinstance(parent, _AROUND_RELATIONS):
+        return False
+    tree = owner.root()
+    tables = {
+        folded(alias.name)
+        for alias in tree.find_all(exp.TableAlias)
+        if not isinstance(alias.parent, exp.Table) or cte_of(alias.parent) is not None
+    }
+    return any(_uses_names(part, tables) for part in tree.walk())
+
+
+def _uses_names(node: exp.Expr, tables: set[str]) -> bool:
+    """Return whether `node` reads column names. `tables` are the subqueries and CTEs."""
+    match node:
+        case exp.Column() | exp.Dot() if isinstance(node.this, exp.Identifier):
+            name = folded(node.this.name)
+            is_whole = not node.args.get("table") and not isinstance(
+                node.expression, exp.Identifier
+            )
+            return is_whole and (name in tables or name.startswith(_UNNAMED_SUBQUERY))
+        case exp.Columns():
+            return not isinstance(node.this, exp.Star) or node.find_ancestor(exp.Struct) is not None
+        case exp.Star():
+            around = node.find_ancestor(exp.Select, exp.Pivot, exp.Count)
+            is_unpivoted = isinstance(around, exp.Pivot) and around.unpivot
+            return is_unpivoted or isinstance(node.parent, exp.Binary)  # * LIKE 'a%'
+        case _:
+            return isinstance(node, exp.Summarize) or bool(node.args.get("by_name"))
