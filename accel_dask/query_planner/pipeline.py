@@ -126,6 +126,8 @@ def explain(plan: QueryPlan) -> str:
     for number, fragment in enumerate(plan.fragments, 1):
         for source in fragment.inputs:
             rows = "" if source.rows is None else f", at most {source.rows:,} rows"
+            if source.enough_rows is not None:
+                rows += f", complete after any {counted(source.enough_rows, 'row')}"
             lines.append(f"input {source.name}: {counted(len(source.parts), 'part')}{rows}")
             for part in source.parts:
                 where = _places(part.candidates)

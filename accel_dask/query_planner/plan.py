@@ -129,6 +129,8 @@ class PartInput:
     """An upper bound from statistics."""
     because: str
     """What it holds, for people."""
+    enough_rows: int | None = None
+    """Any parts that together have this many rows are sufficient. None: all parts are needed."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

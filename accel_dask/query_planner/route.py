@@ -15,6 +15,7 @@ from accel_dask.model.ids import DatasetId
 from accel_dask.model.routing import DatasetRoute, ExecutorRoute
 from accel_dask.model.serving.executor import Attachment
 from accel_dask.model.serving.ticket import DATA_TABLE
+from accel_dask.query_planner.distribute.limits import may_skip_parts
 from accel_dask.query_planner.plan import PlanContext, QueryDraft, Scan, Share, SpreadRoute
 
 _MAX_SHARES_PER_PEER: Final = 4
@@ -52,7 +53,9 @@ def route(draft: QueryDraft, context: PlanContext) -> QueryDraft:
     reasons = (*draft.reasons, *_cold_reasons(scene, missing))
     if missing == scene.wanted and (able := scene.able(scene.cold)):
         return replace(draft, candidates=tuple(able), cold=missing, reasons=reasons)
-    spread = _spread(scene, missing)
+    # With a LIMIT, another coordinator may find enough rows without the executors to avoid.
+    avoid = context.avoid if context.avoid and may_skip_parts(draft) else frozenset()
+    spread = _spread(scene, missing, avoid)
     peers = len({share.executors[0].address for share in spread.shares})
     reason = (
         f"hot: no single executor of tenant {context.tenant} has all of {_named(draft.scans)}; "
@@ -262,18 +265,18 @@ def _cold_reasons(scene: _Scene, missing: _Shards) -> Iterable[str]:
         )
 
 
-def _spread(scene: _Scene, missing: _Shards) -> SpreadRoute:
+def _spread(scene: _Scene, missing: _Shards, avoid: frozenset[str]) -> SpreadRoute:
     """The coordinator that needs the fewest peers, then has the most itself. Hot executors
-    coordinate if they have anything."""
+    coordinate if they have anything, and those to `avoid` only if no other can."""
     executors = scene.hot if missing != scene.wanted else [*scene.cold, *scene.hot]
-    best: tuple[tuple[int, int], ExecutorRoute, list[ExecutorRoute]] | None = None
+    best: tuple[tuple[bool, int, int], ExecutorRoute, list[ExecutorRoute]] | None = None
     for coordinator in executors:
         lacking = scene.wanted - scene.held[coordinator.address]
         peers = [
             *_cover(lacking - missing, scene.held, _but(scene.hot, coordinator)),
             *_cover(lacking & missing, scene.held, _but(scene.cold, coordinator)),
         ]
-        rank = (len(peers), len(lacking))
+        rank = (coordinator.address in avoid, len(peers), len(lacking))
         if best is None or rank < best[0]:
             best = (rank, coordinator, peers)
     assert best is not None

@@ -58,6 +58,7 @@ def ticket_of(
             pieces=tuple(_piece(ticket, source, part, context) for part in source.parts),
             max_rows=source.max_rows,
             max_bytes=source.max_bytes,
+            enough_rows=source.enough_rows,
         )
         for source in fragment.inputs
     )

@@ -111,8 +111,12 @@ def _ms_per_byte(
     all_reads: Sequence[ShardReads], plan: QueryPlan, executor: ExecutorRoute, measured: Measured
 ) -> tuple[float, float] | None:
     """What a source byte took from memory, and cold: the time or the CPU time, whichever is more.
-    None: a cold executor stood in, so the plan does not say what was read where."""
-    parts = (part for source in plan.fragments[0].inputs for part in source.parts)
+    None: a cold executor stood in, so the plan does not say what was read where, or parts were
+    cancelled because a LIMIT was satisfied."""
+    inputs = plan.fragments[0].inputs
+    parts = [part for source in inputs for part in source.parts]
+    if len(measured.parts) < len(parts) and any(one.enough_rows is not None for one in inputs):
+        return None
     cold = {peer.address for part in parts for peer in part.candidates if peer.is_cold}
     took = [(executor.is_cold, max(measured.engine_ms, measured.cpu_ms))]
     took += [(part.address in cold, max(part.ms, part.cpu_ms)) for part in measured.parts]

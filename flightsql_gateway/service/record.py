@@ -238,7 +238,8 @@ def _route(
 
 def _executors(plan: QueryPlan) -> int:
     """The one that was asked and those that it asks."""
-    return 1 + len({part.candidates[0].address for part in _parts(plan)})
+    peers = {part.candidates[0].address for part in _parts(plan)}
+    return 1 + len(peers - {executor.address for executor in plan.fragments[0].candidates})
 
 
 def _datasets(plan: QueryPlan | None, executor: ExecutorRoute | None) -> tuple[DatasetReceipt, ...]:

@@ -12,7 +12,7 @@ import msgspec
 import pyarrow as pa
 import pytest
 from executor_builders import make_input, make_source, make_ticket
-from peer_doubles import ALL, WAIT, PeerWorld, batch
+from peer_doubles import ALL, WAIT, Peer, PeerWorld, batch
 
 from accel_dask.codec import decode, encode
 from accel_dask.errors import (
@@ -106,6 +106,38 @@ def test_describing_needs_the_form_of_the_first_piece_only(world: World) -> None
     )
     assert world.table(ticket).schema.names == ["s", "t"]
     assert (first.asked, second.asked) == (1, 0)
+
+
+# A LIMIT that needs only some of the pieces.
+
+
+def enough(world: World, rows: int, *peers: Peer) -> list[int]:
+    source = make_input(*(peer.source() for peer in peers), enough_rows=rows)
+    return list(world.table(make_ticket(ALL, inputs=(source,)))["x"].to_pylist())
+
+
+def test_enough_rows_cancel_the_unfinished_pieces(world: World) -> None:
+    stalled = world.peer(batch(7), WAIT)
+    first, second = world.peer(stalled.is_asked.wait, batch(1)), world.peer(batch(2, 3))
+    assert enough(world, 3, stalled, first, second) == [1, 2, 3]
+    assert stalled.is_cancelled.wait(30)
+
+
+def test_too_few_rows_wait_for_the_remaining_pieces(world: World) -> None:
+    slow = world.peer(WAIT, batch(1))
+    assert enough(world, 5, slow, world.peer(batch(2), slow.go_on.set)) == [1, 2]
+
+
+def test_failed_piece_is_ignored_if_the_others_have_enough_rows(world: World) -> None:
+    slow = world.peer(WAIT, batch(1, 2))
+    broken = world.peer(batch(7, 8), slow.go_on.set, ExecutorUnavailable("gone"))
+    assert enough(world, 2, broken, slow) == [1, 2]
+
+
+def test_failed_piece_never_makes_the_result_short(world: World) -> None:
+    broken = world.peer(batch(7, 8), ExecutorUnavailable("gone"))
+    with pytest.raises(ExecutorUnavailable):
+        enough(world, 2, broken, world.peer(batch(1)))
 
 
 # Who is asked when something fails.

@@ -7,7 +7,7 @@ import signal
 import threading
 import time
 from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import AbstractContextManager, ExitStack, contextmanager
 from pathlib import Path
 
 import pyarrow as pa
@@ -153,6 +153,23 @@ def test_a_query_that_only_a_hung_executor_can_answer_fails_before_its_deadline(
     assert isinstance(asked.error, ExecutorUnavailable)
     assert "does not answer" in str(asked.error)
     assert asked.seconds < DEADLINE_SECONDS / 2
+
+
+@pytest.mark.parametrize("workers", [["w1"], ["w2", "w3"]], ids=["peer", "coordinators"])
+def test_satisfied_limit_does_not_need_hung_executors(site: SpreadSite, workers: list[str]) -> None:
+    with ExitStack() as stack:
+        for worker in workers:
+            stack.enter_context(hung(site.executors[worker]))
+        ids = site.ask("select id from (from sales) limit 5")["id"].to_pylist()
+        assert len(set(ids)) == 5
+        assert all((one < 9000) == ("w1" not in workers) for one in ids)
+        assert len(site.receipt()["parts"]) == 1
+
+
+def test_unsatisfied_limit_fails_without_a_hung_executor(site: SpreadSite) -> None:
+    with hung(site.executors["w1"]):
+        kind, _ = site.refusal("select id from sales where id % 10000 = 0 limit 3")
+    assert kind is ExecutorUnavailable
 
 
 SLOW = {

@@ -121,6 +121,10 @@ class SpreadWorld:
         for one in fragment.inputs:
             tables = [self._part(part, values) for part in one.parts]
             assert len({str(table.schema.metadata) for table in tables}) == 1
+            if one.enough_rows is not None:  # the parts finish in any order
+                random.Random(self.seed).shuffle(tables)
+                while tables[1:] and sum(map(len, tables[:-1])) >= one.enough_rows:
+                    tables.pop()
             whole = pa.concat_tables(tables)
             assert one.rows is None or whole.num_rows <= one.rows
             inputs[one.name] = whole

@@ -3,6 +3,10 @@
 All or nothing: an input is complete or the query fails. Nothing of a part whose stream broke is
 used; it is asked for again, of another executor that can give the same part, as a whole.
 
+An input under a LIMIT without ORDER BY is also complete once its finished parts have `enough_rows`;
+the other parts are cancelled. Unfinished parts never count, because an executor verifies the files
+that it read only at the end.
+
 The query's own thread sends the tickets and waits for all answers together. What would block it
 (connecting, pings) is done on others, and what comes of it is told by mail.
 """
@@ -44,7 +48,8 @@ from accel_dask.wire.ticket_calls import LOST_SECONDS, Connections
 log = logging.getLogger(__name__)
 
 _TICK_SECONDS: Final = 0.1
-_TICK_MS: Final = 100
+_GRACE_SECONDS: Final = 0.02
+"""How long unneeded parts may still finish, because cancelling closes their connections."""
 _THREADS_PER_QUERY: Final = 16
 _SPARE_THREADS: Final = 16
 _FRAME_SPARE_BYTES: Final = MIB
@@ -101,6 +106,7 @@ class _Share:
         self.schema: pa.Schema | None = None
         self.call: PartCall | None = None
         """None: not asked yet, or complete."""
+        self.is_whole = False
         self.failure: AccelError | None = None
         self.asked_at = time.monotonic()
         self.asked = 0
@@ -171,8 +177,9 @@ class Fetch:
         try:
             for share in self._shares:
                 self._ask_next(share)
-            while any(share.call is not None for share in self._shares):
-                self._handle_next()
+            while any(self._is_awaited(source) for source in self._ticket.inputs):
+                self._handle_next(_TICK_SECONDS)
+            self._end_unneeded()
             return self._complete()
         except BaseException:
             self._abandon()
@@ -182,11 +189,44 @@ class Fetch:
         """Close the calls; whoever makes a `Fetch` closes it, also if it was never run."""
         self._mail.close()
 
+    def _is_awaited(self, source: Input) -> bool:
+        """Return whether `source` needs more of the parts that are still running.
+
+        Raises:
+            AccelError: it needs a part that no executor could give.
+        """
+        shares = [share for share in self._shares if share.of is source]
+        whole = [share for share in shares if share.is_whole]
+        if whole and source.enough_rows is not None:
+            rows = sum(batch.num_rows for share in whole for batch in share.batches)
+            if rows >= source.enough_rows:
+                return False
+        if any(share.call is not None for share in shares):
+            return True
+        for share in shares:
+            if not share.is_whole:
+                assert share.failure is not None
+                raise share.failure
+        return False
+
+    def _end_unneeded(self) -> None:
+        """Let the remaining parts finish briefly, then cancel them and discard their rows."""
+        for share in self._shares:
+            share.sources.clear()
+        until = time.monotonic() + _GRACE_SECONDS
+        while any(share.call for share in self._shares) and (left := until - time.monotonic()) > 0:
+            self._handle_next(left)
+        for share in self._shares:
+            call, share.call = share.call, None
+            if call is not None:
+                self._let_go(call)
+                self._discard(share)
+
     def _ask_next(self, share: _Share) -> None:
         """Ask the next executor that can give the piece.
 
         Raises:
-            AccelError: there is none; what the last one said.
+            AccelError: there is none, and the input needs every piece; what the last one said.
         """
         while share.sources:
             share.asked += 1
@@ -198,7 +238,8 @@ class Fetch:
             else:
                 return
         assert share.failure is not None
-        raise share.failure
+        if share.of.enough_rows is None:
+            raise share.failure
 
     def _ask(self, share: _Share, source: Source) -> None:
         peers = self._peers
@@ -222,14 +263,14 @@ class Fetch:
         self._poll = None
         call.close()
 
-    def _handle_next(self) -> None:
-        """Wait for what happens next, a tick at most."""
+    def _handle_next(self, seconds: float) -> None:
+        """Handle the next events, waiting at most `seconds` for them."""
         if self._poll is None:
             self._poll = select.poll()
             for descriptor in (self._mail.fileno(), *self._streams):
                 self._poll.register(descriptor, select.POLLIN)
         is_more_here = any(call.has_more for _, call in self._streams.values())
-        ready = {number for number, _ in self._poll.poll(0 if is_more_here else _TICK_MS)}
+        ready = {number for number, _ in self._poll.poll(0 if is_more_here else seconds * 1000)}
         if self._mail.fileno() in ready:
             while (message := self._mail.take()) is not None:
                 self._handle(message)
@@ -272,7 +313,7 @@ class Fetch:
                 self._complete_share(share, call)
 
     def _complete_share(self, share: _Share, call: PartCall) -> None:
-        share.call = None
+        share.call, share.is_whole = None, True
         self._measured.append(share.measured(call))
 
     def _try_elsewhere(self, share: _Share, failure: BaseException) -> None:
@@ -297,12 +338,14 @@ class Fetch:
     def _complete(self) -> Inputs:
         tables = {}
         for source in self._ticket.inputs:
-            shares = [share for share in self._shares if share.of is source]
+            shares = [share for share in self._shares if share.of is source and share.is_whole]
             schema = shares[0].schema
             batches = [batch for share in shares for batch in share.batches]
             tables[source.name] = pa.Table.from_batches(batches, schema)
         size = sum(self._bytes.values())
-        stats = InputStats(sum(self._rows.values()), size, len(self._shares), tuple(self._measured))
+        stats = InputStats(
+            sum(self._rows.values()), size, len(self._measured), tuple(self._measured)
+        )
         return Inputs(tables, stats, lambda: self._peers.memory.give_back(size))
 
     def _abandon(self) -> None:

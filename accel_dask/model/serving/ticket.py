@@ -73,6 +73,9 @@ class Input:
     """Rows while this input is fetched: of all inputs of the ticket together."""
     max_bytes: int
     """Bytes of Arrow buffers while this input is fetched: of all inputs of the ticket together."""
+    enough_rows: int | None = None
+    """Any complete pieces that together have this many rows may stand for the whole input. None:
+    all pieces are needed."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

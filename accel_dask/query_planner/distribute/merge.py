@@ -81,6 +81,8 @@ class Merge:
     """Why its parts are not partial results, if they could be thought to be."""
     is_distinct: bool = False
     """Whether it makes no difference how often a row of a part is there."""
+    enough_rows: int | None = None
+    """How many arbitrary rows of its parts are sufficient. None: all parts are needed."""
     width: int = 0
     """Bytes that a row of the spread table's columns has at least, for a block of rows."""
     columns: list[PartColumn] = field(default_factory=list)
@@ -149,6 +151,8 @@ def part_sql(
         if merge.order:
             clauses.append("ORDER BY " + ", ".join(f"{by}{how}" for by, _, how in merge.order))
         clauses.append(f"LIMIT {block.limit}")
+    elif merge.enough_rows is not None:
+        clauses.append(f"LIMIT {merge.enough_rows}")
     return " ".join(clauses)
 
 

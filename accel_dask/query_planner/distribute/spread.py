@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, replace
+from typing import Final
 
 from sqlglot import exp
 
@@ -20,7 +21,7 @@ from accel_dask.model.ids import DatasetId, ShardId
 from accel_dask.model.names import folded, quoted
 from accel_dask.model.routing import DatasetRoute, ExecutorRoute
 from accel_dask.query_planner.bind.columns import UsedColumns, least_width
-from accel_dask.query_planner.bind.nodes import opaque_part
+from accel_dask.query_planner.bind.nodes import conjuncts_of, opaque_part, own_select
 from accel_dask.query_planner.bind.scopes import Names
 from accel_dask.query_planner.distribute.blocks import (
     Block,
@@ -36,6 +37,7 @@ from accel_dask.query_planner.distribute.gathering import (
     is_for_existence,
     may_be_distinct,
 )
+from accel_dask.query_planner.distribute.limits import enough_rows, is_projection
 from accel_dask.query_planner.distribute.merge import Merge, merge_edits, part_sql, prepare
 from accel_dask.query_planner.distribute.samples import Sample, sample_of
 from accel_dask.query_planner.distribute.set_orders import order_edits
@@ -64,6 +66,10 @@ from accel_dask.query_planner.plan import (
 from accel_dask.query_planner.series import guard_edits
 
 _Reads = list[tuple[DatasetRoute, tuple[ShardId, ...]]]
+_Shares = list[tuple[tuple[ExecutorRoute, ...], tuple[ShardId, ...]]]
+
+_MAX_OWN_PART_ROWS: Final = 20_000
+"""The largest LIMIT for which the coordinator fetches its own rows like those of a peer."""
 
 
 def spread_fragment(draft: QueryDraft, context: PlanContext) -> QueryDraft:
@@ -193,8 +199,33 @@ class _Splitter:
                 merge.why = str(reasons[1]) if len(reasons) > 1 else ""
                 is_of_rows = merge.block.kind is BlockKind.ROWS and not merge.order
                 merge.is_distinct = is_of_rows and is_for_existence(merge.block.spread)
+                merge.enough_rows = None if merge.is_distinct else self._enough_of(merge.block)
                 return merge
         raise reasons[1]
+
+    def _enough_of(self, block: Block) -> int | None:
+        """Return how many arbitrary rows of the block's parts are sufficient, if not all."""
+        select = block.select
+        are_result_rows = {
+            BlockKind.ROWS: True,
+            BlockKind.COMPLETE: not select.args.get("distinct"),
+            BlockKind.SOURCE: is_projection(select, self._text),
+            BlockKind.GROUPS: False,
+        }
+        return enough_rows(select, self._text) if are_result_rows[block.kind] else None
+
+    def _enough_gathered(self, scan: Scan, conditions: list[Condition]) -> int | None:
+        """Return how many arbitrary rows that pass `conditions` are sufficient, if not all."""
+        select = own_select(scan.reference.node)
+        if select is None or not is_projection(select, self._text):
+            return None
+        if select.args.get("joins") or scan.reference.node.args.get("joins"):
+            return None
+        where = select.args.get("where")
+        pushed = {condition.span for condition in conditions} - {None}
+        if where is not None and not {*map(self._text.span, conjuncts_of(where.this))} <= pushed:
+            return None
+        return enough_rows(select, self._text)
 
     def _disjoint(self, scan: Scan, names: AbstractSet[str]) -> frozenset[str]:
         own, shares = self._by_executor(scan)
@@ -215,12 +246,13 @@ class _Splitter:
     def _add_merge(self, merge: Merge) -> None:
         """Put a SELECT over an input of its parts in place of itself."""
         spread = merge.block.spread
-        own, shares = self._by_executor(spread)
+        own, shares = self._shares_of(spread, merge.enough_rows)
         others = [(scan.route, tuple(shard_ids(scan))) for scan in merge.block.others]
         if merge.block.kind is BlockKind.SOURCE:
             select = merge.block.select
             self._why_not[id(spread.reference.node)] = merge.why
-            if not select.args.get("where") and not select.args.get("joins"):
+            is_whole = not select.args.get("where") and not select.args.get("joins")
+            if is_whole and merge.enough_rows is None:
                 self._check(spread, merge.width, [shards for _, shards in shares])
         what = f"{merge.block.kind.value} of {spread.route.dataset_id}"
         if merge.why:
@@ -236,6 +268,7 @@ class _Splitter:
                 for executors, shards in shares
             ),
             what,
+            merge.enough_rows,
         )
         own_sql = part_sql(merge, self._text, own, self._columns) if own else ""
         if own:
@@ -265,9 +298,10 @@ class _Splitter:
         self, scan: Scan, columns: tuple[Column, ...], conditions: list[Condition]
     ) -> None:
         """Put the coordinator's own shards and an input with the others in place of a table."""
-        own, shares = self._by_executor(scan)
+        enough = self._enough_gathered(scan, conditions)
+        own, shares = self._shares_of(scan, enough)
         sample = sample_of(scan, self._text)
-        if not conditions and sample is None:
+        if not conditions and sample is None and enough is None:
             width = sum(least_width(column.type) for column in columns)
             self._check(scan, width, [shards for _, shards in shares])
         why = self._why_not.get(id(scan.reference.node), "")
@@ -292,13 +326,15 @@ class _Splitter:
                         columns,
                         conditions,
                         sample=sample,
-                        is_distinct=is_distinct,
-                    ),
+                        is_distinct=is_distinct and enough is None,
+                    )
+                    + ("" if enough is None else f" LIMIT {enough}"),
                     reads=((scan.route, shards), *others),
                 )
                 for executors, shards in shares
             ),
             f"rows of {scan.route.dataset_id}" + (f", because {why}" if why else ""),
+            enough,
         )
         chosen = [condition for condition in conditions if condition.span is not None]
         parts = []
@@ -312,9 +348,19 @@ class _Splitter:
             self._text.edits.append(sample.removal)
         self._text.edits.append(table_edit(scan.reference, f"({relation})"))
 
-    def _by_executor(
-        self, scan: Scan
-    ) -> tuple[tuple[ShardId, ...], list[tuple[tuple[ExecutorRoute, ...], tuple[ShardId, ...]]]]:
+    def _shares_of(self, scan: Scan, enough: int | None) -> tuple[tuple[ShardId, ...], _Shares]:
+        """Return the shards that the coordinator's statement reads itself, and those of the parts.
+
+        If a few rows are `enough`, the coordinator's shards become a part too. Their rows then
+        count toward the LIMIT before the statement runs, so that it need not wait for any peer.
+        """
+        own, shares = self._by_executor(scan)
+        most = min(_MAX_OWN_PART_ROWS, self._limits.max_gather_rows // (len(shares) + 1))
+        if not own or enough is None or enough > most:
+            return own, shares
+        return (), [((self._spread.coordinator,), own), *shares]
+
+    def _by_executor(self, scan: Scan) -> tuple[tuple[ShardId, ...], _Shares]:
         """The scan's shards that the coordinator has, and the others with who has them."""
         held = self._spread.coordinator.attachments
         own = tuple(shard.shard_id for shard in scan.attachments if shard in held)
@@ -325,7 +371,7 @@ class _Splitter:
         ]
         return own, [(executors, found) for executors, found in shares if found]
 
-    def _input(self, scan: Scan, parts: tuple[_PartSql, ...], what: str) -> str:
+    def _input(self, scan: Scan, parts: tuple[_PartSql, ...], what: str, enough: int | None) -> str:
         """The name of the input of these parts, which two references may share."""
         known = self._known.get(parts)
         if known is not None:
@@ -341,6 +387,7 @@ class _Splitter:
                 max_bytes=self._limits.max_gather_bytes,
                 rows=_count(scan.route, shards) if what.startswith("rows of") else None,
                 because=f"{name}: {what} from {counted(count, 'executor')}",
+                enough_rows=enough,
             )
         )
         self._known[parts] = name

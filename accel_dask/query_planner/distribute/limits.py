@@ -1,0 +1,77 @@
+"""LIMIT without ORDER BY: any rows are a correct result, so not all parts are needed."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from sqlglot import exp
+
+from accel_dask.model.names import folded
+from accel_dask.query_planner.bind.nodes import count_of, has_only, own_select
+from accel_dask.query_planner.distribute.aggregates import call_name, is_aggregate
+from accel_dask.query_planner.gate.ctes import cte_of, is_recursive
+from accel_dask.query_planner.gate.functions import AGGREGATES
+from accel_dask.query_planner.physical import SplicedText
+from accel_dask.query_planner.plan import QueryDraft
+
+_TAIL: Final = ("with_", "limit", "offset")
+_NOT_PER_ROW: Final = AGGREGATES | {"unnest"}
+
+
+def enough_rows(query: exp.Expr, text: SplicedText) -> int | None:
+    """Return how many arbitrary rows of `query` satisfy the statement, or None if it needs all.
+
+    The LIMIT may also belong to an enclosing query that passes every row on: a projection, a
+    UNION ALL, or the only reader of a CTE.
+    """
+    node: exp.Expr | None = query
+    while node is not None and not node.args.get("order"):
+        clauses = [node.args[name] for name in ("limit", "offset") if node.args.get(name)]
+        if clauses:
+            counts = [count for count in map(count_of, clauses) if count is not None]
+            return sum(counts) if node.args.get("limit") and len(counts) == len(clauses) else None
+        node = _reader_of(node, text)
+    return None
+
+
+def may_skip_parts(draft: QueryDraft) -> bool:
+    """Return whether a LIMIT may let the statement finish without all rows of a table."""
+    assert draft.parsed is not None
+    text = SplicedText(draft.parsed, ())
+    selects = filter(None, (own_select(scan.reference.node) for scan in draft.scans))
+    return any(is_projection(one, text) and enough_rows(one, text) is not None for one in selects)
+
+
+def is_projection(select: exp.Select, text: SplicedText) -> bool:
+    """Return whether `select` makes one result row of each row that its FROM and WHERE give."""
+    if not has_only(select, "expressions", "from_", "joins", "where", *_TAIL):
+        return False
+    return all(_is_per_row(node, text) for item in select.expressions for node in item.walk())
+
+
+def _reader_of(node: exp.Expr, text: SplicedText) -> exp.Expr | None:
+    """Return the node that has one row for each row of `node`, if nothing else reads them."""
+    match parent := node.parent:
+        case exp.Subquery() if node.arg_key == "this":
+            return parent if has_only(parent, "this", "alias", *_TAIL) else None
+        case exp.Union():
+            return parent if has_only(parent, "this", "expression", "by_name", *_TAIL) else None
+        case exp.CTE():
+            readers = [one for one in parent.root().find_all(exp.Table) if cte_of(one) is parent]
+            is_only = len(readers) == 1 and has_only(readers[0], "this", "alias")
+            return readers[0] if is_only and not is_recursive(parent) else None
+        case exp.From() if isinstance(select := parent.parent, exp.Select):
+            is_filtered = select.args.get("where") or select.args.get("joins")
+            return select if not is_filtered and is_projection(select, text) else None
+        case _:
+            return None
+
+
+def _is_per_row(node: exp.Expr, text: SplicedText) -> bool:
+    # A subquery may aggregate the rows of the query around it.
+    if isinstance(node, exp.Query | exp.Window | exp.Unnest | exp.Explode) or is_aggregate(node):
+        return False
+    if isinstance(node, exp.Anonymous):
+        return folded(node.name) not in _NOT_PER_ROW
+    span = text.span(node) if isinstance(node, exp.Func) else None
+    return span is None or call_name(text.text[slice(*span)].replace('"', "")) not in _NOT_PER_ROW
