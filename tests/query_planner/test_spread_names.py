@@ -113,6 +113,43 @@ def test_a_name_of_several_columns_orders_by_the_one_that_duckdb_takes(
     check(worlds, sql)
 
 
+OUTER_AGGREGATES = """
+select (select max(h.x)) as m from hops h
+select (select sum(x) from airlines where carrier = 1) as m from hops
+select (select count(air.kind)) as m from pairs order by m limit 1
+select (select x.max()) as m from hops
+select (values (max(h.x))) as m from hops h
+select (select carrier from airlines where carrier = max(h.leg)) as m from hops h
+select 24 in (select (select count(leg)) from hops) as found
+select leg, (select sum(h.x)) as m from hops h group by leg
+select (select sum(h.x + carrier) from airlines) as m from hops h
+select * from (select (select max(h.x)) as m from hops h) where m < 5
+"""
+
+
+@pytest.mark.parametrize("sql", OUTER_AGGREGATES.strip().splitlines())
+def test_aggregate_of_outer_columns_belongs_to_the_outer_query(
+    worlds: list[SpreadWorld], sql: str
+) -> None:
+    check(worlds, sql)
+
+
+RECURSIVE = """
+with recursive a as (select count(*) from hops), hops as (select 1) select * from a
+with recursive hops as (select * from hops where x < 3) select * from hops
+with recursive hops as ((select 1 as x union all select x + 1 from hops where x < 3)) select * from hops
+with recursive hops as (select 1 as x union all by name select x + 1 as x from hops where x < 3) select * from hops
+with recursive hops as (select 1 as x intersect select x from hops) select * from hops
+"""
+
+
+@pytest.mark.parametrize("sql", RECURSIVE.strip().splitlines())
+def test_name_in_with_recursive_is_the_cte_or_dataset_that_duckdb_reads(
+    worlds: list[SpreadWorld], sql: str
+) -> None:
+    check(worlds, sql)
+
+
 def test_a_text_orders_nothing_here_either(worlds: list[SpreadWorld]) -> None:
     for world in worlds:
         with pytest.raises(duckdb.BinderException, match="ORDER BY non-integer literal"):

@@ -14,6 +14,8 @@ from typing import Final
 from sqlglot import exp
 
 from accel_dask.model.names import folded
+from accel_dask.query_planner.bind.nodes import own_nodes
+from accel_dask.query_planner.bind.scopes import Names, Scope
 from accel_dask.query_planner.gate.functions import AGGREGATES
 
 _SAME_LIST: Final = "any_value bit_and bit_or bit_xor bool_and bool_or max min product sum"
@@ -206,6 +208,23 @@ def calls_in(part: exp.Expr) -> Iterator[exp.Expr]:
             continue
         if not isinstance(node, exp.Query):
             pending += below(node, is_windowed)
+
+
+def aggregates_in_subquery(select: exp.Select, names: Names) -> bool:
+    """Return whether a subquery of `select` may aggregate the rows of `select` itself.
+
+    An aggregate whose arguments name only outer columns belongs to the outer query, so
+    `SELECT (SELECT max(t.x)) FROM t` has one row.
+    """
+    clauses = (select.args.get(name) for name in ("having", "qualify", "order"))
+    for part in (*select.expressions, *filter(None, clauses)):
+        for inner in part.find_all(exp.Query):
+            scope = Scope(inner, names) if isinstance(inner, exp.Select) else None
+            for call in (call for clause in inner.iter_expressions() for call in calls_in(clause)):
+                has_columns = isinstance(call.parent, exp.Dot) or call.find(exp.Column, exp.Dot)
+                if has_columns and not (scope and any(map(scope.resolve, own_nodes(call)))):
+                    return True
+    return False
 
 
 def _arguments(function: exp.Expr) -> list[exp.Expr] | None:

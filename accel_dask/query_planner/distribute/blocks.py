@@ -23,6 +23,7 @@ from accel_dask.query_planner.distribute.aggregates import (
     NUMBER,
     Aggregate,
     aggregate_of,
+    aggregates_in_subquery,
     call_name,
     calls_in,
     distinct_argument,
@@ -147,6 +148,8 @@ class BlockReader:
         self._check_functions(select)
         self._check_subqueries(_row_parts(select))
         self._check_columns(block, _row_parts(select))
+        if aggregates_in_subquery(select, self._names):
+            raise NotMergeable("a subquery aggregates its rows")
         self._read_groups(block)
         self._read_limit(block)
         return block
@@ -165,8 +168,9 @@ class BlockReader:
         self._check_subqueries(parts)
         if not self._names.is_closed(select):
             raise NotMergeable("the table of one of its columns is not certain")
-        if not select.args.get("group") and any(
-            call for part in value_parts(select) for call in calls_in(part)
+        if not select.args.get("group") and (
+            any(call for part in value_parts(select) for call in calls_in(part))
+            or aggregates_in_subquery(select, self._names)
         ):
             raise NotMergeable("it aggregates all rows")
         block.kind = BlockKind.COMPLETE

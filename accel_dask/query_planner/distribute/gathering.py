@@ -15,9 +15,9 @@ from sqlglot import exp
 
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.names import quoted
-from accel_dask.query_planner.bind.nodes import conjuncts_of, own_nodes, own_select
+from accel_dask.query_planner.bind.nodes import conjuncts_of, has_only, own_nodes, own_select
 from accel_dask.query_planner.bind.scopes import Names, Scope
-from accel_dask.query_planner.distribute.aggregates import calls_in
+from accel_dask.query_planner.distribute.aggregates import aggregates_in_subquery, calls_in
 from accel_dask.query_planner.distribute.row_filters import row_filters
 from accel_dask.query_planner.physical import SplicedText, relation_of, shard_ids
 from accel_dask.query_planner.plan import Scan
@@ -116,7 +116,7 @@ class Conditions:
         return Condition(sql, (partner, *(read for one in inner for read in one.reads)))
 
 
-def is_for_existence(scan: Scan) -> bool:
+def is_for_existence(scan: Scan, names: Names) -> bool:
     """Whether it makes no difference how often a row is there."""
     table = scan.reference.node
     select = own_select(table)
@@ -126,12 +126,12 @@ def is_for_existence(scan: Scan) -> bool:
     if isinstance(join, exp.Join) and join.kind.upper() in {"SEMI", "ANTI"}:
         return True
     body: exp.Expr = select
-    while isinstance(body.parent, exp.Subquery) and not body.parent.alias:
+    while isinstance(body.parent, exp.Subquery) and has_only(body.parent, "this"):
         body = body.parent
     is_list = isinstance(body.parent, exp.In) and body.arg_key == "query"
     if not is_list and not isinstance(body.parent, exp.Exists):
         return False
-    if any(select.args.get(name) for name in _AGGREGATED):
+    if any(select.args.get(name) for name in _AGGREGATED) or aggregates_in_subquery(select, names):
         return False
     return not any(
         any(calls_in(item)) or any(isinstance(node, exp.Window) for node in own_nodes(item))

@@ -198,7 +198,7 @@ class _Splitter:
             else:
                 merge.why = str(reasons[1]) if len(reasons) > 1 else ""
                 is_of_rows = merge.block.kind is BlockKind.ROWS and not merge.order
-                merge.is_distinct = is_of_rows and is_for_existence(merge.block.spread)
+                merge.is_distinct = is_of_rows and is_for_existence(merge.block.spread, self._names)
                 merge.enough_rows = None if merge.is_distinct else self._enough_of(merge.block)
                 return merge
         raise reasons[1]
@@ -313,7 +313,9 @@ class _Splitter:
             for condition in conditions
             for read in condition.reads
         )
-        is_distinct = is_for_existence(scan) and may_be_distinct(column.type for column in columns)
+        is_distinct = is_for_existence(scan, self._names) and may_be_distinct(
+            column.type for column in columns
+        )
         name = self._input(
             scan,
             tuple(

@@ -21,7 +21,7 @@ from accel_dask.query_planner.bind.nodes import count_of
 from accel_dask.query_planner.bind.result_columns import is_by_all, ordered_by
 from accel_dask.query_planner.bind.scopes import Names, Scope
 from accel_dask.query_planner.bind.sources import Output
-from accel_dask.query_planner.distribute.aggregates import calls_in
+from accel_dask.query_planner.distribute.aggregates import aggregates_in_subquery, calls_in
 from accel_dask.query_planner.gate.functions import UNREPEATABLE
 from accel_dask.query_planner.physical import SplicedText, relation_of, shard_ids
 from accel_dask.query_planner.plan import Edit, Scan
@@ -128,7 +128,8 @@ def _may_have_more(query: exp.Expr, names: Names) -> bool:
         or query.args.get("having")
         or any(any(calls_in(item)) for item in query.expressions)
     )
-    return is_of_rows and not names.columns_of(query).are_all
+    has_unknown = is_of_rows and not names.columns_of(query).are_all
+    return has_unknown and not aggregates_in_subquery(query, names)
 
 
 def _is_cut(query: exp.Expr) -> bool:

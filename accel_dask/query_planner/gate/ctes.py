@@ -35,16 +35,26 @@ def find_ctes(tree: exp.Expr) -> None:
         node, visible = pending.pop()
         with_ = node.args.get("with_")
         for cte in with_.expressions if with_ is not None else ():
-            name, body, before = folded(cte.alias), cte.this, visible
+            name, before = folded(cte.alias), visible
             visible = {**before, name: cte}
-            if not (is_recursive(cte) and isinstance(body, exp.Union)):
-                pending.append((body, before))
+            layers = [cte.this]
+            while isinstance(layers[-1], exp.Subquery):
+                layers.append(layers[-1].this)
+            body = layers[-1]
+            # To DuckDB, a UNION in parentheses is recursive too, but a UNION BY NAME is not.
+            if not is_recursive(cte) or not isinstance(body, exp.Union) or body.args.get("by_name"):
+                pending.append((cte.this, before))
                 continue
-            if body.args.get("with_") is not None:
+            if any(layer.args.get("with_") is not None for layer in layers):
                 raise UnsupportedQuery("WITH inside a recursive CTE is not served here")
             # Its first branch does not see the CTE yet.
             pending.append((body.this, {**before, name: None}))
-            others = (child for child in body.iter_expressions() if child is not body.this)
+            others = (
+                child
+                for layer in layers
+                for child in layer.iter_expressions()
+                if child is not layer.this
+            )
             pending += [(child, visible) for child in others]
         if isinstance(node, exp.Table) and not node.db and folded(node.name) in visible:
             node.meta[_CTE] = visible[folded(node.name)]
