@@ -28,6 +28,7 @@ SEED: Final = os.environ.get("ACCEL_RANDOM_SEED", "1")
 TABLES: Final = {
     "t": """SELECT i AS "Id", i % 3 AS k, i % 4 AS "Gg", 'n' || (i % 5) AS nm, [i, i + 1] AS l,
         DATE '2020-01-01' + (i * 9)::INT AS d, {'Aa': i % 2, 'b': 'q'} AS s,
+        {'a': {'b': {'c': {'D': i}}}} AS deep,
         (TIMESTAMP '2020-01-01' + to_days(i::INT))::TIMESTAMP_MS AS ts FROM range(20) r(i)""",
     "u": """SELECT i::INT AS "K", 'l' || i AS "Label" FROM range(4) r(i)""",
 }
@@ -96,6 +97,7 @@ COLUMNS = """
 select to_json(x) from (select LABEL, id from t join (from u) v on t.k = v.k) x
 select to_json(x) from (select label, count(*) from t join (select k, label as "LABEL" from u) v using (k) group by 1) x
 select to_json(x) from (select k, count(*) from u join t using (k) group by 1) x
+select to_json(x) from (select t.deep.a.b.C.d, acme.t.deep.a.b.c from acme.t) x
 select to_json(x) from (select E from t, unnest(l) z(e)) x
 select to_json(x) from (select (select max(id)::int from t)) x
 select to_json(x) from (select avg(d), avg(d)::date from t) x

@@ -21,7 +21,7 @@ from accel_dask.query_planner.distribute.blocks import (
 from accel_dask.query_planner.gate.implicit_names import (
     UNNAMED_FIELD,
     is_unnamed_field,
-    without_parentheses,
+    last_name,
 )
 from accel_dask.query_planner.gate.names import derived_name
 from accel_dask.query_planner.physical import SplicedText
@@ -51,9 +51,11 @@ def item_name(item: exp.Expr, block: Block, text: SplicedText) -> str:
     """
     if isinstance(item, exp.Alias):
         return quoted(item.alias)
-    plain = without_parentheses(item)
-    if isinstance(plain, exp.Column):
-        return quoted(block.scope.spelling_of(plain))
+    if (last := last_name(item)) is not None:
+        column = last.parent
+        return quoted(
+            block.scope.spelling_of(column) if isinstance(column, exp.Column) else last.name
+        )
     span = span_of(item, text)
     given = _given_name(span[1], text)
     if given:

@@ -75,12 +75,11 @@ def kept_names(parsed: ParsedQuery, edits: Sequence[Edit]) -> Iterator[Edit]:
             inside = [edit for edit in edits if span[0] <= edit.start and edit.end <= span[1]]
             if not inside or has_columns_call(item):
                 continue
-            written, plain = text.cut(*span), without_parentheses(item)
-            if isinstance(plain, exp.Column):
-                last = text.name_span(plain.this)
-                if last is not None and all(edit.end <= last[0] for edit in inside):
-                    continue  # only its qualifier changes
-            name = plain.name if isinstance(plain, exp.Column) else derived_name(written)
+            written, last = text.cut(*span), last_name(item)
+            last_span = text.name_span(last) if last is not None else None
+            if last_span is not None and all(edit.end <= last_span[0] for edit in inside):
+                continue  # only its qualifier changes
+            name = last.name if last is not None else derived_name(written)
             if name is None and _may_use_names(owner):
                 raise UnsupportedQuery(
                     f"the column {written[:80]} has no alias, and the query uses column names as "
@@ -108,11 +107,18 @@ def check_field_names(parsed: ParsedQuery, edits: Sequence[Edit]) -> None:
             )
 
 
-def without_parentheses(node: exp.Expr) -> exp.Expr:
-    """Return the expression inside any parentheses, which do not affect its name."""
-    while isinstance(node, exp.Paren) and IS_PLUS not in node.meta:
-        node = node.this
-    return node
+def last_name(item: exp.Expr) -> exp.Expr | None:
+    """Return the identifier that names `item` if it is a column or a path such as `t.s.x`."""
+    while isinstance(item, exp.Paren) and IS_PLUS not in item.meta:
+        item = item.this
+    first = item
+    # The parser puts Dot nodes around a column for the parts after the fourth.
+    while isinstance(first, exp.Dot) and isinstance(first.expression, exp.Identifier):
+        first = first.this
+    if not isinstance(first, exp.Column):
+        return None
+    last: exp.Expr = item.this if item is first else item.expression
+    return last
 
 
 def _is_named_by_text(item: exp.Expr) -> bool:
