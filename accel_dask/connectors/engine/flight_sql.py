@@ -45,6 +45,9 @@ def _column(field: pa.Field, quote: str) -> ReadColumn:
     kind = field.type
     if any(is_it(kind) for is_it in _REFUSED):
         return ReadColumn(field.name, pa.null(), "", f"is of type {kind}; cast it in a --query")
+    if pa.types.is_dictionary(kind) and kind.ordered:
+        why = "is an ordered dictionary, whose order would be lost; cast it in a --query"
+        return ReadColumn(field.name, pa.null(), "", why)
     return ReadColumn(field.name, kind, identifier(field.name, quote))
 
 
