@@ -23,6 +23,7 @@ from flightsql_gateway.mysql.packets import Channel, Fields
 from flightsql_gateway.mysql.processes import Process, Processes
 from flightsql_gateway.mysql.statements import Statements
 from flightsql_gateway.mysql.variables import SERVER_VERSION
+from flightsql_gateway.requests.calls import ClientLimit
 from flightsql_gateway.service.service import QueryService
 from flightsql_gateway.sessions.session import Session
 from flightsql_gateway.sessions.turns import Turns
@@ -104,8 +105,16 @@ class _Server:
                     return
                 doorkeeper.check(login)
                 process.is_killed = False
-                link.write_seconds = statements.variables.number("net_write_timeout")
+                link.write_limit = _write_limit(statements.variables.number("net_write_timeout"))
                 await link.in_thread(partial(responder.answer, packet))
+
+
+def _write_limit(seconds: int) -> ClientLimit:
+    return ClientLimit(
+        seconds,
+        f"the client did not read the result for {seconds} s (net_write_timeout); read it "
+        "without pauses, or select fewer rows",
+    )
 
 
 async def _greet(process: Process, channel: Channel) -> _Hello:

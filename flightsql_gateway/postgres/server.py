@@ -21,6 +21,7 @@ from flightsql_gateway.postgres.runner import Runner
 from flightsql_gateway.postgres.scram import MECHANISM, Exchange
 from flightsql_gateway.postgres.settings import Settings, initial_settings, with_setting
 from flightsql_gateway.postgres.sqlstate import State
+from flightsql_gateway.service.admit import client_limit
 from flightsql_gateway.sessions.turns import Turns
 from flightsql_gateway.tcp.doorkeeper import Doorkeeper, Login
 from flightsql_gateway.tcp.link import Link
@@ -66,10 +67,9 @@ class _Server:
     async def _attend(
         self, link: Link, doorkeeper: Doorkeeper, login: Login, settings: Settings
     ) -> None:
-        quota = self._parts.routing.current().quota_of(login.identity.tenant)
-        link.write_seconds = quota.client_idle_ms / 1000
+        tenant = login.identity.tenant
         with closing(BackendKey(self._keys, link, login.identity)) as key:
-            turn = self._turns.of(login.identity.tenant, key.is_cancelled)
+            turn = self._turns.of(tenant, key.is_cancelled)
             runner = Runner(self._parts, login.identity, settings, key, turn)
             backend = Backend(runner, key)
             try:
@@ -77,6 +77,8 @@ class _Server:
                 await link.write(messages.authentication(_OK) + key_data + backend.ready())
                 while received := await _next_messages(link):
                     doorkeeper.check(login)
+                    quota = self._parts.routing.current().quota_of(tenant)
+                    link.write_limit = client_limit(tenant, quota)
                     await link.write(await link.in_thread(partial(backend.handle, received)))
                     received.clear()
             finally:

@@ -9,6 +9,7 @@ import time
 from collections.abc import Callable
 
 from accel_dask.errors import AccelError, NotResident, QueryError
+from accel_dask.model.ids import TenantId
 from accel_dask.model.routing import RoutingTable
 from accel_dask.model.tenant import Quota
 from accel_dask.query_planner.plan import QueryPlan
@@ -29,7 +30,7 @@ def open_call(
         is_cancelled,
         time.monotonic() + limit_ms / 1000,
         f"the query took longer than {limit_ms} ms, {set_by}",
-        _client_limit(query, quota),
+        client_limit(query.identity.tenant, quota),
     )
 
 
@@ -44,15 +45,16 @@ def open_engine_call(query: Query, quota: Quota, memory: Call, watch: CallWatch)
         deadline,
         f"the query's fallback took longer than {quota.fallback_deadline_ms} ms, tenant "
         f"{query.identity.tenant}'s limit (fallback_deadline_ms), or than the client's own",
-        _client_limit(query, quota),
+        client_limit(query.identity.tenant, quota),
     )
 
 
-def _client_limit(query: Query, quota: Quota) -> ClientLimit:
+def client_limit(tenant: TenantId, quota: Quota) -> ClientLimit:
+    """Return how long a client of `tenant` may leave a result unread."""
     return ClientLimit(
         quota.client_idle_ms / 1000,
         f"the client read nothing of the answer for {quota.client_idle_ms} ms, tenant "
-        f"{query.identity.tenant}'s limit (client_idle_ms); read on, or ask for less at once",
+        f"{tenant}'s limit (client_idle_ms); read on, or ask for less at once",
     )
 
 

@@ -15,12 +15,18 @@ from concurrent.futures import Executor
 from contextlib import contextmanager, suppress
 from typing import Final, TypeVar
 
+from accel_dask.errors import DeadlineExceeded
+from flightsql_gateway.requests.calls import ClientLimit
+
 T = TypeVar("T")
 
 _READ_BYTES: Final = 64 * 1024
 _WRITE_BYTES: Final = 256 * 1024
 _TLS_RECORD_BYTES: Final = 16 * 1024
 """OpenSSL's buffers never shrink, so they get no more than this at once."""
+_DEFAULT_WRITE_LIMIT: Final = ClientLimit(60.0, "the client did not read the result for 60 s")
+_STALL_SECONDS: Final = 3600.0
+"""How long a stalled connection stays open, so that the client can still read its error."""
 
 
 class Link:
@@ -32,8 +38,8 @@ class Link:
     def __init__(
         self, connected: socket.socket, tls: ssl.SSLContext | None, threads: Executor
     ) -> None:
-        self.write_seconds = 60.0
-        """How long the client may take nothing of what is written."""
+        self.write_limit = _DEFAULT_WRITE_LIMIT
+        """How long a write may make no progress before the connection counts as stalled."""
         self._socket = connected
         self._context = tls
         self._threads = threads
@@ -43,6 +49,11 @@ class Link:
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
         self._is_idle = False
         self._is_draining = False
+        self._is_stalled = False
+        self._write_settled = asyncio.Event()
+        """Set when the write of `write_from_thread` has finished or stalled."""
+        self._backlog: asyncio.Task[None] | None = None
+        """The rest of a stalled write, which must be sent before anything else."""
 
     @property
     def needs_tls(self) -> bool:
@@ -73,22 +84,21 @@ class Link:
 
     async def write(self, data: bytes | bytearray | memoryview) -> None:
         """Send all of `data`; nothing is buffered."""
-        view, tls = memoryview(data), self._tls
-        step = _WRITE_BYTES if tls is None else _TLS_RECORD_BYTES
-        for start in range(0, len(view), step):
-            if tls is None:
-                await self._send(view[start : start + step])
-            else:
-                tls.write(view[start : start + step])
-                await self._send(self._outgoing.read())
+        await self._finish_backlog()
+        await self._write(data)
 
     async def in_thread(self, work: Callable[[], T]) -> T:
         """The result of `work`, which may block: there is a thread for every connection."""
         return await self._loop.run_in_executor(self._threads, work)
 
     def write_from_thread(self, data: bytes | bytearray | memoryview) -> None:
-        """`write`, for the work of `in_thread`."""
-        asyncio.run_coroutine_threadsafe(self.write(data), self._loop).result()
+        """Send `data` from the work of `in_thread`. The conversation must call `write` afterwards.
+
+        Raises:
+            DeadlineExceeded: the client stopped reading for `write_limit`. The rest of `data` is
+                still sent when it resumes, so an error message can follow.
+        """
+        asyncio.run_coroutine_threadsafe(self._write_unless_stalled(data), self._loop).result()
 
     def is_gone(self) -> bool:
         """Whether either side has hung up. For any thread."""
@@ -116,9 +126,9 @@ class Link:
             self._is_idle = False
 
     def drain(self) -> None:
-        """Hang up as soon as the connection is idle."""
+        """Hang up as soon as the connection is idle or stalled."""
         self._is_draining = True
-        if self._is_idle:
+        if self._is_idle or self._is_stalled:
             self.hang_up()
 
     async def _read_some(self) -> bytes:
@@ -148,10 +158,45 @@ class Link:
             raise ConnectionResetError("the client hung up")
         return data
 
+    async def _finish_backlog(self) -> None:
+        backlog, self._backlog = self._backlog, None
+        if backlog is not None:
+            await backlog
+
+    async def _write_unless_stalled(self, data: bytes | bytearray | memoryview) -> None:
+        await self._finish_backlog()
+        self._write_settled = settled = asyncio.Event()
+        self._backlog = asyncio.create_task(self._write(data))
+        self._backlog.add_done_callback(lambda _: settled.set())
+        await settled.wait()
+        if not self._backlog.done():
+            raise DeadlineExceeded(self.write_limit.message)
+        await self._finish_backlog()
+
+    async def _write(self, data: bytes | bytearray | memoryview) -> None:
+        view, tls = memoryview(data), self._tls
+        step = _WRITE_BYTES if tls is None else _TLS_RECORD_BYTES
+        for start in range(0, len(view), step):
+            if tls is None:
+                await self._send(view[start : start + step])
+            else:
+                tls.write(view[start : start + step])
+                await self._send(self._outgoing.read())
+
     async def _send(self, data: bytes | memoryview) -> None:
+        timer = self._loop.call_later(self.write_limit.seconds, self._stall)
         try:
-            async with asyncio.timeout(self.write_seconds):
+            async with asyncio.timeout(self.write_limit.seconds + _STALL_SECONDS):
                 await self._loop.sock_sendall(self._socket, data)
         except TimeoutError:
             self.hang_up()  # nothing may follow half a message
             raise
+        finally:
+            timer.cancel()
+            self._is_stalled = False
+
+    def _stall(self) -> None:
+        self._is_stalled = True
+        self._write_settled.set()
+        if self._is_draining:
+            self.hang_up()

@@ -19,6 +19,7 @@ from accel_dask.model.tenant import User
 from accel_dask.store.records import put_record
 from flightsql_gateway.mysql.prepared import MAX_STATEMENTS
 from flightsql_gateway.mysql.server import MAX_LOGIN_BYTES
+from flightsql_gateway.service.answer import Answer
 
 __all__ = ["client", "gateway"]
 pytestmark = pytest.mark.conformance
@@ -169,3 +170,16 @@ def test_a_translation_for_types_that_have_just_changed_is_not_answered(gateway,
     with connect(gateway.port, "retyped") as connection:
         assert "ask again" in refusal(ask, connection, "SELECT v + 1 FROM t")[1]
         assert ask(connection, "SELECT v + 1 FROM t") == [(2.5,)]
+
+
+def test_stalled_client_reads_an_error_and_keeps_its_connection(client, monkeypatch):
+    ask(client, "SET net_write_timeout = 1")
+    closed, close = threading.Event(), Answer.close
+    monkeypatch.setattr(Answer, "close", lambda answer: (close(answer), closed.set()))
+    cursor = client.cursor(pymysql.cursors.SSCursor)
+    cursor.execute(f"SELECT '{'x' * 10_000}' FROM flights")
+    assert closed.wait(60)
+    with pytest.raises(pymysql.Error, match="net_write_timeout") as raised:
+        cursor.fetchall()
+    assert raised.value.args[0] == 3024
+    assert ask(client, "SELECT 1") == [(1,)]

@@ -17,7 +17,7 @@ import pytest
 from certificates import Certificates
 from gateway_world import World, flights
 from postgres_wire import SYNC, RawClient, extended, send_mutations, startup
-from postgres_world import TOKEN, connect, postgres_world
+from postgres_world import QUOTA, TOKEN, connect, postgres_world
 from psycopg import errors
 from waiting import wait_until
 
@@ -25,6 +25,7 @@ from accel_dask.admin.tenants import create_user
 from accel_dask.model.tenant import User, hash_token
 from accel_dask.store.records import put_record
 from flightsql_gateway.postgres.messages import message
+from flightsql_gateway.service.answer import Answer
 
 pytestmark = pytest.mark.conformance
 
@@ -263,6 +264,36 @@ def test_a_client_that_does_not_read_stalls_nobody(world: World, client: RawClie
     with connect(world) as other:
         assert one(other, COUNT) == 2500
     assert client.kinds() == b"D" * 2500 + b"CZ"
+
+
+def stall(world: World, client: RawClient, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Start a large result and leave it unread until the gateway has ended the query."""
+    world.tenant("acme", replace(QUOTA, client_idle_ms=200))
+    world.wait_applied()
+    closed, close = threading.Event(), Answer.close
+    monkeypatch.setattr(Answer, "close", lambda answer: (close(answer), closed.set()))
+    client.ask(message(b"Q", f"SELECT '{'x' * 10_000}' FROM flights"), until=b"T")
+    assert closed.wait(60)
+
+
+def test_stalled_client_reads_an_error_and_keeps_its_connection(
+    world: World, client: RawClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    stall(world, client, monkeypatch)
+    *rows, (kind, error), _ = client.ask()
+    assert {(kind, len(row)) for kind, row in rows} == {(b"D", 10_006)}
+    assert kind == b"E"
+    assert b"C57014" in error
+    assert b"client_idle_ms" in error
+    assert client.kinds(message(b"Q", "SELECT 1")) == b"TDCZ"
+
+
+def test_stalled_client_does_not_delay_shutdown(
+    world: World, client: RawClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    stall(world, client, monkeypatch)
+    world.app._server.shutdown()
+    assert b"C" not in client.kinds()
 
 
 def test_what_a_session_may_send_and_keep_is_bounded(client: RawClient) -> None:
