@@ -27,11 +27,13 @@ class State(StrEnum):
     AMBIGUOUS_COLUMN = "42702"
     UNDEFINED_COLUMN = "42703"
     UNDEFINED_OBJECT = "42704"
+    DUPLICATE_ALIAS = "42712"
     DATATYPE_MISMATCH = "42804"
     UNDEFINED_FUNCTION = "42883"
     UNDEFINED_PARAMETER = "42P02"
     DUPLICATE_CURSOR = "42P03"
     DUPLICATE_PREPARED_STATEMENT = "42P05"
+    INVALID_RECURSION = "42P19"
 
     def error(self, message: str) -> errors.InvalidQuery:
         """An error that is sent with this state."""
@@ -64,6 +66,7 @@ _BY_ENGINE_WORDS: Final = {
     "out of range": "22003",
     "could not convert": "22P02",
     "group by clause": "42803",
+    "cannot contain aggregates": "42803",
     "more than one row": "21000",
 }
 

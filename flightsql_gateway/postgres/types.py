@@ -104,6 +104,8 @@ INEXACT: Final = replace(FLOAT8, name="inexact", long_name="numeric")
 double for it, and clients are told so."""
 
 INTEGERS: Final = (INT2, INT4, INT8)
+FLOATS: Final = (FLOAT4, FLOAT8, INEXACT)
+"""The types of numbers that can be NaN or infinite."""
 OIDS: Final = (OID, REGPROC, REGCLASS, REGTYPE, REGNAMESPACE)
 _SCALARS: Final = (
     BOOL, BYTEA, CHAR, NAME, *INTEGERS, *OIDS, TEXT, JSON, FLOAT4, FLOAT8, BPCHAR, VARCHAR, DATE,

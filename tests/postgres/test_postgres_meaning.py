@@ -41,6 +41,36 @@ def test_a_query_has_the_answer_of_postgresql_in_both_formats(pair: Pair, case: 
     assert_same(pair, query(case), binary=True)
 
 
+@pytest.mark.parametrize(
+    "case",
+    [
+        *cases("name scopes"),
+        *cases("aggregate levels"),
+        *cases("sorted input"),
+        *cases("infinity and NaN"),
+    ],
+)
+def test_query_follows_postgresql_where_duckdb_has_other_rules(pair: Pair, case: str) -> None:
+    assert_same(pair, query(case))
+
+
+@pytest.mark.parametrize(
+    ("expression", "named"),
+    [
+        ("extract(year FROM d)", "date_part"),
+        ("extract(epoch FROM d::timestamptz)", "date_part"),
+        ("d - DATE '2020-01-01'", "infinite"),
+        ("age(d)", "infinite"),
+        ("date_bin('1 day', TIMESTAMP '2020-01-01', d)", "origin"),
+    ],
+)
+def test_infinite_date_without_representable_result_fails(
+    pair: Pair, expression: str, named: str
+) -> None:
+    with pytest.raises(psycopg.DataError, match=named):
+        pair[0].execute(f"SELECT {expression} FROM (VALUES (DATE 'infinity'), (NULL)) v(d)")
+
+
 @pytest.mark.parametrize("case", cases("in every zone"))
 def test_the_time_zone_of_the_session_means_what_it_does_in_postgresql(
     pair: Pair, case: str

@@ -45,6 +45,8 @@ def translated(world: SpreadWorld, sql: str) -> str:
     [
         "SELECT carrier, sum(price) / count(*), round(avg(x)::numeric, 2) FROM flights GROUP BY 1",
         "SELECT extract(year FROM at) AS y, sum(delay) FROM flights GROUP BY y ORDER BY 2 DESC",
+        "SELECT date_part('year', at), count(*) FROM flights GROUP BY 1",
+        "SELECT count(*) FROM flights WHERE extract(year FROM at) = 2013",
         "SELECT date_trunc('month', at), count(*) FROM flights GROUP BY date_trunc('month', at)",
         "SELECT count(*) FROM flights WHERE at >= to_timestamp('2013-01-02', 'YYYY-MM-DD')",
     ],
@@ -62,6 +64,8 @@ def test_a_rollup_answers(world: SpreadWorld, sql: str) -> None:
         "SELECT label FROM flights JOIN airlines USING (carrier) WHERE x > 0.5 AND price < 10",
         "SELECT name FROM flights WHERE day > DATE '2013-01-01' + INTERVAL '1 day'",
         "SELECT extract(year FROM day), coalesce(price, 0), price * 2 FROM flights",
+        "SELECT day - DATE '2013-01-01' FROM flights WHERE extract(year FROM at) = 2013",
+        "SELECT date_part('year', date_trunc('month', at)) FROM flights",
         "SELECT avg(price) FROM flights",
         "SELECT sum(x) / nullif(count(*), 0) FROM flights",
     ],

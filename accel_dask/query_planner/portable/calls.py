@@ -91,6 +91,45 @@ def _anonymous(node: exp.Expr, read: Read) -> Node:
     return refuse(f"{name}()")
 
 
+def _days_between(node: exp.Expr, read: Read) -> Node:
+    check_arguments(node, "this", "expression", "unit", "date_part_boundary")
+    end, start = read(node.this), read(node.expression)
+    if node.text("unit").upper() != "DAY" or not end.type == start.type == DATE:
+        refuse(describe(node), "only the days between two dates are supported")
+    return Node("days_between", BIGINT, (end, start), size=32)
+
+
+def only_handles_infinity(node: exp.Expr) -> bool:
+    """Return whether a `coalesce` equals its first argument for all finite dates.
+
+    PostgreSQL's date functions are translated to `coalesce(f(d), CASE WHEN isinf(d) THEN ... END)`.
+    """
+    call = node.this.this if type(node.this) is exp.Cast else node.this
+    if isinstance(call, exp.DateDiff):
+        dates = [call.this, call.expression]
+    elif isinstance(call, exp.Anonymous) and call.name.lower() == "date_part":
+        dates = call.expressions[1:]
+    else:
+        return False
+    match node.expressions:
+        case [exp.Case(args={"ifs": [branch]}) as case] if not (
+            case.this or case.args.get("default")
+        ):
+            tests = branch.this.flatten() if isinstance(branch.this, exp.Or) else [branch.this]
+            return all(
+                isinstance(test, exp.IsInf) and _untruncated(test.this) in map(_untruncated, dates)
+                for test in tests
+            )
+        case _:
+            return False
+
+
+def _untruncated(node: exp.Expr) -> exp.Expr:
+    while isinstance(node, exp.TimestampTrunc | exp.DateTrunc):
+        node = node.this
+    return node
+
+
 def shift(value: Node, interval: exp.Interval, sign: str) -> Node:
     """`value` moved by an interval that is written out. Always a TIMESTAMP."""
     check_arguments(interval, "this", "unit")
@@ -179,6 +218,7 @@ CALLS: Final[Mapping[type[exp.Expr], Callable[[exp.Expr, Read], Node]]] = Mappin
     {
         exp.TimestampTrunc: _truncated,
         exp.DateTrunc: _truncated,
+        exp.DateDiff: _days_between,
         exp.Extract: _extracted,
         exp.Year: _part("YEAR"),
         exp.Quarter: _part("QUARTER"),

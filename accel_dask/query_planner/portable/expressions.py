@@ -14,7 +14,7 @@ from sqlglot import exp
 
 from accel_dask.model.names import folded
 from accel_dask.query_planner.portable import literals
-from accel_dask.query_planner.portable.calls import CALLS, shift
+from accel_dask.query_planner.portable.calls import CALLS, only_handles_infinity, shift
 from accel_dask.query_planner.portable.coerce import adapted, cast, coerced, compared, unified
 from accel_dask.query_planner.portable.names_in_scope import Scope
 from accel_dask.query_planner.portable.refusals import check_arguments, describe, refuse
@@ -127,6 +127,8 @@ class Reader:
                 return self._case(node)
             case exp.If():
                 return self._if(node)
+            case exp.Coalesce() if only_handles_infinity(node):
+                return self.read(node.this)
             case exp.Coalesce():
                 check_arguments(node, "this", "expressions")
                 values = [self.read(expression) for expression in (node.this, *node.expressions)]

@@ -19,6 +19,7 @@ from flightsql_gateway.postgres.translate.casts import (
 )
 from flightsql_gateway.postgres.translate.context import Context
 from flightsql_gateway.postgres.translate.moments import MOMENTS
+from flightsql_gateway.postgres.translate.non_finite import corrected
 from flightsql_gateway.postgres.translate.numbers import AGGREGATES, NUMBERS, WINDOWS, arithmetic
 from flightsql_gateway.postgres.translate.signatures import Signature, choose
 from flightsql_gateway.postgres.translate.system import system_call
@@ -98,10 +99,12 @@ def invoke(
         value, default = unified(context, arguments[::2])
         arguments = value, arguments[1], default
     signature = choose(name, SIGNATURES.get(name, ()), arguments)
+    has_floats = any(argument.type in types.FLOATS for argument in arguments)
     arguments = signature.converted(context, arguments)
     before, behind, tail = clauses
     inside = listed(arguments) or ("*" if name == "count" else "")
-    return signature.write(context, arguments, f"{name}({before}{inside}{behind}){tail}")
+    result = signature.write(context, arguments, f"{name}({before}{inside}{behind}){tail}")
+    return corrected(name, result, arguments, tail) if has_floats else result
 
 
 def _variadic(context: Context, name: str, arguments: Sequence[Value]) -> Value | None:

@@ -23,13 +23,13 @@ _LADDERS: Final = (
 _EXACT: Final = (*types.INTEGERS, types.NUMERIC)
 _DOUBLE_DIGITS: Final = 15
 _FLOAT_TEXT: Final = (
-    "replace(replace(regexp_replace(CAST("
+    "regexp_replace(replace(regexp_replace(CAST("
     + raising(
         "abs({0}) >= {least} AND abs({0}) < 1e16",
         "a float so large is not served as text, so cast it to bigint first",
         "{0}",
     )
-    + " AS VARCHAR), '[.]0$', ''), 'inf', 'Infinity'), 'nan', 'NaN')"
+    + " AS VARCHAR), '[.]0$', ''), 'inf', 'Infinity'), '-?nan', 'NaN')"
 )
 
 
@@ -192,8 +192,8 @@ def to_decimal(value: Value, to: PgType) -> Value:
         return _engine_cast(value, to)
     checked = raising(
         f"abs({{0}}) >= 1e{_DOUBLE_DIGITS - to.scale}",
-        f"a quotient, an average or a float has {_DOUBLE_DIGITS} digits here, so ask for fewer "
-        f"places or cast it to double precision",
+        f"a quotient, an average or a float must be finite and has {_DOUBLE_DIGITS} digits here, "
+        f"so use fewer places or cast it to double precision",
         "{0}",
     )
     if "random()" in value.sql:  # it has no true digits to miss

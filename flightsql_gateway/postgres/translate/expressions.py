@@ -37,6 +37,7 @@ from flightsql_gateway.postgres.translate.casts import (
     written_cast,
 )
 from flightsql_gateway.postgres.translate.context import Context
+from flightsql_gateway.postgres.translate.non_finite import interpolated
 from flightsql_gateway.postgres.translate.scope import Output, Relation, Scope, select_list
 from flightsql_gateway.postgres.translate.values import (
     MAX_ITEMS,
@@ -50,6 +51,8 @@ from flightsql_gateway.postgres.translate.values import (
 )
 
 Subqueries = Callable[[QueryTree, Scope], Relation]
+_TESTS: Final = (*COMPARISONS, "between", "in", "is null", "is not null")
+_CONCATENATING: Final = ("array_agg", "string_agg")
 
 
 def sort_key(sql: str, key: SortKey) -> str:
@@ -75,25 +78,29 @@ def _cannot_fail(node: Expression) -> bool:
 class Expressions:
     """Its methods raise QueryError for what is wrong or not served."""
 
-    def __init__(self, context: Context, scope: Scope, subquery: Subqueries) -> None:
+    def __init__(
+        self, context: Context, scope: Scope, subquery: Subqueries, *, is_grouped: bool = False
+    ) -> None:
+        """`is_grouped`: the expressions must match the keys of a GROUP BY literally."""
+        self._is_grouped = is_grouped
         self.scope: Final = scope
         self._context = context
         self._subquery = subquery
-        self._aggregates: list[Value] = []
+        self._unmovable = 0
+        """The number of calls so far that would read other rows if moved into a subquery."""
         self._unnested: list[Value] = []
 
+    def before_grouping(self) -> Expressions:
+        """Return the translator for WHERE and for the arguments of aggregates."""
+        return Expressions(self._context, self.scope, self._subquery)
+
     def selected(self, node: Expression) -> Value:
-        """A column of the answer. Its aggregates decide how many rows there are, so they stay in
-        it also where their values do not matter, as in `pg_typeof(sum(x))`. So do functions that
-        return sets, but the engine allows them in no CASE."""
-        self._aggregates.clear()
+        """Translate an output column. Set-returning functions decide the number of rows, so they
+        must remain in it."""
         self._unnested.clear()
         value = self.value(node)
         if any(one.sql not in value.sql for one in self._unnested):
             raise not_served("a function of a set that ignores its values", "write the set in FROM")
-        if lost := [f"{one.sql} IS NULL" for one in self._aggregates if one.sql not in value.sql]:
-            template = "CASE WHEN {lost} THEN {0} ELSE {0} END"
-            return composed(template, value.type, value, lost=" AND ".join(lost))
         return value
 
     def value(self, node: Expression) -> Value:
@@ -114,8 +121,7 @@ class Expressions:
             case Quantified():
                 value = self._quantified(node)
             case Call():
-                value = self._ordered_set(node) if node.within_group else self._call(node)
-                self._note_rows(node, value)
+                value = self._aggregate(node) if is_aggregate(node) else self._function(node)
             case Case():
                 value = self._case(node)
             case Subquery():
@@ -125,11 +131,34 @@ class Expressions:
         context.spend(len(value.sql) + 50)
         return value
 
-    def _note_rows(self, call: Call, value: Value) -> None:
-        if is_aggregate(call):
-            self._aggregates.append(value)
-        elif call.name in ("unnest", "generate_series"):
+    def _function(self, node: Call) -> Value:
+        value = self.call(node)
+        self._unmovable += node.window is not None
+        if node.name in ("unnest", "generate_series"):
             self._unnested.append(value)
+        return value
+
+    def _aggregate(self, node: Call) -> Value:
+        """Translate an aggregate over the rows of the innermost query level that it references.
+
+        DuckDB has the same rule, but ignores references inside subqueries. An aggregate with outer
+        references therefore gets a filter that is always true and names a column of its level.
+        """
+        counts, inner = self.scope.reference_counts(), self.before_grouping()
+        value = inner.call(node)
+        levels = self.scope.referenced_since(counts)
+        owner, anchor, position = levels[0] if levels else self.scope, "", ""
+        if levels and levels[-1].usage is not self.scope.usage and node.name != "grouping":
+            anchor = f"({owner.source.columns[0].value.sql} IS NULL OR true)"
+        if node.name in _CONCATENATING and owner.source.numbered:
+            # PostgreSQL aggregates a sorted subquery in its order, which DuckDB does not keep.
+            position = "" if node.order or node.is_distinct else owner.source.numbered.position
+            owner.usage.needs_positions |= bool(position)
+        if anchor or position:
+            value = inner.call(node, anchor, position)
+        self._unmovable += not levels
+        owner.usage.aggregates.append(value)
+        return value
 
     def condition(self, node: Expression) -> str:
         return coerce(self._context, self.value(node), types.BOOL).sql
@@ -190,6 +219,12 @@ class Expressions:
                     "compare its columns one by one; a field of a struct is written "
                     "address->>'city'",
                 )
+            case operator, operands if operator in _TESTS and not self._is_grouped:
+                values = [
+                    replace(value, sql=value.as_double or value.sql)
+                    for value in self._values(operands)
+                ]
+                return operate(self._context, operator, values)
             case operator, operands:
                 return operate(self._context, operator, self._values(operands))
 
@@ -197,6 +232,7 @@ class Expressions:
         context, left = self._context, self.value(node.left)
         if isinstance(node.right, Subquery) and not node.right.kind:
             return self._against_rows(node, left, self._one_column(node.right.query))
+        unmovable = self._unmovable
         right = self.value(node.right)
         if right.type == types.UNKNOWN:
             right = convert(context, right, types.array_of(common_type([left.type])))
@@ -206,6 +242,11 @@ class Expressions:
             operate(context, node.operator, (left, null(right.type.element)))
             return null(types.BOOL)
         if right.items is None:
+            if self._unmovable > unmovable:
+                raise not_served(
+                    f"{node.quantifier} over an array computed from a window function or count(*)",
+                    "compute the array in a subquery",
+                )
             item = Value(f"unnest({right.sql})", right.type.element)
             rows = Relation(f"SELECT {select_list([item])}", (Output("", item),))
             return composed(
@@ -266,18 +307,23 @@ class Expressions:
         )
         return Value(f"CASE {branches} ELSE {otherwise.sql} END", otherwise.type)
 
-    def _call(self, node: Call) -> Value:
+    def call(self, node: Call, anchor: str = "", position: str = "") -> Value:
+        """Translate a call, with `anchor` added to its FILTER and `position` as its ORDER BY."""
+        tail = self._tail(node, anchor)
+        if node.within_group:
+            return self._ordered_set(node, tail)
         order = node.order
         match node:
             case Call("count", (Operation("row", parts),), True) if parts:
                 row = listed(resolved(self._context, part) for part in self._values(parts))
-                return Value(f"count(DISTINCT row({row})){self._tail(node)}", types.INT8)
+                return Value(f"count(DISTINCT row({row})){tail}", types.INT8)
             case _:
                 pass
-        if node.is_distinct and node.name in ("array_agg", "string_agg") and not order:
+        if node.is_distinct and node.name in _CONCATENATING and not order:
             # PostgreSQL sorts to find duplicates, and queries rely on that.
             order = tuple(SortKey(first, False, False) for first in node.arguments[:1])
-        clauses = "DISTINCT " if node.is_distinct else "", self._order(order), self._tail(node)
+        order_by = f" ORDER BY {position}" if position else self._order(order)
+        clauses = "DISTINCT " if node.is_distinct else "", order_by, tail
         name = "bool_and" if node.name == "every" else node.name
         arguments = [self._argument(node, argument) for argument in node.arguments]
         return invoke(self._context, name, arguments, clauses)
@@ -292,7 +338,7 @@ class Expressions:
             return value  # DISTINCT may be ordered by the argument itself
         return Value(f"CASE WHEN {condition} THEN {value.sql} END", value.type)
 
-    def _ordered_set(self, node: Call) -> Value:
+    def _ordered_set(self, node: Call, tail: str) -> Value:
         if node.name not in ("percentile_cont", "percentile_disc") or (
             len(node.arguments),
             len(node.within_group),
@@ -303,16 +349,21 @@ class Expressions:
         key = node.within_group[0]
         fraction = coerce(self._context, self.value(node.arguments[0]), types.FLOAT8)
         value = resolved(self._context, self._argument(node, key.value))
+        interpolates_floats = node.name == "percentile_cont" and value.type in types.FLOATS
         if node.name == "percentile_cont":
             value = coerce(self._context, value, types.FLOAT8)
-        return Value(
-            f"{node.name}({fraction.sql}) WITHIN GROUP (ORDER BY "
-            f"{sort_key(value.sql, key)}){self._tail(node)}",
+        result = Value(
+            f"{node.name}({fraction.sql}) WITHIN GROUP (ORDER BY {sort_key(value.sql, key)}){tail}",
             value.type,
         )
+        if not interpolates_floats:
+            return result
+        return interpolated(result, value, fraction, tail, is_descending=key.is_descending)
 
-    def _tail(self, node: Call) -> str:
-        condition = f" FILTER (WHERE {self.condition(node.filter)})" if node.filter else ""
+    def _tail(self, node: Call, anchor: str) -> str:
+        written = self.condition(node.filter) if node.filter else ""
+        tests = " AND ".join(filter(None, (written, anchor)))
+        condition = tests and f" FILTER (WHERE {tests})"
         return condition + (f" OVER ({self._window(node.window)})" if node.window else "")
 
     def _order(self, keys: Sequence[SortKey]) -> str:

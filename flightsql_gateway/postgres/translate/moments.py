@@ -6,6 +6,7 @@ import datetime as dt
 import re
 from collections.abc import Sequence
 from contextlib import suppress
+from dataclasses import replace
 from functools import partial
 from typing import Final
 
@@ -41,6 +42,8 @@ _OF_CALENDAR: Final = (
     "millennium",
 )
 _PLACES: Final = {"second": 6, "millisecond": 3, "epoch": 6}
+_MONOTONIC: Final = ("epoch", "year", "isoyear", "decade", "century", "millennium")
+"""The fields that are infinite for an infinite date or timestamp. The others are NULL."""
 _READ_CODES: Final = {
     "YYYY": "%Y",
     "MM": "%m",
@@ -111,7 +114,8 @@ def _truncated(context: Context, unit: Value, value: Value, zone: Value | None =
     local = in_zone(value, place)
     start = composed(template, local.type, local)
     if name in _WITHIN_DAY:  # an hour that clocks show twice stays two hours
-        return composed("({0} - ({1} - {2}))", value.type, value, local, start)
+        template = "CASE WHEN isinf({0}) THEN {0} ELSE {0} - ({1} - {2}) END"
+        return composed(template, value.type, value, local, start)
     return in_zone(start, place)
 
 
@@ -123,6 +127,9 @@ def _extracted(context: Context, unit: Value, value: Value) -> Value:
     if name is None:
         return null(types.NUMERIC)
     places = 0 if value.type == types.DATE else _PLACES.get(name, 0)
+    if name in _MONOTONIC and value.text in ("infinity", "-infinity"):
+        return constant(value.text, types.NUMERIC)
+    is_checked = name in _MONOTONIC and has_calendar and not _is_finite(value)
     if name != "epoch":
         count, value = (
             f"date_part('{'microsecond' if places else name}', {{0}})",
@@ -132,14 +139,62 @@ def _extracted(context: Context, unit: Value, value: Value) -> Value:
         count = "epoch_us({0}) + date_part('year', {0}) * 453600000000"
     else:
         count = "epoch_us({0})" if places else "epoch({0})"
+    if not is_checked:
+        return _scaled(count, places, value)
+    # Truncated, so that a rollup can still supply the value.
+    source = "{0}" if name == "epoch" else "date_trunc('decade', {0})"
+    failure = _failure(
+        f"extract({name}) of an infinite value is not supported, so use date_part()",
+        "BIGINT",
+        source,
+    )
+    divisor = f" / 1e{places}" if places else ""
+    infinity = f"CASE WHEN isinf({source}) THEN CAST(CAST({source} AS VARCHAR) AS DOUBLE) END"
+    as_double = f"coalesce(CAST({count} AS DOUBLE){divisor}, {infinity})"
+    return replace(
+        _scaled(f"coalesce({count}, {failure})", places, value),
+        as_double=as_double.format(value.sql),
+    )
+
+
+def _scaled(count: str, places: int, value: Value) -> Value:
     whole = f"CAST({count} AS DECIMAL(18,0))"
     return composed(
         f"({whole} * {10**-places:.{places}f})" if places else whole, types.numeric(places), value
     )
 
 
+def _is_finite(value: Value) -> bool:
+    """Return whether a date or timestamp needs no check for infinity."""
+    if value.is_constant:
+        return "infinity" not in (value.text or "")
+    is_of_clock = "now()" in value.sql and not re.search(r"_t\d|infinity", value.sql)
+    return is_of_clock or "random()" in value.sql
+
+
+def _failure(message: str, kind: str, *operands: str) -> str:
+    """Return a template that fails with `message` if an operand is infinite and none is NULL.
+
+    DuckDB's date functions return NULL for infinite input. As the last argument of `coalesce`,
+    the template detects that case without being evaluated for finite rows.
+    """
+    error = f"CAST('error: {message}: ' || {' || '.join(operands)} AS {kind})"
+    return f"CASE WHEN {' OR '.join(f'isinf({one})' for one in operands)} THEN {error} END"
+
+
+def _days_between(_: Context, end: Value, start: Value) -> Value:
+    if _is_finite(end) and _is_finite(start):
+        return composed("({0} - {1})", types.INT4, end, start)
+    failure = _failure("cannot subtract infinite dates", "BIGINT", "{0}", "{1}")
+    template = f"coalesce(date_diff('day', {{1}}, {{0}}), {failure})"
+    return Value(template.format(end.sql, start.sql), types.INT4)
+
+
 def _date_part(context: Context, unit: Value, value: Value) -> Value:
-    return convert(context, _extracted(context, unit, value), types.FLOAT8)
+    part = _extracted(context, unit, value)
+    if part.as_double:
+        return Value(part.as_double, types.FLOAT8)
+    return convert(context, part, types.FLOAT8)
 
 
 def _has_one_unit(span: Value) -> bool:
@@ -176,9 +231,9 @@ def _now(kind: PgType, context: Context) -> Value:
 
 def _age(context: Context, *moments: Value) -> Value:
     pair = (_now(types.DATE, context), *moments)[-2:]
-    return composed(
-        "age({0}, {1})", types.INTERVAL, *(convert(context, one, types.TIMESTAMP) for one in pair)
-    )
+    failure = _failure("age() of an infinite value is out of range", "INTERVAL", "{0}", "{1}")
+    texts = (convert(context, one, types.TIMESTAMP).sql for one in pair)
+    return Value(f"coalesce(age({{0}}, {{1}}), {failure})".format(*texts), types.INTERVAL)
 
 
 def _binned(_: Context, stride: Value, value: Value, origin: Value) -> Value:
@@ -186,6 +241,10 @@ def _binned(_: Context, stride: Value, value: Value, origin: Value) -> Value:
         raise InvalidQuery("timestamps cannot be binned into intervals containing months or years")
     rest = "(epoch_us({1}) - epoch_us({2})) % epoch_us({0})"  # negative before the origin
     template = "({1} - to_microseconds((" + rest + " + epoch_us({0})) % epoch_us({0})))"
+    if stride.text is not None and not (_is_finite(value) and _is_finite(origin)):
+        failure = _failure("origin out of range", value.type.engine, "{1}", "{2}")
+        infinite = f"CASE WHEN isinf({{1}}) AND {{2}} IS NOT NULL THEN {{1}} ELSE {failure} END"
+        template = f"coalesce({template}, {infinite})"
     return composed(template, value.type, stride, value, origin)
 
 
@@ -268,7 +327,7 @@ MOMENTS: Final = (
     *declare("+ -", "date int4 > date", "({0} {name} CAST({1} AS INTEGER))"),
     *declare("+", "int4 date > date", "(CAST({0} AS INTEGER) + {1})"),
     *declare("+", "interval interval > interval; date time > timestamp", "({0} + {1})"),
-    *declare("-", "date date > int4", "({0} - {1})"),
+    *declare("-", "date date", _days_between),
     *declare("-", "T T > interval", "({0} - {1})", f"interval {_STAMPS}"),
     *declare("-", "time time > interval", "to_microseconds(epoch_us({0}) - epoch_us({1}))"),
     *declare("*", "interval float8 > interval; float8 interval > interval", "({0} * {1})"),

@@ -15,6 +15,10 @@ from flightsql_gateway.postgres.translate.values import Value, composed, null, r
 
 _WHOLE: Final = "int2 int4 int8"
 _DOUBLES: Final = "inexact float8"
+_INVALID_POWER: Final = (
+    "{0} < 0 AND {1} <> floor({1}) OR {0} = 0 AND {1} < 0"
+    " OR isinf(pow({0}, {1})) AND isfinite({0}) AND isfinite({1})"
+)
 
 
 def arithmetic(context: Context, operator: str, left: Value, right: Value) -> Value:
@@ -49,7 +53,8 @@ def arithmetic(context: Context, operator: str, left: Value, right: Value) -> Va
             left = to_decimal(left, types.numeric(left.type.scale))
         return composed(template, types.numeric(scale), left, right)
     if operator == "/" and not is_guarded and not (right.text and float(right.text)):
-        is_zero = "{1} = 0" if "random()" in left.sql else "{1} = 0 AND {0} IS NOT NULL"
+        fails = "NOT isnan({0})" if kind in types.FLOATS else "{0} IS NOT NULL"
+        is_zero = "{1} = 0" if "random()" in left.sql else "{1} = 0 AND " + fails
         right = composed(raising(is_zero, "division by zero", "{1}"), right.type, left, right)
     if kind == types.NUMERIC:
         # Whole numbers are exact as doubles, so that 0.3 / 0.1 is 3.
@@ -88,6 +93,22 @@ def _to_places(name: str, _: Context, value: Value, places: Value | None = None)
     )
 
 
+def _unless(condition: str, message: str, template: str, value: Value) -> str:
+    """Return `template` with a check. A random() must not be evaluated twice, and is finite."""
+    return template if "random()" in value.sql else raising(condition, message, template)
+
+
+def _periodic(name: str, _: Context, angle: Value) -> Value:
+    template = _unless("isinf({0})", "input is out of range", f"{name}({{0}})", angle)
+    return composed(template, types.FLOAT8, angle)
+
+
+def _sign(_: Context, value: Value) -> Value:
+    message = "the sign of a numeric NaN is not supported, so cast it to double precision"
+    template = _unless("isnan({0})", message, "sign({0})", value)
+    return composed(f"CAST({template} AS DECIMAL(1,0))", types.NUMERIC, value)
+
+
 def _modulo(context: Context, left: Value, right: Value) -> Value:
     return arithmetic(context, "%", left, right)
 
@@ -112,16 +133,21 @@ NUMBERS: Final = (
     *declare("floor", "T", partial(_to_places, "floor"), "numeric inexact"),
     *declare("ceil ceiling", "T", partial(_to_places, "ceil"), "numeric inexact"),
     *declare("round", "float8 > float8", "round_even({0}, 0)"),
-    *declare("sign", "T > numeric", "CAST({call} AS DECIMAL(1,0))", "numeric inexact"),
+    *declare("sign", "numeric > numeric", "CAST({call} AS DECIMAL(1,0))"),
+    *declare("sign", "inexact", _sign),
     *declare("sign", "float8 > float8", "CAST({call} AS DOUBLE)"),
     *declare(
-        "trunc floor ceil ceiling cbrt sin cos tan cot atan sinh cosh tanh degrees radians",
-        "float8 > float8",
+        "trunc floor ceil ceiling cbrt atan sinh cosh tanh degrees radians", "float8 > float8"
+    ),
+    *(
+        signature
+        for name in ("sin", "cos", "tan", "cot")
+        for signature in declare(name, "float8", partial(_periodic, name))
     ),
     *declare(
         "asin acos",
         "float8 > float8",
-        raising("abs({0}) > 1", "input is out of range", "{name}({0})"),
+        raising("abs({0}) > 1 AND NOT isnan({0})", "input is out of range", "{name}({0})"),
     ),
     *declare("atan2", "float8 float8 > float8"),
     *declare("pi random", "> float8"),
@@ -141,13 +167,17 @@ NUMBERS: Final = (
     *declare(
         "log",
         "T T > T",
-        raising("least({0}, {1}) <= 0 OR {0} = 1", "cannot take this logarithm", "log({0}, {1})"),
+        raising(
+            "least({0}, {1}) <= 0 OR {0} = 1 OR {0} < 1 AND isinf({1})",
+            "cannot take this logarithm",
+            "log({0}, {1})",
+        ),
         "inexact",
     ),
     *declare(
         "power pow ^",
         "T T > T",
-        raising("NOT isfinite(pow({0}, {1}))", "the power is out of range", "pow({0}, {1})"),
+        raising(_INVALID_POWER, "the power is out of range", "pow({0}, {1})"),
         _DOUBLES,
     ),
 )

@@ -25,13 +25,13 @@ from flightsql_gateway.postgres.syntax.tree import (
 )
 from flightsql_gateway.postgres.translate.casts import convert, unified
 from flightsql_gateway.postgres.translate.context import Context
+from flightsql_gateway.postgres.translate.ctes import WithClause
 from flightsql_gateway.postgres.translate.expressions import Expressions, sort_key
 from flightsql_gateway.postgres.translate.scope import (
     MAX_COLUMNS,
     Output,
     Relation,
     Scope,
-    renamed,
     select_list,
 )
 from flightsql_gateway.postgres.translate.selects import SelectWriter, output_position
@@ -125,12 +125,15 @@ class _Queries:
         self._context = context
 
     def relation(self, query: QueryTree, scope: Scope, *, keeps_unknown: bool = False) -> Relation:
-        head, scope = self._with(query, scope)
+        head, scope = WithClause(self._context, self.relation).translate(query, scope)
         match query.body:
             case Select() as node:
                 source = Tables(self._context, self.relation).source(node.tables, scope)
                 inner = replace(scope.within(source), windows=dict(node.windows))
-                rows = SelectWriter(self._context, node, self._expressions(inner)).relation(
+                expressions = Expressions(
+                    self._context, inner, self.relation, is_grouped=bool(node.groups)
+                )
+                rows = SelectWriter(self._context, node, expressions).relation(
                     query.order, keeps_unknown=keeps_unknown
                 )
             case Values(cells):
@@ -148,23 +151,10 @@ class _Queries:
                 value = convert(self._context, self._expressions(scope).value(count), types.INT8)
                 sql += "" if value == null(types.INT8) else f" {keyword} {value.bare.sql}"
         self._context.spend(len(sql))
-        return replace(rows, sql=sql)
+        return replace(rows, sql=sql, is_sorted=bool(query.order))
 
     def _expressions(self, scope: Scope) -> Expressions:
         return Expressions(self._context, scope, self.relation)
-
-    def _with(self, query: QueryTree, scope: Scope) -> tuple[str, Scope]:
-        written = []
-        for cte in query.ctes:
-            assert isinstance(cte.source, QueryTree)
-            alias, inner = self._context.new_alias(), scope
-            if query.is_recursive and isinstance(cte.source.body, SetOperation):
-                inner = _with_cte(scope, cte, alias, self.relation(cte.source.body.left, scope))
-            rows = self.relation(cte.source, inner)
-            scope = _with_cte(scope, cte, alias, rows)
-            written.append(f"{alias} AS ({rows.sql})")
-        keyword = "WITH RECURSIVE" if query.is_recursive else "WITH"
-        return f"{keyword} {', '.join(written)} " if written else "", scope
 
     def _values(self, cells: Sequence[Sequence[Expression]], scope: Scope) -> Relation:
         value, alias = self._expressions(scope).value, self._context.new_alias()
@@ -230,8 +220,3 @@ def _goes_on(left: QueryTree, operator: str) -> bool:
         and left.body.operator == operator
         and left == QueryTree(left.body)
     )
-
-
-def _with_cte(scope: Scope, cte: Table, alias: str, rows: Relation) -> Scope:
-    named = Relation(alias, renamed(rows.outputs, cte.columns), rows.is_empty)
-    return replace(scope, ctes={**scope.ctes, cte.alias: named})

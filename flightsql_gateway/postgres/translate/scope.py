@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
@@ -41,12 +41,20 @@ class Relation:
     outputs: tuple[Output, ...]
     is_empty: bool = False
     """Whether it cannot have rows, as it joins a part of the catalog that has none."""
+    is_sorted: bool = False
 
     def seen_as(self, alias: str) -> tuple[Output, ...]:
         return tuple(
             Output(name, Value(f"{alias}._{at}", value.type))
             for at, (name, value) in enumerate(self.outputs, 1)
         )
+
+
+class NumberedRows(NamedTuple):
+    """A FROM item with an additional column that numbers its rows in their order."""
+
+    sql: str
+    position: str
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,6 +66,22 @@ class Source:
     """What `*` stands for."""
     tables: Mapping[str, tuple[Output, ...]] = field(default_factory=dict)
     is_empty: bool = False
+    qualifiable: frozenset[str] = frozenset()
+    """The `tables` that a schema can qualify: stored relations without an alias."""
+    numbered: NumberedRows | None = None
+    """Set if FROM is a single subquery with ORDER BY."""
+
+
+@dataclass(slots=True)
+class Usage:
+    """What the expressions translated so far use of one query level."""
+
+    references: int = 0
+    """The number of references to its columns, including those from subqueries."""
+    aggregates: list[Value] = field(default_factory=list)
+    """The aggregates over its rows, including those written in subqueries."""
+    needs_positions: bool = False
+    """Whether an aggregate is ordered by `Source.numbered`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,20 +90,24 @@ class Scope:
 
     source: Source = field(default_factory=Source)
     outer: Scope | None = None
-    ctes: Mapping[str, Relation] = field(default_factory=dict)
-    """The `sql` of each is its name for the engine."""
+    ctes: Mapping[str, Callable[[], Relation]] = field(default_factory=dict)
+    """Each returns a relation whose `sql` is its name in DuckDB."""
     windows: Mapping[str, Window] = field(default_factory=dict)
+    usage: Usage = field(default_factory=Usage)
 
     def within(self, source: Source) -> Scope:
         return Scope(source, self, self.ctes)
 
-    def table(self, name: str) -> tuple[Output, ...]:
-        for source in self._sources():
-            if name in source.tables:
-                return source.tables[name]
+    def table(self, parts: Sequence[str]) -> tuple[Output, ...]:
+        """Return the columns of a FROM item, whose name may be qualified by a schema."""
+        name = parts[-1]
+        for level in self.levels():
+            if name in (level.source.qualifiable if parts[:-1] else level.source.tables):
+                level.usage.references += 1
+                return level.source.tables[name]
         raise UnknownTable(
-            f'missing FROM-clause entry for table "{name}"; a field of a struct is written '
-            f"{name}->>'field'"
+            f'missing FROM-clause entry for table "{".".join(parts)}"; a field of a struct is '
+            f"written {name}->>'field'"
         )
 
     def column(self, parts: Sequence[str]) -> Value:
@@ -87,21 +115,39 @@ class Scope:
         Raises:
             QueryError: there is none, or more than one.
         """
-        levels = [self.table(parts[-2])] if parts[:-1] else [one.columns for one in self._sources()]
-        for columns in levels:
-            found = [value for name, value in columns if name == parts[-1]]
-            if len(found) > 1:
-                raise State.AMBIGUOUS_COLUMN.error(f'column reference "{parts[-1]}" is ambiguous')
-            if found:
-                return found[0]
-        hint = case_hint(parts[-1], (name for columns in levels for name, _ in columns))
+        name = parts[-1]
+        columns = self.table(parts[:-1]) if parts[:-1] else self._columns_with(name)
+        found = [value for own, value in columns if own == name]
+        if len(found) > 1:
+            raise State.AMBIGUOUS_COLUMN.error(f'column reference "{name}" is ambiguous')
+        if found:
+            return found[0]
+        hint = case_hint(name, (own for own, _ in columns))
         raise State.UNDEFINED_COLUMN.error(f'column "{".".join(parts)}" does not exist{hint}')
 
-    def _sources(self) -> Iterator[Source]:
+    def _columns_with(self, name: str) -> Sequence[Output]:
+        """Return the columns of the innermost level that has `name`, or else all columns."""
+        for level in self.levels():
+            if any(column.name == name for column in level.source.columns):
+                level.usage.references += 1
+                return level.source.columns
+        return [column for level in self.levels() for column in level.source.columns]
+
+    def levels(self) -> Iterator[Scope]:
+        """Yield this scope and the enclosing ones, innermost first."""
         scope: Scope | None = self
         while scope is not None:
-            yield scope.source
+            yield scope
             scope = scope.outer
+
+    def reference_counts(self) -> list[int]:
+        """Return a starting point for `referenced_since`."""
+        return [level.usage.references for level in self.levels()]
+
+    def referenced_since(self, counts: Sequence[int]) -> list[Scope]:
+        """Return the levels whose columns were referenced since `counts`, innermost first."""
+        pairs = zip(self.levels(), counts, strict=True)
+        return [level for level, count in pairs if level.usage.references > count]
 
 
 def case_hint(name: str, known: Iterable[str]) -> str:

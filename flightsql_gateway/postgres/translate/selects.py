@@ -58,6 +58,10 @@ class SelectWriter:
         self._positions: dict[Expression, int] = {}
         for target in node.targets:
             self._add(target)
+        if self._is_empty and expressions.scope.usage.aggregates and not node.groups:
+            raise not_served(
+                "an aggregate of this catalog table in a subquery", "move it to the outer query"
+            )
 
     def relation(self, order: Sequence[SortKey], *, keeps_unknown: bool) -> Relation:
         """`keeps_unknown`: a set operation gives constants their types."""
@@ -90,9 +94,7 @@ class SelectWriter:
             if not self._source.sql and not node.table:
                 raise State.SYNTAX_ERROR.error("SELECT * with no tables specified is not valid")
             self._outputs += (
-                self._expressions.scope.table(node.table[-1])
-                if node.table
-                else self._source.columns
+                self._expressions.scope.table(node.table) if node.table else self._source.columns
             )
         else:
             value = null(types.UNKNOWN)
@@ -108,12 +110,25 @@ class SelectWriter:
         self._refuse_twin_keys()
         clauses = {
             "FROM": self._source.sql,
-            "WHERE": node.where and condition(node.where),
+            "WHERE": self._expressions.before_grouping().condition(node.where) if node.where else "",
             "GROUP BY": ", ".join(map(self._group, node.groups)),
-            "HAVING": node.having and condition(node.having),
+            "HAVING": condition(node.having) if node.having else "",
             "ORDER BY": ", ".join(sort_key(self._sorted(key.value), key) for key in order),
         }
+        if self._source.numbered and self._expressions.scope.usage.needs_positions:
+            clauses["FROM"] = self._source.numbered.sql
+        if not node.groups and self._has_lost_aggregates(clauses["HAVING"], clauses["ORDER BY"]):
+            clauses["HAVING"] = " AND ".join(filter(None, (clauses["HAVING"], "count(*) >= 0")))
         return "".join(f" {keyword} {text}" for keyword, text in clauses.items() if text)
+
+    def _has_lost_aggregates(self, *clauses: str) -> bool:
+        """Return whether the query has aggregates, but none remains in its translation.
+
+        They decide the number of rows even if their values are unused, as in `pg_typeof(sum(x))`.
+        """
+        aggregates = self._expressions.scope.usage.aggregates
+        sql = " ".join((*(value.sql for _, value in self._outputs), *clauses))
+        return bool(aggregates) and not any(one.sql in sql for one in aggregates)
 
     def _refuse_twin_keys(self) -> None:
         """In `SELECT a, a ... GROUP BY ROLLUP (1, 2)` PostgreSQL has two keys, the engine one."""

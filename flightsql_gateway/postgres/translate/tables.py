@@ -18,7 +18,14 @@ from flightsql_gateway.postgres.translate.calls import invoke, operate
 from flightsql_gateway.postgres.translate.casts import unified
 from flightsql_gateway.postgres.translate.context import Context
 from flightsql_gateway.postgres.translate.expressions import Expressions, Subqueries
-from flightsql_gateway.postgres.translate.scope import Output, Scope, Source, renamed
+from flightsql_gateway.postgres.translate.scope import (
+    NumberedRows,
+    Output,
+    Relation,
+    Scope,
+    Source,
+    renamed,
+)
 from flightsql_gateway.postgres.translate.values import Value
 from flightsql_gateway.postgres.types import PgType
 
@@ -46,6 +53,7 @@ class Tables:
             left.columns + right.columns,
             {**left.tables, **right.tables},
             left.is_empty or right.is_empty,
+            left.qualifiable | right.qualifiable,
         )
 
     def _item(self, node: Table | Join, outer: Scope, lateral: Scope) -> Source:
@@ -60,28 +68,32 @@ class Tables:
                 name, found = call.name, self._function(call, node, alias, lateral)
             case query:
                 rows = self._subquery(query, lateral if node.is_lateral else outer)
-                sql = f"{'LATERAL ' if node.is_lateral else ''}({rows.sql}) AS {alias}"
-                name, found = alias, Source(sql, rows.seen_as(alias), is_empty=rows.is_empty)
+                sql = f"{'LATERAL ' if node.is_lateral else ''}({rows.sql})"
+                name, found = alias, _derived(sql, alias, rows)
         columns = renamed(found.columns, node.columns)
         self._context.spend(50 * len(columns))
-        return replace(found, columns=columns, tables={node.alias or name: columns})
+        qualifiable = frozenset() if node.alias else found.qualifiable
+        return replace(
+            found, columns=columns, tables={node.alias or name: columns}, qualifiable=qualifiable
+        )
 
     def _named(self, parts: tuple[str, ...], alias: str, scope: Scope) -> Source:
         context, tenant = self._context, self._context.identity.tenant
         *qualifiers, name = parts[1:] if parts[:-2] == (CATALOG,) else parts
         schema = ".".join(qualifiers)
         if not schema and name in scope.ctes:
-            rows = scope.ctes[name]
-            return Source(f"{rows.sql} AS {alias}", rows.seen_as(alias), is_empty=rows.is_empty)
+            rows = scope.ctes[name]()
+            return _derived(rows.sql, alias, rows)
         if (key := f"{schema or 'pg_catalog'}.{name}") in RELATIONS:
-            return self._of_catalog(key, alias)
+            return replace(self._of_catalog(key, alias), qualifiable=frozenset([name]))
         if schema not in (tenant, "public") and (schema or not searches(context.settings, tenant)):
             raise UnknownTable(
                 f'relation "{".".join(parts)}" does not exist; datasets are in the schema {tenant}'
             )
         columns = context.datasets[name] = context.datasets.get(name) or context.columns_of(name)
         kinds = {column.name: types.of_engine(column.type) for column in columns}
-        return _table(f"{quoted(tenant)}.{quoted(name)}", alias, kinds)
+        table = _table(f"{quoted(tenant)}.{quoted(name)}", alias, kinds)
+        return replace(table, qualifiable=frozenset([name]))
 
     def _of_catalog(self, key: str, alias: str) -> Source:
         self._context.reads_catalog = True
@@ -120,9 +132,8 @@ class Tables:
                     node.on
                 )
                 condition = "false" if both.is_empty else written
-        return Source(
-            f"{both.sql} ON {condition}", columns, both.tables, all(side.is_empty for side in kept)
-        )
+        is_empty = all(side.is_empty for side in kept)
+        return replace(both, sql=f"{both.sql} ON {condition}", columns=columns, is_empty=is_empty)
 
     def _using(self, node: Join, left: Source, right: Source) -> tuple[tuple[Output, ...], str]:
         """The shared columns come first, which they do not in the engine."""
@@ -144,6 +155,14 @@ class Tables:
             )
         rest = (column for column in left.columns + right.columns if column.name not in names)
         return (*shared, *rest), " AND ".join(conditions) or "true"
+
+
+def _derived(sql: str, alias: str, rows: Relation) -> Source:
+    source = Source(f"{sql} AS {alias}", rows.seen_as(alias), is_empty=rows.is_empty)
+    if not rows.is_sorted:
+        return source
+    numbered = f"(SELECT *, row_number() OVER () AS _0 FROM {sql}) AS {alias}"
+    return replace(source, numbered=NumberedRows(numbered, f"{alias}._0"))
 
 
 def _table(sql: str, alias: str, kinds: Mapping[str, PgType]) -> Source:

@@ -47,6 +47,8 @@ class Value:
     """As `nullif(x, 0)`."""
     template: str = ""
     """What `composed` made it from."""
+    as_double: str = ""
+    """The same number as a double, if `sql` is a decimal that fails where it would be infinite."""
 
     def known(self, what: str) -> str | None:
         """Its `text`.
@@ -188,6 +190,8 @@ def _moment(text: str, kind: PgType, zone: str) -> str:
 
 def _number(text: str, kind: PgType) -> Value:
     if kind == types.NUMERIC:
+        if re.fullmatch(r"(?i)nan|[-+]?inf(inity)?", text):
+            return _number(text, types.INEXACT)
         return _decimal(read_number(text))
     if kind.engine in ("FLOAT", "DOUBLE"):
         text = repr(float(text))
