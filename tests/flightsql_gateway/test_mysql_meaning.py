@@ -74,6 +74,9 @@ def test_names_types_values_and_order_are_those_of_mariadb(client, mariadb, subj
         ("(SELECT 1 FROM u FOR UPDATE)", "LOCKS"),
         ("(SELECT 1 FROM u NATURAL JOIN t)", "JOIN with"),
         ("(SELECT id FROM u, t)", "ambiguous"),
+        ("id / 7 IN (SELECT id / 7 FROM u)", "ROUND"),
+        ("(SELECT AVG(id) FROM u UNION SELECT 'a' LIMIT 1)", "ROUND"),
+        ("(WITH a AS (SELECT 1), a AS (SELECT 2) SELECT * FROM a)", "'a'"),
         ("idd", "did you mean 'id'"),
         ("GREATEST(1, " * 22 + "k" + ")" * 22, "TEXT_LIMIT"),
     ],
@@ -95,6 +98,24 @@ def test_a_setting_that_would_be_ignored_is_refused_with_those_beside_it(client,
     with pytest.raises(pymysql.NotSupportedError):
         ask(client, f"SET sql_select_limit = 1, {setting}")
     assert len(ask(client, "SELECT id FROM u")) == 12
+
+
+@pytest.mark.parametrize(
+    ("sql", "expected"),
+    [
+        ("SELECT q * 100 FROM (SELECT id / (SELECT 7) q FROM t WHERE id = 1) s", "14.2900"),
+        ("SELECT AVG(id) OVER () * 100 FROM t WHERE id IN (1, 2, 4) LIMIT 1", "233.3300"),
+        ("SELECT COUNT(*) FROM (SELECT id / 7 q FROM t) s WHERE q = 0.1429", "0"),
+        ("SELECT COUNT(*) FROM (SELECT SUM(id) / 7 q FROM t GROUP BY id) s WHERE q < 0.1429", "2"),
+        (
+            "SELECT COUNT(*) FROM u a WHERE id = (SELECT ANY_VALUE(a.id) FROM t GROUP BY id > -1)",
+            "12",
+        ),
+    ],
+)
+def test_result_is_that_of_mysql_8_where_mariadb_differs(client, sql, expected):
+    """The expected values come from MySQL 8.4.2."""
+    assert [str(value) for (value,) in ask(client, sql)] == [expected]
 
 
 def test_any_value_is_one_of_its_group(client):

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import Final
 
@@ -37,10 +37,16 @@ class Rows:
     is_distinct: bool
     over: str
     """` OVER (...)`; empty: those of the group."""
+    anchor: str = ""
+    """A FILTER clause that is always true and assigns the aggregate to a query level."""
+    accumulates: bool = False
+    """Whether MySQL keeps the running value in a temporary table."""
 
     def call(self, name: str, kind: Type, *arguments: object) -> Value:
         distinct = "DISTINCT " if self.is_distinct else ""
-        return Value(f"{name}({distinct}{', '.join(map(str, arguments))}){self.over}", kind)
+        return Value(
+            f"{name}({distinct}{', '.join(map(str, arguments))}){self.anchor}{self.over}", kind
+        )
 
 
 def _count(rows: Rows, first: Value, *others: Value) -> Value:
@@ -65,7 +71,13 @@ def _average(rows: Rows, value: Value) -> Value:
     number = as_number(value)
     if number.kind is Kind.DOUBLE:
         return rows.call("avg", DOUBLE, number)
-    return divide(_sum(rows, number), rows.call("count", INTEGER, number))
+    total, count = _sum(rows, number), rows.call("count", INTEGER, number)
+    average = divide(total, count)
+    return (
+        average
+        if rows.accumulates
+        else replace(average, double=divide(as_double(total), count).sql)
+    )
 
 
 def _extreme(name: str, rows: Rows, value: Value) -> Value:
@@ -98,7 +110,7 @@ FUNCTIONS: Final[dict[str, Callable[..., Value]]] = {
     "CUME_DIST": partial(_rank, "cume_dist", DOUBLE),
     "DENSE_RANK": partial(_rank, "dense_rank", INTEGER),
     "FIRST_VALUE": partial(_pick, "first_value"),
-    "GROUPING": lambda rows, x: rows.call("grouping", INTEGER, x),
+    "GROUPING": lambda _, x: Value(f"grouping({as_shown(x)})", INTEGER),
     "LAG": partial(_neighbour, "lag"),
     "LAST_VALUE": partial(_pick, "last_value"),
     "LEAD": partial(_neighbour, "lead"),
@@ -116,3 +128,7 @@ FUNCTIONS: Final[dict[str, Callable[..., Value]]] = {
     "VAR_SAMP": partial(_spread, "var_samp"),
 }
 """Each takes `Rows` before its arguments."""
+SPREADS: Final = frozenset(
+    ["STD", "STDDEV", "STDDEV_POP", "STDDEV_SAMP", "VARIANCE", "VAR_POP", "VAR_SAMP"]
+)
+"""The aggregates that accumulate doubles."""

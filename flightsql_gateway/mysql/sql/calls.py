@@ -15,22 +15,26 @@ from accel_dask.query_planner.gate.lexemes import MAX_TEXT_BYTES
 from flightsql_gateway.mysql.sql import aggregates, numbers, texts, time_formats, times
 from flightsql_gateway.mysql.sql.coercions import (
     as_condition,
+    as_number,
     as_shown,
     as_text,
     comparable,
     unified,
 )
 from flightsql_gateway.mysql.sql.parse import only, refused
+from flightsql_gateway.mysql.sql.rounding import Rounding
 from flightsql_gateway.mysql.sql.scope import Scope
 from flightsql_gateway.mysql.sql.values import (
     BOOLEAN,
     INTEGER,
     MOMENTS,
     NULL,
+    NUMBERS,
     TEXT,
     Kind,
     Value,
     constant_integer,
+    decimal,
     literal,
     null_of,
 )
@@ -129,10 +133,7 @@ def call(name: str, nodes: list[exp.Expr], scope: Scope) -> Value:
     if name in aggregates.FUNCTIONS:
         return _aggregate(name, nodes, scope, "")
     if name == "ANY_VALUE" and len(nodes) == 1:
-        select, value = nodes[0].parent_select, scope.value(nodes[0])
-        if not (select and select.args.get("group")):  # MySQL's own is no aggregate
-            raise refused("ANY_VALUE without GROUP BY", "write MIN")
-        return Value(f"any_value({value})", value.type)
+        return _any_value(nodes[0], scope)
     if name in context.facts and not nodes:
         return literal(context.facts[name])
     if name in _NOW:
@@ -157,30 +158,87 @@ def shift(start: Value, sign: str, interval: exp.Expr, scope: Scope) -> Value:
     )
 
 
+def _argument_scope(scope: Scope) -> Scope:
+    return replace(scope, preferred=(), keys={}, rounding=Rounding())
+
+
+def _owner(scope: Scope, counts: list[int]) -> tuple[Scope, str]:
+    """Return the query level of an aggregate with the references since `counts`, and its anchor.
+
+    MySQL starts at the innermost referenced level, and moves inward to a clause that allows
+    aggregates. DuckDB ignores references inside subqueries, so the anchor names a column.
+    """
+    referenced = [depth for depth, found in enumerate(scope.referenced_since(counts)) if found]
+    owner, anchor = scope, ""
+    if any(referenced):
+        candidates = list(scope.levels())[referenced[0] :: -1]
+        owner = next((level for level in candidates if level.allows_aggregates), scope)
+        if owner.columns:
+            anchor = f" FILTER (WHERE {owner.columns[0].value} IS NULL OR TRUE)"
+        elif owner is not scope:
+            raise refused("an aggregate of a subquery without FROM", "move it to the outer query")
+    owner.usage.has_aggregates = True
+    return owner, anchor
+
+
+def _any_value(node: exp.Expr, scope: Scope) -> Value:
+    """MySQL's ANY_VALUE is not an aggregate, so it never belongs to an outer query."""
+    counts = scope.reference_counts()
+    value = _argument_scope(scope).value(node)
+    if not scope.rounding.is_grouped:
+        raise refused("ANY_VALUE without GROUP BY", "write MIN")
+    own, *outer = scope.referenced_since(counts)
+    if any(outer) and not own:
+        return value
+    return Value(f"any_value({value}){_owner(scope, counts)[1]}", value.type)
+
+
 def _aggregate(name: str, nodes: list[exp.Expr], scope: Scope, over: str) -> Value:
     rows = aggregates.Rows(len(nodes) == 1 and isinstance(nodes[0], exp.Distinct), over)
     if name == "COUNT" and nodes == [exp.Star()]:
+        scope.usage.has_aggregates |= not over
         return rows.call("count", INTEGER, "*")
-    inner = replace(scope, preferred=())
-    values = map(inner.value, nodes[0].expressions if rows.is_distinct else nodes)
-    return _apply(name, aggregates.FUNCTIONS[name], rows, *values)
+    counts = scope.reference_counts()
+    inner = replace(scope, preferred=()) if over else _argument_scope(scope)
+    values = list(map(inner.value, nodes[0].expressions if rows.is_distinct else nodes))
+    stores_arguments = stores_result = True  # a window function reads and writes temporary tables
+    if not over:
+        owner, anchor = _owner(scope, counts)
+        rounding = owner.rounding
+        rows = replace(rows, anchor=anchor, accumulates=rounding.accumulates)
+        stores_result = rounding.stores_results
+        stores_arguments = (rows.is_distinct and name in {"SUM", "AVG"}) or (
+            rounding.stores_arguments and not (rounding.accumulates and name in aggregates.SPREADS)
+        )
+    arguments = map(as_shown, values) if stores_arguments else values
+    result = _apply(name, aggregates.FUNCTIONS[name], rows, *arguments)
+    return as_shown(result) if stores_result else result
 
 
 def group_concat(node: exp.Expr, scope: Scope) -> Value:
     only(node, "this", "separator")
-    scope, inner, order = replace(scope, preferred=()), node.this, ""
+    counts, scope, inner = scope.reference_counts(), _argument_scope(scope), node.this
+    keys: list[tuple[Value, str]] = []
     if isinstance(inner, exp.Order):
-        inner, order = inner.this, _order_by(inner, scope)
-    rows = aggregates.Rows(isinstance(inner, exp.Distinct), "")
-    if rows.is_distinct and isinstance(inner.expressions[0], exp.Concat):
+        inner, keys = inner.this, _sort_keys(inner, scope)
+    is_distinct = isinstance(inner, exp.Distinct)
+    if is_distinct and isinstance(inner.expressions[0], exp.Concat):
         raise refused("GROUP_CONCAT(DISTINCT a, b)", "write DISTINCT CONCAT(a, b)")
-    value = scope.value(inner.expressions[0] if rows.is_distinct else inner)
+    value = as_shown(scope.value(inner.expressions[0] if is_distinct else inner))
     text = as_text(value)
     separator = as_text(scope.value(node.args.get("separator") or exp.Literal.string(",")))
-    if rows.is_distinct and order and text != value and text == value.cast(TEXT):
-        # The engine orders distinct values only by themselves, so they become texts afterwards.
-        return Value(f"array_to_string(array_agg(DISTINCT {value}{order}), {separator})", TEXT)
-    return rows.call("string_agg", TEXT, text, f"{separator}{order}")
+    rows = aggregates.Rows(is_distinct, "", _owner(scope, counts)[1])
+    if is_distinct and not value.is_constant:
+        keys = keys or [(value.sort_key, "ASC")]  # MySQL finds duplicates with a sorted tree
+        # DuckDB orders distinct values only by themselves, so they become strings afterwards.
+        item = as_number(value) if value.kind is Kind.BOOLEAN else value
+        item = item.cast(decimal(item.type.places)) if item.kind is Kind.DECIMAL else item
+        item = item if item.kind in NUMBERS else text.sort_key
+        keys = [(item if key.sql == value.sort_key.sql else key, how) for key, how in keys]
+        if item != text:
+            items = rows.call("array_agg", TEXT, f"{item}{_order_by(keys)}")
+            return Value(f"array_to_string({items}, {separator})", TEXT)
+    return rows.call("string_agg", TEXT, text, f"{separator}{_order_by(keys)}")
 
 
 def direction(ordered: exp.Expr) -> str:
@@ -190,14 +248,18 @@ def direction(ordered: exp.Expr) -> str:
     return f"{'DESC' if ordered.args.get('desc') else 'ASC'} NULLS {nulls}"
 
 
-def _order_by(order: exp.Expr, scope: Scope) -> str:
+def _sort_keys(order: exp.Expr, scope: Scope) -> list[tuple[Value, str]]:
     keys = []
     for ordered in order.expressions:
         (key,) = comparable(as_shown(scope.value(ordered.this)))
         if key.is_constant:
             raise refused("ORDER BY a constant inside of a call", "write the expression")
-        keys.append(f"{key.sort_key} {direction(ordered)}")
-    return f" ORDER BY {', '.join(keys)}"
+        keys.append((key.sort_key, direction(ordered)))
+    return keys
+
+
+def _order_by(keys: list[tuple[Value, str]]) -> str:
+    return f" ORDER BY {', '.join(f'{key} {how}' for key, how in keys)}" if keys else ""
 
 
 def window(node: exp.Expr, scope: Scope) -> Value:
@@ -216,7 +278,7 @@ def window(node: exp.Expr, scope: Scope) -> Value:
     if keys := parts.get("partition_by"):
         over += f"PARTITION BY {', '.join(as_shown(inner.value(key)).sql for key in keys)}"
     if order := parts.get("order"):
-        over += _order_by(order, inner)
+        over += _order_by(_sort_keys(order, inner))
     if frame := parts.get("spec"):
         only(frame, "kind", "start", "start_side", "end", "end_side")
         unit = "ROWS" if frame.text("kind").upper() == "ROWS" else "RANGE"

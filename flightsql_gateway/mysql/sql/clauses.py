@@ -13,7 +13,8 @@ from accel_dask.model.names import folded
 from flightsql_gateway.mysql.sql.calls import direction
 from flightsql_gateway.mysql.sql.coercions import as_condition, as_integer, as_shown, comparable
 from flightsql_gateway.mysql.sql.parse import WRITTEN, only, refused
-from flightsql_gateway.mysql.sql.scope import Named, Scope
+from flightsql_gateway.mysql.sql.rounding import has_aggregate, is_pushed_down
+from flightsql_gateway.mysql.sql.scope import Named, Scope, Subqueries
 from flightsql_gateway.mysql.sql.values import NULL, Kind, Value, constant_integer
 
 MAX_COLUMNS: Final = 4096
@@ -32,15 +33,29 @@ def selected(node: exp.Expr, scope: Scope) -> list[Named]:
             scope.translator.spend(len(scope.columns))
             more = [column for column in scope.columns if column.table == folded(item.table)]
         else:
-            more = [Named("", _name(item), scope.value(item.unalias()))]
+            more = [_computed(item, scope)]
         if not more:
             raise InvalidQuery("* names no table of FROM")
+        if scope.rounding.is_grouped and not has_aggregate(item):
+            more = [column._replace(value=as_shown(column.value)) for column in more]
         found.extend(more)
         if len(found) > MAX_COLUMNS:
             raise TextLimit(f"a SELECT has more than {MAX_COLUMNS:,} columns")
     if not found:
         raise InvalidQuery("syntax error: nothing is selected")
     return found
+
+
+def _computed(item: exp.Expr, scope: Scope) -> Named:
+    counts = scope.reference_counts()
+    value = scope.value(item.unalias())
+    columns = [column for level in scope.referenced_since(counts) for column in level]
+    inputs = {column.subqueries for column in columns}
+    unrounded = next((column.unrounded for column in columns if column.value == value), None)
+    subqueries = Subqueries.NONE
+    if Subqueries.IN_CONSTANT in inputs or item.find(exp.Select):
+        subqueries = Subqueries.PER_ROW if Subqueries.NONE in inputs else Subqueries.IN_CONSTANT
+    return Named("", _name(item), value, subqueries, unrounded)
 
 
 def _name(item: exp.Expr) -> str:
@@ -50,6 +65,22 @@ def _name(item: exp.Expr) -> str:
     return (
         bare.name if isinstance(bare, exp.Column) or bare.is_string else item.meta.get(WRITTEN, "")
     )
+
+
+def conditions(condition: exp.Expr, scope: Scope) -> list[str]:
+    """Translate WHERE or ON. A term on one derived table sees its aggregates before rounding."""
+    unrounded = {column.value.sql: column.unrounded for column in scope.columns if column.unrounded}
+    if not unrounded:
+        return [as_condition(scope.value(condition)).sql]
+    tests, condition = [], condition.unnest()
+    for term in condition.flatten() if isinstance(condition, exp.And) else [condition]:
+        counts = scope.reference_counts()
+        value = scope.value(term)
+        own, *outer = scope.referenced_since(counts)
+        if len({column.table for column in own}) == 1 and not any(outer) and is_pushed_down(term):
+            value = replace(scope, keys=unrounded).value(term)
+        tests.append(as_condition(value).sql)
+    return tests
 
 
 def _key(node: exp.Expr, scope: Scope) -> Value:
@@ -72,14 +103,35 @@ def _reference(key: Value, outputs: Sequence[Named]) -> str:
     return "CAST(0 AS INTEGER)" if key.is_constant else key.sql
 
 
-def grouping(node: exp.Expr, scope: Scope, exact: Sequence[Named]) -> str:
-    """GROUP BY, where columns hide aliases, and HAVING, where only grouped ones do.
+def group_keys(node: exp.Expr, scope: Scope) -> list[Value]:
+    """Return the distinct keys of GROUP BY, where columns hide aliases."""
+    group = node.args.get("group") or exp.Group()
+    only(group, "expressions", "rollup")
+    return list(dict.fromkeys(_key(key, scope) for key in group.expressions))
+
+
+def unrounded_keys(node: exp.Expr, scope: Scope, keys: Sequence[Value]) -> dict[str, Value]:
+    """Return the select list's replacements for the quotient columns among `keys`.
+
+    MySQL groups by the rounded value, but computes with the unrounded value of one row.
+    """
+    found = {}
+    for column in scope.columns if keys else ():
+        value, key = column.value, as_shown(column.value)
+        if key != value and key in keys:
+            sql = f"min({value})"
+            if node.args["group"].args.get("rollup"):
+                sql = f"CASE WHEN grouping({key}) = 0 THEN {sql} END"
+            found[value.sql] = Value(sql, value.type, shown=key.sql)
+    return found
+
+
+def grouping(node: exp.Expr, scope: Scope, keys: Sequence[Value], exact: Sequence[Named]) -> str:
+    """Translate GROUP BY and HAVING, where only grouped columns hide aliases.
 
     `exact`: the selected expressions before they are rounded to be shown.
     """
     group = node.args.get("group") or exp.Group()
-    only(group, "expressions", "rollup")
-    keys = dict.fromkeys(_key(key, scope) for key in group.expressions)
     sql, order, tests = ", ".join(_reference(key, scope.aliases) for key in keys), "", []
     if rollup := group.args.get("rollup"):
         only(rollup[0])
@@ -92,13 +144,19 @@ def grouping(node: exp.Expr, scope: Scope, exact: Sequence[Named]) -> str:
                 f"grouping({key}), {key.sort_key} NULLS FIRST" for key in keys
             )
     if having := node.args.get("having"):
-        grouped = {folded(column.name) for column in scope.visible if column.value in keys}
+        grouped = {
+            folded(column.name) for column in scope.visible if as_shown(column.value) in keys
+        }
         preferred = [
             shown if shown.value in keys else alias
             for alias, shown in zip(exact, scope.aliases, strict=True)
             if folded(alias.name) not in grouped
         ]
-        tests.append(as_condition(replace(scope, preferred=preferred).value(having.this)).sql)
+        rounding = scope.rounding
+        if rounding.accumulates:  # HAVING is evaluated before the results are stored for windows
+            rounding = replace(rounding, stores_results=False)
+        inner = replace(scope, preferred=preferred, rounding=rounding)
+        tests.append(as_condition(inner.value(having.this)).sql)
     return (
         (sql and f" GROUP BY {sql}") + (f" HAVING {' AND '.join(tests)}" if tests else "") + order
     )

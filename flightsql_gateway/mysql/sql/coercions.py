@@ -72,6 +72,8 @@ def as_double(value: Value) -> Value:
     number = as_number(value)
     if isinstance(number.constant, int | Decimal):
         return literal(float(number.constant))
+    if number.double:
+        return Value(number.double, DOUBLE)
     return number if number.kind is Kind.DOUBLE else number.cast(DOUBLE)
 
 
@@ -94,7 +96,8 @@ def as_condition(value: Value) -> Value:
 def as_shown(value: Value) -> Value:
     """Without the places that MySQL carries but does not show."""
     if value.kind is Kind.DECIMAL and value.type.carried != value.type.places:
-        return value.cast(decimal(value.type.places))
+        kind = decimal(value.type.places)
+        return Value(value.shown, kind) if value.shown else value.cast(kind)
     return value
 
 
@@ -112,7 +115,8 @@ def as_text(value: Value) -> Value:
     if value.kind in {Kind.BYTES, Kind.NESTED}:
         raise _mismatch(value, "a text", "select it as it is")
     if value.kind is Kind.DECIMAL:
-        return value.cast(decimal(value.type.places)).cast(TEXT)
+        rounded = as_shown(value)
+        return (value.cast(decimal(value.type.places)) if rounded is value else rounded).cast(TEXT)
     return (value if value.kind is Kind.DATE else as_number(value)).cast(TEXT)
 
 

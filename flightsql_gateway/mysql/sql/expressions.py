@@ -14,12 +14,14 @@ from flightsql_gateway.mysql.sql import calls, numbers, texts, times
 from flightsql_gateway.mysql.sql.casts import cast
 from flightsql_gateway.mysql.sql.coercions import (
     as_condition,
+    as_shown,
     as_text,
     comparable,
     parse_number,
     unified,
 )
 from flightsql_gateway.mysql.sql.parse import OFFSET, only, refused
+from flightsql_gateway.mysql.sql.rounding import Use
 from flightsql_gateway.mysql.sql.scope import Relation, Scope
 from flightsql_gateway.mysql.sql.values import (
     BOOLEAN,
@@ -142,7 +144,7 @@ def _comparison(node: exp.Expr, scope: Scope) -> Value:
 
 
 def _one_column(node: exp.Expr, scope: Scope) -> Relation:
-    rows = scope.translator.query(node, scope)
+    rows = scope.translator.query(node, scope, Use.VALUES)
     if len(rows.columns) != 1:
         raise InvalidQuery(f"the subquery must have one column, not {len(rows.columns)}")
     return rows
@@ -156,10 +158,28 @@ def _scalar(node: exp.Expr, scope: Scope) -> Value:
 def _against_rows(left: Value, operator: str, query: exp.Expr, scope: Scope) -> Value:
     rows = _one_column(query, scope)
     column = Value(f"s.{rows.columns[0].engine_name}", rows.columns[0].type)
+    test = _quantified(left, operator, column, rows)
+    if as_shown(column) == column or operator not in {"IN", "= ANY", "<> ALL"}:
+        return test
+    # MySQL rounds the subquery's quotients only if it estimates that materializing is cheaper.
+    rounded = _quantified(left, operator, as_shown(column), rows)
+    error = (
+        "error: the result of IN depends on whether MySQL rounds the quotients of the subquery; "
+        "apply ROUND to both sides"
+    )
+    return Value(
+        f"CASE WHEN {test} IS NOT DISTINCT FROM {rounded} THEN {test} "
+        f"ELSE CAST('{error}' AS BOOLEAN) END",
+        BOOLEAN,
+    )
+
+
+def _quantified(left: Value, operator: str, column: Value, rows: Relation) -> Value:
     left, right = comparable(left, column)
     if left.type.carried != right.type.carried:  # here the engine would round to the fewer places
         (left, right), _ = unified([left, right])
-    sql = rows.sql if right == column else f"SELECT {right} FROM ({rows.sql}) AS s"
+    is_bare = right.sql == f"s.{rows.columns[0].engine_name}"
+    sql = rows.sql if is_bare else f"SELECT {right} FROM ({rows.sql}) AS s"
     return Value(f"({left} {operator} ({sql}))", BOOLEAN)
 
 
@@ -269,7 +289,7 @@ _RULES: Final[dict[type[exp.Expr], Callable[[exp.Expr, Scope], Value]]] = {
     exp.Div: partial(_binary, numbers.divide),
     exp.Escape: _escaped,
     exp.Exists: lambda node, scope: Value(
-        f"(EXISTS ({scope.translator.query(node.this, scope).sql}))", BOOLEAN
+        f"(EXISTS ({scope.translator.query(node.this, scope, Use.STORED).sql}))", BOOLEAN
     ),
     exp.Extract: _extract,
     exp.GroupConcat: calls.group_concat,

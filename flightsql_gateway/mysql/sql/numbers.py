@@ -72,8 +72,10 @@ def divide(left: Value, right: Value) -> Value:
     carried = min(carried, max(2 * _WORD, upper, places + 2))  # more leave no room for whole digits
     kind = decimal(places, carried)
     shift = 10 ** (carried - upper + lower)
-    digits = f"(CAST({_unscaled(a)} AS HUGEINT) * {shift} // nullif({_unscaled(b)}, 0))"
-    return Value(scaled(digits, carried), kind, unscaled=digits)
+    digits = f"CAST({_unscaled(a)} AS HUGEINT) * {shift} // nullif({_unscaled(b)}, 0)"
+    sql = scaled(digits, carried)
+    shown = f"CAST({sql[1:-1]} AS {decimal(places).engine})"  # the gate limits nested parentheses
+    return Value(sql, kind, unscaled=f"({digits})", shown=shown)
 
 
 def divide_whole(left: Value, right: Value) -> Value:

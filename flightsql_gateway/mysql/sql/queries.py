@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import itertools
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from typing import Final, NamedTuple
 
@@ -11,13 +11,20 @@ from sqlglot import exp
 
 from accel_dask.errors import InvalidQuery, TextLimit
 from accel_dask.model.names import folded
-from flightsql_gateway.mysql.sql import aggregates, clauses
+from flightsql_gateway.mysql.sql import clauses
 from flightsql_gateway.mysql.sql.calls import compare
-from flightsql_gateway.mysql.sql.coercions import as_condition, as_shown, unified
+from flightsql_gateway.mysql.sql.coercions import as_shown, unified
 from flightsql_gateway.mysql.sql.expressions import translate_expression
 from flightsql_gateway.mysql.sql.parse import only, refused
-from flightsql_gateway.mysql.sql.scope import Context, Named, Output, Relation, Scope
-from flightsql_gateway.mysql.sql.values import TEXT, Kind, Value
+from flightsql_gateway.mysql.sql.rounding import (
+    Use,
+    accepts_conditions,
+    has_aggregate,
+    keeps_places,
+    rounding_of,
+)
+from flightsql_gateway.mysql.sql.scope import Context, Named, Output, Relation, Scope, Subqueries
+from flightsql_gateway.mysql.sql.values import TEXT, Kind, Type, Value, decimal
 
 _BUDGET: Final = 4 << 20
 """Characters that a translation may write and names that it may compare, on all of its levels.
@@ -46,7 +53,7 @@ def translate(tree: exp.Expr, context: Context) -> Relation:
     """
     translator = _Translator(context)
     try:
-        return translator.query(tree, Scope(translator=translator))
+        return translator.query(tree, Scope(translator=translator), Use.STORED)
     except RecursionError as error:
         raise TextLimit("the SQL text is nested too deep") from error
 
@@ -72,21 +79,26 @@ class _Translator:
             raise TextLimit("the query is too large to translate; nest fewer expressions")
 
     def value(self, node: exp.Expr, scope: Scope) -> Value:
+        counts = scope.reference_counts() if scope.rounding.stores_operands else None
         value = translate_expression(node, scope)
+        if counts and as_shown(value) != value and any(scope.referenced_since(counts)):
+            self.spend(sum(1 for _ in (node.parent or node).walk()))
+            value = as_shown(value) if scope.rounding.stores(node) else value
         self.spend(len(value.sql) if len(value.sql) <= _MAX_EXPRESSION else _BUDGET + 1)
         if value.sql.count("random()") > 1 and value.sql.count("random()") > _random_calls(node):
             raise refused("RAND() in this place", "select it in a subquery")
         return value
 
-    def query(self, node: exp.Expr, outer: Scope) -> Relation:
+    def query(self, node: exp.Expr, outer: Scope, use: Use) -> Relation:
         prefix, scope = self._with(node, Scope(translator=self, outer=outer, ctes=outer.ctes))
         if isinstance(node, exp.Select):
-            rows = self._select(node, scope)
+            rows = self._select(node, scope, use)
         elif isinstance(node, exp.SetOperation):
             rows = self._modified(self._set_operation(node, scope), node, scope)
         elif isinstance(node, exp.Subquery):
             only(node, "this", "alias", *_MODIFIERS)
-            rows = self._modified(self.query(node.this, scope), node, scope)
+            use = Use.STORED if use is Use.TABLE and node.args.get("limit") else use
+            rows = self._modified(self.query(node.this, scope, use), node, scope)
         else:
             raise refused(f"{node.key.upper()} in the place of a query", "write a SELECT")
         self.spend(len(rows.sql))
@@ -97,64 +109,72 @@ class _Translator:
         if clause is None:
             return "", scope
         only(clause, "expressions")
+        names: set[str] = set()
         for cte in clause.expressions:
             only(cte, "this", "alias")
-            rows, name = _renamed(self.query(cte.this, scope), cte), f"w{next(self._numbers)}"
+            if folded(cte.alias) in names:
+                raise InvalidQuery(f"the name {cte.alias[:64]!r} is used twice in WITH")
+            names.add(folded(cte.alias))
+            rows = _renamed(self.query(cte.this, scope, Use.TABLE), cte)
+            name = f"w{next(self._numbers)}"
             parts.append(f"{name} AS ({rows.sql})")
             scope = replace(
                 scope, ctes={**scope.ctes, folded(cte.alias): Relation(name, rows.columns)}
             )
         return f"WITH {', '.join(parts)} ", scope
 
-    def _select(self, node: exp.Expr, scope: Scope) -> Relation:
+    def _select(self, node: exp.Expr, scope: Scope, use: Use) -> Relation:
         only(node, *_CLAUSES, *_MODIFIERS, "operation_modifiers")  # the last are hints
         source = self._from(node, scope)
         windows = {window.name.lower(): window for window in node.args.get("windows") or ()}
         scope = replace(scope, columns=source.columns, visible=source.visible, windows=windows)
-        exact = clauses.selected(node, scope)
-        outputs = [output._replace(value=as_shown(output.value)) for output in exact]
         where = node.args.get("where")
-        tests = [as_condition(scope.value(where.this)).sql] if where else []
-        scope = replace(scope, aliases=outputs)
-        grouping = clauses.grouping(node, scope, exact)
-        if grouping.startswith(" HAVING ") and not _aggregates(node):  # then it filters rows
+        tests = clauses.conditions(where.this, scope) if where else []
+        scope = replace(scope, allows_aggregates=True, rounding=rounding_of(node))
+        exact = clauses.selected(node, scope)
+        keys = clauses.group_keys(node, replace(scope, aliases=_rounded(exact)))
+        if unrounded := clauses.unrounded_keys(node, scope, keys):
+            exact = clauses.selected(node, replace(scope, keys=unrounded))
+            scope = replace(scope, keys={sql: as_shown(key) for sql, key in unrounded.items()})
+        scope = replace(scope, aliases=_rounded(exact))
+        grouping = clauses.grouping(node, scope, keys, exact)
+        ordering = clauses.ordering(node, scope)
+        if grouping.startswith(" HAVING ") and not scope.usage.has_aggregates:  # it filters rows
             tests, grouping = [*tests, grouping.removeprefix(" HAVING ")], ""
         rest = source.sql and f" FROM {source.sql}"
         rest += f" WHERE {' AND '.join(tests)}" if tests else ""
-        rest += grouping + clauses.ordering(node, scope) + clauses.limit(node, scope)
+        rest += grouping + ordering + clauses.limit(node, scope)
         if distinct := node.args.get("distinct"):
             only(distinct)
+        outputs = _exported(node, exact, use, has_tables=bool(source.sql))
         rows = _projected(outputs, rest, "DISTINCT " if distinct else "")
         if rest in {"", " LIMIT 1"} and all(output.value.is_constant for output in outputs):
             return replace(rows, constants=tuple(output.value.constant for output in outputs))
         return rows
 
     def _set_operation(self, node: exp.Expr, scope: Scope) -> Relation:
-        only(node, "this", "expression", "distinct", *_MODIFIERS)
-        sides = [self.query(side, scope) for side in (node.this, node.expression)]
-        if len(sides[0].columns) != len(sides[1].columns):
+        """All operands are converted directly to the types of the whole operation."""
+        operands = [self.query(operand, scope, Use.VALUES) for operand in _operands(node)]
+        if len({len(rows.columns) for rows in operands}) > 1:
             raise InvalidQuery(f"the sides of {node.key.upper()} differ in their number of columns")
-        left, right = sources = [self._aliased(f"({side.sql})", side, "") for side in sides]
+        sources = [self._aliased(f"({rows.sql})", rows, "") for rows in operands]
         common = [
-            unified([a.value, b.value]) for a, b in zip(left.columns, right.columns, strict=True)
+            _stored([column.value for column in columns])
+            for columns in zip(*(source.columns for source in sources), strict=True)
         ]
         parts = []
-        for index, (side, source) in enumerate(zip(sides, sources, strict=True)):
-            values = [pair[index] for pair, _ in common]
-            if values != [column.value for column in source.columns]:
-                parts.append(
-                    _projected([Named("", "", v) for v in values], f" FROM {source.sql}").sql
-                )
-            elif index == 0 and type(node.this) is type(node):  # a chain does not nest
-                parts.append(side.sql)
+        for index, (rows, source) in enumerate(zip(operands, sources, strict=True)):
+            values = [converted[index] for converted, _ in common]
+            if values == [column.value for column in source.columns]:
+                parts.append(f"({rows.sql})")
             else:
-                parts.append(f"({side.sql})")
-        word = node.key.upper() + ("" if node.args.get("distinct") else " ALL")
+                outputs = [Named("", "", value) for value in values]
+                parts.append(_projected(outputs, f" FROM {source.sql}").sql)
         columns = (
-            c._replace(type=kind, enum="")
-            for c, (_, kind) in zip(sides[0].columns, common, strict=True)
+            Output(column.name, column.engine_name, kind)
+            for column, (_, kind) in zip(operands[0].columns, common, strict=True)
         )
-        return Relation(f" {word} ".join(parts), tuple(columns))
+        return Relation(_combined(node, iter(parts)), tuple(columns))
 
     def _modified(self, rows: Relation, node: exp.Expr, scope: Scope) -> Relation:
         """With the ORDER BY and LIMIT behind a set operation or parentheses."""
@@ -192,7 +212,7 @@ class _Translator:
         elif isinstance(node, exp.Subquery):
             only(node, "this", "alias", "joins")
             if node.alias:
-                rows = _renamed(self.query(node.this, scope), node)
+                rows = _renamed(self.query(node.this, scope, Use.TABLE), node)
                 source = self._aliased(f"({rows.sql})", rows, node.alias)
             else:
                 source = self._table(node.this, scope)
@@ -213,7 +233,10 @@ class _Translator:
             is_ordered = value.type.engine.startswith(("ENUM(", "INTERVAL")) and not column.enum
             if value.kind is Kind.TEXT and value.type.engine != TEXT.engine and not is_ordered:
                 value = value.cast(TEXT)  # such as a UUID
-            columns.append(Named(folded(name), column.name, replace(value, enum=column.enum)))
+            value = replace(value, enum=column.enum)
+            hidden = column.unrounded
+            unrounded = hidden and Value(f"{alias}.{hidden.engine_name}", hidden.type)
+            columns.append(Named(folded(name), column.name, value, column.subqueries, unrounded))
         return _From(f"{sql} AS {alias}", columns, columns)
 
     def _join(self, left: _From, join: exp.Join, scope: Scope) -> _From:
@@ -226,12 +249,76 @@ class _Translator:
             first, second = (right, left) if join.side == "RIGHT" else (left, right)
             test, visible = _using(first, second, {name.name for name in using}, scope)
         elif on := join.args.get("on"):
-            test = as_condition(replace(scope, columns=columns, visible=visible).value(on)).sql
+            test = " AND ".join(
+                clauses.conditions(on, replace(scope, columns=columns, visible=visible))
+            )
         else:
             test = "TRUE"
         return _From(
             f"{left.sql} {join.side or 'INNER'} JOIN {right.sql} ON {test}", columns, visible
         )
+
+
+def _rounded(outputs: Sequence[Named]) -> list[Named]:
+    return [Named(output.table, output.name, as_shown(output.value)) for output in outputs]
+
+
+def _exported(node: exp.Expr, exact: Sequence[Named], use: Use, *, has_tables: bool) -> list[Named]:
+    """Return the columns of a SELECT with as many places as its consumer receives in MySQL."""
+    is_mergeable = has_tables and all(c.subqueries is not Subqueries.PER_ROW for c in exact)
+    if keeps_places(node, use) and (is_mergeable or use is Use.VALUES):
+        if any(column.unrounded for column in exact) and accepts_conditions(node, use):
+            return list(exact)
+        return [column._replace(unrounded=None) for column in exact]
+    rounded = _rounded(exact)
+    pairs = list(zip(rounded, exact, strict=True))
+    if (
+        any(a.value != b.value for a, b in pairs)
+        and has_aggregate(node)
+        and accepts_conditions(node, use)
+    ):
+        return [a if a.value == b.value else a._replace(unrounded=b.value) for a, b in pairs]
+    return rounded
+
+
+def _nested_operation(node: exp.Expr) -> exp.Expr | None:
+    """Return the set operation that `node` is, unless it has clauses of its own."""
+    while not any(node.args.get(name) for name in _MODIFIERS):
+        if not isinstance(node, exp.Subquery):
+            return node if isinstance(node, exp.SetOperation) else None
+        only(node, "this")
+        node = node.this
+    return None
+
+
+def _operands(node: exp.Expr) -> Iterator[exp.Expr]:
+    """Yield the queries that a tree of set operations combines, from left to right."""
+    only(node, "this", "expression", "distinct", *_MODIFIERS)
+    for side in node.this, node.expression:
+        nested = _nested_operation(side)
+        yield from _operands(nested) if nested else [side]
+
+
+def _combined(node: exp.Expr, parts: Iterator[str]) -> str:
+    """Return the SQL of a tree of set operations, given that of its `_operands`."""
+    sides = []
+    for side in node.this, node.expression:
+        nested = _nested_operation(side)
+        sql = _combined(nested, parts) if nested else next(parts)
+        is_chain = side is node.this and type(side) is type(node)  # a chain does not nest
+        sides.append(f"({sql})" if nested and not is_chain else sql)
+    return f" {node.key.upper()}{'' if node.args.get('distinct') else ' ALL'} ".join(sides)
+
+
+def _stored(values: Sequence[Value]) -> tuple[list[Value], Type]:
+    """Return one column of each operand of a set operation in their common type, and that type."""
+    converted, kind = unified(values)
+    if kind.kind is Kind.TEXT and any(as_shown(value) != value for value in values):
+        raise refused("a quotient or AVG combined with strings", "apply ROUND or CAST(x AS CHAR)")
+    if kind.kind is not Kind.DECIMAL or kind.carried == kind.places:
+        return converted, kind
+    kind = decimal(kind.places)
+    return [value if value.type == kind else value.cast(kind) for value in values], kind
 
 
 def _using(first: _From, second: _From, names: set[str], scope: Scope) -> tuple[str, list[Named]]:
@@ -249,12 +336,13 @@ def _using(first: _From, second: _From, names: set[str], scope: Scope) -> tuple[
 
 
 def _projected(outputs: Sequence[Named], rest: str, distinct: str = "") -> Relation:
-    numbered = list(enumerate(outputs, 1))
-    items = ", ".join(f"{output.value} AS c{n}" for n, output in numbered)
-    columns = tuple(
-        Output(output.name, f"c{n}", output.value.type, output.value.enum) for n, output in numbered
-    )
-    return Relation(f"SELECT {distinct}{items}{rest}", columns)
+    items, hidden_items, columns = [], [], []
+    for n, (_, name, value, subqueries, unrounded) in enumerate(outputs, 1):
+        items.append(f"{value} AS c{n}")
+        hidden = Output(name, f"x{n}", unrounded.type) if unrounded else None
+        hidden_items += [f"{unrounded} AS x{n}"] if unrounded else []
+        columns.append(Output(name, f"c{n}", value.type, value.enum, subqueries, hidden))
+    return Relation(f"SELECT {distinct}{', '.join(items + hidden_items)}{rest}", tuple(columns))
 
 
 def _renamed(rows: Relation, node: exp.Expr) -> Relation:
@@ -279,11 +367,3 @@ def _is_dual(table: exp.Expr) -> bool:
 
 def _random_calls(node: exp.Expr) -> int:
     return sum(call.name.upper() == "RAND" for call in node.find_all(exp.Anonymous))
-
-
-def _aggregates(select: exp.Expr) -> bool:
-    return any(
-        call.parent_select is select and not isinstance(call.parent, exp.Window)
-        for call in select.find_all(exp.Anonymous, exp.GroupConcat)
-        if isinstance(call, exp.GroupConcat) or call.name.upper() in aggregates.FUNCTIONS
-    )

@@ -85,6 +85,10 @@ class Value:
     enum: str = ""
     """For a column that is an ENUM in MySQL: DuckDB's type for it. MySQL sorts such a column in the
     order of its labels, and treats it as a string everywhere else."""
+    shown: str = ""
+    """A decimal rounded to its displayed places, in place of a cast of `sql`."""
+    double: str = ""
+    """A decimal as a double, where MySQL does not convert the decimal itself."""
 
     @property
     def kind(self) -> Kind:

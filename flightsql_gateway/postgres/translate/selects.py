@@ -110,7 +110,9 @@ class SelectWriter:
         self._refuse_twin_keys()
         clauses = {
             "FROM": self._source.sql,
-            "WHERE": self._expressions.before_grouping().condition(node.where) if node.where else "",
+            "WHERE": self._expressions.before_grouping().condition(node.where)
+            if node.where
+            else "",
             "GROUP BY": ", ".join(map(self._group, node.groups)),
             "HAVING": condition(node.having) if node.having else "",
             "ORDER BY": ", ".join(sort_key(self._sorted(key.value), key) for key in order),
