@@ -74,7 +74,7 @@ SELECT p AS q, count(*) FROM tickets GROUP BY p ORDER BY q DESC
 SELECT DISTINCT p FROM tickets ORDER BY 1
 SELECT * FROM (SELECT id, p AS q FROM tickets) t ORDER BY q, id
 SELECT id FROM tickets WHERE p >= 'low' ORDER BY CAST(p AS CHAR), id
-SELECT min(p), max(p), GROUP_CONCAT(id ORDER BY p, id) FROM tickets
+SELECT min(p), max(p), GROUP_CONCAT(id ORDER BY p, id), GROUP_CONCAT(DISTINCT p), GROUP_CONCAT(DISTINCT p ORDER BY p DESC) FROM tickets
 SELECT k, max(p) AS m FROM tickets GROUP BY k ORDER BY m, k
 SELECT id, RANK() OVER (ORDER BY p) FROM tickets ORDER BY COALESCE(p, 'low'), id
 SELECT p, count(*) FROM tickets WHERE id <> 3 GROUP BY p WITH ROLLUP

@@ -141,15 +141,19 @@ def _extracted(context: Context, unit: Value, value: Value) -> Value:
         count = "epoch_us({0})" if places else "epoch({0})"
     if not is_checked:
         return _scaled(count, places, value)
-    # Truncated, so that a rollup can still supply the value.
-    source = "{0}" if name == "epoch" else "date_trunc('decade', {0})"
+    # Truncated, so that a rollup can supply them, and to different units, because DuckDB would
+    # compute a repeated expression for every row.
+    source, infinite = (
+        "{0}" if name == "epoch" else f"date_trunc('{span}', {{0}})"
+        for span in ("decade", "century")
+    )
     failure = _failure(
         f"extract({name}) of an infinite value is not supported, so use date_part()",
         "BIGINT",
         source,
     )
     divisor = f" / 1e{places}" if places else ""
-    infinity = f"CASE WHEN isinf({source}) THEN CAST(CAST({source} AS VARCHAR) AS DOUBLE) END"
+    infinity = f"CASE WHEN isinf({source}) THEN CAST(CAST({infinite} AS VARCHAR) AS DOUBLE) END"
     as_double = f"coalesce(CAST({count} AS DOUBLE){divisor}, {infinity})"
     return replace(
         _scaled(f"coalesce({count}, {failure})", places, value),
@@ -178,8 +182,11 @@ def _failure(message: str, kind: str, *operands: str) -> str:
     DuckDB's date functions return NULL for infinite input. As the last argument of `coalesce`,
     the template detects that case without being evaluated for finite rows.
     """
-    error = f"CAST('error: {message}: ' || {' || '.join(operands)} AS {kind})"
-    return f"CASE WHEN {' OR '.join(f'isinf({one})' for one in operands)} THEN {error} END"
+    text = (
+        " || ".join((f"'error: {message}: '", *operands)) if operands[1:] else f"'error: {message}'"
+    )
+    is_infinite = " OR ".join(f"isinf({one})" for one in operands)
+    return f"CASE WHEN {is_infinite} THEN CAST({text} AS {kind}) END"
 
 
 def _days_between(_: Context, end: Value, start: Value) -> Value:
