@@ -21,6 +21,7 @@ import pyarrow.parquet as pq
 import pytest
 from adbc_driver_flightsql import dbapi
 from answers import difference, gateway_client, plain_answer, publish_all
+from freezing import frozen
 from iceberg_deletes import add_position_deletes
 from pyarrow import flight
 from pyiceberg.transforms import IdentityTransform
@@ -182,6 +183,8 @@ SELECT count(DISTINCT fare), median(fare), string_agg(DISTINCT note, ',') FROM t
 SELECT ride, kind FROM trips JOIN events ON ride = id WHERE stop = 3 ORDER BY ride
 SELECT count(*) FROM trips WHERE ride IN (SELECT id FROM events WHERE ratio > 10)
 SELECT ride, row_number() OVER (PARTITION BY stop ORDER BY ride) FROM trips ORDER BY ride
+SELECT struct_pack(ride), to_json((ride, stop)) AS j FROM trips ORDER BY ride LIMIT 50%
+SELECT ride FROM trips WHERE ride % 9 = 0 LIMIT 100
 """.strip().splitlines()
 )
 
@@ -192,6 +195,13 @@ def test_hot_and_cold_shards_together_answer_as_plain_duckdb_does(mixed: Mixed, 
         found = client.ask(sql)
     order = range(len(found.names)) if "ORDER BY" in sql else None
     assert difference(plain_answer(mixed.plain, sql), found, order) == ""
+
+
+def test_limit_that_hot_shards_satisfy_does_not_need_cold_executors(mixed: Mixed) -> None:
+    cold = executors(mixed.cluster.view, "mixed", ExecutorKind.COLD)
+    with frozen(*(executor.pid for executor in cold)):
+        found = ask(mixed.cluster.gateway_urls[0], "mixed", mixed.token, "FROM trips LIMIT 70")
+    assert len(found) == len({row[0] for row in found}) == 70
 
 
 def test_status_receipt_and_explain_tell_what_was_read_cold_and_why(mixed: Mixed) -> None:
