@@ -14,7 +14,7 @@ import logging
 import secrets
 import time
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import lru_cache
 
 from accel_dask.codec import decode, encode
@@ -30,6 +30,8 @@ _NOBODY = hash_token("")
 _MAX_HEADER = 4096
 _MAX_NAMES = 1024
 _HASH_DIGITS = 16
+TEMPORARY_SECONDS = 12 * 3600
+"""Lifetime of a temporary token."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -51,6 +53,8 @@ class BearerToken:
     """Unix seconds; 0: never by itself."""
     session_id: str = ""
     """Tells it from the user's other sessions."""
+    is_temporary: bool = False
+    """Whether it is never renewed, and cannot be exchanged for another token."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,6 +65,8 @@ class Admission:
     bearer: str | None = None
     session_id: str = ""
     """Empty: the call came without a session's bearer token."""
+    token_hash: str = field(default="", repr=False, compare=False)
+    """Hash of the user's token behind the call; empty if it came with a temporary token."""
 
 
 class Authenticator:
@@ -95,6 +101,24 @@ class Authenticator:
             return self._bearer(value.strip())
         raise _refused()
 
+    def temporary_token(self, admission: Admission) -> str:
+        """Return a bearer token of the same user that expires after `TEMPORARY_SECONDS`, or
+        earlier with the user's token.
+
+        Raises:
+            Unauthenticated: the call itself came with a temporary token.
+        """
+        if not admission.token_hash:
+            raise Unauthenticated("a temporary token cannot be renewed; use the user's token")
+        claims = BearerToken(
+            user=admission.identity.user,
+            token_hash=admission.token_hash[:_HASH_DIGITS],
+            expires_at=int(self._clock() + TEMPORARY_SECONDS),
+            session_id=secrets.token_hex(8),
+            is_temporary=True,
+        )
+        return self._signed(claims)
+
     def _basic(self, value: str) -> Admission:
         try:
             # Some drivers leave the padding out.
@@ -126,15 +150,17 @@ class Authenticator:
             log.info("refused: the session's user was deleted or has a new token")
             raise _refused()
         if not claims.expires_at:
-            return Admission(_identity(user), None, claims.session_id)
+            return Admission(_identity(user), None, claims.session_id, token_hash)
         left = claims.expires_at - self._clock()
         if left <= 0:
             raise Unauthenticated("the session has expired; log in again")
+        if claims.is_temporary:
+            return Admission(_identity(user), None, claims.session_id)
         # Clients take over any token that comes back, so sessions outlive a token's life.
         lasts = self._session_seconds
         is_old = not lasts or left < lasts / 2
         renewed = self._issue(user, token_hash, claims.session_id) if is_old else None
-        return Admission(_identity(user), renewed, claims.session_id)
+        return Admission(_identity(user), renewed, claims.session_id, token_hash)
 
     def _user_token(self, value: str) -> Admission:
         """A user's own token without a name, which is all that some clients can send."""
@@ -152,7 +178,8 @@ class Authenticator:
         return self._login(user, shown)
 
     def _login(self, user: User, token_hash: str) -> Admission:
-        return Admission(_identity(user), self._issue(user, token_hash, secrets.token_hex(8)))
+        bearer = self._issue(user, token_hash, secrets.token_hex(8))
+        return Admission(_identity(user), bearer, token_hash=token_hash)
 
     def _hashes(self, user: User | None) -> tuple[str, ...]:
         return user.token_hashes(int(self._clock() * 1000)) if user else ()
@@ -165,8 +192,11 @@ class Authenticator:
             expires_at=int(self._clock() + lasts) if lasts else 0,
             session_id=session_id,
         )
+        return f"Bearer {self._signed(claims)}"
+
+    def _signed(self, claims: BearerToken) -> str:
         signed = sign(encode(claims), self._key())
-        return "Bearer " + base64.urlsafe_b64encode(signed).decode().rstrip("=")
+        return base64.urlsafe_b64encode(signed).decode().rstrip("=")
 
     def _key(self) -> bytes:
         return purpose_key(self._routing.ticket_key(), "bearer")

@@ -12,6 +12,7 @@ from accel_dask.model.datasets.rollup import rollup_name
 from accel_dask.model.ids import DatasetId, TenantId
 from accel_dask.model.routing import ExecutorRoute, build_routing
 from accel_dask.model.serving.ticket import DATA_TABLE
+from accel_dask.query_planner.bind.lineage import Lineage, lineage_of
 from accel_dask.query_planner.bind.resolve import resolve
 from accel_dask.query_planner.distribute.split import split
 from accel_dask.query_planner.engine_faults import work_around_engine_bugs
@@ -93,6 +94,15 @@ def shards_to_read(sql: str, context: PlanContext) -> tuple[Scan, ...]:
     for step in (parse, resolve, prune):
         draft = step(draft, context)
     return draft.scans
+
+
+def result_lineage(sql: str, context: PlanContext) -> Lineage:
+    """Return the dataset columns that the result columns of `sql` are copies of.
+
+    Raises:
+        QueryError, NotResident: as `plan_query`.
+    """
+    return lineage_of(resolve(parse(QueryDraft(sql=sql), context), context))
 
 
 def warm_up() -> None:

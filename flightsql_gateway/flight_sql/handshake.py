@@ -32,6 +32,7 @@ class SessionMiddleware(flight.ServerMiddleware):  # type: ignore[misc]
     """One call's identity."""
 
     def __init__(self, admission: Admission, headers: dict[str, list[str]]) -> None:
+        self.admission = admission
         self.identity = admission.identity
         self.session_id = admission.session_id
         self.headers = headers

@@ -49,6 +49,12 @@ def datasets(body: bytes, request: Request) -> bytes:
     return json.dumps(listed).encode()
 
 
+def temporary_token(body: bytes, request: Request) -> bytes:
+    """Return a bearer token of the caller that expires, for Dask tasks. The body is not read."""
+    del body
+    return json.dumps(request.temporary_token()).encode()
+
+
 def cancel(body: bytes, request: Request) -> bytes:
     """End the caller's own call whose header x-accel-request says `{"request": "..."}`."""
     name = read_body(body).get("request")

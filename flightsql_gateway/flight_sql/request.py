@@ -32,6 +32,8 @@ class Request:
     handle_key: bytes
     """Signs tickets and prepared-statement handles."""
     is_cancelled: Callable[[], bool]
+    temporary_token: Callable[[], str]
+    """Issues a bearer token of the caller that expires."""
     user_agent: str
     """User agent of the client's library."""
     options: Options

@@ -92,6 +92,9 @@ ACTIONS: Final[dict[str, _Action]] = {
     "accel.ticket": _Action(
         'a ticket to read {"sql": ..., "shard": ...} from an executor', shard_actions.ticket
     ),
+    "accel.temporary_token": _Action(
+        "a bearer token of the caller that expires", own_actions.temporary_token
+    ),
     "accel.cancel": _Action('end the call {"request": "..."}', own_actions.cancel),
     "accel.explain": _Action('the plan of {"sql": "..."} as text', own_actions.explain),
 }
@@ -154,6 +157,7 @@ class FlightSqlServer(flight.FlightServerBase):  # type: ignore[misc]
         # Before the base class: it takes calls as soon as it is constructed.
         self._service = service
         self._routing = routing
+        self._authenticator = authenticator
         self._receipts = receipts
         self._logins = Logins()
         self._sessions = OpenSessions(service)
@@ -260,7 +264,7 @@ class FlightSqlServer(flight.FlightServerBase):  # type: ignore[misc]
         if name in _QUERIES:
             handle = _QUERIES[name].handle_of(command, request)
             is_command = request.is_command(handle.sql)
-            return _NO_ROWS if is_command else statement_query.describe(handle, request)[1]
+            return _NO_ROWS if is_command else statement_query.annotated_schema(handle, request)
         return _refuse(f"{name} has no result to describe")
 
     def _get(
@@ -346,6 +350,7 @@ class FlightSqlServer(flight.FlightServerBase):  # type: ignore[misc]
             bindings=self._bindings,
             handle_key=purpose_key(self._routing.ticket_key(), "handle"),
             is_cancelled=context.is_cancelled,
+            temporary_token=lambda: self._authenticator.temporary_token(session.admission),
             user_agent=session.user_agent,
             options=read_options(session.headers, tenant),
         )

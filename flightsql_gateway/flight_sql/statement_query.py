@@ -10,6 +10,7 @@ import pyarrow as pa
 from accel_dask.query_planner.plan import QueryPlan
 from flightsql_gateway.flight_sql import messages
 from flightsql_gateway.flight_sql.handles import StatementHandle, issue
+from flightsql_gateway.flight_sql.metadata.get_tables import annotated
 from flightsql_gateway.flight_sql.request import Request
 from flightsql_gateway.requests.query import Query
 from flightsql_gateway.service.answer import Answer
@@ -30,6 +31,12 @@ def ticket(handle: StatementHandle, request: Request) -> bytes:
 def describe(handle: StatementHandle, request: Request) -> tuple[QueryPlan, pa.Schema]:
     """The plan, and the exact schema of the answer."""
     return request.session.describe(_query(handle, request), request.is_cancelled)
+
+
+def annotated_schema(handle: StatementHandle, request: Request) -> pa.Schema:
+    """Return the schema of the result, with the metadata of the dataset columns that it copies."""
+    _, schema = describe(handle, request)
+    return annotated(schema, request.service.planner.lineage(_query(handle, request)))
 
 
 def run(handle: StatementHandle, request: Request) -> Answer:

@@ -9,10 +9,11 @@ from contextlib import AbstractContextManager, ExitStack, nullcontext
 from dataclasses import replace
 from typing import Final
 
-from accel_dask.errors import InvalidQuery, ResourceExhausted, ScanLimit
+from accel_dask.errors import InvalidQuery, NotResident, QueryError, ResourceExhausted, ScanLimit
 from accel_dask.model.routing import RoutingTable
+from accel_dask.query_planner.bind.lineage import Lineage
 from accel_dask.query_planner.cache.plans import PlanCache
-from accel_dask.query_planner.pipeline import plan_query, shards_to_read
+from accel_dask.query_planner.pipeline import plan_query, result_lineage, shards_to_read
 from accel_dask.query_planner.plan import PlanContext, QueryPlan, Scan
 from flightsql_gateway.auth import Identity
 from flightsql_gateway.figures.heat import HeatCounter
@@ -107,6 +108,17 @@ class Planner:
         context = self._context(identity, table=table)
         with self._turn_to_parse(sql, context):
             return shards_to_read(sql, context)
+
+    def lineage(self, query: Query) -> Lineage:
+        """Return where the result columns of `query` come from; nothing for a statement that is
+        not planned here, such as SHOW or one for a fallback engine."""
+        table, _ = seen_by(self.routing.current(), query.identity.tenant, query.options.pins, None)
+        context = self._context(query.identity, table=table)
+        try:
+            with self._turn_to_parse(query.sql, context):
+                return result_lineage(query.sql, context)
+        except (QueryError, NotResident):
+            return Lineage()
 
     def _cache(self, sql: str) -> PlanCache:
         return self._plans if len(sql) <= _LARGE_TEXT else self._large_plans

@@ -393,9 +393,10 @@ class _Walk:
         number = len(self.nodes)
         self.nodes.append(node)
         self.links.append([])
+        places = (Place(number, index) for index in range(len(route.columns)))
         return output_of(
-            OutputColumn.named(column.name, column.type, (Origin(Place(number, index)),))
-            for index, column in enumerate(route.columns)
+            OutputColumn.named(column.name, column.type, (Origin(at),))._replace(copy_of=(at,))
+            for at, column in zip(places, route.columns, strict=True)
         )
 
     def _parenthesized_joins(self, item: exp.Subquery) -> Joined:

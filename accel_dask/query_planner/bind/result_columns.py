@@ -4,6 +4,7 @@ where their values are taken from."""
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from dataclasses import replace
 from typing import Final
 
 from sqlglot import exp
@@ -47,6 +48,10 @@ def selected(select: exp.Select, joined: Joined, types: Types) -> Output:
 
 def combined(operation: exp.SetOperation, left: Output, right: Output) -> Output:
     """The columns of a UNION, INTERSECT or EXCEPT."""
+    is_complete = left.is_complete and right.is_complete
+    is_paired = is_complete and len(left.columns) == len(right.columns)
+    if operation.args.get("by_name") or not is_paired:  # the right side may supply other values
+        left = replace(left, columns=tuple(one._replace(copy_of=()) for one in left.columns))
     if operation.args.get("by_name") and left.are_all:
         names = {*left.names, *right.names}
         if "" in names or not right.are_all:  # one may be the same as another
@@ -57,8 +62,7 @@ def combined(operation: exp.SetOperation, left: Output, right: Output) -> Output
             if column.name not in left.names
         ]
         return Output((*left.sealed().columns, *more), is_complete=False)
-    is_complete = left.is_complete and right.is_complete
-    if not is_complete or len(left.columns) != len(right.columns):
+    if not is_paired:
         return Output(left.columns, is_complete=False, are_all=left.are_all)
     return output_of(
         _either(ours, theirs) for ours, theirs in zip(left.columns, right.columns, strict=True)
@@ -111,6 +115,7 @@ def _either(ours: OutputColumn, theirs: OutputColumn) -> OutputColumn:
         is_field=False,
         origins=(*ours.origins, *theirs.origins) if is_known else (),
         expressions=expressions,
+        copy_of=(*ours.copy_of, *theirs.copy_of) if ours.copy_of and theirs.copy_of else (),
     )
 
 

@@ -100,6 +100,9 @@ class OutputColumn(NamedTuple):
     """`s.x` of a struct, without a name of its own: ORDER BY x does not mean it."""
     expressions: tuple[exp.Expr, ...] = ()
     """What computes it, in each branch of a set operation; empty: not known."""
+    copy_of: tuple[Place, ...] = ()
+    """The table columns that its values are copied from. Unlike `origins`, it is also known where
+    conditions must not be pushed down, as behind a LIMIT."""
     spelling: str = ""
     """`name` in the letter case that DuckDB shows; '' if that is not known."""
 
@@ -372,8 +375,11 @@ class Joined:
             return OutputColumn(name, spelling=spelling)
         found = next((m for m in self.members if m.source is key[0]), None)
         origins = found.origins(key[1]) if found is not None else ()
-        expressions = key[0].columns.get(key[1], OutputColumn()).expressions
-        return OutputColumn(name, type_of(key), origins, expressions=expressions, spelling=spelling)
+        taken = key[0].columns.get(key[1], OutputColumn())
+        return OutputColumn(
+            name, type_of(key), origins, expressions=taken.expressions, copy_of=taken.copy_of,
+            spelling=spelling,
+        )  # fmt: skip
 
     def spelling_of(self, column: exp.Column) -> str:
         """Return the name, in its letter case, of the result column that `column` becomes."""

@@ -10,7 +10,8 @@ import pyarrow as pa
 
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.routing import DatasetRoute
-from accel_dask.model.type_names import FLOATS
+from accel_dask.model.type_names import FLOATS, enum_labels
+from accel_dask.query_planner.bind.lineage import Lineage
 from accel_dask.query_planner.plan import CATALOG
 from flightsql_gateway.arrow_types import schema_of
 from flightsql_gateway.catalog.tables import visible_routes
@@ -36,6 +37,9 @@ it UTC. Answers are in UTC whatever it says."""
 
 NA = "accel:na"
 """Metadata of a column: `1`, its writer had one of pandas' nullable types, such as `Int64`."""
+
+TYPE_NAME = "ARROW:FLIGHT:SQL:TYPE_NAME"
+"""Metadata of a column: its SQL type, which lists the labels of an enum."""
 
 _SCHEMA = pa.schema(
     [
@@ -83,12 +87,7 @@ def _serialized(route: DatasetRoute) -> bytes:
     nulls = null_counts(route)
     fields = [
         field.with_metadata(
-            {
-                **(field.metadata or {}),
-                **missing_metadata(nulls, column),
-                **({ZONE: column.zone} if column.zone else {}),
-                **({NA: "1"} if column.has_na else {}),
-            }
+            {**(field.metadata or {}), **missing_metadata(nulls, column), **_meaning(column)}
         )
         for field, column in zip(
             schema_of(route.columns, CATALOG, dataset.tenant, dataset.name),
@@ -103,6 +102,37 @@ def _serialized(route: DatasetRoute) -> bytes:
         .to_pybytes()
     )
     return data
+
+
+def _meaning(column: Column) -> dict[str, str]:
+    """Return the metadata that holds for the values of `column` wherever they are copied to."""
+    return {
+        **({ZONE: column.zone} if column.zone else {}),
+        **({NA: "1"} if column.has_na else {}),
+        **({TYPE_NAME: column.type} if enum_labels(column.type) else {}),
+    }
+
+
+def annotated(result: pa.Schema, lineage: Lineage) -> pa.Schema:
+    """Return the schema of a result with the metadata that its columns have in their datasets.
+
+    Missing values and the declared order are only described for the rows of a single dataset.
+    """
+    route, fields = lineage.rows_of, list(result)
+    nulls = null_counts(route) if route is not None else []
+    renamed: dict[str, str] = {}
+    for place, (field, sources) in enumerate(zip(result, lineage.columns, strict=False)):
+        if not sources:
+            continue
+        common = set.intersection(*(set(_meaning(column).items()) for column in sources))
+        missing = missing_metadata(nulls, sources[0]) if route is not None else {}
+        fields[place] = field.with_metadata({**(field.metadata or {}), **missing, **dict(common)})
+        if result.names.count(field.name) == 1:
+            renamed.setdefault(sources[0].name, field.name)
+    metadata = dict(result.metadata or {})
+    if route is not None and route.sort_by and renamed.keys() >= set(route.sort_by):
+        metadata[SORT_BY] = "\x1f".join(renamed[name] for name in route.sort_by)
+    return pa.schema(fields, metadata or None)
 
 
 def null_counts(route: DatasetRoute) -> list[dict[str, int | None]]:

@@ -1,0 +1,44 @@
+"""Which dataset columns the columns of a result are unchanged copies of."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from sqlglot import exp
+
+from accel_dask.model.datasets.snapshot import Column
+from accel_dask.model.routing import DatasetRoute
+from accel_dask.query_planner.bind.nodes import has_only
+from accel_dask.query_planner.bind.scopes import Names
+from accel_dask.query_planner.plan import QueryDraft
+
+
+@dataclass(frozen=True, slots=True)
+class Lineage:
+    """Where the columns of a result come from."""
+
+    columns: tuple[tuple[Column, ...], ...] = ()
+    """The dataset columns of each result column: several for a union, none if it is computed or
+    not known. The result may have more columns than are listed."""
+    rows_of: DatasetRoute | None = None
+    """The dataset whose rows the statement only filters and projects, if there is one."""
+
+
+def lineage_of(draft: QueryDraft) -> Lineage:
+    """Return the lineage of a statement whose tables are resolved."""
+    names = Names(draft)
+    query = names.parsed.tree.unnest()
+    routes = [names.scans[id(node)].route for node in names.bindings.nodes]
+    columns = tuple(
+        tuple(routes[place.table].columns[place.column] for place in column.copy_of)
+        for column in names.columns_of(query).columns
+    )
+    source = query.args.get("from_")
+    scan = names.scans.get(id(source.this)) if source is not None else None
+    is_projection = (
+        isinstance(query, exp.Select)
+        and scan is not None
+        and has_only(query, "expressions", "from_", "where")
+        and has_only(scan.reference.node, "this", "db", "catalog", "alias")
+    )
+    return Lineage(columns, scan.route if scan is not None and is_projection else None)
