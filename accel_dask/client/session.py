@@ -7,6 +7,7 @@ import time
 import uuid
 from collections.abc import Iterator, Mapping
 from contextlib import closing, contextmanager
+from dataclasses import fields as dataclass_fields
 from dataclasses import replace
 from typing import Any, Final, Self
 from weakref import ref
@@ -42,7 +43,7 @@ from accel_dask.wire.flight_client import trusted_certificates
 _URL: Final = "ACCEL_URL"
 _USER: Final = "ACCEL_USER"
 _TOKEN: Final = "ACCEL_TOKEN"  # noqa: S105 - the name of a variable
-
+_OPTIONS: Final = tuple(option.name for option in dataclass_fields(Options))
 
 _opened: Final[list[ref[Session]]] = []
 
@@ -58,6 +59,8 @@ def connect(url: str | None = None, *, user: str | None = None, token: str | Non
         Unauthenticated: user and token do not match.
         ExecutorUnavailable: no gateway answers there.
     """
+    for name in options.keys() - set(_OPTIONS):
+        raise ConfigError(f"connect({name}=...) is not an option; use {', '.join(_OPTIONS)}")
     url = url or os.environ.get(_URL)
     user = user or os.environ.get(_USER)
     token = token or os.environ.get(_TOKEN)
@@ -81,6 +84,29 @@ def newest_session(url: str = "") -> Session | None:
         (session for session in reversed(sessions) if url in {"", session._transport.where[0]}),
         None,
     )
+
+
+def known_token(url: str, user: str) -> str:
+    """Return the token for an unpickled frame: that of an open session of `user` at `url`, else
+    ACCEL_TOKEN, else the local cluster's.
+
+    Raises:
+        ConfigError: this process has none.
+    """
+    for kept in reversed(_opened):
+        session = kept()
+        if session and not session.is_closed and session._transport.where[:2] == (url, user):
+            return session._transport.where.token
+    if os.environ.get(_TOKEN) and os.environ.get(_USER, user) == user:
+        return os.environ[_TOKEN]
+    try:
+        return _local(url, user, None)[2]
+    except ConfigError as error:
+        raise ConfigError(
+            f"a pickled frame contains no token, and this process has none for user {user} at "
+            f"{url}; call connect({url!r}, user={user!r}, token=...) first, or set {_TOKEN}. To "
+            "run a frame on Dask workers, use dask.compute(frame) or dask.delayed(function)(frame)"
+        ) from error
 
 
 def _local(url: str | None, user: str | None, token: str | None) -> tuple[str, str, str]:
@@ -135,6 +161,12 @@ class Session:
         self._snapshots = Snapshots()
         self._cache = AnswerCache()
 
+    def __setattr__(self, name: str, value: Any) -> None:
+        """Refuse an option that is set on the session, where it would have no effect."""
+        if name in _OPTIONS:
+            raise ConfigError(f"{name} is an option; write session.options.{name} = {value!r}")
+        super().__setattr__(name, value)
+
     def __repr__(self) -> str:
         """Who asks where, what came last, and how to go on. Runs no query."""
         url, user, *_ = self._transport.where
@@ -172,7 +204,7 @@ class Session:
         """
         text = text.strip().rstrip(";")
         schema = self._transport.describe(text, self._snapshots.current())
-        return self._frame(Text(text, _fields(schema)))
+        return self._frame(Text(text, _fields(schema), sort_by=_sort_by(schema)))
 
     def refresh(self) -> None:
         """Forget what is known of datasets' columns."""
@@ -183,9 +215,7 @@ class Session:
         schema = self._transport.tables(name, self._snapshots.current()).get(name)
         if schema is None:
             raise self._absent(name)
-        metadata = schema.metadata or {}
-        sort_by = metadata.get(b"accel:sort_by", b"").decode()
-        return Scan(name, _fields(schema), tuple(sort_by.split("\x1f")) if sort_by else ())
+        return Scan(name, _fields(schema), _sort_by(schema))
 
     def _absent(self, name: str) -> AccelError:
         """Why the dataset `name` cannot be asked."""
@@ -425,6 +455,11 @@ def _fields(schema: pa.Schema) -> tuple[Field, ...]:
             )
         )
     return tuple(fields)
+
+
+def _sort_by(schema: pa.Schema) -> tuple[str, ...]:
+    names = (schema.metadata or {}).get(b"accel:sort_by", b"").decode()
+    return tuple(names.split("\x1f")) if names else ()
 
 
 def _is_same(one: Scan, other: Scan) -> bool:

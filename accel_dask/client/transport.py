@@ -9,7 +9,7 @@ import json
 import threading
 import uuid
 from collections.abc import Callable, Iterator, Mapping
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import pyarrow as pa
 from pyarrow import flight
@@ -31,8 +31,23 @@ _VALUE_MS: Final = 600_000
 _SCHEMES: Final = frozenset(["grpc", "grpc+tcp", "grpc+tls"])
 
 
-Where = tuple[str, str, str, bytes]
-"""The gateway, the user, the token, and who may have signed the gateway's certificate."""
+class Where(NamedTuple):
+    """A gateway and the credentials for it. The token is neither shown nor pickled."""
+
+    url: str
+    user: str
+    token: str
+    """Empty after unpickling: it is looked up in the process that uses the connection."""
+    trusted: bytes
+    """Certificates of the authorities that may have signed the gateway's."""
+    is_temporary: bool = False
+    """Whether `token` is a bearer token that the gateway issued for Dask tasks."""
+
+    def __repr__(self) -> str:
+        return f"Where({self.url!r}, {self.user!r})"
+
+    def __reduce__(self) -> tuple[type[Where], tuple[str, str, str, bytes]]:
+        return Where, (self.url, self.user, "", self.trusted)
 
 
 class FlightTransport:
@@ -46,7 +61,7 @@ class FlightTransport:
 
     def __init__(self, url: str, user: str, token: str, trusted: bytes = b"") -> None:
         """`trusted`: see `trusted_certificates`."""
-        self._open(url, user, token, trusted)
+        self._open(Where(url, user, token, trusted))
         try:
             self._authenticate()
         except ExecutorUnavailable as error:
@@ -57,10 +72,12 @@ class FlightTransport:
             self._client.close()
             raise
 
-    def _open(self, url: str, user: str, token: str, trusted: bytes) -> None:
-        self.where: Where = (url, user, token, trusted)
-        """What another process connects by."""
+    def _open(self, where: Where) -> None:
+        self.where = where
+        url, trusted = where.url, where.trusted
         self._headers = _BearerFactory()
+        if where.is_temporary:
+            self._headers.bearer = f"Bearer {where.token}"
         self._trailers = TrailerReader()
         self._renewing = threading.Lock()
         _check_address(url)
@@ -74,16 +91,18 @@ class FlightTransport:
             ) from error
 
     @classmethod
-    def later(cls, url: str, user: str, token: str, trusted: bytes) -> FlightTransport:
+    def later(
+        cls, url: str, user: str, token: str, trusted: bytes, is_temporary: bool = False
+    ) -> FlightTransport:
         """One that connects at its first call."""
         made = cls.__new__(cls)
-        made._open(url, user, token, trusted)
+        made._open(Where(url, user, token, trusted, is_temporary))
         return made
 
-    def __reduce__(self) -> tuple[Callable[..., FlightTransport], Where]:
-        """Elsewhere it connects again, as the same user, once it is used. A frame on its way to
-        a Dask worker passes the scheduler, which must not wait for a gateway."""
-        return FlightTransport.later, self.where
+    def __reduce__(self) -> tuple[Callable[..., FlightTransport], tuple[str, str, str, bytes]]:
+        """Pickle it without the token. It connects again as the same user when it is first used,
+        with the token that the unpickling process has."""
+        return FlightTransport.later, (self.where.url, self.where.user, "", self.where.trusted)
 
     def query(
         self, sql: str, *, timeout_ms: int, headers: Mapping[str, str], name: str
@@ -150,7 +169,16 @@ class FlightTransport:
         self._client.close()
 
     def _authenticate(self) -> None:
-        _, user, token, _ = self.where
+        url, user, token, _, is_temporary = self.where
+        if is_temporary:
+            raise Unauthenticated(
+                f"the temporary token of user {user} in this Dask task has expired or was revoked; "
+                "compute the collection again"
+            )
+        if not token:
+            from accel_dask.client.session import known_token
+
+            token = known_token(url, user)
         options = flight.FlightCallOptions(timeout=_CONNECT_SECONDS)
         try:
             self._client.authenticate_basic_token(user, token, options)
@@ -256,7 +284,7 @@ class _BearerFactory(flight.ClientMiddlewareFactory):  # type: ignore[misc]
         super().__init__()
         self.bearer = ""
 
-    def start_call(self, info: flight.CallInfo) -> _Bearer:
+    def start_call(self, _info: flight.CallInfo) -> _Bearer:
         return _Bearer(self)
 
 

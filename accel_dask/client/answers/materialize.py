@@ -14,7 +14,7 @@ from accel_dask.client.answers.provenance import Provenance
 from accel_dask.client.lowering import dtypes
 from accel_dask.client.lowering.dtypes import DType, Kind
 from accel_dask.client.lowering.expressions import Column, Expr
-from accel_dask.client.lowering.nodes import Scan
+from accel_dask.client.lowering.nodes import Scan, Text
 from accel_dask.client.lowering.view import Item, View
 from accel_dask.client.user_lines import warn
 from accel_dask.errors import UnsupportedOperation
@@ -58,7 +58,7 @@ def pandas_dtype(dtype: DType) -> Any:
 def expected_dtype(expr: Expr) -> Any:
     """The pandas dtype that the column `expr` gets, as far as is known before it is computed:
     missing values are told of by datasets' statistics only."""
-    if isinstance(expr, Column) and isinstance(expr.source, Scan):
+    if isinstance(expr, Column) and isinstance(expr.source, Scan | Text):
         field = next(one for one in expr.source.fields if one.name == expr.name)
         is_other = field.dtype.kind in {Kind.INT, Kind.BOOL} and not field.dtype.has_na
         if field.has_missing and is_other:
@@ -192,6 +192,10 @@ def _column(column: pa.ChunkedArray, dtype: DType, backend: str) -> Any:
         return _categorical(column, dtype)
     if backend == "pyarrow":
         return pd.Series(column.to_pandas(types_mapper=pd.ArrowDtype))
+    if dtype.is_split:
+        missing = _missing(dtype)
+        lists = [missing if parts is None else parts for parts in column.to_pylist()]
+        return pd.Series(lists, dtype=object)
     if pa.types.is_decimal(column.type):
         if (dtype.is_exact or dtype.kind is Kind.INT) and not is_exact_as_float(column):
             # As pandas itself reads them.
@@ -204,9 +208,7 @@ def _column(column: pa.ChunkedArray, dtype: DType, backend: str) -> Any:
     if column.null_count and dtype.kind is Kind.INT:
         return _whole_with_missing(column)
     found = column.to_pandas()
-    if dtype.kind is Kind.TIMESTAMPTZ:
-        return found.dt.tz_convert(dtype.zone)
-    return found
+    return found.dt.tz_convert(dtype.zone) if dtype.kind is Kind.TIMESTAMPTZ else found
 
 
 def _typed(column: pa.ChunkedArray, dtype: DType) -> pa.ChunkedArray:

@@ -1,14 +1,18 @@
 """Lazy frames as Dask collections: `dask.compute(frame)`, and beside `delayed` tasks.
 
 A frame is one task, which runs its one query where Dask runs it; on a cluster the session is
-connected again there. Dask itself is imported only when it asks for a scheduler.
+connected again there, with a temporary token. Dask itself is imported only when it asks for a
+scheduler.
 """
 
 from __future__ import annotations
 
 import uuid
 from collections.abc import Callable, Mapping
+from copy import copy
 from typing import TYPE_CHECKING, Any, cast
+
+from accel_dask.client.dask.task_login import TaskLogin, connected
 
 if TYPE_CHECKING:
     from accel_dask.client.frames.lazy import Lazy
@@ -17,8 +21,18 @@ if TYPE_CHECKING:
 class Answerable:
     """A frame as it travels to where Dask computes it: nothing that Dask would look into."""
 
-    def __init__(self, frame: Any) -> None:
-        self._frame = frame
+    def __init__(self, frame: Any, key: str) -> None:
+        self._frame = copy(frame)  # later assignments to the frame must not change the task
+        self._key = key
+        self._login = TaskLogin(frame._session._transport.where)
+
+    def __dask_tokenize__(self) -> str:
+        return self._key
+
+    def __setstate__(self, state: dict[str, Any]) -> None:
+        vars(self).update(state)
+        self._frame._session = copy(self._frame._session)
+        self._frame._session._transport = connected(self._login.where)
 
     def __call__(self) -> Any:
         return self._frame.compute()
@@ -42,11 +56,14 @@ class DaskCollection:
 
     @property
     def _dask_key(self) -> str:
-        key: str = self.__dict__.setdefault("_key", f"accel-query-{uuid.uuid4().hex}")
-        return key
+        """The name of its task, which changes with every assignment to the frame."""
+        own = vars(self)
+        if "_key" not in own or own["_key"][0] is not own["_view"]:
+            own["_key"] = own["_view"], f"accel-query-{uuid.uuid4().hex}"
+        return str(own["_key"][1])
 
     def __dask_graph__(self) -> Mapping[str, Any]:
-        return {self._dask_key: (Answerable(self),)}
+        return {self._dask_key: (Answerable(self, self._dask_key),)}
 
     def __dask_keys__(self) -> list[str]:
         return [self._dask_key]

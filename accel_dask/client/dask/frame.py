@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from accel_dask.client.answers.provenance import published_epoch
 from accel_dask.client.dask.reads import Reading, compiled_of, read_series, read_shard
+from accel_dask.client.dask.task_login import TaskLogin
 from accel_dask.client.lowering.dtypes import Kind
 from accel_dask.client.lowering.expressions import (
     Aggregation,
@@ -64,7 +65,7 @@ def to_dask_dataframe(frame: Lazy, *, dtype_backend: str = "numpy") -> Any:
     _check_pin(pins or {}, told)
     view, shards, divisions = _divided(view, told["shards"])
     reading = Reading(
-        where=session._transport.where,
+        login=TaskLogin(session._transport.where),
         view=view,
         is_series=frame._is_series,
         dtype_backend=dtype_backend,

@@ -15,7 +15,6 @@ import uuid
 from collections.abc import Hashable, Sequence
 from contextlib import closing
 from dataclasses import dataclass, replace
-from functools import lru_cache
 from typing import Any, Final
 
 import pyarrow as pa
@@ -28,12 +27,13 @@ from accel_dask.client.answers.materialize import (
     is_exact_as_float,
     to_pandas,
 )
+from accel_dask.client.dask.task_login import TaskLogin
+from accel_dask.client.dask.task_login import connected as _connected
 from accel_dask.client.lowering.dtypes import Kind
 from accel_dask.client.lowering.expressions import Call, Column, Expr
 from accel_dask.client.lowering.nodes import Derived
 from accel_dask.client.lowering.rows import Compiled, compile_rows
 from accel_dask.client.lowering.view import Item, View
-from accel_dask.client.transport import FlightTransport, Where
 from accel_dask.errors import AdmissionError, AuthError, RoutingError, UnsupportedOperation
 from accel_dask.model.serving.shard_ref import ShardRef
 from accel_dask.wire.ticket_calls import Connections
@@ -54,9 +54,9 @@ def read_series(ref: ShardRef, reading: Reading) -> Any:
 
 @dataclass(frozen=True)
 class Reading:
-    """What all partitions of one frame have in common. Travels with the user's token in it."""
+    """What all partitions of one frame have in common."""
 
-    where: Where
+    login: TaskLogin
     view: View
     is_series: bool
     dtype_backend: str
@@ -71,7 +71,7 @@ class Reading:
 
     def __dask_tokenize__(self) -> tuple[str, ...]:
         labels = (repr(item.label) for item in self.view.items)
-        return (*self.where[:3], sql_of(self.view), self.dtype_backend, *labels,
+        return (*self.login.where[:2], sql_of(self.view), self.dtype_backend, *labels,
                 *sorted(self.missing))  # fmt: skip
 
     def of_columns(self, labels: Sequence[Hashable] | None) -> Reading:
@@ -104,7 +104,7 @@ class Reading:
         if host is None:
             return None
         body = {"sql": sql, "shard": str(ref)}
-        told = _connected(self.where).action("accel.ticket", body)
+        told = _connected(self.login.where).action("accel.ticket", body)
         near = [executor["address"] for executor in told["executors"] if executor["worker"] == host]
         if not near:
             return None
@@ -117,7 +117,7 @@ class Reading:
             return None
 
     def _read_through_gateway(self, ref: ShardRef, sql: str) -> pa.Table:
-        answer = _connected(self.where).query(
+        answer = _connected(self.login.where).query(
             sql,
             timeout_ms=self.timeout_ms,
             headers={"x-accel-shard": str(ref)},
@@ -144,12 +144,6 @@ class Reading:
         if is_numpy and expr.dtype.kind in _WITH_MISSING and _may_miss(expr, self.missing):
             return _WITH_MISSING[expr.dtype.kind]
         return dtype_of(kind, expr.dtype, self.dtype_backend)
-
-
-@lru_cache(maxsize=8)
-def _connected(where: Where) -> FlightTransport:
-    """One connection per process; it is made when it is first used."""
-    return FlightTransport.later(*where)
 
 
 def _this_host() -> str | None:

@@ -56,6 +56,8 @@ class DType:
     of comparing it. Else it is NaN, which is unequal to everything."""
     arrow: Any = None
     """The Arrow type of a struct, list or map."""
+    is_split: bool = False
+    """Whether it is a list that `str.split` made, which pandas has as a Python list."""
 
     @property
     def is_number(self) -> bool:

@@ -48,6 +48,8 @@ class Text(Node):
     fields: tuple[Field, ...]
     is_constant: bool = False
     """Whether it reads no dataset, so that its columns never change."""
+    sort_by: tuple[str, ...] = ()
+    """The declared order of the dataset that it only filters and projects; empty: none."""
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -212,7 +214,7 @@ def order_of(node: Node, *, declared: bool = True) -> tuple[Key, ...]:
                 Key(_reference(below, name, by_name[name]), ascending, first)
                 for name, ascending, first in below.order
             )
-        elif isinstance(below, Scan) and declared:
+        elif isinstance(below, Scan | Text) and declared:
             by_field = {scan_column.name: scan_column for scan_column in scan_columns(below)}
             keys.extend(Key(by_field[name]) for name in below.sort_by if name in by_field)
         below = input_of(below)

@@ -181,7 +181,11 @@ class _Lowering:
         if not node.is_constant:
             self._sources[node] = None
         source = _aliased(exp.Subquery(this=exp.Var(this=node.sql)), alias)
-        return Select(source, {(node, one.name): Reference(alias, one.name) for one in node.fields})
+        scope: dict[ScopeKey, Binding] = {
+            (node, one.name): Reference(alias, one.name, is_enum=bool(one.dtype.categories))
+            for one in node.fields
+        }
+        return Select(source, scope)
 
     def _aggregate(self, node: Aggregate, above: Sequence[Expr]) -> Select:
         wanted = _names_of(node, above)

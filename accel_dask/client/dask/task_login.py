@@ -1,0 +1,43 @@
+"""The credentials with which Dask tasks run queries: a temporary token, never the user's own."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from dataclasses import dataclass
+from functools import lru_cache
+from typing import Any, Final
+
+from accel_dask.client.transport import FlightTransport, Where
+
+_REUSE_SECONDS: Final = 3600
+"""How long new task graphs reuse a temporary token, so that workers keep their connections."""
+
+
+@dataclass(frozen=True, slots=True)
+class TaskLogin:
+    """A login whose token is exchanged for a temporary one when Dask serializes it."""
+
+    where: Where
+
+    def __reduce__(self) -> tuple[Callable[..., TaskLogin], tuple[Any, ...]]:
+        """A scheduler serializes it again, and must not wait for a gateway to do so."""
+        where = self.where
+        period = int(time.time() // _REUSE_SECONDS)
+        token = where.token if where.is_temporary else _temporary_token(where, period)
+        return _received, (where.url, where.user, token, where.trusted)
+
+
+def _received(url: str, user: str, token: str, trusted: bytes) -> TaskLogin:
+    return TaskLogin(Where(url, user, token, trusted, is_temporary=True))
+
+
+@lru_cache(maxsize=8)
+def _temporary_token(where: Where, _period: int) -> str:
+    return str(connected(where).action("accel.temporary_token", {}))
+
+
+@lru_cache(maxsize=8)
+def connected(where: Where) -> FlightTransport:
+    """Return the process's connection for `where`, which is opened when it is first used."""
+    return FlightTransport.later(*where)
