@@ -6,10 +6,11 @@ import importlib
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
+    from pandas import Grouper, NamedAgg
+
     from accel_dask.client.answers.provenance import Provenance
     from accel_dask.client.frames.frame import DataFrame
     from accel_dask.client.frames.series import Series
-    from accel_dask.client.groups.group_keys import Grouper, NamedAgg
     from accel_dask.client.options import Fallback, Options
     from accel_dask.client.session import Session, connect
 
@@ -29,8 +30,8 @@ __all__ = [
 _HOMES = {
     "DataFrame": "frames.frame",
     "Fallback": "options",
-    "Grouper": "groups.groupby",
-    "NamedAgg": "groups.groupby",
+    "Grouper": "pandas",
+    "NamedAgg": "pandas",
     "Options": "options",
     "Provenance": "answers.provenance",
     "Series": "frames.series",

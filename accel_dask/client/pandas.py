@@ -17,16 +17,15 @@ from accel_dask.client.frames.lazy import Lazy
 from accel_dask.client.frames.local_rows import lazy_beside
 from accel_dask.client.frames.series import Series, column_in
 from accel_dask.client.groups.cutting import cut, qcut
-from accel_dask.client.groups.group_keys import Grouper, NamedAgg
 from accel_dask.client.lowering import dtypes
 from accel_dask.client.lowering.dtypes import Kind
 from accel_dask.client.lowering.expressions import call, literal
 from accel_dask.client.lowering.nodes import described
 from accel_dask.client.session import Session, connect, newest_session
-from accel_dask.client.unsupported import refuse, rewrite
+from accel_dask.client.unsupported import of_pandas, refuse, rewrite
 
 if TYPE_CHECKING:
-    from pandas import DateOffset, Timedelta, Timestamp, date_range
+    from pandas import DateOffset, Grouper, NamedAgg, Timedelta, Timestamp, date_range
 
 __all__ = [
     "DataFrame", "DateOffset", "Grouper", "NamedAgg", "Series", "Timedelta", "Timestamp",
@@ -36,7 +35,8 @@ __all__ = [
 ]  # fmt: skip
 
 _OF_PANDAS = frozenset([
-    "BooleanDtype", "CategoricalDtype", "DateOffset", "Float64Dtype", "Index", "IndexSlice",
+    "BooleanDtype", "CategoricalDtype", "DateOffset", "Float64Dtype", "Grouper", "NamedAgg",
+    "Index", "IndexSlice",
     "Int64Dtype", "Interval", "MultiIndex", "NA", "NaT", "Period", "StringDtype", "Timedelta",
     "Timestamp", "api", "bdate_range", "date_range", "errors", "get_option", "offsets",
     "option_context", "options", "period_range", "plotting", "reset_option", "set_option",
@@ -101,7 +101,7 @@ def _session(con: Any = None) -> Session:
 
 
 @explained_function("module", "read_table")
-def read_table(name: str) -> DataFrame:
+def read_table(name: str, /) -> DataFrame:
     """The dataset `name`."""
     return _session().table(name)
 
@@ -130,7 +130,7 @@ def read_sql_table(
 
 
 @explained_function("module", "concat")
-def concat(objs: Sequence[Any], *, ignore_index: bool = True, axis: Any = 0) -> Any:  # noqa: ARG001
+def concat(objs: Sequence[Any], *, ignore_index: bool = False, axis: Any = 0) -> Any:
     """All rows of several frames; with `axis=1` all columns, of the same rows or groups."""
     from accel_dask.client.frames.merging import beside
     from accel_dask.client.frames.merging import concat as concat_frames
@@ -139,10 +139,11 @@ def concat(objs: Sequence[Any], *, ignore_index: bool = True, axis: Any = 0) -> 
         raise refuse("concat of a dict", "assign a column with the key to each")
 
     if axis in {1, "columns"}:
-        return beside(list(objs))
-    return concat_frames(list(objs))
+        return beside(list(objs), is_numbered=ignore_index)
+    return concat_frames(list(objs), keeps_index=not ignore_index)
 
 
+@explained_function("module", "merge")
 def merge(left: Any, right: Any, how: str = "inner", on: Any = None,
           **options: Any) -> DataFrame:  # fmt: skip
     """Two frames joined on keys; one of them may be a small one of pandas."""
@@ -176,12 +177,12 @@ def crosstab(
 
 def isna(obj: Any) -> Any:
     """Whether values are missing."""
-    return obj.isna() if hasattr(obj, "_view") else dtypes.plain(obj) is None
+    return obj.isna() if hasattr(obj, "_view") else of_pandas("module").isna(obj)
 
 
 def notna(obj: Any) -> Any:
     """Whether values are there."""
-    return obj.notna() if hasattr(obj, "_view") else dtypes.plain(obj) is not None
+    return obj.notna() if hasattr(obj, "_view") else of_pandas("module").notna(obj)
 
 
 isnull, notnull = isna, notna
@@ -189,7 +190,7 @@ isnull, notnull = isna, notna
 
 def unique(values: Any) -> Any:
     """Each value of a column once, in no order: runs a query."""
-    return values.unique()
+    return values.unique() if hasattr(values, "_view") else of_pandas("module").unique(values)
 
 
 @explained_function("module", "to_datetime")

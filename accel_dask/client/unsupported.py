@@ -127,12 +127,41 @@ def no_inplace(inplace: bool) -> None:
     """Raise for `inplace=True`."""
     if inplace:
         raise UnsupportedOperation(
-            "inplace=True: frames are immutable; assign the result: df = df.method(...)"
+            "inplace=True is not supported; assign the result: df = df.method(...)"
         )
 
 
 def refuse(what: str, advice: str) -> UnsupportedOperation:
     return UnsupportedOperation(f"{what} is not served; {advice}")
+
+
+def only_one(method: str, **arguments: Any) -> None:
+    """Refuse a call that has more than one of `arguments`, which exclude each other."""
+    given = [name for name, value in arguments.items() if value is not None]
+    if len(given) > 1:
+        raise refuse(f"{method} with both {given[0]} and {given[1]}", "pass only one of them")
+
+
+def is_whole_slice(key: Any) -> bool:
+    """Return whether `key` is `:`."""
+    return isinstance(key, slice) and all(one is None for one in (key.start, key.stop, key.step))
+
+
+def refuse_assignment(owner: str, name: str) -> UnsupportedAttribute:
+    """Return the error for an assignment to an attribute that would have no effect."""
+    return UnsupportedAttribute(
+        f"assigning to {owner}.{name} is not supported; build a new object with the wanted value, "
+        "or call .compute() and assign to the result"
+    )
+
+
+class ReadOnlyAttributes:
+    """Refuses assignments to public attributes, which would otherwise have no effect."""
+
+    def __setattr__(self, name: str, value: Any) -> None:
+        if not name.startswith("_"):
+            raise refuse_assignment(type(self).__name__, name)
+        object.__setattr__(self, name, value)
 
 
 def name_columns(error: UnsupportedOperation, *labels: Hashable) -> None:

@@ -10,6 +10,8 @@ from types import FrameType, FunctionType
 from typing import Any, Final
 
 _OURS: Final = __name__.rpartition(".")[0]
+OF_TEMPORARY: Final = 3
+"""What `sys.getrefcount(self)` returns in `__setitem__` of an object that no variable refers to."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,10 +44,31 @@ def user_line() -> UserLine:
     return UserLine(code.co_filename, frame.f_lineno, code.co_name, module)
 
 
-def warn(text: str) -> None:
+def user_variables() -> dict[str, Any]:
+    """Return the variables that are visible at the line that called the client."""
+    frame, _ = _user_frame()
+    return {**frame.f_globals, **frame.f_locals}
+
+
+def warn(text: str, category: type[Warning] = UserWarning) -> None:
     """Warn about the line that called the client."""
     _, level = _user_frame()
-    warnings.warn(text, UserWarning, stacklevel=level)
+    warnings.warn(text, category, stacklevel=level)
+
+
+def warn_if_chained(references: int) -> None:
+    """Warn, as pandas does, of an assignment to an object that has no other `references`.
+
+    Python 3.14 does not count the references of local variables, so nothing is reported there.
+    """
+    if references <= 0 and sys.version_info < (3, 14):
+        from pandas.errors import ChainedAssignmentError
+
+        warn(
+            "A chained assignment such as df[name][mask] = value changes only a temporary object. "
+            "Use df.loc[mask, name] = value.",
+            ChainedAssignmentError,
+        )
 
 
 def _user_frame() -> tuple[FrameType, int]:

@@ -13,7 +13,7 @@ from accel_dask.client.lowering.dtypes import DType, Kind
 from accel_dask.client.lowering.expressions import Expr, call, literal
 from accel_dask.client.lowering.frequencies import fixed_microseconds, floored, zone_of_rounding
 from accel_dask.client.lowering.view import Item
-from accel_dask.client.unsupported import refuse, rewrite
+from accel_dask.client.unsupported import ReadOnlyAttributes, refuse, rewrite
 
 _PARTS: Final = {
     "year": "year", "month": "month", "day": "day", "hour": "hour", "minute": "minute",
@@ -24,7 +24,7 @@ _FORMATS: Final = frozenset("YmdHMSfyjabABpIF%T")
 
 
 @explained("dt")
-class DateTimes:
+class DateTimes(ReadOnlyAttributes):
     """Fields and roundings of a column of times."""
 
     def __init__(self, series: Series) -> None:
@@ -155,12 +155,12 @@ class DateTimes:
         """Midnight of the day."""
         return self.floor("D")
 
-    def floor(self, freq: str) -> Series:
+    def floor(self, freq: Any) -> Series:
         """Rounded down to `freq`."""
         self._only_times("floor")
         return self._with(self._rounded(freq))
 
-    def ceil(self, freq: str) -> Series:
+    def ceil(self, freq: Any) -> Series:
         """Rounded up to `freq`."""
         self._only_times("ceil")
         step = fixed_microseconds(freq)
@@ -182,7 +182,7 @@ class DateTimes:
             return call("cast", dtypes.TIMESTAMP, self._expr)
         return self._expr
 
-    def tz_localize(self, tz: str | None) -> Series:
+    def tz_localize(self, tz: Any) -> Series:
         """The clock's times as times of the zone `tz`; None: the zone is dropped."""
         self._only_times("tz_localize")
         kind = self._expr.dtype.kind
@@ -198,7 +198,7 @@ class DateTimes:
         dtype = self._zoned(str(tz))
         return self._with(call("timezone", dtype, self._as_timestamp(), options=(str(tz),)))
 
-    def tz_convert(self, tz: str | None) -> Series:
+    def tz_convert(self, tz: Any) -> Series:
         """The same instants, shown in the zone `tz`; None: UTC without a zone."""
         if self._expr.dtype.kind is not Kind.TIMESTAMPTZ:
             raise refuse(

@@ -10,7 +10,7 @@ from accel_dask.client.lowering import dtypes
 from accel_dask.client.lowering.dtypes import Kind
 from accel_dask.client.lowering.expressions import Expr, call, literal
 from accel_dask.client.lowering.view import Item, unknown_column
-from accel_dask.client.unsupported import refuse, rewrite
+from accel_dask.client.unsupported import ReadOnlyAttributes, refuse, rewrite
 from accel_dask.errors import UnknownColumn
 
 if TYPE_CHECKING:
@@ -23,7 +23,7 @@ VALUE_OF_MAP: Final = (
 )
 
 
-class _Parts:
+class _Parts(ReadOnlyAttributes):
     """What is in the values of a column of one kind."""
 
     _kind: Kind

@@ -153,6 +153,8 @@ def _of_absent(mapping: Any) -> Literal:
 
 def _pairs(to_replace: Any, value: Any) -> list[tuple[Any, Any]]:
     if isinstance(to_replace, Mapping):
+        if value is not None:
+            raise refuse("replace with both a dict and a value", "put the new values in the dict")
         return list(to_replace.items())
     if isinstance(to_replace, list | tuple):
         new = value if isinstance(value, list | tuple) else [value] * len(to_replace)

@@ -2,18 +2,21 @@
 
 from __future__ import annotations
 
-from collections.abc import Hashable
+from collections.abc import Iterable, Iterator, KeysView
+from numbers import Integral
 from typing import TYPE_CHECKING, Any
 
+from accel_dask.client.answers.materialize import expected_dtype, labels_index
+from accel_dask.client.frames.lazy import Lazy
 from accel_dask.client.frames.series import Series
 from accel_dask.client.lowering import dtypes, nodes
 from accel_dask.client.lowering.appearance import appearing
-from accel_dask.client.lowering.dtypes import DType, Kind, nullable_name
 from accel_dask.client.lowering.expressions import Expr, Key, call, literal
 from accel_dask.client.lowering.nodes import Aggregate, aggregate_columns
 from accel_dask.client.lowering.view import Item, View, key_expr, required_order
 from accel_dask.client.lowering.windows import Over, reversed_keys
 from accel_dask.client.unsupported import refuse
+from accel_dask.errors import UnknownColumn
 
 if TYPE_CHECKING:
     from accel_dask.client.session import Session
@@ -42,19 +45,19 @@ def _without_last(view: View, n: int, keys: tuple[Key, ...]) -> View:
 
 def is_by_place(key: slice) -> bool:
     """Whether `key` has places of rows, and not their labels."""
-    return all(isinstance(one, int | None) for one in (key.start, key.stop))
+    return all(one is None or isinstance(one, Integral) for one in (key.start, key.stop))
 
 
 def sliced(view: View, key: slice) -> View:
     """The rows `[start:stop]`.
 
     Raises:
-        UnsupportedOperation: a slice by labels, or with steps.
+        UnsupportedOperation: it has a step.
         OrderRequired: it does not begin with the first, and the rows have no order.
     """
-    start, stop = key.start or 0, key.stop
-    if key.step not in {None, 1} or not isinstance(start, int) or not isinstance(stop, int | None):
-        raise refuse("slices of rows by labels, or with steps", "filter by a comparison")
+    start, stop = int(key.start or 0), None if key.stop is None else int(key.stop)
+    if key.step not in {None, 1}:
+        raise refuse("a slice of rows with a step", "use sort_values, or filter by a comparison")
     if start < 0:
         if stop is not None:
             raise refuse("slices from the end to a place", "use tail(n).head(m)")
@@ -70,9 +73,7 @@ def sliced(view: View, key: slice) -> View:
 
 def present(view: View, how: str, subset: Any) -> View:
     """Without rows where any (or all) of the columns `subset` are missing."""
-    listed = [subset] if isinstance(subset, str) else subset
-    items = view.columns if listed is None else [view.get(label) for label in listed]
-    tests = [call("notna", dtypes.BOOL, item.expr) for item in items]
+    tests = [call("notna", dtypes.BOOL, item.expr) for item in subset_of(view, subset)]
     if not tests:
         return view
     found = tests[0]
@@ -96,8 +97,7 @@ def distinct(view: View, subset: Any, keep: Any) -> View:
         labels = zip(names, view.labels, strict=True)
         made = View(source, tuple(Item(label, found[name]) for name, label in labels))
         return made.sorted(order) if order else made
-    listed = [subset] if isinstance(subset, str) else list(subset or view.labels)
-    over = Over(view.rows, tuple(view.get(label).expr for label in listed))
+    over = Over(view.rows, tuple(item.expr for item in subset_of(view, subset)))
     if keep is False:
         alike: Expr = over.window("size", dtypes.INT)
         return view.filtered(call("eq", dtypes.BOOL, alike, literal(1)))
@@ -130,10 +130,41 @@ def row_count(n: Any, what: str) -> int:
     return int(n)
 
 
-def between(labels: list[Hashable], wanted: slice) -> list[Hashable]:
-    first = 0 if wanted.start is None else labels.index(wanted.start)
-    last = len(labels) - 1 if wanted.stop is None else labels.index(wanted.stop)
-    return labels[first : last + 1]
+def column_labels(view: View, key: Any) -> Any:
+    """Return the labels that a slice or a mask in `.loc[:, key]` selects, and any other key as it
+    is.
+
+    Raises:
+        UnknownColumn: a bound of the slice is not a column.
+    """
+    if isinstance(key, Lazy):
+        raise refuse("selecting columns by a lazy series", "pass a list of labels")
+    if not isinstance(key, slice) and not is_mask(key):
+        return key
+    import pandas as pd
+
+    places = pd.Series(range(len(view.labels)), labels_index(view.labels))
+    try:
+        return [view.labels[place] for place in places.loc[key]]
+    except KeyError as error:
+        raise UnknownColumn(view.lacks(error.args[0])) from error
+
+
+def is_mask(key: Any) -> bool:
+    """Return whether `key` is a sequence of booleans, which pandas never takes for labels."""
+    if isinstance(key, list):
+        return bool(key) and all(isinstance(dtypes.plain(one), bool) for one in key)
+    return getattr(key, "ndim", 0) > 0 and str(getattr(key, "dtype", "")) in {"bool", "boolean"}
+
+
+def subset_of(view: View, subset: Any) -> list[Item]:
+    """Return the columns that `subset`, a label or several, names; for None all columns."""
+    if subset is None:
+        return list(view.columns)
+    is_one = isinstance(subset, str) or not isinstance(subset, Iterable)
+    if is_one or (isinstance(subset, tuple) and view.find(subset) is not None):
+        return [view.get(subset)]
+    return [view.get(label) for label in subset]
 
 
 def labelled_below(view: View, key: Any) -> list[Item]:
@@ -158,32 +189,20 @@ def labels_in(key: Any) -> Any:
     Raises:
         UnsupportedOperation: it is local values to filter by.
     """
-    if not hasattr(key, "__array__") or not getattr(key, "ndim", 0):
-        return key
-    found = list(key)
-    if str(getattr(key, "dtype", "")) in {"bool", "boolean"}:
+    if is_mask(key):
         raise refuse("a filter by local values", "filter by a comparison of columns")
-    return found
+    is_array = hasattr(key, "__array__") and getattr(key, "ndim", 0) > 0
+    return list(key) if is_array or isinstance(key, range | Iterator | KeysView) else key
 
 
-def is_of_types(dtype: DType, names: Any) -> bool:
-    """Whether it is one of those that `names`, as pandas' `select_dtypes` takes them, mean."""
-    found: set[Kind] = set()
-    for name in [] if names is None else names if isinstance(names, list | tuple) else [names]:
-        text = name if isinstance(name, str) else getattr(name, "__name__", str(name))
-        if dtype.has_na and text == nullable_name(dtype):
-            return True
-        found |= {
-            "number": {Kind.INT, Kind.FLOAT, Kind.DECIMAL},
-            "int": {Kind.INT},
-            "int64": {Kind.INT},
-            "float": {Kind.FLOAT, Kind.DECIMAL},
-            "float64": {Kind.FLOAT, Kind.DECIMAL},
-            "bool": {Kind.BOOL},
-            "str": {Kind.STRING},
-            "string": {Kind.STRING},
-            "object": {Kind.STRING},
-            "datetime": {Kind.DATE, Kind.TIMESTAMP},
-            "datetime64": {Kind.DATE, Kind.TIMESTAMP},
-        }.get(text, set())
-    return dtype.kind in found
+def of_dtypes(view: View, include: Any, exclude: Any) -> list[Item]:
+    """Return the columns that pandas' `select_dtypes` selects."""
+    import pandas as pd
+
+    empty = pd.DataFrame(
+        {
+            place: pd.Series(dtype=expected_dtype(item.expr))
+            for place, item in enumerate(view.columns)
+        }
+    )
+    return [view.columns[place] for place in empty.select_dtypes(include, exclude).columns]

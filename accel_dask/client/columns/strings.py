@@ -5,8 +5,12 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable
+from dataclasses import replace
 from typing import Any, Final, NoReturn
 
+import pyarrow as pa
+
+from accel_dask.client.columns.nested import Lists
 from accel_dask.client.frames.arguments import explained
 from accel_dask.client.frames.frame import DataFrame
 from accel_dask.client.frames.series import Series
@@ -24,15 +28,18 @@ from accel_dask.client.lowering.patterns import (
     stand_in,
 )
 from accel_dask.client.lowering.view import Item
-from accel_dask.client.unsupported import refuse, rewrite
+from accel_dask.client.unsupported import ReadOnlyAttributes, refuse, rewrite
+from accel_dask.errors import UnsupportedAttribute
 
 _WHITESPACE: Final = "".join(
     chr(code) for code in range(0x3001) if chr(code).isspace()
 )  # as Python has it
+_PARTS: Final = replace(dtypes.of_arrow(pa.list_(pa.string())), is_split=True)
+_REGEX_SYNTAX: Final = frozenset(".^$*+?{}[]\\|()")
 
 
 @explained("str")
-class Strings:
+class Strings(ReadOnlyAttributes):
     """Operations on a column of texts."""
 
     def __init__(self, series: Series) -> None:
@@ -52,6 +59,9 @@ class Strings:
         if name.startswith("_"):
             raise AttributeError(name)
         raise rewrite(name, "str") or AttributeError(f".str has no {name!r}")
+
+    def __iter__(self) -> NoReturn:
+        raise refuse("iterating .str", "take characters with .str[i]")
 
     def _function(self, name: str, *more: Any, dtype: DType = dtypes.STRING) -> Series:
         return self._series._with(_function(name, dtype, self._expr, *map(literal, more)))
@@ -85,15 +95,15 @@ class Strings:
 
     def strip(self, to_strip: str | None = None) -> Series:
         """Without whitespace, or characters of `to_strip`, at both ends."""
-        return self._function("trim", to_strip or _WHITESPACE)
+        return self._function("trim", _WHITESPACE if to_strip is None else to_strip)
 
     def lstrip(self, to_strip: str | None = None) -> Series:
         """As `strip`, at the start."""
-        return self._function("ltrim", to_strip or _WHITESPACE)
+        return self._function("ltrim", _WHITESPACE if to_strip is None else to_strip)
 
     def rstrip(self, to_strip: str | None = None) -> Series:
         """As `strip`, at the end."""
-        return self._function("rtrim", to_strip or _WHITESPACE)
+        return self._function("rtrim", _WHITESPACE if to_strip is None else to_strip)
 
     def contains(self, pat: str, case: bool = True, na: Any = None, regex: bool = True) -> Series:
         """Whether `pat`, a regular expression unless told otherwise, is in it."""
@@ -217,14 +227,21 @@ class Strings:
         part = _function("substring", dtypes.STRING, self._expr, where, literal(1))
         return self._series._with(call("case", dtypes.STRING, there, part, _missing()))
 
-    def split(self, pat: str | None = None, *, regex: bool = False, expand: bool = False) -> Split:
-        """The parts between `pat`, or between whitespace; take one with `.str.get(i)` or
-        `.str[i]`."""
-        if regex or expand or pat == "":
-            raise refuse("str.split with regex, expand or ''", "use .str.split(text).str.get(i)")
+    def split(
+        self, pat: str | None = None, *, regex: bool | None = None, expand: bool = False
+    ) -> Series:
+        """Return lists of the parts between `pat`, or between whitespace. `.str[i]` takes one part,
+        and `.explode()` makes a row of each."""
+        if expand or pat == "":
+            raise refuse("str.split with expand or ''", "use .str.split(text).str.get(i)")
+        is_regex = len(pat or "") > 1 if regex is None else regex
+        if is_regex and _REGEX_SYNTAX.intersection(pat or ""):
+            raise refuse(
+                f"str.split by the regular expression {pat!r}",
+                "pass regex=False for a literal separator, or .str.replace it with one first",
+            )
         function, wanted = ("string_split", pat) if pat else ("regexp_extract_all", as_re2(r"\S+"))
-        parts = _function(function, dtypes.STRING, self._expr, literal(wanted))
-        return Split(self._series, parts)
+        return self._series._with(_function(function, _PARTS, self._expr, literal(wanted)))
 
     def find(self, sub: str) -> Series:
         """Where `sub` begins; -1: nowhere."""
@@ -298,37 +315,33 @@ class Strings:
         return series.rename(self._series.name)
 
 
-Word = str  # in the class below `str` is what pandas calls the parts
+@explained("str")
+class Split(ReadOnlyAttributes):
+    """The `str` accessor of the lists that `str.split` returns."""
 
-
-class Split:
-    """The parts of texts; `.str.get(i)` and `.str[i]` take one."""
-
-    def __init__(self, series: Series, parts: Expr) -> None:
+    def __init__(self, series: Series) -> None:
         self._series = series
-        self._parts = parts
 
-    @property
-    def str(self) -> Split:
-        """Itself."""
-        return self
+    def __getattr__(self, name: str) -> NoReturn:
+        if name.startswith("_"):
+            raise AttributeError(name)
+        raise UnsupportedAttribute(
+            f".str.{name} of lists is not supported; use .str[i], .str.len() or .explode()"
+        )
 
-    def __getattr__(self, name: Word) -> NoReturn:
-        raise rewrite(name, "str") or AttributeError(f"parts of texts have no {name!r}")
+    def __iter__(self) -> NoReturn:
+        raise refuse("iterating .str", "take parts with .str[i]")
 
     def get(self, i: int) -> Series:
-        """Part `i`; missing where there are not so many."""
-        if not isinstance(i, int):
-            raise refuse("more than one part of a text", "take them one by one")
-        where = literal(i + 1 if i >= 0 else i)
-        return self._series._with(_function("list_extract", dtypes.STRING, self._parts, where))
+        """Return part `i`, which is missing where there are fewer parts."""
+        return Lists(self._series)[i]
 
     def len(self) -> Series:
-        """How many there are."""
-        return self._series._with(_function("len", dtypes.INT, self._parts))
+        """Return the number of parts."""
+        return Lists(self._series).len()
 
-    def __getitem__(self, key: int) -> Series:
-        return self.get(key)
+    def __getitem__(self, key: int | slice) -> Series:
+        return Lists(self._series)[key] if isinstance(key, slice) else self.get(key)
 
 
 def _function(name: str, dtype: DType, *operands: Expr) -> Expr:

@@ -81,6 +81,12 @@ class ColumnWise(Operators, WindowMethods, Lazy):
     def __neg__(self) -> Self:
         return self._each("-", lambda column, _: -column)
 
+    def __abs__(self) -> Self:
+        return self.abs()
+
+    def __round__(self, decimals: int = 0) -> Self:
+        return self.round(decimals)
+
     def abs(self) -> Self:
         """Absolute values."""
         return self._each("abs", lambda column, _: column.abs())
@@ -112,6 +118,7 @@ class ColumnWise(Operators, WindowMethods, Lazy):
 
     def round(self, decimals: Any = 0) -> Self:
         """Number columns rounded, by a number or a dict."""
+        decimals = decimals.to_dict() if _is_row(decimals) else decimals
 
         def change(column: Series, label: Hashable) -> Series:
             digits = decimals.get(label) if isinstance(decimals, Mapping) else decimals
@@ -126,6 +133,7 @@ class ColumnWise(Operators, WindowMethods, Lazy):
 
     def astype(self, dtype: Any) -> Self:
         """Columns converted, all or by a dict."""
+        dtype = dtype.to_dict() if _is_row(dtype) else dtype
         wanted = dtype if isinstance(dtype, Mapping) else None
         for label in wanted or ():
             self._view.get(label)
@@ -153,14 +161,15 @@ class ColumnWise(Operators, WindowMethods, Lazy):
 
     def replace(self, to_replace: Any, value: Any = None) -> Self:
         """Values replaced, by a dict or by a value (or values) and what replaces it."""
-        if isinstance(to_replace, Mapping) and any(
-            isinstance(one, Mapping) for one in to_replace.values()
+        if isinstance(to_replace, Mapping) and (
+            value is not None or any(isinstance(one, Mapping) for one in to_replace.values())
         ):
             raise refuse("replace with a dict by column", "replace in one column after the other")
         return self._each("replace", lambda column, _: column.replace(to_replace, value))
 
     def where(self, cond: Any, other: Any = None) -> Self:
         """Values where `cond`, a column or a frame, holds, else `other`."""
+        cond, other = (one(self) if callable(one) else one for one in (cond, other))
         return self._each(
             "where",
             lambda column, label: column.where(
@@ -170,6 +179,7 @@ class ColumnWise(Operators, WindowMethods, Lazy):
 
     def mask(self, cond: Any, other: Any = None) -> Self:
         """`other` where `cond`, a column or a frame, holds, else the values."""
+        cond, other = (one(self) if callable(one) else one for one in (cond, other))
         return self._each(
             "mask",
             lambda column, label: column.mask(

@@ -16,6 +16,8 @@ from accel_dask.client.unsupported import refuse
 _NULLABLE: Final = re.compile(r"U?Int\d+|Float\d+|boolean|string")
 """pandas' names of its own types, which differ from NumPy's in their first letter."""
 
+_NARROW: Final = {"int8": "TINYINT", "int16": "SMALLINT", "int32": "INTEGER"}
+
 # Texts that the engine's casts would change, and what the error says of them.
 _OFFSET: Final = r":\d\d(\.\d+)? ?([+-]\d\d(:?\d\d)?|[Zz]|UTC)$"
 _HAS_OFFSET: Final = "a time with an offset from UTC: write to_datetime(..., utc=True)"
@@ -32,6 +34,11 @@ def astype(expr: Expr, dtype: Any) -> Expr:
         UnsupportedOperation: that conversion is none of those that agree with pandas.
     """
     name = _name(dtype)
+    if getattr(dtype, "categories", None) is not None or getattr(dtype, "ordered", None) is True:
+        raise refuse(
+            "astype to given or ordered categories",
+            "map the values to numbers to compare or sort them, or convert after .compute()",
+        )
     if name.lower() in {"category", "object"}:
         return decoded(expr) if name.lower() == "object" else expr
     found = _converted(expr, name.lower(), dtype)
@@ -41,8 +48,9 @@ def astype(expr: Expr, dtype: Any) -> Expr:
 def _converted(expr: Expr, name: str, dtype: Any) -> Expr:
     expr = decoded(expr)
     kind = expr.dtype.kind
-    if name.startswith("int"):
-        return _to_int(expr)
+    if name.startswith("int") and not name.startswith("interval"):
+        found = _to_int(expr)
+        return call("cast", DType(Kind.INT, _NARROW[name]), found) if name in _NARROW else found
     if name.startswith("float"):
         found = _to_float(expr)
         is_short = name in {"float32", "float16"}
@@ -51,6 +59,8 @@ def _converted(expr: Expr, name: str, dtype: Any) -> Expr:
         return _to_text(expr)
     if name.startswith("bool"):
         return _to_bool(expr)
+    if name.startswith("datetime64") and "," in name:
+        raise refuse(f"astype({dtype!r}), with a time zone,", "use dt.tz_localize or dt.tz_convert")
     if name.startswith("datetime64"):
         if kind is Kind.TIMESTAMP:
             return _in_unit(expr, name.partition("[")[2].rstrip("]"))

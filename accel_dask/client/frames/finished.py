@@ -7,9 +7,10 @@ noted down and done by pandas itself each time it is fetched; the rest is refuse
 
 from __future__ import annotations
 
-from collections.abc import Callable, Hashable
+import sys
+from collections.abc import Callable, Hashable, Sized
+from copy import copy
 from dataclasses import replace
-from functools import partial
 from operator import methodcaller
 from typing import TYPE_CHECKING, Any, Final, NoReturn, Self
 
@@ -18,8 +19,8 @@ from accel_dask.client.frames.labels import is_label
 from accel_dask.client.frames.lazy import Lazy
 from accel_dask.client.lowering.nodes import order_of
 from accel_dask.client.lowering.view import Finish, View, refused_after
-from accel_dask.client.unsupported import no_inplace, of_pandas
-from accel_dask.client.user_lines import user_line
+from accel_dask.client.unsupported import ReadOnlyAttributes, no_inplace, of_pandas, refuse
+from accel_dask.client.user_lines import OF_TEMPORARY, user_line, warn_if_chained
 from accel_dask.errors import UnsupportedAttribute
 
 if TYPE_CHECKING:
@@ -53,7 +54,7 @@ _OF_WINDOWS: Final = frozenset([
 _OPERATORS: Final = (
     "add", "radd", "sub", "rsub", "mul", "rmul", "truediv", "rtruediv", "floordiv", "rfloordiv",
     "mod", "rmod", "pow", "rpow", "lt", "le", "gt", "ge", "eq", "ne", "and", "rand", "or", "ror",
-    "xor", "rxor", "neg", "invert", "abs", "round",
+    "xor", "rxor", "neg", "pos", "invert", "abs", "round", "matmul", "rmatmul",
 )  # fmt: skip
 
 
@@ -117,7 +118,9 @@ class Finished(Lazy):
 
     def _operand(self, given: Any) -> Callable[[Any], Any]:
         if not isinstance(given, Lazy):
-            return lambda _: given
+            # The step runs later, when the caller may have changed a list or an array.
+            kept = copy(given) if isinstance(given, Sized) else given
+            return lambda _: kept
         if isinstance(given, Finished) and given._root is self._root:
             return given._finish.apply
         raise refused_after(self._finish.what, "a step with rows that are not fetched")
@@ -166,7 +169,21 @@ class Finished(Lazy):
         return self._then("__getitem__", key, is_series=is_label(key) or None)
 
     def __setitem__(self, key: Any, value: Any) -> None:
+        warn_if_chained(sys.getrefcount(self) - OF_TEMPORARY)
         self._view = self._then("__setitem__", key, value, in_place=True)._view
+
+    def __delitem__(self, key: Any) -> None:
+        self._view = self._then("__delitem__", key, in_place=True)._view
+
+    def _update(self, operator: str, other: Any) -> Self:
+        self._view = self._then(f"__i{operator}__", other, in_place=True)._view
+        return self
+
+    def __divmod__(self, other: Any) -> tuple[Self, Self]:
+        return self._then("__floordiv__", other), self._then("__mod__", other)
+
+    def __rdivmod__(self, other: Any) -> tuple[Self, Self]:
+        return self._then("__rfloordiv__", other), self._then("__rmod__", other)
 
     def __setattr__(self, name: str, value: Any) -> None:
         """`.columns`, `.index` and `.name` can be replaced."""
@@ -213,13 +230,18 @@ class Finished(Lazy):
         raise refused_after(self._finish.what, "a NumPy array")
 
 
-class Places:
+class Places(ReadOnlyAttributes):
     """Values, rows and columns of an answer by their labels or places."""
 
-    def __init__(self, answer: Finished, kind: str) -> None:
-        """`kind`: pandas' name of the accessor, such as `loc`."""
+    def __init__(self, answer: Finished, kind: str, owner: Lazy | None = None) -> None:
+        """`kind`: pandas' name of the accessor, such as `loc`. `owner`: the lazy frame that
+        `answer` stands for, and that assignments change."""
         self._answer = answer
         self._kind = kind
+        self._owner = owner
+
+    def __call__(self, *_: object, **__: object) -> NoReturn:
+        raise refuse(f"{self._kind}(axis=...)", f"write .{self._kind}[rows, columns]")
 
     def __getitem__(self, key: Any) -> Any:
         """One label is looked up at once, by a query; what has several rows again is lazy."""
@@ -242,9 +264,11 @@ class Places:
             getattr(answer, self._kind)[parts if isinstance(key, tuple) else parts[0]] = value
 
         self._answer._view = self._answer._then(put, value, *parts, in_place=True)._view
+        if self._owner is not None:
+            self._owner._become(self._answer)
 
 
-class Windows:
+class Windows(ReadOnlyAttributes):
     """Windows over the rows of an answer, such as the last seven days of each of its days."""
 
     def __init__(self, windows: Finished, kind: str) -> None:
@@ -263,7 +287,14 @@ class Windows:
         if name not in _OF_WINDOWS:
             what = f"{self._windows._finish.what} and {self._kind}"
             raise UnsupportedAttribute(str(refused_after(what, name)))
-        return partial(self._windows._then, name)
+        return lambda *given, **named: self._windows._then(name, *given, **named)
+
+    def __getitem__(self, key: Any) -> Windows:
+        selected = self._windows._then("__getitem__", key, is_series=is_label(key) or None)
+        return Windows(selected, self._kind)
+
+    def __iter__(self) -> NoReturn:
+        raise refused_after(self._windows._finish.what, "iterating windows")
 
 
 def finished(session: Session, view: View, *, is_series: bool) -> Finished:
@@ -296,6 +327,8 @@ def step_of_answer(owner: Any, name: str) -> Any:
     """pandas' method or accessor `name` of the answer of `owner`; None: it is none that can be
     noted down."""
     answer = answered(owner, name)
+    if answer is not None and name in _PLACES:
+        return Places(answer, name, owner)
     try:
         return None if answer is None else getattr(answer, name)
     except UnsupportedAttribute:

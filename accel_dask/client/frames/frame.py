@@ -3,30 +3,36 @@
 from __future__ import annotations
 
 import re
+import sys
 from collections.abc import Callable, Hashable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any, NoReturn
 
 from accel_dask.client.answers.arrow_forms import as_narwhals
+from accel_dask.client.answers.materialize import expected_dtype, labels_index
 from accel_dask.client.columns.selection import (
     distinct,
     duplicated,
     first_rows,
     is_by_place,
-    is_of_types,
+    is_mask,
     labelled_below,
     labels_in,
     last_rows,
+    of_dtypes,
     present,
     row_count,
     sliced,
+    subset_of,
 )
 from accel_dask.client.frames.arguments import explained
+from accel_dask.client.frames.assignments import assign_in_pandas, assign_index
 from accel_dask.client.frames.columnwise import ColumnWise
 from accel_dask.client.frames.finished import answered, step_of_answer
 from accel_dask.client.frames.labels import (
     Loc,
     cross_section,
+    is_label,
     levels_as_columns,
     rows_at,
     without_levels,
@@ -57,8 +63,16 @@ from accel_dask.client.lowering.view import (
     not_aligned,
 )
 from accel_dask.client.lowering.windows import Over
-from accel_dask.client.unsupported import no_inplace, refuse, rewrite
-from accel_dask.errors import UnknownColumn
+from accel_dask.client.unsupported import (
+    no_inplace,
+    of_pandas,
+    only_one,
+    refuse,
+    refuse_assignment,
+    rewrite,
+)
+from accel_dask.client.user_lines import OF_TEMPORARY, user_variables, warn_if_chained
+from accel_dask.errors import UnknownColumn, UnsupportedAttribute
 
 if TYPE_CHECKING:
     from accel_dask.client.groups.groupby import DataFrameGroupBy
@@ -68,17 +82,23 @@ if TYPE_CHECKING:
 class DataFrame(Aggregates, ColumnWise):
     """Columns over some rows. Nothing runs before `compute()` or one of its kind."""
 
+    _columns_read: tuple[tuple[Hashable, ...], Any] | None = None
+    """The labels, and the index of them that `columns` last returned."""
+
     # What it is
 
     @property
     def columns(self) -> Any:
         """The labels, as pandas' index of them. Others can be assigned."""
-        from accel_dask.client.answers.materialize import labels_index
-
-        return labels_index(self._ready("columns").labels)
+        labels = self._ready("columns").labels
+        if self._columns_read is None or self._columns_read[0] != labels:
+            self._columns_read = labels, labels_index(labels)
+        return self._columns_read[1]
 
     @columns.setter
     def columns(self, labels: Any) -> None:
+        if any(name is not None for name in getattr(labels, "names", ())):
+            raise refuse("a name for the axis of columns", "assign list(labels)")
         given, old = list(labels), self._view.columns
         if len(given) != len(old):
             raise ValueError(f"{len(given)} labels for {len(old)} columns")
@@ -87,13 +107,23 @@ class DataFrame(Aggregates, ColumnWise):
             Item(label, item.expr) for label, item in zip(given, old, strict=True)
         )
 
+    def _check_unchanged(self) -> None:
+        """Refuse `df.columns.name = ...`, which cannot be intercepted when it happens."""
+        if self._columns_read is None:
+            return
+        labels, index = self._columns_read
+        if any(name is not None for name in index.names) or not index.equals(labels_index(labels)):
+            self._columns_read = None
+            raise refuse(
+                "changing df.columns in place, as by df.columns.name = ...,",
+                "assign a list to df.columns, or name the axis after .compute()",
+            )
+
     @property
     def dtypes(self) -> Any:
         """The pandas dtypes that columns get. Of a dataset's columns statistics say whether values
         are missing, which makes integers floats; others are taken to have none missing."""
         import pandas as pd
-
-        from accel_dask.client.answers.materialize import expected_dtype
 
         view = self._ready("dtypes")
         found = {item.label: expected_dtype(item.expr) for item in view.columns}
@@ -144,20 +174,26 @@ class DataFrame(Aggregates, ColumnWise):
 
     def get(self, key: Hashable, default: Any = None) -> Any:
         """The column `key`, or `default` where there is none."""
-        return default if self._view.find(key) is None else self[key]
+        try:
+            return self[key]
+        except UnknownColumn:
+            return default
 
     def __setattr__(self, name: str, value: Any) -> None:
         """As pandas: a column that is there is replaced; a new one is made by `df[name]` only."""
-        own = self.__dict__
-        if "_view" in own and name not in own and name != "columns":
-            if self._view.find(name) is not None:
-                self[name] = value
-                return
-            if isinstance(value, Lazy) and not name.startswith("_"):
-                raise refuse(
-                    f"making a column by df.{name} = ...", f"write df[{name!r}] = ..."
-                )  # fmt: skip
-        object.__setattr__(self, name, value)
+        is_private = name.startswith("_") and (name in vars(self) or hasattr(type(self), name))
+        if is_private or "_view" not in vars(self) or name == "columns":
+            object.__setattr__(self, name, value)
+        elif name == "index":
+            assign_index(self, value)
+        elif self._view.find(name) is not None:
+            self[name] = value
+        elif isinstance(value, Lazy):
+            raise refuse(f"making a column by df.{name} = ...", f"write df[{name!r}] = ...")
+        elif hasattr(type(self), name) or hasattr(of_pandas("DataFrame"), name):
+            raise refuse_assignment("DataFrame", name)
+        else:
+            object.__setattr__(self, name, value)
 
     def __getattr__(self, name: str) -> Any:
         if name == "_view":
@@ -172,7 +208,7 @@ class DataFrame(Aggregates, ColumnWise):
         error = rewrite(name, "DataFrame")
         if error is not None:
             raise error
-        raise AttributeError(f"a lazy DataFrame has no {name!r}: {self._view.lacks(name)}")
+        raise UnsupportedAttribute(f"a lazy DataFrame has no {name!r}: {self._view.lacks(name)}")
 
     # Columns
 
@@ -194,17 +230,16 @@ class DataFrame(Aggregates, ColumnWise):
         below = labelled_below(view, key)
         if below:
             return self._like(view.with_columns(below))
-        try:
-            item = view.get(key)
-        except TypeError as error:
-            raise UnknownColumn(f"{key!r} is not a column") from error
-        return Series(self._session, view.with_columns((item,)))
+        return Series(self._session, view.with_columns((view.get(key),)))
 
     def __setitem__(self, label: Any, value: Any) -> None:
         """As pandas: the name is bound to a frame with the column; others are not changed."""
-        if isinstance(label, Lazy | list):
-            raise refuse("assigning to a selection", "use df[name] = df[name].where(...)")
-        self._view = self._with_column(label, value)
+        warn_if_chained(sys.getrefcount(self) - OF_TEMPORARY)
+        parts = label if isinstance(label, tuple) else (label,)
+        if all(map(is_label, parts)):
+            self._view = self._with_column(label, value)
+        else:
+            assign_in_pandas(self, label, value)
 
     def __delitem__(self, label: Hashable) -> None:
         self._view = self.drop(columns=[label])._view
@@ -241,6 +276,8 @@ class DataFrame(Aggregates, ColumnWise):
         """A new column at the place `loc`."""
         if column in self:
             raise ValueError(f"there is a column {column!r} already")
+        if abs(loc) > len(self._view.columns):
+            raise IndexError(f"insert at {loc} in a frame of {len(self._view.columns)} columns")
         made = self._with_column(column, value)
         *others, last = made.columns
         self._view = made.with_columns([*others[:loc], last, *others[loc:]])
@@ -251,11 +288,11 @@ class DataFrame(Aggregates, ColumnWise):
         self._view = self.drop(columns=[item])._view
         return found
 
-    def add_prefix(self, prefix: str) -> DataFrame:
+    def add_prefix(self, prefix: Any) -> DataFrame:
         """With `prefix` before each label."""
         return self.rename(columns=lambda label: f"{prefix}{label}")
 
-    def add_suffix(self, suffix: str) -> DataFrame:
+    def add_suffix(self, suffix: Any) -> DataFrame:
         """With `suffix` behind each label."""
         return self.rename(columns=lambda label: f"{label}{suffix}")
 
@@ -263,6 +300,7 @@ class DataFrame(Aggregates, ColumnWise):
              inplace: bool = False, errors: str = "raise") -> DataFrame:  # fmt: skip
         """Without some columns."""
         no_inplace(inplace)
+        only_one("drop", labels=labels, columns=columns)
         if columns is None and axis in {1, "columns"}:
             columns = labels
         if columns is None:
@@ -271,7 +309,7 @@ class DataFrame(Aggregates, ColumnWise):
                 raise refuse("drop of rows by label", "filter by a comparison")
             return answer.drop(labels, errors=errors)  # type: ignore[no-any-return]
         columns = labels_in(columns)
-        gone = list(columns) if isinstance(columns, list | tuple) else [columns]
+        gone = list(columns) if isinstance(columns, list | tuple | set) else [columns]
         view = self._ready("drop")
         for label in gone if errors == "raise" else ():
             view.get(label)
@@ -281,6 +319,8 @@ class DataFrame(Aggregates, ColumnWise):
                axis: Any = 0, inplace: bool = False) -> DataFrame:  # fmt: skip
         """With other labels, by a dict or function: of columns, or of groups."""
         no_inplace(inplace)
+        only_one("rename", mapper=mapper, columns=columns)
+        only_one("rename", mapper=mapper, index=index)
         if columns is None and axis in {1, "columns"}:
             columns = mapper
         if columns is None or index is not None:
@@ -304,9 +344,12 @@ class DataFrame(Aggregates, ColumnWise):
         return made
 
     def filter(self, items: Any = None, *, like: str | None = None,
-               regex: str | None = None) -> DataFrame:  # fmt: skip
+               regex: Any = None) -> DataFrame:  # fmt: skip
         """The columns of `items`, or those whose label holds `like`, or matches `regex`."""
         view = self._ready("filter")
+        only_one("filter", items=items, like=like, regex=regex)
+        if callable(items) or isinstance(items, Lazy) or is_mask(items):
+            raise refuse("filter by a condition", "write df[condition]")
         if items is not None:
             kept = [view.get(one) for one in items if one in self]
         else:
@@ -315,17 +358,13 @@ class DataFrame(Aggregates, ColumnWise):
         return self._like(view.with_columns(kept))
 
     def select_dtypes(self, include: Any = None, exclude: Any = None) -> DataFrame:
-        """The columns of some types: `number`, `bool`, `str`, `datetime`."""
+        """Return the columns of some types, such as `number`, `bool`, `str` or `datetime`."""
         view = self._ready("select_dtypes")
-        kept = [
-            item for item in view.columns
-            if (include is None or is_of_types(item.expr.dtype, include))
-            and not is_of_types(item.expr.dtype, exclude)
-        ]  # fmt: skip
-        return self._like(view.with_columns(kept))
+        return self._like(view.with_columns(of_dtypes(view, include, exclude)))
 
     def copy(self, deep: bool = True) -> DataFrame:
-        """A frame that can be assigned to on its own."""
+        """Return a frame that can be assigned to independently, whatever `deep` is."""
+        del deep  # with copy-on-write, pandas' shallow copies are independent as well
         return self._like(self._view)
 
     # Rows
@@ -361,23 +400,19 @@ class DataFrame(Aggregates, ColumnWise):
               parser: str = "pandas") -> DataFrame:  # fmt: skip
         """The rows for which `expr` holds, such as `"delay > 10 and carrier in ['AA', 'UA']"`.
         `engine`, which is about speed in pandas, makes no difference."""
-        import sys
-
         from accel_dask.client.lowering.query_text import evaluate
 
         no_inplace(inplace)
         if engine not in {None, "python", "numexpr"} or parser != "pandas":
             raise refuse(f"query(engine={engine!r}, parser={parser!r})", "leave both out")
-        caller = sys._getframe(1)
-        return self._filtered(evaluate(self, expr, {**caller.f_globals, **caller.f_locals}))
+        return self._filtered(evaluate(self, expr, user_variables()))
 
     def dropna(self, *, how: str = "any", subset: Any = None) -> DataFrame:
         """Without rows where any (or all) of the columns are missing."""
         return self._like(present(self._ready("dropna"), how, subset))
 
     def sort_values(self, by: Any, *, ascending: Any = True, na_position: str = "last",
-                    ignore_index: bool = True, inplace: bool = False,
-                    kind: str | None = None) -> DataFrame:  # fmt: skip
+                    inplace: bool = False, kind: str | None = None) -> DataFrame:  # fmt: skip
         """In the order of some columns; ties in the order that the rows were sorted in before, if
         they were. `kind="stable"`: also in the dataset's declared order.
 
@@ -385,9 +420,10 @@ class DataFrame(Aggregates, ColumnWise):
             OrderRequired: a stable order of rows that have none.
         """
         no_inplace(inplace)
-        is_label = isinstance(by, tuple) and self._view.find(by) is not None
-        labels = list(by) if isinstance(by, list | tuple) and not is_label else [by]
-        ups = list(ascending) if isinstance(ascending, list | tuple) else [ascending] * len(labels)
+        by = labels_in(by)
+        is_one = isinstance(by, tuple) and self._view.find(by) is not None
+        labels = list(by) if isinstance(by, list | tuple) and not is_one else [by]
+        ups = _directions(ascending, len(labels))
         view = self._ready("sort_values")
         if kind in {"stable", "mergesort"}:
             view = view.ordered(f"sort_values(kind={kind!r})")
@@ -395,21 +431,20 @@ class DataFrame(Aggregates, ColumnWise):
         keys = [
             Key(
                 key_expr((view.find(label) or named.get(label) or view.get(label)).expr, "sort"),
-                bool(up), nulls_first=na_position == "first",
+                up, nulls_first=na_position == "first",
             )
             for label, up in zip(labels, ups, strict=True)
         ]  # fmt: skip
         return self._like(view.sorted(keys))
 
-    def sort_index(self, *, ascending: bool = True) -> DataFrame:
+    def sort_index(self, *, ascending: Any = True) -> DataFrame:
         """In the order of the index."""
         view = self._ready("sort_index")
         if not view.index:
             raise refuse("sort_index of rows that have no index", "use sort_values")
-        is_last_greatest = len(view.index) > 1 and not ascending
         keys = [
-            Key(item.expr, ascending, nulls_first=is_last_greatest and item.is_group_key)
-            for item in view.index
+            Key(item.expr, up, nulls_first=len(view.index) > 1 and not up and item.is_group_key)
+            for item, up in zip(view.index, _directions(ascending, len(view.index)), strict=True)
         ]
         return self._like(view.sorted(keys))
 
@@ -443,8 +478,7 @@ class DataFrame(Aggregates, ColumnWise):
         """Whether the values, of all columns or of some, came in a row before (`keep="last"`:
         come in one behind, `False`: are in any other)."""
         view = self._ready("duplicated")
-        listed = [subset] if isinstance(subset, str) else list(subset or view.labels)
-        return duplicated(self._session, view, [view.get(label).expr for label in listed], keep)
+        return duplicated(self._session, view, [one.expr for one in subset_of(view, subset)], keep)
 
     def sample(self, n: int = 1, *, random_state: int | None = None) -> DataFrame:
         """`n` rows by chance: the same for the same data and `random_state`."""
@@ -464,11 +498,13 @@ class DataFrame(Aggregates, ColumnWise):
         """Without some levels of the index."""
         return self._like(without_levels(self._ready("droplevel"), level))
 
-    def set_index(self, keys: Any) -> DataFrame:
-        """Some columns as the index."""
+    def set_index(self, keys: Any, *, verify_integrity: bool = False) -> DataFrame:
+        """Return the frame with some columns as the index. `verify_integrity` runs a query."""
         labels = list(keys) if isinstance(keys, list | tuple) else [keys]
         view = self._ready("set_index")
         index = tuple(view.get(label) for label in labels)
+        if verify_integrity and self.duplicated(labels, keep=False).any():
+            raise ValueError(f"Index has duplicate keys in {labels}")
         rest = tuple(item for item in view.columns if item.label not in labels)
         return self._like(replace(view, columns=rest, index=index))
 
@@ -519,14 +555,13 @@ class DataFrame(Aggregates, ColumnWise):
     def resample(self, rule: Any, *, on: Hashable = None) -> DataFrameGroupBy:
         """Grouped by bins of time, empty ones included. Bins such as `2W` or `14D` begin with the
         first row: it is asked for now, and the frame holds for the epoch that told it."""
-        from accel_dask.client.groups.group_keys import Grouper
+        from accel_dask.client.groups.group_keys import Bins, keys_of
+        from accel_dask.client.groups.groupby import DataFrameGroupBy
 
-        if on is None:
-            if len(self._view.index) != 1:
-                raise refuse("resample without on=", "name the time column: resample('D', on='ts')")
-            on = self._view.index[0].label
-            return self.reset_index().resample(rule, on=on)
-        return self.groupby(Grouper(key=on, freq=rule))
+        if on is None and len(self._view.index) != 1:
+            raise refuse("resample without on=", "name the time column: resample('D', on='ts')")
+        keys = keys_of(self, Bins(on, rule), is_resampled=True)
+        return DataFrameGroupBy(self._session, self._ready("resample"), keys)
 
     def merge(self, right: DataFrame, how: str = "inner", on: Any = None, *, left_on: Any = None,
               right_on: Any = None, left_index: bool = False, right_index: bool = False,
@@ -549,12 +584,14 @@ class DataFrame(Aggregates, ColumnWise):
              rsuffix: str = "", *, suffixes: tuple[str, str] | None = None,
              validate: str | None = None) -> DataFrame:  # fmt: skip
         """Joined with the index of `other` on its own, or on the columns `on`."""
+        only_one("join", suffixes=suffixes, lsuffix=lsuffix or None)
+        only_one("join", suffixes=suffixes, rsuffix=rsuffix or None)
         return self.merge(
             other, how, left_on=on, left_index=on is None, right_index=True,
             suffixes=suffixes or (lsuffix, rsuffix), validate=validate,
         )  # fmt: skip
 
-    def explode(self, column: Any, *, ignore_index: bool = False) -> DataFrame:
+    def explode(self, column: Any) -> DataFrame:
         """A row for each element of the lists in `column`; for a list without any, one in which it
         is missing. The other columns are repeated."""
         view = self._ready("explode")
@@ -569,8 +606,7 @@ class DataFrame(Aggregates, ColumnWise):
             )
         if item.expr.dtype.kind is not Kind.LIST:
             return self  # as pandas does
-        found = exploded(view, item)
-        return self._like(replace(found, index=()) if ignore_index else found)
+        return self._like(exploded(view, item))
 
     def melt(self, id_vars: Any = None, value_vars: Any = None, var_name: Hashable = "variable",
              value_name: Hashable = "value") -> DataFrame:  # fmt: skip
@@ -593,8 +629,8 @@ class DataFrame(Aggregates, ColumnWise):
     def value_counts(self, subset: Any = None, *, normalize: bool = False, sort: bool = True,
                      ascending: bool = False, dropna: bool = True) -> Series:  # fmt: skip
         """How often each combination of values comes, or its share, most frequent first."""
-        labels = [subset] if isinstance(subset, str) else subset or self._view.labels
-        found = self.groupby(list(labels), dropna=dropna).size().rename("count")
+        labels = [item.label for item in subset_of(self._view, subset)]
+        found = self.groupby(labels, dropna=dropna).size().rename("count")
         view = found._view
         if sort:
             keys = [Key(view.columns[0].expr, ascending), *(Key(item.expr) for item in view.index)]
@@ -630,7 +666,7 @@ class DataFrame(Aggregates, ColumnWise):
 
         return reduce_frame(self, func, numeric_only=numeric_only, **options)
 
-    def quantile(self, q: float = 0.5, *, numeric_only: bool = False) -> Series:
+    def quantile(self, q: Any = 0.5, *, numeric_only: bool = False) -> Series:
         """The quantile `q` of every column."""
         if not isinstance(q, float | int):
             raise refuse("several quantiles of a frame", "ask one column: df[name].quantile([...])")
@@ -654,3 +690,11 @@ class DataFrame(Aggregates, ColumnWise):
     def __narwhals_dataframe__(self) -> Any:
         """For Altair, Plotly, itables and whoever else takes narwhals: the bounded answer."""
         return as_narwhals(self.to_arrow())
+
+
+def _directions(ascending: Any, count: int) -> list[bool]:
+    """Return whether each of `count` sort keys is ascending."""
+    ups = list(ascending) if isinstance(ascending, list | tuple) else [ascending] * count
+    if len(ups) != count or not all(isinstance(dtypes.plain(up), int) for up in ups):
+        raise ValueError(f"ascending must be a bool, or a list of {count} of them: {ascending!r}")
+    return [bool(up) for up in ups]

@@ -2,19 +2,21 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Hashable, Sequence
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, NoReturn
 
 from accel_dask.client.columns.nested import VALUE_OF_MAP
-from accel_dask.client.columns.selection import between, labels_in
+from accel_dask.client.columns.selection import column_labels, is_mask, labels_in
 from accel_dask.client.frames.lazy import Lazy
 from accel_dask.client.frames.series import Series
 from accel_dask.client.lowering import dtypes, nodes, operations
 from accel_dask.client.lowering.dtypes import Kind
 from accel_dask.client.lowering.expressions import Expr, Key, Literal, call, literal
 from accel_dask.client.lowering.view import Item, View
-from accel_dask.client.unsupported import refuse
+from accel_dask.client.unsupported import ReadOnlyAttributes, is_whole_slice, refuse
+from accel_dask.client.user_lines import warn_if_chained
 from accel_dask.errors import UnknownLabel, UnsupportedOperation
 
 if TYPE_CHECKING:
@@ -24,7 +26,7 @@ _ROUNDED: Final = {"D": "D", "h": "h", "min": "min", "s": "s"}
 """How times are rounded to periods of these frequencies; longer ones are no time of any index."""
 
 
-class Loc:
+class Loc(ReadOnlyAttributes):
     """Selection by a mask or labels of rows, and labels of columns."""
 
     def __init__(self, owner: DataFrame | Series) -> None:
@@ -32,6 +34,8 @@ class Loc:
 
     def __getitem__(self, key: Any) -> Any:
         owner = self._owner
+        if owner._view.finish is not None:  # an earlier assignment through this indexer
+            return owner.loc[key]
         if owner._is_series or not isinstance(key, tuple):
             return rows_at(owner, key)
         if len(owner._view.index) > 1 and all(is_label(one, in_tuple=True) for one in key):
@@ -44,27 +48,37 @@ class Loc:
         if len(key) != 2:
             return rows_at(owner, key)
         rows, columns = key
-        if isinstance(columns, slice):
-            labels = list(owner._view.labels)
-            columns = labels if columns == slice(None) else between(labels, columns)
+        columns = column_labels(owner._view, columns(owner) if callable(columns) else columns)
         # A mask may be of a column that is not selected, which makes no difference to it.
         return rows_at(owner[columns], rows(owner) if callable(rows) else rows)
 
     def __setitem__(self, key: Any, value: Any) -> None:
-        rows, columns = key if isinstance(key, tuple) else (key, None)
-        frame = self._owner
-        if isinstance(rows, slice) and rows == slice(None) and isinstance(columns, str):
-            frame[columns] = value
+        from accel_dask.client.frames.assignments import (
+            assign_cells,
+            assign_in_pandas,
+            assign_rows,
+        )
+
+        warn_if_chained(sys.getrefcount(self._owner) - 2)  # this indexer, and the argument
+        owner = self._owner
+        parts = [one(owner) if callable(one) else one for one in _parts(key)]
+        if owner._view.finish is not None:  # an earlier assignment through this indexer
+            owner.loc[key] = value
             return
-        if not isinstance(rows, Series) or columns is None or isinstance(columns, list | slice):
-            raise refuse("assigning to that selection", "use df.loc[mask, name] = value")
-        if columns in frame:
-            frame[columns] = frame[columns]._put(rows, value)
+        if owner._is_series:
+            is_done = len(parts) == 1 and assign_rows(owner, parts[0], value)
         else:
-            missing = Series._of(
-                frame._session, frame._view.rows, columns, Literal(dtypes.NULL, None)
-            )
-            frame[columns] = missing._put(rows, value)
+            is_one_column = len(parts) == 2 and is_label(parts[1])
+            is_done = is_one_column and assign_cells(owner, parts[0], parts[1], value)
+        if not is_done:
+            assign_in_pandas(owner, key, value, by_label=True)
+
+    def __call__(self, *_: object, **__: object) -> NoReturn:
+        raise refuse("loc(axis=...)", "write .loc[rows, columns]")
+
+
+def _parts(key: Any) -> tuple[Any, ...]:
+    return key if isinstance(key, tuple) else (key,)
 
 
 def is_label(key: Any, *, in_tuple: bool = False) -> bool:
@@ -84,10 +98,10 @@ def rows_at(owner: Any, key: Any) -> Any:
     key = key(owner) if callable(key) and not isinstance(key, Lazy) else key
     if isinstance(key, Lazy):
         return owner._filtered(key)
-    if isinstance(key, slice) and key == slice(None):
-        return owner
+    if is_whole_slice(key):
+        return owner._like(owner._view)
     view = owner._ready("loc")
-    if _is_mask(key):
+    if is_mask(key):
         from accel_dask.client.frames.finished import answered
 
         answer = answered(owner, "loc")
@@ -114,27 +128,20 @@ def rows_at(owner: Any, key: Any) -> Any:
     return _looked_up(owner, view, key)
 
 
-def _is_mask(key: Any) -> bool:
-    """Whether `key` is a truth value for each row, which pandas never takes for labels."""
-    if isinstance(key, list):
-        return bool(key) and all(isinstance(dtypes.plain(one), bool) for one in key)
-    return getattr(key, "ndim", 0) > 0 and str(getattr(key, "dtype", "")) in {"bool", "boolean"}
-
-
 def _looked_up(owner: Any, view: View, key: tuple[Any, ...], *, has_rows: bool = False) -> Any:
     """The value, row or rows (with `has_rows` always these) with the labels `key` of the first
     levels of the index, of which `slice(None)` stands for any."""
     what = key[0] if len(key) == 1 else key
     if len(key) > len(view.index):
         raise UnknownLabel(f"{what!r} has more labels than the index {_names(view)}")
-    if any(not is_label(one) and one != slice(None) for one in key):
+    if any(not is_label(one) and not is_whole_slice(one) for one in key):
         raise refuse(
             "loc with several labels of one level among others",
             "look up one level after the other: .loc[:, label].loc[[...]]",
         )
     told = {place for place, one in enumerate(key) if is_label(one)}
     if not told:
-        return owner
+        return owner._like(view)
     rest = tuple(item for place, item in enumerate(view.index) if place not in told)
     found, sample = _labelled(owner, view, key)
     if len(sample) == 1 and not (rest or has_rows):

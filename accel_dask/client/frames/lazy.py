@@ -11,7 +11,7 @@ from accel_dask.client.answers.arrow_forms import as_arrow
 from accel_dask.client.dask.collection import DaskCollection
 from accel_dask.client.lowering.aggregates import count_rows
 from accel_dask.client.lowering.expressions import Expr
-from accel_dask.client.lowering.nodes import Node
+from accel_dask.client.lowering.nodes import Node, source_of
 from accel_dask.client.lowering.rows import Compiled, compile_rows
 from accel_dask.client.lowering.view import View, refuse_finished
 from accel_dask.errors import UnsupportedOperation
@@ -62,6 +62,8 @@ class Lazy(DaskCollection):
 
     def limit_rows(self, count: int) -> Self:
         """The same, whose answer may have up to `count` rows instead of the session's limit."""
+        if count < 1:
+            raise UnsupportedOperation(f"limit_rows({count}) is not supported; pass at least 1")
         made = self._like(self._view)
         made._max_rows = count
         return made
@@ -69,7 +71,11 @@ class Lazy(DaskCollection):
     def _cap(self) -> int:
         return self._max_rows or self._session.options.max_rows
 
+    def _check_unchanged(self) -> None:
+        """Raise if an object that an attribute returned was changed in place."""
+
     def _compiled(self) -> Compiled:
+        self._check_unchanged()
         columns = [(_name(item.label), item.expr) for item in self._view.items]
         if not columns:
             raise UnsupportedOperation("a frame without columns is not asked for; name some")
@@ -149,11 +155,38 @@ class Lazy(DaskCollection):
 
     def pipe(self, func: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
         """`func` of this and the arguments."""
-        return func(self, *args, **kwargs)
+        return piped(self, func, args, kwargs)
+
+    def __copy__(self) -> Self:
+        return self._like(self._view)
+
+    def __deepcopy__(self, _memo: object) -> Self:
+        """Return a copy that shares the session, which is a connection and not data."""
+        return self._like(self._view)
 
     # For those that build upon it
 
+    def _become(self, other: Lazy) -> None:
+        """Replace the contents of this object, as an assignment does. After a step that pandas
+        performs on the fetched result, the object has the class of such results."""
+        object.__setattr__(self, "__class__", type(other))
+        for name in [name for name in vars(self) if name.startswith("_")]:
+            del vars(self)[name]
+        vars(self).update(vars(other))
+
+    def _update(self, operator: str, other: Any) -> Self:
+        """Perform an in-place operator such as `+=`, which every reference to this object sees."""
+        result = getattr(self, f"__{operator}__")(other)
+        if source_of(result._view.rows) is not source_of(self._view.rows):
+            raise UnsupportedOperation(
+                "an in-place operator with separately computed groups is not supported; write "
+                "a = a + b in place of a += b"
+            )
+        self._become(result.rename(self._view.labels[0]) if self._is_series else result)
+        return self
+
     def _like(self, view: View) -> Self:
+        self._check_unchanged()
         made = type(self)(self._session, view)
         made._max_rows = self._max_rows
         return made
@@ -164,6 +197,7 @@ class Lazy(DaskCollection):
         Raises:
             UnsupportedOperation: it is finished on the client.
         """
+        self._check_unchanged()
         refuse_finished(self._view, what)
         return self._view
 
@@ -176,6 +210,25 @@ class Lazy(DaskCollection):
         column = aggregate_columns(source)["value"]
         table, _ = self._session.fetch(compile_rows(source, [("value", column)]), 1)
         return scalar(table.column(0)[0].as_py(), expr.dtype)
+
+
+def _in_place(operator: str) -> Callable[[Lazy, Any], Lazy]:
+    def update(self: Lazy, other: Any) -> Lazy:
+        return self._update(operator, other)
+
+    return update
+
+
+for _one in ("add", "sub", "mul", "truediv", "floordiv", "mod", "pow", "and", "or", "xor"):
+    setattr(Lazy, f"__i{_one}__", _in_place(_one))
+
+
+def piped(value: Any, func: Any, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
+    """Return `value.pipe(func, ...)`; `func` may be a function and the keyword for `value`."""
+    if isinstance(func, tuple):
+        function, keyword = func
+        return function(*args, **kwargs, **{keyword: value})
+    return func(value, *args, **kwargs)
 
 
 def _name(label: Hashable) -> str:

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Hashable, Sequence
 from dataclasses import replace
+from itertools import count
 from typing import Any, Final
 
+from accel_dask.client.columns.selection import labels_in
 from accel_dask.client.frames.frame import DataFrame
 from accel_dask.client.frames.lazy import Lazy
 from accel_dask.client.frames.local_rows import lazy_beside
@@ -26,7 +28,7 @@ from accel_dask.client.lowering.nodes import (
     column,
 )
 from accel_dask.client.lowering.view import Item, View, key_expr, not_aligned
-from accel_dask.client.unsupported import refuse
+from accel_dask.client.unsupported import only_one, refuse
 from accel_dask.errors import AlignmentError, UnsupportedOperation
 
 _HOWS: Final = {"inner", "left", "right", "outer"}
@@ -55,6 +57,8 @@ def merge(
     """
     if how not in _HOWS:
         raise refuse(f"merge(how={how!r})", "use inner, left, right or outer with keys")
+    only_one("merge", on=on, left_on=left_on, left_index=left_index or None)
+    only_one("merge", on=on, right_on=right_on, right_index=right_index or None)
     right = lazy_beside(right, left._session, "merge", with_index=right_index)
     one, other = left._ready("merge"), right._ready("merge")
     if left._session is not right._session:
@@ -87,7 +91,9 @@ def merge(
     if not (left_index and right_index):  # pandas makes a new index of levels that are named
         left_keys = [replace(key, is_group_key=False) for key in left_keys]
     sides = (one, left_keys), (other, right_keys)
-    found = _joined(left, sides[0], sides[1], JoinKind(how), suffixes, index)
+    # A join of columns with an index keeps the index of the side that has the columns.
+    indexed = None if left_index is right_index else Side.LEFT if right_index else Side.RIGHT
+    found = _joined(left, sides[0], sides[1], JoinKind(how), suffixes, index, indexed)
     levels = [item.label for item in left_keys if one.find(item.label) is None]
     if left_index or is_of_labels or not levels:
         return found
@@ -214,7 +220,8 @@ def _joined(
     right: tuple[View, list[Item]],
     kind: JoinKind,
     suffixes: tuple[str | None, str | None],
-    index: list[Hashable] | None = None,
+    index: list[Hashable] | None,
+    indexed: Side | None,
 ) -> DataFrame:
     (one, left_keys), (other, right_keys) = left, right
     shared = {a.label for a, b in zip(left_keys, right_keys, strict=True) if a.label == b.label}
@@ -238,11 +245,17 @@ def _joined(
             add(item.label, Side.BOTH, of_left[item.label].expr, by_label[item.label].expr)
         elif item.label not in shared:
             add(_suffixed(item.label, overlap, suffixes[1]), Side.RIGHT, None, item.expr)
+    width = len(columns)
     for position, label in enumerate(index or ()):
         pair = left_keys[position].expr, right_keys[position].expr
         found = JoinColumn(f"index_{position}_{len(columns)}", Side.BOTH, *pair)
         columns.append((label, found))
-    labels = [label for label, _ in columns[: len(columns) - len(index or ())]]
+    kept = () if index or indexed is None else (one if indexed is Side.LEFT else other).index
+    for item in kept:
+        sides = (item.expr, None) if indexed is Side.LEFT else (None, item.expr)
+        assert indexed is not None
+        columns.append((item.label, JoinColumn(f"index_{len(columns)}", indexed, *sides)))
+    labels = [label for label, _ in columns[:width]]
     if len(set(labels)) < len(labels):
         raise UnsupportedOperation(f"merge makes a column twice: {labels}; change suffixes")
     keys = [k.expr for k in left_keys], [k.expr for k in right_keys]
@@ -252,12 +265,11 @@ def _joined(
         (*(c for _, c in columns), *(c for c, _ in order)),
     )  # fmt: skip
     items = [Item(label, _column_of(node, found)) for label, found in columns]
-    count = len(items) - len(index or ())
     levels = [
         replace(level, is_group_key=a.is_group_key and b.is_group_key)
-        for level, a, b in zip(items[count:], left_keys, right_keys, strict=False)
+        for level, a, b in zip(items[width:], left_keys, right_keys, strict=False)
     ]
-    view = View(node, tuple(items[:count]), tuple(levels))
+    view = View(node, tuple(items[:width]), tuple(items[width:] if kept else levels))
     if order:
         view = view.sorted([replace(key, expr=_column_of(node, found)) for found, key in order])
     return type(frame)(frame._session, view)
@@ -314,8 +326,9 @@ def _suffixed(label: Hashable, overlap: set[Hashable], suffix: str | None) -> Ha
     return f"{label}{suffix or ''}" if label in overlap else label
 
 
-def concat(frames: Sequence[Any]) -> DataFrame:
-    """All rows of `frames`; columns that one lacks are missing in its rows.
+def concat(frames: Sequence[Any], *, keeps_index: bool = False) -> DataFrame:
+    """All rows of `frames`; columns that one lacks are missing in its rows. With `keeps_index`,
+    rows that have labels keep them.
 
     Raises:
         UnsupportedOperation: columns of one name have types that do not go together.
@@ -332,6 +345,12 @@ def concat(frames: Sequence[Any]) -> DataFrame:
     if frames[0]._is_series:
         frames = _of_one_name(frames)
         views = [frame._view for frame in frames]
+    levels = _common_levels(views) if keeps_index else {}
+    if levels:
+        views = [
+            view.with_columns([*map(Item, levels, (one.expr for one in view.index)), *view.columns])
+            for view in views
+        ]
     labels = list(dict.fromkeys(label for view in views for label in view.labels))
     items: list[Item] = []
     columns: list[list[Expr]] = []
@@ -350,12 +369,32 @@ def concat(frames: Sequence[Any]) -> DataFrame:
         nan = any(expr.may_nan for expr in exprs)
         null = any(expr.may_null for expr in exprs)
         items.append(Item(label, column(node, name, dtype, may_nan=nan, may_null=null)))
-    made: DataFrame = type(frames[0])(frames[0]._session, View(node, tuple(items)))
+    index = tuple(Item(name, item.expr) for name, item in zip(levels.values(), items, strict=False))
+    view = View(node, tuple(items[len(levels) :]), index)
+    made: DataFrame = type(frames[0])(frames[0]._session, view)
     return made
 
 
-def beside(frames: Sequence[Any]) -> DataFrame:
+def _common_levels(views: Sequence[View]) -> dict[_Mark, Hashable]:
+    """Return a unique label for each level of the index of `views`, with the level's name.
+
+    Raises:
+        UnsupportedOperation: the indexes have different numbers of levels.
+    """
+    if len({len(view.index) for view in views}) > 1:
+        raise refuse(
+            "concat of frames with different indexes",
+            "pass ignore_index=True, or reset_index() on each",
+        )
+    names = [
+        {item.label for item in level} for level in zip(*(v.index for v in views), strict=True)
+    ]
+    return {_Mark(): level.pop() if len(level) == 1 else None for level in names}
+
+
+def beside(frames: Sequence[Any], *, is_numbered: bool = False) -> DataFrame:
     """The columns of `frames`, of the same rows, or of groups, which are matched by their keys.
+    With `is_numbered`, the columns are labelled 0, 1 and so on.
 
     Raises:
         AlignmentError: they are of other rows.
@@ -372,6 +411,9 @@ def beside(frames: Sequence[Any]) -> DataFrame:
         else frame
         for frame in frames
     ]
+    if is_numbered:
+        numbers = count()
+        given = [one.rename(columns=lambda _: next(numbers)) for one in given]
     labels = [label for one in given for label in one._view.labels]
     if len(set(labels)) < len(labels):
         raise refuse(f"concat(axis=1) that makes a column twice: {labels}", "rename(columns=...)")
@@ -431,4 +473,5 @@ def melt(
 def listed(labels: Any) -> list[Hashable]:
     if labels is None:
         return []
+    labels = labels if isinstance(labels, Lazy) else labels_in(labels)
     return list(labels) if isinstance(labels, list | tuple) else [labels]

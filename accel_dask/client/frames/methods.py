@@ -4,10 +4,12 @@ functions of neighbouring rows. Each class says in one method of its own how it 
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Self
+from copy import copy
+from typing import TYPE_CHECKING, Any, NoReturn, Self
 
 from accel_dask.client.lowering.expressions import Expr
 from accel_dask.client.lowering.windows import Over
+from accel_dask.client.unsupported import refuse
 
 if TYPE_CHECKING:
     from accel_dask.client.columns.nested import Lists, Structs
@@ -91,6 +93,19 @@ class Operators:
     def __xor__(self, other: Any) -> Self:
         return self._operate("xor", other)
 
+    def __pos__(self) -> Self:
+        return copy(self)
+
+    def __divmod__(self, other: Any) -> tuple[Self, Self]:
+        return self // other, self % other
+
+    def __rdivmod__(self, other: Any) -> tuple[Self, Self]:
+        return self.__rfloordiv__(other), self.__rmod__(other)
+
+    def __matmul__(self, _other: Any) -> NoReturn:
+        raise refuse("the operator @", "write (a * b).sum()")
+
+    __rmatmul__ = __matmul__
     __rand__, __ror__, __rxor__ = __and__, __or__, __xor__
 
     add, sub, mul, div, truediv = __add__, __sub__, __mul__, __truediv__, __truediv__

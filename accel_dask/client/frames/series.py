@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Hashable, Mapping, Sequence
+import sys
+from collections.abc import Callable, Hashable, Sequence
 from dataclasses import replace
+from numbers import Real
 from typing import TYPE_CHECKING, Any, NoReturn
 
 from accel_dask.client.frames.arguments import explained
@@ -36,12 +38,19 @@ from accel_dask.client.lowering.view import (
     walk_columns,
 )
 from accel_dask.client.lowering.windows import Over
-from accel_dask.client.unsupported import naming, no_inplace, refuse, rewrite
-from accel_dask.errors import UnknownLabel
+from accel_dask.client.unsupported import (
+    naming,
+    no_inplace,
+    of_pandas,
+    refuse,
+    refuse_assignment,
+    rewrite,
+)
+from accel_dask.client.user_lines import OF_TEMPORARY, warn_if_chained
+from accel_dask.errors import UnknownLabel, UnsupportedAttribute
 
 if TYPE_CHECKING:
     from accel_dask.client.columns.datetimes import DateTimes
-    from accel_dask.client.columns.strings import Strings
     from accel_dask.client.frames.frame import DataFrame
     from accel_dask.client.frames.labels import Loc
     from accel_dask.client.session import Session
@@ -72,7 +81,25 @@ class Series(Operators, Aggregates, WindowMethods, NestedParts, Lazy):
 
     @name.setter
     def name(self, label: Hashable) -> None:
+        hash(label)  # raises TypeError for a list, as pandas does
         self._view = self._view.with_columns((Item(label, self._expr),))
+        if self._beside is not None:
+            self._beside = self._beside.rename(label)
+
+    def __setattr__(self, name: Word, value: Any) -> None:
+        """Set the name, the index, or an attribute of the caller's own."""
+        if name == "index":
+            from accel_dask.client.frames.assignments import assign_index
+
+            assign_index(self, value)
+            return
+        is_own = name.startswith("_") or name == "name"
+        # In pandas, `s.a = 1` changes the row that is labelled "a".
+        if not is_own and (
+            self._view.index or hasattr(type(self), name) or hasattr(of_pandas("Series"), name)
+        ):
+            raise refuse_assignment("Series", name)
+        object.__setattr__(self, name, value)
 
     @property
     def _expr(self) -> Expr:
@@ -99,7 +126,7 @@ class Series(Operators, Aggregates, WindowMethods, NestedParts, Lazy):
         error = rewrite(name, "Series")
         if error is not None:
             raise error
-        raise AttributeError(f"a lazy Series has no {name!r}")
+        raise UnsupportedAttribute(f"a lazy Series has no {name!r}; for a label, write [{name!r}]")
 
     def __bool__(self) -> NoReturn:
         raise ValueError(
@@ -222,6 +249,8 @@ class Series(Operators, Aggregates, WindowMethods, NestedParts, Lazy):
     def clip(self, lower: Any = None, upper: Any = None) -> Series:
         """Values below `lower` or above `upper` replaced by it."""
         found = self
+        if isinstance(lower, Real) and isinstance(upper, Real) and upper < lower:
+            lower, upper = upper, lower  # as pandas does
         if lower is not None:
             found = found._put(found < lower, lower)
         if upper is not None:
@@ -300,12 +329,12 @@ class Series(Operators, Aggregates, WindowMethods, NestedParts, Lazy):
 
         return replaced(self, to_replace, value)
 
-    def map(self, arg: Any) -> Series:
-        """Values looked up in `arg`, a dict or a pandas series with them as its index; those not in
-        it become missing."""
+    def map(self, func: Any) -> Series:
+        """Look up values in `func`, a dict or a pandas series with them as its index. Values that
+        are not in it become missing."""
         from accel_dask.client.columns.replacing import mapped
 
-        found: Series = mapped(self, arg)
+        found: Series = mapped(self, func)
         return found
 
     def astype(self, dtype: Any) -> Series:
@@ -315,10 +344,12 @@ class Series(Operators, Aggregates, WindowMethods, NestedParts, Lazy):
         return self._with(astype(self._expr, dtype))
 
     @property
-    def str(self) -> Strings:
-        """Operations on texts."""
-        from accel_dask.client.columns.strings import Strings
+    def str(self) -> Any:
+        """Operations on strings, or on the lists that `str.split` returns."""
+        from accel_dask.client.columns.strings import Split, Strings
 
+        if self._expr.dtype.is_split:
+            return Split(self)
         with naming(self.name):
             return Strings(self)
 
@@ -330,13 +361,13 @@ class Series(Operators, Aggregates, WindowMethods, NestedParts, Lazy):
         with naming(self.name):
             return DateTimes(self)
 
-    def explode(self, *, ignore_index: bool = False) -> Series:
+    def explode(self) -> Series:
         """A row for each element of lists; a missing value for a list without any."""
-        return self._of_frame(lambda df: df.explode(df.columns[0], ignore_index=ignore_index))
+        return self._of_frame(lambda df: df.explode(_VALUE))
 
     def rename(self, index: Any = None) -> Series:
         """With another name; of groups also with other labels, by a dict or function."""
-        if callable(index) or isinstance(index, Mapping | list):
+        if callable(index) or not isinstance(index, Hashable):
             from accel_dask.client.frames.finished import answered
 
             answer = answered(self, "rename")
@@ -369,11 +400,14 @@ class Series(Operators, Aggregates, WindowMethods, NestedParts, Lazy):
         made = self._of_frame(lambda df: df.droplevel(level))
         if self._beside is None or len(made._view.index) != len(self._beside._view.index):
             return made
-        return self._beside if not made._view.has_row_level else made
+        return self._beside.copy() if not made._view.has_row_level else made
 
     def copy(self, deep: bool = True) -> Series:
-        """Itself: it is immutable."""
-        return self
+        """Return a series that can be assigned to independently, whatever `deep` is."""
+        del deep  # with copy-on-write, pandas' shallow copies are independent as well
+        made = self._like(self._view)
+        made._beside = self._beside
+        return made
 
     # Rows
 
@@ -381,6 +415,19 @@ class Series(Operators, Aggregates, WindowMethods, NestedParts, Lazy):
         if isinstance(key, slice):
             return self._of_frame(lambda df: df[key])
         return self.loc[key]
+
+    def __setitem__(self, key: Any, value: Any) -> None:
+        """Replace the values that a mask selects; of groups also those of labels or positions."""
+        from accel_dask.client.frames.assignments import assign_in_pandas, assign_rows
+
+        warn_if_chained(sys.getrefcount(self) - OF_TEMPORARY)
+        if not assign_rows(self, key(self) if callable(key) else key, value):
+            assign_in_pandas(self, key, value)
+
+    def __delitem__(self, key: Any) -> None:
+        from accel_dask.client.frames.assignments import delete_row
+
+        delete_row(self, key)
 
     def _filtered(self, mask: Series) -> Series:
         return self._of_frame(lambda df: df._filtered(mask))
@@ -419,13 +466,13 @@ class Series(Operators, Aggregates, WindowMethods, NestedParts, Lazy):
         """Without missing values."""
         return self._like(self._view.filtered(self.notna()._expr))
 
-    def sort_values(self, ascending: bool = True, *, na_position: Word = "last",
+    def sort_values(self, ascending: Any = True, *, na_position: Word = "last",
                     kind: Word | None = None) -> Series:  # fmt: skip
         """In order; ties as of a frame's `sort_values`."""
         return self._of_frame(lambda df: df.sort_values(
             _VALUE, ascending=ascending, na_position=na_position, kind=kind))  # fmt: skip
 
-    def sort_index(self, ascending: bool = True) -> Series:
+    def sort_index(self, ascending: Any = True) -> Series:
         """In the order of its index."""
         return self._of_frame(lambda df: df.sort_index(ascending=ascending))
 

@@ -39,6 +39,8 @@ def cut(
     column_in(x, "cut")
     if x._expr.dtype.kind not in _CUT:
         raise refuse(f"cut of {described(x._expr)}", "cut numbers or times")
+    if isinstance(bins, pd.IntervalIndex):
+        raise refuse("cut by an IntervalIndex", "pass the edges as a list")
     sample: list[Any] = []
     pins: Pins = ()
     if isinstance(bins, int):
@@ -112,13 +114,12 @@ def _coded(
             for edge in edges[code : code + 2]
         )
         closes_low = not right or (lowest and code == 0)
-        closes_high = right or (lowest and code == len(edges) - 2)
         operands.append(
             call(
                 "and",
                 dtypes.BOOL,
                 operations.compare("ge" if closes_low else "gt", expr, low),
-                operations.compare("le" if closes_high else "lt", expr, high),
+                operations.compare("le" if right else "lt", expr, high),
             )
         )
         operands.append(Literal(dtype, code))

@@ -15,7 +15,7 @@ from accel_dask.client.lowering import dtypes, frequencies, operations
 from accel_dask.client.lowering.expressions import Expr, call, literal
 from accel_dask.client.lowering.frequencies import Frequency
 from accel_dask.client.lowering.view import Item, View, key_expr, meeting, not_aligned
-from accel_dask.client.unsupported import refuse
+from accel_dask.client.unsupported import only_one, refuse
 from accel_dask.errors import UnsupportedOperation
 
 if TYPE_CHECKING:
@@ -23,19 +23,12 @@ if TYPE_CHECKING:
 
 
 @dataclass(frozen=True, slots=True)
-class Grouper:
-    """Times cut into bins: `Grouper(key="ts", freq="D")`."""
+class Bins:
+    """A column or a level of the index, cut into bins of time if there is a frequency."""
 
     key: Hashable = None
     freq: Any = None
-
-
-@dataclass(frozen=True, slots=True)
-class NamedAgg:
-    """A column and its aggregate, for `agg(name=NamedAgg(column, aggfunc))`."""
-
-    column: Hashable
-    aggfunc: Any
+    level: Any = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,6 +44,8 @@ class GroupKeys:
     """Whether rows whose key is missing are left out."""
     as_index: bool = True
     """Whether aggregates have the keys as their index, rather than as columns."""
+    is_resampled: bool = False
+    """Whether `resample` made the groups."""
     columns: frozenset[Hashable] = frozenset()
     """Labels of the columns that are keys as they stand, and so no values of the groups."""
 
@@ -62,6 +57,7 @@ def keys_of(frame: DataFrame, by: Any, level: Any = None, **how: Any) -> GroupKe
     Raises:
         UnknownColumn, AlignmentError, UnsupportedOperation: there is none such.
     """
+    only_one("groupby", by=by, level=level)
     if level is not None:
         return GroupKeys(index_items(frame._view, level), **how)
     is_local = hasattr(by, "__array__") and not hasattr(by, "_view")
@@ -69,6 +65,9 @@ def keys_of(frame: DataFrame, by: Any, level: Any = None, **how: Any) -> GroupKe
     listed = list(by) if isinstance(by, list) or is_labels else [by]
     if not listed or by is None:
         raise UnsupportedOperation("groupby needs a key: groupby('name'), or groupby(level=0)")
+    listed = [_bins_of(one) for one in listed]
+    if not isinstance(by, list | Bins) and isinstance(listed[0], Bins) and by.freq is None:
+        how["sort"] = by.sort  # as in pandas, the option of a single Grouper decides
     items = [_key(frame, one) for one in listed]
     taken = frozenset(
         item.label
@@ -77,7 +76,7 @@ def keys_of(frame: DataFrame, by: Any, level: Any = None, **how: Any) -> GroupKe
         and (not isinstance(one, Series) or column.expr is item.expr)
     )
     frequency = None
-    if len(listed) == 1 and _is_grouper(listed[0]) and listed[0].freq is not None:
+    if len(listed) == 1 and isinstance(listed[0], Bins) and listed[0].freq is not None:
         frequency = frequencies.parse(_freq_text(listed[0].freq))
     return GroupKeys(tuple(items), frequency, columns=taken, **how)
 
@@ -93,10 +92,8 @@ def _key(frame: DataFrame, by: Any) -> Item:
     if isinstance(by, Lazy):
         by._ready("groupby")
         raise refuse("groupby by a whole frame", "name columns of it")
-    if _is_grouper(by):
-        if by.key is None and len(view.index) != 1:
-            raise refuse("a Grouper without a key", "name the time: Grouper(key='ts', freq='D')")
-        item = view.index[0] if by.key is None else _found(view, by.key)
+    if isinstance(by, Bins):
+        item = _binned(view, by)
         if by.freq is None:
             return item
         if not item.expr.dtype.is_time:
@@ -133,8 +130,31 @@ def _first_of(frame: DataFrame) -> Callable[[Expr], Expr]:
     return ask
 
 
-def _is_grouper(by: Any) -> bool:
-    return isinstance(by, Grouper) or type(by).__name__ in {"Grouper", "TimeGrouper"}
+def _bins_of(by: Any) -> Any:
+    """Return pandas' `Grouper` as `Bins`, and any other key as it is.
+
+    Raises:
+        UnsupportedOperation: it has an option that moves or labels the bins differently.
+    """
+    import pandas as pd
+
+    if not isinstance(by, pd.Grouper):
+        return by
+    usual = pd.Grouper(key=by.key, freq=by.freq)
+    for option in ("closed", "label", "origin", "offset", "convention", "dropna"):
+        if getattr(by, option, None) != getattr(usual, option, None):
+            raise refuse(f"Grouper({option}=...)", "pass only key or level, and freq")
+    only_one("Grouper", key=by.key, level=by.level)
+    return Bins(by.key, by.freq, by.level)
+
+
+def _binned(view: View, bins: Bins) -> Item:
+    if bins.key is not None:
+        return _found(view, bins.key)
+    levels = view.index if bins.level is None else index_items(view, bins.level)
+    if len(levels) != 1:
+        raise refuse("a Grouper without a key", "name the time: Grouper(key='ts', freq='D')")
+    return levels[0]
 
 
 def _found(view: View, label: Hashable) -> Item:

@@ -6,6 +6,7 @@ from collections.abc import Callable, Hashable, Mapping
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Final, NoReturn
 
+from accel_dask.client.columns.selection import labels_in
 from accel_dask.client.frames.arguments import explained
 from accel_dask.client.frames.frame import DataFrame
 from accel_dask.client.frames.methods import Aggregates, WindowMethods
@@ -23,11 +24,11 @@ from accel_dask.client.groups.moving import (
 from accel_dask.client.lowering import dtypes
 from accel_dask.client.lowering.aggregates import aggregate, function_name, result_type
 from accel_dask.client.lowering.expressions import Expr, Key, call, literal, retyped
-from accel_dask.client.lowering.nodes import Filter, Node, order_of
+from accel_dask.client.lowering.nodes import Filter, Node, described, order_of
 from accel_dask.client.lowering.view import Item, View
 from accel_dask.client.lowering.windows import Over
-from accel_dask.client.unsupported import rewrite
-from accel_dask.errors import UnsupportedOperation
+from accel_dask.client.unsupported import refuse, rewrite
+from accel_dask.errors import UnsupportedAttribute, UnsupportedOperation
 
 if TYPE_CHECKING:
     from accel_dask.client.session import Session
@@ -63,7 +64,7 @@ class SeriesGroupBy(Groups):
         return self._windowed(self._item.expr)
 
     def _window(self, what: str, make: Callable[[Over, Expr], Expr]) -> Series:
-        return self._windowed(make(self._over_rows(), self._item.expr))
+        return self._windowed(make(self._over_for(what), self._item.expr))
 
     def _windowed(self, expr: Expr) -> Series:
         return Series._of(self._session, self._rows, self._item.label, expr, self._index)
@@ -77,9 +78,11 @@ class SeriesGroupBy(Groups):
             error = rewrite(name, "SeriesGroupBy", "Resampler")
             if error is not None:
                 raise error
-        raise AttributeError(f"a column of groups has no {name!r}")
+        raise UnsupportedAttribute(f"a column of groups has no {name!r}")
 
     def _reduced(self, func: str, *, numeric_only: bool = False, **options: Any) -> Any:
+        if numeric_only and not self._item.expr.dtype.is_number:
+            raise refuse(f"{func}(numeric_only=True) of {described(self._item.expr)}", "omit it")
         wanted = Wanted(self._item.label, func, self._item.expr, tuple(options.items()))
         view = self._aggregated([wanted])
         if not self._keys.as_index:
@@ -88,6 +91,8 @@ class SeriesGroupBy(Groups):
 
     def agg(self, func: Any = None, **named: Any) -> Any:
         """One aggregate; or several as a frame, from a list or `name="mean"`."""
+        if named and func is not None:
+            return self._agg_with(func, named)
         if named:
             pairs = [(name, function_name(one)) for name, one in named.items()]
         elif isinstance(func, list | tuple):
@@ -104,6 +109,7 @@ class SeriesGroupBy(Groups):
     def transform(self, func: Any) -> Series:
         """The aggregate of its group in every row."""
         over = self._over_rows()
+        func = func if isinstance(func, str) else function_name(func)
         if func in {"first", "last"}:
             return self._windowed(over.grouped(over.edge(self._item.expr, func)))
         if func in _ROW_BY_ROW:
@@ -116,7 +122,9 @@ class SeriesGroupBy(Groups):
         """Rows of each group."""
         found = size_of(self, self._item.label)
         has_na = self._item.expr.dtype.has_na
-        return found._with(retyped(found._expr, has_na)) if self._keys.as_index else found
+        if not isinstance(found, Series):
+            return found.astype("Int64") if has_na and self._keys.as_index else found
+        return found._with(retyped(found._expr, has_na))
 
     def cumcount(self, ascending: bool = True) -> Series:
         """The number of rows of its group before each row."""
@@ -178,6 +186,7 @@ class DataFrameGroupBy(Groups):
         """Whether its columns were named; then keys may be among them."""
 
     def __getitem__(self, key: Any) -> Any:
+        key = labels_in(key)
         if isinstance(key, list | tuple):
             view = self._view.with_columns([self._view.get(one) for one in key])
             return DataFrameGroupBy(self._session, view, self._keys, is_selected=True)
@@ -191,7 +200,7 @@ class DataFrameGroupBy(Groups):
             error = rewrite(name, "DataFrameGroupBy", "Resampler")
             if error is not None:
                 raise error
-        raise AttributeError(f"groups have no {name!r}")
+        raise UnsupportedAttribute(f"groups have no {name!r}")
 
     def __dir__(self) -> list[str]:
         return [*super().__dir__(), *(one for one in self._view.labels if isinstance(one, str))]
@@ -219,6 +228,8 @@ class DataFrameGroupBy(Groups):
 
     def agg(self, func: Any = None, **named: Any) -> Any:
         """Aggregates: `agg(total=("x", "sum"))`, a dict by column, a list, or one name."""
+        if named and func is not None:
+            return self._agg_with(func, named)
         if named:
             wanted = [self._named(label, spec) for label, spec in named.items()]
         elif isinstance(func, Mapping):
@@ -235,6 +246,8 @@ class DataFrameGroupBy(Groups):
 
     def _named(self, label: str, spec: Any) -> Wanted:
         if hasattr(spec, "aggfunc"):
+            if spec.args or spec.kwargs:
+                raise refuse("NamedAgg with arguments", "call the aggregate on its column")
             column, func = spec.column, spec.aggfunc
         elif isinstance(spec, tuple) and len(spec) == 2:
             column, func = spec
@@ -262,7 +275,7 @@ class DataFrameGroupBy(Groups):
         return DataFrame(self._session, View(self._rows, tuple(columns), self._view.index))
 
     def _window(self, what: str, make: Callable[[Over, Expr], Expr]) -> DataFrame:
-        over = self._over_rows()
+        over = self._over_for(what)
         items = tuple(Item(one.label, make(over, one.expr)) for one in self._values())
         return DataFrame(self._session, View(self._rows, items, self._view.index))
 

@@ -2,22 +2,23 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Hashable, Sequence
+from collections.abc import Callable, Hashable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any, Final, NoReturn
 
 from accel_dask.client.frames.frame import DataFrame
+from accel_dask.client.frames.lazy import piped
 from accel_dask.client.frames.methods import Aggregates, WindowMethods
 from accel_dask.client.frames.series import Series
 from accel_dask.client.groups.group_keys import GroupKeys
 from accel_dask.client.lowering import dtypes
-from accel_dask.client.lowering.aggregates import aggregate, count_rows
+from accel_dask.client.lowering.aggregates import aggregate, count_rows, function_name
 from accel_dask.client.lowering.appearance import appearing
 from accel_dask.client.lowering.expressions import Expr, Key, call, literal
 from accel_dask.client.lowering.nodes import Aggregate, Filter, Node, aggregate_columns
 from accel_dask.client.lowering.view import Finish, Item, View
 from accel_dask.client.lowering.windows import Over
-from accel_dask.client.unsupported import refuse
+from accel_dask.client.unsupported import ReadOnlyAttributes, refuse
 
 if TYPE_CHECKING:
     from accel_dask.client.session import Session
@@ -35,7 +36,7 @@ class Wanted:
     options: tuple[tuple[str, Any], ...] = ()
 
 
-class Groups(Aggregates, WindowMethods):
+class Groups(Aggregates, WindowMethods, ReadOnlyAttributes):
     """Groups of rows by keys: what `DataFrameGroupBy` and `SeriesGroupBy` share."""
 
     _is_one = False
@@ -97,7 +98,7 @@ class Groups(Aggregates, WindowMethods):
 
     def pipe(self, func: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
         """`func` of this and the arguments."""
-        return func(self, *args, **kwargs)
+        return piped(self, func, args, kwargs)
 
     def value_counts(
         self, *, normalize: bool = False, sort: bool = True, ascending: bool = False,
@@ -124,6 +125,21 @@ class Groups(Aggregates, WindowMethods):
 
     def _over_rows(self) -> Over:
         return Over(self._rows, self._partition(), keeps_missing=not self._keys.dropna)
+
+    def _over_for(self, method: str) -> Over:
+        """Return the groups as the window of `method`."""
+        if self._keys.is_resampled and method in {"ffill", "bfill"}:
+            raise refuse(
+                f"resample(...).{method}, which upsamples,",
+                f"aggregate first: resample(...).last().{method}()",
+            )
+        return self._over_rows()
+
+    def _agg_with(self, func: Any, options: dict[str, Any]) -> Any:
+        """Return `agg(func, **options)`, whose options are those of the aggregate."""
+        if isinstance(func, list | tuple | Mapping):
+            raise refuse(f"agg of several with {next(iter(options))}=...", "call each aggregate")
+        return getattr(self, function_name(func))(**options)
 
     def _partition(self) -> tuple[Expr, ...]:
         return tuple(item.expr for item in self._keys.items)

@@ -6,6 +6,7 @@ from __future__ import annotations
 import datetime as dt
 from collections.abc import Callable, Hashable, Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NoReturn
 
 from accel_dask.client.frames.arguments import explained
@@ -16,8 +17,8 @@ from accel_dask.client.lowering.nodes import order_of
 from accel_dask.client.lowering.sql import microseconds
 from accel_dask.client.lowering.view import Item, View, unknown_column
 from accel_dask.client.lowering.windows import Extent, Over
-from accel_dask.client.unsupported import refuse, rewrite
-from accel_dask.errors import UnknownColumn
+from accel_dask.client.unsupported import ReadOnlyAttributes, refuse, rewrite
+from accel_dask.errors import UnknownColumn, UnsupportedAttribute
 
 if TYPE_CHECKING:
     from accel_dask.client.groups.groups import Groups
@@ -120,12 +121,16 @@ _FUNCTIONS: Final = frozenset(["sum", "mean", "min", "max", "count", "std", "var
 
 
 @explained("Rolling")
-class Aggregates:
+class Aggregates(ReadOnlyAttributes):
     """The aggregates of a moving window."""
 
     def __getattr__(self, name: str) -> Any:
-        error = rewrite(name, "Rolling") if not name.startswith("_") else None
-        raise error or AttributeError(f"a window has no {name!r}")
+        if name.startswith("_"):
+            raise AttributeError(name)
+        raise rewrite(name, "Rolling") or UnsupportedAttribute(f"a window has no {name!r}")
+
+    def __iter__(self) -> NoReturn:
+        raise refuse("iterating windows", "aggregate them, or .compute() the frame first")
 
     def _apply(self, func: str, **options: Any) -> Any:
         raise NotImplementedError
@@ -190,12 +195,12 @@ class Moving(Aggregates):
         self._over, self._expr, self._time, self._reach = over, expr, time, reach
         self._made = made
 
-    def expr(self, func: str, **options: Any) -> Expr:
+    def _aggregate(self, func: str, **options: Any) -> Expr:
         """The aggregate `func` over the window of each row."""
         return moved(self._over, self._expr, self._time, self._reach, func, **options)
 
     def _apply(self, func: str, **options: Any) -> Any:
-        return self._made(self.expr(func, **options))
+        return self._made(self._aggregate(func, **options))
 
 
 class MovingFrame(Aggregates):
@@ -207,17 +212,23 @@ class MovingFrame(Aggregates):
         moving_of: Callable[[Item], Moving],
         made: Callable[[Sequence[Item]], Any],
         time: Hashable = None,
+        made_of_selection: Callable[[Sequence[Item]], Any] | None = None,
     ) -> None:
         self._items = items
         self._moving_of = moving_of
         self._made = made
         self._time = time
         """The column that stays as it is."""
+        self._made_of_selection = made_of_selection
+        """Replaces `made` once columns are selected, where the time then becomes the index."""
 
     def __getitem__(self, key: Any) -> Any:
         by_label = {item.label: item for item in self._items}
         if not isinstance(key, list):
             return self._moving_of(_named(by_label, key))
+        if self._made_of_selection is not None:
+            selected = [_named(by_label, label) for label in key if label != self._time]
+            return MovingFrame(selected, self._moving_of, self._made_of_selection)
         labels = key if self._time is None or self._time in key else [*key, self._time]
         items = [_named(by_label, label) for label in labels]
         return MovingFrame(items, self._moving_of, self._made, self._time)
@@ -233,7 +244,7 @@ class MovingFrame(Aggregates):
             if item.label == self._time and self._time is not None:
                 items.append(item)
                 continue
-            items.append(Item(item.label, self._moving_of(item).expr(func, **options)))
+            items.append(Item(item.label, self._moving_of(item)._aggregate(func, **options)))
         return self._made(items)
 
 
@@ -254,35 +265,39 @@ def of_groups(
 
     time = time_column(reach, on, index)
     over = groups._over_rows()
+    labels = index if on is None else (on,)  # of selected columns, as in pandas
+    by_time = time if reach.microseconds is not None else None
 
     def moving_of(item: Item) -> Moving:
         return Moving(
             over, item.expr, time.expr if time is not None else None, reach,
-            lambda expr: _grouped_series(groups, item.label, expr, time),
+            lambda expr: _grouped_series(groups, Item(item.label, expr), labels, by_time),
         )  # fmt: skip
 
-    def made(found: Sequence[Item]) -> Any:
-        return DataFrame(groups._session, _grouped_view(groups, found, time))
+    def made(levels: Sequence[Item], found: Sequence[Item]) -> Any:
+        return DataFrame(groups._session, _grouped_view(groups, found, levels, by_time))
 
-    values = [item for item in items if time is None or item.label != time.label]
-    return MovingFrame(values, moving_of, made)
+    if on is not None and on.label not in {item.label for item in items}:
+        items = [*items, on]
+    kept = on.label if on is not None else None
+    return MovingFrame(items, moving_of, partial(made, index), kept, partial(made, labels))
 
 
-def _grouped_view(groups: Groups, columns: Sequence[Item], time: Item | None) -> View:
+def _grouped_view(
+    groups: Groups, columns: Sequence[Item], labels: Sequence[Item], time: Item | None
+) -> View:
     """One group after the other, by its keys and, if any, the time; pandas' number of the row,
     which rows do not have here, is not in the index."""
     rows = groups._grouped_rows()
     keys = [Key(item.expr) for item in groups._keys.items]
     by_time = [Key(time.expr)] if time is not None else []
-    index = (*groups._keys.items, *([time] if time is not None else []))
-    view = View(rows, tuple(columns), index, has_row_level=time is None)
+    view = View(rows, tuple(columns), (*groups._keys.items, *labels), has_row_level=not labels)
     return view.sorted([*keys, *by_time, *order_of(groups._rows)])
 
 
-def _grouped_series(groups: Groups, label: Hashable, expr: Expr, time: Item | None) -> Any:
+def _grouped_series(groups: Groups, item: Item, labels: Sequence[Item], time: Item | None) -> Any:
     from accel_dask.client.frames.series import Series
 
-    made = Series(groups._session, _grouped_view(groups, [Item(label, expr)], time))
-    index = (time,) if time is not None else ()
-    made._beside = Series._of(groups._session, groups._rows, label, expr, index)
+    made = Series(groups._session, _grouped_view(groups, [item], labels, time))
+    made._beside = Series._of(groups._session, groups._rows, item.label, item.expr, tuple(labels))
     return made

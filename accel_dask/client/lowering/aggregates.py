@@ -34,6 +34,11 @@ def function_name(func: Any) -> str:
     """
     name = func if isinstance(func, str) else getattr(func, "__name__", "")
     name = _ALIASES.get(name, name)
+    if name in {"std", "var"} and not isinstance(func, str) and _is_known(func):
+        raise UnsupportedOperation(
+            f"np.{name} is not supported as an aggregate; it means {name}(ddof=0), so write that, "
+            f"or pass {name!r} for ddof=1"
+        )
     if name in FUNCTIONS and (isinstance(func, str) or _is_known(func)):
         return name
     what = repr(func) if isinstance(func, str) else "a Python function"
@@ -58,6 +63,8 @@ def aggregate(func: str, expr: Expr, rows: Node, **options: Any) -> Expr:
     """
     if func == "median":
         func, options = "quantile", {**options, "q": 0.5}
+    if not 0 <= options.get("q", 0) <= 1:
+        raise ValueError(f"quantiles must be between 0 and 1, not {options['q']}")
     if options.get("ddof", 1) not in {0, 1}:
         raise UnsupportedOperation("ddof must be 0 or 1")
     order: tuple[Key, ...] = ()

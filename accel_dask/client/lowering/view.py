@@ -74,7 +74,12 @@ class View:
         ]
         return replace(self, columns=(*taken, *self.columns), index=())
 
-    def find(self, label: Hashable) -> Item | None:
+    def find(self, label: object) -> Item | None:
+        if type(label).__hash__ is None or isinstance(label, slice):
+            raise UnsupportedOperation(
+                f"a {type(label).__name__} in place of a column label is not supported; assign the "
+                "values to a column first, and pass its label"
+            )
         return next((item for item in self.columns if item.label == label), None)
 
     def find_in_index(self, label: Hashable) -> Item | None:
