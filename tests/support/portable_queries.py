@@ -47,6 +47,7 @@ select date_trunc('month', d) as mo, count(*) as n from fact group by 1 order by
 select date_trunc('week', d) as w, count(*) as n from fact group by all order by w
 select date_trunc('quarter', ts) as q, date_trunc('year', ts) as y, date_trunc('day', ts) as dd, date_trunc('hour', ts) as h, date_trunc('minute', ts) as mi from fact order by id
 select year(d) as y, quarter(d) as q, month(d) as mo, day(d) as dd, dayofweek(d) as dow, weekday(d) as wd, extract(dow from d) as ed, extract(isodow from d) as isod, extract(doy from d) as doy, extract(week from d) as w from fact order by id
+select id, date_diff('day', date '2020-01-01', d) as n, coalesce(date_part('year', d), case when isinf(d) then 0 end) as y from fact order by id
 select hour(ts) as h, minute(ts) as m, extract(second from ts) as s, year(ts) as y, date_part('month', ts) as mo from fact order by id
 select id, d + interval 1 month as a, d - interval 3 day as b, ts + interval 1 hour as c, d + 3 as e, d - 10 as f, ts - interval 2 week as g2, ts + interval 5 minute as h, d + interval 1 year as y from fact order by id
 select id, d - date '2020-01-01' as days from fact order by id

@@ -229,14 +229,14 @@ def group_concat(node: exp.Expr, scope: Scope) -> Value:
     separator = as_text(scope.value(node.args.get("separator") or exp.Literal.string(",")))
     rows = aggregates.Rows(is_distinct, "", _owner(scope, counts)[1])
     if is_distinct and not value.is_constant:
-        keys = keys or [(value.sort_key, "ASC")]  # MySQL finds duplicates with a sorted tree
         # DuckDB orders distinct values only by themselves, so they become strings afterwards.
         item = as_number(value) if value.kind is Kind.BOOLEAN else value
         item = item.cast(decimal(item.type.places)) if item.kind is Kind.DECIMAL else item
         item = item if item.kind in NUMBERS else text.sort_key
         keys = [(item if key.sql == value.sort_key.sql else key, how) for key, how in keys]
-        if item != text:
-            items = rows.call("array_agg", TEXT, f"{item}{_order_by(keys)}")
+        if item != text or not keys:
+            items = rows.call("array_agg", TEXT, f"{item}{_order_by(keys)}").sql
+            items = items if keys else f"list_sort({items})"  # MySQL removes duplicates by sorting
             return Value(f"array_to_string({items}, {separator})", TEXT)
     return rows.call("string_agg", TEXT, text, f"{separator}{_order_by(keys)}")
 

@@ -52,6 +52,8 @@ from flightsql_gateway.postgres.translate.values import (
 
 Subqueries = Callable[[QueryTree, Scope], Relation]
 _TESTS: Final = (*COMPARISONS, "between", "in", "is null", "is not null")
+_DOUBLE_PLACES: Final = 6
+"""The places to which a double distinguishes the results of `extract`."""
 _CONCATENATING: Final = ("array_agg", "string_agg")
 
 
@@ -220,10 +222,9 @@ class Expressions:
                     "address->>'city'",
                 )
             case operator, operands if operator in _TESTS and not self._is_grouped:
-                values = [
-                    replace(value, sql=value.as_double or value.sql)
-                    for value in self._values(operands)
-                ]
+                values = self._values(operands)
+                if all(value.type.scale <= _DOUBLE_PLACES for value in values):
+                    values = [replace(one, sql=one.as_double or one.sql) for one in values]
                 return operate(self._context, operator, values)
             case operator, operands:
                 return operate(self._context, operator, self._values(operands))

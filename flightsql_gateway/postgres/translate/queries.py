@@ -151,7 +151,7 @@ class _Queries:
                 value = convert(self._context, self._expressions(scope).value(count), types.INT8)
                 sql += "" if value == null(types.INT8) else f" {keyword} {value.bare.sql}"
         self._context.spend(len(sql))
-        return replace(rows, sql=sql, is_sorted=bool(query.order))
+        return replace(rows, sql=sql, is_sorted=rows.is_sorted or bool(query.order))
 
     def _expressions(self, scope: Scope) -> Expressions:
         return Expressions(self._context, scope, self.relation)

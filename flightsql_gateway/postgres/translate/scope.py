@@ -69,7 +69,7 @@ class Source:
     qualifiable: frozenset[str] = frozenset()
     """The `tables` that a schema can qualify: stored relations without an alias."""
     numbered: NumberedRows | None = None
-    """Set if FROM is a single subquery with ORDER BY."""
+    """Set if FROM is a single subquery whose rows are sorted."""
 
 
 @dataclass(slots=True)

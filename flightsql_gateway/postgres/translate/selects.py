@@ -81,6 +81,7 @@ class SelectWriter:
         return Relation(
             f"SELECT {distinct}{select_list(_sendable(value) for _, value in outputs)}{clauses}",
             outputs,
+            is_sorted=bool(self._source.numbered) and not (self._node.groups or distinct),
         )
 
     def _typed(self, value: Value) -> Value:
