@@ -69,6 +69,10 @@ class SnapshotSource(Protocol):
         """Who to ask and to tell while `plan` reads much. What plans at once does neither."""
         return
 
+    def distrust_statistics(self) -> None:
+        """Make `plan` choose delete files without statistics, which are known to be wrong."""
+        return
+
     def look(self, snapshot: str | None) -> SourceSnapshot:
         """The same for who only looks: without files, where finding them means reading all data.
 

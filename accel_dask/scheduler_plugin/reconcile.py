@@ -30,6 +30,7 @@ from accel_dask.model.datasets.dataset import (
 )
 from accel_dask.model.datasets.epoch import OPEN_STATES, Epoch, EpochState, LastEpoch, advance
 from accel_dask.model.datasets.set_switch import SetSwitch
+from accel_dask.model.datasets.snapshot import IdleDeletes
 from accel_dask.model.guarantees import quotas_unchanged
 from accel_dask.model.ids import DatasetId, Path, ShardId, TenantId, WorkerId
 from accel_dask.model.serving.executor import ExecutorPlan, ExecutorState, executor_path
@@ -85,6 +86,7 @@ from accel_dask.scheduler_plugin.round import (
     shards_on,
     uncovered_shards,
 )
+from accel_dask.scheduler_plugin.shard_stats import found_contradictions
 from accel_dask.scheduler_plugin.status.waiting import waiting_for
 
 _PLANNED: Final = ("planned view",)
@@ -502,8 +504,18 @@ def _serve(round_: Round, epoch: Epoch) -> Iterator[Commit]:
     """The switch, when all that switch with `epoch` can; the first of them makes it."""
     before = round_.view.serving(epoch.dataset_id)
     together = switching_with(round_.view, epoch)
+    skipping = (one for one in together if one.idle_deletes is IdleDeletes.SKIPPED)
+    wrong = {one.dataset: found_contradictions(round_.view, one) for one in skipping}
     if before is not None and before.epoch > epoch.number:
         yield fail_epoch(round_, epoch, f"epoch {before.epoch} is served already", (before.path,))
+    elif any(wrong.values()):
+        if found := wrong.get(epoch.dataset):
+            because = (
+                f"the source's statistics are wrong ({found[0].column or 'row count'}: "
+                f"{found[0].detail}), and they were used to choose delete files; publish again, "
+                "which applies all delete files"
+            )
+            yield fail_epoch(round_, replace(epoch, contradictions=found), because)
     elif together[0].path == epoch.path and (commit := switch_commit(round_, together)):
         why = why_too_large(commit) if len(together) > 1 else ""
         yield fail_epoch(round_, epoch, why) if why else commit

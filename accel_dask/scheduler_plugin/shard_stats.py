@@ -21,11 +21,12 @@ from accel_dask.model.datasets.bounds import bound_key, shortened
 from accel_dask.model.datasets.epoch import Epoch, ShardSummary
 from accel_dask.model.datasets.load_plan import LoadTask
 from accel_dask.model.datasets.measurements import (
+    Contradiction,
     contradiction_notices,
     distrusted_columns,
     one_per_column,
 )
-from accel_dask.model.datasets.snapshot import ColumnStats
+from accel_dask.model.datasets.snapshot import ColumnStats, IdleDeletes
 from accel_dask.model.serving.placement import Placement
 from accel_dask.model.serving.replica import Replica
 from accel_dask.scheduler_plugin.round import inspection_results
@@ -59,13 +60,10 @@ def with_measurements(view: ClusterView, epoch: Epoch, placement: Placement) -> 
     any shard contradicted the source.
     """
     measured = [_measured(shard, view.ready_replicas(shard.shard_id)) for shard in epoch.shards]
-    contradictions = one_per_column(
-        (
-            *loaded_contradictions(view, epoch),
-            *(one for result in inspection_results(view, epoch) for one in result.contradictions),
-            *(() if all(measured) else epoch.contradictions),
-        )
-    )
+    # Rows that are cold, or that were deleted, may still contradict the source.
+    has_seen_all = all(measured) and epoch.idle_deletes is not IdleDeletes.APPLIED
+    inherited = () if has_seen_all else epoch.contradictions
+    contradictions = one_per_column((*found_contradictions(view, epoch), *inherited))
     distrusted = distrusted_columns(epoch.columns, contradictions)
     shards = [
         found or replace(shard, stats=tuple(s for s in shard.stats if s.name not in distrusted))
@@ -94,6 +92,12 @@ def with_measurements(view: ClusterView, epoch: Epoch, placement: Placement) -> 
     )
     parts = zip(bare.shards, columns, fields, strict=True)
     return replace(bare, shards=tuple(replace(one, stats=(*c, *f)) for one, c, f in parts))
+
+
+def found_contradictions(view: ClusterView, epoch: Epoch) -> tuple[Contradiction, ...]:
+    """Return the contradictions that loaders and cold executors found in the epoch's rows."""
+    inspected = (one for result in inspection_results(view, epoch) for one in result.contradictions)
+    return one_per_column((*loaded_contradictions(view, epoch), *inspected))
 
 
 def _measured(shard: ShardSummary, replicas: Sequence[Replica]) -> ShardSummary | None:

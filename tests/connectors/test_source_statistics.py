@@ -22,8 +22,9 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
 from deltalake import DeltaTable, write_deltalake
-from iceberg_deletes import add_position_deletes
-from pyiceberg.manifest import DataFile
+from iceberg_deletes import add_equality_deletes, add_file, add_position_deletes
+from pyiceberg.manifest import DataFile, DataFileContent
+from pyiceberg.typedef import Record
 from pyiceberg.types import DecimalType, DoubleType, LongType
 from serving_world import ServingWorld, serving_world
 from statistics_tables import commit_delta, table_dataset, write_delta, write_iceberg
@@ -324,6 +325,22 @@ def test_a_row_filter_keeps_rows_that_a_footer_excludes(
         assert world.ids(dataset, "id = 9") == [9]
 
 
+def test_a_wrong_footer_is_noticed_although_the_log_has_no_statistics(tmp_path: Path) -> None:
+    def change(_: str, stats: thrift.Fields) -> None:
+        stats[thrift.MAX_VALUE] = stats[thrift.MAX] = stats[thrift.MIN_VALUE]
+
+    write_delta(tmp_path / "t", {"id": "long"}, [])
+    file = tmp_path / "t/a.parquet"
+    pq.write_table(pa.table({"id": [1, 9]}), file)
+    thrift.rewrite_statistics(file, change)
+    add = {"path": file.name, "size": file.stat().st_size, "partitionValues": {}}
+    commit_delta(tmp_path / "t", 1, {"add": add | {"modificationTime": 1, "dataChange": True}})
+    dataset = table_dataset("delta", tmp_path / "t", 0)
+    with serving_world(tmp_path) as world:
+        world.publish_from_source(dataset)
+        assert world.ids(dataset, "id = 9") == [9]
+
+
 def test_deprecated_bounds_in_signed_byte_order_lose_no_cold_row(tmp_path: Path) -> None:
     """Older writers compared the bytes of strings and decimals, and all integers, as signed."""
     rows = pa.table(
@@ -355,6 +372,67 @@ def test_deprecated_bounds_in_signed_byte_order_lose_no_cold_row(tmp_path: Path)
         world.publish_from_source(dataset)
         for where in ("text = 'a'", "nested.text = 'a'", "price = 1", '"count" = 1'):
             assert world.ids(dataset, where) == [0], where
+
+
+def test_iceberg_bounds_that_were_cut_without_rounding_and_a_count_of_zero(tmp_path: Path) -> None:
+    text = "a" * 16 + "z"
+    table = write_iceberg(
+        tmp_path / "t",
+        [marked(text, text)],
+        lambda file: file.upper_bounds.update({2: text[:16].encode()}),
+    )
+    (first,) = (tmp_path / "t").rglob("*.parquet")
+    added = pa.table({"id": [5], "mark": ["b"]}).cast(table.schema().as_arrow())
+    pq.write_table(added, tmp_path / "added.parquet")
+    add_file(table, DataFileContent.DATA, tmp_path / "added.parquet", rows=0, partition=Record())
+    pq.write_table(pa.table({"file_path": [f"file://{first}"], "pos": [1]}), tmp_path / "gone")
+    prefix = {2147483546: f"file://{first}".encode()[:16]}
+    add_file(
+        table,
+        DataFileContent.POSITION_DELETES,
+        tmp_path / "gone",
+        rows=1,
+        partition=Record(),
+        lower_bounds=prefix,
+        upper_bounds=prefix,
+    )
+    dataset = table_dataset("iceberg", tmp_path / "t", 0)
+    with serving_world(tmp_path, samples=False) as world:
+        world.publish_from_source(dataset)
+        assert world.ids(dataset, f"mark >= '{text}'") == [0, 5]
+
+
+@EVERYWHERE
+def test_rows_are_not_served_if_wrong_bounds_hid_their_equality_delete(
+    tmp_path: Path, hot_shards: int | None
+) -> None:
+    table = write_iceberg(
+        tmp_path / "t", [marked(1, 9)], lambda file: file.upper_bounds.update(file.lower_bounds)
+    )
+    add_equality_deletes(table, pa.table({"mark": [9]}), has_statistics=True)
+    dataset = table_dataset("iceberg", tmp_path / "t", hot_shards)
+    with serving_world(tmp_path) as world:
+        world.publish_from_source(dataset)
+        assert world.view.serving_epoch(dataset.dataset_id) is None
+        for _ in range(2):
+            world.publish_from_source(dataset)
+            assert world.ids(dataset, "true") == [0]
+            assert world.view.last_failure(dataset.dataset_id) is None
+
+
+def test_bounds_that_reading_changes_are_not_reported_as_wrong(tmp_path: Path) -> None:
+    """Spark's legacy mode stores 0001-01-01 as a day number two days before it."""
+    (tmp_path / "t").mkdir()
+    for number, day in enumerate((-719164, 0)):
+        rows = pa.table({"id": [number], "day": pa.array([day + 2], pa.date32())})
+        legacy = {"org.apache.spark.version": "3.5.0", "org.apache.spark.legacyDateTime": ""}
+        pq.write_table(rows.replace_schema_metadata(legacy), tmp_path / f"t/{number}.parquet")
+    with serving_world(tmp_path) as world:
+        for hot_shards in (0, None):
+            dataset = table_dataset("parquet", tmp_path / "t", hot_shards, shard_target_bytes=10**6)
+            world.publish_from_source(dataset)
+            assert world.ids(dataset, "day = DATE '0001-01-03'") == [0]
+            assert not world.served(dataset).contradictions
 
 
 def marked(*values: Any) -> pa.Table:

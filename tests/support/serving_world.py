@@ -14,9 +14,9 @@ from executor_builders import make_spec, make_ticket
 from load_orders import load_order
 from memory_store import MemoryStore
 from simulated_world import World
-from source_loads import plan
 from sqlglot import exp
 
+from accel_dask.connectors.registry import open_source
 from accel_dask.executor.engine.cold_engine import ColdEngine
 from accel_dask.executor.engine.engine import Engine
 from accel_dask.model.datasets.dataset import Dataset
@@ -41,6 +41,7 @@ from accel_dask.scheduler_plugin.epochs.opening import (
     next_number,
     open_epoch,
 )
+from accel_dask.scheduler_plugin.epochs.requests import plan_source
 from accel_dask.scheduler_plugin.epochs.served_shards import cut_beside_served
 from accel_dask.store.blobs import put_blob
 from accel_dask.worker_plugin.agent.cold_sources import ColdSources
@@ -65,12 +66,15 @@ class ServingWorld(World):
         self.request(datasets[0])
         self.reconcile()
         for dataset in datasets:
-            snapshot, number = plan(dataset), next_number(self.view, dataset.dataset_id)
+            request = self.view.publish_request(dataset.dataset_id)
+            with closing(open_source(dataset)) as source:
+                snapshot = plan_source(self.view, source, dataset, request)
+            number = next_number(self.view, dataset.dataset_id)
             tasks = cut_beside_served(self._store, self.view, dataset, snapshot)
             self._tasks |= {task.shard_id: (dataset, task) for task in tasks}
             order, data = load_plan(dataset, number, snapshot, tasks)
             planned = PlannedPublish(
-                request=self.view.publish_request(dataset.dataset_id),
+                request=request,
                 dataset=dataset,
                 dataset_revision=self.view.get(dataset.path).mod_revision,
                 number=number,

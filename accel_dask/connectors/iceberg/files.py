@@ -5,6 +5,7 @@ pyiceberg has a planner too, which refuses tables that have equality deletes.
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
@@ -90,6 +91,7 @@ def live_files(table: Table, snapshot: Snapshot) -> tuple[LiveFile, ...]:
                 by_path[path].append(sequenced)
         else:
             by_partition[sequenced.partition].append(sequenced)
+    _match_truncated_paths(by_path, sorted(one.file.file_path for one in data))
     return tuple(
         LiveFile(
             one,
@@ -107,7 +109,6 @@ def live_files(table: Table, snapshot: Snapshot) -> tuple[LiveFile, ...]:
             _later(one, by_partition),
         )
         for one in data
-        if one.file.record_count
     )
 
 
@@ -129,6 +130,17 @@ def _only_path(deletes: DataFile) -> str | None:
         if field_id in lower and lower[field_id] == upper.get(field_id):
             return lower[field_id].decode()
     return None
+
+
+def _match_truncated_paths(
+    by_path: defaultdict[str, list[SequencedFile]], paths: Sequence[str]
+) -> None:
+    """Attach deletes whose path bounds are only a prefix to all of the sorted `paths` with it."""
+    for prefix in sorted(by_path.keys() - paths):
+        for index in range(bisect_left(paths, prefix), len(paths)):
+            if not paths[index].startswith(prefix):
+                break
+            by_path[paths[index]] += by_path[prefix]
 
 
 def _partition(spec: PartitionSpec, file: DataFile) -> str:

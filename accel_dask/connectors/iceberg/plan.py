@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
+from typing import Final
 
 import pyarrow as pa
 import pyarrow.parquet as pq
@@ -22,7 +23,7 @@ from pyiceberg.transforms import (
     IdentityTransform,
     VoidTransform,
 )
-from pyiceberg.types import DateType, DoubleType, FloatType, NestedField
+from pyiceberg.types import DateType, DoubleType, FloatType, NestedField, StringType
 
 from accel_dask.connectors.iceberg.equality import (
     delete_keys,
@@ -43,19 +44,24 @@ from accel_dask.connectors.partitions import ordered_text
 from accel_dask.connectors.projection import held_columns, left_out_notices
 from accel_dask.connectors.type_text import printed_type
 from accel_dask.errors import NotAcceleratable
+from accel_dask.model.datasets.bounds import above_prefix
 from accel_dask.model.datasets.snapshot import (
     Column,
     ColumnStats,
     DataFile,
     DeleteFile,
     EqualityScope,
+    IdleDeletes,
     Matching,
     SnapshotId,
     SourceSnapshot,
 )
 
+_TRUNCATED: Final = 16
+"""The default length of string bounds. One that long may be a prefix that was not rounded up."""
 
-def plan_snapshot(planned: Planned) -> SourceSnapshot:
+
+def plan_snapshot(planned: Planned, *, trusts_statistics: bool = True) -> SourceSnapshot:
     """Files, columns and statistics.
 
     Raises:
@@ -63,6 +69,10 @@ def plan_snapshot(planned: Planned) -> SourceSnapshot:
     """
     refused = _refused_columns(planned.schema)
     fields = _held_fields(planned, refused)
+    live = _live_files(planned)
+    keys = delete_keys(planned, live)
+    needed = tuple(without_idle_deletes(one, keys) for one in live)
+    idle_deletes = IdleDeletes.SKIPPED if trusts_statistics else IdleDeletes.APPLIED
     return SourceSnapshot(
         snapshot_id=SnapshotId(
             table_uuid=str(planned.table.metadata.table_uuid),
@@ -72,7 +82,8 @@ def plan_snapshot(planned: Planned) -> SourceSnapshot:
         sequence=history_order(planned),
         committed_ns=planned.snapshot.timestamp_ms * 10**6 if planned.snapshot else 0,
         columns=tuple(map(_column, fields)),
-        files=_data_files(planned, fields),
+        files=_data_files(planned, fields, needed if trusts_statistics else live, keys),
+        idle_deletes=IdleDeletes.NONE if needed == live else idle_deletes,
         sort_by=_sort_columns(planned, {field.field_id: field.name for field in fields}),
         names_in_snapshot=_names_in_snapshot(planned, fields),
         notices=left_out_notices(planned.dataset, refused),
@@ -126,12 +137,19 @@ def _sort_columns(planned: Planned, held: dict[int, str]) -> tuple[str, ...]:
     return tuple(dict.fromkeys(names))
 
 
-def _data_files(planned: Planned, fields: Sequence[NestedField]) -> tuple[DataFile, ...]:
+def _live_files(planned: Planned) -> tuple[LiveFile, ...]:
     if planned.snapshot is None:
         return ()
     live = live_files(planned.table, planned.snapshot)
-    keys = delete_keys(planned, live)
-    live = tuple(without_idle_deletes(one, keys) for one in live)
+    return tuple(one for one in live if _row_count(planned, one.data.file))
+
+
+def _data_files(
+    planned: Planned,
+    fields: Sequence[NestedField],
+    live: Sequence[LiveFile],
+    keys: Mapping[int, NestedField],
+) -> tuple[DataFile, ...]:
     keys_not_held = not_held(keys.values(), fields)
     mapping = planned.table.name_mapping()
     files = [_data_file(planned, fields, keys_not_held, mapping, one) for one in live]
@@ -180,10 +198,13 @@ def _data_file(
 
 def _row_count(planned: Planned, file: ManifestFile) -> int:
     """Return the file's row count. A wrong count of zero would hide the file from queries."""
-    if file.record_count > 0:
+    if file.record_count > 0 or file.file_format != FileFormat.PARQUET:
         return file.record_count
-    with planned.table.io.new_input(file.file_path).open() as opened:
-        return int(pq.read_metadata(opened).num_rows)
+    try:
+        with planned.table.io.new_input(file.file_path).open() as opened:
+            return int(pq.read_metadata(opened).num_rows)
+    except (FileNotFoundError, pa.ArrowInvalid):  # nothing contradicts the manifest
+        return file.record_count
 
 
 def _delete_files(planned: Planned, live: LiveFile) -> tuple[DeleteFile, ...]:
@@ -247,11 +268,14 @@ def _column_stats(field: NestedField, file: ManifestFile) -> ColumnStats:
             # Such bounds are from Parquet's footers, and may lack all row groups that have a NaN.
             return ColumnStats(name=field.name)
         nulls = None if nulls is None else nulls + nans  # NaN becomes NULL here
+    upper = bound_text(field.field_type, (file.upper_bounds or {}).get(key))
+    if isinstance(field.field_type, StringType) and upper and len(upper.encode()) >= _TRUNCATED:
+        upper = above_prefix(upper)
     return ColumnStats(
         name=field.name,
         null_count=nulls,
         lower=bound_text(field.field_type, (file.lower_bounds or {}).get(key)),
-        upper=bound_text(field.field_type, (file.upper_bounds or {}).get(key)),
+        upper=upper,
     )
 
 

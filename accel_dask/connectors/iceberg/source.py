@@ -83,6 +83,7 @@ class IcebergSource(SnapshotSource):
         self._dataset = dataset
         self._metadata_location = dataset.source.option("metadata_location")
         self._catalog: Catalog | None = None
+        self._trusts_statistics = True
         if not self._metadata_location:
             _check_catalog_options(dataset)
             with opening(self._dataset):
@@ -92,6 +93,9 @@ class IcebergSource(SnapshotSource):
         except BaseException:
             self.close()
             raise
+
+    def distrust_statistics(self) -> None:
+        self._trusts_statistics = False
 
     def current_version(self) -> str:
         """Table, snapshot and schema: unlike the metadata file's name, our own tags leave it."""
@@ -104,7 +108,7 @@ class IcebergSource(SnapshotSource):
         table = self._load_table()
         planned = choose_snapshot(self._dataset, table, snapshot)
         with self._reading(planned.where):
-            return plan_snapshot(planned)
+            return plan_snapshot(planned, trusts_statistics=self._trusts_statistics)
 
     def history(self) -> tuple[KeptSnapshot, ...]:
         """The current one and those that it was made from: not those that were withdrawn."""

@@ -3,8 +3,10 @@
 # ruff: noqa: S608 - SQL is built from quoted names and literals
 from __future__ import annotations
 
+import glob
 import logging
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
+from dataclasses import replace
 from typing import Any, Final
 
 import duckdb
@@ -12,8 +14,9 @@ import duckdb
 from accel_dask.errors import LoadError
 from accel_dask.executor.sources.deletion_vectors import ReadPart
 from accel_dask.executor.sources.measuring import column_values, measure
-from accel_dask.executor.sources.source_rows import open_rows
-from accel_dask.model.datasets.bounds import bound_key
+from accel_dask.executor.sources.source_files import file_list, readings_of
+from accel_dask.executor.sources.source_rows import SourceRows, open_rows
+from accel_dask.model.datasets.bounds import bound_key, merge_stats
 from accel_dask.model.datasets.load_plan import LoadTask
 from accel_dask.model.datasets.measurements import (
     Contradiction,
@@ -21,23 +24,32 @@ from accel_dask.model.datasets.measurements import (
     find_contradictions,
     greatest,
 )
-from accel_dask.model.datasets.snapshot import Column
+from accel_dask.model.datasets.snapshot import Column, ColumnStats
 from accel_dask.model.names import quoted
+from accel_dask.model.type_names import FLOATS
 
 log = logging.getLogger(__name__)
 
 ROWS_READ_REGARDLESS: Final = 20_000_000
 """The watermark is measured in this many rows even if their bounds rule out a greater value."""
+_GROUPS_SQL: Final = (
+    "SELECT path_in_schema, row_group_num_rows, stats_null_count, "
+    "CASE WHEN NOT contains(stats_min_value, '\\') THEN stats_min_value END, "
+    "CASE WHEN NOT contains(stats_max_value, '\\') THEN stats_max_value END "
+    "FROM parquet_metadata($1)"
+)
+"""A backslash in a bound may be DuckDB's escape for bytes that are not valid UTF-8."""
 
 
 def check_sample(
     cursor: duckdb.DuckDBPyConnection, sample: LoadTask, read: ReadPart
 ) -> tuple[Contradiction, ...]:
-    """Compare the rows of the files of `sample` with its statistics."""
+    """Compare the rows of the one file of `sample` with its statistics and with its footer."""
     try:
         source = open_rows(cursor, sample, read=read)
         select = source.select({column.name for column in sample.columns})
         (found,) = measure(cursor, select, column_values(sample.columns))
+        in_footer = tuple(_check_footer(cursor, source))
     except (LoadError, duckdb.Error) as error:  # a query that needs these rows reports it
         log.warning("statistics of shard %s could not be checked: %s", sample.shard_id, error)
         return ()
@@ -45,7 +57,34 @@ def check_sample(
     return (
         *source.contradictions,
         *find_contradictions(sample.columns, sample.stats, claimed_rows, found.stats, found.rows),
+        *in_footer,
     )
+
+
+def _check_footer(cursor: duckdb.DuckDBPyConnection, source: SourceRows) -> Iterator[Contradiction]:
+    """Compare the stored values with the statistics by which DuckDB skips row groups."""
+    (file,) = source.task.files
+    path = source.path_of(file.path)
+    footer, columns = source.footers[path], source.task.columns
+    if not footer.rows:
+        return
+    groups = cursor.execute(_GROUPS_SQL, [glob.escape(path)]).fetchall()
+    values, claims = {}, []
+    for column, reading in zip(columns, readings_of(columns, file, footer), strict=True):
+        stored = next((one for one in footer.columns if reading.reads(one)), None)
+        # No condition on a floating-point column reaches the reader, as NaN is replaced first.
+        if stored is None or stored.parts or stored.type in FLOATS:
+            continue
+        values[replace(column, type=stored.type)] = f"TRY({quoted(stored.name)})"
+        parts = (
+            (ColumnStats(name=column.name, null_count=nulls, lower=lower, upper=upper), rows)
+            for name, rows, nulls, lower, upper in groups
+            if name == stored.name
+        )
+        claims.append(merge_stats(column.name, stored.type, parts))
+    select = f"FROM read_parquet({file_list([path])}, hive_partitioning=false)"
+    (found,) = measure(cursor, select, values)
+    yield from find_contradictions(values, claims, footer.rows, found.stats, found.rows)
 
 
 def measure_watermark(

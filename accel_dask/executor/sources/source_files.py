@@ -269,6 +269,11 @@ class Reading:
     conversion: Conversion | None = None
     ignores_statistics: bool = False
 
+    def reads(self, stored: FileColumn) -> bool:
+        """Return whether the values come from the column `stored` of the file."""
+        is_it = stored.field_id == self.field_id if self.name is None else stored.name == self.name
+        return is_it and self.conversion is not None
+
 
 def readings_of(
     columns: Sequence[Column], file: DataFile, footer: Footer, distrusted: Container[str] = ()

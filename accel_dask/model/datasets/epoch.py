@@ -9,7 +9,7 @@ from typing import ClassVar, Final
 from accel_dask.errors import IllegalTransition
 from accel_dask.model.datasets.dataset import ColdPolicy, Rollup
 from accel_dask.model.datasets.measurements import Contradiction, Watermark
-from accel_dask.model.datasets.snapshot import Column, ColumnStats, SnapshotId
+from accel_dask.model.datasets.snapshot import Column, ColumnStats, IdleDeletes, SnapshotId
 from accel_dask.model.ids import (
     DatasetId,
     EpochNumber,
@@ -122,6 +122,8 @@ class Epoch:
     """The first of those of `SourceSnapshot`, when the source was last looked at."""
     contradictions: tuple[Contradiction, ...] = ()
     """Columns whose source statistics are known to be wrong, and are not used."""
+    idle_deletes: IdleDeletes = IdleDeletes.NONE
+    """As in `SourceSnapshot`."""
     watermark: Watermark | None = None
     """The dataset's watermark as measured before the switch; None if it had none."""
     incomplete: str = ""

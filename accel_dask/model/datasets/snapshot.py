@@ -77,6 +77,15 @@ def field_name(column: str, way: Iterable[str]) -> str:
     return "\0".join((column, *way))
 
 
+class IdleDeletes(StrEnum):
+    """What a plan did with delete files that, by the statistics, remove no row of a data file."""
+
+    NONE = "none"
+    SKIPPED = "skipped"
+    APPLIED = "applied"
+    """They are applied nevertheless, because the statistics are known to be wrong."""
+
+
 class Matching(StrEnum):
     """How a data file's columns are found."""
 
@@ -198,6 +207,7 @@ class SourceSnapshot:
     table's schema changed since. Whoever reads the table as of the snapshot sees these names."""
     notices: tuple[str, ...] = ()
     """What the dataset's owner should know, in sentences: columns left out, and why."""
+    idle_deletes: IdleDeletes = IdleDeletes.NONE
     incomplete: str = ""
     """The one of `notices` that tells of files that should hold data and do not, as after a writer
     died; empty: there are none."""

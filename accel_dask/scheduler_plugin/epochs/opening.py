@@ -40,7 +40,11 @@ from accel_dask.model.datasets.epoch import (
     last_epoch_path,
 )
 from accel_dask.model.datasets.load_plan import LoadPlan, LoadTask
-from accel_dask.model.datasets.measurements import Contradiction, contradiction_notices
+from accel_dask.model.datasets.measurements import (
+    Contradiction,
+    contradiction_notices,
+    one_per_column,
+)
 from accel_dask.model.datasets.snapshot import Column, SourceSnapshot
 from accel_dask.model.guarantees import quotas_unchanged
 from accel_dask.model.ids import DatasetId, EpochNumber, Revision
@@ -357,7 +361,8 @@ def _new_epoch(round_: Round, planned: PlannedPublish) -> Epoch:
         source_query=_source_query(planned.dataset),
         plan_digest=planned.plan_digest,
         notices=notices,
-        contradictions=_inherited(round_.view.serving_epoch(planned.dataset.dataset_id), snapshot),
+        idle_deletes=snapshot.idle_deletes,
+        contradictions=_inherited(round_.view, planned.dataset.dataset_id, snapshot),
         incomplete=snapshot.incomplete,
         source_version=planned.source_version,
         noticed_ns=_noticed_ns(round_, request),
@@ -369,12 +374,17 @@ def _new_epoch(round_: Round, planned: PlannedPublish) -> Epoch:
     )
 
 
-def _inherited(serving: Epoch | None, snapshot: SourceSnapshot) -> tuple[Contradiction, ...]:
-    """Return the known contradictions of the table: the files that showed them may now be cold."""
-    if serving is None or serving.snapshot_id is None:
-        return ()
-    is_same_table = serving.snapshot_id.table_uuid == snapshot.snapshot_id.table_uuid
-    return serving.contradictions if is_same_table else ()
+def _inherited(
+    view: ClusterView, dataset: DatasetId, snapshot: SourceSnapshot
+) -> tuple[Contradiction, ...]:
+    """Return the known contradictions of the table: the rows that showed them may now be cold."""
+    table = snapshot.snapshot_id.table_uuid
+    return one_per_column(
+        contradiction
+        for epoch in (view.serving_epoch(dataset), view.last_failure(dataset))
+        if epoch and epoch.snapshot_id and epoch.snapshot_id.table_uuid == table
+        for contradiction in epoch.contradictions
+    )
 
 
 def _noticed_ns(round_: Round, request: PublishRequest) -> int:

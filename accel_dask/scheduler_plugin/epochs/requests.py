@@ -32,6 +32,7 @@ from accel_dask.model.datasets.dataset import (
     snapshot_to_publish,
 )
 from accel_dask.model.datasets.polls import Reading
+from accel_dask.model.datasets.snapshot import SourceSnapshot
 from accel_dask.model.ids import DatasetId, EpochNumber
 from accel_dask.model.member import FencingToken
 from accel_dask.scheduler_plugin.epochs.opening import (
@@ -215,10 +216,10 @@ class Publishing:
         """In the background: snapshot, shards, stored plan, pin. `left`: jobs that still run."""
         dataset = taken.dataset
         source.watched_by(Watch(partial(self._is_wanted, taken), partial(self._note_rows, taken)))
-        snapshot = source.plan(snapshot_to_publish(dataset, taken.request))
+        assert self._view is not None
+        snapshot = plan_source(self._view, source, dataset, taken.request)
         if not dataset.source.is_engine and not self._is_wanted(taken):  # so it leaves no pin
             raise LoadError(f"{dataset.dataset_id}: this plan is not wanted any more")
-        assert self._view is not None
         cut = partial(cut_beside_served, self._store, self._view, dataset, snapshot)
         is_wanted = partial(self._is_wanted, taken)
         tasks = despite_outage(cut, is_wanted)
@@ -429,6 +430,16 @@ class Publishing:
         except StoreError:
             self._poller.not_requested(dataset)
             raise
+
+
+def plan_source(
+    view: ClusterView, source: SnapshotSource, dataset: Dataset, request: PublishRequest
+) -> SourceSnapshot:
+    """Plan the requested snapshot, with caution if the source's statistics were found wrong."""
+    epochs = (view.serving_epoch(dataset.dataset_id), view.last_failure(dataset.dataset_id))
+    if any(epoch and epoch.contradictions for epoch in epochs):
+        source.distrust_statistics()
+    return source.plan(snapshot_to_publish(dataset, request))
 
 
 def _unpin(label: str, source: SnapshotSource) -> None:

@@ -16,14 +16,13 @@ from itertools import groupby
 from accel_dask.codec import digest
 from accel_dask.errors import QueryError, SchemaUnsupported
 from accel_dask.model.datasets.bounds import bound_key, merge_stats
-from accel_dask.model.datasets.calendars import without_julian_bounds
 from accel_dask.model.datasets.dataset import Dataset, Rollup
+from accel_dask.model.datasets.file_stats import file_stats
 from accel_dask.model.datasets.load_plan import SHARD_FORMAT, LoadTask
 from accel_dask.model.datasets.rollup import resolve_rollups
 from accel_dask.model.datasets.snapshot import Column, ColumnStats, DataFile, SourceSnapshot
 from accel_dask.model.ids import ShardId
 from accel_dask.model.names import did_you_mean
-from accel_dask.model.type_names import FLOATS
 from accel_dask.query_planner.enum_order import filter_with_enum_order
 
 
@@ -206,26 +205,6 @@ def _merge(columns: Iterable[Column], files: Sequence[DataFile]) -> tuple[Column
         )
         for column in columns
     )
-
-
-def file_stats(columns: Iterable[Column], file: DataFile) -> dict[str, ColumnStats]:
-    """What is known of a file's columns, also of those that its partition gives a value."""
-    by_name = {stats.name: stats for stats in file.stats}
-    held = tuple(columns)
-    types = {column.name: column.type for column in held}
-    for name, value in file.constants:
-        says_nothing = by_name.get(name, ColumnStats(name=name)) == ColumnStats(name=name)
-        if value is not None and says_nothing and types.get(name) not in FLOATS:
-            by_name[name] = ColumnStats(
-                name=name, null_count=0, lower=value, upper=value, exact=True
-            )
-    for column in held:  # bounds of stored values do not apply to those that reading changes
-        stats = by_name.get(column.name)
-        if stats is not None and column.is_padded:
-            by_name[column.name] = ColumnStats(name=column.name, null_count=stats.null_count)
-        elif stats is not None:
-            by_name[column.name] = without_julian_bounds(column.type, stats)
-    return by_name
 
 
 def _pieces(

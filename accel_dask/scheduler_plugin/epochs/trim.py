@@ -12,10 +12,11 @@ from dataclasses import dataclass, replace
 from typing import Any, Final
 
 from accel_dask.model.datasets.bounds import bound_key
+from accel_dask.model.datasets.file_stats import file_stats
 from accel_dask.model.datasets.load_plan import LoadTask, ValueRange
 from accel_dask.model.datasets.snapshot import Column, DataFile
 from accel_dask.model.type_names import FLOATS
-from accel_dask.scheduler_plugin.epochs.sharding import file_stats, with_files
+from accel_dask.scheduler_plugin.epochs.sharding import with_files
 
 _MOST_RANGES: Final = 64
 _LEAST_LIVE_SHARE: Final = 0.75

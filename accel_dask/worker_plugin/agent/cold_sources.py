@@ -14,6 +14,7 @@ from accel_dask.executor.spec import ColdShard, Inspection
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.contradictions import loaded_contradictions
 from accel_dask.model.datasets.epoch import Epoch, EpochState
+from accel_dask.model.datasets.file_stats import file_stats
 from accel_dask.model.datasets.load_plan import LoadPlan, LoadTask
 from accel_dask.model.datasets.measurements import distrusted_columns
 from accel_dask.model.ids import DatasetId, EpochNumber, ShardId
@@ -148,7 +149,8 @@ def _samples(tasks: Sequence[LoadTask]) -> Iterator[LoadTask]:
         task, file = files[-1 - number * len(files) // count]
         if file.size_bytes <= left:
             left -= file.size_bytes
-            yield replace(task, files=(replace(file, stats=()),), stats=file.stats)
+            stats = tuple(file_stats(task.columns, file).values())
+            yield replace(task, files=(replace(file, stats=()),), stats=stats)
 
 
 def _distrusted(view: ClusterView, epoch: Epoch | None) -> tuple[str, ...]:

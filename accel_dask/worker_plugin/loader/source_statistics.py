@@ -1,7 +1,7 @@
 """Check the statistics of single files against their rows; used by the loader.
 
-A refresh removes the rows of a file from a shard by the file's bounds. Bounds that are right for
-the shard as a whole can still be wrong for each of its files, so they are checked separately.
+The bounds of a single file decide which rows a refresh removes from a shard, and which equality
+deletes apply to the file. They can be wrong although the merged bounds of the shard are right.
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ import duckdb
 from accel_dask.executor.sources.measuring import column_values, measure
 from accel_dask.executor.sources.source_rows import SourceRows
 from accel_dask.model.datasets.bounds import bound_key
+from accel_dask.model.datasets.file_stats import file_stats
 from accel_dask.model.datasets.measurements import Contradiction, find_contradictions
 from accel_dask.model.datasets.snapshot import Column, ColumnStats
 from accel_dask.model.names import quoted
@@ -24,20 +25,16 @@ def check_each_file(
 ) -> Iterator[Contradiction]:
     """Read the columns whose bounds separate the files, and yield contradictions."""
     task = source.task
-    if task.rows is None:  # such a shard is never trimmed
-        return
-    claims = [{s.name: s for s in file.stats if not s.exact} for file in task.files]
-    columns = [c for c in task.columns if _separates(c, [claim.get(c.name) for claim in claims])]
+    files = {source.path_of(file.path): file for file in task.files}
+    claims = {path: file_stats(task.columns, file) for path, file in files.items()}
+    columns = [c for c in task.columns if _separates(c, [of.get(c.name) for of in claims.values()])]
     if not columns:
         return
-    files = {source.path_of(file.path): file for file in task.files}
-    path = "_" * (1 + max(len(column.name) for column in task.columns))  # no column has this name
-    select = source.select({column.name for column in columns}, file_column=path)
-    for found in measure(connection, select, column_values(columns), [quoted(path)]):
-        file = files[found.extra[0]]
-        yield from find_contradictions(
-            columns, file.stats, file.record_count, found.stats, found.rows
-        )
+    name = "_" * (1 + max(len(column.name) for column in task.columns))  # no column has this name
+    select = source.select({column.name for column in columns}, file_column=name)
+    for rows, stats, (path,) in measure(connection, select, column_values(columns), [quoted(name)]):
+        claimed_rows = files[path].record_count
+        yield from find_contradictions(columns, claims[path].values(), claimed_rows, stats, rows)
 
 
 def _separates(column: Column, claims: Sequence[ColumnStats | None]) -> bool:

@@ -1,0 +1,29 @@
+"""The statistics of a data file that apply to the values as they are served."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from accel_dask.model.datasets.calendars import without_julian_bounds
+from accel_dask.model.datasets.snapshot import Column, ColumnStats, DataFile
+from accel_dask.model.type_names import FLOATS
+
+
+def file_stats(columns: Iterable[Column], file: DataFile) -> dict[str, ColumnStats]:
+    """What is known of a file's columns, also of those that its partition gives a value."""
+    by_name = {stats.name: stats for stats in file.stats}
+    held = tuple(columns)
+    types = {column.name: column.type for column in held}
+    for name, value in file.constants:
+        says_nothing = by_name.get(name, ColumnStats(name=name)) == ColumnStats(name=name)
+        if value is not None and says_nothing and types.get(name) not in FLOATS:
+            by_name[name] = ColumnStats(
+                name=name, null_count=0, lower=value, upper=value, exact=True
+            )
+    for column in held:  # bounds of stored values do not apply to those that reading changes
+        stats = by_name.get(column.name)
+        if stats is not None and column.is_padded:
+            by_name[column.name] = ColumnStats(name=column.name, null_count=stats.null_count)
+        elif stats is not None:
+            by_name[column.name] = without_julian_bounds(column.type, stats)
+    return by_name
