@@ -241,16 +241,29 @@ def logged(rows: int = 1, **bounds: tuple[Any, Any]) -> dict[str, Any]:
 def test_truncated_strings_and_widened_floats_of_delta_lake_are_found(
     tmp_path: Path, hot_shards: int | None
 ) -> None:
-    text = "a" * 40 + "z"
-    rows = pa.table({"id": [1], "s": [text], "f": pa.array([1.1], pa.float32())})
-    stats = logged(s=(text[:32], text[:32]), f=(1.1, 1.1))
-    write_delta(tmp_path / "t", {"id": "long", "s": "string", "f": "double"}, [(rows, stats)])
+    text, rare = "a" * 40 + "z", "a\U00020000"
+    rows = pa.table({"id": [1], "s": [text], "r": [rare], "f": pa.array([1.1], pa.float32())})
+    stats = logged(s=(text[:32], text[:32]), r=(rare, rare), f=(1.1, 1.1))
+    types = {"id": "long", "s": "string", "r": "string", "f": "double"}
+    write_delta(tmp_path / "t", types, [(rows, stats)])
     dataset = table_dataset("delta", tmp_path / "t", hot_shards)
     with serving_world(tmp_path, samples=False) as world:
         world.publish_from_source(dataset)
-        assert world.ids(dataset, f"s = '{text}'") == [1]
+        assert world.ids(dataset, f"s = '{text}' AND r = '{rare}'") == [1]
         assert world.ids(dataset, "f = 1.100000023841858") == [1]
         assert not world.shards_read(dataset, "s = 'b' OR f > 1.2")
+        assert not world.served(dataset).notices
+
+
+def test_widened_integers_of_delta_lake_are_found_cold(tmp_path: Path) -> None:
+    value = 2**24 + 1  # not a FLOAT
+    types = {"id": "long", "d": "double", "n": "decimal(12,2)", "big": "decimal(20,0)"}
+    rows = pa.table(dict.fromkeys(types, pa.array([value], pa.int32())))
+    write_delta(tmp_path / "t", types, [(rows, logged(**dict.fromkeys(types, (value, value))))])
+    dataset = table_dataset("delta", tmp_path / "t", 0)
+    with serving_world(tmp_path) as world:
+        world.publish_from_source(dataset)
+        assert world.ids(dataset, " AND ".join(f"{name} = {value}" for name in types)) == [value]
         assert not world.served(dataset).notices
 
 

@@ -25,9 +25,11 @@ _EXACT_DIGITS: Final = 15
 """Decimals are written as JSON numbers, by some writers through a double."""
 _REPLACEMENT: Final = "\ufffd"
 """Replaces a character that was truncated between two of its bytes."""
-_SUFFIXES: Final = f"{_REPLACEMENT}?\x7f\U0010ffff"
+_SUFFIXES: Final = f"{_REPLACEMENT}?\x7f"
 """Characters that writers append to a truncated maximum, or leave in place of half a character.
 Appending one does not always give an upper bound: U+FFFD sorts before every emoji."""
+_SUPPLEMENTARY: Final = re.compile("[\U00010000-\U0010ffff]")
+"""A maximum ends before these: deltalake 1.7 reads some as smaller ones if the log escapes them."""
 _LAST_ODD_OFFSET: Final = 1972
 """Until this year some time zones had offsets with seconds, which the log's format omits."""
 
@@ -56,7 +58,7 @@ def _strings(lower: str | None, upper: str | None) -> _Bounds:
     """Treat both values as prefixes: the log does not record whether they were truncated."""
     return (
         None if lower is None else lower.rstrip(_REPLACEMENT),
-        None if upper is None else above_prefix(upper.rstrip(_SUFFIXES)),
+        None if upper is None else above_prefix(_SUPPLEMENTARY.split(upper)[0].rstrip(_SUFFIXES)),
     )
 
 
