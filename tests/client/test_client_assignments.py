@@ -192,6 +192,36 @@ def test_options_of_a_grouper_are_not_ignored(sides: Sides, options: str) -> Non
         sides.ours["df"].groupby(grouper)
 
 
+@pytest.mark.parametrize("func", ["sum", "min", "max", "any", "all", "np.median", "np.average"])
+@pytest.mark.parametrize(
+    "form",
+    [
+        "df.{column}.agg({func})",
+        "df[['{column}']].agg({func})",
+        "df.agg({{'{column}': {func}}})",
+        "df.groupby('k').{column}.agg({func})",
+        "df.groupby('k').{column}.transform({func})",
+        "df.groupby('k')[['{column}']].agg({func})",
+        "df.groupby('k').agg(x=('{column}', {func}))",
+        "df.groupby('k').agg({{'{column}': {func}}})",
+        "df.pivot_table(index='k', values='{column}', aggfunc={func})",
+    ],
+)
+def test_function_that_does_not_skip_missing_values(sides: Sides, form: str, func: str) -> None:
+    statement = "result = " + form.format(column="i", func=func)
+    ours, theirs = (run(statement, "df", one) for one in (sides.ours, sides.theirs))
+    assert ours.error is None
+    assert fault(ours, theirs) == ""
+    with pytest.raises(UnsupportedOperation, match="missing values"):
+        eval(form.format(column="f", func=func), sides.ours)
+
+
+@pytest.mark.parametrize("column", ["'f'", "['f']"])
+def test_window_function_that_does_not_skip_missing_values(sides: Sides, column: str) -> None:
+    with pytest.raises(UnsupportedOperation, match="missing values"):
+        eval(f"df.sort_values('i')[{column}].rolling(2, min_periods=1).agg(sum)", sides.ours)
+
+
 def test_chained_assignment_warns_as_in_pandas(sides: Sides) -> None:
     df = sides.ours["df"][["g", "i"]]
     with warnings.catch_warnings(record=True) as caught:

@@ -656,8 +656,11 @@ class DataFrame(Aggregates, ColumnWise):
         if isinstance(func, Mapping):
             if any(isinstance(one, list | tuple) for one in func.values()):
                 return aggregate_lists(self, func)
-            return aggregate_columns_of(self, {k: function_name(v) for k, v in func.items()})
-        return reduce_frame(self, function_name(func), numeric_only=False)
+            view = self._ready("agg")
+            names = {key: function_name(one, view.get(key).expr) for key, one in func.items()}
+            return aggregate_columns_of(self, names)
+        name = function_name(func, *(item.expr for item in self._view.columns))
+        return reduce_frame(self, name, numeric_only=False)
 
     aggregate = agg
 

@@ -524,8 +524,8 @@ class Series(Operators, Aggregates, WindowMethods, NestedParts, Lazy):
         if isinstance(func, list | tuple):
             from accel_dask.client.frames.summaries import several
 
-            return several(self, [function_name(one) for one in func])
-        return self._reduced(function_name(func))
+            return several(self, [function_name(one, self._expr) for one in func])
+        return self._reduced(function_name(func, self._expr))
 
     aggregate = agg
 

@@ -147,7 +147,8 @@ def aggregate_lists(frame: DataFrame, spec: Mapping[Hashable, Any]) -> DataFrame
     view = frame._ready("agg")
     named = {
         label: [
-            function_name(one) for one in (funcs if isinstance(funcs, list | tuple) else [funcs])
+            function_name(one, view.get(label).expr)
+            for one in (funcs if isinstance(funcs, list | tuple) else [funcs])
         ]
         for label, funcs in spec.items()
     }

@@ -94,13 +94,13 @@ class SeriesGroupBy(Groups):
         if named and func is not None:
             return self._agg_with(func, named)
         if named:
-            pairs = [(name, function_name(one)) for name, one in named.items()]
+            pairs = [(name, self._function_name(one)) for name, one in named.items()]
         elif isinstance(func, list | tuple):
-            pairs = [(function_name(one), function_name(one)) for one in func]
-        elif function_name(func) == "size":
+            pairs = [(self._function_name(one), self._function_name(one)) for one in func]
+        elif self._function_name(func) == "size":
             return self.size()
         else:
-            return self._reduced(function_name(func))
+            return self._reduced(self._function_name(func))
         wanted = [Wanted(label, one, self._item.expr) for label, one in pairs]
         return DataFrame(self._session, self._aggregated(wanted))
 
@@ -109,13 +109,13 @@ class SeriesGroupBy(Groups):
     def transform(self, func: Any) -> Series:
         """The aggregate of its group in every row."""
         over = self._over_rows()
-        func = func if isinstance(func, str) else function_name(func)
+        func = func if isinstance(func, str) else self._function_name(func)
         if func in {"first", "last"}:
             return self._windowed(over.grouped(over.edge(self._item.expr, func)))
         if func in _ROW_BY_ROW:
             found: Series = getattr(self, func)()
             return found
-        name = function_name(func)
+        name = self._function_name(func)
         return self._windowed(over.grouped(over.of(aggregate(name, self._item.expr, self._rows))))
 
     def size(self) -> Any:
@@ -236,10 +236,10 @@ class DataFrameGroupBy(Groups):
             wanted = self._by_column(func)
         elif isinstance(func, list | tuple):
             wanted = self._by_column({item.label: list(func) for item in self._values()})
-        elif function_name(func) == "size":
+        elif self._function_name(func) == "size":
             return self.size()
         else:
-            return self._reduced(function_name(func))
+            return self._reduced(self._function_name(func))
         return DataFrame(self._session, self._aggregated(wanted))
 
     aggregate = agg
@@ -253,7 +253,8 @@ class DataFrameGroupBy(Groups):
             column, func = spec
         else:
             raise UnsupportedOperation(f'agg({label}=...): write {label}=("column", "sum")')
-        return Wanted(label, function_name(func), self._column(column))
+        expr = self._column(column)
+        return Wanted(label, function_name(func, expr), expr)
 
     def _by_column(self, spec: Mapping[Any, Any]) -> list[Wanted]:
         is_nested = any(isinstance(one, list | tuple) for one in spec.values())
@@ -261,7 +262,7 @@ class DataFrameGroupBy(Groups):
         for label, funcs in spec.items():
             expr = self._column(label)
             for func in funcs if isinstance(funcs, list | tuple) else [funcs]:
-                name = function_name(func)
+                name = function_name(func, expr)
                 wanted.append(Wanted((label, name) if is_nested else label, name, expr))
         return wanted
 

@@ -139,7 +139,10 @@ class Groups(Aggregates, WindowMethods, ReadOnlyAttributes):
         """Return `agg(func, **options)`, whose options are those of the aggregate."""
         if isinstance(func, list | tuple | Mapping):
             raise refuse(f"agg of several with {next(iter(options))}=...", "call each aggregate")
-        return getattr(self, function_name(func))(**options)
+        return getattr(self, self._function_name(func))(**options)
+
+    def _function_name(self, func: Any) -> str:
+        return function_name(func, *(item.expr for item in self._values()))
 
     def _partition(self) -> tuple[Expr, ...]:
         return tuple(item.expr for item in self._keys.items)

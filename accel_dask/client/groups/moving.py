@@ -135,6 +135,9 @@ class Aggregates(ReadOnlyAttributes):
     def _apply(self, func: str, **options: Any) -> Any:
         raise NotImplementedError
 
+    def _operands(self) -> list[Expr]:
+        raise NotImplementedError
+
     def sum(self) -> Any:
         """The sum."""
         return self._apply("sum")
@@ -175,7 +178,7 @@ class Aggregates(ReadOnlyAttributes):
         """One aggregate, by its name."""
         if isinstance(func, list | tuple | dict):
             raise refuse("several aggregates of a window", "assign one column for each")
-        name = function_name(func)
+        name = function_name(func, *self._operands())
         if name not in _FUNCTIONS:
             raise refuse(f"{name} of a window", f"use {', '.join(sorted(_FUNCTIONS))}")
         return self._apply(name)
@@ -201,6 +204,9 @@ class Moving(Aggregates):
 
     def _apply(self, func: str, **options: Any) -> Any:
         return self._made(self._aggregate(func, **options))
+
+    def _operands(self) -> list[Expr]:
+        return [self._expr]
 
 
 class MovingFrame(Aggregates):
@@ -246,6 +252,9 @@ class MovingFrame(Aggregates):
                 continue
             items.append(Item(item.label, self._moving_of(item)._aggregate(func, **options)))
         return self._made(items)
+
+    def _operands(self) -> list[Expr]:
+        return [item.expr for item in self._items if self._time is None or item.label != self._time]
 
 
 def _named(items: dict[Hashable, Item], label: Hashable) -> Item:

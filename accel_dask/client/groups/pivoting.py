@@ -44,7 +44,7 @@ def pivot_table(
         item for item in view.columns if item.label not in keys.columns
     ]
     wanted = [
-        Wanted(item.label, function_name(funcs.get(item.label, aggfunc)), item.expr)
+        Wanted(item.label, function_name(funcs.get(item.label, aggfunc), item.expr), item.expr)
         for item in items
         if not funcs or item.label in funcs
     ]

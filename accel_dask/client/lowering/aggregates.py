@@ -24,34 +24,46 @@ _ALIASES: Final = {
     "amax": "max",
     "len": "size",
 }
+_KEEP_MISSING: Final = frozenset(
+    [
+        "numpy.median",
+        "numpy.average",
+        *(f"builtins.{name}" for name in ("sum", "min", "max", *_TRUTH)),
+    ]
+)
+"""pandas calls these functions as they are, and they do not skip missing values."""
 
 
-def function_name(func: Any) -> str:
-    """The aggregate that `func`, a name or a well-known function, stands for.
+def function_name(func: Any, *values: Expr) -> str:
+    """Return the aggregate that `func`, a name or a well-known function, computes for `values`.
 
     Raises:
-        UnsupportedOperation: it is none that SQL has.
+        UnsupportedOperation: no SQL aggregate gives the same result.
     """
-    name = func if isinstance(func, str) else getattr(func, "__name__", "")
-    name = _ALIASES.get(name, name)
-    if name in {"std", "var"} and not isinstance(func, str) and _is_known(func):
+    if isinstance(func, str):
+        module, own_name = "", func
+    else:
+        module = str(getattr(func, "__module__", "")).partition(".")[0]
+        own_name = getattr(func, "__name__", "")
+    name = _ALIASES.get(own_name, own_name)
+    if module == "numpy" and name in {"std", "var"}:
         raise UnsupportedOperation(
             f"np.{name} is not supported as an aggregate; it means {name}(ddof=0), so write that, "
             f"or pass {name!r} for ddof=1"
         )
-    if name in FUNCTIONS and (isinstance(func, str) or _is_known(func)):
-        return name
-    what = repr(func) if isinstance(func, str) else "a Python function"
-    raise UnsupportedOperation(
-        f"{what} is not an aggregate that SQL has; use {', '.join(sorted(FUNCTIONS))}, or compute "
-        "a "
-        "column first (where/mask) and aggregate that"
-    )
-
-
-def _is_known(func: Any) -> bool:
-    module = str(getattr(func, "__module__", ""))
-    return module.partition(".")[0] in {"numpy", "builtins"}
+    if name not in FUNCTIONS or not (isinstance(func, str) or module in {"numpy", "builtins"}):
+        what = repr(func) if isinstance(func, str) else "a Python function"
+        raise UnsupportedOperation(
+            f"{what} is not an aggregate that SQL has; use {', '.join(sorted(FUNCTIONS))}, or "
+            "compute a column first (where/mask) and aggregate that"
+        )
+    for value in values if f"{module}.{own_name}" in _KEEP_MISSING else ():
+        if value.may_null or value.may_nan:
+            raise UnsupportedOperation(
+                f"the function {own_name} does not skip missing values, which {described(value)} "
+                f"may have; pass the string {name!r} to skip them"
+            )
+    return name
 
 
 def aggregate(func: str, expr: Expr, rows: Node, **options: Any) -> Expr:
