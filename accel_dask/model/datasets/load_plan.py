@@ -10,7 +10,7 @@ from accel_dask.model.datasets.measurements import Contradiction
 from accel_dask.model.datasets.snapshot import Column, ColumnStats, DataFile, SnapshotId
 from accel_dask.model.ids import DatasetId, EpochNumber, ShardId, TenantId
 
-SHARD_FORMAT: Final = 2
+SHARD_FORMAT: Final = 3
 """Version of the shard file's layout. Part of every shard id: a new one reloads everything."""
 
 
