@@ -68,6 +68,7 @@ class PlayedExecutor:
         self.start_ms = 1
         self.unanswered = 0
         self.unread: tuple[tuple[str, str], ...] = ()
+        self.inspected = ()
         self.exit_reason = ""
         self.leases: list[float] = []
         self.drained_with: float | None = None
