@@ -37,7 +37,7 @@ from accel_dask.errors import (
     TextLimit,
     UnknownTable,
 )
-from accel_dask.model.type_names import enum_labels, enum_type
+from accel_dask.model.type_names import abbreviated, enum_labels, enum_type
 from accel_dask.wire.flight_client import trusted_certificates
 
 _URL: Final = "ACCEL_URL"
@@ -502,7 +502,7 @@ def _check_fields(source: Scan | Text, now: tuple[Field, ...]) -> None:
 
 def _told(field: Field) -> str:
     if field.dtype.categories:
-        return enum_type(map(str, field.dtype.categories))
+        return abbreviated(enum_type(map(str, field.dtype.categories)))
     zone = f" in {field.dtype.zone}" if field.dtype.kind is dtypes.Kind.TIMESTAMPTZ else ""
     return f"{field.dtype.sql}{zone}{' (nullable)' if field.dtype.has_na else ''}"
 

@@ -27,6 +27,7 @@ _ENUM: Final = re.compile(
 )
 _MAX_ENUM_CHARACTERS: Final = 32_000
 """The type is stored in etcd and is written into SQL statements."""
+_MAX_SHOWN_CHARACTERS: Final = 200
 
 
 def enum_type(labels: Iterable[str]) -> str:
@@ -42,12 +43,20 @@ def enum_labels(kind: str) -> tuple[str, ...]:
     return tuple(label.replace("''", "'") for label in _LABEL.findall(kind))
 
 
+def abbreviated(kind: str) -> str:
+    """Return a type for display: an ENUM can have thousands of labels."""
+    is_long = "ENUM(" in kind and len(kind) > _MAX_SHOWN_CHARACTERS
+    return f"{kind[:_MAX_SHOWN_CHARACTERS]}...)" if is_long else kind
+
+
 def enum_refusal(labels: Sequence[str]) -> str:
     """Return why `labels` cannot be those of an ENUM column, or an empty string if they can."""
     if len(enum_type(labels)) > _MAX_ENUM_CHARACTERS:
         return f"has {len(labels):,} ordered labels, more than {_MAX_ENUM_CHARACTERS:,} characters"
-    if not labels or len(set(labels)) < len(labels):
-        return "has no labels, or the same label twice"
+    if not labels:
+        return "is an enum without labels"
+    if len(set(labels)) < len(labels):
+        return "has the same label twice"
     for label in labels:
         if any(part in label for part in ("\0", "{0}", "{loss}")):  # see `Conversion`
             return f"has the label {label!r}, which is not supported"

@@ -77,6 +77,8 @@ def scalar(value: Any, dtype: DType) -> Any:
         return value if dtype.is_exact and not is_short else _as_numpy(float(value))
     if dtype.kind is Kind.CATEGORY:
         return dtype.categories[value]
+    if dtype == dtypes.INTERVAL:
+        return pa.array([value], pa.month_day_nano_interval()).to_pandas()[0]
     if dtype.is_time or dtype.kind is Kind.DURATION:
         import pandas as pd
 

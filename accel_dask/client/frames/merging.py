@@ -239,7 +239,8 @@ def _joined(
         if item.label in shared:
             add(item.label, Side.BOTH, of_left[item.label].expr, by_label[item.label].expr)
         else:
-            add(_suffixed(item.label, overlap, suffixes[0]), Side.LEFT, item.expr, None)
+            value = _left_value(item, left_keys)
+            add(_suffixed(item.label, overlap, suffixes[0]), Side.LEFT, value, None)
     for item in other.columns:
         if item.label in shared and item.label not in one.labels:
             add(item.label, Side.BOTH, of_left[item.label].expr, by_label[item.label].expr)
@@ -273,6 +274,12 @@ def _joined(
     if order:
         view = view.sorted([replace(key, expr=_column_of(node, found)) for found, key in order])
     return type(frame)(frame._session, view)
+
+
+def _left_value(item: Item, keys: Sequence[Item]) -> Expr:
+    """Return a left column. pandas converts a left key that it matches by label to strings."""
+    is_decoded = any(key.label == item.label and key.expr.dtype.kind is Kind.STRING for key in keys)
+    return operations.decoded(item.expr) if is_decoded else item.expr
 
 
 def _column_of(node: Join, found: JoinColumn) -> Expr:
@@ -356,7 +363,8 @@ def concat(frames: Sequence[Any], *, keeps_index: bool = False) -> DataFrame:
     columns: list[list[Expr]] = []
     for label in labels:
         found = [view.find(label) for view in views]
-        exprs = [item.expr if item else Literal(dtypes.NULL, None) for item in found]
+        given = (item.expr if item else Literal(dtypes.NULL, None) for item in found)
+        exprs: Sequence[Expr] = operations.matchable(*given)
         dtype = operations.common(*exprs)
         columns.append([operations.converted(expr, dtype) for expr in exprs])
     names = tuple(f"{i}:{label}" for i, label in enumerate(labels))

@@ -104,6 +104,8 @@ def _result_type(func: str, dtype: DType) -> DType | None:  # noqa: PLR0911 - a 
     kind = dtype.kind
     if func in _WHOLE:
         return dtypes.INT
+    if dtype == dtypes.INTERVAL and func in _SAME:
+        return dtype
     if kind in dtypes.WITHOUT_ORDER:
         return dtype if func in {"first", "last"} else None
     if func in _SAME:

@@ -97,6 +97,8 @@ DURATION: Final = DType(Kind.DURATION, "BIGINT")
 TIMESTAMP_NS: Final = DType(Kind.TIMESTAMP, "TIMESTAMP_NS", unit="ns")
 TIMESTAMPTZ_NS: Final = DType(Kind.TIMESTAMPTZ, "TIMESTAMPTZ_NS", unit="ns")
 DURATION_NS: Final = DType(Kind.DURATION, "BIGINT", unit="ns")
+INTERVAL: Final = DType(Kind.OTHER, str(pa.month_day_nano_interval()))
+"""Months, days and a time: a `DateOffset` in pandas. It is ordered as in SQL."""
 NULL: Final = DType(Kind.NULL, "NULL")
 NA: Final = DType(Kind.NULL, "NULL", unit="na")
 """The type of the value `pd.NA`."""

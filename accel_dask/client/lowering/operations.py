@@ -258,11 +258,7 @@ def code_of(label: Literal, dtype: DType) -> Literal:
 
 def category_names(expr: Expr) -> Expr:
     """Return the labels of a categorical as strings."""
-    operands: list[Expr] = []
-    for code, label in enumerate(expr.dtype.categories):
-        is_it = call("eq", dtypes.BOOL, expr, Literal(expr.dtype, code))
-        operands += (is_it, Literal(dtypes.STRING, str(label)))
-    return call("case", dtypes.STRING, *operands, Literal(dtypes.NULL, None))
+    return call("label", dtypes.STRING, expr)
 
 
 def decoded(expr: Expr) -> Expr:
@@ -272,11 +268,10 @@ def decoded(expr: Expr) -> Expr:
     return category_names(expr) if is_of_strings else expr
 
 
-def matchable(left: Expr, right: Expr) -> tuple[Expr, Expr]:
-    """Return two columns for a test of equality: pandas matches other categories by label."""
-    if left.dtype.categories == right.dtype.categories:
-        return left, right
-    return decoded(left), decoded(right)
+def matchable(*exprs: Expr) -> tuple[Expr, ...]:
+    """Return columns to be matched or stacked: as strings, unless their categories are the same."""
+    categories = {expr.dtype.categories for expr in exprs if expr.dtype.kind is not Kind.NULL}
+    return exprs if len(categories) <= 1 else tuple(map(decoded, exprs))
 
 
 def check_alike(left: Expr, right: Expr, what: str) -> None:

@@ -26,6 +26,9 @@ from accel_dask.client.lowering.expressions import (
 from accel_dask.client.lowering.nodes import Node
 from accel_dask.errors import EpochRetired
 
+_ENUM_COLUMN: Final = "enum_column"
+"""The key in a node's `meta` for the ENUM column whose codes the node computes."""
+
 
 class Reference(NamedTuple):
     """A column of a table of the FROM clause."""
@@ -135,7 +138,11 @@ class Values:
         binding = self.scope[expr.source, expr.name]
         if isinstance(binding, Reference):
             column = sql.column(binding.table, binding.column)
-            return sql.cast(sql.func("enum_code", column), "INTEGER") if binding.is_enum else column
+            if not binding.is_enum:
+                return column
+            code = sql.cast(sql.func("enum_code", column), "INTEGER")
+            code.meta[_ENUM_COLUMN] = binding
+            return code
         return self.inner(binding.scope).of(binding.expr)
 
     def _logic(self, expr: Call, wanted: bool) -> exp.Expr:
@@ -540,6 +547,19 @@ def _case(values: Values, expr: Call) -> exp.Expr:
     return sql.case(branches, None if is_missing else values.of(default))
 
 
+def _label(values: Values, expr: Call) -> exp.Expr:
+    """Return the label of a category code, without listing the labels if it is an ENUM column."""
+    (operand,) = expr.operands
+    code = values.of(operand)
+    if (column := code.meta.get(_ENUM_COLUMN)) is not None:
+        return sql.cast(sql.column(column.table, column.column), "TEXT")
+    branches = [
+        exp.If(this=sql.number(number), true=sql.text(str(label)))
+        for number, label in enumerate(operand.dtype.categories)
+    ]
+    return exp.Case(this=sql.paren(code), ifs=branches)
+
+
 def _coalesce(values: Values, expr: Call) -> exp.Expr:
     *firsts, last = expr.operands
     found = [values.cleaned(first) for first in firsts] + [values.of(last)]
@@ -685,6 +705,7 @@ _OPERATIONS: Final[dict[str, Callable[[Values, Call], exp.Expr]]] = {
     "truncated": _truncated,
     "bool_text": _bool_text,
     "case": _case,
+    "label": _label,
     "coalesce": _coalesce,
     "clean": _clean,
     "concat": _concat,

@@ -8,7 +8,7 @@ from dataclasses import dataclass, replace
 from typing import Any, Final
 
 from accel_dask.client.lowering import dtypes, nodes
-from accel_dask.client.lowering.dtypes import WITHOUT_ORDER, Kind
+from accel_dask.client.lowering.dtypes import INTERVAL, WITHOUT_ORDER, Kind
 from accel_dask.client.lowering.expressions import Column, Expr, Key, call, walk
 from accel_dask.client.lowering.nodes import Aggregate, Derived, Filter, Limit, Node, Scan, Sort
 from accel_dask.errors import (
@@ -269,6 +269,13 @@ def refused_after(finish: str, what: str) -> UnsupportedOperation:
 def key_expr(expr: Expr, what: str) -> Expr:
     """Checks that `expr` can be grouped, joined or sorted by."""
     kind = expr.dtype.kind
+    if expr.dtype == INTERVAL:
+        if what == "sort":
+            return expr
+        raise UnsupportedOperation(
+            f"{what} by an interval is not supported; select its seconds with epoch(c) in "
+            "session.sql(...)"
+        )
     if kind in WITHOUT_ORDER:
         as_text = "c::VARCHAR AS c_text in the query of session.sql(...)"
         advice = {
