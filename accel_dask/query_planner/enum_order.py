@@ -14,12 +14,12 @@ from typing import Final
 
 from sqlglot import exp
 
-from accel_dask.errors import InvalidQuery, UnsupportedQuery
+from accel_dask.errors import InvalidQuery, TextLimit, UnsupportedQuery
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.ids import DatasetId, EpochNumber
 from accel_dask.model.names import folded
 from accel_dask.model.routing import DatasetRoute, RoutingTable
-from accel_dask.model.type_names import enum_labels, enum_type, parts_of
+from accel_dask.model.type_names import abbreviated, enum_labels, enum_type, parts_of
 from accel_dask.query_planner.bind.nodes import bare, column_at
 from accel_dask.query_planner.bind.scopes import Names
 from accel_dask.query_planner.bind.sources import UNKNOWN_OUTPUT, OutputColumn
@@ -63,6 +63,7 @@ def keep_enum_order(draft: QueryDraft, context: PlanContext) -> QueryDraft:
     Raises:
         InvalidQuery: an ENUM is ordered against another type, or a string that is not a label.
         UnsupportedQuery: a label is ordered against a value whose type cannot be determined.
+        TextLimit: the statement is too long with the casts.
     """
     assert draft.parsed is not None
     columns = (column for scan in draft.scans for column in scan.route.columns)
@@ -73,7 +74,13 @@ def keep_enum_order(draft: QueryDraft, context: PlanContext) -> QueryDraft:
     if not edits and not casts.depends_on_values:
         return draft
     check_field_names(draft.parsed, edits)
-    return rewritten(draft, [*edits, *kept_names(draft.parsed, edits)], context)
+    try:
+        return rewritten(draft, [*edits, *kept_names(draft.parsed, edits)], context)
+    except TextLimit as error:
+        raise TextLimit(
+            "each string that is ordered against or combined with an ENUM adds all its labels to "
+            f"the query, and then {error}; use fewer such strings, or = and IN, which add nothing"
+        ) from error
 
 
 def filter_with_enum_order(dataset: DatasetId, row_filter: str, columns: Sequence[Column]) -> str:
@@ -164,7 +171,7 @@ class _Casts:
         enums = sorted(kinds - {_OTHER, _UNKNOWN})
         if enums and len(kinds - {_UNKNOWN}) > 1 and is_ordered:
             raise InvalidQuery(
-                f"a value of type {_short(enums[0])} cannot be ordered against another type; "
+                f"a value of type {abbreviated(enums[0])} cannot be ordered against another type; "
                 "cast the other value to this type, or both to VARCHAR"
             )
         if not kinds or _OTHER in kinds or len(enums) > 1:
@@ -179,8 +186,8 @@ class _Casts:
             if not is_ordered:
                 return _OTHER
             raise InvalidQuery(
-                f"{node.name[:60]!r} is not a label of {_short(enums[0])}; to compare strings, "
-                "cast the value to VARCHAR"
+                f"{node.name[:60]!r} is not a label of {abbreviated(enums[0])}; to compare "
+                "strings, cast the value to VARCHAR"
             )
         self._casts.update({id(node): (node, enums[0]) for node in strings})
         return _UNKNOWN if _UNKNOWN in kinds else enums[0]
@@ -366,7 +373,3 @@ def _list_of(kind: str) -> str:
 def _labels_in(kind: str) -> tuple[str, ...]:
     nested = (label for _, part in parts_of(kind) for label in _labels_in(part))
     return enum_labels(kind) or tuple(nested)
-
-
-def _short(kind: str) -> str:
-    return kind if len(kind) <= 200 else f"{kind[:200]}...)"

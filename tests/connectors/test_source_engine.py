@@ -284,6 +284,18 @@ def test_values_are_exact(
     assert list(found) == [value for _, _, value in cases]
 
 
+def test_mariadb_floats_with_a_scale_are_rounded(
+    worlds: Worlds, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    in_this_process(monkeypatch)
+    site = Site(started(worlds, "mariadb"), tmp_path)
+    site.execute("CREATE OR REPLACE TABLE prices (price FLOAT(7, 2)) SELECT 12345.67 AS price")
+    source = site.source(table="prices")
+    assert load(source.dataset, source.plan(None), tmp_path / "host")["price"].to_pylist() == [
+        12345.67
+    ]
+
+
 def test_collations_are_reported(database: Site) -> None:
     if database.world.name == "postgresql":
         database.execute(

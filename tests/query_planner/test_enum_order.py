@@ -12,6 +12,7 @@ from typing import Any
 
 import duckdb
 import psycopg
+import pymysql
 import pytest
 from gateway_world import World
 from mysql_cases import connect as connect_mysql
@@ -20,7 +21,7 @@ from planner_spread_world import SpreadWorld, world_of
 from postgres_world import QUOTA
 from postgres_world import connect as connect_postgres
 
-from accel_dask.errors import InvalidQuery, UnsupportedQuery
+from accel_dask.errors import InvalidQuery, TextLimit, UnsupportedQuery
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.member import WireProtocol
 
@@ -167,6 +168,12 @@ def test_rollups_keep_the_order(plain: duckdb.DuckDBPyConnection) -> None:
     [
         ("p > 'urgent'", InvalidQuery, "'urgent'"),
         ("p > s", InvalidQuery, "ENUM"),
+        pytest.param(
+            " OR ".join(["p > 'low'"] * 10) + f" OR s = '{'x' * 65_000}'",
+            TextLimit,
+            "ENUM",
+            id="too long",
+        ),
         ("p > CAST('low' AS ENUM('high', 'low'))", InvalidQuery, "ENUM"),
         ("{'a': p}.a > 'low'", UnsupportedQuery, "'low'"),
         ("list_filter([p], lambda x: x > 'low') = []", UnsupportedQuery, "'low'"),
@@ -209,3 +216,9 @@ def test_mysql_gateway_over_mariadb(plain: duckdb.DuckDBPyConnection, worlds: Wo
         fetched(mariadb, ROWS)
         for sql in (*PORTABLE, *MARIADB):
             assert fetched(ours, sql) == fetched(mariadb, sql), sql
+        # MariaDB returns the position of the label, not the number that the label may spell.
+        with pytest.raises(pymysql.NotSupportedError, match=r"ENUM.*FIELD"):
+            fetched(ours, "SELECT CAST(p AS SIGNED) FROM tickets")
+        position = "FIELD(p, 'low', 'medium', 'it''s (a, b)', 'high')"
+        numbered = "SELECT {} FROM tickets WHERE id <> 3 ORDER BY id"
+        assert fetched(ours, numbered.format(position)) == fetched(mariadb, numbered.format("p+0"))

@@ -21,6 +21,7 @@ from accel_dask.model.datasets.rollup import resolve_rollups
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.ids import DatasetId
 from accel_dask.model.names import did_you_mean, quoted
+from accel_dask.model.type_names import abbreviated
 
 if TYPE_CHECKING:
     from accel_dask.connectors.describe import SourceDescription
@@ -126,7 +127,7 @@ def show_source(description: SourceDescription) -> None:
 
 def type_of(column: Column) -> str:
     """The column's type, with the zone that its source has times in."""
-    return f"{column.type} ({column.zone})" if column.zone else column.type
+    return f"{column.type} ({column.zone})" if column.zone else abbreviated(column.type)
 
 
 def _check_columns(dataset: Dataset, description: SourceDescription) -> None:

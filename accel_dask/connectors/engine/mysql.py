@@ -50,8 +50,8 @@ _LABEL: Final = re.compile(r"'((?:[^'\\]|''|\\.)*)'")
 _ESCAPE: Final = re.compile(r"''|\\.")
 _ESCAPED: Final = {"\\n": "\n", "\\r": "\r", "\\0": "\0"}
 _ENUM_NOTICE: Final = (
-    "<, >, min and max follow the order of this ENUM's labels, as ORDER BY does; its database "
-    "compares them as strings, and so does CAST(... AS VARCHAR) here"
+    "<, >, min and max follow the order of this ENUM's labels, as ORDER BY does. Its database "
+    "compares them as strings, and so do CAST(... AS VARCHAR) and queries over MySQL's protocol"
 )
 _OTHER_ORDER: Final = "a {} is served as a string, and sorts differently in its database"
 _INTEGERS: Final = {
@@ -63,6 +63,8 @@ _INTEGERS: Final = {
     13: (pa.int16(), pa.int16()),
 }
 _FLOAT, _DOUBLE, _TIMESTAMP, _DATE, _TIME, _DATETIME, _BIT = 4, 5, 7, 10, 11, 12, 16
+_NO_SCALE: Final = 31
+"""The scale of a floating-point column that is declared without one."""
 _DECIMALS: Final = frozenset({0, 246})
 _TYPES: Final = {
     _FLOAT: pa.float32(),
@@ -120,6 +122,8 @@ def _column(field: Any) -> ReadColumn:
         return ReadColumn(field.name, held or pa.null(), sql, why)
     if code in _INTEGERS:
         return ReadColumn(field.name, _INTEGERS[code][is_unsigned], sql)
+    if code == _FLOAT and field.scale < _NO_SCALE:  # FLOAT(7, 2) is shown and compared as rounded
+        return ReadColumn(field.name, pa.float64(), sql)
     if code == _FLOAT:
         sql = f"CAST({sql} AS DOUBLE) AS {sql}"  # else it is told with six digits
     if code in _TYPES:

@@ -68,7 +68,7 @@ def _number_type(name: str, sizes: list[int]) -> Type:
 
 
 def _to_number(value: Value, to: Type) -> Value:
-    if value.kind is Kind.TEXT:
+    if value.kind is Kind.TEXT and not value.enum:
         return checked(value, "[-+]?[0-9]+" if to.kind is Kind.INTEGER else NUMBER).cast(to)
     number = as_number(value)
     if number.kind is Kind.DOUBLE and to.kind is Kind.DECIMAL:

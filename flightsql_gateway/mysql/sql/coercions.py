@@ -63,6 +63,12 @@ def as_number(value: Value) -> Value:
         return value.cast(DOUBLE) if value.type.engine == "FLOAT" else value
     if isinstance(value.constant, str) and re.fullmatch(NUMBER, value.constant):
         return literal(float(value.constant))
+    if value.enum:  # MySQL uses the position of the label, even if the label is a number
+        raise refused(
+            "an ENUM in the place of a number",
+            "compare it with a label in quotes, or write FIELD(x, 'first', 'second') for its "
+            "position, or CAST(CAST(x AS CHAR) AS DOUBLE) for a numeric label",
+        )
     if value.kind in MOMENTS:
         raise _mismatch(value, "a number", "write DATEDIFF, TIMESTAMPDIFF or + INTERVAL 1 DAY")
     raise _mismatch(value, "a number", "put the number in quotes, or write CAST(x AS DOUBLE)")
