@@ -90,18 +90,28 @@ def test_categories_of_several_files_need_one_order(
     assert type_of_p(tmp_path, schema="p VARCHAR") == "VARCHAR"
 
 
-def test_an_order_that_is_not_stored_is_refused_or_reported(tmp_path: Path) -> None:
+def test_an_order_that_is_not_stored_is_refused(tmp_path: Path) -> None:
     frame(LEVELS).to_parquet(tmp_path / "plain.parquet", use_dictionary=False)
     with pytest.raises(SchemaUnsupported, match=r"'p'.*plain\.parquet.*schema="):
         type_of_p(tmp_path / "plain.parquet")
-    frame([3, 1, 2]).to_parquet(tmp_path / "numbers.parquet")
     frame(LEVELS).to_parquet(tmp_path / "keys", partition_cols=["p"])
-    nested = pl.DataFrame({"p": [["low"]]}, {"p": pl.List(pl.Enum(LEVELS))})
-    nested.write_parquet(tmp_path / "nested.parquet")
-    for name in ("numbers.parquet", "keys", "nested.parquet"):
-        (notice,) = plan(dataset(str(tmp_path / name))).notices
-        assert notice.startswith("p: ")
+    with pytest.raises(SchemaUnsupported, match=r"'p'.*schema="):
+        type_of_p(tmp_path / "keys")
     assert type_of_p(tmp_path / "keys", schema=f"p {LEVEL}") == LEVEL
+    assert type_of_p(tmp_path / "keys", schema="p VARCHAR") == "VARCHAR"
+
+
+def test_categories_that_are_not_strings_are_served_only_on_request(tmp_path: Path) -> None:
+    frame([3, 1, 2]).to_parquet(tmp_path / "numbers.parquet")
+    nested = pl.DataFrame({"id": [0], "p": [["low"]]}, {"id": int, "p": pl.List(pl.Enum(LEVELS))})
+    nested.write_parquet(tmp_path / "nested.parquet")
+    for name in ("numbers.parquet", "nested.parquet"):
+        for listed, served in (((), ["id"]), (("id", "p"), ["id", "p"])):
+            planned = plan(replace(dataset(str(tmp_path / name)), columns=listed))
+            assert [column.name for column in planned.columns] == served
+            (notice,) = planned.notices
+            assert "'p'" in notice
+    assert type_of_p(tmp_path / "numbers.parquet", schema="p BIGINT") == "BIGINT"
 
 
 def test_cold_reads_and_row_filters_keep_the_order(tmp_path: Path) -> None:
@@ -156,6 +166,10 @@ PROBES: tuple[Callable[[Any], Any], ...] = (
     lambda df: df.p.isin(["mid", "other"]) | df.p.isin(df[df.k == 0].s),
     lambda df: df.merge(df[["s"]].rename(columns={"s": "p"}), on="p").sort_values(["p", "id"]),
     lambda df: df.merge(df[["p"]].dropna(), on="p").p.max(),
+    lambda df: df.merge(df[["s"]].dropna(), left_on="p", right_on="s").p.max(),
+    lambda df: df[["s"]].dropna().merge(df[["p"]], left_on="s", right_on="p").p.max(),
+    lambda df: df.melt(id_vars="id", value_vars=["p", "s"]).sort_values(["variable", "id"]),
+    lambda df: df.groupby("k").p.max().astype(str),
 )
 
 
@@ -166,3 +180,23 @@ def test_client_equals_pandas(
     ours, theirs = map(probe, frames)
     is_grouped = getattr(getattr(theirs, "index", None), "name", None) is not None
     same(ours.compute() if hasattr(ours, "compute") else ours, theirs, index=is_grouped)
+
+
+def test_client_converts_an_enum_without_listing_its_labels(
+    frames: tuple[Any, pd.DataFrame],
+) -> None:
+    """With thousands of labels, the list would exceed the limit on the SQL text."""
+    assert "'mid'" not in frames[0].p.str.upper().sql
+
+
+def test_client_orders_intervals() -> None:
+    session, transport = local_session()
+    values = [(0, 10, 0), (1, 0, 0), None, (0, 0, 36 * 3600 * 10**9), (0, 1, 0)]
+    intervals = pa.array(values, pa.month_day_nano_interval())
+    transport.put("t", pa.table({"id": range(5), "d": intervals}))
+    with session:
+        df = session.table("t")
+        rows = df.sort_values("d").compute()
+        assert rows.id.tolist() == [4, 3, 0, 1, 2]
+        assert (df.d.min(), df.d.max()) == (rows.d[0], rows.d[3])
+        assert df.groupby(df.id % 2).d.max().compute().tolist() == [rows.d[2], rows.d[3]]

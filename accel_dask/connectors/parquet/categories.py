@@ -83,6 +83,14 @@ def ordered_type(found: Mapping[Categories, str]) -> tuple[str, str]:
     return enum_type(labels), ""
 
 
+def order_remedy(name: str, kind: str) -> str:
+    """Return how to proceed with a column of the type `kind` whose order is not known."""
+    return (
+        f"declare the order with the option schema=\"{name} ENUM('low', 'high')\", or ignore it "
+        f'with schema="{name} {kind}"'
+    )
+
+
 def _merged(lists: Iterable[Categories]) -> list[str] | None:
     """Return the only order that agrees with all `lists`, or None if there is not exactly one."""
     sorter = TopologicalSorter[str]()

@@ -10,7 +10,7 @@ import re
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
-from accel_dask.connectors.parquet.categories import Categories, ordered_type
+from accel_dask.connectors.parquet.categories import Categories, order_remedy, ordered_type
 from accel_dask.connectors.parquet.files import FileFacts, single_as_double
 from accel_dask.errors import ConfigError
 from accel_dask.model.datasets.parquet_columns import NULL_TYPE, FileColumn
@@ -136,10 +136,7 @@ def _keep_order(column: _Column, found: Mapping[Categories, str]) -> None:
     kind, why = ordered_type(found)
     column.kind = kind or column.kind
     if why:
-        column.conflict = (
-            f"{why}; declare the order with the option schema=\"{column.name} ENUM('low', 'high')\""
-            f', or ignore it with schema="{column.name} VARCHAR"'
-        )
+        column.conflict = f"{why}; {order_remedy(column.name, 'VARCHAR')}"
 
 
 def _settled(kind: str) -> str:

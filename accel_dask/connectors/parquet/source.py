@@ -26,7 +26,7 @@ import glob
 import hashlib
 import re
 from collections import Counter
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from pathlib import PurePath
 from types import MappingProxyType
 from typing import Final
@@ -34,6 +34,7 @@ from typing import Final
 import duckdb
 
 from accel_dask.connectors.base import SnapshotSource, naming
+from accel_dask.connectors.parquet.categories import order_remedy
 from accel_dask.connectors.parquet.commits import uncommitted_files
 from accel_dask.connectors.parquet.files import FileFacts, read_facts
 from accel_dask.connectors.parquet.key_conflicts import first_conflict
@@ -99,7 +100,10 @@ _ATTEMPTS: Final = 5
 _MAY_BE_PARQUET: Final = re.compile(r"^[^.]*$|\.(parq|pq)", re.IGNORECASE)
 """Of a file's name. Hive's have no ending."""
 _OVERRIDE: Final = "To read every file regardless, set the option ignore_table_format=true"
-_DECLARE_ORDER: Final = "; to set the order, use the option schema=\"{} ENUM('low', 'high')\""
+_ORDER_LOST: Final = (
+    "is an ordered category, but Parquet stores that order only for top-level string columns, so "
+    "its values would be compared in their natural order"
+)
 _NO_KEYS: Final = PartitionKeys(MappingProxyType({}))
 
 
@@ -236,6 +240,15 @@ class ParquetSource(SnapshotSource):
                 f"again once it is whole; who renames files when they are, avoids this): {error}"
             )
 
+    def _refuse_unordered_keys(self, keys: PartitionKeys, unordered: Collection[str]) -> None:
+        """Raise `SchemaUnsupported` for an ordered category that is only in directory names."""
+        for name, kind in keys.types.items():
+            if folded(name) in unordered:
+                raise SchemaUnsupported(
+                    f"{self._where}: column {name!r} is an ordered category, but directory names "
+                    f"do not store the order; {order_remedy(name, kind)}"
+                )
+
     def _plan(
         self, listing: Listing, snapshot: str, facts: Mapping[str, FileFacts]
     ) -> SourceSnapshot:
@@ -257,6 +270,8 @@ class ParquetSource(SnapshotSource):
             refused[""] = NAMELESS
         annotations = annotations_of((facts[file.path] for file in by_age), stored)
         caveats = {name: found.caveat for name, found in annotations.items() if found.caveat}
+        unordered = schema.ordered - declared.keys()
+        caveats |= {name: _ORDER_LOST for name in stored if folded(name) in unordered}
         refused |= left_out_by_default(self._dataset, caveats)
         stored = {name: kind for name, kind in stored.items() if name not in refused}
         types = stored | dict(keys.types)
@@ -270,6 +285,7 @@ class ParquetSource(SnapshotSource):
         held = {name: types[name] for name in names}
         keys = PartitionKeys({name: kind for name, kind in keys.types.items() if name in held})
         self._refuse_key_conflicts(listing, facts, values, keys)
+        self._refuse_unordered_keys(keys, unordered)
         zones = {name: schema.zones.get(name, ("",)) for name in held}
         zones |= dict.fromkeys(keys.types, ("",))
         notices += tuple(
@@ -277,13 +293,6 @@ class ParquetSource(SnapshotSource):
             "clients get them in UTC"
             for name, found in zones.items()
             if len(found) > 1
-        )
-        notices += tuple(
-            f"{name}: it was written as an ordered category, but the files store that order only "
-            "for top-level string columns, so its values are compared in their natural order"
-            + (_DECLARE_ORDER.format(name) if held[name] == "VARCHAR" else "")
-            for name in held
-            if folded(name) in schema.ordered - declared.keys()
         )
         nullable = {name: schema.nullable[name] for name in held if name in schema.nullable}
         nullable = {name: found for name, found in nullable.items() if name not in keys.types}
