@@ -114,6 +114,16 @@ def test_partition_values_outside_of_pythons_years(tmp_path: Path, text: str, da
     assert value_text(TimestamptzType(), day * 86_400_000_000 + 1) == f"{text} 00:00:00.000001+00"
 
 
+@pytest.mark.parametrize("text", ["\U00020000", "a\U0002a6d6\U0001f600"])
+def test_escaped_characters_in_partition_values_and_names(tmp_path: Path, text: str) -> None:
+    write_deltalake(tmp_path, pa.table({"key": [text], text: [1]}), partition_by="key")
+    actions = map(json.loads, commit(tmp_path, 0).read_text().splitlines())
+    commit(tmp_path, 0).write_text("\n".join(map(json.dumps, actions)))
+    snapshot = plan(tmp_path)
+    assert [column.name for column in snapshot.columns] == ["key", text]
+    assert [file.constants for file in snapshot.files] == [(("key", text),)]
+
+
 def test_a_catalog_managed_table_is_refused_with_an_alternative(tmp_path: Path) -> None:
     write_log(tmp_path, features("catalogManaged"), ("id", "long"))
     with pytest.raises(NotAcceleratable, match="--catalog-uri"):

@@ -1,8 +1,9 @@
 """Direct access to the files of a Delta Lake log, for valid tables that `deltalake` rejects.
 
 The library parses `commitInfo` strictly although it is free-form, requires the checkpoint that the
-hint `_last_checkpoint` names, and rejects a whole table for one column of an unknown type. Commit
-times are therefore read here, and such tables are opened from a corrected local copy of their log.
+hint `_last_checkpoint` names, rejects a whole table for one column of an unknown type, and misreads
+some escaped characters. Commit times are therefore read here, and such tables are opened from a
+corrected local copy of their log.
 """
 
 from __future__ import annotations
@@ -32,6 +33,7 @@ _CHECKPOINT: Final = re.compile(
 )
 _TYPE_FEATURES: Final = re.compile(r"(geospatial|collations|userDefinedType)(-\w+)?")
 """Table features that only permit column types, and do not change how other columns are read."""
+_SURROGATE: Final = re.compile(rb"\\ud[89ab]", re.IGNORECASE)
 _REQUESTS: Final = 8
 
 
@@ -129,8 +131,14 @@ def _corrected_json(content: bytes) -> tuple[bytes, list[str]]:
         if "sidecar" in action:
             sidecars.append(action["sidecar"]["path"])
         changed = {key: fix(action[key]) for key, fix in _CORRECTIONS.items() if action.get(key)}
-        lines.append(json.dumps(action | changed).encode() if changed else line)
+        is_rewritten = changed or (action and _SURROGATE.search(line))
+        lines.append(_unescaped(action | changed) if is_rewritten else line)
     return b"\n".join(lines), sidecars
+
+
+def _unescaped(value: Any) -> bytes:
+    """Return JSON in which only unpaired surrogates, which UTF-8 cannot encode, are escaped."""
+    return json.dumps(value, ensure_ascii=False).encode(errors="backslashreplace")
 
 
 def _corrected_parquet(content: bytes) -> tuple[bytes, list[str]]:
@@ -159,7 +167,7 @@ def _corrected_metadata(metadata: dict[str, Any]) -> dict[str, Any]:
         schema = _corrected_type(json.loads(metadata["schemaString"]), [])
     except (ValueError, TypeError, KeyError):  # the library reports a damaged schema
         return metadata
-    return metadata | {"schemaString": json.dumps(schema)}
+    return metadata | {"schemaString": _unescaped(schema).decode()}
 
 
 _CORRECTIONS: Final[Mapping[str, Callable[[dict[str, Any]], dict[str, Any]]]] = {

@@ -7,6 +7,7 @@ import re
 import tempfile
 from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, contextmanager
+from dataclasses import replace
 from pathlib import Path
 from types import MappingProxyType
 from typing import Final
@@ -102,15 +103,17 @@ class DeltaSource(SnapshotSource):
                         f"{self._where}: {gone} of version {snapshot} is gone, as after VACUUM; "
                         f"the newest version is {newest.version()}"
                     )
-            return plan_version(
-                Planned(
-                    dataset=self._dataset,
-                    table=table,
-                    root=self._path,
-                    files=self._files(),
-                    where=self._where,
-                )
+            planned = Planned(
+                dataset=self._dataset,
+                table=table,
+                root=self._path,
+                files=self._files(),
+                where=self._where,
             )
+            found = plan_version(planned)
+            if _may_be_misread(found):
+                return plan_version(replace(planned, table=self._open_copy(table.version())))
+            return found
 
     def history(self) -> tuple[KeptSnapshot, ...]:
         """Versions whose log and files are there. VACUUM takes the oldest, so that from the first
@@ -154,6 +157,10 @@ class DeltaSource(SnapshotSource):
         except DeltaError as error:
             if not _CORRECTABLE.search(str(error)):
                 raise
+        return self._open_copy(version)
+
+    def _open_copy(self, version: int | None) -> DeltaTable:
+        """Open a version from a corrected copy of the log."""
         copy = self._copies.enter_context(tempfile.TemporaryDirectory(prefix="accel-delta-log-"))
         DeltaLog(self._files()).copy(Path(copy), version)
         return DeltaTable(copy, version=version)
@@ -230,6 +237,16 @@ def _storage(path: str, options: Mapping[str, str]) -> dict[str, str] | None:
             told["session_token"] = known["token"] or ""
         told = profile.config | told
     return told | {"allow_http": str(reached.allows_http).lower()} | _PATIENCE
+
+
+def _may_be_misread(snapshot: SourceSnapshot) -> bool:
+    """Return whether a column name or a partition value has a character above U+FFFF.
+
+    deltalake 1.7 reads some of these as others if the log escapes them as surrogate pairs.
+    """
+    values = {value for file in snapshot.files for _, value in file.constants if value}
+    names = (f"{column.name} {column.type}" for column in snapshot.columns)
+    return any(max(text) > "\uffff" for text in (*values, *names))
 
 
 def _first_missing(files: FileSystem, table: DeltaTable, newest: DeltaTable) -> str | None:
