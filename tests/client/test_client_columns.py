@@ -132,15 +132,11 @@ def test_labels_of_bins_are_values(world: tuple[Session, LocalTransport], df: An
 def test_bins_of_other_categories_are_not_the_same_values(df: Any) -> None:
     one = df.assign(c=apd.cut(df.i, [-1, 4, 9], labels=["low", "high"]))[["c"]]
     other = df.assign(c=apd.cut(df.i, [-1, 4, 9], labels=["small", "large"]))[["c"]]
-    for make in (lambda: apd.concat([one, other]), lambda: one.merge(other, on="c"),
-                 lambda: one.c.isin(other.c)):  # fmt: skip
-        with pytest.raises(UnsupportedOperation, match="categories"):
-            make()
+    assert len(one.merge(other, on="c")) == one.c.isin(other.c).sum() == 0
     with pytest.raises(UnsupportedOperation, match="categories"):
         apd.cut(df.i, [-1, 9], labels=["a"]) == apd.cut(df.i, [-1, 9], labels=["b"])  # noqa: B015
     same(
-        apd.concat([one.assign(c=one.c.astype(str)), other.assign(c=other.c.astype(str))])
-        .c.value_counts().sort_index().compute(),
+        apd.concat([one, other]).c.value_counts().sort_index().compute(),
         pd.Series([5] * 4, pd.Index(["high", "large", "low", "small"], name="c"), name="count"),
     )  # fmt: skip
 

@@ -26,7 +26,7 @@ LEVELS = ["low", "mid", "high"]
 LEVEL = "ENUM('low', 'mid', 'high')"
 
 
-def frame(categories: list[Any], values: list[Any] | None = None) -> pd.DataFrame:
+def frame(categories: Any, values: list[Any] | None = None) -> pd.DataFrame:
     values = values or categories[::-1]
     return pd.DataFrame(
         {"id": range(len(values)), "p": pd.Categorical(values, categories, ordered=True)}
@@ -49,6 +49,10 @@ WRITERS: dict[str, tuple[Callable[[Path], Any], str]] = {
     ),
     "unordered": (
         lambda file: pd.DataFrame({"p": pd.Categorical(LEVELS)}).to_parquet(file),
+        "VARCHAR",
+    ),
+    "no categories": (
+        lambda file: frame(pd.Index([], dtype=str), [None]).to_parquet(file),
         "VARCHAR",
     ),
     "stale pandas metadata": (

@@ -271,7 +271,12 @@ class ParquetSource(SnapshotSource):
         annotations = annotations_of((facts[file.path] for file in by_age), stored)
         caveats = {name: found.caveat for name, found in annotations.items() if found.caveat}
         unordered = schema.ordered - declared.keys()
-        caveats |= {name: _ORDER_LOST for name in stored if folded(name) in unordered}
+        # A string column is among these only if it has no categories, and so no order to lose.
+        caveats |= {
+            n: _ORDER_LOST
+            for n, kind in stored.items()
+            if folded(n) in unordered and kind != "VARCHAR"
+        }
         refused |= left_out_by_default(self._dataset, caveats)
         stored = {name: kind for name, kind in stored.items() if name not in refused}
         types = stored | dict(keys.types)
