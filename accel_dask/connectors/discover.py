@@ -97,7 +97,7 @@ def _directories(dataset: Dataset, skipped: Callable[[str], None]) -> Iterable[_
         table = next((tables[file.path] for file in files if file.path in tables), None)
         table = table or _table_by_footer(place, files[0], directory)
         source = dataset.source.with_options(path=directory)
-        if table and table.format is Format.DELTA:
+        if table and table.format is Format.DELTA and table.has_metadata:
             source = replace(source, connector="delta")
         elif table and table.format is Format.ICEBERG and table.has_metadata:
             source = SourceSpec(connector="iceberg", options=_metadata_at(source, directory))

@@ -218,6 +218,14 @@ def test_pandas_index_and_extension_types(tmp_path: Path) -> None:
     assert (names, "pandas.interval" in notices) == (["k"], True)
 
 
+@pytest.mark.parametrize(("kind", "value"), [("datetime", instants(0, zone=None)), ("json", ["1"])])
+def test_types_that_bigquery_only_labels_are_served(tmp_path: Path, kind: str, value: Any) -> None:
+    table = pa.table({"c": value})
+    field = table.field("c").with_metadata({"ARROW:extension:name": f"google:sqlType:{kind}"})
+    pq.write_table(pa.table(table.columns, schema=pa.schema([field])), tmp_path / "a.parquet")
+    assert cold(plan(dataset(tmp_path)), "c") == [(table["c"][0].as_py(),)]
+
+
 def test_iceberg_tables_with_read_restrictions_are_refused(tmp_path: Path) -> None:
     table = Lake(tmp_path).catalog.create_table("ns.t", pa.schema([("n", pa.int64())]))
     extra: dict[str, Any] = {}

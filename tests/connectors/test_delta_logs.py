@@ -50,6 +50,9 @@ def test_commit_info_is_free_form_and_optional(tmp_path: Path) -> None:
     assert first.committed_at_ms == pytest.approx(
         commit(tmp_path, 0).stat().st_mtime * 1000, abs=1e3
     )
+    in_nanoseconds = commit(tmp_path, 2)
+    in_nanoseconds.write_text('{"commitInfo": {"timestamp": 1766700000000000000}}')
+    assert plan(tmp_path).committed_ns == pytest.approx(in_nanoseconds.stat().st_mtime_ns, abs=1e9)
 
 
 @pytest.mark.parametrize(

@@ -22,6 +22,9 @@ UUID = "019b59f1-6a0c-7c3e-9d55-0a1b2c3d4e5f"
 LAYOUTS = [
     ("Delta Lake", "k=1/Xy/part-0.parquet", "_delta_log/00000000000000000000.json"),
     ("Iceberg", "data/0110/1011/k=1/a.parquet", "metadata/00000-a.metadata.json"),
+    ("Iceberg", "data/a.parquet", "metadata/v2.gz.metadata.json"),
+    ("Iceberg", "data/a.parquet", f"metadata/{UUID}.metadata.json"),
+    ("Iceberg", "data/a.parquet", f"metadata/snap-1-0-{UUID}.avro"),
     ("Hudi", "2026/12/26/a.parquet", ".hoodie/hoodie.properties"),
     ("Hudi", f"eu/{UUID}-0_0-21-22_20261226101500123.parquet", ""),
     ("Paimon", "k=1/bucket-0/a.parquet", "snapshot/snapshot-1"),
@@ -73,7 +76,7 @@ def test_table_files_in_an_object_store_are_refused(
 ) -> None:
     for variable, value in object_store.environment.items():
         monkeypatch.setenv(variable, value)
-    for number in (0, 4, 7):
+    for number in (0, 7, 10):
         name, file, metadata = LAYOUTS[number]
         object_store.put(f"formats{number}/t/{file}", ROWS)
         object_store.put(f"formats{number}/t2/a.parquet", ROWS)
@@ -107,6 +110,28 @@ def test_similar_names_are_plain_files(tmp_path: Path) -> None:
     assert len(plan(dataset(tmp_path)).files) == 6
     with pytest.raises(NotAcceleratable, match="_temporary"):
         plan(dataset(tmp_path / "_temporary/0"))
+
+
+def test_directories_that_are_named_like_metadata_files_are_plain(
+    tmp_path: Path, object_store: ObjectStore, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for variable, value in object_store.environment.items():
+        monkeypatch.setenv(variable, value)
+    put(tmp_path / "snapshot/snapshot-20261226/a.parquet")
+    put(tmp_path / "metadata/orders.metadata.json", "{}")
+    object_store.put("named/snapshot/snapshot-20261226/a.parquet", ROWS)
+    object_store.put_bytes("named/snapshot/snapshot-20261225/", b"")
+    for lake in (tmp_path, "s3://lake/named"):
+        for path in ("", "/snapshot/snapshot-20261226", "/snapshot/*/*.parquet", "/**/*.parquet"):
+            assert len(plan(dataset(f"{lake}{path}")).files) == 1
+
+
+def test_delta_files_with_deletion_vectors_but_no_log_are_refused(tmp_path: Path) -> None:
+    put(tmp_path / "k=1/a.parquet")
+    put(tmp_path / f"deletion_vector_{UUID}.bin", "1")
+    with pytest.raises(NotAcceleratable, match="Delta Lake"):
+        plan(dataset(tmp_path))
+    assert discover(dataset(tmp_path)) == ()
 
 
 def test_iceberg_files_without_their_metadata_are_refused(

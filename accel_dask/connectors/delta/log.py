@@ -34,6 +34,8 @@ _CHECKPOINT: Final = re.compile(
 _TYPE_FEATURES: Final = re.compile(r"(geospatial|collations|userDefinedType)(-\w+)?")
 """Table features that only permit column types, and do not change how other columns are read."""
 _SURROGATE: Final = re.compile(rb"\\ud[89ab]", re.IGNORECASE)
+_LAST_MILLISECOND: Final = 2**63 // 10**6
+"""A greater commit time is in another unit, and would overflow as nanoseconds."""
 _REQUESTS: Final = 8
 
 
@@ -90,8 +92,9 @@ class DeltaLog:
         for line in lines:
             info = _action(line).get("commitInfo") if b'"commitInfo"' in line else None
             for key in ("inCommitTimestamp", "timestamp"):
-                if isinstance(info, dict) and isinstance(info.get(key), int):
-                    return int(info[key])
+                time = info.get(key) if isinstance(info, dict) else None
+                if isinstance(time, int) and 0 <= time <= _LAST_MILLISECOND:
+                    return time
         return int(self._files.get_file_info(f"{_LOG}/{name}").mtime_ns or 0) // 10**6
 
 

@@ -111,10 +111,13 @@ def _matching(
 
 
 def entries_of(directory: str, limit: int | None = None) -> tuple[str, ...]:
-    """Return the paths of the entries of `directory`; none if it is missing or not readable."""
+    """Return the paths of the entries of `directory`; none if it is missing or not readable.
+
+    The path of a subdirectory ends with a slash.
+    """
     try:
         with os.scandir(directory) as scan:
-            return tuple(entry.path for entry in islice(scan, limit))
+            return tuple(f"{e.path}/" if e.is_dir() else e.path for e in islice(scan, limit))
     except (FileNotFoundError, NotADirectoryError, PermissionError):
         return ()
 

@@ -159,7 +159,9 @@ class ObjectPlace:
         return str(self.root).replace(":/", "://", 1)
 
     def sample(self, directory: str, limit: int | None = _FEW) -> tuple[str, ...]:
-        return tuple(found.location for found in islice(self._objects.list(directory), limit))
+        listed = islice(self._objects.list(directory), limit)
+        # Empty objects stand for directories.
+        return tuple(found.location + ("" if found.size_bytes else "/") for found in listed)
 
     def read(self, path: str) -> bytes:
         found = self._objects.head(path)

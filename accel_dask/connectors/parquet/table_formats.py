@@ -36,9 +36,11 @@ class Format(StrEnum):
 
 
 _UUID: Final = r"[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}"
+_ICEBERG_VERSION: Final = rf"(?:v\d+(?:-[^/]*)?|\d{{5,}}-[^/]*|[^/]*{_UUID})"
 _METADATA: Final = (
     (Format.DELTA, "_delta_log", r"(?:/|$)"),
-    (Format.ICEBERG, "metadata", r"/[^/]*(?:\.metadata\.json(?:\.gz)?|-m\d+\.avro)$"),
+    (Format.ICEBERG, "metadata", rf"/{_ICEBERG_VERSION}(?:\.gz)?\.metadata\.json(?:\.gz)?$"),
+    (Format.ICEBERG, "metadata", r"/(?:[^/]*-m\d+|snap-\d+-[^/]*)\.avro$"),
     (Format.HUDI, ".hoodie", r"(?:/|$)"),
     (Format.PAIMON, "snapshot", r"/snapshot-\d+$"),
     (Format.PAIMON, "schema", r"/schema-\d+$"),
@@ -47,6 +49,7 @@ _METADATA: Final = (
 )
 """Each format's metadata directory, and a pattern for the rest of a path that identifies it."""
 _DATA: Final = (
+    (Format.DELTA, rf"deletion_vector_{_UUID}\.bin$"),
     (Format.HUDI, r"\.hoodie_partition_metadata[^/]*$"),
     (Format.HUDI, rf"{_UUID}-\d+_\d+-\d+-\d+_\d{{14,17}}\.parquet$"),
     (Format.PAIMON, rf"bucket-\w+/(?:data|changelog)-{_UUID}-\d+\.[^/]+$"),
@@ -57,7 +60,7 @@ _DATA: Final = (
 """Names that identify a table whose metadata is elsewhere, such as in a database."""
 _MARKERS: Final = (*((kind, re.escape(name) + rest) for kind, name, rest in _METADATA), *_DATA)
 _MARKER: Final = re.compile(f"/(?:{'|'.join(f'({pattern})' for _, pattern in _MARKERS)})")
-_METADATA_DIRECTORIES: Final = tuple(name for _, name, _ in _METADATA)
+_METADATA_DIRECTORIES: Final = frozenset(name for _, name, _ in _METADATA)
 _ICEBERG_FILE: Final = re.compile(rf"/(?:\d{{5}}-\d+-|\d{{8}}_\d{{6}}_\w+-)?{_UUID}[^/]*$")
 """File names of the Iceberg libraries, Trino and DuckDB; conclusive only with field ids."""
 _REQUESTS: Final = 8
@@ -99,7 +102,8 @@ def find_tables(place: Place, listing: Listing) -> Mapping[str, Table]:
     above = (place.real_directory, *parents_of(place.real_directory))
     probes = [f"{path}/{name}" for path in above for name in _METADATA_DIRECTORIES]
     # A file system is listed without the content of hidden and unmatched directories.
-    probes += [path for path in listing.others if path.rpartition("/")[2] in _METADATA_DIRECTORIES]
+    others = (path.removesuffix("/") for path in listing.others)
+    probes += [path for path in others if path.rpartition("/")[2] in _METADATA_DIRECTORIES]
 
     def probe(directory: str) -> tuple[str, ...]:
         try:

@@ -36,8 +36,10 @@ Kinds = tuple[tuple[str, "Kinds"], ...]
 _EXTENSIONS: Final[Mapping[str, str]] = MappingProxyType(
     {"pandas.period": "PERIOD", "arrow.bool8": "BOOL8"}
 )
-_NATIVE_EXTENSIONS: Final = frozenset({"arrow.uuid", "arrow.json"})
-"""Parquet has types of its own for these."""
+_NATIVE_EXTENSIONS: Final = frozenset(
+    {"arrow.uuid", "arrow.json", "google:sqlType:datetime", "google:sqlType:json"}
+)
+"""The stored type has the meaning of these. BigQuery's clients write the last two."""
 _ZONE: Final = re.compile(r"[A-Za-z][\w+-]*(/[\w+-]+)*")
 _HOURS: Final = re.compile(r"([+-])(\d\d):00")
 _MOST_ZONE: Final = 40
