@@ -29,7 +29,7 @@ from pyiceberg.types import DecimalType, DoubleType, LongType
 from serving_world import ServingWorld, serving_world
 from statistics_tables import commit_delta, table_dataset, write_delta, write_iceberg
 
-from accel_dask.executor.engine import inspection
+from accel_dask.executor.engine import cold_engine, inspection
 from accel_dask.model.datasets.dataset import Dataset
 from accel_dask.model.datasets.measurements import ALL_COLUMNS
 
@@ -530,10 +530,68 @@ def test_a_watermark_that_is_declared_later_is_measured_in_cold_shards(tmp_path:
         assert [world.served(member).watermark.value for member in both] == ["1", "1"]
 
 
-def test_a_watermark_that_is_too_long_to_compare_is_refused(tmp_path: Path) -> None:
+def test_bounds_skip_shards_when_the_time_for_checks_is_over(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(cold_engine, "_CHECKING_SECONDS", 0)
+    files = [(marked(n), {"numRecords": 1, "maxValues": {"mark": n}}) for n in (1, 2)]
+    write_delta(tmp_path / "orders", {"id": "long", "mark": "long"}, files)
+    skipped = tmp_path / "orders/0.parquet"
+    skipped.write_bytes(b"PAR1" + b"\xff" * 150 + skipped.read_bytes()[154:])  # the data pages
+    (orders,) = members(tmp_path, 0, orders="delta")
+    with serving_world(tmp_path) as world:
+        world.publish_from_source(orders)
+        assert world.served(orders).watermark.value == "2"
+
+
+def test_a_watermark_that_takes_too_long_fails_the_publish(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(cold_engine, "_INSPECTION_SECONDS", 0)
+    for name in ("orders", "lines"):
+        write_deltalake(tmp_path / name, marked(1))
+    both = members(tmp_path, 0, orders="delta", lines="delta")
+    with serving_world(tmp_path) as world:
+        world.publish_from_source(*both)
+        assert_no_switch(world, both[0], ".mark", "0 seconds")
+        for member in both:  # outside of a set the watermark is not needed
+            world.publish_from_source(replace(member, epoch_set=""))
+        monkeypatch.undo()
+        world.publish_from_source(*both)
+        assert [world.served(member).watermark.value for member in both] == ["1", "1"]
+
+
+def test_statements_are_interrupted_after_the_deadline_of_an_inspection() -> None:
+    with duckdb.connect() as cursor:
+        with inspection.interrupted_from(cursor, 0), pytest.raises(duckdb.InterruptException):
+            cursor.execute("SELECT max(hash(range)) FROM range(1000000000000)").fetchall()
+        assert cursor.execute("SELECT 1").fetchall() == [(1,)]
+
+
+@EVERYWHERE
+def test_contradictions_in_many_columns_are_recorded_as_one(
+    tmp_path: Path, hot_shards: int | None
+) -> None:
+    names = ["id", *(f"c{number}" for number in range(70))]
+
+    def lower_the_upper_bounds(file: DataFile) -> None:
+        file.upper_bounds.update(dict.fromkeys(file.upper_bounds, struct.pack("<q", 1)))
+
+    write_iceberg(tmp_path / "t", [pa.table({name: [5] for name in names})], lower_the_upper_bounds)
+    dataset = table_dataset("iceberg", tmp_path / "t", hot_shards)
+    with serving_world(tmp_path) as world:
+        world.publish_from_source(dataset)
+        assert [one.column for one in world.served(dataset).contradictions] == [ALL_COLUMNS]
+        assert world.ids(dataset, "c69 = 5") == [5]
+
+
+@EVERYWHERE
+def test_a_watermark_that_is_too_long_to_compare_is_refused(
+    tmp_path: Path, hot_shards: int | None
+) -> None:
     for name in ("orders", "lines"):
         write_deltalake(tmp_path / name, marked("x" * 200 + name))
-    both = members(tmp_path, None, orders="delta", lines="delta")
+    both = members(tmp_path, hot_shards, orders="delta", lines="delta")
     with serving_world(tmp_path) as world:
         world.publish_from_source(*both)
         assert_no_switch(world, both[0], ".mark", "128")

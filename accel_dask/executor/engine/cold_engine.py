@@ -14,7 +14,6 @@ import re
 import threading
 import time
 from collections.abc import Callable, Iterable, Iterator
-from functools import partial
 from typing import TYPE_CHECKING, Final
 
 import duckdb
@@ -30,7 +29,7 @@ from accel_dask.errors import (
 )
 from accel_dask.executor.engine.engine import Engine
 from accel_dask.executor.engine.errors import clean_text, kind_of
-from accel_dask.executor.engine.inspection import check_sample, measure_watermark
+from accel_dask.executor.engine.inspection import check_sample, interrupted_from, measure_watermark
 from accel_dask.executor.engine.read_failures import ReadFailures
 from accel_dask.executor.sources.deletion_vectors import read_part
 from accel_dask.executor.sources.source_files import (
@@ -45,9 +44,11 @@ from accel_dask.executor.spec import ColdShard, Inspection
 from accel_dask.model.datasets.load_plan import LoadTask
 from accel_dask.model.datasets.measurements import (
     InspectionResult,
+    Watermark,
     distrusted_columns,
     one_per_column,
 )
+from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.ids import ShardId
 from accel_dask.model.names import quoted_text
 from accel_dask.model.serving.ticket import Ticket, shard_database, shard_relation
@@ -64,6 +65,10 @@ _REHEARSAL_SECONDS: Final = 10.0
 """For reading footers before READY; an executor that is not READY in 30 s is given up."""
 _SAMPLING_SECONDS: Final = 3.0
 """After this time no further sample files are read."""
+_CHECKING_SECONDS: Final = 8.0
+"""After this time nothing is read only to check statistics."""
+_INSPECTION_SECONDS: Final = 25.0
+"""From the engine's creation to the end of all inspections."""
 _MAY_BE_FILE: Final = re.compile(
     r"""(?:\b(?:FROM|JOIN|TABLE|DESC|DESCRIBE|SHOW|SUMMARIZE|PIVOT|UNPIVOT)|,|\()\s*"""
     r"""(?:'((?:[^']|'')*)'|"((?:[^"]|"")*)")""",
@@ -88,6 +93,7 @@ class ColdEngine(Engine):
         self._tasks: dict[ShardId, LoadTask] = {
             shard.task.shard_id: shard.task for shard in self.spec.cold
         }
+        self._inspections_end = time.monotonic() + _INSPECTION_SECONDS
         self._distrusted = {s.task.shard_id: set(s.distrusted) for s in self.spec.cold}
         self._paths = frozenset(_paths(self._tasks.values()))
         self._places = {path: _place(path) for path in self._paths}
@@ -152,15 +158,16 @@ class ColdEngine(Engine):
         Raises:
             ColdReadFailed: a shard cannot be read for its watermark.
         """
-        until = time.monotonic() + _SAMPLING_SECONDS
-        return tuple(self._inspect(inspection, until) for inspection in self.spec.inspections)
+        began = time.monotonic()
+        return tuple(self._inspect(inspection, began) for inspection in self.spec.inspections)
 
-    def _inspect(self, inspection: Inspection, until: float) -> InspectionResult:
-        with self.cursor() as cursor:
+    def _inspect(self, inspection: Inspection, began: float) -> InspectionResult:
+        checks_end = min(began + _CHECKING_SECONDS, self._inspections_end)
+        with self.cursor() as cursor, interrupted_from(cursor, checks_end):
             contradictions = one_per_column(
                 contradiction
                 for number, sample in enumerate(inspection.samples)
-                if number == 0 or time.monotonic() < until
+                if time.monotonic() < (began + _SAMPLING_SECONDS if number else checks_end)
                 for contradiction in check_sample(cursor, sample, self._read_part)
             )
         first = self._tasks[inspection.shards[0][0]]
@@ -169,29 +176,40 @@ class ColdEngine(Engine):
                 if (dataset, epoch) == (inspection.dataset, inspection.epoch):
                     self._distrusted[shard_id] |= distrusted
                     self._prepared.discard(shard_id)
-        watermark = None
-        if column := next((c for c in first.columns if c.name == inspection.watermark), None):
-            shards = [
-                (
-                    self._tasks[shard_id],
-                    None if column.name in self._distrusted[shard_id] else upper,
-                )
-                for shard_id, upper in inspection.shards
-            ]
-            with self.cursor() as cursor:
-                try:
-                    relation_of = partial(self._relation, cursor)
-                    watermark = measure_watermark(cursor, column, shards, relation_of)
-                except (LoadError, duckdb.Error) as error:
-                    silent = self._silent_store(str(error))
-                    raise silent or ColdReadFailed(f"{self._owners(first)}: {error}") from error
+        column = next((c for c in first.columns if c.name == inspection.watermark), None)
         return InspectionResult(
             dataset=inspection.dataset,
             epoch=inspection.epoch,
             shard_count=len(inspection.shards),
             contradictions=contradictions,
-            watermark=watermark,
+            watermark=self._watermark(inspection, column, checks_end) if column else None,
         )
+
+    def _watermark(self, inspection: Inspection, column: Column, skip_from: float) -> Watermark:
+        """Measure the watermark. Running out of time fails its epoch, and not the executor."""
+        shards = [
+            (self._tasks[shard_id], None if column.name in self._distrusted[shard_id] else upper)
+            for shard_id, upper in inspection.shards
+        ]
+        with self.cursor() as cursor, interrupted_from(cursor, self._inspections_end):
+
+            def relation_of(task: LoadTask) -> str:
+                if time.monotonic() >= self._inspections_end:
+                    raise duckdb.InterruptException
+                return self._relation(cursor, task)
+
+            try:
+                return measure_watermark(cursor, column, shards, relation_of, skip_from)
+            except (LoadError, duckdb.Error) as error:
+                if silent := self._silent_store(str(error)):
+                    raise silent from error
+                if time.monotonic() < self._inspections_end:
+                    raise ColdReadFailed(f"{self._owners(shards[0][0])}: {error}") from error
+        problem = (
+            f"its cold shards could not be read within {_INSPECTION_SECONDS:g} seconds; use a "
+            "column that has statistics in all files, or keep more shards in memory"
+        )
+        return Watermark(column=column.name, problem=problem)
 
     def _relation(self, cursor: duckdb.DuckDBPyConnection, task: LoadTask) -> str:
         """Return the name of the shard's view, which is created if it does not exist."""

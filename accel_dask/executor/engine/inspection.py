@@ -5,7 +5,10 @@ from __future__ import annotations
 
 import glob
 import logging
+import threading
+import time
 from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager
 from dataclasses import replace
 from typing import Any, Final
 
@@ -16,9 +19,10 @@ from accel_dask.executor.sources.deletion_vectors import ReadPart
 from accel_dask.executor.sources.measuring import column_values, measure
 from accel_dask.executor.sources.source_files import file_list, readings_of
 from accel_dask.executor.sources.source_rows import SourceRows, open_rows
-from accel_dask.model.datasets.bounds import bound_key, merge_stats
+from accel_dask.model.datasets.bounds import MEASURED_CHARACTERS, bound_key, merge_stats
 from accel_dask.model.datasets.load_plan import LoadTask
 from accel_dask.model.datasets.measurements import (
+    LONG_STRINGS,
     Contradiction,
     Watermark,
     find_contradictions,
@@ -32,6 +36,7 @@ log = logging.getLogger(__name__)
 
 ROWS_READ_REGARDLESS: Final = 20_000_000
 """The watermark is measured in this many rows even if their bounds rule out a greater value."""
+_INTERRUPT_SECONDS: Final = 0.05
 _GROUPS_SQL: Final = (
     "SELECT path_in_schema, row_group_num_rows, stats_null_count, "
     "CASE WHEN NOT contains(stats_min_value, '\\') THEN stats_min_value END, "
@@ -39,6 +44,25 @@ _GROUPS_SQL: Final = (
     "FROM parquet_metadata($1)"
 )
 """A backslash in a bound may be DuckDB's escape for bytes that are not valid UTF-8."""
+
+
+@contextmanager
+def interrupted_from(cursor: duckdb.DuckDBPyConnection, deadline: float) -> Iterator[None]:
+    """Interrupt every statement of `cursor` that runs after the monotonic time `deadline`."""
+    done = threading.Event()
+
+    def interrupt() -> None:
+        # Repeated, because an interrupt between two statements has no effect.
+        while not done.wait(max(deadline - time.monotonic(), _INTERRUPT_SECONDS)):
+            cursor.interrupt()
+
+    thread = threading.Thread(target=interrupt, name="inspection-deadline", daemon=True)
+    thread.start()
+    try:
+        yield
+    finally:
+        done.set()
+        thread.join()
 
 
 def check_sample(
@@ -68,7 +92,11 @@ def _check_footer(cursor: duckdb.DuckDBPyConnection, source: SourceRows) -> Iter
     footer, columns = source.footers[path], source.task.columns
     if not footer.rows:
         return
-    groups = cursor.execute(_GROUPS_SQL, [glob.escape(path)]).fetchall()
+    groups: dict[str, list[tuple[ColumnStats, int]]] = {}
+    chunks = cursor.execute(_GROUPS_SQL, [glob.escape(path)]).fetchall()
+    for name, rows, nulls, lower, upper in chunks:
+        stats = ColumnStats(name=name, null_count=nulls, lower=lower, upper=upper)
+        groups.setdefault(name, []).append((stats, rows))
     values, claims = {}, []
     for column, reading in zip(columns, readings_of(columns, file, footer), strict=True):
         stored = next((one for one in footer.columns if reading.reads(one)), None)
@@ -76,12 +104,7 @@ def _check_footer(cursor: duckdb.DuckDBPyConnection, source: SourceRows) -> Iter
         if stored is None or stored.parts or stored.type in FLOATS:
             continue
         values[replace(column, type=stored.type)] = f"TRY({quoted(stored.name)})"
-        parts = (
-            (ColumnStats(name=column.name, null_count=nulls, lower=lower, upper=upper), rows)
-            for name, rows, nulls, lower, upper in groups
-            if name == stored.name
-        )
-        claims.append(merge_stats(column.name, stored.type, parts))
+        claims.append(merge_stats(column.name, stored.type, groups.get(stored.name, ())))
     select = f"FROM read_parquet({file_list([path])}, hive_partitioning=false)"
     (found,) = measure(cursor, select, values)
     yield from find_contradictions(values, claims, footer.rows, found.stats, found.rows)
@@ -92,11 +115,13 @@ def measure_watermark(
     column: Column,
     shards: Iterable[tuple[LoadTask, str | None]],
     relation_of: Callable[[LoadTask], str],
+    skip_from: float,
 ) -> Watermark:
     """Return the greatest value of `column` in `shards`, each given with its upper bound.
 
-    Shards are read in descending order of their bounds. After `ROWS_READ_REGARDLESS` rows, those
-    that cannot have a greater value are skipped. A bound itself is never the result.
+    Shards are read in descending order of their bounds. After `ROWS_READ_REGARDLESS` rows, or
+    from the monotonic time `skip_from`, those that cannot have a greater value are skipped. A bound
+    itself is never the result.
     """
 
     def key_of(text: str | None) -> Any:
@@ -107,11 +132,14 @@ def measure_watermark(
     best, rows = Watermark(column=column.name), 0
     for task, upper in keyed:
         is_excluded = upper is not None and best.value is not None and upper <= key_of(best.value)
-        if best.problem or (is_excluded and rows >= ROWS_READ_REGARDLESS):
+        may_skip = rows >= ROWS_READ_REGARDLESS or time.monotonic() >= skip_from
+        if best.problem or (is_excluded and may_skip):
             break
         # TRY keeps DuckDB from taking the result from a footer.
         value = f"CAST(max(TRY({quoted(column.name)})) AS VARCHAR)"
         ((found,),) = cursor.execute(f"SELECT {value} FROM {relation_of(task)}").fetchall()
         best = greatest(column, [best.value, found])
         rows += sum(file.record_count for file in task.files)
+    if len(best.value or "") > MEASURED_CHARACTERS:
+        return Watermark(column=column.name, problem=LONG_STRINGS)
     return best

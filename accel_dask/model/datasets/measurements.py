@@ -8,13 +8,19 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Final
 
-from accel_dask.model.datasets.bounds import bound_key
+from accel_dask.model.datasets.bounds import MEASURED_CHARACTERS, bound_key
 from accel_dask.model.datasets.snapshot import Column, ColumnStats
 from accel_dask.model.ids import EpochNumber
 
 ALL_COLUMNS: Final = ""
 """The column of a contradiction that concerns a whole file, such as a wrong row count."""
 _DETAIL_CHARACTERS: Final = 160
+_MAX_COLUMNS: Final = 64
+"""Limits the contradictions in the records of replicas, executors and epochs."""
+LONG_STRINGS: Final = (
+    f"it has strings of more than {MEASURED_CHARACTERS} characters; use another column"
+)
+"""The problem of a watermark whose greatest value is too long to be recorded."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -95,10 +101,13 @@ def _key(column_type: str, text: str) -> Any:
 
 
 def one_per_column(contradictions: Iterable[Contradiction]) -> tuple[Contradiction, ...]:
-    """Return the first contradiction of each column."""
+    """Return the first contradiction of each column, or one of `ALL_COLUMNS` if there are many."""
     first: dict[str, Contradiction] = {}
     for contradiction in contradictions:
         first.setdefault(contradiction.column, contradiction)
+    if len(first) > _MAX_COLUMNS:
+        detail = f"the rows contradict those of more than {_MAX_COLUMNS} columns"
+        return (Contradiction(column=ALL_COLUMNS, detail=detail),)
     return tuple(first.values())
 
 

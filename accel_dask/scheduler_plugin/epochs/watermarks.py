@@ -6,10 +6,10 @@ from collections.abc import Sequence
 from decimal import Decimal
 
 from accel_dask.model.cluster import ClusterView
-from accel_dask.model.datasets.bounds import MEASURED_CHARACTERS, BoundKey, bound_key
+from accel_dask.model.datasets.bounds import BoundKey, bound_key
 from accel_dask.model.datasets.dataset import Dataset
 from accel_dask.model.datasets.epoch import OPEN_STATES, Epoch
-from accel_dask.model.datasets.measurements import Watermark, greatest
+from accel_dask.model.datasets.measurements import LONG_STRINGS, Watermark, greatest
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.type_names import FLOATS, parts_of
 from accel_dask.scheduler_plugin.round import executors_of, inspection_results, is_loaded
@@ -17,8 +17,9 @@ from accel_dask.scheduler_plugin.round import executors_of, inspection_results, 
 
 def watermark_of(view: ClusterView, epoch: Epoch, name: str) -> Watermark | None:
     """Return the greatest value of the column `name`, or None if not all shards are measured."""
-    if epoch.watermark is not None and epoch.watermark.column == name:
-        return epoch.watermark
+    recorded = epoch.watermark
+    if recorded and recorded.column == name and not recorded.problem:  # which may be temporary
+        return recorded
     column, placement = _column(epoch, name), view.placement(epoch.dataset_id, epoch.number)
     if column is None or placement is None:
         return None
@@ -45,10 +46,7 @@ def watermark_of(view: ClusterView, epoch: Epoch, name: str) -> Watermark | None
             truncated.append(stats.upper)
     found = greatest(column, values)
     if truncated and (None in truncated or found.value in truncated):
-        problem = (
-            f"it has strings of more than {MEASURED_CHARACTERS} characters; use another column"
-        )
-        return Watermark(column=name, problem=problem)
+        return Watermark(column=name, problem=LONG_STRINGS)
     return found
 
 
