@@ -307,7 +307,7 @@ def test_types_of_keys_can_be_declared(root: Path, tmp_path: Path) -> None:
     assert load(declared, tmp_path) == [(0, "2024", 1), (1, "2025", 12)]
     for types, message in {
         "mnoth INTEGER": "did you mean 'month'",
-        "month INTERVAL": "with the types VARCHAR",
+        "month BIT": "with the types VARCHAR",
         "month": "NAME TYPE",
         "month INT, Month INT": "twice",
         "month DATE": "month=01 is not a DATE",
