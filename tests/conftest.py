@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 from hypothesis import settings
 from object_store import ObjectStore
-from olap_world import KINDS, EngineWorld, Worlds, started
+from olap_world import KINDS, EngineWorld, Worlds
 from scheduling import GroupScheduling, order_of
 from whole_cluster import Lakehouse
 
@@ -61,4 +61,4 @@ def worlds(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Worlds]:
 @pytest.fixture(scope="session", params=KINDS)
 def engine_world(request: pytest.FixtureRequest, worlds: Worlds) -> EngineWorld:
     """Each of the real engines."""
-    return started(worlds, request.param)
+    return worlds.start(request.param)

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 import pytest
 from adbc_driver_flightsql import dbapi
 from gateway_actions import GatewayActions
-from olap_world import Worlds, started
+from olap_world import Worlds
 from whole_cluster import CHECK, Lakehouse, adbc, ask
 
 from accel_dask import admin
@@ -22,7 +22,7 @@ pytestmark = pytest.mark.cluster
 
 @pytest.fixture
 def sail(worlds: Worlds) -> Iterator[SailServer]:
-    started(worlds, "sail")
+    worlds.start("sail")
     server = SailServer()
     yield server
     server.close()

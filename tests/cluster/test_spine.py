@@ -14,7 +14,7 @@ import pytest
 from accounts import ACCOUNTS, make_accounts, transfer, writing
 from adbc_driver_flightsql import dbapi
 from footprint import publish_many, shard_files
-from olap_world import Worlds, started
+from olap_world import Worlds
 from store_support import wait_compacted
 from typer.testing import CliRunner
 from waiting import wait_until
@@ -284,7 +284,7 @@ def test_a_database_that_is_written_to_is_served_as_of_one_moment(
 ) -> None:
     """And while it cannot be read, the last moment is."""
     monkeypatch.setenv("ACCEL_CONFIG", str(cluster.directory / "accel.toml"))
-    server = started(worlds, "postgresql").server
+    server = worlds.start("postgresql").server
     make_accounts(server.execute)
     token = cluster.create_tenant("bank")
     source = ("--table", "accounts", "--engine", server.uri.replace("//", "//accel@"))

@@ -25,7 +25,6 @@ from olap_world import (
     compile_sql,
     schema_of,
     start_world,
-    started,
 )
 
 from accel_dask.connectors.olap.registry import open_engine
@@ -194,7 +193,7 @@ def test_an_engine_that_is_down_is_unavailable(kind: str, worlds: Worlds) -> Non
 @pytest.fixture(params=KINDS)
 def mortal(request: pytest.FixtureRequest, worlds: Worlds, tmp_path: Path) -> Iterator[EngineWorld]:
     """A server of its own, to be killed."""
-    started(worlds, request.param)
+    worlds.start(request.param)
     world = start_world(request.param, {"fact": worlds.rows["fact"]}, tmp_path / "mortal")
     yield world
     world.close()

@@ -16,7 +16,7 @@ import duckdb
 import pyarrow as pa
 import pytest
 from accounts import ACCOUNTS, Execute, make_accounts, transfer, writing
-from olap_world import EngineWorld, Worlds, started
+from olap_world import EngineWorld, Worlds
 from pyiceberg.io import OutputFile
 from pyiceberg.io.pyarrow import PyArrowFileIO
 from pyiceberg.serializers import ToOutputFile
@@ -96,7 +96,7 @@ def database(
     monkeypatch: pytest.MonkeyPatch,
 ) -> Site:
     in_this_process(monkeypatch)
-    return Site(started(worlds, request.param), tmp_path / "extracts")
+    return Site(worlds.start(request.param), tmp_path / "extracts")
 
 
 def in_this_process(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -161,7 +161,7 @@ def test_a_table_that_is_reloaded_in_a_transaction_is_never_empty(
     worlds: Worlds, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     in_this_process(monkeypatch)
-    site = Site(started(worlds, "postgresql"), tmp_path)
+    site = Site(worlds.start("postgresql"), tmp_path)
     make_accounts(site.execute)
 
     def reload(execute: Execute, _: random.Random) -> None:
@@ -189,7 +189,7 @@ def test_sail_reads_one_snapshot_of_an_iceberg_table_and_then_the_next(
     worlds: Worlds, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     in_this_process(monkeypatch)
-    site = Site(started(worlds, "sail"), tmp_path)
+    site = Site(worlds.start("sail"), tmp_path)
     fact = site.world.iceberg["fact"]
     table = fact.catalog.create_table("accel.pairs", schema=pa.schema([("v", pa.int64())]))
     site.world.server.register("pairs", table.location())
@@ -271,7 +271,7 @@ def test_values_are_exact(
 ) -> None:
     in_this_process(monkeypatch)
     query = "SELECT " + ", ".join(f"{sql} AS v{n}" for n, (sql, _, _) in enumerate(cases))
-    source = Site(started(worlds, kind), tmp_path).source(query=f"{query} -- all")
+    source = Site(worlds.start(kind), tmp_path).source(query=f"{query} -- all")
     planned = source.plan(None)
     load(source.dataset, planned, tmp_path / "host")
     with duckdb.connect() as engine:
@@ -288,7 +288,7 @@ def test_mariadb_floats_with_a_scale_are_rounded(
     worlds: Worlds, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     in_this_process(monkeypatch)
-    site = Site(started(worlds, "mariadb"), tmp_path)
+    site = Site(worlds.start("mariadb"), tmp_path)
     site.execute("CREATE OR REPLACE TABLE prices (price FLOAT(7, 2)) SELECT 12345.67 AS price")
     source = site.source(table="prices")
     assert load(source.dataset, source.plan(None), tmp_path / "host")["price"].to_pylist() == [
@@ -374,7 +374,7 @@ def test_what_would_be_changed_is_refused_by_name(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     in_this_process(monkeypatch)
-    site = Site(started(worlds, kind), tmp_path)
+    site = Site(worlds.start(kind), tmp_path)
     with pytest.raises(SchemaUnsupported, match=rf"acme\.t.*'v'.*{told}"):
         site.source(query=f"SELECT {sql} AS v", columns="v").plan(None)
     assert site.files == []
@@ -564,7 +564,7 @@ def test_a_fault_inside_of_what_reads_is_told_without_its_inside(
 
 
 def test_postgres_tells_cheaply_whether_a_table_changed(worlds: Worlds, tmp_path: Path) -> None:
-    site = Site(started(worlds, "postgresql"), tmp_path)
+    site = Site(worlds.start("postgresql"), tmp_path)
     make_accounts(site.execute)
     site.execute("SELECT pg_stat_force_next_flush()")
     source = site.source(table="accounts", recheck_seconds="inf")
@@ -583,7 +583,7 @@ def test_postgres_tells_cheaply_whether_a_table_changed(worlds: Worlds, tmp_path
 
 
 def test_postgres_version_changes_with_the_catalog(worlds: Worlds, tmp_path: Path) -> None:
-    site = Site(started(worlds, "postgresql"), tmp_path)
+    site = Site(worlds.start("postgresql"), tmp_path)
     site.execute(
         "CREATE TYPE mood AS ENUM ('sad', 'glad')",
         "CREATE TABLE altered (id int, secret text, note char(9), m mood) PARTITION BY LIST (id)",
@@ -618,7 +618,7 @@ def test_postgres_version_changes_with_the_catalog(worlds: Worlds, tmp_path: Pat
 
 
 def test_unreported_changes_are_found_by_reading_again(worlds: Worlds, tmp_path: Path) -> None:
-    site = Site(started(worlds, "postgresql"), tmp_path)
+    site = Site(worlds.start("postgresql"), tmp_path)
     site.execute("CREATE TABLE uncounted (id int)")
     source = site.source(table="uncounted", recheck_seconds="0.2")
     version, first = source.current_version(), source.plan(None).snapshot_id
@@ -631,7 +631,7 @@ def test_unreported_changes_are_found_by_reading_again(worlds: Worlds, tmp_path:
 
 
 def test_defaults_of_a_postgres_role_change_no_result(worlds: Worlds, tmp_path: Path) -> None:
-    site = Site(started(worlds, "postgresql"), tmp_path)
+    site = Site(worlds.start("postgresql"), tmp_path)
     defaults = (
         "DateStyle = 'German'", "IntervalStyle = 'iso_8601'", "bytea_output = 'escape'",
         "extra_float_digits = -5", "transform_null_equals = on", "array_nulls = off",
@@ -657,7 +657,7 @@ def test_global_settings_of_mariadb_change_no_result(
     worlds: Worlds, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     in_this_process(monkeypatch)
-    site = Site(started(worlds, "mariadb"), tmp_path)
+    site = Site(worlds.start("mariadb"), tmp_path)
     settings = {
         "sql_select_limit": 1000, "max_join_size": 10, "group_concat_max_len": 4,
         "div_precision_increment": 0, "lc_time_names": "'de_DE'", "default_week_format": 3,
@@ -685,7 +685,7 @@ def test_global_settings_of_mariadb_change_no_result(
 
 
 def test_foreign_tables_of_postgres_are_read_at_each_look(worlds: Worlds, tmp_path: Path) -> None:
-    site = Site(started(worlds, "postgresql"), tmp_path)
+    site = Site(worlds.start("postgresql"), tmp_path)
     site.execute(
         "CREATE FOREIGN DATA WRAPPER far",
         "CREATE SERVER there FOREIGN DATA WRAPPER far",
@@ -700,7 +700,7 @@ def test_foreign_tables_of_postgres_are_read_at_each_look(worlds: Worlds, tmp_pa
 
 def test_a_process_of_its_own_reads_the_table(worlds: Worlds, tmp_path: Path) -> None:
     """And removes what one that was killed has left, but nothing of others."""
-    site = Site(started(worlds, "postgresql"), tmp_path)
+    site = Site(worlds.start("postgresql"), tmp_path)
     make_accounts(site.execute)
     others, left = (tmp_path / "acme.t" / name for name in ("incoming-mail", f"{INCOMING}1-x"))
     for directory in (others, left):
@@ -712,7 +712,7 @@ def test_a_process_of_its_own_reads_the_table(worlds: Worlds, tmp_path: Path) ->
 
 
 def test_what_nobody_wants_any_more_ends_at_the_server_too(worlds: Worlds, tmp_path: Path) -> None:
-    site = Site(started(worlds, "postgresql"), tmp_path)
+    site = Site(worlds.start("postgresql"), tmp_path)
 
     def runs() -> bool:
         with site.world.server.connect() as connection, connection.cursor() as cursor:

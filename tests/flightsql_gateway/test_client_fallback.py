@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 from gateway_world import flights
-from olap_world import EngineWorld, Worlds, start_world, started
+from olap_world import EngineWorld, Worlds, start_world
 from test_gateway_fallback import FallbackWorld, fallback_to, no_epoch, small, with_snapshot
 
 from accel_dask.client import Session
@@ -21,7 +21,7 @@ pytestmark = pytest.mark.conformance
 
 @pytest.fixture(scope="module")
 def engine(worlds: Worlds, tmp_path_factory: pytest.TempPathFactory) -> Iterator[EngineWorld]:
-    started(worlds, "sail")
+    worlds.start("sail")
     found = start_world("sail", {"flights": flights()}, tmp_path_factory.mktemp("flights"))
     yield found
     found.close()

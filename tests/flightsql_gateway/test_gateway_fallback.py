@@ -16,7 +16,7 @@ from answers import Answer, difference, to_answer
 from free_ports import free_port
 from freezing import frozen
 from gateway_world import World, flights
-from olap_world import EngineWorld, Worlds, busy_seconds, start_world, started
+from olap_world import EngineWorld, Worlds, busy_seconds, start_world
 from waiting import wait_until
 
 from accel_dask.cli.status_tables import status_tables
@@ -67,7 +67,7 @@ def engine(
     request: pytest.FixtureRequest, worlds: Worlds, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[EngineWorld]:
     """An engine of its own with `flights`."""
-    started(worlds, request.param)
+    worlds.start(request.param)
     found = start_world(request.param, {"flights": flights()}, tmp_path_factory.mktemp("flights"))
     yield found
     found.close()
@@ -610,7 +610,7 @@ def test_prepared_statements_of_a_dataset_that_is_not_in_memory_have_their_schem
 def test_an_engine_reads_the_snapshot_that_memory_serves_and_not_a_newer_one(
     world: FallbackWorld, worlds: Worlds, tmp_path: Path
 ) -> None:
-    started(worlds, "sail")
+    worlds.start("sail")
     sail = start_world("sail", {"flights": flights()}, tmp_path / "pinned")
     try:
         expected = world.ask()

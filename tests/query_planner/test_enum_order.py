@@ -16,7 +16,7 @@ import pymysql
 import pytest
 from gateway_world import World
 from mysql_cases import connect as connect_mysql
-from olap_world import Worlds, started
+from olap_world import Worlds
 from planner_spread_world import SpreadWorld, world_of
 from postgres_world import QUOTA
 from postgres_world import connect as connect_postgres
@@ -91,7 +91,7 @@ def plain() -> Iterator[duckdb.DuckDBPyConnection]:
 
 @pytest.fixture(scope="module")
 def postgres(worlds: Worlds) -> Iterator[psycopg.Connection]:
-    uri = started(worlds, "postgresql").server.uri
+    uri = worlds.start("postgresql").server.uri
     with psycopg.connect(uri, user="accel") as connection:
         connection.execute(f"CREATE TYPE priority AS {PRIORITY}")
         connection.execute(f"CREATE TABLE tickets (id int, p priority, s text, k int); {ROWS}")
@@ -208,7 +208,7 @@ def test_mysql_gateway_over_an_ordered_source(
 
 def test_mysql_gateway_over_mariadb(plain: duckdb.DuckDBPyConnection, worlds: Worlds) -> None:
     with (
-        started(worlds, "mariadb").server.connect() as mariadb,
+        worlds.start("mariadb").server.connect() as mariadb,
         gateway(plain, WireProtocol.MYSQL, is_ordered=False) as world,
         connect_mysql(world.port) as ours,
     ):

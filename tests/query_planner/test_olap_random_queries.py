@@ -8,7 +8,7 @@ from collections import Counter
 import duckdb
 import pytest
 from answers import difference, plain_answer, same_row
-from olap_world import KINDS, EngineWorld, Worlds, compile_sql, started
+from olap_world import KINDS, EngineWorld, Worlds, compile_sql
 from portable_random import EdgeQueries
 from random_queries import QueryWriter, SeededChoices
 
@@ -67,7 +67,7 @@ def test_random_queries_answer_as_duckdb_does(worlds: Worlds) -> None:
     queries, refused = portable_queries(worlds)
     print(f"\n{len(queries)} let through; refused: {refused.most_common(12)}")
     assert len(queries) >= LEAST_LET_THROUGH * QUERIES
-    engines = [started(worlds, kind) for kind in KINDS]
+    engines = [worlds.start(kind) for kind in KINDS]
     for sql, is_total, _ in queries:
         for world in engines:
             check(world, worlds, sql, is_total=is_total)
@@ -94,7 +94,7 @@ def test_random_queries_over_values_at_the_edges_answer_as_duckdb_does(worlds: W
     """An engine may fail on such a value; it may not answer otherwise."""
     queries = edge_queries(worlds)
     assert len(queries) >= 0.2 * EDGE_QUERIES
-    for world in (started(worlds, kind) for kind in KINDS):
+    for world in (worlds.start(kind) for kind in KINDS):
         failed = 0
         for sql, is_total in queries:
             try:

@@ -312,8 +312,3 @@ class Worlds:
             if isinstance(world, EngineWorld):
                 world.close()
         self.duckdb.close()
-
-
-def started(worlds: Worlds, kind: str) -> EngineWorld:
-    """The engine of `kind`; the test is skipped where this machine does not have it."""
-    return worlds.start(kind)
