@@ -167,5 +167,5 @@ def _rank(
 
 
 def _size(stats: ColumnStats) -> int:
-    texts = (stats.name, stats.lower or "", stats.upper or "")
-    return _FIXED_BYTES + sum(len(text.encode()) for text in texts)
+    strings = (stats.name, stats.lower or "", stats.upper or "")
+    return _FIXED_BYTES + sum(len(text.encode()) for text in strings)

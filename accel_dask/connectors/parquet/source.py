@@ -464,10 +464,10 @@ def _data_file(
     """Describe a file. `defaults` are the directory keys that apply only to columns it lacks."""
     types = dict(keys.types)
     constants = keys.constants(values)
-    texts = {folded(key): text for key, text in values}
+    values_by_key = {folded(key): text for key, text in values}
     for name, kind, _ in held.columns if defaults.types else ():
         if name in defaults.types and all(folded(c.name) != folded(name) for c in facts.columns):
-            text = texts[folded(name)]
+            text = values_by_key[folded(name)]
             value = None if text is None else value_text(kind, text)
             if value is None and text is not None:
                 raise SchemaUnsupported(

@@ -74,8 +74,8 @@ def why_watermarks_differ(view: ClusterView, members: Sequence[tuple[str, Epoch]
             return f"{subject} has no greatest value: {mark.problem or 'write a row that has one'}"
         else:
             found.append((epoch, column, mark.value))
-    texts = {value for _, _, value in found}
-    if len(texts) <= 1 or len({_comparable(column, value) for _, column, value in found}) == 1:
+    distinct = {value for _, _, value in found}
+    if len(distinct) <= 1 or len({_comparable(column, value) for _, column, value in found}) == 1:
         return ""
     listed = (f"{epoch.dataset}.{column.name} is at {value}" for epoch, column, value in found)
     return f"the watermarks differ: {', '.join(listed)}; publish when all are written"

@@ -239,8 +239,8 @@ def _now(kind: PgType, context: Context) -> Value:
 def _age(context: Context, *moments: Value) -> Value:
     pair = (_now(types.DATE, context), *moments)[-2:]
     failure = _failure("age() of an infinite value is out of range", "INTERVAL", "{0}", "{1}")
-    texts = (convert(context, one, types.TIMESTAMP).sql for one in pair)
-    return Value(f"coalesce(age({{0}}, {{1}}), {failure})".format(*texts), types.INTERVAL)
+    operands = (convert(context, one, types.TIMESTAMP).sql for one in pair)
+    return Value(f"coalesce(age({{0}}, {{1}}), {failure})".format(*operands), types.INTERVAL)
 
 
 def _binned(_: Context, stride: Value, value: Value, origin: Value) -> Value:

@@ -33,8 +33,8 @@ def corrected(name: str, result: Value, arguments: list[Value], tail: str) -> Va
     """
     if name not in _CORRECTIONS:
         return result
-    texts = (argument.sql for argument in arguments)
-    return Value(_CORRECTIONS[name].format(*texts, call=result.sql, tail=tail), result.type)
+    operands = (argument.sql for argument in arguments)
+    return Value(_CORRECTIONS[name].format(*operands, call=result.sql, tail=tail), result.type)
 
 
 def interpolated(
