@@ -7,6 +7,8 @@ from dataclasses import dataclass
 from pathlib import Path
 
 KEY = ("-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-nodes")
+CA_USAGE = "keyUsage=critical,keyCertSign"
+"""Python 3.13 and later reject a CA certificate without it."""
 
 
 @dataclass(frozen=True)
@@ -19,7 +21,7 @@ class Certificates:
         (self.directory / "names").write_text("subjectAltName=IP:127.0.0.1\n")
         for name in ("ca", "other"):
             self._make("req", "-x509", *KEY, "-keyout", f"{name}.key", "-out", f"{name}.pem",
-                       "-subj", f"/CN={name}")  # fmt: skip
+                       "-subj", f"/CN={name}", "-addext", CA_USAGE)  # fmt: skip
         self._make(
             "req", *KEY, "-keyout", "server.key", "-out", "server.csr", "-subj", "/CN=server"
         )
