@@ -65,6 +65,7 @@ def lakehouse(tmp_path_factory: pytest.TempPathFactory) -> Lakehouse:
 def cluster() -> Iterator[LocalAccelCluster]:
     with pytest.MonkeyPatch.context() as environ:
         environ.setenv("ACCEL_GATEWAY_LEASE_SECONDS", str(LEASE_SECONDS))
+        environ.setenv("ACCEL_ETCD_RETENTION", "1h")  # `check_history` replays every revision
         with LocalAccelCluster(LocalOptions(gateways=3)) as running:
             yield running
 
