@@ -119,9 +119,9 @@ def test_directories_that_are_named_like_metadata_files_are_plain(
         monkeypatch.setenv(variable, value)
     put(tmp_path / "snapshot/snapshot-20261226/a.parquet")
     put(tmp_path / "metadata/orders.metadata.json", "{}")
-    object_store.put("named/snapshot/snapshot-20261226/a.parquet", ROWS)
-    object_store.put_bytes("named/snapshot/snapshot-20261225/", b"")
-    for lake in (tmp_path, "s3://lake/named"):
+    object_store.put("named-like-metadata/snapshot/snapshot-20261226/a.parquet", ROWS)
+    object_store.put_bytes("named-like-metadata/snapshot/snapshot-20261225/", b"")
+    for lake in (tmp_path, "s3://lake/named-like-metadata"):
         for path in ("", "/snapshot/snapshot-20261226", "/snapshot/*/*.parquet", "/**/*.parquet"):
             assert len(plan(dataset(f"{lake}{path}")).files) == 1
 
