@@ -11,7 +11,7 @@ from typing import Any
 
 import duckdb
 import pytest
-from olap_world import Worlds, compile_sql, started
+from olap_world import Worlds, compile_sql
 
 from accel_dask.errors import NotPortable
 
@@ -169,7 +169,7 @@ def test_an_engine_answers_otherwise_what_its_dialect_spells_out(
     with_facts: Worlds,
     plain: duckdb.DuckDBPyConnection,
 ) -> None:
-    world = started(with_facts, kind)
+    world = with_facts.start(kind)
     theirs = asked(lambda: world.raw(sql))
     assert theirs != asked(lambda: plain.execute(ours or sql).fetchall()), name
 
@@ -185,6 +185,6 @@ def test_what_is_refused_an_engine_answers_otherwise(
 ) -> None:
     with pytest.raises(NotPortable, match="is not sent to the fallback engine"):
         compile_sql(refused, with_facts.tables)
-    world = started(with_facts, kind)
+    world = with_facts.start(kind)
     theirs = asked(lambda: world.raw(sql))
     assert theirs != asked(lambda: plain.execute(ours or sql).fetchall())
