@@ -42,15 +42,16 @@ os.setsid()
 for file in sys.argv[4:]:
     with open(file, "w") as procs:
         procs.write("0")
-threads, mib, pause = int(sys.argv[1]), int(sys.argv[2]), float(sys.argv[3])
+threads, mib, duty = int(sys.argv[1]), int(sys.argv[2]), float(sys.argv[3])
 held = bytearray(mib << 20)
 print("up", flush=True)
 def compute():
     import hashlib
     block = b"x" * 1_000_000
     while True:
+        started = time.thread_time()
         hashlib.sha256(block).digest()
-        time.sleep(pause)
+        time.sleep((time.thread_time() - started) * (1 / duty - 1))
 for _ in range(threads):
     threading.Thread(target=compute, daemon=True).start()
 for line in sys.stdin:  # each line: so many MiB more, bit by bit
@@ -63,13 +64,14 @@ for line in sys.stdin:  # each line: so many MiB more, bit by bit
 
 class Child:
     def __init__(
-        self, confinement: Confinement, *, threads: int = 0, mib: int = 1, pause: float = 0
+        self, confinement: Confinement, *, threads: int = 0, mib: int = 1, duty: float = 1
     ) -> None:
+        """Start a process whose `threads` each use at most the fraction `duty` of a core."""
         self.confinement = confinement
         self.reasons: list[str] = []
         self.process = subprocess.Popen(
             [
-                *(sys.executable, "-c", _CHILD, str(threads), str(mib), str(pause)),
+                *(sys.executable, "-c", _CHILD, str(threads), str(mib), str(duty)),
                 *confinement.join_files,
             ],
             stdin=subprocess.PIPE,
@@ -182,13 +184,19 @@ def test_who_takes_more_than_its_share_is_demoted_while_another_works(enforcemen
             lambda: enforcer.report()["tenants"].get(NOISY, {}).get("used_cores", 0) > 0.15,
         )
         assert not is_demoted(enforcer, NOISY)
-        with a_child(enforcer, CALM, threads=1, pause=0.02):
+        # The guarantee covers the calm tenant's use even if other processes take most of the CPU.
+        enforcer.set_quotas({CALM: Quota(cpu_guarantee_percent=10), NOISY: Quota()})
+        with a_child(enforcer, CALM, threads=1, duty=0.05):
             wait_for("the noisy tenant is demoted", lambda: is_demoted(enforcer, NOISY))
             if enforcement == "cgroup":
                 wait_for("it gives way at once", lambda: gives_way(noisy.confinement))
             else:
                 wait_for("its nice value says so", lambda: nice_of(noisy) >= 10)
-            assert not is_demoted(enforcer, CALM)
+            # Starting an interpreter can exceed the entitlement, but that debt is soon repaid.
+            wait_for(
+                "only the noisy tenant is demoted",
+                lambda: is_demoted(enforcer, NOISY) and not is_demoted(enforcer, CALM),
+            )
         noisy.process.kill()
         wait_for("its debt is paid", lambda: not is_demoted(enforcer, NOISY))
         if enforcement == "cgroup":
