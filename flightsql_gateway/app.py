@@ -13,12 +13,12 @@ from accel_dask.errors import StoreError
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.ids import TenantId
 from accel_dask.model.member import WireProtocol
+from accel_dask.model.principal import Principal
 from accel_dask.model.tenant import Tenant
 from accel_dask.query_planner.pipeline import warm_up
 from accel_dask.store.base import StateStore
 from flightsql_gateway.admission.slot_shares import Shares
 from flightsql_gateway.admission.slots import Admission
-from flightsql_gateway.auth import Identity
 from flightsql_gateway.catalog.processes import Catalogs
 from flightsql_gateway.dead_gateways import forget_dead_gateways
 from flightsql_gateway.executors.clients import ExecutorClients
@@ -159,12 +159,12 @@ class GatewayApp:
                 self._server.forget(tenant)
             self._deleted.remove(tenant)
 
-    def _observe(self, identity: Identity, receipt: Receipt) -> None:
-        if self._view.tenant(identity.tenant) is None:  # deleted meanwhile
+    def _observe(self, principal: Principal, receipt: Receipt) -> None:
+        if self._view.tenant(principal.tenant) is None:  # deleted meanwhile
             return
-        self._receipts.add(identity.tenant, receipt)
+        self._receipts.add(principal.tenant, receipt)
         self._figures.add(receipt)
-        self._metrics.observe(identity, receipt)
+        self._metrics.observe(principal, receipt)
 
     def close(self, drain_seconds: float = DRAIN_SECONDS) -> bool:
         """Take no more calls, let those under way end, and leave. False: some were still running

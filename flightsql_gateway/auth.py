@@ -19,7 +19,7 @@ from functools import lru_cache
 
 from accel_dask.codec import decode, encode
 from accel_dask.errors import InvariantViolated, Unauthenticated
-from accel_dask.model.ids import TenantId
+from accel_dask.model.principal import Principal
 from accel_dask.model.serving.ticket import purpose_key, sign, verify
 from accel_dask.model.tenant import User, hash_token
 from flightsql_gateway.routing.cache import RoutingCache
@@ -32,14 +32,6 @@ _MAX_NAMES = 1024
 _HASH_DIGITS = 16
 TEMPORARY_SECONDS = 12 * 3600
 """Lifetime of a temporary token."""
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Identity:
-    """A user who has shown a token, and whose data may be asked for."""
-
-    user: str
-    tenant: TenantId
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -61,7 +53,7 @@ class BearerToken:
 class Admission:
     """An authenticated call, and the bearer token to hand back, if any."""
 
-    identity: Identity
+    principal: Principal
     bearer: str | None = None
     session_id: str = ""
     """Empty: the call came without a session's bearer token."""
@@ -111,7 +103,7 @@ class Authenticator:
         if not admission.token_hash:
             raise Unauthenticated("a temporary token cannot be renewed; use the user's token")
         claims = BearerToken(
-            user=admission.identity.user,
+            user=admission.principal.user,
             token_hash=admission.token_hash[:_HASH_DIGITS],
             expires_at=int(self._clock() + TEMPORARY_SECONDS),
             session_id=secrets.token_hex(8),
@@ -150,17 +142,17 @@ class Authenticator:
             log.info("refused: the session's user was deleted or has a new token")
             raise _refused()
         if not claims.expires_at:
-            return Admission(_identity(user), None, claims.session_id, token_hash)
+            return Admission(_principal(user), None, claims.session_id, token_hash)
         left = claims.expires_at - self._clock()
         if left <= 0:
             raise Unauthenticated("the session has expired; log in again")
         if claims.is_temporary:
-            return Admission(_identity(user), None, claims.session_id)
+            return Admission(_principal(user), None, claims.session_id)
         # Clients take over any token that comes back, so sessions outlive a token's life.
         lasts = self._session_seconds
         is_old = not lasts or left < lasts / 2
         renewed = self._issue(user, token_hash, claims.session_id) if is_old else None
-        return Admission(_identity(user), renewed, claims.session_id, token_hash)
+        return Admission(_principal(user), renewed, claims.session_id, token_hash)
 
     def _user_token(self, value: str) -> Admission:
         """A user's own token without a name, which is all that some clients can send."""
@@ -179,7 +171,7 @@ class Authenticator:
 
     def _login(self, user: User, token_hash: str) -> Admission:
         bearer = self._issue(user, token_hash, secrets.token_hex(8))
-        return Admission(_identity(user), bearer, token_hash=token_hash)
+        return Admission(_principal(user), bearer, token_hash=token_hash)
 
     def _hashes(self, user: User | None) -> tuple[str, ...]:
         return user.token_hashes(int(self._clock() * 1000)) if user else ()
@@ -212,8 +204,8 @@ def _claims(value: str, key: bytes) -> BearerToken:
     return claims
 
 
-def _identity(user: User) -> Identity:
-    return Identity(user=user.name, tenant=user.tenant)
+def _principal(user: User) -> Principal:
+    return Principal(user=user.name, tenant=user.tenant)
 
 
 def _refused() -> Unauthenticated:

@@ -17,8 +17,8 @@ from prometheus_client.registry import Collector
 
 from accel_dask.errors import ConfigError
 from accel_dask.model.ids import TenantId
+from accel_dask.model.principal import Principal
 from flightsql_gateway.admission.slots import Admission
-from flightsql_gateway.auth import Identity
 from flightsql_gateway.fallback.engine_figures import BUCKETS
 from flightsql_gateway.fallback.governor import Fallback
 from flightsql_gateway.figures.receipts import Receipt
@@ -126,10 +126,10 @@ class Metrics:
             "accel_gateway_rows_total", "Rows sent", ("tenant",), registry=self.registry
         )
 
-    def observe(self, identity: Identity, receipt: Receipt) -> None:
-        self._queries.labels(identity.tenant, receipt.outcome).inc()
-        self._seconds.labels(identity.tenant).observe(receipt.total_ms / 1000)
-        self._rows.labels(identity.tenant).inc(receipt.rows)
+    def observe(self, principal: Principal, receipt: Receipt) -> None:
+        self._queries.labels(principal.tenant, receipt.outcome).inc()
+        self._seconds.labels(principal.tenant).observe(receipt.total_ms / 1000)
+        self._rows.labels(principal.tenant).inc(receipt.rows)
 
     def forget(self, tenant: TenantId) -> None:
         """The tenant was deleted."""

@@ -70,7 +70,7 @@ class _Process:
             sql=query.sql,
             parameters=query.parameters,
             describe_only=query.describe_only,
-            setup=self._new_setup(query.identity.tenant, flavor, table),
+            setup=self._new_setup(query.principal.tenant, flavor, table),
         )
         call.on_end(self._child.kill)
         try:
@@ -123,7 +123,7 @@ class Catalogs:
             QueryCancelled: the client went away.
             ExecutorUnavailable: two processes in a row ended over it.
         """
-        tenant = query.identity.tenant
+        tenant = query.principal.tenant
         for _ in range(2):  # an idle process ends by itself
             try:
                 with self._process_of(tenant, call) as process:

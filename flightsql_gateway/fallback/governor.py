@@ -108,7 +108,7 @@ class Fallback:
 
     def prefers_engine(self, query: Query, table: RoutingTable) -> bool:
         """Whether the policy is to ask the engine and not memory."""
-        if query.identity.tenant not in table.always_at_engines or query.options.pins:
+        if query.principal.tenant not in table.always_at_engines or query.options.pins:
             return False
         return allows(query, table, FallbackReason.POLICY)
 

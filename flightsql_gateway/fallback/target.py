@@ -82,7 +82,7 @@ def allows(query: Query, table: RoutingTable, reason: FallbackReason) -> bool:
 
 def _parsed(query: Query, table: RoutingTable) -> tuple[ParsedQuery, list[FallbackRoute]]:
     """The statement, and the fallback of each of its tables; empty: one of them has none."""
-    tenant = query.identity.tenant
+    tenant = query.principal.tenant
     parsed = parse(QueryDraft(sql=query.sql), PlanContext(tenant=tenant, routing=table)).parsed
     assert parsed is not None
     routes = [_route_of(reference, tenant, table) for reference in parsed.tables]
@@ -128,7 +128,7 @@ def target_of(query: Query, table: RoutingTable) -> Target:
     named = {key: _table_of(route, writer) for key, route in by_dataset.items()}
     write = writer(named)
     return Target(
-        tenant=query.identity.tenant,
+        tenant=query.principal.tenant,
         settings=settings,
         dialect=dialect,
         sql=write.write(portable.query),

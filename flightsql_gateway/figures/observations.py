@@ -9,14 +9,14 @@ from collections import deque
 from collections.abc import Callable
 from typing import Final, Protocol
 
+from accel_dask.model.principal import Principal
 from accel_dask.model.serving.activity import QuerySample
-from flightsql_gateway.auth import Identity
 from flightsql_gateway.figures.heat import HeatCounter
 from flightsql_gateway.figures.receipts import Receipt
 
 log = logging.getLogger(__name__)
 
-Observer = Callable[[Identity, Receipt], None]
+Observer = Callable[[Principal, Receipt], None]
 
 _MOST_PENDING: Final = 1000
 
@@ -33,7 +33,7 @@ class Observations:
     def __init__(self, observers: tuple[Observer, ...]) -> None:
         self.heat: Final = HeatCounter()
         self._observers = observers
-        self._pending: deque[tuple[Identity, Callable[[], Receipt]]] = deque()
+        self._pending: deque[tuple[Principal, Callable[[], Receipt]]] = deque()
         self._telling = threading.Lock()
         self._begun: set[weakref.ref[UnderWay]] = set()
 
@@ -46,9 +46,9 @@ class Observations:
         alive = (reference() for reference in self._begun.copy())
         return [sample for query in alive if query and (sample := query.sample())]
 
-    def add(self, identity: Identity, receipt: Callable[[], Receipt]) -> None:
+    def add(self, principal: Principal, receipt: Callable[[], Receipt]) -> None:
         """A query ended. `receipt` makes its receipt; it is called once, by another thread."""
-        self._pending.append((identity, receipt))
+        self._pending.append((principal, receipt))
         if len(self._pending) > _MOST_PENDING:  # whose task it is does not keep up
             self.settle()
 
@@ -60,10 +60,10 @@ class Observations:
                 return
         with self._telling:
             while self._pending:
-                identity, receipt = self._pending.popleft()
+                principal, receipt = self._pending.popleft()
                 made = receipt()
                 for observe in self._observers:
                     try:
-                        observe(identity, made)
+                        observe(principal, made)
                     except Exception:  # the others, and the queries to come, must be told
                         log.exception("noting query %s failed", made.query_id)

@@ -8,8 +8,9 @@ from collections.abc import Callable
 from pyarrow import flight
 
 from accel_dask.errors import AccelError, Unauthenticated
+from accel_dask.model.principal import Principal
 from accel_dask.wire.flight_errors import to_flight
-from flightsql_gateway.auth import Admission, Authenticator, Identity
+from flightsql_gateway.auth import Admission, Authenticator
 from flightsql_gateway.flight_sql.refusals import without_repetition
 from flightsql_gateway.thread_state import pin_thread_state
 
@@ -29,11 +30,11 @@ class NoHandshake(flight.ServerAuthHandler):  # type: ignore[misc]
 
 
 class SessionMiddleware(flight.ServerMiddleware):  # type: ignore[misc]
-    """One call's identity."""
+    """One call's principal."""
 
     def __init__(self, admission: Admission, headers: dict[str, list[str]]) -> None:
         self.admission = admission
-        self.identity = admission.identity
+        self.principal = admission.principal
         self.session_id = admission.session_id
         self.headers = headers
         self.on_end: Callable[[], None] | None = None
@@ -60,7 +61,7 @@ class SessionMiddlewareFactory(flight.ServerMiddlewareFactory):  # type: ignore[
     def __init__(
         self,
         authenticator: Authenticator,
-        logged_in: Callable[[Identity], None] = lambda _: None,
+        logged_in: Callable[[Principal], None] = lambda _: None,
         refused: Callable[[], None] = lambda: None,
     ) -> None:
         """`logged_in`: told of each handshake; what it raises refuses it. `refused`: told of each
@@ -76,7 +77,7 @@ class SessionMiddlewareFactory(flight.ServerMiddlewareFactory):  # type: ignore[
             header = next(iter(headers.get("authorization", ())), None)
             admission = self._admitted(header)
             if info.method == flight.FlightMethod.HANDSHAKE:
-                self._logged_in(admission.identity)
+                self._logged_in(admission.principal)
             return SessionMiddleware(admission, headers)
         except AccelError as error:
             log.info("refused a call of %s: %s", info.method, error)

@@ -6,8 +6,8 @@ from typing import Final
 
 from accel_dask.errors import InvalidQuery
 from accel_dask.model.ids import TenantId
+from accel_dask.model.principal import Principal
 from accel_dask.query_planner.recently_used import RecentlyUsed
-from flightsql_gateway.auth import Identity
 from flightsql_gateway.service.service import QueryService
 from flightsql_gateway.sessions.commands import Command
 from flightsql_gateway.sessions.session import Session
@@ -21,32 +21,32 @@ class OpenSessions:
 
     def __init__(self, service: QueryService) -> None:
         self._service = service
-        self._kept: dict[Identity, RecentlyUsed[str, Session]] = {}
+        self._kept: dict[Principal, RecentlyUsed[str, Session]] = {}
 
-    def find(self, identity: Identity, session_id: str) -> Session:
+    def find(self, principal: Principal, session_id: str) -> Session:
         """The session; a new one, which is not kept, if it never began a transaction."""
-        kept = self._kept.get(identity)
+        kept = self._kept.get(principal)
         if kept is None or (session := kept.get(session_id)) is None:
-            return Session(self._service, identity)
+            return Session(self._service, principal)
         kept.keep(session_id, session)
         return session
 
     def forget(self, tenant: TenantId) -> None:
         """The tenant was deleted."""
-        for identity in self._kept.copy():
-            if identity.tenant == tenant:
-                del self._kept[identity]
+        for principal in self._kept.copy():
+            if principal.tenant == tenant:
+                del self._kept[principal]
 
-    def apply(self, identity: Identity, session_id: str, command: Command) -> None:
+    def apply(self, principal: Principal, session_id: str, command: Command) -> None:
         """Do what `command` says.
 
         Raises:
             InvalidQuery: COMMIT without a transaction.
         """
-        session = self.find(identity, session_id)
+        session = self.find(principal, session_id)
         if command is Command.BEGIN:
             session.begin()
-            self._kept.setdefault(identity, RecentlyUsed(MAX_PER_USER)).keep(session_id, session)
+            self._kept.setdefault(principal, RecentlyUsed(MAX_PER_USER)).keep(session_id, session)
         elif command is Command.COMMIT and not session.in_transaction:
             # gRPC connects anew without a word, so that only this can tell the client.
             raise InvalidQuery(

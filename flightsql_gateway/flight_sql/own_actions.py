@@ -17,26 +17,26 @@ def receipts(body: bytes, request: Request) -> bytes:
     `{"last": 1, "mine": true}`, or the one of a query, `{"query_id": "..."}` or, by the name that
     the caller gave it in the header x-accel-request, `{"request": "..."}`; always a list."""
     asked = read_body(body)
-    tenant = request.identity.tenant
+    tenant = request.principal.tenant
     query_id = asked.get("query_id")
     if query_id is not None:
         receipt = request.receipts.find(tenant, str(query_id))
         return encode([] if receipt is None else [receipt])
     request_name = asked.get("request")
     if request_name is not None:
-        receipt = request.receipts.named(tenant, request.identity.user, str(request_name))
+        receipt = request.receipts.named(tenant, request.principal.user, str(request_name))
         return encode([] if receipt is None else [receipt])
     last = asked.get("last", 10)
     if not isinstance(last, int):
         raise InvalidQuery("'last' must be a number")
-    user = request.identity.user if asked.get("mine") is True else ""
+    user = request.principal.user if asked.get("mine") is True else ""
     return encode(request.receipts.last(tenant, last, user))
 
 
 def history(body: bytes, request: Request) -> bytes:
     """What the caller's tenant has asked of this gateway, by shape; the body is not read."""
     del body
-    return encode(request.receipts.history.shapes(request.identity.tenant))
+    return encode(request.receipts.history.shapes(request.principal.tenant))
 
 
 def datasets(body: bytes, request: Request) -> bytes:
@@ -44,7 +44,7 @@ def datasets(body: bytes, request: Request) -> bytes:
     del body
     listed = [
         {"dataset": route.dataset_id.name, "epoch": route.epoch, "same_rows_as": route.same_rows_as}
-        for route in request.table.datasets_of(request.identity.tenant)
+        for route in request.table.datasets_of(request.principal.tenant)
     ]
     return json.dumps(listed).encode()
 
@@ -60,7 +60,7 @@ def cancel(body: bytes, request: Request) -> bytes:
     name = read_body(body).get("request")
     if not isinstance(name, str):
         raise InvalidQuery("'request' must be a text")
-    return json.dumps(request.service.named_calls.cancel(request.identity, name)).encode()
+    return json.dumps(request.service.named_calls.cancel(request.principal, name)).encode()
 
 
 def explain(body: bytes, request: Request) -> bytes:
@@ -68,7 +68,7 @@ def explain(body: bytes, request: Request) -> bytes:
     sql = read_body(body).get("sql")
     if not isinstance(sql, str):
         raise InvalidQuery("'sql' must be a text")
-    plan = request.service.planner.plan(Query(sql=sql, identity=request.identity))
+    plan = request.service.planner.plan(Query(sql=sql, principal=request.principal))
     return json.dumps(explain_plan(plan)).encode()
 
 

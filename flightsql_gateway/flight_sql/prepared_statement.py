@@ -30,7 +30,7 @@ def create(body: bytes, request: Request) -> bytes:
     name, command = messages.unwrap(body)
     if name != "ActionCreatePreparedStatementRequest":
         raise InvalidQuery(f"{name} does not prepare a statement")
-    handle = StatementHandle(tenant=request.identity.tenant, sql=command.query)
+    handle = StatementHandle(tenant=request.principal.tenant, sql=command.query)
     result = messages.new(
         "ActionCreatePreparedStatementResult", is_update=request.is_command(command.query)
     )
@@ -83,7 +83,7 @@ def close(body: bytes, request: Request) -> None:
 
 
 def _redeemed(handle: bytes, request: Request) -> StatementHandle:
-    return redeem(handle, request.identity.tenant, request.handle_key)
+    return redeem(handle, request.principal.tenant, request.handle_key)
 
 
 def _one_row(reader: flight.MetadataRecordBatchReader) -> pa.RecordBatch:

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 
+from accel_dask.model.principal import Principal
 from accel_dask.model.routing import RoutingTable
-from flightsql_gateway.auth import Identity
 from flightsql_gateway.figures.receipts import Receipts
 from flightsql_gateway.flight_sql.bindings import Bindings
 from flightsql_gateway.flight_sql.open_sessions import OpenSessions
@@ -21,7 +21,7 @@ from flightsql_gateway.sessions.session import Session
 class Request:
     """One authenticated call."""
 
-    identity: Identity
+    principal: Principal
     table: RoutingTable
     """The routing table of the moment, for metadata."""
     service: QueryService
@@ -40,20 +40,20 @@ class Request:
 
     @property
     def session(self) -> Session:
-        return self.sessions.find(self.identity, self.session_id)
+        return self.sessions.find(self.principal, self.session_id)
 
     @property
     def pinned_table(self) -> RoutingTable:
         """`table` at the epochs that the call's header names, as far as they are retained."""
-        return seen_by(self.table, self.identity.tenant, self.options.pins, None)[0]
+        return seen_by(self.table, self.principal.tenant, self.options.pins, None)[0]
 
     def is_command(self, sql: str) -> bool:
         """Whether `sql` speaks of the session, and has no rows. Raises as `command_of`."""
-        return command_of(sql, self.identity.tenant) is not None
+        return command_of(sql, self.principal.tenant) is not None
 
     def apply_command(self, sql: str) -> bool:
         """As `is_command`; if it is one, it is carried out."""
-        command = command_of(sql, self.identity.tenant)
+        command = command_of(sql, self.principal.tenant)
         if command is not None:
-            self.sessions.apply(self.identity, self.session_id, command)
+            self.sessions.apply(self.principal, self.session_id, command)
         return command is not None

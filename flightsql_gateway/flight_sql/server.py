@@ -16,8 +16,9 @@ from pyarrow import flight
 from accel_dask.config import content_of
 from accel_dask.errors import ConfigError, InvalidQuery, UnsupportedQuery
 from accel_dask.model.ids import TenantId
+from accel_dask.model.principal import Principal
 from accel_dask.model.serving.ticket import purpose_key
-from flightsql_gateway.auth import Authenticator, Identity
+from flightsql_gateway.auth import Authenticator
 from flightsql_gateway.figures.receipts import Receipts
 from flightsql_gateway.flight_sql import (
     handshake,
@@ -244,8 +245,8 @@ class FlightSqlServer(flight.FlightServerBase):  # type: ignore[misc]
 
     # What they do
 
-    def _logged_in(self, identity: Identity) -> None:
-        self._logins.admit(identity.tenant, self._routing.current().quota_of(identity.tenant))
+    def _logged_in(self, principal: Principal) -> None:
+        self._logins.admit(principal.tenant, self._routing.current().quota_of(principal.tenant))
 
     def _flight_info(
         self, descriptor: flight.FlightDescriptor, request: Request
@@ -276,7 +277,7 @@ class FlightSqlServer(flight.FlightServerBase):  # type: ignore[misc]
         if name in _METADATA:
             return flight.RecordBatchStream(_METADATA[name].answer(command, request))
         if name == "TicketStatementQuery":
-            handle = redeem(command.statement_handle, request.identity.tenant, request.handle_key)
+            handle = redeem(command.statement_handle, request.principal.tenant, request.handle_key)
         elif name == "CommandStatementQuery":  # one round trip, for clients that know of it
             handle = statement_query.handle_of(command, request)
             if request.apply_command(handle.sql):
@@ -337,11 +338,11 @@ class FlightSqlServer(flight.FlightServerBase):  # type: ignore[misc]
     def _request(self, context: flight.ServerCallContext) -> Request:
         session = context.get_middleware(handshake.MIDDLEWARE)
         table = self._routing.current()
-        tenant, peer = session.identity.tenant, context.peer()
+        tenant, peer = session.principal.tenant, context.peer()
         if not self._logins.is_known(tenant, peer):
             self._logins.admit_connection(tenant, table.quota_of(tenant), peer)
         return Request(
-            identity=session.identity,
+            principal=session.principal,
             table=table,
             service=self._service,
             sessions=self._sessions,

@@ -47,7 +47,7 @@ def cancel(body: bytes, request: Request) -> bytes:  # noqa: ARG001
 
 
 def _options(request: Request) -> dict[str, str]:
-    return {"catalog": CATALOG, "schema": request.identity.tenant}
+    return {"catalog": CATALOG, "schema": request.principal.tenant}
 
 
 def _bytes(message: Any) -> bytes:

@@ -18,7 +18,7 @@ def shards(body: bytes, request: Request) -> bytes:
     """The shards that `{"sql": "..."}`, over one dataset, reads of the epoch that serves now or
     is pinned, in the epoch's order, with what is known of their values."""
     scans = request.service.planner.shards(
-        _text(body, "sql"), request.identity, request.pinned_table
+        _text(body, "sql"), request.principal, request.pinned_table
     )
     routes = {scan.route.dataset_id: scan.route for scan in scans}
     if len(routes) != 1:
@@ -39,10 +39,10 @@ def shards(body: bytes, request: Request) -> bytes:
 def ticket(body: bytes, request: Request) -> bytes:
     """A signed ticket for `{"sql": "...", "shard": "flights@12/<shard id>"}`, good until the
     query's deadline, and the executors that take it. No executor: none can answer it alone."""
-    asked = parse_shard(_text(body, "shard"), request.identity.tenant)
+    asked = parse_shard(_text(body, "shard"), request.principal.tenant)
     query = Query(
         sql=_text(body, "sql"),
-        identity=request.identity,
+        principal=request.principal,
         options=Options(
             limits=request.options.limits,
             pins=(*request.options.pins, *pin_of(asked)),

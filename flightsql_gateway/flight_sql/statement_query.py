@@ -17,7 +17,7 @@ from flightsql_gateway.service.answer import Answer
 
 
 def handle_of(command: Any, request: Request) -> StatementHandle:
-    return StatementHandle(tenant=request.identity.tenant, sql=command.query)
+    return StatementHandle(tenant=request.principal.tenant, sql=command.query)
 
 
 def ticket(handle: StatementHandle, request: Request) -> bytes:
@@ -47,7 +47,7 @@ def _query(handle: StatementHandle, request: Request) -> Query:
     (sql, pins), options = request.session.split_as_of(handle.sql), request.options
     return Query(
         sql=sql,
-        identity=request.identity,
+        principal=request.principal,
         parameters=handle.parameters,
         parameter_count=handle.parameter_count,
         options=replace(options, pins=(*options.pins, *pins)) if pins else options,

@@ -8,7 +8,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 
 from accel_dask.errors import InvalidQuery
-from flightsql_gateway.auth import Identity
+from accel_dask.model.principal import Principal
 from flightsql_gateway.tcp.link import Link
 
 
@@ -16,7 +16,7 @@ from flightsql_gateway.tcp.link import Link
 class Process:
     id: int
     link: Link
-    identity: Identity | None = None
+    principal: Principal | None = None
     """None until it has logged in."""
     statement: str | None = None
     """The one that runs."""
@@ -44,14 +44,14 @@ class Processes:
         finally:
             del self._open[number]
 
-    def of(self, identity: Identity) -> list[Process]:
-        return [process for process in self._open.copy().values() if process.identity == identity]
+    def of(self, principal: Principal) -> list[Process]:
+        return [process for process in self._open.copy().values() if process.principal == principal]
 
-    def kill(self, identity: Identity, number: int, *, query_only: bool) -> None:
+    def kill(self, principal: Principal, number: int, *, query_only: bool) -> None:
         """Raises `InvalidQuery` alike for another user's connection and for none."""
         process = self._open.get(number)
-        if process is None or process.identity != identity:
-            raise InvalidQuery(f"user {identity.user} has no connection {number} to this gateway")
+        if process is None or process.principal != principal:
+            raise InvalidQuery(f"user {principal.user} has no connection {number} to this gateway")
         process.is_killed = True
         if not query_only:
             process.link.hang_up()

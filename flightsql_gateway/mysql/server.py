@@ -89,11 +89,11 @@ class _Server:
         link = process.link
         hello = await _greet(process, channel)
         login = await doorkeeper.log_in(link, hello.user, hello.proves)
-        process.identity = login.identity
-        with closing(Session(self._service, login.identity)) as session:
-            turn = self._turns.of(login.identity.tenant, process.is_cancelled)
+        process.principal = login.principal
+        with closing(Session(self._service, login.principal)) as session:
+            turn = self._turns.of(login.principal.tenant, process.is_cancelled)
             statements = Statements(session, process, self._processes, turn)
-            statements.use(hello.database or login.identity.tenant)
+            statements.use(hello.database or login.principal.tenant)
             responder = Responder(channel, statements, process, takes_several=hello.takes_several)
             channel.send_ok(statements.status)
             while True:

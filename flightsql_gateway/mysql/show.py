@@ -8,8 +8,8 @@ from typing import Final
 
 from accel_dask.errors import InvalidQuery
 from accel_dask.model.names import folded
+from accel_dask.model.principal import Principal
 from accel_dask.model.routing import DatasetRoute
-from flightsql_gateway.auth import Identity
 from flightsql_gateway.mysql.information_schema import column_row
 from flightsql_gateway.mysql.sql.parse import refused
 from flightsql_gateway.mysql.sql.texts import COLLATION
@@ -64,16 +64,16 @@ def unquoted(name: str) -> str:
     return name[1:-1].replace("``", "`") if name.startswith("`") else name
 
 
-def check_database(name: str, identity: Identity) -> None:
+def check_database(name: str, principal: Principal) -> None:
     """Another tenant's is as unknown as one that nobody has."""
-    if folded(name) != folded(identity.tenant):
+    if folded(name) != folded(principal.tenant):
         raise InvalidQuery(
-            f"unknown database {name[:64]!r}; user {identity.user} has {identity.tenant}"
+            f"unknown database {name[:64]!r}; user {principal.user} has {principal.tenant}"
         )
 
 
 def as_select(
-    statement: str, identity: Identity, route_of: Callable[[str, str], DatasetRoute]
+    statement: str, principal: Principal, route_of: Callable[[str, str], DatasetRoute]
 ) -> str:
     """The query that answers a SHOW. `route_of` finds a table by its database and name.
 
@@ -88,8 +88,8 @@ def as_select(
     if what == "WARNINGS":  # where MySQL would warn, the query fails
         return "SELECT '' AS Level, 0 AS Code, '' AS Message LIMIT 0"
     if what == "GRANTS":
-        grant = f"GRANT SELECT ON {_name(identity.tenant)}.* TO {_name(identity.user)}@`%`"
-        return f"SELECT {_text(grant)} AS {_name(f'Grants for {identity.user}@%')}"
+        grant = f"GRANT SELECT ON {_name(principal.tenant)}.* TO {_name(principal.user)}@`%`"
+        return f"SELECT {_text(grant)} AS {_name(f'Grants for {principal.user}@%')}"
     where = ""
     if what in {"COLUMNS", "INDEX", "CREATE TABLE"}:
         route = route_of(unquoted(show["behind"] or show["before"] or ""), name)
@@ -97,14 +97,14 @@ def as_select(
             return _create_table(route)
         where = f"WHERE table_name = {_text(route.dataset_id.name)}"
     elif name:
-        check_database(name, identity)
-    return _listing(what, show, identity, where)
+        check_database(name, principal)
+    return _listing(what, show, principal, where)
 
 
-def _listing(what: str, show: re.Match[str], identity: Identity, where: str) -> str:
+def _listing(what: str, show: re.Match[str], principal: Principal, where: str) -> str:
     mode = (show["mode"] or "").lower()
     form = _LISTS[what].format(
-        tenant=identity.tenant, scope=mode if mode == "global" else "session"
+        tenant=principal.tenant, scope=mode if mode == "global" else "session"
     )
     table, _, listed = form.partition(": ")
     pairs = [

@@ -67,11 +67,11 @@ class Statements:
     ) -> None:
         self.variables = Variables()
         self._session = session
-        self._identity = session.identity
+        self._principal = session.principal
         self._process = process
         self._processes = processes
         self._turn = turn
-        self._database: str = session.identity.tenant
+        self._database: str = session.principal.tenant
 
     @property
     def status(self) -> ServerStatus:
@@ -83,8 +83,8 @@ class Statements:
     def use(self, database: str) -> None:
         is_metadata = folded(database) == METADATA
         if not is_metadata:
-            check_database(database, self._identity)
-        self._database = METADATA if is_metadata else self._identity.tenant
+            check_database(database, self._principal)
+        self._database = METADATA if is_metadata else self._principal.tenant
 
     def reset(self) -> None:
         self._session.end()
@@ -156,7 +156,7 @@ class Statements:
         deadline = self.variables.number("max_execution_time")
         query = Query(
             sql=rows.sql,
-            identity=self._identity,
+            principal=self._principal,
             options=Options(
                 limits=(("deadline_ms", deadline),) if deadline else (), pins=tables.pins
             ),
@@ -170,7 +170,7 @@ class Statements:
         if describe := _DESCRIBE.fullmatch(statement):
             statement = f"SHOW COLUMNS FROM {describe[1]}"
         if statement[:4].upper() == "SHOW":
-            statement = as_select(statement, self._identity, tables.route)
+            statement = as_select(statement, self._principal, tables.route)
         return _QUERY.fullmatch(statement)
 
     def _control(self, statement: str) -> None:
@@ -182,7 +182,7 @@ class Statements:
         elif found := _USE.fullmatch(statement):
             self.use(unquoted(found[1]))
         elif found := _KILL.fullmatch(statement):
-            self._processes.kill(self._identity, int(found[2]), query_only=bool(found[1]))
+            self._processes.kill(self._principal, int(found[2]), query_only=bool(found[1]))
         elif found := _ISOLATION.fullmatch(statement):
             self.variables.update({"transaction_isolation": "-".join(found[1].split())})
         elif found := _ACCESS.fullmatch(statement):
@@ -241,7 +241,7 @@ class Statements:
             table=tables.relation,
             variable=self.variables.get,
             facts={
-                **dict.fromkeys(users, f"{self._identity.user}@%"),
+                **dict.fromkeys(users, f"{self._principal.user}@%"),
                 **dict.fromkeys(["DATABASE", "SCHEMA"], self._database),
                 "CONNECTION_ID": self._process.id,
                 "VERSION": SERVER_VERSION,
@@ -257,12 +257,12 @@ class Statements:
             for name in DEFAULTS:
                 yield {"variable_name": name, "variable_value": self.variables.shown(prefix + name)}
         elif table == "processlist":
-            for process in self._processes.of(self._identity):
+            for process in self._processes.of(self._principal):
                 running = process.statement
                 yield {
                     "id": process.id,
-                    "user": self._identity.user,
-                    "db": self._identity.tenant,
+                    "user": self._principal.user,
+                    "db": self._principal.tenant,
                     "command": "Query" if running else "Sleep",
                     "info": running and running[:100].replace("\0", " "),
                 }

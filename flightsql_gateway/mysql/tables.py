@@ -41,23 +41,23 @@ class Tables:
         self._session = session
         self._database = database
         self._session_rows = session_rows
-        self._routes = visible_routes(session.routing(pins), session.identity.tenant)
+        self._routes = visible_routes(session.routing(pins), session.principal.tenant)
         self._read: dict[DatasetId, DatasetRoute] = {}
         self._reads_metadata = False
 
     def route(self, database: str, name: str) -> DatasetRoute:
         """Raises `UnknownTable` or `NotResident`."""
-        identity, database = self._session.identity, database or self._database
-        if folded(database) != folded(identity.tenant):
+        principal, database = self._session.principal, database or self._database
+        if folded(database) != folded(principal.tenant):
             raise UnknownTable(
-                f"tenant {identity.tenant} has no table {f'{database}.{name}'[:130]!r}"
+                f"tenant {principal.tenant} has no table {f'{database}.{name}'[:130]!r}"
             )
         for route in self._routes:
             if folded(route.dataset_id.name) == folded(name):
                 return route
         # The planner knows why: a name like it, or a publish that failed.
-        self._session.check(Query(sql=f"SELECT * FROM {quoted(name)}", identity=identity))
-        raise UnknownTable(f"tenant {identity.tenant} has no table {name[:64]!r}")
+        self._session.check(Query(sql=f"SELECT * FROM {quoted(name)}", principal=principal))
+        raise UnknownTable(f"tenant {principal.tenant} has no table {name[:64]!r}")
 
     def relation(self, database: str, name: str) -> Relation:
         if folded(database or self._database) == METADATA:

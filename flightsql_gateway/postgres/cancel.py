@@ -8,17 +8,17 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final
 
-from flightsql_gateway.auth import Identity
+from accel_dask.model.principal import Principal
 from flightsql_gateway.tcp.link import Link
 
 
 class BackendKey:
     """One connection's entry among those of its gateway. Safe to use from several threads."""
 
-    def __init__(self, keys: dict[int, BackendKey], link: Link, identity: Identity) -> None:
+    def __init__(self, keys: dict[int, BackendKey], link: Link, principal: Principal) -> None:
         """Enters itself into `keys`, by its process id, until `close`."""
         self.secret: Final = secrets.token_bytes(4)
-        self.identity: Final = identity
+        self.principal: Final = principal
         self.link: Final = link
         self._keys = keys
         self._lock = threading.Lock()
@@ -48,7 +48,7 @@ class BackendKey:
     def signal(self, process_id: int, *, hang_up: bool) -> bool:
         """Cancel a connection of the same user, or end it. False: there is none."""
         other = self._keys.get(process_id)
-        if other is None or other.identity != self.identity:
+        if other is None or other.principal != self.principal:
             return False
         other.cancel()
         if hang_up:

@@ -6,23 +6,15 @@ import re
 import struct
 from collections.abc import Sequence
 from contextlib import suppress
-from typing import Final, NamedTuple
+from typing import Final
 
 from accel_dask.errors import AccelError
 from flightsql_gateway.postgres.sqlstate import State, sqlstate_of
-from flightsql_gateway.postgres.types import PgType
+from flightsql_gateway.postgres.types import Field, PgType
 
 STALE_STATEMENT: Final = "cached plan must not change result type; prepare it again"
 _RAISED: Final = re.compile(r"Could not convert string ['\"]error: ([^'\"]+)")
 """How the engine reports what `translate.values.raising` wrote."""
-
-
-class Field(NamedTuple):
-    """A column of an answer."""
-
-    name: str
-    type: PgType
-    is_binary: bool = False
 
 
 class Body:

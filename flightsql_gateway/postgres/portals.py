@@ -9,10 +9,9 @@ from typing import Final, Generic, TypeVar
 import pyarrow as pa
 
 from accel_dask.errors import LimitExceeded
-from flightsql_gateway.postgres.messages import Field
 from flightsql_gateway.postgres.sqlstate import State
 from flightsql_gateway.postgres.syntax.tree import Statement
-from flightsql_gateway.postgres.types import PgType
+from flightsql_gateway.postgres.types import Field, PgType
 from flightsql_gateway.rows.cells import slices
 
 T = TypeVar("T")

@@ -13,12 +13,11 @@ from accel_dask.errors import EpochRetired, InvalidQuery, UnknownTable
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.ids import DatasetId
 from accel_dask.model.names import quoted
-from flightsql_gateway.auth import Identity
+from accel_dask.model.principal import Principal
 from flightsql_gateway.front_end import GatewayParts
 from flightsql_gateway.postgres import types
 from flightsql_gateway.postgres.cancel import BackendKey
 from flightsql_gateway.postgres.catalog.contents import catalog_setup
-from flightsql_gateway.postgres.messages import Field
 from flightsql_gateway.postgres.portals import Batches, Named, Portal, Prepared, Rows
 from flightsql_gateway.postgres.settings import REPORTED, Settings, setting, timeout_ms
 from flightsql_gateway.postgres.sqlstate import State, not_served
@@ -43,6 +42,7 @@ from flightsql_gateway.postgres.translate.queries import (
     translate,
 )
 from flightsql_gateway.postgres.translate.scope import case_hint
+from flightsql_gateway.postgres.types import Field
 from flightsql_gateway.requests.options import Options
 from flightsql_gateway.requests.query import CatalogFlavor, Query
 from flightsql_gateway.routing.pins import Pins
@@ -60,7 +60,7 @@ class Runner:
     def __init__(
         self,
         parts: GatewayParts,
-        identity: Identity,
+        principal: Principal,
         settings: Settings,
         backend: BackendKey,
         turn: Turn,
@@ -71,7 +71,7 @@ class Runner:
         self._backend = backend
         self._ended = 0
         """Transactions so far."""
-        self.session: Final = Session(parts.service, identity)
+        self.session: Final = Session(parts.service, principal)
         self.transaction: Final = TransactionState(self.session, settings)
         self.statements: Final = Named[Prepared](
             "prepared statement",
@@ -176,7 +176,7 @@ class Runner:
             return
         # A tenant without data has no executor.
         has_executor = context.datasets or self._routing.current().datasets_of(
-            context.identity.tenant
+            context.principal.tenant
         )
         needs_catalog = translation.reads_catalog or not has_executor
         yield from self._ask(
@@ -193,7 +193,7 @@ class Runner:
         """`assumed`: datasets, and the columns that they had when `sql` was written."""
         timeout = timeout_ms(self.transaction.settings)
         options = Options(limits=(("deadline_ms", timeout),) if timeout else (), pins=pins)
-        query = Query(sql=sql, identity=self.session.identity, options=options, catalog=catalog)
+        query = Query(sql=sql, principal=self.session.principal, options=options, catalog=catalog)
         self.transaction.before_reading()
         with self.session.run(query, self._backend.is_cancelled) as answer:
             for name, columns in assumed:
@@ -220,7 +220,7 @@ class Runner:
 
     def _context(self, parameters: Parameters, pins: Pins = ()) -> Context:
         return Context(
-            identity=self.session.identity,
+            principal=self.session.principal,
             settings=self.transaction.settings,
             process_id=self._backend.process_id,
             columns_of=partial(self._columns, pins),
@@ -229,16 +229,16 @@ class Runner:
         )
 
     def _columns(self, pins: Pins, name: str) -> Sequence[Column]:
-        identity, table = self.session.identity, self.session.routing(pins)
-        dataset = DatasetId(identity.tenant, name)
+        principal, table = self.session.principal, self.session.routing(pins)
+        dataset = DatasetId(principal.tenant, name)
         route = table.datasets.get(dataset) or table.fallbacks.get(dataset)
         if route is not None:
             return route.columns
         if dataset in table.declared:  # the planner knows why it is not there
-            self.session.check(Query(sql=f"FROM {quoted(name)}", identity=identity))
-        known = [key.name for key in table.declared.of(identity.tenant)]
+            self.session.check(Query(sql=f"FROM {quoted(name)}", principal=principal))
+        known = [key.name for key in table.declared.of(principal.tenant)]
         raise UnknownTable(
-            f'relation "{name}" does not exist in tenant {identity.tenant}{case_hint(name, known)}'
+            f'relation "{name}" does not exist in tenant {principal.tenant}{case_hint(name, known)}'
         )
 
     def _fetch(self, command: Fetch) -> Batches:

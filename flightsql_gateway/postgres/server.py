@@ -10,8 +10,8 @@ from functools import partial
 from typing import Final
 
 from accel_dask.errors import AccelError, UnsupportedQuery
+from accel_dask.model.principal import Principal
 from accel_dask.query_planner.plan import CATALOG
-from flightsql_gateway.auth import Identity
 from flightsql_gateway.front_end import GatewayParts
 from flightsql_gateway.postgres import messages
 from flightsql_gateway.postgres.backend import Backend
@@ -60,17 +60,17 @@ class _Server:
                 return
             asked = await _startup(link, code, body)
             login = await _log_in(link, doorkeeper, asked.pop("user", ""))
-            await self._attend(link, doorkeeper, login, _settings(login.identity, asked))
+            await self._attend(link, doorkeeper, login, _settings(login.principal, asked))
         except AccelError as error:
             await link.write(messages.error_response(error, "FATAL"))
 
     async def _attend(
         self, link: Link, doorkeeper: Doorkeeper, login: Login, settings: Settings
     ) -> None:
-        tenant = login.identity.tenant
-        with closing(BackendKey(self._keys, link, login.identity)) as key:
+        tenant = login.principal.tenant
+        with closing(BackendKey(self._keys, link, login.principal)) as key:
             turn = self._turns.of(tenant, key.is_cancelled)
-            runner = Runner(self._parts, login.identity, settings, key, turn)
+            runner = Runner(self._parts, login.principal, settings, key, turn)
             backend = Backend(runner, key)
             try:
                 key_data = messages.message(b"K", key.process_id.to_bytes(4), key.secret)
@@ -133,14 +133,14 @@ async def _log_in(link: Link, doorkeeper: Doorkeeper, user: str) -> Login:
     return login
 
 
-def _settings(identity: Identity, asked: dict[str, str]) -> Settings:
+def _settings(principal: Principal, asked: dict[str, str]) -> Settings:
     """Clients that are given no database ask for their user's name, or for `postgres`."""
     database = asked.pop("database", "")
-    if database not in (CATALOG, identity.tenant, identity.user, "postgres", ""):
+    if database not in (CATALOG, principal.tenant, principal.user, "postgres", ""):
         raise State.INVALID_CATALOG_NAME.error(
             f'database "{database}" does not exist; connect to "{CATALOG}"'
         )
-    settings = initial_settings(identity)
+    settings = initial_settings(principal)
     for option in re.findall(r"(?:\\.|\S)+", asked.pop("options", "")):
         if option != "-c":
             name, _, value = re.sub(r"^-[-c]|\\(.)", r"\1", option).partition("=")

@@ -6,7 +6,7 @@ import re
 from collections.abc import Mapping
 from typing import Final
 
-from flightsql_gateway.auth import Identity
+from accel_dask.model.principal import Principal
 from flightsql_gateway.postgres.sqlstate import State
 from flightsql_gateway.postgres.syntax.statements import ISOLATIONS
 from flightsql_gateway.postgres.values.literals import zone_name
@@ -63,12 +63,12 @@ _FIXED: Final = {
 _MAX_VALUE: Final = 256
 
 
-def initial_settings(identity: Identity) -> Settings:
+def initial_settings(principal: Principal) -> Settings:
     usual = {name: value for name, (value, _) in (_FREE | _FIXED).items()}
     return usual | {
         "timezone": "UTC",
-        "session_authorization": identity.user,
-        "search_path": identity.tenant,
+        "session_authorization": principal.user,
+        "search_path": principal.tenant,
     }
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from dataclasses import dataclass, field, replace
 from functools import lru_cache
-from typing import Final
+from typing import Final, NamedTuple
 
 from flightsql_gateway.postgres.sqlstate import not_served
 
@@ -163,3 +163,11 @@ def widened(kind: PgType) -> PgType:
     if kind.element:
         return array_of(widened(kind.element))
     return numeric(kind.scale) if kind == NUMERIC else BY_NAME.get(kind.name, kind)
+
+
+class Field(NamedTuple):
+    """A column of a result."""
+
+    name: str
+    type: PgType
+    is_binary: bool = False

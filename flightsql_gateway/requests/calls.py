@@ -17,7 +17,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from accel_dask.errors import AccelError, DeadlineExceeded, QueryCancelled
-from flightsql_gateway.auth import Identity
+from accel_dask.model.principal import Principal
 
 log = logging.getLogger(__name__)
 
@@ -239,12 +239,12 @@ class NamedCalls:
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
-        self._flags: weakref.WeakValueDictionary[tuple[Identity, str], _Flag] = (
+        self._flags: weakref.WeakValueDictionary[tuple[Principal, str], _Flag] = (
             weakref.WeakValueDictionary()
         )
 
     def watched(
-        self, identity: Identity, name: str, is_cancelled: Callable[[], bool]
+        self, principal: Principal, name: str, is_cancelled: Callable[[], bool]
     ) -> Callable[[], bool]:
         """`is_cancelled`, also true once `cancel` was called with that name. The name is known
         for as long as the result is kept."""
@@ -252,13 +252,13 @@ class NamedCalls:
             return is_cancelled
         flag = _Flag()
         with self._lock:
-            self._flags[identity, name] = flag
+            self._flags[principal, name] = flag
         return lambda: flag.is_set or is_cancelled()
 
-    def cancel(self, identity: Identity, name: str) -> bool:
+    def cancel(self, principal: Principal, name: str) -> bool:
         """Cancel the call; False: there is none (any more)."""
         with self._lock:
-            flag = self._flags.get((identity, name))
+            flag = self._flags.get((principal, name))
         if flag is None:
             return False
         flag.is_set = True

@@ -6,8 +6,8 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 
 from accel_dask.model.ids import TenantId
+from accel_dask.model.principal import Principal
 from accel_dask.model.routing import DatasetRoute
-from flightsql_gateway.auth import Identity
 from flightsql_gateway.requests.options import DEFAULTS, Options
 from flightsql_gateway.routing.transactions import Transaction
 
@@ -27,7 +27,7 @@ class Query:
     """What a client asks."""
 
     sql: str
-    identity: Identity
+    principal: Principal
     parameters: bytes = b""
     """Arrow IPC stream with one row; empty: none."""
     parameter_count: int = 0

@@ -25,12 +25,12 @@ def open_call(
 ) -> Call:
     """The call of `query`, which ends at the tenant's deadline or at the client's own."""
     limit_ms = lowered(quota, query.options.limits).deadline_ms
-    set_by = limit_origin(quota, query.options.limits, "deadline_ms", query.identity.tenant)
+    set_by = limit_origin(quota, query.options.limits, "deadline_ms", query.principal.tenant)
     return watch.open(
         is_cancelled,
         time.monotonic() + limit_ms / 1000,
         f"the query took longer than {limit_ms} ms, {set_by}",
-        client_limit(query.identity.tenant, quota),
+        client_limit(query.principal.tenant, quota),
     )
 
 
@@ -44,8 +44,8 @@ def open_engine_call(query: Query, quota: Quota, memory: Call, watch: CallWatch)
         memory.is_cancelled,
         deadline,
         f"the query's fallback took longer than {quota.fallback_deadline_ms} ms, tenant "
-        f"{query.identity.tenant}'s limit (fallback_deadline_ms), or than the client's own",
-        client_limit(query.identity.tenant, quota),
+        f"{query.principal.tenant}'s limit (fallback_deadline_ms), or than the client's own",
+        client_limit(query.principal.tenant, quota),
     )
 
 
@@ -72,11 +72,11 @@ def plan_before_waiting(
         raise
     except AccelError as error:
         started = time.monotonic()
-        planner.check(query.sql, query.identity)
+        planner.check(query.sql, query.principal)
         record.plan_ms += (time.monotonic() - started) * 1000
-        if not planner.routing.current().datasets_of(query.identity.tenant):
+        if not planner.routing.current().datasets_of(query.principal.tenant):
             raise NotResident(
-                f"tenant {query.identity.tenant} has no data yet: create a dataset and publish "
+                f"tenant {query.principal.tenant} has no data yet: create a dataset and publish "
                 "it; until then only constants are answered, as SELECT 1"
             ) from error
         return None

@@ -50,7 +50,7 @@ class Descriptions:
         except (RoutingError, LimitExceeded, UnsupportedQuery):
             pass  # an engine may answer it, or an executor that is to come
         try:
-            self._planner.check(query.sql, query.identity)
+            self._planner.check(query.sql, query.principal)
         except NotResident as error:
             if statement is not None or not self._fallback.can_handle(query, table, error):
                 raise
@@ -65,7 +65,7 @@ class Descriptions:
         Raises:
             AccelError: as `QueryService.run`.
         """
-        quota = self._planner.routing.current().quota_of(query.identity.tenant)
+        quota = self._planner.routing.current().quota_of(query.principal.tenant)
         local = answer_locally(query, quota, self._planner)
         if local is not None:
             return local.plan, local.schema

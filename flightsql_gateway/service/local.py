@@ -57,7 +57,7 @@ def answer_locally(query: Query, quota: Quota, planner: Planner) -> LocalStream 
         return LocalStream(plan, pa.record_batch({"plan": pa.array(lines, pa.string())}))
     if query.options.shard is not None or query.parameter_count:
         return None
-    answer = constants(query.sql, query.identity.tenant, quota)
+    answer = constants(query.sql, query.principal.tenant, quota)
     return None if answer is None else LocalStream(*answer)
 
 

@@ -10,12 +10,12 @@ from dataclasses import replace
 from typing import Final
 
 from accel_dask.errors import InvalidQuery, NotResident, QueryError, ResourceExhausted, ScanLimit
+from accel_dask.model.principal import Principal
 from accel_dask.model.routing import RoutingTable
 from accel_dask.query_planner.bind.lineage import Lineage
 from accel_dask.query_planner.cache.plans import PlanCache
 from accel_dask.query_planner.pipeline import plan_query, result_lineage, shards_to_read
 from accel_dask.query_planner.plan import PlanContext, QueryPlan, Scan
-from flightsql_gateway.auth import Identity
 from flightsql_gateway.figures.heat import HeatCounter
 from flightsql_gateway.requests.limits import AskedLimits, lowered
 from flightsql_gateway.requests.query import Query
@@ -55,9 +55,9 @@ class Planner:
         started = time.monotonic()
         transaction = query.transaction
         table, wanted = seen_by(
-            table or self.routing.current(), query.identity.tenant, query.options.pins, transaction
+            table or self.routing.current(), query.principal.tenant, query.options.pins, transaction
         )
-        context = self._context(query.identity, query.options.limits, table)
+        context = self._context(query.principal, query.options.limits, table)
         with self._turn_to_parse(query.sql, context):
             plan = self._plan(query, context, avoid)
         if record is not None:
@@ -83,37 +83,37 @@ class Planner:
             self._heat.refused(error.reads)
             raise
 
-    def check(self, sql: str, identity: Identity) -> None:
+    def check(self, sql: str, principal: Principal) -> None:
         """Check what holds whichever executors there are.
 
         Raises:
             QueryError: the gate refuses it, or it names an unknown table.
             NotResident: a dataset of it has never been loaded.
         """
-        context = self._context(identity)
+        context = self._context(principal)
         with self._turn_to_parse(sql, context):
             self._cache(sql).check(sql, context)
 
     def form_key(self, query: Query) -> Hashable:
         """As `PlanCache.form_key`, of a query that has a plan."""
-        context = self._context(query.identity, query.options.limits)
+        context = self._context(query.principal, query.options.limits)
         return self._cache(query.sql).form_key(query.sql, context)
 
-    def shards(self, sql: str, identity: Identity, table: RoutingTable) -> tuple[Scan, ...]:
+    def shards(self, sql: str, principal: Principal, table: RoutingTable) -> tuple[Scan, ...]:
         """What of each dataset `sql` reads.
 
         Raises:
             AccelError: it cannot be planned.
         """
-        context = self._context(identity, table=table)
+        context = self._context(principal, table=table)
         with self._turn_to_parse(sql, context):
             return shards_to_read(sql, context)
 
     def lineage(self, query: Query) -> Lineage:
         """Return where the result columns of `query` come from; nothing for a statement that is
         not planned here, such as SHOW or one for a fallback engine."""
-        table, _ = seen_by(self.routing.current(), query.identity.tenant, query.options.pins, None)
-        context = self._context(query.identity, table=table)
+        table, _ = seen_by(self.routing.current(), query.principal.tenant, query.options.pins, None)
+        context = self._context(query.principal, table=table)
         try:
             with self._turn_to_parse(query.sql, context):
                 return result_lineage(query.sql, context)
@@ -124,11 +124,11 @@ class Planner:
         return self._plans if len(sql) <= _LARGE_TEXT else self._large_plans
 
     def _context(
-        self, identity: Identity, limits: AskedLimits = (), table: RoutingTable | None = None
+        self, principal: Principal, limits: AskedLimits = (), table: RoutingTable | None = None
     ) -> PlanContext:
         table = table or self.routing.current()
-        quota = lowered(table.quota_of(identity.tenant), limits)
-        return PlanContext(tenant=identity.tenant, routing=table, quota=quota, asked=limits)
+        quota = lowered(table.quota_of(principal.tenant), limits)
+        return PlanContext(tenant=principal.tenant, routing=table, quota=quota, asked=limits)
 
     def _turn_to_parse(self, sql: str, context: PlanContext) -> AbstractContextManager[object]:
         """Held while `sql` is parsed, which holds the interpreter.

@@ -97,8 +97,8 @@ class QueryRecord:
         if self.summary is not None:
             return None
         return QuerySample(
-            tenant=self._query.identity.tenant,
-            user=self._query.identity.user,
+            tenant=self._query.principal.tenant,
+            user=self._query.principal.user,
             query_id=self.query_id,
             statement=shortened(self._query.sql) if self.plan or self.stream else "",
             started_at_ms=self._started_at_ms,
@@ -124,8 +124,8 @@ class QueryRecord:
             self._reason = "internal error"
         self.summary = Receipt(
             query_id=self.query_id,
-            tenant=query.identity.tenant,
-            user=query.identity.user,
+            tenant=query.principal.tenant,
+            user=query.principal.user,
             sql="",
             outcome="OK" if error is None else getattr(error, "code", "ACCEL_ERROR"),
             reason=self._reason[:_REASON_WITH_ANSWER] if self.fallback else "",
@@ -151,7 +151,7 @@ class QueryRecord:
             **_measured(plan, measured),
         )
         if not query.describe_only:
-            self._observations.add(query.identity, self._receipt)
+            self._observations.add(query.principal, self._receipt)
             read = self.plan if self.fallback else plan  # an engine's plan has no shards
             if read is not None:
                 self._observations.heat.ran(read, executor, measured)

@@ -72,8 +72,8 @@ class QueryService:
         record = QueryRecord(query, self._observations)
         try:
             table = self._routing.current()
-            quota = table.quota_of(query.identity.tenant)
-            watched = self.named_calls.watched(query.identity, query.options.name, is_cancelled)
+            quota = table.quota_of(query.principal.tenant)
+            watched = self.named_calls.watched(query.principal, query.options.name, is_cancelled)
             call = open_call(query, quota, watched, self._watch)
         except AccelError as error:
             record.finish(error)
@@ -102,7 +102,7 @@ class QueryService:
         self, query: Query, record: QueryRecord, flavor: CatalogFlavor, quota: Quota, call: Call
     ) -> Answer:
         """The answer of the tenant's catalog process, once there is a slot for the query."""
-        tenant = query.identity.tenant
+        tenant = query.principal.tenant
         try:
             table, wanted = seen_by(
                 self._routing.current(), tenant, query.options.pins, query.transaction
@@ -133,7 +133,7 @@ class QueryService:
                 return plan
             return self.planner.plan(query, record, newest, avoid)
 
-        slot = self.admission.admit(query.identity.tenant, quota, call)
+        slot = self.admission.admit(query.principal.tenant, quota, call)
         record.queue_ms = slot.queue_ms
         order = Order(
             query_id=record.query_id,

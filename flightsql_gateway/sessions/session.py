@@ -8,9 +8,9 @@ from typing import Final
 
 import pyarrow as pa
 
+from accel_dask.model.principal import Principal
 from accel_dask.model.routing import RoutingTable
 from accel_dask.query_planner.plan import QueryPlan
-from flightsql_gateway.auth import Identity
 from flightsql_gateway.requests.query import Query
 from flightsql_gateway.routing.pins import Pins, check_names, seen_by, split_as_of
 from flightsql_gateway.routing.transactions import Transaction
@@ -21,8 +21,8 @@ from flightsql_gateway.service.service import QueryService
 class Session:
     """Outside of a transaction it holds nothing."""
 
-    def __init__(self, service: QueryService, identity: Identity) -> None:
-        self.identity: Final = identity
+    def __init__(self, service: QueryService, principal: Principal) -> None:
+        self.principal: Final = principal
         self._service = service
         self._transaction: Transaction | None = None
 
@@ -45,13 +45,13 @@ class Session:
     def routing(self, pins: Pins = ()) -> RoutingTable:
         """The datasets as the next query would find them."""
         table = self._service.planner.routing.current()
-        return seen_by(table, self.identity.tenant, pins, self._transaction)[0]
+        return seen_by(table, self.principal.tenant, pins, self._transaction)[0]
 
     def split_as_of(self, sql: str) -> tuple[str, Pins]:
         """As `split_as_of`; raises `UnknownTable` if the clause names none of the tenant's."""
         sql, pins = split_as_of(sql)
         if pins:
-            check_names(self.routing(), self.identity.tenant, pins)
+            check_names(self.routing(), self.principal.tenant, pins)
         return sql, pins
 
     def run(self, query: Query, is_cancelled: Callable[[], bool]) -> Answer:

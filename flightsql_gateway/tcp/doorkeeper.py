@@ -13,8 +13,8 @@ from typing import Final
 from accel_dask.config import GatewaySettings
 from accel_dask.errors import AccelError, ResourceExhausted, Unauthenticated
 from accel_dask.model.ids import TenantId
+from accel_dask.model.principal import Principal
 from accel_dask.model.verifiers import Verifiers
-from flightsql_gateway.auth import Identity
 from flightsql_gateway.logins import Logins
 from flightsql_gateway.routing.cache import RoutingCache
 from flightsql_gateway.tcp.link import Link
@@ -33,7 +33,7 @@ _NOBODY: Final = Verifiers(
 class Login:
     """A user who has proved a token."""
 
-    identity: Identity
+    principal: Principal
     token_hash: str
     verifiers: Verifiers
 
@@ -73,7 +73,7 @@ class Doorkeeper:
         if timer := self._strangers.pop(link, None):
             timer.cancel()
         if login := self._logins.pop(link, None):
-            self._counts -= Counter([login.identity.tenant])
+            self._counts -= Counter([login.principal.tenant])
 
     async def log_in(self, link: Link, name: str, proves: Callable[[Verifiers], bool]) -> Login:
         """Let `name` in, when its turn has come, if the client `proves` one of its tokens.
@@ -90,7 +90,7 @@ class Doorkeeper:
                 "user name and token do not match (a token that is older than this protocol's "
                 "support needs `accel-dask user rotate-token`)"
             )
-        tenant = login.identity.tenant
+        tenant = login.principal.tenant
         quota = self._routing.current().quota_of(tenant)
         await link.in_thread(lambda: self._rates.admit(tenant, quota))
         self._check_room(tenant)
@@ -106,10 +106,10 @@ class Doorkeeper:
             Unauthenticated: the token of `login` has ended, or its user is gone.
             StoreUnavailable: as `log_in`.
         """
-        user = self._routing.current().users.get(login.identity.user)
+        user = self._routing.current().users.get(login.principal.user)
         if (
             user is None
-            or user.tenant != login.identity.tenant
+            or user.tenant != login.principal.tenant
             or login.token_hash not in user.token_hashes(self._now_ms())
         ):
             raise Unauthenticated("the token of this connection has ended; log in again")
@@ -141,8 +141,8 @@ class Doorkeeper:
             return None
         for token_hash, verifiers in tokens.items():
             if proves(verifiers):
-                identity = Identity(user=user.name, tenant=user.tenant)
-                return Login(identity=identity, token_hash=token_hash, verifiers=verifiers)
+                principal = Principal(user=user.name, tenant=user.tenant)
+                return Login(principal=principal, token_hash=token_hash, verifiers=verifiers)
         return None
 
     def _check_room(self, tenant: TenantId) -> None:

@@ -24,13 +24,13 @@ from accel_dask.model.cluster import ClusterView
 from accel_dask.model.datasets.dataset import ColdPolicy, Dataset, SourceSpec, Spread
 from accel_dask.model.datasets.fallback import FallbackPolicy
 from accel_dask.model.ids import TenantId
+from accel_dask.model.principal import Principal
 from accel_dask.model.tenant import Quota
 from accel_dask.query_planner import series
 from accel_dask.query_planner.gate import clauses, sized_calls, statement
 from accel_dask.query_planner.gate.functions import GROUPS as FUNCTION_GROUPS
 from accel_dask.scheduler_plugin.status.metrics import AccelCollector
 from accel_dask.scheduler_plugin.status.summary import summarize
-from flightsql_gateway.auth import Identity
 from flightsql_gateway.figures.receipts import Receipt
 from flightsql_gateway.flight_sql.server import ACTIONS
 from flightsql_gateway.metrics import Metrics

@@ -22,8 +22,8 @@ from accel_dask.errors import (
     UnsupportedQuery,
 )
 from accel_dask.model.ids import TenantId
+from accel_dask.model.principal import Principal
 from accel_dask.model.tenant import Quota
-from flightsql_gateway.auth import Identity
 from flightsql_gateway.catalog.processes import Catalogs
 from flightsql_gateway.catalog.recognize import DUCKDB
 from flightsql_gateway.requests.calls import CallWatch
@@ -52,7 +52,7 @@ def world() -> Iterator[World]:
 
 
 def query(sql: str, tenant: str = "acme", **more: Any) -> Query:
-    return Query(sql=sql, identity=Identity(user=tenant, tenant=TenantId(tenant)), **more)
+    return Query(sql=sql, principal=Principal(user=tenant, tenant=TenantId(tenant)), **more)
 
 
 def ask(world: World, sql: str, tenant: str = "acme", **more: Any) -> list[tuple[Any, ...]]:

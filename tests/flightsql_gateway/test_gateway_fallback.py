@@ -38,12 +38,12 @@ from accel_dask.model.datasets.epoch import Epoch, EpochState
 from accel_dask.model.datasets.fallback import FallbackPolicy, FallbackSpec
 from accel_dask.model.datasets.snapshot import SnapshotId
 from accel_dask.model.ids import DatasetId, EpochNumber, TenantId
+from accel_dask.model.principal import Principal
 from accel_dask.model.tenant import Quota
 from accel_dask.scheduler_plugin.pages.tables import render_sections
 from accel_dask.scheduler_plugin.status.summary import summarize
 from accel_dask.store.records import delete_record, put_record, read_view
 from accel_dask.wire.flight_errors import from_flight
-from flightsql_gateway.auth import Identity
 from flightsql_gateway.executors import execute
 from flightsql_gateway.figures.receipts import Receipt
 from flightsql_gateway.requests.options import Options
@@ -451,8 +451,8 @@ def log_statement_of(engine: EngineWorld) -> str:
 
 
 def run_directly(world: FallbackWorld) -> Answer:
-    identity = Identity(user="acme", tenant=TENANT)
-    with world.app.service.run(Query(sql=SQL, identity=identity), lambda: False) as answer:
+    principal = Principal(user="acme", tenant=TENANT)
+    with world.app.service.run(Query(sql=SQL, principal=principal), lambda: False) as answer:
         return to_answer(pa.Table.from_batches(list(answer.batches()), answer.schema))
 
 
@@ -564,12 +564,12 @@ def test_a_client_that_goes_away_or_cancels_ends_the_source_query(
     world.declare_fallback(fallback_to(engine, policy))
     world.lose_serving()
     gone = threading.Event()
-    identity, service = Identity(user="acme", tenant=TENANT), world.app.service
+    principal, service = Principal(user="acme", tenant=TENANT), world.app.service
     # Sail, though told, goes on with a join to its end: a shorter one here, for some seconds, which
     # are waited for so that the next test finds it idle. The others stop.
     is_sail = engine.name == "sail"
     sql = SLOW + (" and f4.id < 30" if is_sail else "")
-    query = Query(sql=sql, identity=identity, options=Options(name="slow-query"))
+    query = Query(sql=sql, principal=principal, options=Options(name="slow-query"))
 
     def ask() -> str:
         try:
@@ -582,7 +582,7 @@ def test_a_client_that_goes_away_or_cancels_ends_the_source_query(
         asked = pool.submit(ask)
         wait_at_work(engine)
         if is_cancelled_by_name:
-            assert service.named_calls.cancel(identity, "slow-query")
+            assert service.named_calls.cancel(principal, "slow-query")
         else:
             gone.set()
         assert asked.result(10) == "QUERY_CANCELLED"

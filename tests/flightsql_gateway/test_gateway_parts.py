@@ -276,10 +276,10 @@ def test_a_token_is_exchanged_for_a_bearer_token_that_is_accepted() -> None:
     auth = Authenticator(Routing(ANN), 3600)  # type: ignore[arg-type]
     for padding in (True, False):
         admitted = auth.authenticate(basic("ann", "right", padding))
-        assert admitted.identity.tenant == "acme"
+        assert admitted.principal.tenant == "acme"
         assert admitted.bearer is not None
         again = auth.authenticate(admitted.bearer)
-        assert again.identity == admitted.identity
+        assert again.principal == admitted.principal
         assert again.bearer is None
 
 
@@ -294,7 +294,7 @@ def test_what_an_executor_holds_makes_no_bearer_token(purpose: str | None) -> No
     def token(key: bytes) -> str:
         return "Bearer " + base64.urlsafe_b64encode(sign(encode(claims), key)).decode()
 
-    assert auth.authenticate(token(purpose_key(routing.key, "bearer"))).identity.user == "ann"
+    assert auth.authenticate(token(purpose_key(routing.key, "bearer"))).principal.user == "ann"
     held = tenant_key(routing.key, ACME)
     with pytest.raises(Unauthenticated):
         auth.authenticate(token(purpose_key(held, purpose) if purpose else held))
@@ -334,10 +334,10 @@ def test_a_users_own_token_is_accepted_as_a_bearer_token() -> None:
     routing = Routing(ANN, User(name="bob", tenant=ACME, token_sha256=hash_token("his")))
     auth = Authenticator(routing, 0)  # type: ignore[arg-type]
     for _ in range(2):
-        assert auth.authenticate("Bearer his").identity.user == "bob"
-        assert auth.authenticate("Bearer right").identity.user == "ann"
+        assert auth.authenticate("Bearer his").principal.user == "bob"
+        assert auth.authenticate("Bearer right").principal.user == "ann"
     session = auth.authenticate("Bearer his").bearer
-    assert auth.authenticate(session).identity.user == "bob"
+    assert auth.authenticate(session).principal.user == "bob"
     routing.users = (ANN,)
     for gone in ("Bearer his", session):
         with pytest.raises(Unauthenticated):
@@ -356,7 +356,7 @@ def test_a_session_at_rest_lives_as_long_as_the_users_token() -> None:
     auth = Authenticator(routing, 0, clock)  # type: ignore[arg-type]
     session = auth.authenticate(basic("ann", "right")).bearer
     clock.now += 400 * 86400
-    assert auth.authenticate(session).identity.user == "ann"
+    assert auth.authenticate(session).principal.user == "ann"
     routing.users = (ANN.rotated("new", int(clock.now * 1000), 0),)
     with pytest.raises(Unauthenticated):
         auth.authenticate(session)
@@ -373,16 +373,16 @@ def test_an_old_token_and_its_sessions_last_as_long_as_was_said_at_its_rotation(
     second = [basic("ann", "second"), auth.authenticate(basic("ann", "second")).bearer]
     clock.now += 86_000
     for header in (*old, *second):
-        assert auth.authenticate(header).identity.user == "ann"
+        assert auth.authenticate(header).principal.user == "ann"
     # Rotated once more, each keeps the time that it was given.
     routing.users = (routing.users[0].rotated("third", int(clock.now * 1000), 86_400_000),)
-    assert auth.authenticate(old[0]).identity.user == "ann"
+    assert auth.authenticate(old[0]).principal.user == "ann"
     clock.now += 401
     for header in old:
         with pytest.raises(Unauthenticated):
             auth.authenticate(header)
     for header in (*second, basic("ann", "third")):
-        assert auth.authenticate(header).identity.user == "ann"
+        assert auth.authenticate(header).principal.user == "ann"
     routing.users = (routing.users[0].rotated("fourth", int(clock.now * 1000), 0),)
     for header in (*second, basic("ann", "third")):
         with pytest.raises(Unauthenticated):
@@ -400,7 +400,7 @@ def test_a_gateway_may_let_sessions_end_that_are_not_used() -> None:
     assert renewed is not None
     assert renewed != session
     clock.now += 3500
-    assert auth.authenticate(renewed).identity.user == "ann"
+    assert auth.authenticate(renewed).principal.user == "ann"
     with pytest.raises(Unauthenticated, match="expired"):
         auth.authenticate(session)
 

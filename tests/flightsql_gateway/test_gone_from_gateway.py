@@ -14,11 +14,11 @@ from accel_dask.config import GatewaySettings
 from accel_dask.errors import ResourceExhausted
 from accel_dask.model.ids import TenantId, WorkerId
 from accel_dask.model.member import WireProtocol
+from accel_dask.model.principal import Principal
 from accel_dask.model.routing import ExecutorRoute, build_routing
 from accel_dask.model.serving.executor import Executor
 from accel_dask.model.tenant import Quota, Tenant
 from flightsql_gateway.app import GatewayApp
-from flightsql_gateway.auth import Identity
 from flightsql_gateway.figures.receipts import Receipt
 from flightsql_gateway.routing.last_known import GRACE_SECONDS, LastKnown
 
@@ -97,7 +97,7 @@ def test_what_is_kept_of_a_tenant_goes_with_it(is_there_again: bool) -> None:
     app = GatewayApp(GatewaySettings(port=0), MemoryStore())
     app._applied(world.view)
     tenant = TenantId("acme")
-    identity = Identity(user="ann", tenant=tenant)
+    principal = Principal(user="ann", tenant=tenant)
     receipt = Receipt(
         query_id="q",
         tenant=tenant,
@@ -107,7 +107,7 @@ def test_what_is_kept_of_a_tenant_goes_with_it(is_there_again: bool) -> None:
         reason="",
         route="hot",
     )
-    app._observe(identity, receipt)
+    app._observe(principal, receipt)
     assert app._receipts.last(tenant, 1)
     assert b'tenant="acme"' in generate_latest(app._metrics.registry)
     (record,) = world.view.records(Tenant)

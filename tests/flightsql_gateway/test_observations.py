@@ -8,12 +8,12 @@ from functools import partial
 import pytest
 
 from accel_dask.model.ids import TenantId
-from flightsql_gateway.auth import Identity
+from accel_dask.model.principal import Principal
 from flightsql_gateway.figures.observations import Observations
 from flightsql_gateway.figures.receipts import Receipt, Receipts
 from flightsql_gateway.requests.calls import CallWatch
 
-ANN = Identity(user="ann", tenant=TenantId("acme"))
+ANN = Principal(user="ann", tenant=TenantId("acme"))
 
 
 def receipt(number: int) -> Receipt:
@@ -35,7 +35,7 @@ def test_an_observer_that_fails_keeps_nothing_from_the_others(
 ) -> None:
     told: list[str] = []
 
-    def fail(identity: Identity, found: Receipt) -> None:
+    def fail(principal: Principal, found: Receipt) -> None:
         raise ValueError(found.query_id)
 
     observations = Observations((fail, lambda _, found: told.append(found.query_id)))
@@ -50,10 +50,10 @@ def test_who_looks_waits_for_whoever_is_telling() -> None:
     receipts = Receipts(lambda: observations.settle())  # noqa: PLW0108 - made below
     has_begun, may_go_on = threading.Event(), threading.Event()
 
-    def keep(identity: Identity, found: Receipt) -> None:
+    def keep(principal: Principal, found: Receipt) -> None:
         has_begun.set()
         assert may_go_on.wait(10)
-        receipts.add(identity.tenant, found)
+        receipts.add(principal.tenant, found)
 
     observations = Observations((keep,))
     observations.add(ANN, partial(receipt, 1))

@@ -9,9 +9,9 @@ from olap_world import compile_sql
 from planner_spread_world import ACME, SpreadWorld, plain_database, spread_world
 
 from accel_dask.model.ids import DatasetId
+from accel_dask.model.principal import Principal
 from accel_dask.query_planner.pipeline import plan_query, shards_to_read
 from accel_dask.query_planner.portable.from_clause import Table
-from flightsql_gateway.auth import Identity
 from flightsql_gateway.postgres.settings import initial_settings
 from flightsql_gateway.postgres.syntax.statements import parse
 from flightsql_gateway.postgres.translate.context import Context, Parameters
@@ -29,10 +29,10 @@ def world() -> Iterator[SpreadWorld]:
 
 
 def translated(world: SpreadWorld, sql: str) -> str:
-    identity = Identity(user="ann", tenant=ACME)
+    principal = Principal(user="ann", tenant=ACME)
     context = Context(
-        identity=identity,
-        settings=initial_settings(identity),
+        principal=principal,
+        settings=initial_settings(principal),
         process_id=1,
         parameters=Parameters([], ()),
         columns_of=lambda name: world.context.routing.datasets[DatasetId(ACME, name)].columns,

@@ -29,7 +29,7 @@ def schema(command: Any) -> pa.Schema:
 
 
 def answer(command: Any, request: Request) -> pa.Table:
-    tenant = request.identity.tenant
+    tenant = request.principal.tenant
     row = {"catalog_name": CATALOG, "db_schema_name": tenant, "table_type": TABLE_TYPE}
     is_wanted = type(command).DESCRIPTOR.name != "CommandGetDbSchemas" or (
         optional(command, "catalog") in (None, CATALOG)

@@ -58,7 +58,7 @@ def schema(command: Any) -> pa.Schema:
 
 def answer(command: Any, request: Request) -> pa.Table:
     routes = [
-        route for route in visible_routes(request.pinned_table, request.identity.tenant)
+        route for route in visible_routes(request.pinned_table, request.principal.tenant)
         if _is_wanted(command, route)
     ]  # fmt: skip
     columns: dict[str, list[Any]] = {

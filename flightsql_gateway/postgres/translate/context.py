@@ -8,7 +8,7 @@ from typing import Final
 
 from accel_dask.errors import TextLimit
 from accel_dask.model.datasets.snapshot import Column
-from flightsql_gateway.auth import Identity
+from accel_dask.model.principal import Principal
 from flightsql_gateway.postgres.settings import Settings
 from flightsql_gateway.postgres.types import PgType
 
@@ -30,7 +30,7 @@ class Parameters:
 class Context:
     """Used for one statement."""
 
-    identity: Identity
+    principal: Principal
     settings: Settings
     process_id: int
     columns_of: Callable[[str], Sequence[Column]]

@@ -8,7 +8,6 @@ from typing import Final, assert_never
 
 from accel_dask.errors import InvalidQuery
 from flightsql_gateway.postgres import types
-from flightsql_gateway.postgres.messages import Field
 from flightsql_gateway.postgres.sqlstate import State, not_served
 from flightsql_gateway.postgres.syntax.tree import (
     Call,
@@ -38,6 +37,7 @@ from flightsql_gateway.postgres.translate.selects import SelectWriter, output_po
 from flightsql_gateway.postgres.translate.system import NAMED_BY, name_of_oid
 from flightsql_gateway.postgres.translate.tables import Tables
 from flightsql_gateway.postgres.translate.values import Value, listed, null
+from flightsql_gateway.postgres.types import Field
 
 _SESSION_FUNCTIONS: Final = {
     "set_config": (types.TEXT, (types.TEXT, types.TEXT, types.BOOL)),

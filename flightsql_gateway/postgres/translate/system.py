@@ -119,10 +119,10 @@ def _has_privilege(context: Context, name: str, arguments: Sequence[Value]) -> V
 
 
 def _of_session(context: Context, name: str, arguments: Sequence[Value]) -> Value | None:
-    settings, tenant = context.settings, context.identity.tenant
+    settings, tenant = context.settings, context.principal.tenant
     match name, arguments:
         case "current_user" | "current_role" | "session_user" | "user", []:
-            return constant(context.identity.user, types.NAME)
+            return constant(context.principal.user, types.NAME)
         case "current_schema", []:
             return constant(tenant if searches(settings, tenant) else None, types.NAME)
         case "current_schemas", [with_implicit]:
@@ -154,14 +154,14 @@ def _of_catalog(context: Context, name: str, arguments: Sequence[Value]) -> Valu
             context.reads_catalog = True
             return composed(_FORMAT_TYPE, types.TEXT, oid, modifier)
         case "pg_table_is_visible", [oid]:
-            is_searched = searches(context.settings, context.identity.tenant)
+            is_searched = searches(context.settings, context.principal.tenant)
             return composed(
                 f"({{0}} < {INFORMATION_SCHEMA} OR ({is_searched} AND {{0}} > {TENANT_SCHEMA}))",
                 types.BOOL,
                 oid,
             )
         case "pg_get_userbyid", [_]:
-            return constant(context.identity.tenant, types.NAME)
+            return constant(context.principal.tenant, types.NAME)
         case "pg_typeof", [value]:
             return constant(str(types.BY_OID[value.type.oid]), types.TEXT)
         case _:

@@ -78,7 +78,7 @@ class Tables:
         )
 
     def _named(self, parts: tuple[str, ...], alias: str, scope: Scope) -> Source:
-        context, tenant = self._context, self._context.identity.tenant
+        context, tenant = self._context, self._context.principal.tenant
         *qualifiers, name = parts[1:] if parts[:-2] == (CATALOG,) else parts
         schema = ".".join(qualifiers)
         if not schema and name in scope.ctes:

@@ -9,7 +9,7 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from flightsql_gateway.postgres import messages, types
+from flightsql_gateway.postgres import types
 from flightsql_gateway.postgres.sqlstate import not_served
 from flightsql_gateway.postgres.types import PgType
 from flightsql_gateway.postgres.values.binary_format import binary_cells
@@ -36,7 +36,7 @@ _ARROW: Final = {
 }
 
 
-def data_rows(batch: pa.RecordBatch, columns: Sequence[messages.Field], zone: str) -> memoryview:
+def data_rows(batch: pa.RecordBatch, columns: Sequence[types.Field], zone: str) -> memoryview:
     """One message for each row of `batch`, which has some.
 
     Raises:
