@@ -28,7 +28,7 @@ from spread_site import TOKEN, SpreadSite
 from accel_dask.model.tenant import MIB, Quota
 from accel_dask.wire.flight_errors import FLIGHT_FAILURES
 from accel_dask.worker_plugin.executors.running_executor import RunningExecutor
-from flightsql_gateway.flight_sql import messages
+from flightsql_gateway.protocols.flight_sql import messages
 
 DEADLINE_MS, CPU_MS = 150, 200
 SLOW = {

@@ -26,6 +26,9 @@ from executor_builders import EPOCH, TENANT, make_shard, make_spec, make_ticket,
 from pyarrow import flight
 
 from accel_dask.config import StoreSettings
+from accel_dask.metastore.connect import open_store
+from accel_dask.metastore.etcd.server import EmbeddedEtcd
+from accel_dask.metastore.records import ensure_meta, put_record
 from accel_dask.model.datasets.epoch import Epoch, EpochState, ShardSummary
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.ids import ShardId
@@ -33,13 +36,10 @@ from accel_dask.model.serving.executor import Executor, ExecutorPlan, ExecutorSt
 from accel_dask.model.serving.placement import Serving
 from accel_dask.model.serving.ticket import shard_relation, tenant_key
 from accel_dask.model.tenant import Tenant, User, hash_token
-from accel_dask.store.connect import open_store
-from accel_dask.store.etcd.server import EmbeddedEtcd
-from accel_dask.store.records import ensure_meta, put_record
 from accel_dask.wire.ticket_calls import Connections
 from accel_dask.worker_plugin.executors.pool import ExecutorHost
 from accel_dask.worker_plugin.executors.running_executor import RunningExecutor
-from flightsql_gateway.flight_sql import messages
+from flightsql_gateway.protocols.flight_sql import messages
 
 SQL = "SELECT id, store, amount FROM sales WHERE id = 77"
 TOKEN = "benchmark"

@@ -32,13 +32,13 @@ sys.path.insert(0, str(Path(__file__).resolve().parent.parent / "tests" / "suppo
 
 from held_up import HeldUp
 
-from accel_dask.drill.arrivals import percentile
-from accel_dask.drill.clients import Seen
-from accel_dask.drill.drill import Plan, drill
-from accel_dask.drill.plot import plot
-from accel_dask.drill.report import as_data, caption, meanwhile
-from accel_dask.drill.site import DrillSite, Target
-from accel_dask.drill.verdicts import Attack, Limits, Measured, Verdict, verdicts
+from accel_dask.demo.drill.arrivals import percentile
+from accel_dask.demo.drill.clients import Seen
+from accel_dask.demo.drill.drill import Plan, drill
+from accel_dask.demo.drill.plot import plot
+from accel_dask.demo.drill.report import as_data, caption, meanwhile
+from accel_dask.demo.drill.site import DrillSite, Target
+from accel_dask.demo.drill.verdicts import Attack, Limits, Measured, Verdict, verdicts
 from accel_dask.local.cluster import LocalAccelCluster
 from accel_dask.model.member import Worker
 

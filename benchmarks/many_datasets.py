@@ -32,13 +32,13 @@ from simulator.simulation import Simulation
 from store_support import etcd_members, fresh_settings
 
 from accel_dask.config import StoreSettings
+from accel_dask.metastore.base import StateStore
+from accel_dask.metastore.connect import open_store
+from accel_dask.metastore.records import commit_records, put_record, read_view
 from accel_dask.model.cluster import ClusterView, Record
 from accel_dask.model.commit import Commit, Put, path_of
 from accel_dask.model.member import Gateway, Share
 from accel_dask.model.serving.executor import Executor
-from accel_dask.store.base import StateStore
-from accel_dask.store.connect import open_store
-from accel_dask.store.records import commit_records, put_record, read_view
 
 HERE = Path(__file__).resolve().parents[1]
 EVENTS = 60

@@ -36,7 +36,7 @@ from load import ROWS_SQL
 from pyarrow import flight
 
 from accel_dask.model.tenant import MIB
-from flightsql_gateway.flight_sql import messages
+from flightsql_gateway.protocols.flight_sql import messages
 
 HERE: Final = Path(__file__).resolve().parent.parent
 DAYS: Final = 365
@@ -62,7 +62,7 @@ SCANS: Final = (
 # Runs in either version: a cluster, and a line of JSON for each call and its result.
 SERVE: Final = """
 import json, sys, time
-from accel_dask.drill.site import Dataset, DatasetId, SourceSpec, admin  # both versions have it
+from accel_dask.demo.drill.site import Dataset, DatasetId, SourceSpec, admin
 from accel_dask.local import LocalAccelCluster
 
 def declare(tenant, path, fields):

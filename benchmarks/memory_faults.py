@@ -25,15 +25,15 @@ from pathlib import Path
 
 from pyarrow import flight
 
-from accel_dask.codec import encode
-from accel_dask.drill.arrivals import percentile
-from accel_dask.drill.clients import Load, RunningLoad, Seen, Shape
-from accel_dask.drill.run_delay import RunDelay
-from accel_dask.drill.workload import DASHBOARD, write_facts
+from accel_dask.demo.drill.arrivals import percentile
+from accel_dask.demo.drill.clients import Load, RunningLoad, Seen, Shape
+from accel_dask.demo.drill.run_delay import RunDelay
+from accel_dask.demo.drill.workload import DASHBOARD, write_facts
 from accel_dask.errors import AccelError
-from accel_dask.executor.faults import FAULTS_VARIABLE, fault
+from accel_dask.executor.fault_injection import FAULTS_VARIABLE, fault
 from accel_dask.local.cluster import LocalAccelCluster
 from accel_dask.model.cluster import ClusterView
+from accel_dask.model.codec import encode
 from accel_dask.model.datasets.dataset import Dataset, SourceSpec
 from accel_dask.model.ids import TenantId
 from accel_dask.model.member import Worker
@@ -43,7 +43,7 @@ from accel_dask.model.serving.ticket import EpochToken, Ticket, shard_relation, 
 from accel_dask.model.tenant import MIB, Quota
 from accel_dask.wire.flight_errors import FLIGHT_FAILURES
 from accel_dask.wire.ticket_calls import Connections
-from flightsql_gateway.flight_sql import messages
+from flightsql_gateway.protocols.flight_sql import messages
 
 BUDGET = Quota(memory_bytes_per_host=1024 * MIB, executor_memory_bytes=384 * MIB)
 ALONE_SECONDS = 15.0

@@ -34,8 +34,8 @@ import pyarrow.parquet as pq
 from busy_loops import busy_loops
 from whole_cluster import ask
 
-from accel_dask.drill.clients import Load, RunningLoad, Shape
-from accel_dask.drill.workload import DASHBOARD, HEAVY, write_facts
+from accel_dask.demo.drill.clients import Load, RunningLoad, Shape
+from accel_dask.demo.drill.workload import DASHBOARD, HEAVY, write_facts
 
 HERE: Final = Path(__file__).resolve().parent.parent
 FILES: Final = 100
@@ -46,7 +46,7 @@ VICTIM_AT_MOST: Final = 1.3
 # Runs in either version, so it takes its names from a module that both have.
 SERVE: Final = """
 import json, sys, time
-from accel_dask.drill.site import Dataset, DatasetId, Quota, SourceSpec, admin
+from accel_dask.demo.drill.site import Dataset, DatasetId, Quota, SourceSpec, admin
 from accel_dask.local import LocalAccelCluster
 
 quota = Quota(memory_bytes_per_host=2 << 30, executor_memory_bytes=1 << 30, concurrency=8,

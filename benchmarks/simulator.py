@@ -26,8 +26,8 @@ from simulator.network import Faults
 from simulator.population import Shape, records_at_rest
 from simulator.simulation import Simulation
 
-from accel_dask.codec import decode, encode
 from accel_dask.model.cluster import ClusterView, Versioned
+from accel_dask.model.codec import decode, encode
 from accel_dask.model.guarantees import promises
 from accel_dask.model.serving.placement import Placement
 from accel_dask.scheduler_plugin.reconcile import reconcile

@@ -37,7 +37,7 @@ from accel_dask.model.datasets.dataset import Dataset, SourceSpec
 from accel_dask.model.ids import TenantId
 from accel_dask.model.tenant import MIB, Quota
 from accel_dask.wire.flight_errors import FLIGHT_FAILURES, from_flight
-from flightsql_gateway.flight_sql import messages
+from flightsql_gateway.protocols.flight_sql import messages
 
 TENANT: Final = "storm"
 CONCURRENCY: Final = 3

@@ -59,7 +59,7 @@ from waiting import wait_until
 
 from accel_dask.local.cluster import LocalAccelCluster, LocalOptions
 from accel_dask.model.tenant import MIB
-from flightsql_gateway.flight_sql import messages
+from flightsql_gateway.protocols.flight_sql import messages
 
 PROTOCOLS: Final = ("flight", "postgres", "mysql")
 SEVEN: Final = {

@@ -2,4 +2,4 @@
 
 from __future__ import annotations
 
-from accel_dask import server_part  # noqa: F401 - before what it looks for
+from accel_dask.system import server_extra  # noqa: F401 - before what it looks for

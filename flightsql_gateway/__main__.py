@@ -16,13 +16,13 @@ from dataclasses import replace
 
 from accel_dask.config import load_settings
 from accel_dask.errors import AccelError
+from accel_dask.metastore.connect import open_store
 from accel_dask.model.member import WireProtocol
-from accel_dask.store.connect import open_store
 from accel_dask.system.interruptible import wait_for_signal
 from accel_dask.system.logs import log_no_signatures
 from accel_dask.system.speedups import Speedup, is_on
-from flightsql_gateway import thread_state
 from flightsql_gateway.app import DRAIN_SECONDS, GatewayApp
+from flightsql_gateway.protocols.flight_sql import thread_state
 
 log = logging.getLogger("flightsql_gateway")
 

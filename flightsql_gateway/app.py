@@ -7,32 +7,32 @@ import logging
 import threading
 from typing import Final
 
-from accel_dask.access import read_token
 from accel_dask.config import GatewaySettings, WebSettings
 from accel_dask.errors import StoreError
+from accel_dask.metastore.base import StateStore
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.ids import TenantId
 from accel_dask.model.member import WireProtocol
 from accel_dask.model.principal import Principal
 from accel_dask.model.tenant import Tenant
 from accel_dask.query_planner.pipeline import warm_up
-from accel_dask.store.base import StateStore
-from flightsql_gateway.admission.slot_shares import Shares
-from flightsql_gateway.admission.slots import Admission
-from flightsql_gateway.catalog.processes import Catalogs
-from flightsql_gateway.dead_gateways import forget_dead_gateways
-from flightsql_gateway.executors.clients import ExecutorClients
-from flightsql_gateway.executors.execute import Execution
-from flightsql_gateway.fallback.governor import Fallback
-from flightsql_gateway.figures.load_figures import LoadFigures
-from flightsql_gateway.figures.observations import Observations
-from flightsql_gateway.figures.receipts import Receipt, Receipts
-from flightsql_gateway.front_end import FrontEnd, GatewayParts
-from flightsql_gateway.metrics import Metrics
-from flightsql_gateway.registration import Registration
-from flightsql_gateway.requests.calls import CallWatch
+from accel_dask.system.access import read_token
+from flightsql_gateway.membership.dead_gateways import forget_dead_gateways
+from flightsql_gateway.membership.registration import Registration
+from flightsql_gateway.observability.load_statistics import LoadFigures
+from flightsql_gateway.observability.metrics import Metrics
+from flightsql_gateway.observability.observations import Observations
+from flightsql_gateway.observability.receipts import Receipt, Receipts
+from flightsql_gateway.pipeline.admission.slot_shares import Shares
+from flightsql_gateway.pipeline.admission.slots import Admission
+from flightsql_gateway.pipeline.catalog.processes import Catalogs
+from flightsql_gateway.pipeline.execution.clients import ExecutorClients
+from flightsql_gateway.pipeline.execution.execute import Execution
+from flightsql_gateway.pipeline.fallback.governor import Fallback
+from flightsql_gateway.pipeline.requests.calls import CallWatch
+from flightsql_gateway.pipeline.service import QueryService
+from flightsql_gateway.protocols.base import FrontEnd, GatewayParts
 from flightsql_gateway.routing.cache import RoutingCache
-from flightsql_gateway.service.service import QueryService
 
 log = logging.getLogger(__name__)
 
@@ -125,7 +125,7 @@ class GatewayApp:
 
     def _listen(self) -> FrontEnd:
         # By name: a gateway loads one protocol, and needs the libraries of no other.
-        module = importlib.import_module(f"flightsql_gateway.{self._protocol}.server")
+        module = importlib.import_module(f"flightsql_gateway.protocols.{self._protocol}.server")
         parts = GatewayParts(
             settings=self._settings,
             service=self.service,

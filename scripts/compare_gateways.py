@@ -32,7 +32,7 @@ from gateway import SQL, TOKEN  # noqa: E402
 from pyarrow import flight  # noqa: E402
 
 from accel_dask.system.speedups import OFF_VARIABLE, Speedup  # noqa: E402
-from flightsql_gateway.flight_sql import messages  # noqa: E402
+from flightsql_gateway.protocols.flight_sql import messages  # noqa: E402
 
 Ways = dict[str, Callable[[], object]]
 

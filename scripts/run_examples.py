@@ -19,8 +19,8 @@ from accel_dask.demo.lakehouse import write_lakehouse
 from accel_dask.demo.steps import declare
 from accel_dask.local.cluster import LocalAccelCluster, LocalOptions
 from accel_dask.local.current import remember
+from accel_dask.metastore.records import read_view
 from accel_dask.model.datasets.dataset import Dataset
-from accel_dask.store.records import read_view
 
 EXAMPLES = Path(__file__).parent.parent / "examples"
 _CELL_SECONDS = 300

@@ -14,7 +14,7 @@ from olap_world import KINDS, EngineWorld, Worlds
 from scheduling import GroupScheduling, order_of
 from whole_cluster import Lakehouse
 
-from accel_dask.store.etcd.process import RETENTION_VARIABLE
+from accel_dask.metastore.etcd.process import RETENTION_VARIABLE
 
 # Every long-running cluster has compacted its history, so every etcd that a test starts, directly
 # or through `accel-dask up`, compacts once per second.

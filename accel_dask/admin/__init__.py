@@ -35,7 +35,7 @@ from accel_dask.admin.tenants import (
     holdings,
     rotate_token,
 )
-from accel_dask.store.notices import Requested
+from accel_dask.metastore.notices import Requested
 
 __all__ = [
     "Holdings",

@@ -7,11 +7,11 @@ from collections.abc import Callable
 from typing import Final, TypeVar
 
 from accel_dask.errors import CommitConflict, ConfigError
+from accel_dask.metastore.base import StateStore
+from accel_dask.metastore.records import commit_records, read_view
 from accel_dask.model.cluster import ClusterView, Record
 from accel_dask.model.commit import Commit, Put, Requirement
 from accel_dask.model.ids import Revision
-from accel_dask.store.base import StateStore
-from accel_dask.store.records import commit_records, read_view
 
 T = TypeVar("T")
 

@@ -10,6 +10,8 @@ from dataclasses import replace
 from accel_dask.admin.changes import Decided, change, check_name
 from accel_dask.connectors.secret_options import check_no_plain_secret
 from accel_dask.errors import ConfigError
+from accel_dask.metastore.base import StateStore
+from accel_dask.metastore.records import delete_record, read_view
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.commit import UnchangedUnder, unchanged
 from accel_dask.model.datasets import row_filter
@@ -29,8 +31,6 @@ from accel_dask.model.ids import DatasetId
 from accel_dask.model.names import folded
 from accel_dask.model.serving.placement import serving_path
 from accel_dask.model.tenant import tenant_path
-from accel_dask.store.base import StateStore
-from accel_dask.store.records import delete_record, read_view
 
 
 def create_dataset(store: StateStore, dataset: Dataset) -> None:
@@ -212,7 +212,7 @@ def _check_fallback(dataset: Dataset) -> None:
         return
     # With them comes the planner, which few commands need.
     from accel_dask.connectors.olap.settings import engine_settings
-    from accel_dask.query_planner.portable.engine_choice import travels, writer_of
+    from accel_dask.query_planner.fallback_sql.engine_choice import travels, writer_of
 
     engine_settings(spec, f"dataset {dataset.dataset_id}")
     writer = writer_of(spec, dataset.dataset_id)

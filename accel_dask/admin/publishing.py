@@ -8,15 +8,15 @@ from dataclasses import dataclass
 from accel_dask.admin.changes import COMMIT_SECONDS
 from accel_dask.admin.datasets import find_dataset
 from accel_dask.errors import LoadError
+from accel_dask.metastore.base import StateStore
+from accel_dask.metastore.mirror import Mirror
+from accel_dask.metastore.notices import Requested, notify
+from accel_dask.metastore.outages import despite_outage
+from accel_dask.metastore.records import read_view
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.datasets.epoch import OPEN_STATES, Epoch, EpochState
 from accel_dask.model.ids import DatasetId
 from accel_dask.model.sets import members_of, switch_of
-from accel_dask.store.base import StateStore
-from accel_dask.store.mirror import Mirror
-from accel_dask.store.notices import Requested, notify
-from accel_dask.store.outages import despite_outage
-from accel_dask.store.records import read_view
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

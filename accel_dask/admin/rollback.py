@@ -6,6 +6,8 @@ import time
 from dataclasses import replace
 
 from accel_dask.admin.changes import despite_conflicts
+from accel_dask.metastore.base import StateStore
+from accel_dask.metastore.records import commit_records
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.commit import (
     Change,
@@ -22,8 +24,6 @@ from accel_dask.model.ids import DatasetId
 from accel_dask.model.routing import DatasetRoute, build_routing
 from accel_dask.model.serving.placement import Serving, placement_path
 from accel_dask.model.sets import members_of
-from accel_dask.store.base import StateStore
-from accel_dask.store.records import commit_records
 
 
 def roll_back(

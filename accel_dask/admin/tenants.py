@@ -10,6 +10,8 @@ from dataclasses import fields as dataclass_fields
 
 from accel_dask.admin.changes import COMMIT_SECONDS, Decided, change, check_name
 from accel_dask.errors import CommitConflict, ConfigError
+from accel_dask.metastore.base import StateStore
+from accel_dask.metastore.records import commit_records, delete_record, read_view
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.commit import unchanged
 from accel_dask.model.datasets.dataset import Dataset, dataset_path
@@ -24,8 +26,6 @@ from accel_dask.model.tenant import (
     tenant_path,
     user_path,
 )
-from accel_dask.store.base import StateStore
-from accel_dask.store.records import commit_records, delete_record, read_view
 
 _MAY_BE_ZERO = frozenset({"cpu_guarantee_percent", "cpu_limit_percent"})
 

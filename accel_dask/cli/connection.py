@@ -10,7 +10,7 @@ from pathlib import Path
 from accel_dask.config import Settings, load_settings
 from accel_dask.errors import ConfigError
 from accel_dask.local.current import find_current, require_current
-from accel_dask.store.base import StateStore
+from accel_dask.metastore.base import StateStore
 
 
 @contextmanager
@@ -19,7 +19,7 @@ def cluster_store(config: Path | None) -> Iterator[StateStore]:
 
     Raises ConfigError: no cluster runs here, or the file cannot be read.
     """
-    from accel_dask.store.connect import open_store
+    from accel_dask.metastore.connect import open_store
 
     with open_store(settings_of(config).store) as store:
         yield store
@@ -60,8 +60,8 @@ def find_gateway(config: Path | None) -> str:
                 "give --gateway, --user and --token-file, or ACCEL_URL, ACCEL_USER and ACCEL_TOKEN"
             )
         return current.gateways[0]
+    from accel_dask.metastore.records import read_view
     from accel_dask.model.member import Gateway
-    from accel_dask.store.records import read_view
 
     with cluster_store(config) as store:
         addresses = [g.address for g in read_view(store).records(Gateway) if g.speaks_flight_sql]

@@ -16,7 +16,7 @@ from accel_dask.cli.terminal import (
     ignore_interrupts,
     until_interrupted,
 )
-from accel_dask.drill.workload import Attack
+from accel_dask.demo.drill.workload import Attack
 from accel_dask.local.current import find_current
 
 drills = typer.Typer(help="Drills on the running cluster.", no_args_is_help=True)
@@ -47,11 +47,11 @@ def noisy_neighbour(
     Makes two tenants with synthetic data and takes them away again. Exit code 1 if a limit did not
     hold.
     """
-    from accel_dask.drill.drill import Plan
-    from accel_dask.drill.plot import check_can_plot
-    from accel_dask.drill.show import show_drill
-    from accel_dask.drill.site import DrillSite, Target
-    from accel_dask.store.mirror import Mirror
+    from accel_dask.demo.drill.drill import Plan
+    from accel_dask.demo.drill.plot import check_can_plot
+    from accel_dask.demo.drill.show import show_drill
+    from accel_dask.demo.drill.site import DrillSite, Target
+    from accel_dask.metastore.mirror import Mirror
 
     if plot is not None:
         check_can_plot(plot)

@@ -50,8 +50,8 @@ from accel_dask.local.start_options import (
     save_options,
     variable_notices,
 )
+from accel_dask.metastore.records import read_view
 from accel_dask.scheduler_plugin.status.health import Problem, Severity, problems
-from accel_dask.store.records import read_view
 from accel_dask.system.interruptible import wait_for_signal
 from accel_dask.worker_plugin.executors.process_record import start_ticks
 
@@ -88,9 +88,9 @@ def demo(
 
     Exit code 0 only if every step held. Stays up afterwards unless --once is given.
     """
-    from accel_dask.connectors.olap.servers.processes import NotInstalled
-    from accel_dask.connectors.olap.servers.seaweed import SeaweedServer
     from accel_dask.demo.lakehouse import package_data
+    from accel_dask.demo.servers.processes import NotInstalled
+    from accel_dask.demo.servers.seaweed import SeaweedServer
     from accel_dask.demo.steps import Demo
     from accel_dask.local.cluster import LocalAccelCluster, LocalOptions
 
@@ -174,7 +174,7 @@ def up(
             f"a cluster already runs in {running.directory} (process {running.pid}); "
             "stop it with `accel-dask down`"
         )
-    from accel_dask import server_part  # noqa: F401 - said here, not in the background's log
+    from accel_dask.system import server_extra  # noqa: F401 - said here, not in the background's log
 
     directory = directory or home() / "cluster"
     asked = AskedPorts(gateway=gateway_port, dashboard=dashboard_port)

@@ -8,10 +8,10 @@ from pathlib import Path
 
 import typer
 
-from accel_dask.access import read_token
 from accel_dask.cli import connection
 from accel_dask.errors import ConfigError
 from accel_dask.local.current import Current, find_current, require_current, write_current
+from accel_dask.system.access import read_token
 
 
 def credentials(

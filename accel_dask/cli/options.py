@@ -30,8 +30,8 @@ ConfigOption = Annotated[
 def _dataset_names(incomplete: str) -> list[str]:
     """For the shell's completion, which must never fail."""
     from accel_dask.cli.connection import cluster_store
+    from accel_dask.metastore.records import read_view
     from accel_dask.model.datasets.dataset import Dataset
-    from accel_dask.store.records import read_view
 
     try:
         with cluster_store(None) as store:

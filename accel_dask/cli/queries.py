@@ -195,9 +195,9 @@ def suggest(
 ) -> None:
     """Propose rollups from what the gateways were asked, with the time that each would save."""
     from accel_dask.cli.suggest import ask_for_suggestions, full_datasets
+    from accel_dask.metastore.records import read_view
     from accel_dask.model.datasets.rollup import MAX_ROLLUPS
     from accel_dask.model.routing import build_routing
-    from accel_dask.store.records import read_view
 
     with connection.cluster_store(config) as store:
         view = read_view(store)

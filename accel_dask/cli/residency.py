@@ -39,9 +39,9 @@ def residency(
 
     For datasets with cold=allow, whose shards move by what they save queries."""
     from accel_dask.admin import find_dataset
+    from accel_dask.metastore.heat import read_ledgers
+    from accel_dask.metastore.records import read_view
     from accel_dask.scheduler_plugin.benefit.explain import explain
-    from accel_dask.store.heat import read_ledgers
-    from accel_dask.store.records import read_view
 
     tenant, _, dataset = name.partition(".")
     more_bytes = size_of("--more", more)

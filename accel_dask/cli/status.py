@@ -60,10 +60,10 @@ def status(
 
 
 def _read_state(config: Path | None) -> dict[str, Any]:
+    from accel_dask.metastore.heat import read_ledgers
+    from accel_dask.metastore.records import read_view
     from accel_dask.scheduler_plugin.benefit.explain import explain
     from accel_dask.scheduler_plugin.status.summary import summarize
-    from accel_dask.store.heat import read_ledgers
-    from accel_dask.store.records import read_view
 
     with connection.cluster_store(config) as store:
         state = summarize(read_view(store), time.time_ns())

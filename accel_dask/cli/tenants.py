@@ -27,6 +27,7 @@ from accel_dask.cli.options import (
 from accel_dask.cli.terminal import confirm, console, examples, listed, print_json
 from accel_dask.errors import ConfigError
 from accel_dask.local.current import find_current
+from accel_dask.metastore.records import read_view
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.counted import counted
 from accel_dask.model.datasets.dataset import Dataset
@@ -34,7 +35,6 @@ from accel_dask.model.ids import TenantId
 from accel_dask.model.tenant import MIB, Quota, Tenant, User
 from accel_dask.scheduler_plugin.status.health import above_budget
 from accel_dask.scheduler_plugin.status.tables import mib
-from accel_dask.store.records import read_view
 
 tenants = typer.Typer(help="Tenants: who is served, within which bounds.", no_args_is_help=True)
 users = typer.Typer(help="Users: who asks for a tenant.", no_args_is_help=True)

@@ -8,10 +8,10 @@ from typing import TYPE_CHECKING, Any
 if TYPE_CHECKING:
     from pandas import Grouper, NamedAgg
 
-    from accel_dask.client.answers.provenance import Provenance
     from accel_dask.client.frames.frame import DataFrame
     from accel_dask.client.frames.series import Series
     from accel_dask.client.options import Fallback, Options
+    from accel_dask.client.results.provenance import Provenance
     from accel_dask.client.session import Session, connect
 
 __all__ = [

@@ -15,15 +15,15 @@ from weakref import ref
 import pyarrow as pa
 
 from accel_dask.client import display
-from accel_dask.client.answers.provenance import Provenance, from_receipt, published_epoch
-from accel_dask.client.answers.running import Watched
-from accel_dask.client.answers.snapshots import AnswerCache, Pins, Snapshots
 from accel_dask.client.frames.frame import DataFrame
 from accel_dask.client.lowering import dtypes, nodes
 from accel_dask.client.lowering.nodes import Field, Scan, Text
 from accel_dask.client.lowering.rows import Compiled
 from accel_dask.client.lowering.view import Item, View, unknown_column
 from accel_dask.client.options import Fallback, Options
+from accel_dask.client.results.provenance import Provenance, from_receipt, published_epoch
+from accel_dask.client.results.running import Watched
+from accel_dask.client.results.snapshots import AnswerCache, Pins, Snapshots
 from accel_dask.client.transport import FlightTransport, pin_headers
 from accel_dask.errors import (
     AccelError,

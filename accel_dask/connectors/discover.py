@@ -13,11 +13,11 @@ from typing import TYPE_CHECKING
 from accel_dask.connectors.secret_options import with_secrets
 from accel_dask.errors import ConfigError, LoadError
 from accel_dask.model.datasets.dataset import Dataset, SourceSpec
-from accel_dask.storage.options import is_remote
+from accel_dask.object_stores.options import is_remote
 
 if TYPE_CHECKING:
     from accel_dask.connectors.parquet.listing import ListedFile
-    from accel_dask.connectors.parquet.places import Place
+    from accel_dask.connectors.parquet.locations import Place
     from accel_dask.connectors.parquet.table_formats import Table
 
 _NOT_IN_NAMES = re.compile(r"[^A-Za-z0-9]+")
@@ -60,7 +60,7 @@ def discover(
             for name in table_names(with_secrets(dataset))
         ]
     elif dataset.source.is_engine:
-        from accel_dask.connectors.engine.list_tables import list_tables
+        from accel_dask.connectors.database.list_tables import list_tables
 
         tables = [
             (name, dataset.source.with_options(table=name), None, None)
@@ -77,7 +77,7 @@ def discover(
 
 def _directories(dataset: Dataset, skipped: Callable[[str], None]) -> Iterable[_Table]:
     """Yield tables and directories of Parquet files; `month=7` belongs to the directory above."""
-    from accel_dask.connectors.parquet.places import place_of
+    from accel_dask.connectors.parquet.locations import place_of
     from accel_dask.connectors.parquet.table_formats import Format, find_tables
 
     path = (dataset.source.option("path") or "").rstrip("/")

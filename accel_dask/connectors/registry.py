@@ -17,7 +17,7 @@ from accel_dask.model.datasets.dataset import Dataset
 _CONNECTORS: Final[Mapping[str, tuple[str, str]]] = MappingProxyType(
     {
         "delta": ("accel_dask.connectors.delta.source", "DeltaSource"),
-        "engine": ("accel_dask.connectors.engine.source", "EngineSource"),
+        "engine": ("accel_dask.connectors.database.source", "EngineSource"),
         "iceberg": ("accel_dask.connectors.iceberg.source", "IcebergSource"),
         "parquet": ("accel_dask.connectors.parquet.source", "ParquetSource"),
     }

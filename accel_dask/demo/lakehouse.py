@@ -21,7 +21,7 @@ from accel_dask.model.ids import TenantId
 if TYPE_CHECKING:
     import duckdb
 
-    from accel_dask.connectors.olap.servers.seaweed import SeaweedServer
+    from accel_dask.demo.servers.seaweed import SeaweedServer
 
 NAMESPACE = "nyc"
 _COMMIT_TRIES = 20

@@ -22,9 +22,7 @@ from rich.text import Text
 
 from accel_dask import admin
 from accel_dask.client.transport import FlightTransport
-from accel_dask.connectors.olap.servers.processes import NotInstalled
-from accel_dask.connectors.olap.servers.sail import SailServer
-from accel_dask.connectors.olap.servers.seaweed import SeaweedServer
+from accel_dask.demo.drill.arrivals import percentile
 from accel_dask.demo.lakehouse import (
     DIMENSIONS,
     NAMESPACE,
@@ -32,7 +30,9 @@ from accel_dask.demo.lakehouse import (
     refresh_flights,
     write_lakehouse,
 )
-from accel_dask.drill.arrivals import percentile
+from accel_dask.demo.servers.processes import NotInstalled
+from accel_dask.demo.servers.sail import SailServer
+from accel_dask.demo.servers.seaweed import SeaweedServer
 from accel_dask.errors import AccelError, EngineUnavailable
 from accel_dask.local.cluster import LocalAccelCluster
 from accel_dask.model.cluster import ClusterView

@@ -15,7 +15,7 @@ from numbers import Integral, Real
 from uuid import UUID
 
 from accel_dask.errors import InvalidQuery
-from accel_dask.sql_tokens import tokens
+from accel_dask.sql_text.tokens import tokens
 
 
 def bind(sql: str, values: Sequence[object]) -> str:

@@ -11,7 +11,6 @@ import threading
 import time
 from typing import NoReturn
 
-from accel_dask.codec import decode
 from accel_dask.errors import AccelError, ExecutorUnavailable, InvariantViolated
 from accel_dask.executor.confinement.landlock import see_only
 from accel_dask.executor.confinement.limits import (
@@ -30,6 +29,7 @@ from accel_dask.executor.parts.gathered import input_memory_bytes
 from accel_dask.executor.spec import ExecutorSpec
 from accel_dask.executor.tickets.handler import LeaseStatus, TicketHandler
 from accel_dask.executor.tickets.server import TicketServer
+from accel_dask.model.codec import decode
 from accel_dask.model.tenant import MIB
 from accel_dask.system.heap import trim_heap
 from accel_dask.system.speedups import Speedup, is_on

@@ -16,7 +16,6 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Self
 
 from accel_dask import admin
-from accel_dask.access import read_token
 from accel_dask.config import (
     GatewaySettings,
     HostSettings,
@@ -35,6 +34,11 @@ from accel_dask.local.directories import (
     temporary_directory,
 )
 from accel_dask.local.ports import AskedPorts, Ports, ReservedPorts, keep_ports, kept_ports
+from accel_dask.metastore.base import MAX_TRANSACTION_OPS, DeleteOp, StateStore, Transaction
+from accel_dask.metastore.connect import open_store
+from accel_dask.metastore.etcd.server import EmbeddedEtcd
+from accel_dask.metastore.mirror import Mirror
+from accel_dask.metastore.records import ensure_meta
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.counted import counted
 from accel_dask.model.datasets.dataset import Dataset
@@ -44,11 +48,7 @@ from accel_dask.model.member import Gateway, WireProtocol, Worker
 from accel_dask.model.routing import build_routing
 from accel_dask.model.serving.placement import Serving
 from accel_dask.model.tenant import Quota
-from accel_dask.store.base import MAX_TRANSACTION_OPS, DeleteOp, StateStore, Transaction
-from accel_dask.store.connect import open_store
-from accel_dask.store.etcd.server import EmbeddedEtcd
-from accel_dask.store.mirror import Mirror
-from accel_dask.store.records import ensure_meta
+from accel_dask.system.access import read_token
 from accel_dask.system.supervisor import ProcessSpec, Supervisor
 
 if TYPE_CHECKING:

@@ -11,9 +11,9 @@ from pathlib import Path
 from typing import Final
 from urllib.parse import urlsplit
 
-from accel_dask.codec import decode, encode
 from accel_dask.errors import ConfigError, InvariantViolated
-from accel_dask.system.held_port import HeldPort
+from accel_dask.model.codec import decode, encode
+from accel_dask.system.reserved_port import HeldPort
 
 GATEWAY_PORT: Final = 31337
 DASHBOARD_PORT: Final = 8787

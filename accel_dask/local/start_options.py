@@ -11,10 +11,10 @@ from dataclasses import dataclass, fields, replace
 from pathlib import Path
 from typing import Any, Final
 
-from accel_dask.codec import decode, encode
 from accel_dask.config import Settings
 from accel_dask.errors import ConfigError, InvariantViolated
 from accel_dask.local.ports import kept_ports
+from accel_dask.model.codec import decode, encode
 
 _FILE: Final = "options.json"
 _PROTOCOLS: Final = ("postgres", "mysql")

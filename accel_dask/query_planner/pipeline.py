@@ -15,7 +15,7 @@ from accel_dask.model.serving.ticket import DATA_TABLE
 from accel_dask.query_planner.bind.lineage import Lineage, lineage_of
 from accel_dask.query_planner.bind.resolve import resolve
 from accel_dask.query_planner.distribute.split import split
-from accel_dask.query_planner.engine_faults import work_around_engine_bugs
+from accel_dask.query_planner.duckdb_workarounds import work_around_engine_bugs
 from accel_dask.query_planner.enum_order import keep_enum_order
 from accel_dask.query_planner.gate.parse import parse
 from accel_dask.query_planner.month_starts import optimize_date_trunc

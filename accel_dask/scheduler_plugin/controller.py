@@ -15,7 +15,6 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Final, Protocol
 
-from accel_dask.codec import decode
 from accel_dask.config import Settings
 from accel_dask.errors import (
     AccelError,
@@ -25,7 +24,14 @@ from accel_dask.errors import (
     StoreMismatch,
     StoreUnavailable,
 )
+from accel_dask.metastore.base import StateStore
+from accel_dask.metastore.blobs import delete_blob, get_blob, list_blobs
+from accel_dask.metastore.keys import key_of
+from accel_dask.metastore.leadership import Campaign
+from accel_dask.metastore.mirror import Mirror
+from accel_dask.metastore.records import commit_records
 from accel_dask.model.cluster import ClusterView
+from accel_dask.model.codec import decode
 from accel_dask.model.commit import Commit, fencing_token
 from accel_dask.model.datasets.dataset import Dataset
 from accel_dask.model.datasets.epoch import EpochState, ShardSummary
@@ -34,21 +40,15 @@ from accel_dask.model.ids import WorkerId
 from accel_dask.model.member import META_PATH, FencingToken, Leader
 from accel_dask.scheduler_plugin.ages import Sightings
 from accel_dask.scheduler_plugin.benefit.balancer import Balancer
+from accel_dask.scheduler_plugin.epochs.cleanup import needed_digests
 from accel_dask.scheduler_plugin.epochs.opening import PlannedPublish
 from accel_dask.scheduler_plugin.epochs.requests import OpenSource, Publishing
-from accel_dask.scheduler_plugin.epochs.upkeep import needed_digests
 from accel_dask.scheduler_plugin.history import HistoryCheck
 from accel_dask.scheduler_plugin.jobs import Jobs
 from accel_dask.scheduler_plugin.merges.merging import Merging
 from accel_dask.scheduler_plugin.placement.wanted import WantedLoad, WantedLoads
 from accel_dask.scheduler_plugin.reconcile import Reconciler, fail_epoch
 from accel_dask.scheduler_plugin.round import Round
-from accel_dask.store.base import StateStore
-from accel_dask.store.blobs import delete_blob, get_blob, list_blobs
-from accel_dask.store.keys import key_of
-from accel_dask.store.leadership import Campaign
-from accel_dask.store.mirror import Mirror
-from accel_dask.store.records import commit_records
 
 logger = logging.getLogger(__name__)
 

@@ -8,10 +8,10 @@ from __future__ import annotations
 import math
 from typing import Final
 
+from accel_dask.metastore.base import StateStore
 from accel_dask.model.commit import Commit, Delete, Put
 from accel_dask.model.history import LONG_HISTORY_PATH, LongHistory
 from accel_dask.scheduler_plugin.round import Round
-from accel_dask.store.base import StateStore
 
 LOOK_SECONDS: Final = 300.0
 MOST_HOURS: Final = 3

@@ -17,7 +17,7 @@ from typing import Any, Final
 
 from distributed import Client, Status
 
-from accel_dask.codec import encode
+from accel_dask.model.codec import encode
 from accel_dask.model.ids import EpochNumber, ShardId, WorkerId
 from accel_dask.scheduler_plugin.controller import Load
 from accel_dask.scheduler_plugin.placement.wanted import WantedLoad

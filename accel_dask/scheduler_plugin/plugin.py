@@ -22,10 +22,13 @@ from distributed import SchedulerPlugin
 from prometheus_client import REGISTRY
 from tornado.ioloop import PeriodicCallback
 
-from accel_dask.access import read_token
 from accel_dask.config import load_settings
 from accel_dask.connectors.registry import open_source
 from accel_dask.errors import AccelError, ConfigError
+from accel_dask.metastore.base import StateStore
+from accel_dask.metastore.connect import open_store
+from accel_dask.metastore.notices import notify
+from accel_dask.metastore.records import ensure_meta
 from accel_dask.model.ids import DatasetId, TenantId
 from accel_dask.model.member import Gateway
 from accel_dask.scheduler_plugin.controller import Controller
@@ -34,10 +37,7 @@ from accel_dask.scheduler_plugin.placement.locality import ShardPlaces
 from accel_dask.scheduler_plugin.status.metrics import AccelCollector
 from accel_dask.scheduler_plugin.status.queries import tenant_figures
 from accel_dask.scheduler_plugin.status.summary import summarize
-from accel_dask.store.base import StateStore
-from accel_dask.store.connect import open_store
-from accel_dask.store.notices import notify
-from accel_dask.store.records import ensure_meta
+from accel_dask.system.access import read_token
 from accel_dask.system.dask_history import FORGET_MS, forget_task_keys
 from accel_dask.system.heap import TRIM_MS, trim_heap
 

@@ -7,13 +7,13 @@ from typing import Any
 
 from distributed.http.health import HealthHandler
 
-from accel_dask import server_part  # noqa: F401 - before what it looks for
-from accel_dask.access import warn_if_open
 from accel_dask.config import load_settings
 from accel_dask.errors import ConfigError
 from accel_dask.scheduler_plugin.pages import dashboard
 from accel_dask.scheduler_plugin.pages.web_guard import check_guarded, guard_pages
 from accel_dask.scheduler_plugin.plugin import AccelSchedulerPlugin, end_scheduler
+from accel_dask.system import server_extra  # noqa: F401 - before what it looks for
+from accel_dask.system.access import warn_if_open
 from accel_dask.system.dask_history import shorten_history
 from accel_dask.system.heap import intern_no_paths, share_one_arena
 from accel_dask.system.logs import log_beside_dask

@@ -14,8 +14,8 @@ from collections.abc import Container, Sequence
 from dataclasses import replace
 from typing import Final
 
-from accel_dask.codec import encode
 from accel_dask.model.cluster import ClusterView
+from accel_dask.model.codec import encode
 from accel_dask.model.contradictions import loaded_contradictions
 from accel_dask.model.datasets.bounds import bound_key, shortened
 from accel_dask.model.datasets.epoch import Epoch, ShardSummary

@@ -22,7 +22,6 @@ from accel_dask.errors import (
     InvariantViolated,
     ResourceExhausted,
 )
-from accel_dask.wire.answers import Incoming
 from accel_dask.wire.frames import (
     Frame,
     FrameKind,
@@ -36,6 +35,7 @@ from accel_dask.wire.frames import (
     send_now,
     set_send_seconds,
 )
+from accel_dask.wire.results import Incoming
 
 log = logging.getLogger(__name__)
 

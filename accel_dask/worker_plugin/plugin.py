@@ -22,15 +22,15 @@ import psutil
 from distributed import Status
 from tornado.ioloop import PeriodicCallback
 
-from accel_dask.codec import decode, encode
 from accel_dask.config import HostSettings, load_settings
 from accel_dask.errors import AccelError, ConfigError
 from accel_dask.executor.confinement.landlock import describe_isolation, landlock_version
+from accel_dask.metastore.base import StateStore
+from accel_dask.metastore.connect import open_store
+from accel_dask.model.codec import decode, encode
 from accel_dask.model.datasets.load_plan import LoadOrder
 from accel_dask.model.ids import WorkerId
 from accel_dask.model.member import Worker
-from accel_dask.store.base import StateStore
-from accel_dask.store.connect import open_store
 from accel_dask.system.dask_history import FORGET_MS
 from accel_dask.system.heap import TRIM_MS, trim_heap
 from accel_dask.system.interruptible import begin

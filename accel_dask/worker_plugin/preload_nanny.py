@@ -5,8 +5,8 @@ from __future__ import annotations
 
 import logging
 
-from accel_dask import server_part  # noqa: F401 - before what it looks for
-from accel_dask.access import warn_if_open
+from accel_dask.system import server_extra  # noqa: F401 - before what it looks for
+from accel_dask.system.access import warn_if_open
 from accel_dask.system.dask_history import shorten_history
 from accel_dask.system.heap import intern_no_paths, share_one_arena
 from accel_dask.system.priority import end_quickly

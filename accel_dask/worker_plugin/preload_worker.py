@@ -14,11 +14,11 @@ from typing import Any
 from distributed import get_worker
 from tornado.ioloop import PeriodicCallback
 
-from accel_dask.codec import decode
 from accel_dask.errors import AccelError, LoadError, error_class
+from accel_dask.model.codec import decode
 from accel_dask.system.dask_history import FORGET_MS, forget_task_keys
 from accel_dask.system.priority import end_quickly
-from accel_dask.worker_plugin.enforcement.step_back import step_back
+from accel_dask.worker_plugin.enforcement.lower_priority import step_back
 
 logger = logging.getLogger(__name__)
 

@@ -9,11 +9,11 @@ from collections.abc import Callable
 from typing import Final
 
 from accel_dask.errors import StoreUnavailable, Unauthenticated
+from accel_dask.metastore.base import StateStore
+from accel_dask.metastore.mirror import Mirror
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.routing import Router, RoutingTable
 from accel_dask.model.serving.executor import Executor
-from accel_dask.store.base import StateStore
-from accel_dask.store.mirror import Mirror
 from flightsql_gateway.routing.last_known import LastKnown
 
 log = logging.getLogger(__name__)

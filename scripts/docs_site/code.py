@@ -16,7 +16,7 @@ from accel_dask.client.groups.moving import Moving, MovingFrame
 from accel_dask.client.options import Fallback
 from accel_dask.config import Settings
 from accel_dask.connectors import delta
-from accel_dask.connectors.engine import source as database
+from accel_dask.connectors.database import source as database
 from accel_dask.connectors.iceberg import source as iceberg
 from accel_dask.connectors.olap.settings import OPTIONS as ENGINE_OPTIONS
 from accel_dask.connectors.parquet import source as parquet
@@ -31,7 +31,7 @@ from accel_dask.query_planner.gate import clauses, sized_calls, statement
 from accel_dask.query_planner.gate.functions import GROUPS as FUNCTION_GROUPS
 from accel_dask.scheduler_plugin.status.metrics import AccelCollector
 from accel_dask.scheduler_plugin.status.summary import summarize
-from flightsql_gateway.figures.receipts import Receipt
-from flightsql_gateway.flight_sql.server import ACTIONS
-from flightsql_gateway.metrics import Metrics
-from flightsql_gateway.requests.limits import LIMITS, PREFIX
+from flightsql_gateway.observability.metrics import Metrics
+from flightsql_gateway.observability.receipts import Receipt
+from flightsql_gateway.pipeline.requests.limits import LIMITS, PREFIX
+from flightsql_gateway.protocols.flight_sql.server import ACTIONS

@@ -19,9 +19,9 @@ from accel_dask import admin
 from accel_dask.errors import LoadError
 from accel_dask.local import cluster as local_module
 from accel_dask.local.cluster import LocalAccelCluster, LocalOptions
+from accel_dask.metastore.etcd.server import EmbeddedEtcd
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.ids import DatasetId, Path, Revision, TenantId
-from accel_dask.store.etcd.server import EmbeddedEtcd
 
 pytestmark = [pytest.mark.chaos, pytest.mark.cluster]
 

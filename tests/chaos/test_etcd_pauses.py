@@ -12,11 +12,11 @@ from store_support import wait_compacted
 from whole_cluster import CHECK, Lakehouse, ask, querying
 
 from accel_dask.local.cluster import LocalAccelCluster
+from accel_dask.metastore.records import read_view
 from accel_dask.model.commit import fencing_token
 from accel_dask.model.datasets.dataset import ColdPolicy
 from accel_dask.model.datasets.epoch import Epoch, EpochState
 from accel_dask.model.member import FencingToken
-from accel_dask.store.records import read_view
 
 pytestmark = [pytest.mark.chaos, pytest.mark.cluster, pytest.mark.timeout(900)]
 

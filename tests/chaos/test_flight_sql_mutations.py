@@ -20,7 +20,7 @@ from accel_dask.model.ids import TenantId
 from accel_dask.model.serving.executor import Executor
 from accel_dask.model.tenant import MIB
 from accel_dask.wire.protobuf import message_classes
-from flightsql_gateway.flight_sql import messages
+from flightsql_gateway.protocols.flight_sql import messages
 
 pytestmark = pytest.mark.chaos
 

@@ -13,7 +13,7 @@ from whole_cluster import CHECK, Lakehouse, querying
 
 from accel_dask.cli.main import app
 from accel_dask.local.cluster import LocalAccelCluster
-from accel_dask.store.notices import notify
+from accel_dask.metastore.notices import notify
 
 pytestmark = [pytest.mark.chaos, pytest.mark.timeout(300)]
 

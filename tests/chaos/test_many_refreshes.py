@@ -32,12 +32,12 @@ from waiting import wait_until
 
 from accel_dask.errors import AccelError
 from accel_dask.local.cluster import LocalAccelCluster
+from accel_dask.metastore.blobs import list_blobs
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.datasets.epoch import Epoch, EpochState
 from accel_dask.model.serving.executor import Executor
 from accel_dask.model.serving.merge import Merge
 from accel_dask.scheduler_plugin.epochs.refresh import MOST_SMALL_SHARDS
-from accel_dask.store.blobs import list_blobs
 
 REFRESHES = int(os.environ.get("ACCEL_CHAOS_REFRESHES", "1000"))
 SEED = int(os.environ.get("ACCEL_CHAOS_SEED", "0")) or random.SystemRandom().randrange(10**6)

@@ -22,7 +22,7 @@ from postgres_world import KINDS, QUOTA
 from accel_dask.local.cluster import LocalAccelCluster, LocalOptions
 from accel_dask.model.datasets.dataset import Dataset, SourceSpec, Spread
 from accel_dask.model.tenant import MIB
-from flightsql_gateway.postgres.messages import message
+from flightsql_gateway.protocols.postgres.messages import message
 
 pytestmark = [pytest.mark.chaos, pytest.mark.timeout(600)]
 

@@ -11,17 +11,17 @@ import pytest
 from store_support import etcd_members, events_until, eventually, fresh_settings, put, revision_of
 
 from accel_dask.errors import CommitConflict, OutcomeUnknown, StoreUnavailable
+from accel_dask.metastore.base import Event, ModRevisionIs, PutEvent, PutOp, Transaction
+from accel_dask.metastore.etcd.binary import Version
+from accel_dask.metastore.etcd.server import EmbeddedEtcd
+from accel_dask.metastore.etcd.store import EtcdStore
+from accel_dask.metastore.leadership import Campaign
+from accel_dask.metastore.mirror import Mirror
+from accel_dask.metastore.records import commit_records, ensure_meta, put_record, read_view
 from accel_dask.model.commit import Commit, Put, fence_by
 from accel_dask.model.ids import EpochNumber, TenantId
 from accel_dask.model.member import FencingToken, Leader
 from accel_dask.model.serving.placement import Serving
-from accel_dask.store.base import Event, ModRevisionIs, PutEvent, PutOp, Transaction
-from accel_dask.store.etcd.binary import Version
-from accel_dask.store.etcd.server import EmbeddedEtcd
-from accel_dask.store.etcd.store import EtcdStore
-from accel_dask.store.leadership import Campaign
-from accel_dask.store.mirror import Mirror
-from accel_dask.store.records import commit_records, ensure_meta, put_record, read_view
 
 pytestmark = [pytest.mark.chaos, pytest.mark.timeout(300)]
 

@@ -14,10 +14,10 @@ from etcd_health import health_of
 from store_support import events_until, eventually, fresh_settings, put, tmpfs_dir
 
 from accel_dask.errors import StoreMismatch
-from accel_dask.store.etcd.binary import EtcdBinary, find_etcd
-from accel_dask.store.etcd.channel import Deadlines
-from accel_dask.store.etcd.server import EmbeddedEtcd
-from accel_dask.store.etcd.store import EtcdStore
+from accel_dask.metastore.etcd.binary import EtcdBinary, find_etcd
+from accel_dask.metastore.etcd.channel import Deadlines
+from accel_dask.metastore.etcd.server import EmbeddedEtcd
+from accel_dask.metastore.etcd.store import EtcdStore
 
 pytestmark = pytest.mark.chaos
 

@@ -54,6 +54,7 @@ from accel_dask.errors import (
     SchemaUnsupported,
 )
 from accel_dask.local.current import Current, write_current
+from accel_dask.metastore.records import put_record, read_view
 from accel_dask.model.datasets.dataset import ColdPolicy, Dataset, Hold, Rollup, SourceSpec
 from accel_dask.model.datasets.fallback import FallbackPolicy, FallbackSpec
 from accel_dask.model.ids import DatasetId, GatewayId, Revision, TenantId
@@ -61,7 +62,6 @@ from accel_dask.model.member import Gateway
 from accel_dask.model.serving.ticket import Ticket
 from accel_dask.model.tenant import MIB, Quota, User
 from accel_dask.scheduler_plugin.epochs.holds import without_failed_hold
-from accel_dask.store.records import put_record, read_view
 from accel_dask.worker_plugin.executors.process_record import start_ticks
 
 ORDERS = DatasetId(TenantId("acme"), "orders")

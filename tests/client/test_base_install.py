@@ -11,7 +11,7 @@ from base_install import declared, plain, run_with_base
 from gateway_world import World
 from packaging.requirements import Requirement
 
-from accel_dask import server_part
+from accel_dask.system import server_extra
 
 pytestmark = pytest.mark.conformance
 
@@ -92,6 +92,6 @@ def test_a_cluster_in_a_notebook_says_what_to_install(elsewhere: dict[str, str])
 
 def test_what_is_looked_for_is_what_the_extra_brings() -> None:
     owners = packages_distributions()
-    looked_for = {plain(owners[name.partition(".")[0]][0]) for name in server_part.PACKAGES}
+    looked_for = {plain(owners[name.partition(".")[0]][0]) for name in server_extra.PACKAGES}
     brought = {Requirement(text).name for text in declared()["optional-dependencies"]["server"]}
     assert looked_for == brought

@@ -19,7 +19,7 @@ from accel_dask.client import Session, connect
 from accel_dask.client.dask.task_login import TaskLogin
 from accel_dask.client.transport import FlightTransport
 from accel_dask.errors import ConfigError, Unauthenticated
-from flightsql_gateway.auth import TEMPORARY_SECONDS, Authenticator
+from flightsql_gateway.authentication.authenticator import TEMPORARY_SECONDS, Authenticator
 
 TOKEN = "secret-of-acme"
 COUNTS = {"C0": 34, "C1": 33, "C2": 33}

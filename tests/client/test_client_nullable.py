@@ -22,7 +22,7 @@ from accel_dask.errors import SchemaChanged
 from accel_dask.model.datasets.dataset import Dataset, SourceSpec
 from accel_dask.model.ids import EpochNumber, TenantId
 from accel_dask.model.routing import DatasetRoute
-from flightsql_gateway.flight_sql.metadata.get_tables import _serialized
+from flightsql_gateway.protocols.flight_sql.metadata.get_tables import _serialized
 
 WRITTEN = pd.DataFrame(
     {

@@ -12,9 +12,9 @@ from gateway_world import World
 import accel_dask.client.pandas as apd
 from accel_dask.client import connect
 from accel_dask.errors import UnsupportedOperation
+from accel_dask.metastore.records import put_record
 from accel_dask.model.datasets.dataset import Dataset, SourceSpec
 from accel_dask.model.ids import TenantId
-from accel_dask.store.records import put_record
 
 pytestmark = pytest.mark.conformance
 

@@ -31,11 +31,11 @@ from accel_dask.errors import (
     UnknownColumn,
     UnknownTable,
 )
+from accel_dask.metastore.records import put_record
 from accel_dask.model.datasets.dataset import Dataset, SourceSpec
 from accel_dask.model.ids import TenantId
-from accel_dask.store.records import put_record
-from flightsql_gateway.flight_sql import messages
-from flightsql_gateway.requests.options import read_options
+from flightsql_gateway.pipeline.requests.options import read_options
+from flightsql_gateway.protocols.flight_sql import messages
 
 pytestmark = pytest.mark.conformance
 

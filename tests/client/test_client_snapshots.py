@@ -12,9 +12,9 @@ import pytest
 from client_world import LocalAnswer, LocalTransport
 
 import accel_dask.client.pandas as pd
-from accel_dask.client.answers.provenance import Provenance
-from accel_dask.client.answers.snapshots import AnswerCache, Snapshots
 from accel_dask.client.options import Options
+from accel_dask.client.results.provenance import Provenance
+from accel_dask.client.results.snapshots import AnswerCache, Snapshots
 from accel_dask.client.session import Session
 from accel_dask.errors import EpochRetired
 

@@ -14,10 +14,10 @@ from gateway_world import World
 
 from accel_dask.client import Session, connect
 from accel_dask.errors import OrderRequired
+from accel_dask.metastore.records import put_record
 from accel_dask.model.datasets.dataset import Dataset, SourceSpec
 from accel_dask.model.ids import TenantId
 from accel_dask.model.serving.ticket import shard_database
-from accel_dask.store.records import put_record
 
 ZONE = "America/New_York"
 ENUM = "ENUM('low', 'mid', 'high')"

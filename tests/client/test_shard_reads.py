@@ -10,8 +10,8 @@ from gateway_world import World, flights
 
 from accel_dask.client import Session
 from accel_dask.client.dask import reads as dask_reads
-from accel_dask.codec import decode
 from accel_dask.errors import EpochRetired, ExecutorUnavailable, InvalidQuery, StaleEpoch
+from accel_dask.model.codec import decode
 from accel_dask.model.serving.ticket import Ticket, verify
 
 pytestmark = pytest.mark.conformance

@@ -15,11 +15,11 @@ from waiting import wait_until
 from whole_cluster import CHECK, Lakehouse, ask, querying
 
 from accel_dask import admin
-from accel_dask.codec import encode
 from accel_dask.errors import ExecutorUnavailable, MemoryLimit, QuotaExceeded
-from accel_dask.executor.faults import FAULTS_VARIABLE, fault
+from accel_dask.executor.fault_injection import FAULTS_VARIABLE, fault
 from accel_dask.local.cluster import LocalAccelCluster
 from accel_dask.model.cluster import ClusterView
+from accel_dask.model.codec import encode
 from accel_dask.model.member import Worker
 from accel_dask.model.serving.executor import Executor, ExecutorPlan, ExecutorState
 from accel_dask.model.serving.ticket import EpochToken, Ticket, sign, tenant_key

@@ -26,11 +26,11 @@ from accel_dask.cli.main import app
 from accel_dask.client import connect
 from accel_dask.errors import ConfigError, LoadError, SchemaUnsupported
 from accel_dask.local.cluster import LocalAccelCluster, LocalOptions
+from accel_dask.metastore.mirror import Mirror
 from accel_dask.model.datasets.dataset import Dataset, SourceSpec
 from accel_dask.model.ids import DatasetId, TenantId
 from accel_dask.model.serving.executor import Executor, ExecutorPlan
 from accel_dask.model.tenant import MIB, Quota
-from accel_dask.store.mirror import Mirror
 
 pytestmark = pytest.mark.cluster
 

@@ -11,7 +11,7 @@ from olap_world import Worlds
 from whole_cluster import CHECK, Lakehouse, adbc, ask
 
 from accel_dask import admin
-from accel_dask.connectors.olap.servers.sail import SailServer
+from accel_dask.demo.servers.sail import SailServer
 from accel_dask.errors import LoadError
 from accel_dask.local.cluster import LocalAccelCluster, LocalOptions
 from accel_dask.model.datasets.fallback import FallbackPolicy, FallbackSpec

@@ -29,15 +29,15 @@ from accel_dask.errors import (
     UnknownTable,
 )
 from accel_dask.local.cluster import LocalAccelCluster, LocalOptions
+from accel_dask.metastore.base import PutEvent
+from accel_dask.metastore.keys import RECORDS, path_of
+from accel_dask.metastore.records import versioned_of
 from accel_dask.model.ids import Path, TenantId
 from accel_dask.model.member import Gateway, Share
 from accel_dask.model.slot_shares import concurrency_of
 from accel_dask.model.tenant import MIB, Quota, Tenant
-from accel_dask.store.base import PutEvent
-from accel_dask.store.keys import RECORDS, path_of
-from accel_dask.store.records import versioned_of
 from accel_dask.wire.flight_errors import FLIGHT_FAILURES, from_flight
-from flightsql_gateway.flight_sql import messages
+from flightsql_gateway.protocols.flight_sql import messages
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(180)]
 

@@ -13,11 +13,11 @@ from adbc_driver_flightsql import dbapi
 from waiting import wait_until
 
 from accel_dask.local.cluster import LocalAccelCluster, LocalOptions
+from accel_dask.metastore.records import read_view
 from accel_dask.model.datasets.dataset import Dataset, SourceSpec
 from accel_dask.model.datasets.epoch import Epoch, EpochState
 from accel_dask.model.ids import TenantId
 from accel_dask.model.tenant import MIB, Quota
-from accel_dask.store.records import read_view
 
 pytestmark = pytest.mark.cluster
 

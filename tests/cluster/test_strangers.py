@@ -34,12 +34,12 @@ from accel_dask.errors import StoreUnavailable, Unauthenticated
 from accel_dask.local.certificates import cluster_certificates
 from accel_dask.local.cluster import LocalAccelCluster, LocalOptions
 from accel_dask.local.current import find_current, require_current
+from accel_dask.metastore.connect import open_store
+from accel_dask.metastore.etcd.channel import Deadlines
+from accel_dask.metastore.etcd.store import EtcdStore
+from accel_dask.metastore.records import read_view
 from accel_dask.model.member import ClusterMeta
 from accel_dask.model.serving.executor import Executor
-from accel_dask.store.connect import open_store
-from accel_dask.store.etcd.channel import Deadlines
-from accel_dask.store.etcd.store import EtcdStore
-from accel_dask.store.records import read_view
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(400)]
 _BEFORE: set[psutil.Process] = set()

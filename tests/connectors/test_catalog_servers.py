@@ -24,10 +24,10 @@ from pyiceberg.catalog import load_catalog
 from request_signer import authorization
 from source_loads import dataset, linked_tasks, load, plan, rows_of
 
+from accel_dask.connectors.connectivity import reach
 from accel_dask.connectors.discover import discover
-from accel_dask.connectors.olap.servers.processes import ServerProcess
-from accel_dask.connectors.reach import reach
 from accel_dask.connectors.registry import open_source
+from accel_dask.demo.servers.processes import ServerProcess
 from accel_dask.errors import AccessRefused, ConfigError, SourceUnavailable
 
 if not servers.is_wanted():

@@ -9,8 +9,8 @@ import pyarrow as pa
 import pytest
 from iceberg_lake import load_snapshot, rows_of
 
-from accel_dask.connectors.olap.servers.sail import SailServer
 from accel_dask.connectors.registry import open_source
+from accel_dask.demo.servers.sail import SailServer
 from accel_dask.errors import ValidationFailed
 from accel_dask.model.datasets.dataset import Dataset, SourceSpec
 from accel_dask.model.ids import TenantId

@@ -21,8 +21,8 @@ from pyiceberg.typedef import Record
 from pyiceberg.types import DoubleType, IntegerType, LongType, NestedField, StringType
 
 from accel_dask.connectors.describe import describe_source, snapshots_of
-from accel_dask.connectors.olap.servers.sail import SailServer
 from accel_dask.connectors.registry import open_source
+from accel_dask.demo.servers.sail import SailServer
 from accel_dask.errors import NotAcceleratable
 from accel_dask.model.datasets.dataset import Dataset, SourceSpec
 from accel_dask.model.ids import TenantId

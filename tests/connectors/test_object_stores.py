@@ -33,14 +33,14 @@ from pyiceberg.catalog import Catalog, load_catalog
 from request_signer import RequestSigner
 from source_loads import dataset, linked_tasks, load, plan, rows_of
 
+from accel_dask.connectors.connectivity import reach
+from accel_dask.connectors.database.file_store import file_store
+from accel_dask.connectors.database.retained_files import KeptFiles, Pin
+from accel_dask.connectors.database.write_files import Order, write_files
 from accel_dask.connectors.describe import snapshots_of
-from accel_dask.connectors.engine.file_store import file_store
-from accel_dask.connectors.engine.kept_files import KeptFiles, Pin
-from accel_dask.connectors.engine.write_files import Order, write_files
-from accel_dask.connectors.olap.servers.sail import SailServer
-from accel_dask.connectors.olap.servers.seaweed import BUCKET
-from accel_dask.connectors.reach import reach
 from accel_dask.connectors.registry import open_source
+from accel_dask.demo.servers.sail import SailServer
+from accel_dask.demo.servers.seaweed import BUCKET
 from accel_dask.errors import (
     AccessRefused,
     ColdReadFailed,
@@ -51,13 +51,13 @@ from accel_dask.errors import (
     SourceUnavailable,
     UnsupportedQuery,
 )
-from accel_dask.executor.sources.linked_files import LinkedFiles
 from accel_dask.model.datasets.dataset import Dataset, SourceSpec
 from accel_dask.model.ids import TenantId
+from accel_dask.object_stores import objects
+from accel_dask.object_stores.objects import Objects
+from accel_dask.object_stores.options import SIGNER
+from accel_dask.readers.linked_files import LinkedFiles
 from accel_dask.scheduler_plugin.epochs.sharding import cut_shards
-from accel_dask.storage import objects
-from accel_dask.storage.objects import Objects
-from accel_dask.storage.options import SIGNER
 from accel_dask.worker_plugin.loader.result import LoaderProgress
 from accel_dask.worker_plugin.loader.run import run_loader
 
@@ -187,7 +187,7 @@ def test_a_copy_that_the_disk_takes_only_in_part_is_an_error(
     store.put_bytes("full/a", b"x" * 100_000)
     script = f"""
 import pathlib, resource
-from accel_dask.storage.copies import Copies, Objects, Wanted
+from accel_dask.object_stores.copies import Copies, Objects, Wanted
 resource.setrlimit(resource.RLIMIT_FSIZE, (60_000, 60_000))
 wanted = Wanted(location="s3://lake/full/a", size_bytes=100_000)
 Copies(Objects({{}}), pathlib.Path({str(tmp_path)!r})).whole([wanted])

@@ -20,12 +20,12 @@ from pyiceberg.types import DecimalType, DoubleType, LongType
 from test_source_iceberg import Lake, rows_of
 
 from accel_dask.connectors.olap.registry import open_engine
-from accel_dask.connectors.olap.servers.sail import SailServer
 from accel_dask.connectors.olap.settings import EngineSettings
+from accel_dask.demo.servers.sail import SailServer
 from accel_dask.model.datasets.snapshot import SourceSnapshot
 from accel_dask.model.ids import DatasetId
-from accel_dask.query_planner.portable.engine_types import check_columns
-from accel_dask.query_planner.portable.from_clause import Table
+from accel_dask.query_planner.fallback_sql.engine_types import check_columns
+from accel_dask.query_planner.fallback_sql.from_clause import Table
 
 pytestmark = pytest.mark.contract
 

@@ -20,7 +20,7 @@ from accel_dask.errors import SchemaUnsupported
 from accel_dask.model.ids import EpochNumber
 from accel_dask.model.routing import DatasetRoute
 from accel_dask.scheduler_plugin.epochs.sharding import cut_shards
-from flightsql_gateway.flight_sql.metadata.get_tables import _serialized
+from flightsql_gateway.protocols.flight_sql.metadata.get_tables import _serialized
 
 LEVELS = ["low", "mid", "high"]
 LEVEL = "ENUM('low', 'mid', 'high')"

@@ -13,8 +13,8 @@ from accel_dask import admin
 from accel_dask.connectors import registry
 from accel_dask.connectors.secret_options import check_no_plain_secret, with_secrets
 from accel_dask.errors import ConfigError
+from accel_dask.metastore.records import put_record
 from accel_dask.model.datasets.dataset import Dataset, SourceSpec
-from accel_dask.store.records import put_record
 
 SECRETS = (
     "catalog.token",

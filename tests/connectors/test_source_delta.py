@@ -23,8 +23,8 @@ from deltalake import DeltaTable, write_deltalake
 from iceberg_lake import load_snapshot, rows_of
 
 from accel_dask.connectors.describe import snapshots_of
-from accel_dask.connectors.olap.servers.sail import SailServer
 from accel_dask.connectors.registry import open_source
+from accel_dask.demo.servers.sail import SailServer
 from accel_dask.errors import (
     ColdReadFailed,
     ConfigError,

@@ -25,15 +25,15 @@ from source_loads import load
 from waiting import wait_until
 
 from accel_dask.connectors.base import Watch
+from accel_dask.connectors.connectivity import reach
+from accel_dask.connectors.database.extract import INCOMING, extract
+from accel_dask.connectors.database.source import EngineSource, engine_settings
+from accel_dask.connectors.database.versions import partition_versions
+from accel_dask.connectors.database.write_files import Order, write_files
 from accel_dask.connectors.describe import describe_source
 from accel_dask.connectors.discover import discover, pick
-from accel_dask.connectors.engine.extract import INCOMING, extract
-from accel_dask.connectors.engine.source import EngineSource, engine_settings
-from accel_dask.connectors.engine.versions import partition_versions
-from accel_dask.connectors.engine.write_files import Order, write_files
 from accel_dask.connectors.iceberg.catalog_errors import catalog_error
 from accel_dask.connectors.olap.registry import open_engine
-from accel_dask.connectors.reach import reach
 from accel_dask.errors import (
     AccelError,
     ConfigError,
@@ -101,7 +101,7 @@ def database(
 
 def in_this_process(monkeypatch: pytest.MonkeyPatch) -> None:
     """A process of its own takes a second to start; one test has it."""
-    monkeypatch.setattr("accel_dask.connectors.engine.source.run_extract", extract)
+    monkeypatch.setattr("accel_dask.connectors.database.source.run_extract", extract)
 
 
 def rows_of(planned: SourceSnapshot, columns: str = "*") -> list[tuple[Any, ...]]:
@@ -133,7 +133,7 @@ def test_who_looks_reads_no_rows(site: Site) -> None:
 def test_who_looks_does_not_wait_long_for_a_table_that_is_locked(
     database: Site, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("accel_dask.connectors.engine.source._LOOK_SECONDS", 0.3)
+    monkeypatch.setattr("accel_dask.connectors.database.source._LOOK_SECONDS", 0.3)
     make_accounts(database.execute)
     lock: tuple[str, ...] = ("BEGIN", "LOCK TABLE accounts")
     if database.world.name == "mariadb":
@@ -554,7 +554,7 @@ def test_a_fault_inside_of_what_reads_is_told_without_its_inside(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     fault = (sys.executable, "-c", "raise ZeroDivisionError('/some/path')")
-    monkeypatch.setattr("accel_dask.connectors.engine.extract._COMMAND", fault)
+    monkeypatch.setattr("accel_dask.connectors.database.extract._COMMAND", fault)
     options = (("extract_dir", str(tmp_path)), ("table", "t"), ("uri", "grpc://h:1"))
     spec = SourceSpec(connector="engine", options=options)
     source = EngineSource(Dataset(tenant=TenantId("acme"), name="t", source=spec))
@@ -731,7 +731,7 @@ def test_what_nobody_wants_any_more_ends_at_the_server_too(worlds: Worlds, tmp_p
 
 
 def test_one_more_row_changes_one_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("accel_dask.connectors.engine.write_files._FILE_BYTES", 30_000)
+    monkeypatch.setattr("accel_dask.connectors.database.write_files._FILE_BYTES", 30_000)
     numbers = [number for number in range(60_000) if number != 7_777]
 
     def write(name: str, values: list[int]) -> set[str]:
@@ -752,7 +752,7 @@ def test_one_more_row_changes_one_file(tmp_path: Path, monkeypatch: pytest.Monke
 def test_files_of_the_same_rows_are_all_kept(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("accel_dask.connectors.engine.write_files._FILE_BYTES", 1000)
+    monkeypatch.setattr("accel_dask.connectors.database.write_files._FILE_BYTES", 1000)
     table = pa.table({"id": [3] * 10_000})
     files = write_files(table.schema, table.to_batches(), Order("", ()), tmp_path)
     assert len(files) > 1

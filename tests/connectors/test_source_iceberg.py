@@ -54,8 +54,8 @@ from pyiceberg.types import (
 
 from accel_dask.connectors.describe import snapshots_of
 from accel_dask.connectors.iceberg import catalog as iceberg_catalog
-from accel_dask.connectors.iceberg import faults as iceberg_faults
 from accel_dask.connectors.iceberg import source as iceberg_source
+from accel_dask.connectors.iceberg import workarounds as iceberg_faults
 from accel_dask.connectors.registry import open_source
 from accel_dask.errors import (
     ConfigError,

@@ -24,9 +24,9 @@ from accel_dask.errors import (
     NotAcceleratable,
     SourceUnavailable,
 )
-from accel_dask.storage.faults import link_error, store_error
-from accel_dask.storage.objects import Objects
-from accel_dask.storage.options import connection
+from accel_dask.object_stores.errors import link_error, store_error
+from accel_dask.object_stores.objects import Objects
+from accel_dask.object_stores.options import connection
 
 AZURE = "abfss://lake@acme.dfs.core.windows.net"
 KEY = base64.b64encode(b"a key").decode()

@@ -11,8 +11,8 @@ import pytest
 from bitmaps import append_vector, bitmap_of
 
 from accel_dask.errors import SnapshotGone, ValidationFailed
-from accel_dask.executor.sources.deletion_vectors import collect_vectors, deleted_bits
 from accel_dask.model.datasets.snapshot import DataFile, DeletionVector
+from accel_dask.readers.deletion_vectors import collect_vectors, deleted_bits
 
 
 def file_with(rows: int, deleted: int) -> DataFile:

@@ -10,7 +10,7 @@ from executor_builders import make_shard, make_spec, make_ticket
 
 from accel_dask.errors import InvalidQuery, MemoryLimit
 from accel_dask.executor.engine.engine import Engine
-from accel_dask.executor.faults import are_faults_allowed, cause_fault, fault
+from accel_dask.executor.fault_injection import are_faults_allowed, cause_fault, fault
 
 
 @pytest.mark.parametrize(

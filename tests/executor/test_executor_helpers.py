@@ -17,7 +17,6 @@ import pyarrow as pa
 import pytest
 from executor_builders import make_spec
 
-from accel_dask.codec import decode, encode
 from accel_dask.errors import (
     AccelError,
     ExecutorUnavailable,
@@ -33,6 +32,7 @@ from accel_dask.executor.engine.errors import clean_text, translate
 from accel_dask.executor.engine.streaming import open_stream
 from accel_dask.executor.engine.watchdog import StopReason, Watchdog, is_stuck
 from accel_dask.executor.spec import ExecutorSpec
+from accel_dask.model.codec import decode, encode
 from accel_dask.model.ids import EpochNumber, ShardId
 from accel_dask.model.serving.executor import Attachment
 from accel_dask.model.tenant import Quota
@@ -49,7 +49,7 @@ def test_a_spec_survives_the_way_to_its_executor(tmp_path: Path) -> None:
 FIRST_DECODES = """
 import sys, threading
 from dataclasses import make_dataclass
-from accel_dask.codec import decode, encode
+from accel_dask.model.codec import decode, encode
 
 sys.setswitchinterval(1e-6)
 for number in range(40):

@@ -14,7 +14,6 @@ import pytest
 from executor_builders import make_input, make_source, make_ticket
 from peer_doubles import ALL, WAIT, Peer, PeerWorld, batch
 
-from accel_dask.codec import decode, encode
 from accel_dask.errors import (
     AccelError,
     DeadlineExceeded,
@@ -32,6 +31,7 @@ from accel_dask.errors import (
 from accel_dask.executor.engine.threads import EngineThreads
 from accel_dask.executor.parts.gathered import InputMemory
 from accel_dask.executor.parts.part_types import types_to_cast, with_types
+from accel_dask.model.codec import decode, encode
 from accel_dask.model.ids import TenantId
 from accel_dask.model.serving.ticket import Input, Source, Ticket, check_inputs, sign
 from accel_dask.model.tenant import MIB

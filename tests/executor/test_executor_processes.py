@@ -42,7 +42,6 @@ from iceberg_deletes import add_equality_deletes, add_position_deletes
 from iceberg_lake import Lake
 from waiting import wait_until
 
-from accel_dask.codec import encode
 from accel_dask.connectors.registry import open_source
 from accel_dask.errors import (
     AccelError,
@@ -58,8 +57,9 @@ from accel_dask.errors import (
     UnsupportedQuery,
 )
 from accel_dask.executor.confinement.landlock import landlock_version
-from accel_dask.executor.faults import fault
+from accel_dask.executor.fault_injection import fault
 from accel_dask.executor.spec import ColdShard
+from accel_dask.model.codec import encode
 from accel_dask.model.datasets.dataset import Dataset, SourceSpec
 from accel_dask.model.ids import ShardId, TenantId
 from accel_dask.model.serving.ticket import EpochToken, shard_relation, sign
@@ -733,7 +733,7 @@ PARENT = textwrap.dedent(
     """
     import json, sys, time
     from pathlib import Path
-    from accel_dask.codec import decode
+    from accel_dask.model.codec import decode
     from accel_dask.executor.spec import ExecutorSpec
     from accel_dask.worker_plugin.executors.pool import ExecutorHost
 

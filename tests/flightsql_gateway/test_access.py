@@ -12,10 +12,10 @@ import pytest
 from prometheus_client import CollectorRegistry, Gauge
 from tornado.httputil import HTTPHeaders, HTTPServerRequest, RequestStartLine
 
-from accel_dask.access import WebRequest, cookie_of, read_token, warn_if_open, why_not_read
 from accel_dask.errors import ConfigError
 from accel_dask.scheduler_plugin.pages.dashboard import why_not_publish
-from flightsql_gateway.metrics_server import serve_metrics
+from accel_dask.system.access import WebRequest, cookie_of, read_token, warn_if_open, why_not_read
+from flightsql_gateway.observability.metrics_server import serve_metrics
 
 TOKEN = "a token of the tests"
 HERE = {"peer": "127.0.0.1", "host": "127.0.0.1:8787"}

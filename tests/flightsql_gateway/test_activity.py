@@ -13,16 +13,16 @@ from hypothesis import given
 from hypothesis import strategies as st
 from waiting import wait_until
 
-from accel_dask.codec import encode
 from accel_dask.dialect import dbapi
+from accel_dask.model.codec import encode
 from accel_dask.model.ids import GatewayId, Revision
 from accel_dask.model.member import Gateway
 from accel_dask.model.serving.activity import Activity
 from accel_dask.model.tenant import Quota
-from accel_dask.sql_tokens import outline, tokens
-from flightsql_gateway.figures.activity import RecentQueries
-from flightsql_gateway.figures.load_figures import LoadFigures
-from flightsql_gateway.figures.receipts import DatasetReceipt, Receipt
+from accel_dask.sql_text.tokens import outline, tokens
+from flightsql_gateway.observability.activity import RecentQueries
+from flightsql_gateway.observability.load_statistics import LoadFigures
+from flightsql_gateway.observability.receipts import DatasetReceipt, Receipt
 
 RECORD = Gateway(gateway=GatewayId("g"), address="", applied_revision=Revision(1))
 

@@ -12,9 +12,9 @@ from accel_dask.errors import QueryCancelled, ResourceExhausted, Unauthenticated
 from accel_dask.model.ids import TenantId
 from accel_dask.model.tenant import Quota
 from accel_dask.wire.flight_errors import from_flight, to_flight
-from flightsql_gateway.admission.fair_queue import FairQueue, ShedReason
-from flightsql_gateway.admission.slots import Admission, Slot
-from flightsql_gateway.requests.calls import Call, CallWatch
+from flightsql_gateway.pipeline.admission.fair_queue import FairQueue, ShedReason
+from flightsql_gateway.pipeline.admission.slots import Admission, Slot
+from flightsql_gateway.pipeline.requests.calls import Call, CallWatch
 
 ACME, RIVAL = TenantId("acme"), TenantId("rival")
 PATIENT = Quota(concurrency=1, queue_length=1000, queue_wait_ms=10_000)

@@ -24,11 +24,11 @@ from accel_dask.errors import (
 from accel_dask.model.ids import TenantId
 from accel_dask.model.principal import Principal
 from accel_dask.model.tenant import Quota
-from flightsql_gateway.catalog.processes import Catalogs
-from flightsql_gateway.catalog.recognize import DUCKDB
-from flightsql_gateway.requests.calls import CallWatch
-from flightsql_gateway.requests.options import Options
-from flightsql_gateway.requests.query import CatalogFlavor, Query
+from flightsql_gateway.pipeline.catalog.processes import Catalogs
+from flightsql_gateway.pipeline.catalog.recognize import DUCKDB
+from flightsql_gateway.pipeline.requests.calls import CallWatch
+from flightsql_gateway.pipeline.requests.options import Options
+from flightsql_gateway.pipeline.requests.query import CatalogFlavor, Query
 
 pytestmark = pytest.mark.conformance
 

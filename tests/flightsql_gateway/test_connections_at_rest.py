@@ -7,7 +7,7 @@ import time
 import pytest
 from gateway_world import World, flights
 
-from flightsql_gateway.auth import Authenticator
+from flightsql_gateway.authentication.authenticator import Authenticator
 from flightsql_gateway.routing.cache import RoutingCache
 
 pytestmark = pytest.mark.conformance
@@ -27,7 +27,9 @@ def test_an_adbc_connection_that_rested_for_hours_goes_on(monkeypatch: pytest.Mo
     def authenticator(routing: RoutingCache, session_seconds: float) -> Authenticator:
         return Authenticator(routing, session_seconds, clock)
 
-    monkeypatch.setattr("flightsql_gateway.flight_sql.server.Authenticator", authenticator)
+    monkeypatch.setattr(
+        "flightsql_gateway.protocols.flight_sql.server.Authenticator", authenticator
+    )
     world = World()
     token = world.tenant("acme")
     world.serve("acme", {"flights": (1, [flights()])})

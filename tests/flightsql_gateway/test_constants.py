@@ -10,7 +10,7 @@ import pytest
 
 from accel_dask.model.ids import TenantId
 from accel_dask.model.tenant import Quota
-from flightsql_gateway.service.constant_statements import constants
+from flightsql_gateway.pipeline.constant_statements import constants
 
 ACME = TenantId("acme")
 

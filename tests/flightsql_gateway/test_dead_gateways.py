@@ -5,11 +5,11 @@ from __future__ import annotations
 import pytest
 from gateway_world import World, flights
 
+from accel_dask.metastore.records import put_record, read_view
 from accel_dask.model.ids import GatewayId, Revision, TenantId
 from accel_dask.model.member import Gateway, Share
 from accel_dask.model.tenant import Quota
-from accel_dask.store.records import put_record, read_view
-from accel_dask.system.life_sign import LifeSign, neighbourhood
+from accel_dask.system.liveness import LifeSign, neighbourhood
 
 ACME = TenantId("acme")
 

@@ -17,11 +17,11 @@ from pyarrow import flight
 from accel_dask.connectors.olap.registry import open_engine
 from accel_dask.connectors.olap.settings import EngineSettings
 from accel_dask.errors import AccelError, EngineUnavailable
+from accel_dask.metastore.records import put_record
 from accel_dask.model.datasets.dataset import Dataset, SourceSpec
 from accel_dask.model.datasets.fallback import FallbackPolicy, FallbackSpec
 from accel_dask.model.ids import TenantId
 from accel_dask.model.tenant import Quota
-from accel_dask.store.records import put_record
 from accel_dask.wire.flight_errors import from_flight
 
 pytestmark = pytest.mark.conformance

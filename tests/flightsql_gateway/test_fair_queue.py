@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 
 from accel_dask.model.ids import TenantId
 from accel_dask.model.tenant import Quota
-from flightsql_gateway.admission.fair_queue import FairQueue
+from flightsql_gateway.pipeline.admission.fair_queue import FairQueue
 
 pytestmark = pytest.mark.property
 

@@ -36,17 +36,17 @@ from accel_dask.errors import (
     UnknownTable,
     UnsupportedQuery,
 )
+from accel_dask.metastore.records import read_view
 from accel_dask.model.datasets.dataset import Dataset, SourceSpec
 from accel_dask.model.datasets.fallback import FallbackPolicy, FallbackReason, FallbackSpec
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.ids import DatasetId
-from accel_dask.query_planner.portable.dialects import DIALECTS
-from accel_dask.query_planner.portable.from_clause import Table
-from accel_dask.query_planner.portable.write import EngineTable
-from accel_dask.store.records import read_view
-from flightsql_gateway.fallback.breaker import FAILURES, Breaker
-from flightsql_gateway.fallback.reasons import reason_of
-from flightsql_gateway.fallback.slots import EngineSlots
+from accel_dask.query_planner.fallback_sql.dialects import DIALECTS
+from accel_dask.query_planner.fallback_sql.from_clause import Table
+from accel_dask.query_planner.fallback_sql.write import EngineTable
+from flightsql_gateway.pipeline.fallback.breaker import FAILURES, Breaker
+from flightsql_gateway.pipeline.fallback.reasons import reason_of
+from flightsql_gateway.pipeline.fallback.slots import EngineSlots
 
 FACT = Table(
     DatasetId(TENANT, "fact"),

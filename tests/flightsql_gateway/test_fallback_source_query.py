@@ -17,8 +17,8 @@ from accel_dask.errors import (
     EngineUnavailable,
     QueryCancelled,
 )
-from flightsql_gateway.fallback import source_query
-from flightsql_gateway.fallback.source_query import SharedReader, SourceQuery
+from flightsql_gateway.pipeline.fallback import source_query
+from flightsql_gateway.pipeline.fallback.source_query import SharedReader, SourceQuery
 
 BATCH = pa.record_batch([pa.array([1, 2, 3])], names=["n"])
 

@@ -19,7 +19,7 @@ from pyarrow import flight
 from waiting import wait_until
 
 from accel_dask.model.tenant import Quota
-from flightsql_gateway.flight_sql import messages
+from flightsql_gateway.protocols.flight_sql import messages
 
 pytestmark = pytest.mark.conformance
 

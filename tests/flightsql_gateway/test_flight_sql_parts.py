@@ -12,18 +12,18 @@ from accel_dask.model.datasets.epoch import ShardSummary
 from accel_dask.model.datasets.snapshot import Column, ColumnStats
 from accel_dask.model.ids import DatasetId, EpochNumber, ShardId, TenantId
 from accel_dask.model.routing import DatasetRoute
-from flightsql_gateway.arrow_types import arrow_type, schema_of
-from flightsql_gateway.flight_sql import messages
-from flightsql_gateway.flight_sql.bindings import MAX_BYTES, Bindings
-from flightsql_gateway.flight_sql.handles import StatementHandle, issue, redeem
-from flightsql_gateway.flight_sql.metadata import get_sql_info
-from flightsql_gateway.flight_sql.metadata.get_tables import (
+from accel_dask.wire.arrow_types import arrow_type, schema_of
+from flightsql_gateway.protocols.flight_sql import messages
+from flightsql_gateway.protocols.flight_sql.bindings import MAX_BYTES, Bindings
+from flightsql_gateway.protocols.flight_sql.handles import StatementHandle, issue, redeem
+from flightsql_gateway.protocols.flight_sql.metadata import get_sql_info
+from flightsql_gateway.protocols.flight_sql.metadata.get_tables import (
     _serialized,
     missing_metadata,
     null_counts,
 )
-from flightsql_gateway.flight_sql.metadata.patterns import matches
-from flightsql_gateway.flight_sql.updates import refuse_update
+from flightsql_gateway.protocols.flight_sql.metadata.patterns import matches
+from flightsql_gateway.protocols.flight_sql.updates import refuse_update
 
 TYPES = [
     "BOOLEAN", "TINYINT", "SMALLINT", "INTEGER", "BIGINT", "HUGEINT", "UTINYINT", "USMALLINT",

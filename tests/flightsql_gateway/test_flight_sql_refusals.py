@@ -20,18 +20,18 @@ from gateway_world import World
 from pyarrow import flight
 
 from accel_dask.errors import Unauthenticated
+from accel_dask.metastore.records import delete_record, put_record, read_view
 from accel_dask.model.ids import TenantId
 from accel_dask.model.tenant import Quota, Tenant, User, hash_token
-from accel_dask.store.records import delete_record, put_record, read_view
-from flightsql_gateway.auth import Authenticator
-from flightsql_gateway.flight_sql import (
+from flightsql_gateway.authentication.authenticator import Authenticator
+from flightsql_gateway.protocols.flight_sql import (
+    accel_actions,
     messages,
-    own_actions,
     prepared_statement,
     statement_query,
     updates,
 )
-from flightsql_gateway.flight_sql.metadata import get_names, get_tables
+from flightsql_gateway.protocols.flight_sql.metadata import get_names, get_tables
 
 pytestmark = pytest.mark.conformance
 
@@ -181,7 +181,7 @@ HANDLERS: list[tuple[Any, str, Any]] = [
     (get_tables, "schema", "tables_schema"),
     (prepared_statement, "_one_row", "bind"),
     (updates, "refuse_update", "update"),
-    (own_actions, "read_body", "action"),
+    (accel_actions, "read_body", "action"),
 ]
 
 
@@ -371,7 +371,7 @@ def test_a_connection_at_rest_lives_until_its_users_token_is_another(
 ) -> None:
     now, has_ended = [time.time()], False
     clocked = partial(Authenticator, clock=lambda: now[0])
-    monkeypatch.setattr("flightsql_gateway.flight_sql.server.Authenticator", clocked)
+    monkeypatch.setattr("flightsql_gateway.protocols.flight_sql.server.Authenticator", clocked)
     world = World()
     token = world.tenant("acme")
     world.serve("acme", {"t": (1, [pa.table({"a": [1]})])})

@@ -33,6 +33,7 @@ from accel_dask.errors import (
     ScanLimit,
     StaleEpoch,
 )
+from accel_dask.metastore.records import delete_record, put_record, read_view
 from accel_dask.model.datasets.dataset import Dataset, SourceSpec
 from accel_dask.model.datasets.epoch import Epoch, EpochState
 from accel_dask.model.datasets.fallback import FallbackPolicy, FallbackSpec
@@ -42,12 +43,11 @@ from accel_dask.model.principal import Principal
 from accel_dask.model.tenant import Quota
 from accel_dask.scheduler_plugin.pages.tables import render_sections
 from accel_dask.scheduler_plugin.status.summary import summarize
-from accel_dask.store.records import delete_record, put_record, read_view
 from accel_dask.wire.flight_errors import from_flight
-from flightsql_gateway.executors import execute
-from flightsql_gateway.figures.receipts import Receipt
-from flightsql_gateway.requests.options import Options
-from flightsql_gateway.requests.query import Query
+from flightsql_gateway.observability.receipts import Receipt
+from flightsql_gateway.pipeline.execution import execute
+from flightsql_gateway.pipeline.requests.options import Options
+from flightsql_gateway.pipeline.requests.query import Query
 
 pytestmark = pytest.mark.conformance
 

@@ -21,7 +21,7 @@ from accel_dask.errors import AccelError, DeadlineExceeded, ExecutorUnavailable
 from accel_dask.model.tenant import MIB, Quota
 from accel_dask.wire.flight_errors import FLIGHT_FAILURES, from_flight
 from accel_dask.worker_plugin.executors.running_executor import RunningExecutor
-from flightsql_gateway.flight_sql import messages
+from flightsql_gateway.protocols.flight_sql import messages
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(120)]
 

@@ -10,16 +10,16 @@ from itertools import pairwise
 
 import pytest
 
-from accel_dask.codec import encode
 from accel_dask.errors import DeadlineExceeded, QueryCancelled, ResourceExhausted, Unauthenticated
+from accel_dask.model.codec import encode
 from accel_dask.model.ids import TenantId
 from accel_dask.model.routing import RoutingTable
 from accel_dask.model.serving.ticket import purpose_key, sign, tenant_key
 from accel_dask.model.tenant import Quota, User, hash_token
-from flightsql_gateway.admission.slots import Admission
-from flightsql_gateway.auth import Authenticator, BearerToken
-from flightsql_gateway.figures.receipts import Receipt, Receipts, shortened
-from flightsql_gateway.requests.calls import Call, CallWatch, ClientLimit, ask_pause
+from flightsql_gateway.authentication.authenticator import Authenticator, BearerToken
+from flightsql_gateway.observability.receipts import Receipt, Receipts, shortened
+from flightsql_gateway.pipeline.admission.slots import Admission
+from flightsql_gateway.pipeline.requests.calls import Call, CallWatch, ClientLimit, ask_pause
 
 ACME = TenantId("acme")
 

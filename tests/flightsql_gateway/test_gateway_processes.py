@@ -23,6 +23,10 @@ from pyarrow import flight
 from store_support import etcd_members, fresh_settings
 
 from accel_dask.config import StoreSettings
+from accel_dask.metastore.base import StateStore
+from accel_dask.metastore.connect import open_store
+from accel_dask.metastore.etcd.server import EmbeddedEtcd
+from accel_dask.metastore.records import delete_record, ensure_meta, put_record, read_view
 from accel_dask.model.datasets.epoch import Epoch, EpochState, ShardSummary
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.ids import ShardId
@@ -31,14 +35,10 @@ from accel_dask.model.serving.executor import Executor, ExecutorPlan, ExecutorSt
 from accel_dask.model.serving.placement import Placement, Serving
 from accel_dask.model.serving.ticket import tenant_key
 from accel_dask.model.tenant import Quota, Tenant, User, hash_token
-from accel_dask.store.base import StateStore
-from accel_dask.store.connect import open_store
-from accel_dask.store.etcd.server import EmbeddedEtcd
-from accel_dask.store.records import delete_record, ensure_meta, put_record, read_view
 from accel_dask.wire.flight_errors import FLIGHT_FAILURES, from_flight
 from accel_dask.worker_plugin.executors.pool import ExecutorHost
 from accel_dask.worker_plugin.executors.running_executor import RunningExecutor
-from flightsql_gateway.flight_sql import messages
+from flightsql_gateway.protocols.flight_sql import messages
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(120)]
 

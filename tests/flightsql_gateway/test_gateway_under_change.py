@@ -24,7 +24,7 @@ from accel_dask.errors import (
 from accel_dask.model.tenant import Quota
 from accel_dask.wire.flight_errors import from_flight
 from flightsql_gateway.app import GatewayApp
-from flightsql_gateway.flight_sql import messages
+from flightsql_gateway.protocols.flight_sql import messages
 
 pytestmark = pytest.mark.conformance
 

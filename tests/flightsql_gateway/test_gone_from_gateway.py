@@ -19,7 +19,7 @@ from accel_dask.model.routing import ExecutorRoute, build_routing
 from accel_dask.model.serving.executor import Executor
 from accel_dask.model.tenant import Quota, Tenant
 from flightsql_gateway.app import GatewayApp
-from flightsql_gateway.figures.receipts import Receipt
+from flightsql_gateway.observability.receipts import Receipt
 from flightsql_gateway.routing.last_known import GRACE_SECONDS, LastKnown
 
 FLIGHTS = make_dataset(replicas=2)

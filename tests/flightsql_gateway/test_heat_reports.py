@@ -6,14 +6,14 @@ from functools import partial
 
 from memory_store import MemoryStore
 
+from accel_dask.metastore.heat import send_reports, take_reports
+from accel_dask.metastore.keys import RECORDS
+from accel_dask.metastore.records import ensure_meta, put_record, read_view
 from accel_dask.model.commit import fencing_token
 from accel_dask.model.heat import HeatReport, ShardReads
 from accel_dask.model.ids import DatasetId, GatewayId, ShardId, TenantId
 from accel_dask.model.member import Leader
-from accel_dask.store.heat import send_reports, take_reports
-from accel_dask.store.keys import RECORDS
-from accel_dask.store.records import ensure_meta, put_record, read_view
-from flightsql_gateway.figures.heat import MOST_REPORTED, HeatCounter
+from flightsql_gateway.observability.heat import MOST_REPORTED, HeatCounter
 
 
 def reads(dataset: str = "sales", shards: int = 1) -> list[ShardReads]:

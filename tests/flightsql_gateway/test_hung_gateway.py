@@ -9,11 +9,11 @@ from memory_store import MemoryStore
 from store_support import eventually
 
 from accel_dask.config import GatewaySettings
+from accel_dask.metastore.records import ensure_meta, put_record, read_view
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.ids import TenantId
 from accel_dask.model.member import Gateway
 from accel_dask.model.tenant import Quota, Tenant
-from accel_dask.store.records import ensure_meta, put_record, read_view
 from flightsql_gateway.app import GatewayApp
 from flightsql_gateway.routing import cache
 

@@ -9,7 +9,7 @@ import pytest
 from accel_dask.errors import ResourceExhausted
 from accel_dask.model.ids import TenantId
 from accel_dask.model.tenant import Quota
-from flightsql_gateway.logins import (
+from flightsql_gateway.authentication.login_limits import (
     BURST_SECONDS,
     FAILED_PER_SECOND,
     MAX_WAIT_SECONDS,

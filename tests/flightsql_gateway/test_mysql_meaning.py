@@ -10,9 +10,9 @@ from mariadb_server import MariaDbServer
 from mysql_cases import T, ask, cases, connect, differences, load
 from mysql_world import client, gateway
 
+from accel_dask.metastore.records import put_record
 from accel_dask.model.datasets.dataset import Dataset, SourceSpec
 from accel_dask.model.datasets.fallback import FallbackPolicy, FallbackSpec
-from accel_dask.store.records import put_record
 
 __all__ = ["client", "gateway"]
 pytestmark = pytest.mark.conformance

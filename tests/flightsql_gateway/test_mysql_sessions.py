@@ -14,12 +14,12 @@ from mysql_wire import PING, RawClient, framed, send_mutations
 from mysql_world import HIDDEN, client, gateway
 from waiting import wait_until
 
+from accel_dask.metastore.records import put_record
 from accel_dask.model.ids import TenantId
 from accel_dask.model.tenant import User
-from accel_dask.store.records import put_record
-from flightsql_gateway.mysql.prepared import MAX_STATEMENTS
-from flightsql_gateway.mysql.server import MAX_LOGIN_BYTES
-from flightsql_gateway.service.answer import Answer
+from flightsql_gateway.pipeline.result import Answer
+from flightsql_gateway.protocols.mysql.prepared import MAX_STATEMENTS
+from flightsql_gateway.protocols.mysql.server import MAX_LOGIN_BYTES
 
 __all__ = ["client", "gateway"]
 pytestmark = pytest.mark.conformance

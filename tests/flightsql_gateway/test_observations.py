@@ -9,9 +9,9 @@ import pytest
 
 from accel_dask.model.ids import TenantId
 from accel_dask.model.principal import Principal
-from flightsql_gateway.figures.observations import Observations
-from flightsql_gateway.figures.receipts import Receipt, Receipts
-from flightsql_gateway.requests.calls import CallWatch
+from flightsql_gateway.observability.observations import Observations
+from flightsql_gateway.observability.receipts import Receipt, Receipts
+from flightsql_gateway.pipeline.requests.calls import CallWatch
 
 ANN = Principal(user="ann", tenant=TenantId("acme"))
 

@@ -7,8 +7,8 @@ import pytest
 from accel_dask.errors import InvalidQuery
 from accel_dask.model.serving.shard_ref import ShardRef
 from accel_dask.model.tenant import Quota
-from flightsql_gateway.requests.limits import LIMITS, limit_origin, lowered, read_limits
-from flightsql_gateway.requests.options import DEFAULTS, Options, read_options
+from flightsql_gateway.pipeline.requests.limits import LIMITS, limit_origin, lowered, read_limits
+from flightsql_gateway.pipeline.requests.options import DEFAULTS, Options, read_options
 
 
 def test_limits_are_read_from_headers_of_any_case_and_order() -> None:

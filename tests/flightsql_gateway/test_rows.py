@@ -10,8 +10,8 @@ import pyarrow as pa
 import pytest
 
 from accel_dask.errors import UnsupportedQuery
-from flightsql_gateway.rows.cells import contiguous, joined, lengths, packed, slices
-from flightsql_gateway.rows.text import as_text, without_nanoseconds
+from flightsql_gateway.protocols.rows.cells import contiguous, joined, lengths, packed, slices
+from flightsql_gateway.protocols.rows.text import as_text, without_nanoseconds
 
 
 def text_of(value: str) -> str:

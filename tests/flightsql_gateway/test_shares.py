@@ -11,13 +11,13 @@ from memory_store import MemoryStore
 
 from accel_dask.errors import StoreUnavailable
 from accel_dask.executor.tickets.handler import LeaseStatus
+from accel_dask.metastore.records import put_record, read_view
 from accel_dask.model.ids import GatewayId, Revision, TenantId
 from accel_dask.model.member import Gateway, Share
 from accel_dask.model.slot_shares import Holding, next_move
 from accel_dask.model.tenant import Quota, Tenant
-from accel_dask.store.records import put_record, read_view
-from flightsql_gateway.admission.slot_shares import Shares
-from flightsql_gateway.admission.slots import Admission
+from flightsql_gateway.pipeline.admission.slot_shares import Shares
+from flightsql_gateway.pipeline.admission.slots import Admission
 
 ACME = TenantId("acme")
 

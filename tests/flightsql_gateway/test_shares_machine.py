@@ -20,14 +20,14 @@ from accel_dask.errors import (
     ResourceExhausted,
     StoreUnavailable,
 )
+from accel_dask.metastore.base import Transaction
+from accel_dask.metastore.records import delete_record, put_record, read_view
 from accel_dask.model.ids import GatewayId, Revision, TenantId
 from accel_dask.model.member import Gateway, Share
 from accel_dask.model.slot_shares import Claim, divide
 from accel_dask.model.tenant import Quota, Tenant, tenant_path
-from accel_dask.store.base import Transaction
-from accel_dask.store.records import delete_record, put_record, read_view
-from flightsql_gateway.admission.slot_shares import Shares
-from flightsql_gateway.admission.slots import Admission, Slot
+from flightsql_gateway.pipeline.admission.slot_shares import Shares
+from flightsql_gateway.pipeline.admission.slots import Admission, Slot
 
 pytestmark = pytest.mark.property
 

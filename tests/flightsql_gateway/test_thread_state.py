@@ -13,7 +13,7 @@ import pytest
 from counting_server import CountingServer, ask
 from waiting import wait_until
 
-from flightsql_gateway import thread_state
+from flightsql_gateway.protocols.flight_sql import thread_state
 
 pytestmark = pytest.mark.skipif(
     thread_state._at_exit is None, reason="this C library tells of no thread's end"

@@ -11,7 +11,7 @@ from waiting import wait_until
 
 from accel_dask.errors import InvalidQuery, ReadOnly
 from accel_dask.model.ids import TenantId
-from flightsql_gateway.sessions.commands import Command, command_of
+from flightsql_gateway.protocols.sessions.commands import Command, command_of
 
 ACME = TenantId("acme")
 LOGIN = "acme", "secret-of-acme"

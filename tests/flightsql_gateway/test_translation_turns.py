@@ -16,8 +16,8 @@ from gateway_world import World
 from accel_dask.errors import QueryCancelled
 from accel_dask.model.ids import TenantId
 from accel_dask.model.member import WireProtocol
-from flightsql_gateway.sessions import turns
-from flightsql_gateway.sessions.turns import Turns
+from flightsql_gateway.protocols.sessions import turns
+from flightsql_gateway.protocols.sessions.turns import Turns
 
 ACME, OTHER = TenantId("acme"), TenantId("other")
 CONNECT: dict[WireProtocol, Callable[[World], Any]] = {

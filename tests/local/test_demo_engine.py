@@ -9,9 +9,9 @@ from typing import Any
 import pytest
 from rich.console import Console
 
-from accel_dask.connectors.olap.servers.processes import NotInstalled
 from accel_dask.demo import steps as demo_steps
 from accel_dask.demo.lakehouse import Lakehouse
+from accel_dask.demo.servers.processes import NotInstalled
 from accel_dask.errors import EngineUnavailable
 from accel_dask.local.cluster import LocalAccelCluster, LocalOptions
 

@@ -14,13 +14,13 @@ from pathlib import Path
 import pytest
 from rich.console import Console
 
-from accel_dask.drill.drill import Plan
-from accel_dask.drill.show import show_drill
-from accel_dask.drill.site import NOISY, VICTIM, DrillSite, Target
-from accel_dask.drill.workload import Attack
+from accel_dask.demo.drill.drill import Plan
+from accel_dask.demo.drill.show import show_drill
+from accel_dask.demo.drill.site import NOISY, VICTIM, DrillSite, Target
+from accel_dask.demo.drill.workload import Attack
 from accel_dask.local.cluster import LocalAccelCluster
+from accel_dask.metastore.records import read_view
 from accel_dask.model.ids import TenantId
-from accel_dask.store.records import read_view
 
 pytestmark = pytest.mark.cluster
 ROWS = 100_000

@@ -14,11 +14,11 @@ import psutil
 import pytest
 from rich.console import Console
 
-from accel_dask.drill.arrivals import arrivals, filled, percentile
-from accel_dask.drill.clients import Seen
-from accel_dask.drill.plot import plot
-from accel_dask.drill.report import as_data, table
-from accel_dask.drill.run_delay import (
+from accel_dask.demo.drill.arrivals import arrivals, filled, percentile
+from accel_dask.demo.drill.clients import Seen
+from accel_dask.demo.drill.plot import plot
+from accel_dask.demo.drill.report import as_data, table
+from accel_dask.demo.drill.run_delay import (
     CpuWait,
     RunDelay,
     Waits,
@@ -26,8 +26,8 @@ from accel_dask.drill.run_delay import (
     parse_schedstat,
     role_of,
 )
-from accel_dask.drill.verdicts import Limits, Measured, disturbed, verdicts
-from accel_dask.drill.workload import DASHBOARD, HEAVY, HOGS, LOOKUPS, Attack
+from accel_dask.demo.drill.verdicts import Limits, Measured, disturbed, verdicts
+from accel_dask.demo.drill.workload import DASHBOARD, HEAVY, HOGS, LOOKUPS, Attack
 from accel_dask.errors import ConfigError
 
 
@@ -155,7 +155,7 @@ def test_time_after_the_end_does_not_count() -> None:
     [
         ("python -m flightsql_gateway --port 31337", "gateway"),
         ("dask worker --preload-nanny accel_dask.worker_plugin.preload_nanny", "host agent"),
-        ("python -m accel_dask.drill.clients", "clients"),
+        ("python -m accel_dask.demo.drill.clients", "clients"),
         ("bash", None),
     ],
 )

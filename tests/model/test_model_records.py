@@ -11,7 +11,6 @@ import pytest
 from invariants import check_invariants
 from simulated_world import World, make_dataset
 
-from accel_dask.codec import decode, encode
 from accel_dask.errors import (
     CommitConflict,
     IllegalTransition,
@@ -20,6 +19,7 @@ from accel_dask.errors import (
     Unauthenticated,
 )
 from accel_dask.model.cluster import RECORD_TYPES, ClusterView
+from accel_dask.model.codec import decode, encode
 from accel_dask.model.commit import (
     Commit,
     Delete,

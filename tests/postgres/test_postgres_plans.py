@@ -10,12 +10,12 @@ from planner_spread_world import ACME, SpreadWorld, plain_database, spread_world
 
 from accel_dask.model.ids import DatasetId
 from accel_dask.model.principal import Principal
+from accel_dask.query_planner.fallback_sql.from_clause import Table
 from accel_dask.query_planner.pipeline import plan_query, shards_to_read
-from accel_dask.query_planner.portable.from_clause import Table
-from flightsql_gateway.postgres.settings import initial_settings
-from flightsql_gateway.postgres.syntax.statements import parse
-from flightsql_gateway.postgres.translate.context import Context, Parameters
-from flightsql_gateway.postgres.translate.queries import translate
+from accel_dask.sql_dialects.postgres.settings import initial_settings
+from accel_dask.sql_dialects.postgres.syntax.statements import parse
+from accel_dask.sql_dialects.postgres.translate.context import Context, Parameters
+from accel_dask.sql_dialects.postgres.translate.queries import translate
 
 ROLLUP = "daily: date_trunc('day', \"at\"), carrier; count(*), sum(price), avg(x), sum(delay)"
 

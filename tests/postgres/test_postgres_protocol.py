@@ -22,10 +22,10 @@ from psycopg import errors
 from waiting import wait_until
 
 from accel_dask.admin.tenants import create_user
+from accel_dask.metastore.records import put_record
 from accel_dask.model.tenant import User, hash_token
-from accel_dask.store.records import put_record
-from flightsql_gateway.postgres.messages import message
-from flightsql_gateway.service.answer import Answer
+from flightsql_gateway.pipeline.result import Answer
+from flightsql_gateway.protocols.postgres.messages import message
 
 pytestmark = pytest.mark.conformance
 
@@ -128,7 +128,7 @@ def test_who_does_not_log_in_is_hung_up_on() -> None:
 
 
 def test_silent_connections_keep_nobody_out(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("flightsql_gateway.tcp.doorkeeper.MAX_STRANGERS", 1)
+    monkeypatch.setattr("flightsql_gateway.protocols.tcp.connection_limiter.MAX_STRANGERS", 1)
     with (
         postgres_world(login_seconds=1000) as world,
         closing(RawClient(world.port)) as silent,

@@ -21,10 +21,10 @@ from accel_dask.executor.engine.statement import check_select
 from accel_dask.model.ids import DatasetId
 from accel_dask.model.tenant import Quota
 from accel_dask.query_planner.cache.plans import PlanCache
+from accel_dask.query_planner.fallback_sql.compile import compile_portable
+from accel_dask.query_planner.fallback_sql.from_clause import Table
 from accel_dask.query_planner.gate.parse import parse
 from accel_dask.query_planner.plan import QueryDraft, QueryPlan
-from accel_dask.query_planner.portable.compile import compile_portable
-from accel_dask.query_planner.portable.from_clause import Table
 
 Worlds = tuple[SpreadWorld, ...]
 EXAMPLES: Final = int(os.environ.get("ACCEL_DASHBOARD_EXAMPLES", "50"))

@@ -11,9 +11,9 @@ import pytest
 from cut_site import CUTS, Site, cut_site
 
 from accel_dask.errors import UnsupportedQuery
-from accel_dask.model.engine_faults import refusal, rewritten
-from accel_dask.model.engine_faults.date_part import GROWING_PARTS, TYPES
-from accel_dask.model.engine_faults.date_trunc import short_truncations
+from accel_dask.model.duckdb_workarounds import refusal, rewritten
+from accel_dask.model.duckdb_workarounds.date_part import GROWING_PARTS, TYPES
+from accel_dask.model.duckdb_workarounds.date_trunc import short_truncations
 from accel_dask.query_planner.pipeline import plan_query
 
 EVENTS = """

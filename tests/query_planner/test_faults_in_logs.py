@@ -5,7 +5,6 @@ from __future__ import annotations
 import pytest
 
 from accel_dask.errors import ExecutorUnavailable, InvalidQuery, MemoryLimit
-from accel_dask.literals import without_literals
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.ids import TenantId
 from accel_dask.model.routing import build_routing
@@ -14,6 +13,7 @@ from accel_dask.query_planner.cache.form_plans import Basis, FormPlans
 from accel_dask.query_planner.plan import PlanContext
 from accel_dask.query_planner.prune.values import ValueFilters
 from accel_dask.query_planner.recently_used import RecentlyUsed
+from accel_dask.sql_text.literals import without_literals
 
 SQL = "SELECT sum(n1) FROM \"t 2\" WHERE name = 'Ann''s' AND n1 > 4711.5"
 

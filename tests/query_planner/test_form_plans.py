@@ -19,7 +19,6 @@ from routes import executor_route
 from test_pruning_property import DAYS, NAMES, World, conditions, make_world, of
 
 from accel_dask.errors import AccelError
-from accel_dask.literals import form_of
 from accel_dask.model.datasets.dataset import ColdPolicy
 from accel_dask.model.ids import DatasetId, EpochNumber, ShardId, TenantId
 from accel_dask.model.routing import DatasetRoute, ExecutorRoute, RoutingTable
@@ -29,6 +28,7 @@ from accel_dask.query_planner.cache import form_plans, known_form
 from accel_dask.query_planner.cache.plans import PlanCache
 from accel_dask.query_planner.pipeline import drafted, plan_query
 from accel_dask.query_planner.plan import PlanContext, QueryDraft, QueryPlan
+from accel_dask.sql_text.literals import form_of
 
 pytestmark = pytest.mark.property
 

@@ -10,7 +10,6 @@ import pytest
 from tpch_data import QUERIES
 
 from accel_dask.errors import AccelError
-from accel_dask.literals import form_of
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.ids import TenantId
 from accel_dask.model.routing import build_routing
@@ -23,6 +22,7 @@ from accel_dask.query_planner.gate.places import (
     with_values,
 )
 from accel_dask.query_planner.plan import ParsedQuery, PlanContext, QueryDraft
+from accel_dask.sql_text.literals import form_of
 
 CONTEXT = PlanContext(tenant=TenantId("acme"), routing=build_routing(ClusterView(0, {})))
 

@@ -20,7 +20,7 @@ from accel_dask.model.routing import DatasetRoute, RoutingTable
 from accel_dask.query_planner.gate.shapes import shape_of
 from accel_dask.query_planner.plan import PlanContext
 from accel_dask.query_planner.rollup.suggestions import AskedShape, Candidate, candidates
-from flightsql_gateway.figures.history import History
+from flightsql_gateway.observability.history import History
 
 ACME = TenantId("acme")
 FLIGHTS = DatasetId(ACME, "flights")

@@ -14,14 +14,14 @@ from resting_master import resting_master, store_at_rest
 from simulated_world import SECOND, World, make_dataset
 from simulator.population import SOURCE_VERSION, Shape, view_at_rest
 
-from accel_dask.codec import encode
 from accel_dask.config import GatewaySettings
+from accel_dask.metastore.base import MAX_REQUEST_BYTES
 from accel_dask.model.cluster import ClusterView, Record
+from accel_dask.model.codec import encode
 from accel_dask.model.datasets.dataset import Dataset
 from accel_dask.model.member import Gateway, Share
 from accel_dask.model.serving.executor import Executor
 from accel_dask.scheduler_plugin.epochs.poller import Poller
-from accel_dask.store.base import MAX_REQUEST_BYTES
 from flightsql_gateway.app import GatewayApp
 
 FEW = Shape(hosts=4, tenants=4, datasets=2, shards=2, poll_seconds=3600)

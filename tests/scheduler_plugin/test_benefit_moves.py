@@ -15,6 +15,9 @@ from waiting import wait_until
 
 from accel_dask import admin
 from accel_dask.errors import ConfigError, SnapshotGone
+from accel_dask.metastore.base import PutOp, Transaction
+from accel_dask.metastore.heat import read_ledgers, send_reports
+from accel_dask.metastore.keys import HEAT, LEDGERS
 from accel_dask.model.datasets.dataset import ColdPolicy, Dataset, Spread
 from accel_dask.model.datasets.load_plan import LoadTask
 from accel_dask.model.datasets.snapshot import ColumnStats
@@ -26,9 +29,6 @@ from accel_dask.scheduler_plugin.benefit.balancer import Balancer
 from accel_dask.scheduler_plugin.benefit.explain import explain
 from accel_dask.scheduler_plugin.jobs import Jobs
 from accel_dask.scheduler_plugin.status.health import missing_replicas
-from accel_dask.store.base import PutOp, Transaction
-from accel_dask.store.heat import read_ledgers, send_reports
-from accel_dask.store.keys import HEAT, LEDGERS
 
 SALES = make_dataset(name="sales", cold=ColdPolicy.ALLOW)
 OTHER = replace(SALES, name="other")

@@ -25,6 +25,12 @@ from accel_dask.errors import (
     SourceUnavailable,
     StoreUnavailable,
 )
+from accel_dask.metastore.base import DeleteOp, PutOp, Transaction
+from accel_dask.metastore.blobs import delete_blob, list_blobs
+from accel_dask.metastore.keys import BLOBS, key_of
+from accel_dask.metastore.mirror import Mirror
+from accel_dask.metastore.notices import notify
+from accel_dask.metastore.records import create_record, delete_record, ensure_meta, put_record
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.datasets.dataset import ColdPolicy, Dataset, Hold, PublishRequest
 from accel_dask.model.datasets.epoch import Epoch, EpochState
@@ -43,12 +49,6 @@ from accel_dask.scheduler_plugin.epochs import requests
 from accel_dask.scheduler_plugin.epochs.poller import Poller
 from accel_dask.scheduler_plugin.merges import merging
 from accel_dask.scheduler_plugin.status.waiting import describe_coming
-from accel_dask.store.base import DeleteOp, PutOp, Transaction
-from accel_dask.store.blobs import delete_blob, list_blobs
-from accel_dask.store.keys import BLOBS, key_of
-from accel_dask.store.mirror import Mirror
-from accel_dask.store.notices import notify
-from accel_dask.store.records import create_record, delete_record, ensure_meta, put_record
 
 FAST = MasterSettings(lease_seconds=1.0, tick_seconds=0.05, validate_seconds=5.0)
 
@@ -581,7 +581,7 @@ def test_a_load_plan_that_the_first_round_of_a_term_frees_is_removed(bench: Benc
 
 
 def test_what_an_earlier_master_left_is_swept_when_a_term_begins(bench: Bench) -> None:
-    from accel_dask.store.blobs import put_blob
+    from accel_dask.metastore.blobs import put_blob
 
     put_blob(bench.store, b"left over")
     controller = bench.controller()

@@ -16,6 +16,10 @@ from store_support import etcd_members, fresh_settings
 
 from accel_dask import admin
 from accel_dask.errors import CommitConflict, ConfigError, QuotaExceeded
+from accel_dask.metastore.base import StateStore
+from accel_dask.metastore.connect import open_store
+from accel_dask.metastore.etcd.server import EmbeddedEtcd
+from accel_dask.metastore.records import commit_records, put_record, read_view
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.commit import Commit, Delete, Put, Requirement, apply_commit, unchanged
 from accel_dask.model.guarantees import (
@@ -29,10 +33,6 @@ from accel_dask.model.serving.executor import ExecutorPlan
 from accel_dask.model.serving.placement import Placement
 from accel_dask.model.tenant import MIB, Quota, Tenant
 from accel_dask.scheduler_plugin.placement.budget import Ledger
-from accel_dask.store.base import StateStore
-from accel_dask.store.connect import open_store
-from accel_dask.store.etcd.server import EmbeddedEtcd
-from accel_dask.store.records import commit_records, put_record, read_view
 
 pytestmark = pytest.mark.property
 

@@ -9,12 +9,12 @@ import pytest
 from resting_master import DrivenController
 from store_support import etcd_members, eventually, fresh_settings
 
+from accel_dask.metastore.base import StateStore
+from accel_dask.metastore.connect import open_store
+from accel_dask.metastore.records import ensure_meta, read_view
 from accel_dask.model.member import Gateway
 from accel_dask.scheduler_plugin.ages import Sightings
 from accel_dask.scheduler_plugin.status.health import problems
-from accel_dask.store.base import StateStore
-from accel_dask.store.connect import open_store
-from accel_dask.store.records import ensure_meta, read_view
 
 pytestmark = pytest.mark.contract
 

@@ -15,8 +15,8 @@ import pytest
 from distributed import Client, Scheduler, Status, Worker
 from simulated_world import wanted_load
 
-from accel_dask.codec import decode
 from accel_dask.errors import SourceUnavailable
+from accel_dask.model.codec import decode
 from accel_dask.model.datasets.load_plan import LoadOrder
 from accel_dask.scheduler_plugin import loads as module
 from accel_dask.scheduler_plugin.loads import LoadDispatcher

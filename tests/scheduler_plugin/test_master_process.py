@@ -27,12 +27,12 @@ from tornado.websocket import websocket_connect
 from waiting import wait_until
 
 from accel_dask.config import StoreSettings
+from accel_dask.metastore.etcd.store import EtcdStore
+from accel_dask.metastore.mirror import Mirror
+from accel_dask.metastore.records import put_record
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.ids import TenantId
 from accel_dask.model.tenant import Tenant
-from accel_dask.store.etcd.store import EtcdStore
-from accel_dask.store.mirror import Mirror
-from accel_dask.store.records import put_record
 from accel_dask.system.priority import nice_behind
 
 pytestmark = pytest.mark.cluster

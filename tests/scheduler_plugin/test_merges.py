@@ -14,7 +14,8 @@ from simulated_world import SECOND, World, change_quota, make_dataset, shard_tas
 from store_support import install_leader
 
 from accel_dask.admin.rollback import rollback_commit
-from accel_dask.codec import encode
+from accel_dask.metastore.blobs import put_blob
+from accel_dask.model.codec import encode
 from accel_dask.model.datasets.dataset import Spread
 from accel_dask.model.datasets.epoch import Epoch
 from accel_dask.model.ids import TenantId, WorkerId
@@ -26,7 +27,6 @@ from accel_dask.scheduler_plugin.epochs.opening import can_take_up, open_epoch
 from accel_dask.scheduler_plugin.epochs.served_shards import cut_beside_served
 from accel_dask.scheduler_plugin.jobs import Jobs
 from accel_dask.scheduler_plugin.merges.merging import Merging
-from accel_dask.store.blobs import put_blob
 
 EXECUTOR_BYTES = Quota().executor_memory_bytes
 

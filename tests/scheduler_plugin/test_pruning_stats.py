@@ -7,7 +7,8 @@ from dataclasses import replace
 
 from simulated_world import World, make_dataset
 
-from accel_dask.codec import encode
+from accel_dask.metastore.base import MAX_REQUEST_BYTES
+from accel_dask.model.codec import encode
 from accel_dask.model.datasets.dataset import Dataset, SourceSpec
 from accel_dask.model.datasets.load_plan import LoadTask
 from accel_dask.model.datasets.snapshot import (
@@ -28,7 +29,6 @@ from accel_dask.scheduler_plugin.shard_stats import (
     summary_stats,
     with_measurements,
 )
-from accel_dask.store.base import MAX_REQUEST_BYTES
 
 
 def task(index: int, stats: Sequence[ColumnStats], sort_by: tuple[str, ...] = ()) -> LoadTask:

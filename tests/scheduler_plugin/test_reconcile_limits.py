@@ -8,9 +8,11 @@ import pytest
 from memory_store import MemoryStore
 from simulated_world import SECOND, World, make_dataset, shard_task
 
-from accel_dask.codec import encode
 from accel_dask.config import MasterSettings
 from accel_dask.errors import NotAcceleratable
+from accel_dask.metastore.base import MAX_REQUEST_BYTES, MAX_TRANSACTION_OPS
+from accel_dask.metastore.records import commit_records
+from accel_dask.model.codec import encode
 from accel_dask.model.commit import Commit
 from accel_dask.model.datasets.epoch import EpochState
 from accel_dask.model.datasets.snapshot import ColumnStats
@@ -21,8 +23,6 @@ from accel_dask.scheduler_plugin.epochs.opening import open_epoch
 from accel_dask.scheduler_plugin.epochs.poller import Poller
 from accel_dask.scheduler_plugin.placement.wanted import wanted_loads
 from accel_dask.scheduler_plugin.status.waiting import waiting_for
-from accel_dask.store.base import MAX_REQUEST_BYTES, MAX_TRANSACTION_OPS
-from accel_dask.store.records import commit_records
 
 FLIGHTS = make_dataset()
 

@@ -13,8 +13,9 @@ from simulated_world import COLUMNS, SECOND, World, make_dataset, shard_task
 
 from accel_dask.admin.datasets import check_dataset
 from accel_dask.admin.rollback import rollback_commit
-from accel_dask.codec import encode
 from accel_dask.errors import CommitConflict, ConfigError
+from accel_dask.metastore.base import MAX_REQUEST_BYTES
+from accel_dask.model.codec import encode
 from accel_dask.model.commit import Commit
 from accel_dask.model.datasets.dataset import ColdPolicy, Dataset, Hold, SourceSpec, Spread
 from accel_dask.model.datasets.epoch import OPEN_STATES, Epoch
@@ -29,7 +30,6 @@ from accel_dask.scheduler_plugin.epochs import switch
 from accel_dask.scheduler_plugin.epochs.opening import make_room
 from accel_dask.scheduler_plugin.epochs.poller import Poller
 from accel_dask.scheduler_plugin.status.waiting import waiting_for
-from accel_dask.store.base import MAX_REQUEST_BYTES
 from flightsql_gateway.routing.pins import seen_by
 
 ORDERS = make_dataset(name="orders", epoch_set="sales", watermark="delay", retain_epochs=2)

@@ -28,7 +28,7 @@ from accel_dask.local.cluster import LocalAccelCluster
 from accel_dask.model.datasets.dataset import Dataset
 from accel_dask.model.ids import DatasetId, TenantId, WorkerId
 from accel_dask.wire.flight_errors import from_flight
-from flightsql_gateway.flight_sql import messages
+from flightsql_gateway.protocols.flight_sql import messages
 
 RELATIVE_TOLERANCE: Final = 1e-9
 """Of doubles alone: the order in which they are added up is nobody's promise."""

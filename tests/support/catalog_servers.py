@@ -14,7 +14,7 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import rsa
 from waiting import wait_until
 
-from accel_dask.connectors.olap.servers.processes import ServerProcess
+from accel_dask.demo.servers.processes import ServerProcess
 
 PLACE: Final = Path(sys.prefix) / "catalogs"
 """Where `scripts/catalogs.sh` puts them."""

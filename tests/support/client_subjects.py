@@ -17,9 +17,9 @@ import pytest
 from client_world import local_session, same
 
 import accel_dask.client.pandas as apd
-from accel_dask.client.answers.running import Watched
 from accel_dask.client.frames.lazy import Lazy
 from accel_dask.client.lowering.nodes import order_of
+from accel_dask.client.results.running import Watched
 from accel_dask.errors import ClientError
 
 ROWS: Final = pd.DataFrame(

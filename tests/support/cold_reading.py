@@ -16,7 +16,7 @@ from accel_dask.executor.spec import ColdShard
 from accel_dask.model.datasets.load_plan import LoadTask
 from accel_dask.model.serving.ticket import shard_relation
 from accel_dask.model.tenant import MIB, Quota
-from accel_dask.storage.objects import Objects
+from accel_dask.object_stores.objects import Objects
 from accel_dask.worker_plugin.agent.cold_sources import _remote_paths
 
 COLD_QUOTA = Quota(cold_memory_bytes=192 * MIB, queue_length=2).for_cold()

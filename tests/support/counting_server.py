@@ -15,7 +15,7 @@ from dataclasses import dataclass, field
 import msgspec
 from pyarrow import flight
 
-from flightsql_gateway import thread_state
+from flightsql_gateway.protocols.flight_sql import thread_state
 
 
 @dataclass(eq=False)

@@ -6,7 +6,7 @@ import os
 import subprocess
 from collections.abc import Sequence
 
-from accel_dask.connectors.olap.servers.processes import ServerProcess
+from accel_dask.demo.servers.processes import ServerProcess
 from accel_dask.errors import EngineUnavailable
 
 

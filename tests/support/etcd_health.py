@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from accel_dask.store.etcd.server import EmbeddedEtcd
+from accel_dask.metastore.etcd.server import EmbeddedEtcd
 
 
 @dataclass(frozen=True, slots=True)

@@ -10,8 +10,8 @@ from typing import Any
 import duckdb
 import pyarrow as pa
 
-from accel_dask.codec import encode
 from accel_dask.executor.spec import ExecutorSpec
+from accel_dask.model.codec import encode
 from accel_dask.model.ids import EpochNumber, ShardId, TenantId, WorkerId
 from accel_dask.model.serving.executor import Attachment
 from accel_dask.model.serving.ticket import EpochToken, Input, Piece, Source, Ticket, sign

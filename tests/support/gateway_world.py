@@ -20,12 +20,13 @@ from memory_store import MemoryStore
 from pyarrow import flight
 from waiting import wait_until
 
-from accel_dask.codec import decode
 from accel_dask.config import GatewaySettings
 from accel_dask.errors import ExecutorUnavailable, InvalidQuery
 from accel_dask.executor.engine.batches import SentSchemas, plain_batch
 from accel_dask.executor.engine.threads import EngineThreads
 from accel_dask.executor.tickets.server import TicketServer
+from accel_dask.metastore.records import delete_record, ensure_meta, put_record, read_view
+from accel_dask.model.codec import decode
 from accel_dask.model.datasets.dataset import Dataset, SourceSpec
 from accel_dask.model.datasets.epoch import Epoch, EpochState, ShardSummary, StoryLine
 from accel_dask.model.datasets.snapshot import Column, SnapshotId
@@ -42,7 +43,6 @@ from accel_dask.model.serving.ticket import (
     verify_begun,
 )
 from accel_dask.model.tenant import Quota, Tenant, User
-from accel_dask.store.records import delete_record, ensure_meta, put_record, read_view
 from accel_dask.wire.frames import FrameKind
 from flightsql_gateway.app import GatewayApp
 

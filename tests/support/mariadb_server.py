@@ -8,7 +8,7 @@ from typing import Any
 
 from database_process import DatabaseProcess
 
-from accel_dask.connectors.olap.servers.processes import program
+from accel_dask.demo.servers.processes import program
 
 _HOW = "apt-get install --no-install-recommends mariadb-server-core mariadb-client-core"
 

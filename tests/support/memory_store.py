@@ -20,7 +20,7 @@ from accel_dask.errors import (
     StoreUnavailable,
     WatchCompacted,
 )
-from accel_dask.store.base import (
+from accel_dask.metastore.base import (
     Compare,
     CreateRevisionIs,
     DeleteEvent,
@@ -36,8 +36,8 @@ from accel_dask.store.base import (
     Transaction,
     WatchBatch,
 )
-from accel_dask.store.leases import LEASE_MARGIN, allows, tell
-from accel_dask.store.transactions import check_transaction, covers
+from accel_dask.metastore.leases import LEASE_MARGIN, allows, tell
+from accel_dask.metastore.transactions import check_transaction, covers
 
 _MAX_BATCH_REVISIONS: Final = 1000
 

@@ -11,7 +11,7 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 from obstore.store import S3Store
 
-from accel_dask.connectors.olap.servers.seaweed import BUCKET, SeaweedServer
+from accel_dask.demo.servers.seaweed import BUCKET, SeaweedServer
 
 ACCESS_KEY, SECRET_KEY = "tests", "not-a-secret"
 

@@ -19,24 +19,24 @@ from random_queries import as_loaded, make_world
 
 from accel_dask.connectors.olap.dbapi import OlapEngine
 from accel_dask.connectors.olap.registry import open_engine
-from accel_dask.connectors.olap.servers.processes import NotInstalled
-from accel_dask.connectors.olap.servers.sail import SailServer
 from accel_dask.connectors.olap.settings import EngineSettings
 from accel_dask.connectors.olap.streams import RunLimits
+from accel_dask.demo.servers.processes import NotInstalled
+from accel_dask.demo.servers.sail import SailServer
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.ids import DatasetId, TenantId
 from accel_dask.model.names import quoted
 from accel_dask.model.routing import build_routing
+from accel_dask.query_planner.fallback_sql.compile import PortableQuery, compile_portable
+from accel_dask.query_planner.fallback_sql.dialects import dialect_named
+from accel_dask.query_planner.fallback_sql.engine_types import check_columns
+from accel_dask.query_planner.fallback_sql.from_clause import Table
+from accel_dask.query_planner.fallback_sql.tree import Node
+from accel_dask.query_planner.fallback_sql.write import EngineTable
 from accel_dask.query_planner.gate.parse import parse
 from accel_dask.query_planner.plan import PlanContext, QueryDraft
-from accel_dask.query_planner.portable.compile import PortableQuery, compile_portable
-from accel_dask.query_planner.portable.dialects import dialect_named
-from accel_dask.query_planner.portable.engine_types import check_columns
-from accel_dask.query_planner.portable.from_clause import Table
-from accel_dask.query_planner.portable.tree import Node
-from accel_dask.query_planner.portable.write import EngineTable
-from flightsql_gateway.arrow_types import answer_type
+from accel_dask.wire.arrow_types import answer_type
 
 TENANT = TenantId("acme")
 RANDOM_SEED = int(os.environ.get("ACCEL_OLAP_SEED", "7"))

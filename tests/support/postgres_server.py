@@ -9,7 +9,7 @@ from typing import Any
 
 from database_process import DatabaseProcess
 
-from accel_dask.connectors.olap.servers.processes import NotInstalled, program
+from accel_dask.demo.servers.processes import NotInstalled, program
 
 _HOW = "apt-get install --no-install-recommends postgresql"
 

@@ -12,7 +12,7 @@ from functools import cache
 
 from mutations import mutations
 
-from flightsql_gateway.postgres.messages import message
+from flightsql_gateway.protocols.postgres.messages import message
 
 SYNC = message(b"S")
 Reply = tuple[bytes, bytes]

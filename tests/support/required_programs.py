@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-from accel_dask.connectors.olap.servers.processes import NotInstalled, program
+from accel_dask.demo.servers.processes import NotInstalled, program
 
 
 def find_program(name: str) -> str:

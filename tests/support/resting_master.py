@@ -12,11 +12,11 @@ from simulator.population import SOURCE_VERSION, Shape, records_at_rest, worker_
 from store_support import eventually
 
 from accel_dask.config import Settings
+from accel_dask.metastore.base import StateStore
+from accel_dask.metastore.records import commit_records, put_record
 from accel_dask.model.cluster import Record
 from accel_dask.model.commit import Commit, Put
 from accel_dask.scheduler_plugin.controller import Controller
-from accel_dask.store.base import StateStore
-from accel_dask.store.records import commit_records, put_record
 
 _SOURCE = SimpleNamespace(
     current_version=lambda: SOURCE_VERSION,

@@ -19,6 +19,7 @@ from sqlglot import exp
 from accel_dask.connectors.registry import open_source
 from accel_dask.executor.engine.cold_engine import ColdEngine
 from accel_dask.executor.engine.engine import Engine
+from accel_dask.metastore.blobs import put_blob
 from accel_dask.model.datasets.dataset import Dataset
 from accel_dask.model.datasets.epoch import Epoch
 from accel_dask.model.datasets.load_plan import LoadTask
@@ -43,7 +44,6 @@ from accel_dask.scheduler_plugin.epochs.opening import (
 )
 from accel_dask.scheduler_plugin.epochs.requests import plan_source
 from accel_dask.scheduler_plugin.epochs.served_shards import cut_beside_served
-from accel_dask.store.blobs import put_blob
 from accel_dask.worker_plugin.agent.cold_sources import ColdSources
 from accel_dask.worker_plugin.agent.replicas import with_manifest
 from accel_dask.worker_plugin.loader.main import load_shard

@@ -17,6 +17,7 @@ from pyarrow import flight
 
 from accel_dask.config import GatewaySettings
 from accel_dask.errors import AccelError
+from accel_dask.metastore.records import ensure_meta, put_record
 from accel_dask.model.datasets.epoch import Epoch, EpochState, ShardSummary
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.ids import EpochNumber, ShardId, WorkerId
@@ -24,12 +25,11 @@ from accel_dask.model.serving.executor import Attachment, Executor, ExecutorPlan
 from accel_dask.model.serving.placement import Placement, Serving
 from accel_dask.model.serving.ticket import tenant_key
 from accel_dask.model.tenant import Quota, Tenant, User, hash_token
-from accel_dask.store.records import ensure_meta, put_record
 from accel_dask.wire.flight_errors import from_flight
 from accel_dask.worker_plugin.executors.pool import ExecutorHost
 from accel_dask.worker_plugin.executors.running_executor import RunningExecutor
 from flightsql_gateway.app import GatewayApp
-from flightsql_gateway.flight_sql import messages
+from flightsql_gateway.protocols.flight_sql import messages
 
 ROWS = 30_000
 SALES = f"""

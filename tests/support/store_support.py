@@ -17,11 +17,19 @@ from unittest.mock import patch
 from memory_store import MemoryStore
 
 from accel_dask.config import StoreSettings
+from accel_dask.metastore.base import (
+    DeleteOp,
+    Event,
+    PutEvent,
+    PutOp,
+    StateStore,
+    Transaction,
+    Watch,
+)
+from accel_dask.metastore.etcd.process import RETENTION_VARIABLE
+from accel_dask.metastore.etcd.server import EmbeddedEtcd
+from accel_dask.metastore.keys import key_of
 from accel_dask.model.member import LEADER_PATH, FencingToken
-from accel_dask.store.base import DeleteOp, Event, PutEvent, PutOp, StateStore, Transaction, Watch
-from accel_dask.store.etcd.process import RETENTION_VARIABLE
-from accel_dask.store.etcd.server import EmbeddedEtcd
-from accel_dask.store.keys import key_of
 
 _PREFIXES = (f"/accel/test{n}/v1" for n in itertools.count())
 

@@ -20,7 +20,7 @@ CASES = {
     "accel_dask.cli.main": HEAVY | {"duckdb", "grpc", "pyarrow", "sqlglot"},
     # What `status` works with, besides the store's own client.
     "accel_dask.cli.status_tables": HEAVY | {"duckdb", "grpc", "pyarrow", "sqlglot"},
-    "accel_dask.store.connect": HEAVY | {"duckdb", "pyarrow", "sqlglot"},
+    "accel_dask.metastore.connect": HEAVY | {"duckdb", "pyarrow", "sqlglot"},
     "accel_dask": HEAVY | {"duckdb", "grpc", "pyarrow", "sqlglot"},
 }
 

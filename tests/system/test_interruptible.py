@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from accel_dask.store.etcd.channel import Member
+from accel_dask.metastore.etcd.channel import Member
 from accel_dask.system.interruptible import off_main_thread
 
 

@@ -5,11 +5,11 @@ from __future__ import annotations
 import subprocess
 import sys
 
-from accel_dask.system.life_sign import LifeSign, has_ended, neighbourhood
+from accel_dask.system.liveness import LifeSign, has_ended, neighbourhood
 
 HOLD = """
 import sys
-from accel_dask.system.life_sign import LifeSign
+from accel_dask.system.liveness import LifeSign
 sign = LifeSign(sys.argv[1])
 print(sign.seen_in, flush=True)
 sys.stdin.read()

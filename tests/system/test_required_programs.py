@@ -12,7 +12,7 @@ from scheduling import ROOT
 
 TESTS = """
 import pytest
-from accel_dask.connectors.olap.servers.processes import program
+from accel_dask.demo.servers.processes import program
 
 @pytest.fixture(scope="session")
 def server():

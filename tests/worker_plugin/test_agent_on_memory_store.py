@@ -18,7 +18,6 @@ from typing import Any
 import pytest
 from memory_store import MemoryStore
 
-from accel_dask.codec import encode
 from accel_dask.config import HostSettings
 from accel_dask.errors import (
     ConfigError,
@@ -29,7 +28,15 @@ from accel_dask.errors import (
     StoreUnavailable,
 )
 from accel_dask.executor.spec import ExecutorSpec
+from accel_dask.metastore.records import (
+    create_record,
+    delete_record,
+    ensure_meta,
+    put_record,
+    read_view,
+)
 from accel_dask.model.cluster import ClusterView
+from accel_dask.model.codec import encode
 from accel_dask.model.datasets.load_plan import LoadOrder, LoadTask, ShardManifest
 from accel_dask.model.ids import EpochNumber, ShardId, TenantId, WorkerId
 from accel_dask.model.member import Worker, worker_path
@@ -37,13 +44,6 @@ from accel_dask.model.serving.executor import Attachment, Executor, ExecutorPlan
 from accel_dask.model.serving.placement import Placement
 from accel_dask.model.serving.replica import Replica, ReplicaState
 from accel_dask.model.tenant import MIB, Quota
-from accel_dask.store.records import (
-    create_record,
-    delete_record,
-    ensure_meta,
-    put_record,
-    read_view,
-)
 from accel_dask.worker_plugin.agent import agent as agent_module
 from accel_dask.worker_plugin.agent import loads as loads_module
 from accel_dask.worker_plugin.agent.agent import HostAgent

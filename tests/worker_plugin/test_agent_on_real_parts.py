@@ -31,10 +31,15 @@ from executor_answers import ask_executor
 from free_ports import free_port
 from whole_cluster import is_alive
 
-from accel_dask.codec import decode, encode
 from accel_dask.config import HostSettings, Settings, StoreSettings, settings_to_toml
 from accel_dask.errors import LoaderCrashed, LoadError, SnapshotGone
+from accel_dask.metastore.base import StateStore
+from accel_dask.metastore.connect import open_store
+from accel_dask.metastore.etcd.server import EmbeddedEtcd
+from accel_dask.metastore.mirror import Mirror
+from accel_dask.metastore.records import delete_record, ensure_meta, put_record
 from accel_dask.model.cluster import ClusterView
+from accel_dask.model.codec import decode, encode
 from accel_dask.model.datasets.load_plan import LoadOrder, LoadTask, ShardManifest
 from accel_dask.model.datasets.snapshot import Column, DataFile
 from accel_dask.model.ids import DatasetId, EpochNumber, ShardId, TenantId, WorkerId
@@ -43,11 +48,6 @@ from accel_dask.model.serving.placement import Placement, placement_path
 from accel_dask.model.serving.replica import Replica, ReplicaState
 from accel_dask.model.serving.ticket import EpochToken, Ticket, shard_relation, sign, tenant_key
 from accel_dask.model.tenant import MIB, Quota
-from accel_dask.store.base import StateStore
-from accel_dask.store.connect import open_store
-from accel_dask.store.etcd.server import EmbeddedEtcd
-from accel_dask.store.mirror import Mirror
-from accel_dask.store.records import delete_record, ensure_meta, put_record
 from accel_dask.system.priority import nice_behind
 from accel_dask.worker_plugin.preload_worker import run_load
 

@@ -19,6 +19,7 @@ from accel_dask.errors import (
     SnapshotGone,
     StoreUnavailable,
 )
+from accel_dask.metastore.records import create_record, get_record, put_record, read_view
 from accel_dask.model.commit import Unchanged
 from accel_dask.model.datasets.load_plan import ShardManifest
 from accel_dask.model.datasets.snapshot import ColumnStats
@@ -26,7 +27,6 @@ from accel_dask.model.ids import EpochNumber, Revision, ShardId, TenantId, Worke
 from accel_dask.model.member import Worker
 from accel_dask.model.serving.placement import Placement
 from accel_dask.model.serving.replica import REPLICA_EDGES, Replica, ReplicaState, replica_path
-from accel_dask.store.records import create_record, get_record, put_record, read_view
 from accel_dask.worker_plugin.agent.replicas import ReplicaRecords, failed, loading, ready
 
 US = WorkerId("us")

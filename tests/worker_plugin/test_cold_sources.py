@@ -8,15 +8,15 @@ import pytest
 from memory_store import MemoryStore
 from simulated_world import World, make_dataset, shard_task
 
-from accel_dask.codec import decode, encode
 from accel_dask.errors import StoreError
+from accel_dask.metastore.blobs import get_blob, put_blob
+from accel_dask.model.codec import decode, encode
 from accel_dask.model.datasets.dataset import ColdPolicy, SourceSpec
 from accel_dask.model.datasets.epoch import EpochState
 from accel_dask.model.datasets.load_plan import LoadPlan
 from accel_dask.model.datasets.snapshot import ColumnStats, DataFile
 from accel_dask.model.serving.executor import ExecutorKind, ExecutorPlan
 from accel_dask.scheduler_plugin.epochs.opening import open_epoch
-from accel_dask.store.blobs import get_blob, put_blob
 from accel_dask.worker_plugin.agent.cold_sources import ColdSources
 
 DATASET = make_dataset(cold=ColdPolicy.ALLOW, hot_shards=1)

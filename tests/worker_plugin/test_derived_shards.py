@@ -11,8 +11,8 @@ import pytest
 from load_orders import load_order
 from source_loads import dataset, plan
 
-from accel_dask.codec import encode
 from accel_dask.errors import QuotaExceeded, SnapshotGone
+from accel_dask.model.codec import encode
 from accel_dask.model.datasets.dataset import Dataset, Rollup
 from accel_dask.model.datasets.load_plan import LoadTask, ShardManifest, ValueRange
 from accel_dask.scheduler_plugin.epochs.sharding import cut_shards, with_files

@@ -25,7 +25,7 @@ from accel_dask.worker_plugin.enforcement.enforcer import Enforcer, make_enforce
 from accel_dask.worker_plugin.enforcement.find_cgroups import find_tree
 from accel_dask.worker_plugin.enforcement.kernel_files import parse_own_groups
 from accel_dask.worker_plugin.enforcement.lifetime import LIFE
-from accel_dask.worker_plugin.enforcement.step_back import step_back
+from accel_dask.worker_plugin.enforcement.lower_priority import step_back
 
 pytestmark = pytest.mark.cluster
 
@@ -378,11 +378,11 @@ def an_agent(name: str) -> Iterator[None]:
 
 def test_a_process_that_steps_back_has_a_high_nice_value() -> None:
     code = (
-        "import os; from accel_dask.worker_plugin.enforcement.step_back import step_back;"
+        "import os; from accel_dask.worker_plugin.enforcement.lower_priority import step_back;"
         "step_back(()); print(os.getpriority(os.PRIO_PROCESS, 0));"
         "print(open('/proc/self/autogroup').read().split()[-1])"
         if has_autogroups()
-        else "import os; from accel_dask.worker_plugin.enforcement.step_back import step_back;"
+        else "import os; from accel_dask.worker_plugin.enforcement.lower_priority import step_back;"
         "step_back(()); print(os.getpriority(os.PRIO_PROCESS, 0))"
     )
     told = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)

@@ -23,7 +23,6 @@ import pyarrow.parquet as pq
 import pytest
 from waiting import wait_until
 
-from accel_dask.codec import decode, encode
 from accel_dask.errors import (
     LoaderCrashed,
     NotAcceleratable,
@@ -32,10 +31,11 @@ from accel_dask.errors import (
     SnapshotGone,
     ValidationFailed,
 )
-from accel_dask.executor.sources import source_rows
+from accel_dask.model.codec import decode, encode
 from accel_dask.model.datasets.load_plan import LoadOrder, LoadTask
 from accel_dask.model.datasets.snapshot import Column, ColumnStats, DataFile, DeleteFile, Matching
 from accel_dask.model.ids import EpochNumber, ShardId, TenantId
+from accel_dask.readers import source_rows
 from accel_dask.worker_plugin.loader import build_shard
 from accel_dask.worker_plugin.loader.main import load_shard
 from accel_dask.worker_plugin.loader.result import LoaderResult
@@ -505,7 +505,7 @@ def test_a_loader_that_cannot_be_bounded_does_not_begin(tmp_path: Path) -> None:
 
 _RUN_ORDER = """
 import sys
-from accel_dask.codec import decode
+from accel_dask.model.codec import decode
 from accel_dask.model.datasets.load_plan import LoadOrder
 from accel_dask.worker_plugin.loader import build_shard as shard_build
 from accel_dask.worker_plugin.loader.run import run_loader

@@ -51,11 +51,11 @@ from accel_dask.cli.options import (
 from accel_dask.cli.status import print_datasets
 from accel_dask.cli.terminal import confirm, console, examples, print_json
 from accel_dask.errors import ConfigError
+from accel_dask.metastore.records import read_view
 from accel_dask.model.datasets.dataset import ColdPolicy, Dataset, Spread
 from accel_dask.model.datasets.rollup import parse_rollup
 from accel_dask.model.ids import DatasetId
 from accel_dask.scheduler_plugin.status.summary import summarize
-from accel_dask.store.records import read_view
 
 datasets = typer.Typer(help="Datasets: named tables, each fed by one source.", no_args_is_help=True)
 

@@ -14,10 +14,10 @@ from accel_dask.cli.dataset.sources import look_at_source
 from accel_dask.cli.options import ConfigOption, key_value
 from accel_dask.cli.terminal import console
 from accel_dask.errors import ConfigError, LoadError
+from accel_dask.metastore.records import read_view
 from accel_dask.model.counted import counted
 from accel_dask.model.datasets.dataset import Dataset, SourceSpec
 from accel_dask.model.ids import TenantId
-from accel_dask.store.records import read_view
 
 if TYPE_CHECKING:
     from accel_dask.connectors.discover import Found

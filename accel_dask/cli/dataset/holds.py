@@ -15,11 +15,11 @@ from accel_dask.cli.dataset.sources import CheckOption, earlier_snapshots, keeps
 from accel_dask.cli.options import ConfigOption, DatasetArgument, TimeoutOption, dataset_id_of
 from accel_dask.cli.terminal import console
 from accel_dask.errors import ConfigError
+from accel_dask.metastore.records import read_view
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.datasets.snapshot import SnapshotId
 from accel_dask.model.ids import DatasetId
 from accel_dask.model.sets import members_of
-from accel_dask.store.records import read_view
 
 BecauseOption = Annotated[
     str, typer.Option("--because", help="Why, for the others who look at `accel-dask status`.")

@@ -16,16 +16,16 @@ from accel_dask.cli.dataset.sources import CheckOption, check_snapshot
 from accel_dask.cli.options import ConfigOption, DatasetArgument, TimeoutOption, dataset_id_of
 from accel_dask.cli.terminal import console, examples
 from accel_dask.errors import ConfigError, LoadError, StoreUnavailable, WaitTimedOut
+from accel_dask.metastore.base import StateStore
+from accel_dask.metastore.mirror import Mirror
+from accel_dask.metastore.notices import notify
+from accel_dask.metastore.records import read_view
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.counted import counted
 from accel_dask.model.datasets.dataset import Dataset
 from accel_dask.model.ids import DatasetId
 from accel_dask.model.sets import members_of
 from accel_dask.scheduler_plugin.status.waiting import request_waits_for, waiting_for
-from accel_dask.store.base import StateStore
-from accel_dask.store.mirror import Mirror
-from accel_dask.store.notices import notify
-from accel_dask.store.records import read_view
 
 _SILENT_SECONDS = 15.0
 """A store that says nothing for so long was stopped, or is away for longer than we wait."""

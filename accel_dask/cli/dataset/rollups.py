@@ -13,8 +13,8 @@ from accel_dask.cli.dataset.sources import CheckOption, look_at_source
 from accel_dask.cli.options import ConfigOption, DatasetArgument, dataset_id_of
 from accel_dask.cli.terminal import console
 from accel_dask.errors import ConfigError
+from accel_dask.metastore.records import read_view
 from accel_dask.model.datasets.rollup import describe_rollup, parse_rollup, read_rollups
-from accel_dask.store.records import read_view
 
 
 def rollup(

@@ -31,12 +31,12 @@ from accel_dask.cli.terminal import console, examples, print_json
 from accel_dask.errors import AccelError, ConfigError
 from accel_dask.local.current import find_current
 from accel_dask.local.dask_security import connect_dask
+from accel_dask.metastore.records import read_view
 from accel_dask.model.datasets.dataset import Dataset
 from accel_dask.model.ids import TenantId
-from accel_dask.store.records import read_view
 
 if TYPE_CHECKING:
-    from accel_dask.connectors.reach import Reached
+    from accel_dask.connectors.connectivity import Reached
 
 sources = typer.Typer(help="Sources of datasets, before there are any.", no_args_is_help=True)
 
@@ -126,7 +126,7 @@ def _has_cluster(config: Path | None) -> bool:
 
 def _reach_all(dataset: Dataset, config: Path | None) -> Iterator[tuple[str, Reached]]:
     """How far each process gets, by its place. Those of hosts that get equally far are one."""
-    from accel_dask.connectors.reach import Reached, Step, reach, reach_there
+    from accel_dask.connectors.connectivity import Reached, Step, reach, reach_there
 
     here = reach(dataset)
     yield _HERE, here

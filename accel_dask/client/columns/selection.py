@@ -6,7 +6,6 @@ from collections.abc import Iterable, Iterator, KeysView
 from numbers import Integral
 from typing import TYPE_CHECKING, Any
 
-from accel_dask.client.answers.materialize import expected_dtype, labels_index
 from accel_dask.client.frames.lazy import Lazy
 from accel_dask.client.frames.series import Series
 from accel_dask.client.lowering import dtypes, nodes
@@ -15,6 +14,7 @@ from accel_dask.client.lowering.expressions import Expr, Key, call, literal
 from accel_dask.client.lowering.nodes import Aggregate, aggregate_columns
 from accel_dask.client.lowering.view import Item, View, key_expr, required_order
 from accel_dask.client.lowering.windows import Over, reversed_keys
+from accel_dask.client.results.materialize import expected_dtype, labels_index
 from accel_dask.client.unsupported import refuse
 from accel_dask.errors import UnknownColumn
 

@@ -9,7 +9,6 @@ from collections.abc import Callable, Mapping, Sequence
 from itertools import pairwise
 from typing import TYPE_CHECKING, Any, Final
 
-from accel_dask.client.answers.provenance import published_epoch
 from accel_dask.client.dask.reads import Reading, compiled_of, read_series, read_shard
 from accel_dask.client.dask.task_login import TaskLogin
 from accel_dask.client.lowering.dtypes import Kind
@@ -35,6 +34,7 @@ from accel_dask.client.lowering.nodes import (
     Union,
 )
 from accel_dask.client.lowering.view import View, refuse_finished
+from accel_dask.client.results.provenance import published_epoch
 from accel_dask.client.unsupported import refuse
 from accel_dask.errors import EpochRetired, UnsupportedOperation
 from accel_dask.model.serving.shard_ref import ShardRef

@@ -20,13 +20,6 @@ from typing import Any, Final
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from accel_dask.client.answers.materialize import (
-    DIGITS,
-    EXACT,
-    dtype_of,
-    is_exact_as_float,
-    to_pandas,
-)
 from accel_dask.client.dask.task_login import TaskLogin
 from accel_dask.client.dask.task_login import connected as _connected
 from accel_dask.client.lowering.dtypes import Kind
@@ -34,6 +27,13 @@ from accel_dask.client.lowering.expressions import Call, Column, Expr
 from accel_dask.client.lowering.nodes import Derived
 from accel_dask.client.lowering.rows import Compiled, compile_rows
 from accel_dask.client.lowering.view import Item, View
+from accel_dask.client.results.materialize import (
+    DIGITS,
+    EXACT,
+    dtype_of,
+    is_exact_as_float,
+    to_pandas,
+)
 from accel_dask.errors import AdmissionError, AuthError, RoutingError, UnsupportedOperation
 from accel_dask.model.serving.shard_ref import ShardRef
 from accel_dask.wire.ticket_calls import Connections

@@ -14,11 +14,11 @@ from dataclasses import replace
 from operator import methodcaller
 from typing import TYPE_CHECKING, Any, Final, NoReturn, Self
 
-from accel_dask.client.answers.arrow_forms import as_narwhals
 from accel_dask.client.frames.labels import is_label
 from accel_dask.client.frames.lazy import Lazy
 from accel_dask.client.lowering.nodes import order_of
 from accel_dask.client.lowering.view import Finish, View, refused_after
+from accel_dask.client.results.arrow_forms import as_narwhals
 from accel_dask.client.unsupported import ReadOnlyAttributes, no_inplace, of_pandas, refuse
 from accel_dask.client.user_lines import OF_TEMPORARY, user_line, warn_if_chained
 from accel_dask.errors import UnsupportedAttribute

@@ -8,8 +8,6 @@ from collections.abc import Callable, Hashable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any, NoReturn
 
-from accel_dask.client.answers.arrow_forms import as_narwhals
-from accel_dask.client.answers.materialize import expected_dtype, labels_index
 from accel_dask.client.columns.selection import (
     distinct,
     duplicated,
@@ -63,6 +61,8 @@ from accel_dask.client.lowering.view import (
     not_aligned,
 )
 from accel_dask.client.lowering.windows import Over
+from accel_dask.client.results.arrow_forms import as_narwhals
+from accel_dask.client.results.materialize import expected_dtype, labels_index
 from accel_dask.client.unsupported import (
     no_inplace,
     of_pandas,

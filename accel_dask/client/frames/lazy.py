@@ -7,13 +7,13 @@ from typing import TYPE_CHECKING, Any, Self
 
 import pyarrow as pa
 
-from accel_dask.client.answers.arrow_forms import as_arrow
 from accel_dask.client.dask.collection import DaskCollection
 from accel_dask.client.lowering.aggregates import count_rows
 from accel_dask.client.lowering.expressions import Expr
 from accel_dask.client.lowering.nodes import Node, source_of
 from accel_dask.client.lowering.rows import Compiled, compile_rows
 from accel_dask.client.lowering.view import View, refuse_finished
+from accel_dask.client.results.arrow_forms import as_arrow
 from accel_dask.errors import UnsupportedOperation
 
 if TYPE_CHECKING:
@@ -90,7 +90,7 @@ class Lazy(DaskCollection):
             ResultTooLarge: it has more rows than the session's `max_rows`.
             AccelError: as the gateway answered.
         """
-        from accel_dask.client.answers.materialize import to_pandas
+        from accel_dask.client.results.materialize import to_pandas
 
         table, provenance = self._answer()
         return to_pandas(
@@ -119,7 +119,7 @@ class Lazy(DaskCollection):
 
     def to_pandas_batches(self, *, dtype_backend: str = "numpy") -> Iterator[Any]:
         """The answer as pandas frames, one after the other, while it arrives."""
-        from accel_dask.client.answers.materialize import to_pandas
+        from accel_dask.client.results.materialize import to_pandas
 
         refuse_finished(self._view, "to_pandas_batches")
         for table, provenance in self._session.stream(self._compiled(), self._cap()):
@@ -203,8 +203,8 @@ class Lazy(DaskCollection):
 
     def _scalar(self, expr: Expr, rows: Node | None = None) -> Any:
         """The value of the aggregate `expr` over all rows: one query of one row."""
-        from accel_dask.client.answers.materialize import scalar
         from accel_dask.client.lowering.nodes import Aggregate, aggregate_columns
+        from accel_dask.client.results.materialize import scalar
 
         source = Aggregate(rows or self._ready("an aggregate").rows, (), (("value", expr),))
         column = aggregate_columns(source)["value"]

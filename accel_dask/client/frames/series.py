@@ -108,7 +108,7 @@ class Series(Operators, Aggregates, WindowMethods, NestedParts, Lazy):
     @property
     def dtype(self) -> Any:
         """The pandas dtype that a column without missing values gets."""
-        from accel_dask.client.answers.materialize import expected_dtype
+        from accel_dask.client.results.materialize import expected_dtype
 
         return expected_dtype(self._expr)
 

@@ -6,7 +6,6 @@ from collections.abc import Hashable, Mapping, Sequence
 from dataclasses import replace
 from typing import Any, Final
 
-from accel_dask.client.answers import finishing
 from accel_dask.client.frames.frame import DataFrame
 from accel_dask.client.frames.series import Series
 from accel_dask.client.lowering import dtypes
@@ -15,6 +14,7 @@ from accel_dask.client.lowering.expressions import Aggregation, Expr, Key, call
 from accel_dask.client.lowering.nodes import Aggregate, Node, aggregate_columns, order_of
 from accel_dask.client.lowering.view import Finish, Item, View, key_expr
 from accel_dask.client.lowering.windows import Over
+from accel_dask.client.results import finishing
 from accel_dask.client.unsupported import refuse
 from accel_dask.errors import UnsupportedOperation
 

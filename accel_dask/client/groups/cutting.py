@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from accel_dask.client.answers.materialize import pandas_dtype
-from accel_dask.client.answers.provenance import published_epoch
 from accel_dask.client.frames.arguments import explained_function
 from accel_dask.client.frames.series import Series, column_in
 from accel_dask.client.lowering import dtypes, operations
 from accel_dask.client.lowering.dtypes import DType, Kind
 from accel_dask.client.lowering.expressions import Expr, Literal, call, literal
 from accel_dask.client.lowering.nodes import described
+from accel_dask.client.results.materialize import pandas_dtype
+from accel_dask.client.results.provenance import published_epoch
 from accel_dask.client.unsupported import refuse
 
 _CUT: Final = frozenset([Kind.INT, Kind.FLOAT, Kind.DECIMAL, Kind.DURATION]) | dtypes.TIMES

@@ -6,7 +6,6 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
-from accel_dask.client.answers import finishing
 from accel_dask.client.frames.frame import DataFrame
 from accel_dask.client.frames.series import Series
 from accel_dask.client.frames.summaries import described_items, stats_of
@@ -18,6 +17,7 @@ from accel_dask.client.lowering.expressions import Key, Literal, call
 from accel_dask.client.lowering.nodes import Filter
 from accel_dask.client.lowering.view import Finish, Item
 from accel_dask.client.lowering.windows import share_of_all
+from accel_dask.client.results import finishing
 from accel_dask.client.unsupported import refuse
 
 if TYPE_CHECKING:

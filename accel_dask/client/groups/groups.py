@@ -190,7 +190,7 @@ class Groups(Aggregates, WindowMethods, ReadOnlyAttributes):
         return view
 
     def _filling(self, wanted: Sequence[Wanted]) -> Finish:
-        from accel_dask.client.answers.finishing import with_empty_bins
+        from accel_dask.client.results.finishing import with_empty_bins
 
         frequency = self._keys.frequency
         assert frequency is not None

@@ -5,8 +5,6 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from accel_dask.client.answers import pivots
-from accel_dask.client.answers.pivots import Pivot
 from accel_dask.client.frames.frame import DataFrame
 from accel_dask.client.frames.lazy import Lazy
 from accel_dask.client.frames.merging import concat, listed
@@ -19,6 +17,8 @@ from accel_dask.client.lowering.aggregates import count_rows, function_name, res
 from accel_dask.client.lowering.expressions import Key, call, literal
 from accel_dask.client.lowering.nodes import Aggregate, aggregate_columns
 from accel_dask.client.lowering.view import Finish, Item, View, key_expr
+from accel_dask.client.results import pivots
+from accel_dask.client.results.pivots import Pivot
 from accel_dask.client.unsupported import refuse
 from accel_dask.errors import UnsupportedOperation
 

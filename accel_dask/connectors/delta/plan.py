@@ -20,7 +20,6 @@ from deltalake import DeltaTable
 from deltalake.schema import ArrayType, Field, MapType, PrimitiveType, StructType
 from pyarrow.fs import FileSystem
 
-from accel_dask.codec import digest
 from accel_dask.connectors.delta.log import ORIGINAL_TYPE, DeltaLog
 from accel_dask.connectors.delta.statistics import guaranteed_stats
 from accel_dask.connectors.partitions import ordered_text
@@ -33,6 +32,7 @@ from accel_dask.connectors.projection import (
 )
 from accel_dask.connectors.type_text import printed_type
 from accel_dask.errors import NotAcceleratable
+from accel_dask.model.codec import digest
 from accel_dask.model.datasets.dataset import Dataset
 from accel_dask.model.datasets.snapshot import (
     Column,

@@ -31,8 +31,8 @@ from accel_dask.errors import (
 )
 from accel_dask.model.datasets.dataset import Dataset
 from accel_dask.model.datasets.snapshot import SourceSnapshot
-from accel_dask.storage.faults import store_error
-from accel_dask.storage.options import (
+from accel_dask.object_stores.errors import store_error
+from accel_dask.object_stores.options import (
     STORAGE_OPTIONS,
     connection,
     is_remote,

@@ -40,7 +40,7 @@ from accel_dask.connectors.iceberg.metadata import with_known_types
 from accel_dask.errors import AccelError, ConfigError, NotAcceleratable
 from accel_dask.model.datasets.dataset import Dataset
 from accel_dask.model.names import did_you_mean
-from accel_dask.storage.options import SIGNER, storage_options
+from accel_dask.object_stores.options import SIGNER, storage_options
 
 _CONNECT_SECONDS, _CALL_SECONDS = 5.0, 30.0
 _SQLITE_FILE = re.compile(r"sqlite(\+\w+)?:///(?P<path>[^?]+)")

@@ -16,9 +16,9 @@ from pyiceberg.io.pyarrow import PyArrowFileIO
 from pyiceberg.typedef import Properties
 
 from accel_dask.errors import NotAcceleratable, SnapshotGone
-from accel_dask.storage.objects import Objects
-from accel_dask.storage.options import is_remote, scheme_of
-from accel_dask.storage.ranged import RangedFile
+from accel_dask.object_stores.objects import Objects
+from accel_dask.object_stores.options import is_remote, scheme_of
+from accel_dask.object_stores.ranged import RangedFile
 
 
 class ObjectsFileIO(FileIO):

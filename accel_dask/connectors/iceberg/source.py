@@ -32,11 +32,11 @@ from accel_dask.connectors.iceberg.catalog import (
     opening,
     row_in_database,
 )
-from accel_dask.connectors.iceberg.faults import work_around
 from accel_dask.connectors.iceberg.file_io import FILE_IO
 from accel_dask.connectors.iceberg.metadata import load_or_read, newest_metadata
 from accel_dask.connectors.iceberg.plan import plan_snapshot
 from accel_dask.connectors.iceberg.snapshots import TAG_PREFIX, choose_snapshot, newest_snapshot
+from accel_dask.connectors.iceberg.workarounds import work_around
 from accel_dask.connectors.projection import check_options
 from accel_dask.errors import (
     AccelError,
@@ -47,7 +47,7 @@ from accel_dask.errors import (
 )
 from accel_dask.model.datasets.dataset import Dataset
 from accel_dask.model.datasets.snapshot import SourceSnapshot
-from accel_dask.storage.options import OPTION_PREFIXES, storage_options
+from accel_dask.object_stores.options import OPTION_PREFIXES, storage_options
 
 logger = logging.getLogger(__name__)
 

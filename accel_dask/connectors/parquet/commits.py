@@ -14,7 +14,7 @@ from typing import Final
 from urllib.parse import unquote
 
 from accel_dask.connectors.parquet.listing import Listing
-from accel_dask.connectors.parquet.places import Place
+from accel_dask.connectors.parquet.locations import Place
 from accel_dask.connectors.parquet.table_formats import Format, Table
 from accel_dask.errors import NotAcceleratable
 

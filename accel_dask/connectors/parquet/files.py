@@ -19,7 +19,7 @@ import duckdb
 
 from accel_dask.connectors.parquet.categories import Categories, read_categories
 from accel_dask.connectors.parquet.listing import ListedFile
-from accel_dask.connectors.parquet.places import Place
+from accel_dask.connectors.parquet.locations import Place
 from accel_dask.errors import SnapshotGone
 from accel_dask.model.datasets.bounds import merge_stats
 from accel_dask.model.datasets.pandas_index import StoredIndex, stored_index

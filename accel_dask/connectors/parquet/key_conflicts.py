@@ -13,7 +13,7 @@ import pyarrow.parquet as pq
 
 from accel_dask.connectors.parquet.files import FileFacts
 from accel_dask.connectors.parquet.listing import ListedFile
-from accel_dask.connectors.parquet.places import Place
+from accel_dask.connectors.parquet.locations import Place
 from accel_dask.connectors.partitions import KeyValues
 from accel_dask.errors import NotAcceleratable
 from accel_dask.model.datasets.bounds import bound_key

@@ -39,7 +39,7 @@ from accel_dask.connectors.parquet.commits import uncommitted_files
 from accel_dask.connectors.parquet.files import FileFacts, read_facts
 from accel_dask.connectors.parquet.key_conflicts import first_conflict
 from accel_dask.connectors.parquet.listing import ListedFile, Listing, is_hidden
-from accel_dask.connectors.parquet.places import Place, place_of
+from accel_dask.connectors.parquet.locations import Place, place_of
 from accel_dask.connectors.parquet.schema import (
     HeldInFile,
     annotations_of,
@@ -90,7 +90,7 @@ from accel_dask.model.datasets.snapshot import (
 from accel_dask.model.datasets.text_values import value_text
 from accel_dask.model.names import did_you_mean, folded
 from accel_dask.model.type_names import FLOATS
-from accel_dask.storage.options import STORAGE_OPTIONS
+from accel_dask.object_stores.options import STORAGE_OPTIONS
 
 _OPTIONS: Final = (
     frozenset({"path", "hive", "hive_conflict", "ignore_table_format", "schema"}) | STORAGE_OPTIONS

@@ -17,7 +17,7 @@ from typing import Final
 
 from accel_dask.connectors.parquet.files import FileFacts
 from accel_dask.connectors.parquet.listing import Listing, parents_of
-from accel_dask.connectors.parquet.places import Place
+from accel_dask.connectors.parquet.locations import Place
 from accel_dask.errors import AccessRefused
 
 

@@ -12,11 +12,11 @@ from contextlib import suppress
 from multiprocessing.connection import Connection
 from typing import Final
 
-from accel_dask.codec import decode, encode
 from accel_dask.executor.catalog.messages import Question
 from accel_dask.executor.confinement.landlock import see_only
 from accel_dask.executor.confinement.life_line import die_with
 from accel_dask.executor.confinement.limits import apply_limits
+from accel_dask.model.codec import decode, encode
 
 _IDLE_SECONDS: Final = 300.0
 _NICE: Final = 5

@@ -31,15 +31,6 @@ from accel_dask.executor.engine.engine import Engine
 from accel_dask.executor.engine.errors import clean_text, kind_of
 from accel_dask.executor.engine.inspection import check_sample, interrupted_from, measure_watermark
 from accel_dask.executor.engine.read_failures import ReadFailures
-from accel_dask.executor.sources.deletion_vectors import read_part
-from accel_dask.executor.sources.source_files import (
-    REPLACED,
-    SILENT,
-    check_files,
-    filtered,
-    local_path,
-)
-from accel_dask.executor.sources.source_rows import open_rows
 from accel_dask.executor.spec import ColdShard, Inspection
 from accel_dask.model.datasets.load_plan import LoadTask
 from accel_dask.model.datasets.measurements import (
@@ -53,10 +44,19 @@ from accel_dask.model.ids import ShardId
 from accel_dask.model.names import quoted_text
 from accel_dask.model.serving.ticket import Ticket, shard_database, shard_relation
 from accel_dask.model.tenant import MIB
-from accel_dask.storage.options import is_remote
+from accel_dask.object_stores.options import is_remote
+from accel_dask.readers.deletion_vectors import read_part
+from accel_dask.readers.source_files import (
+    REPLACED,
+    SILENT,
+    check_files,
+    filtered,
+    local_path,
+)
+from accel_dask.readers.source_rows import open_rows
 
 if TYPE_CHECKING:
-    from accel_dask.executor.sources.linked_files import LinkedFiles, Links
+    from accel_dask.readers.linked_files import LinkedFiles, Links
 
 log = logging.getLogger(__name__)
 
@@ -115,7 +115,7 @@ class ColdEngine(Engine):
         urls = [link for shard in self.spec.cold for link in shard.links]
         if not urls:
             return
-        from accel_dask.executor.sources.linked_files import LinkedFiles
+        from accel_dask.readers.linked_files import LinkedFiles
 
         files = (file for task in self._tasks.values() for file in task.files)
         self._store = LinkedFiles(dict(urls), files, self.spec.quota.deadline_ms / 1000)

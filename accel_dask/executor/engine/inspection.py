@@ -15,10 +15,6 @@ from typing import Any, Final
 import duckdb
 
 from accel_dask.errors import LoadError
-from accel_dask.executor.sources.deletion_vectors import ReadPart
-from accel_dask.executor.sources.measuring import column_values, measure
-from accel_dask.executor.sources.source_files import file_list, readings_of
-from accel_dask.executor.sources.source_rows import SourceRows, open_rows
 from accel_dask.model.datasets.bounds import MEASURED_CHARACTERS, bound_key, merge_stats
 from accel_dask.model.datasets.load_plan import LoadTask
 from accel_dask.model.datasets.measurements import (
@@ -31,6 +27,10 @@ from accel_dask.model.datasets.measurements import (
 from accel_dask.model.datasets.snapshot import Column, ColumnStats
 from accel_dask.model.names import quoted
 from accel_dask.model.type_names import FLOATS
+from accel_dask.readers.deletion_vectors import ReadPart
+from accel_dask.readers.measuring import column_values, measure
+from accel_dask.readers.source_files import file_list, readings_of
+from accel_dask.readers.source_rows import SourceRows, open_rows
 
 log = logging.getLogger(__name__)
 

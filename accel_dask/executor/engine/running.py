@@ -14,7 +14,6 @@ import duckdb
 import pyarrow as pa
 from duckdb.sqltypes import HUGEINT
 
-from accel_dask.codec import encode
 from accel_dask.errors import (
     AccelError,
     ByteLimit,
@@ -39,11 +38,12 @@ from accel_dask.executor.engine.statement import check_select
 from accel_dask.executor.engine.streaming import open_stream
 from accel_dask.executor.engine.threads import EngineThread
 from accel_dask.executor.engine.watchdog import StopReason
-from accel_dask.executor.faults import cause_fault
+from accel_dask.executor.fault_injection import cause_fault
 from accel_dask.executor.parts.gathered import Inputs, InputStats
 from accel_dask.executor.parts.inputs import Fetch
 from accel_dask.executor.parts.part_types import with_types
 from accel_dask.executor.spec import ExecutorSpec
+from accel_dask.model.codec import encode
 from accel_dask.model.serving.measured import Measured
 from accel_dask.model.serving.ticket import Ticket
 

@@ -10,8 +10,8 @@ from typing import Final
 import duckdb
 
 from accel_dask.errors import AccelError, InvalidQuery, ReadOnly, TextLimit, UnsupportedQuery
-from accel_dask.literals import form_of
 from accel_dask.model.tenant import MIB
+from accel_dask.sql_text.literals import form_of
 
 MAX_TEXT: Final = MIB // 2
 """Characters of physical SQL, which names every shard; the gateway's own limit is far lower. The

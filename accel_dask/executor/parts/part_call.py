@@ -10,7 +10,6 @@ from typing import Final
 
 import pyarrow as pa
 
-from accel_dask.codec import decode
 from accel_dask.errors import (
     AccelError,
     ExecutorUnavailable,
@@ -21,11 +20,12 @@ from accel_dask.errors import (
     ResourceExhausted,
     StaleEpoch,
 )
+from accel_dask.model.codec import decode
 from accel_dask.model.ids import TenantId
 from accel_dask.model.serving.measured import Measured
 from accel_dask.model.serving.ticket import Source, Ticket, check_inputs, verify
-from accel_dask.wire.answers import Incoming
 from accel_dask.wire.frames import FrameKind
+from accel_dask.wire.results import Incoming
 from accel_dask.wire.ticket_calls import Connections, TicketCall
 
 log = logging.getLogger(__name__)

@@ -14,8 +14,8 @@ from typing import Final
 
 import pyarrow as pa
 
-from accel_dask.codec import decode, encode
 from accel_dask.errors import UnsupportedQuery
+from accel_dask.model.codec import decode, encode
 from accel_dask.model.names import quoted
 
 _KEY: Final = b"accel.types"

@@ -7,10 +7,10 @@ import time
 from collections.abc import Callable
 from functools import partial
 
-from accel_dask.codec import decode
 from accel_dask.errors import InvariantViolated, StaleEpoch, StoreUnavailable, Unauthenticated
 from accel_dask.executor.engine.engine import Engine
 from accel_dask.executor.engine.running import RunningQuery
+from accel_dask.model.codec import decode
 from accel_dask.model.serving.ticket import Ticket, check_inputs, fence, verify, verify_begun
 
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from accel_dask.model import engine_faults
+from accel_dask.model import duckdb_workarounds
 from accel_dask.model.names import folded
 
 # Found in the engine's own list by a test. `age` of one argument counts from today.
@@ -61,7 +61,7 @@ def refusal(dataset: str, row_filter: str | None) -> str | None:
     """Why a dataset may not have this filter, and the way out; None: it may."""
     if row_filter is None:
         return None
-    fault = engine_faults.refusal(row_filter)
+    fault = duckdb_workarounds.refusal(row_filter)
     if fault:
         return f"{dataset}: its row_filter {fault}"
     part = unstable_part(row_filter)

@@ -14,7 +14,6 @@ from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from typing import Final, NamedTuple
 
-from accel_dask.literals import without_literals
 from accel_dask.model.routing import DatasetRoute, ExecutorRoute, RoutingTable
 from accel_dask.model.tenant import Quota
 from accel_dask.query_planner.bind.scopes import Names
@@ -26,6 +25,7 @@ from accel_dask.query_planner.plan import Fragment, PlanContext, QueryDraft, Que
 from accel_dask.query_planner.prune.values import Kept, ValueFilters, Values
 from accel_dask.query_planner.recently_used import RecentlyUsed
 from accel_dask.query_planner.route import executors_of, in_order
+from accel_dask.sql_text.literals import without_literals
 
 log = logging.getLogger(__name__)
 

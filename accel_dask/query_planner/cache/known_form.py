@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from typing import Final
 
-from accel_dask.literals import Form
 from accel_dask.query_planner.cache.form_plans import Basis, FormPlans, KeptPlan, PatternCache
 from accel_dask.query_planner.gate.places import values_of, with_values
 from accel_dask.query_planner.pipeline import drafted, plan_of, plan_query
 from accel_dask.query_planner.plan import ParsedQuery, PlanContext, QueryDraft
 from accel_dask.query_planner.prune.values import Values
+from accel_dask.sql_text.literals import Form
 
 
 class KnownForm:

@@ -9,7 +9,6 @@ from __future__ import annotations
 from collections.abc import Hashable
 from typing import Final
 
-from accel_dask.literals import Form
 from accel_dask.model.ids import TenantId
 from accel_dask.query_planner.bind.resolve import resolve
 from accel_dask.query_planner.cache.form_plans import KeptPlan, PatternCache
@@ -17,6 +16,7 @@ from accel_dask.query_planner.cache.known_form import KnownForm
 from accel_dask.query_planner.gate.places import fits, parse_with_places, plain_form
 from accel_dask.query_planner.plan import PlanContext, QueryDraft, QueryPlan
 from accel_dask.query_planner.recently_used import RecentlyUsed
+from accel_dask.sql_text.literals import Form
 
 _MAX_FORMS: Final = 300
 """Their trees cost memory."""

@@ -14,9 +14,9 @@ from typing import Final
 
 from sqlglot import exp
 
-from accel_dask.literals import Form, form_of
 from accel_dask.query_planner.gate.parse import parse
 from accel_dask.query_planner.plan import ParsedQuery, PlanContext, QueryDraft, ValuePlace
+from accel_dask.sql_text.literals import Form, form_of
 
 _MAX_TEXT: Final = 8 * 1024
 

@@ -14,7 +14,6 @@ from functools import lru_cache
 from sqlglot import exp
 
 from accel_dask.errors import QueryError
-from accel_dask.literals import without_literals
 from accel_dask.model.datasets.rollup import RollupTable, rollup_table
 from accel_dask.model.routing import DatasetRoute
 from accel_dask.model.serving.executor import Attachment
@@ -26,6 +25,7 @@ from accel_dask.query_planner.physical import SplicedText, numbered_marks
 from accel_dask.query_planner.plan import Edit, PlanContext, QueryDraft, Scan
 from accel_dask.query_planner.rewrite import rewritten
 from accel_dask.query_planner.rollup.match import NoMatch, RollupMatch
+from accel_dask.sql_text.literals import without_literals
 
 _table = lru_cache(maxsize=1000)(rollup_table)
 logger = logging.getLogger(__name__)

@@ -13,6 +13,8 @@ from itertools import islice
 from typing import Final
 
 from accel_dask.errors import AccelError
+from accel_dask.metastore import heat
+from accel_dask.metastore.base import StateStore
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.commit import Commit
 from accel_dask.model.datasets.dataset import ColdPolicy, Dataset
@@ -28,8 +30,6 @@ from accel_dask.scheduler_plugin.benefit.source_check import check_source
 from accel_dask.scheduler_plugin.benefit.survey import is_changing
 from accel_dask.scheduler_plugin.jobs import Jobs
 from accel_dask.scheduler_plugin.round import Round
-from accel_dask.store import heat
-from accel_dask.store.base import StateStore
 
 CheckSource = Callable[[StateStore, Served, Collection[ShardId]], None]
 

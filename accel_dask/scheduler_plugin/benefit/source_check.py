@@ -5,15 +5,15 @@ from __future__ import annotations
 from collections.abc import Collection
 from functools import cache, partial
 
-from accel_dask.codec import decode
-from accel_dask.connectors.objects_of import objects_of
+from accel_dask.connectors.source_stores import objects_of
 from accel_dask.errors import SnapshotGone
+from accel_dask.metastore.base import StateStore
+from accel_dask.metastore.blobs import get_blob
+from accel_dask.model.codec import decode
 from accel_dask.model.datasets.load_plan import LoadPlan
 from accel_dask.model.ids import ShardId
+from accel_dask.object_stores.options import is_remote
 from accel_dask.scheduler_plugin.benefit.ledgers import Served
-from accel_dask.storage.options import is_remote
-from accel_dask.store.base import StateStore
-from accel_dask.store.blobs import get_blob
 
 
 def check_source(store: StateStore, now: Served, shards: Collection[ShardId]) -> None:
@@ -23,7 +23,7 @@ def check_source(store: StateStore, now: Served, shards: Collection[ShardId]) ->
         AccelError: one is gone or is another one by now, or the source does not answer.
     """
     # With it comes the engine, which a master that moves nothing does not need.
-    from accel_dask.executor.sources.source_files import check_files
+    from accel_dask.readers.source_files import check_files
 
     plan = decode(get_blob(store, now.epoch.plan_digest), LoadPlan)
     files = [file for task in plan.tasks if task.shard_id in shards for file in task.files]

@@ -16,9 +16,9 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, make_dataclass, replace
 from typing import Final
 
-from accel_dask.codec import digest, encode
 from accel_dask.errors import AccelError, NotAcceleratable, QuotaExceeded, SnapshotGone
 from accel_dask.model.cluster import ClusterView
+from accel_dask.model.codec import digest, encode
 from accel_dask.model.commit import Commit, Delete, Put
 from accel_dask.model.counted import counted
 from accel_dask.model.datasets import row_filter

@@ -13,7 +13,7 @@ from accel_dask.connectors.base import SnapshotSource
 from accel_dask.errors import AccelError
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.datasets.dataset import Dataset
-from accel_dask.scheduler_plugin.epochs.upkeep import pin_prefix
+from accel_dask.scheduler_plugin.epochs.cleanup import pin_prefix
 
 logger = logging.getLogger(__name__)
 

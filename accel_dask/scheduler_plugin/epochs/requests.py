@@ -23,6 +23,10 @@ from accel_dask.errors import (
     SourceUnavailable,
     StoreError,
 )
+from accel_dask.metastore.base import StateStore
+from accel_dask.metastore.blobs import put_blob
+from accel_dask.metastore.outages import despite_outage
+from accel_dask.metastore.records import create_record, new_publish_request, put_record
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.commit import Commit
 from accel_dask.model.datasets.dataset import (
@@ -35,6 +39,14 @@ from accel_dask.model.datasets.polls import Reading
 from accel_dask.model.datasets.snapshot import SourceSnapshot
 from accel_dask.model.ids import DatasetId, EpochNumber
 from accel_dask.model.member import FencingToken
+from accel_dask.scheduler_plugin.epochs.cleanup import (
+    Pin,
+    Pins,
+    held_labels,
+    needed_digests,
+    pin_label,
+    pin_prefix,
+)
 from accel_dask.scheduler_plugin.epochs.opening import (
     CouldEvict,
     PlannedPublish,
@@ -52,21 +64,9 @@ from accel_dask.scheduler_plugin.epochs.opening import (
 from accel_dask.scheduler_plugin.epochs.poller import Poller
 from accel_dask.scheduler_plugin.epochs.served_shards import cut_beside_served, is_held_up_by_merge
 from accel_dask.scheduler_plugin.epochs.sets import placed_before
-from accel_dask.scheduler_plugin.epochs.upkeep import (
-    Pin,
-    Pins,
-    held_labels,
-    needed_digests,
-    pin_label,
-    pin_prefix,
-)
 from accel_dask.scheduler_plugin.jobs import Job, Jobs
 from accel_dask.scheduler_plugin.placement.tenant_budget import memory_is_coming_back
 from accel_dask.scheduler_plugin.round import Round, is_declared
-from accel_dask.store.base import StateStore
-from accel_dask.store.blobs import put_blob
-from accel_dask.store.outages import despite_outage
-from accel_dask.store.records import create_record, new_publish_request, put_record
 
 logger = logging.getLogger(__name__)
 

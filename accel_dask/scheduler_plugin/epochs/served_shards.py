@@ -7,9 +7,11 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Final
 
-from accel_dask.codec import decode
 from accel_dask.errors import QuotaExceeded, StoreError, StoreUnavailable
+from accel_dask.metastore.base import StateStore
+from accel_dask.metastore.blobs import get_blob
 from accel_dask.model.cluster import ClusterView
+from accel_dask.model.codec import decode
 from accel_dask.model.datasets.dataset import SHARD_TARGET_BYTES, ColdPolicy, Dataset
 from accel_dask.model.datasets.epoch import ShardSummary
 from accel_dask.model.datasets.load_plan import LoadPlan, LoadTask
@@ -19,8 +21,6 @@ from accel_dask.scheduler_plugin.epochs.refresh import cut_refresh
 from accel_dask.scheduler_plugin.epochs.residency import residency
 from accel_dask.scheduler_plugin.epochs.sharding import cut_shards
 from accel_dask.scheduler_plugin.round import is_ready_on
-from accel_dask.store.base import StateStore
-from accel_dask.store.blobs import get_blob
 
 logger = logging.getLogger(__name__)
 

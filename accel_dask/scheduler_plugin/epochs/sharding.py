@@ -13,8 +13,8 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from itertools import groupby
 
-from accel_dask.codec import digest
 from accel_dask.errors import QueryError, SchemaUnsupported
+from accel_dask.model.codec import digest
 from accel_dask.model.datasets.bounds import bound_key, merge_stats
 from accel_dask.model.datasets.dataset import Dataset, Rollup
 from accel_dask.model.datasets.file_stats import file_stats

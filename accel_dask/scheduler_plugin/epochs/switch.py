@@ -6,8 +6,8 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from typing import Final
 
-from accel_dask.codec import encode
 from accel_dask.model.cluster import ClusterView
+from accel_dask.model.codec import encode
 from accel_dask.model.commit import Commit, Put, Requirement
 from accel_dask.model.counted import counted
 from accel_dask.model.datasets.dataset import dataset_path

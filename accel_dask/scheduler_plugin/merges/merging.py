@@ -9,9 +9,11 @@ from functools import partial
 from itertools import islice, takewhile
 from typing import Final
 
-from accel_dask.codec import decode, encode
 from accel_dask.errors import AccelError
+from accel_dask.metastore.base import StateStore
+from accel_dask.metastore.blobs import get_blob, put_blob
 from accel_dask.model.cluster import ClusterView
+from accel_dask.model.codec import decode, encode
 from accel_dask.model.commit import Commit
 from accel_dask.model.datasets.load_plan import LoadPlan
 from accel_dask.model.ids import DatasetId, TenantId
@@ -23,8 +25,6 @@ from accel_dask.scheduler_plugin.epochs.sharding import cut_digest
 from accel_dask.scheduler_plugin.jobs import Jobs
 from accel_dask.scheduler_plugin.merges.steps import Begin, Step, commit_step, next_step, propose
 from accel_dask.scheduler_plugin.round import Round
-from accel_dask.store.base import StateStore
-from accel_dask.store.blobs import get_blob, put_blob
 
 logger = logging.getLogger(__name__)
 

@@ -20,7 +20,6 @@ from distributed.dashboard.components.scheduler import env, individual_doc
 from distributed.dashboard.scheduler import applications, template_variables
 from distributed.http.utils import RequestHandler
 
-from accel_dask.access import comes_from_another_site, shows_token
 from accel_dask.errors import AccelError, AuthError, ConfigError
 from accel_dask.scheduler_plugin.pages.plots import (
     RATE,
@@ -34,6 +33,7 @@ from accel_dask.scheduler_plugin.pages.tables import STYLE, render_overview, ren
 from accel_dask.scheduler_plugin.pages.web_guard import web_request
 from accel_dask.scheduler_plugin.plugin import plugin_of
 from accel_dask.scheduler_plugin.status.tables import TABLES
+from accel_dask.system.access import comes_from_another_site, shows_token
 
 PAGE: Final = "accel"
 _UPDATE_MS: Final = 1000

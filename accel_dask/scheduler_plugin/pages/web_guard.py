@@ -14,9 +14,9 @@ import distributed.node
 from distributed.http.routing import RoutingApplication
 from tornado.web import RequestHandler
 
-from accel_dask.access import WebRequest, cookie_of, read_token, shows_token, why_not_read
 from accel_dask.config import WebSettings
 from accel_dask.errors import ConfigError
+from accel_dask.system.access import WebRequest, cookie_of, read_token, shows_token, why_not_read
 
 
 class GuardedApplication(RoutingApplication):

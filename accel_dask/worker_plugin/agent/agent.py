@@ -26,15 +26,15 @@ from accel_dask.errors import (
     StoreError,
     StoreUnavailable,
 )
-from accel_dask.executor.faults import are_faults_allowed
+from accel_dask.executor.fault_injection import are_faults_allowed
 from accel_dask.executor.spec import ExecutorSpec
+from accel_dask.metastore.base import StateStore
+from accel_dask.metastore.mirror import Mirror
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.ids import Revision, ShardId, TenantId, WorkerId
 from accel_dask.model.member import Worker
 from accel_dask.model.serving.executor import Executor, ExecutorKind, ExecutorPlan
 from accel_dask.model.serving.ticket import tenant_key
-from accel_dask.store.base import StateStore
-from accel_dask.store.mirror import Mirror
 from accel_dask.worker_plugin.agent.cold_sources import ColdSources
 from accel_dask.worker_plugin.agent.loads import HostLoads
 from accel_dask.worker_plugin.agent.merges import HostMerges

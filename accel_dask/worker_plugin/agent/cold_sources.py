@@ -7,11 +7,13 @@ from collections.abc import Iterator, Mapping, Sequence, Set
 from dataclasses import replace
 from typing import Final
 
-from accel_dask.codec import decode
-from accel_dask.connectors.objects_of import objects_of
+from accel_dask.connectors.source_stores import objects_of
 from accel_dask.errors import ExecutorUnavailable
 from accel_dask.executor.spec import ColdShard, Inspection
+from accel_dask.metastore.base import StateStore
+from accel_dask.metastore.blobs import get_blob
 from accel_dask.model.cluster import ClusterView
+from accel_dask.model.codec import decode
 from accel_dask.model.contradictions import loaded_contradictions
 from accel_dask.model.datasets.epoch import Epoch, EpochState
 from accel_dask.model.datasets.file_stats import file_stats
@@ -20,10 +22,8 @@ from accel_dask.model.datasets.measurements import distrusted_columns
 from accel_dask.model.ids import DatasetId, EpochNumber, ShardId
 from accel_dask.model.serving.executor import ExecutorPlan
 from accel_dask.model.tenant import MIB
-from accel_dask.storage.objects import Objects
-from accel_dask.storage.options import is_remote
-from accel_dask.store.base import StateStore
-from accel_dask.store.blobs import get_blob
+from accel_dask.object_stores.objects import Objects
+from accel_dask.object_stores.options import is_remote
 
 _Tasks = Mapping[ShardId, LoadTask]
 

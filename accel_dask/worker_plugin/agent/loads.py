@@ -19,6 +19,8 @@ from typing import Final
 
 from accel_dask.config import HostSettings
 from accel_dask.errors import AccelError, ConfigError, LoaderCrashed, LoadError, StoreError
+from accel_dask.metastore.base import StateStore
+from accel_dask.metastore.records import get_record
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.commit import Unchanged
 from accel_dask.model.datasets.load_plan import LoadOrder, ShardManifest
@@ -27,8 +29,6 @@ from accel_dask.model.ids import DatasetId, ShardId, WorkerId
 from accel_dask.model.memory_limits import loader_limit_bytes
 from accel_dask.model.serving.merge import Merge, merge_path
 from accel_dask.model.serving.placement import Placement, placement_path
-from accel_dask.store.base import StateStore
-from accel_dask.store.records import get_record
 from accel_dask.system.ownership import make_own_directory
 from accel_dask.worker_plugin.agent.replicas import ReplicaRecords
 from accel_dask.worker_plugin.enforcement.confinement import Role

@@ -10,13 +10,13 @@ import threading
 import time
 from typing import Final
 
-from accel_dask.codec import decode
 from accel_dask.errors import AccelError
+from accel_dask.metastore.base import StateStore
+from accel_dask.metastore.blobs import get_blob
 from accel_dask.model.cluster import ClusterView
+from accel_dask.model.codec import decode
 from accel_dask.model.datasets.load_plan import LoadOrder, LoadPlan
 from accel_dask.model.serving.merge import Merge
-from accel_dask.store.base import StateStore
-from accel_dask.store.blobs import get_blob
 from accel_dask.worker_plugin.agent.loads import HostLoads
 
 logger = logging.getLogger(__name__)

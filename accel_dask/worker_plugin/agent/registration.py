@@ -5,14 +5,14 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Iterable
 
-from accel_dask.codec import decode
 from accel_dask.errors import CommitConflict, ConfigError
+from accel_dask.metastore.base import KeyValue, Lease, StateStore
+from accel_dask.metastore.keys import key_of
+from accel_dask.metastore.records import commit_records
+from accel_dask.model.codec import decode
 from accel_dask.model.commit import Change, Commit, Delete, Put, Unchanged
 from accel_dask.model.ids import Path, Revision
 from accel_dask.model.member import Worker
-from accel_dask.store.base import KeyValue, Lease, StateStore
-from accel_dask.store.keys import key_of
-from accel_dask.store.records import commit_records
 
 logger = logging.getLogger(__name__)
 

@@ -11,9 +11,11 @@ from dataclasses import replace
 from itertools import accumulate
 from typing import Any, Final
 
-from accel_dask.codec import encode
 from accel_dask.errors import AccelError, CommitConflict, OutcomeUnknown, StoreUnavailable
+from accel_dask.metastore.base import StateStore
+from accel_dask.metastore.records import commit_records, get_record
 from accel_dask.model.cluster import ClusterView
+from accel_dask.model.codec import encode
 from accel_dask.model.commit import (
     Commit,
     Delete,
@@ -30,8 +32,6 @@ from accel_dask.model.member import worker_path
 from accel_dask.model.serving.executor import ExecutorPlan
 from accel_dask.model.serving.placement import Placement
 from accel_dask.model.serving.replica import Replica, ReplicaState, move, replica_path
-from accel_dask.store.base import StateStore
-from accel_dask.store.records import commit_records, get_record
 
 logger = logging.getLogger(__name__)
 

@@ -14,12 +14,12 @@ from dataclasses import dataclass, replace
 from typing import Final, Protocol
 
 from accel_dask.errors import AccelError, ExecutorUnavailable, StoreError, StoreUnavailable
+from accel_dask.metastore.base import Lease, StateStore
+from accel_dask.metastore.records import commit_records
 from accel_dask.model.commit import Commit, Incarnation, Put
 from accel_dask.model.ids import Revision, TenantId
 from accel_dask.model.member import worker_path
 from accel_dask.model.serving.executor import Executor, ExecutorKind, ExecutorPlan, ExecutorState
-from accel_dask.store.base import Lease, StateStore
-from accel_dask.store.records import commit_records
 from accel_dask.worker_plugin.desired import LocalExecutor
 from accel_dask.worker_plugin.executors.running_executor import RunningExecutor
 

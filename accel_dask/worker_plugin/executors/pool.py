@@ -19,10 +19,10 @@ from collections import deque
 from collections.abc import Callable
 from pathlib import Path
 
-from accel_dask.codec import encode
 from accel_dask.errors import AccelError, ExecutorUnavailable, error_class
 from accel_dask.executor.control import Message, to_line
 from accel_dask.executor.spec import ExecutorSpec
+from accel_dask.model.codec import encode
 from accel_dask.worker_plugin.executors.process_record import ProcessRecords
 from accel_dask.worker_plugin.executors.running_executor import OnExit, RunningExecutor
 from accel_dask.worker_plugin.executors.zygote_process import ZygoteProcess

@@ -9,8 +9,8 @@ import select
 from dataclasses import dataclass
 from pathlib import Path
 
-from accel_dask.codec import decode, encode
 from accel_dask.errors import InvariantViolated
+from accel_dask.model.codec import decode, encode
 from accel_dask.system.pidfd import kill_pidfd, open_pidfd
 
 log = logging.getLogger(__name__)

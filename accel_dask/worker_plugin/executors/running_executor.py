@@ -13,10 +13,10 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from accel_dask.codec import decode, encode
 from accel_dask.errors import AccelError
 from accel_dask.executor.control import LineBuffer, Message, to_line
 from accel_dask.executor.spec import ExecutorSpec
+from accel_dask.model.codec import decode, encode
 from accel_dask.model.datasets.measurements import InspectionResult
 from accel_dask.system.pidfd import kill_pidfd, open_pidfd
 

@@ -26,13 +26,6 @@ from accel_dask.errors import (
     SnapshotGone,
     ValidationFailed,
 )
-from accel_dask.executor.sources.source_files import (
-    PathOf,
-    check_unchanged,
-    file_identities,
-    filtered,
-)
-from accel_dask.executor.sources.source_rows import open_rows
 from accel_dask.model.datasets import row_filter
 from accel_dask.model.datasets.load_plan import LoadOrder, LoadTask
 from accel_dask.model.datasets.measurements import (
@@ -47,6 +40,13 @@ from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.ids import DatasetId
 from accel_dask.model.names import quoted
 from accel_dask.model.type_names import VALUE_BYTES, parts_of
+from accel_dask.readers.source_files import (
+    PathOf,
+    check_unchanged,
+    file_identities,
+    filtered,
+)
+from accel_dask.readers.source_rows import open_rows
 from accel_dask.worker_plugin.loader.build_rollups import build_rollup, check_rollup
 from accel_dask.worker_plugin.loader.derive import check_merged, delete_ranges, rows_of_parts
 from accel_dask.worker_plugin.loader.shard_dir import ShardDir

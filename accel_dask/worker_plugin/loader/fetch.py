@@ -8,19 +8,19 @@ from typing import Final
 
 import duckdb
 
-from accel_dask.connectors.objects_of import objects_of
-from accel_dask.executor.sources.source_files import (
+from accel_dask.connectors.source_stores import objects_of
+from accel_dask.model.datasets.dataset import Dataset
+from accel_dask.model.datasets.load_plan import LoadOrder
+from accel_dask.model.datasets.snapshot import DataFile
+from accel_dask.object_stores.copies import Copies, Part, Wanted
+from accel_dask.object_stores.objects import Tell
+from accel_dask.object_stores.options import is_remote
+from accel_dask.readers.source_files import (
     PathOf,
     columns_read,
     local_path,
     read_footers,
 )
-from accel_dask.model.datasets.dataset import Dataset
-from accel_dask.model.datasets.load_plan import LoadOrder
-from accel_dask.model.datasets.snapshot import DataFile
-from accel_dask.storage.copies import Copies, Part, Wanted
-from accel_dask.storage.objects import Tell
-from accel_dask.storage.options import is_remote
 
 _CHUNKS_SQL: Final = (
     "SELECT file_name, path_in_schema, coalesce(nullif(dictionary_page_offset, 0), "

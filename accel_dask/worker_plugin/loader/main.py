@@ -14,10 +14,10 @@ import time
 from pathlib import Path
 from typing import Final
 
-from accel_dask.codec import decode, encode
 from accel_dask.errors import AccelError, ShardDamaged
+from accel_dask.model.codec import decode, encode
 from accel_dask.model.datasets.load_plan import SHARD_FORMAT, LoadOrder, ShardManifest
-from accel_dask.storage.objects import Tell
+from accel_dask.object_stores.objects import Tell
 from accel_dask.system.launch import die_with
 from accel_dask.system.ownership import make_own_directory
 from accel_dask.worker_plugin.loader.build_shard import (

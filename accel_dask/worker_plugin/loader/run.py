@@ -15,8 +15,8 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import IO, Final
 
-from accel_dask.codec import decode, encode
 from accel_dask.errors import InvariantViolated, LoaderCrashed, error_class
+from accel_dask.model.codec import decode, encode
 from accel_dask.model.datasets.load_plan import LoadOrder, ShardManifest
 from accel_dask.worker_plugin.loader.result import LoaderProgress, LoaderResult
 from accel_dask.worker_plugin.loader.shard_dir import ShardDir, is_live_loader

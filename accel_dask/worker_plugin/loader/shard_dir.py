@@ -17,8 +17,8 @@ import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 
-from accel_dask.codec import decode, encode
 from accel_dask.errors import ConfigError, InvariantViolated, ShardDamaged
+from accel_dask.model.codec import decode, encode
 from accel_dask.model.datasets.load_plan import ShardManifest
 from accel_dask.model.ids import ShardId
 from accel_dask.system.ownership import make_own_directory

@@ -11,13 +11,13 @@ from typing import Any
 
 import duckdb
 
-from accel_dask.executor.sources.measuring import column_values, measure
-from accel_dask.executor.sources.source_rows import SourceRows
 from accel_dask.model.datasets.bounds import bound_key
 from accel_dask.model.datasets.file_stats import file_stats
 from accel_dask.model.datasets.measurements import Contradiction, find_contradictions
 from accel_dask.model.datasets.snapshot import Column, ColumnStats
 from accel_dask.model.names import quoted
+from accel_dask.readers.measuring import column_values, measure
+from accel_dask.readers.source_rows import SourceRows
 
 
 def check_each_file(

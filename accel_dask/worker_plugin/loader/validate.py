@@ -12,13 +12,13 @@ from typing import Final
 import duckdb
 
 from accel_dask.errors import ValidationFailed
-from accel_dask.executor.sources.measuring import column_values, measure
 from accel_dask.model.datasets.bounds import MEASURED_CHARACTERS, shortened
 from accel_dask.model.datasets.load_plan import LoadTask
 from accel_dask.model.datasets.measurements import Contradiction, find_contradictions
 from accel_dask.model.datasets.snapshot import Column, ColumnStats, field_name
 from accel_dask.model.names import folded, quoted, quoted_text
 from accel_dask.model.type_names import fields_of, parts_of
+from accel_dask.readers.measuring import column_values, measure
 
 _MOST_FIELDS: Final = 32
 """Fields of structs that are measured, those of the fewest levels first."""

@@ -10,11 +10,11 @@ from unittest.mock import patch
 
 from memory_store import MemoryStore
 
+from accel_dask.metastore.base import Transaction
 from accel_dask.model.commit import Commit
 from accel_dask.scheduler_plugin.benefit import balancer
 from accel_dask.scheduler_plugin.jobs import Job, Jobs
 from accel_dask.scheduler_plugin.round import Round
-from accel_dask.store.base import Transaction
 
 
 class HeatStore(MemoryStore):

@@ -10,11 +10,11 @@ from itertools import count
 from random import Random
 
 from accel_dask.errors import CommitConflict
+from accel_dask.metastore.base import MAX_TRANSACTION_OPS
+from accel_dask.metastore.records import _compares_of
 from accel_dask.model.cluster import ClusterView, Record
 from accel_dask.model.commit import Commit, Delete, Put, apply_commit
 from accel_dask.model.ids import Path
-from accel_dask.store.base import MAX_TRANSACTION_OPS
-from accel_dask.store.records import _compares_of
 
 TIMEOUT_SECONDS = 1.0
 """A sender waits so long for an answer, and a watch that broke is taken up again after it."""

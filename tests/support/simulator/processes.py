@@ -36,7 +36,7 @@ from accel_dask.scheduler_plugin.epochs.opening import can_take_up, open_epoch, 
 from accel_dask.scheduler_plugin.placement.wanted import WantedLoad, WantedLoads
 from accel_dask.scheduler_plugin.round import Round
 from accel_dask.worker_plugin import desired
-from flightsql_gateway.registration import _awaited_revision
+from flightsql_gateway.membership.registration import _awaited_revision
 from simulator.heat import HeatStore, VirtualBalancer
 from simulator.network import Network, Process
 from simulator.population import executor_for, replica_of

@@ -10,6 +10,7 @@ from simulated_world import shard_task
 
 from accel_dask.config import HostSettings
 from accel_dask.errors import InvariantViolated
+from accel_dask.metastore.heat import send_reports
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.commit import Commit, path_of
 from accel_dask.model.datasets.dataset import ColdPolicy, Dataset, PublishRequest
@@ -18,7 +19,6 @@ from accel_dask.model.heat import HeatReport, Scanned
 from accel_dask.model.ids import DatasetId
 from accel_dask.model.member import Worker
 from accel_dask.model.serving.placement import Placement
-from accel_dask.store.heat import send_reports
 from simulator.checks import unfinished, violations
 from simulator.heat import HeatStore
 from simulator.network import Faults, Network

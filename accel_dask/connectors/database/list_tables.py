@@ -1,0 +1,40 @@
+"""Which tables and views a database has."""
+
+from __future__ import annotations
+
+from contextlib import closing
+from typing import Final
+
+from accel_dask.connectors.database.errors import translated
+from accel_dask.connectors.database.source import engine_settings
+from accel_dask.connectors.olap.registry import open_engine
+from accel_dask.errors import ConfigError
+from accel_dask.model.datasets.dataset import Dataset
+
+_SQL: Final = """
+SELECT table_schema, table_name FROM information_schema.tables
+WHERE table_schema NOT IN
+    ('information_schema', 'pg_catalog', 'mysql', 'sys', 'performance_schema', '_statistics_')
+ORDER BY table_schema, table_name LIMIT 1000000
+"""
+"""An explicit LIMIT overrides MySQL's `sql_select_limit`."""
+
+
+def list_tables(dataset: Dataset) -> tuple[str, ...]:
+    """All that the user may see at the database of `dataset`, as SCHEMA.NAME.
+
+    Raises:
+        ConfigError, SourceUnavailable: it cannot be asked.
+    """
+    settings = engine_settings(dataset)
+    if settings.kind == "flightsql":
+        raise ConfigError(f"{settings} does not list its tables in one way; name one with --table")
+    dialect = "plain" if settings.kind == "mysql" else ""
+    with (
+        translated(f"{dataset.dataset_id} ({settings})"),
+        closing(open_engine(settings, dialect)) as engine,
+        engine.session() as connection,
+        connection.cursor() as cursor,
+    ):
+        cursor.execute(_SQL)
+        return tuple(f"{schema}.{name}" for schema, name in cursor.fetchall())

@@ -1,0 +1,239 @@
+"""Tables of engines that speak MySQL's protocol, at one moment.
+
+Values come as texts and become columns of their types a thousand at a time: faster than a Python
+object for each, and nothing is rounded on the way.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import replace
+from functools import partial
+from typing import Any, Final
+
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from accel_dask.connectors.database.tables import (
+    OpenTable,
+    ReadColumn,
+    base_of,
+    batch_of,
+    cast,
+    decimal_type,
+    identifier,
+    select,
+)
+from accel_dask.connectors.database.versions import VERSIONED, partition_versions
+from accel_dask.connectors.olap.mysql import MySqlEngine
+from accel_dask.errors import SourceUnavailable
+from accel_dask.model.type_names import enum_refusal, enum_type
+
+_BATCH_ROWS: Final = 10_000
+_PATIENCE: Final = "SET SESSION net_write_timeout = 600"
+"""The server hangs up on who does not read for a minute, as while a disk is busy."""
+_MOMENT: Final = (
+    _PATIENCE,
+    "START TRANSACTION WITH CONSISTENT SNAPSHOT, READ ONLY",
+)
+_BEGIN: Final = {"mariadb": _MOMENT, "mysql": _MOMENT, "starrocks": (), "doris": ()}
+"""By dialect. The last ones have no such transactions; there one statement reads one version."""
+
+_TRUNCATED: Final = frozenset({1260, 1301, 1931})
+"""Warnings of a result that was cut short: by `group_concat_max_len`, by `max_allowed_packet`, or
+by a limit of examined rows or iterations."""
+
+_BINARY, _UNSIGNED, _ENUM, _SET = 63, 32, 256, 2048  # of the protocol: character set and flags
+_LABEL: Final = re.compile(r"'((?:[^'\\]|''|\\.)*)'")
+_ESCAPE: Final = re.compile(r"''|\\.")
+_ESCAPED: Final = {"\\n": "\n", "\\r": "\r", "\\0": "\0"}
+_ENUM_NOTICE: Final = (
+    "<, >, min and max follow the order of this ENUM's labels, as ORDER BY does. Its database "
+    "compares them as strings, and so do CAST(... AS VARCHAR) and queries over MySQL's protocol"
+)
+_OTHER_ORDER: Final = "a {} is served as a string, and sorts differently in its database"
+_INTEGERS: Final = {
+    1: (pa.int8(), pa.uint8()),
+    2: (pa.int16(), pa.uint16()),
+    3: (pa.int32(), pa.uint32()),
+    8: (pa.int64(), pa.uint64()),
+    9: (pa.int32(), pa.uint32()),
+    13: (pa.int16(), pa.int16()),
+}
+_FLOAT, _DOUBLE, _TIMESTAMP, _DATE, _TIME, _DATETIME, _BIT = 4, 5, 7, 10, 11, 12, 16
+_NO_SCALE: Final = 31
+"""The scale of a floating-point column that is declared without one."""
+_DECIMALS: Final = frozenset({0, 246})
+_TYPES: Final = {
+    _FLOAT: pa.float32(),
+    _DOUBLE: pa.float64(),
+    _TIMESTAMP: pa.timestamp("us", "UTC"),
+    _DATE: pa.date32(),
+    _TIME: pa.time64("us"),
+    _DATETIME: pa.timestamp("us"),
+    _BIT: pa.uint64(),
+}
+_WAYS_OUT: Final = {
+    "'0000-": "select nullif({0}, 0)",
+    "-00": "select what the date should be",
+    "'1970-01-01 ": "select time_to_sec({0})",
+}
+
+
+@contextmanager
+def open_mysql(
+    engine: MySqlEngine, dialect: str, table: str, query: str, seconds: float, *, is_empty: bool
+) -> Iterator[OpenTable]:
+    from pymysql.cursors import SSCursor
+
+    base = base_of(table, query, "`")
+    before = ""
+    with engine.session() as connection:
+        with connection.cursor() as cursor:
+            engine.prepare(connection, cursor, seconds)
+            for statement in _BEGIN[dialect]:
+                cursor.execute(statement)
+            cursor.execute(f"SELECT * FROM {base} LIMIT 0")  # noqa: S608 - the owner's
+            fields = cursor._result.fields  # noqa: SLF001 - `description` lacks their flags
+            columns = tuple(map(_column, fields))
+            if _BEGIN[dialect]:
+                columns = _with_order(cursor, base, fields, columns, is_empty=is_empty)
+            if table and dialect in VERSIONED:
+                before = partition_versions(cursor, table)
+        connection.decoders = {}  # texts stay texts
+        rows = connection.cursor(SSCursor)
+        try:
+            yield OpenTable(columns, partial(_read, rows, base, dialect))
+            if before and partition_versions(connection.cursor(), table) != before:
+                raise SourceUnavailable("its partitions changed while it was read; publish again")
+        finally:
+            engine.leave(rows, is_good=False)  # else it would read the rest
+
+
+def _column(field: Any) -> ReadColumn:
+    code, sql = field.type_code, identifier(field.name, "`")
+    is_unsigned = bool(field.flags & _UNSIGNED)
+    if code in _DECIMALS:
+        signs = (not is_unsigned) + (field.scale > 0)  # its length counts the point, too
+        held = decimal_type(field.length - signs, field.scale)
+        why = "" if held else f"has {field.length - signs} digits, and 38 are held; cast it"
+        return ReadColumn(field.name, held or pa.null(), sql, why)
+    if code in _INTEGERS:
+        return ReadColumn(field.name, _INTEGERS[code][is_unsigned], sql)
+    if code == _FLOAT and field.scale < _NO_SCALE:  # FLOAT(7, 2) is shown and compared as rounded
+        return ReadColumn(field.name, pa.float64(), sql)
+    if code == _FLOAT:
+        sql = f"CAST({sql} AS DOUBLE) AS {sql}"  # else it is told with six digits
+    if code in _TYPES:
+        return ReadColumn(field.name, _TYPES[code], sql)
+    return ReadColumn(field.name, pa.binary() if field.charsetnr == _BINARY else pa.string(), sql)
+
+
+def _with_order(
+    cursor: Any, base: str, fields: Sequence[Any], columns: Sequence[ReadColumn], *, is_empty: bool
+) -> tuple[ReadColumn, ...]:
+    """Return `columns` with what determines the order of their strings: collations and labels."""
+    items = ", ".join(f"COLLATION(q.{identifier(column.name, '`')})" for column in columns)
+    cursor.execute(
+        f"SELECT {items} FROM (SELECT 1) AS one "  # noqa: S608 - the owner's
+        f"LEFT JOIN (SELECT * FROM {base} LIMIT 0) AS q ON TRUE"
+    )
+    collations = cursor.fetchone()
+    declared = {}
+    if not base.startswith("("):  # the columns of a query have no declaration
+        cursor.execute(f"SHOW COLUMNS FROM {base}")
+        declared = {name: kind for name, kind, *_ in cursor.fetchall()}
+
+    def ordered(field: Any, column: ReadColumn, collation: str) -> ReadColumn:
+        kind = "set" if field.flags & _SET else declared.get(column.name, "")
+        if not pa.types.is_string(column.type):
+            return column
+        if kind in {"set", "uuid", "inet4", "inet6"}:
+            return replace(column, notice=_OTHER_ORDER.format(f"value of type {kind.upper()}"))
+        if not collation.endswith("_bin"):
+            ignores_case = not collation.endswith("_cs")
+            column = replace(column, collation=collation, ignores_case=ignores_case)
+        if not field.flags & _ENUM:
+            return column
+        labels = _labels(cursor, base, column, kind, is_empty=is_empty)
+        if labels and (why := enum_refusal(labels)):
+            return replace(column, refusal=f"{why}; select CAST({column.sql} AS CHAR) in a --query")
+        served = enum_type(labels) if labels else ""
+        return replace(column, served_type=served, notice=_ENUM_NOTICE)
+
+    return tuple(map(ordered, fields, columns, collations))
+
+
+def _labels(
+    cursor: Any, base: str, column: ReadColumn, declared: str, *, is_empty: bool
+) -> list[str]:
+    """Return the labels of an ENUM column in ascending order.
+
+    The declaration is not enough: it has `?` for characters beyond U+FFFF, and it lacks the empty
+    string that represents an invalid value.
+    """
+    labels = {
+        number: _ESCAPE.sub(lambda escape: _ESCAPED.get(escape[0], escape[0][1]), label)
+        for number, label in enumerate(_LABEL.findall(declared), 1)
+    }
+    stored = {}
+    if not is_empty:
+        name = column.sql
+        cursor.execute(f"SELECT {name} + 0, min({name}) FROM {base} GROUP BY 1")  # noqa: S608
+        stored = {int(number): label for number, label in cursor.fetchall() if label is not None}
+    return list(dict.fromkeys(label for _, label in sorted((labels | stored).items())))
+
+
+def _read(
+    cursor: Any, base: str, dialect: str, columns: Sequence[ReadColumn], is_empty: bool
+) -> Iterator[pa.RecordBatch]:
+    is_counted = bool(_BEGIN[dialect]) and not is_empty
+    modifier = "SQL_CALC_FOUND_ROWS " if is_counted else ""
+    cursor.execute(select(columns, base, is_empty=is_empty, modifier=modifier))
+    received = 0
+    while rows := cursor.fetchmany(_BATCH_ROWS):
+        received += len(rows)
+        values = zip(*rows, strict=True)
+        yield batch_of(columns, list(map(_array, columns, values)))
+    if is_counted:
+        _check_complete(cursor.connection, received)
+    if _BEGIN[dialect]:
+        cursor.connection.rollback()  # the server keeps old rows no longer than they are read
+
+
+def _check_complete(connection: Any, received: int) -> None:
+    """Check that the last statement's result was not truncated by the server or by a proxy.
+
+    Raises:
+        SourceUnavailable: rows or parts of values are missing.
+    """
+    with connection.cursor() as cursor:
+        cursor.execute("SELECT FOUND_ROWS() LIMIT 1")  # leaves the warnings in place
+        found = int(cursor.fetchone()[0])
+        cursor.execute("SHOW WARNINGS LIMIT 64")
+        problems = [message for _, code, message in cursor.fetchall() if int(code) in _TRUNCATED]
+    if found != received:
+        problems.append(f"it found {found:,} rows and sent {received:,}")
+    if problems:
+        raise SourceUnavailable(
+            f"the database truncated the result ({problems[0]}); raise that limit in the server "
+            "or its proxy, then publish again"
+        )
+
+
+def _array(column: ReadColumn, values: Sequence[Any]) -> pa.Array:
+    kind = column.type
+    if pa.types.is_binary(kind):
+        return pa.array(values, kind)
+    if kind == _TYPES[_BIT] and any(isinstance(value, bytes) for value in values):
+        return pa.array([None if v is None else int.from_bytes(v) for v in values], kind)
+    texts = pa.array(values, pa.string())
+    if pa.types.is_time(kind):  # there is no cast of texts to times of day
+        texts = pc.binary_join_element_wise("1970-01-01", texts, " ")
+    if pa.types.is_time(kind) or pa.types.is_timestamp(kind):
+        moment = ReadColumn(column.name, pa.timestamp("us"), "")
+        moments = cast(moment, texts, _WAYS_OUT)
+        return moments.cast(pa.int64()).cast(kind)
+    return cast(column, texts, _WAYS_OUT)

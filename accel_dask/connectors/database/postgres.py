@@ -1,0 +1,179 @@
+"""PostgreSQL's tables at one moment.
+
+Why one statement at READ COMMITTED, not a transaction at REPEATABLE READ: the latter chooses its
+moment before it waits for a table that is being reloaded (TRUNCATE and INSERT in one transaction),
+and then sees an empty table. Here the columns are asked for first, in the same transaction: from
+then on nobody can reload or alter the tables, and the statement that reads them chooses its moment
+after that.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import replace
+from functools import partial
+from typing import Any, Final
+
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from accel_dask.connectors.database.postgres_types import PostgresColumn, read_column
+from accel_dask.connectors.database.tables import (
+    OpenTable,
+    ReadColumn,
+    base_of,
+    batch_of,
+    cast,
+    identifier,
+    not_held,
+    select,
+)
+from accel_dask.connectors.olap.adbc import PostgresEngine
+
+_END_ALONE: Final = (
+    "SELECT set_config('client_connection_check_interval', '1s', false) "
+    "WHERE current_setting('server_version_num')::int >= 140000"
+)
+"""Else the server goes on with a long statement although its reader was ended."""
+_TYPES_SQL: Final = """
+WITH RECURSIVE step(place, type, arrays) AS (
+    SELECT place, type, 0 FROM unnest(ARRAY[{types}]::oid[]) WITH ORDINALITY AS u(type, place)
+    UNION ALL
+    SELECT place, CASE typtype WHEN 'd' THEN typbasetype ELSE typelem END,
+        arrays + (typtype <> 'd')::int
+    FROM step JOIN pg_type t ON t.oid = type WHERE typtype = 'd' OR {is_array}
+)
+SELECT typname::text, typtype::text, arrays, typcollation <> 0,
+    ARRAY(SELECT enumlabel::text FROM pg_enum WHERE enumtypid = type ORDER BY enumsortorder)
+FROM step JOIN pg_type t ON t.oid = type WHERE typtype <> 'd' AND NOT ({is_array}) ORDER BY place
+""".replace("{is_array}", "typinput = 'array_in'::regproc")
+"""For each type: what remains of it without domains and arrays."""
+_COLLATIONS_SQL: Final = """
+SELECT coalesce(CASE WHEN c.collprovider = 'd' THEN
+        coalesce(d ->> 'datlocale', d ->> 'daticulocale', d ->> 'datcollate')
+    ELSE c.collname::text END, 'C'), coalesce(c.collisdeterministic, true)
+FROM unnest(ARRAY[{names}]::text[]) WITH ORDINALITY AS u(name, place)
+    LEFT JOIN pg_collation c ON c.oid = name::regcollation,
+    (SELECT to_jsonb(b) FROM pg_database b WHERE datname = current_database()) AS database(d)
+ORDER BY place
+"""
+"""For each collation: its name, or the database's locale, whose column depends on the version."""
+_BYTE_ORDER: Final = frozenset(
+    {"c", "posix", "c.utf8", "c.utf-8", "ucs_basic", "pg_c_utf8", "pg_unicode_fast"}
+)
+_FIRST_DAY: Final = -2_440_588
+"""4714-11-24 BC, the first that PostgreSQL knows, in days from 1970 on. The driver makes `infinity`
+and `-infinity` into moments before it."""
+_DAY_US: Final = 86_400_000_000
+_INFINITY: Final = "select nullif({0}, 'infinity')"
+
+
+@contextmanager
+def open_postgres(
+    engine: PostgresEngine, table: str, query: str, seconds: float
+) -> Iterator[OpenTable]:
+    base = base_of(table, query, '"')
+    with engine.session() as connection, connection.cursor() as cursor:
+        engine.prepare(connection, cursor, seconds)
+        cursor.execute(_END_ALONE)
+        cursor.fetchall()
+        cursor.execute("BEGIN ISOLATION LEVEL READ COMMITTED READ ONLY")
+        columns = tuple(map(read_column, _describe(cursor, base)))
+        yield OpenTable(columns, partial(_read, cursor, base))
+
+
+def _describe(cursor: Any, base: str) -> list[PostgresColumn]:
+    """Return the columns of `base`, and lock its tables against ALTER and TRUNCATE."""
+    names = cursor.adbc_execute_schema(f"SELECT * FROM {base}").names  # noqa: S608 - the owner's
+    if not names:
+        return []
+    oids = _of_null_row(cursor, base, [f"pg_typeof(q.{_quoted(name)})::oid" for name in names])
+    cursor.execute(_TYPES_SQL.replace("{types}", ", ".join(oids)))
+    columns, strings = {}, []
+    for name, row in zip(names, cursor.fetchall(), strict=True):
+        kind, category, arrays, is_collatable, labels = row
+        columns[name] = PostgresColumn(
+            name=name,
+            type=kind + "[]" * (arrays - 1),  # an array of a domain over an array is refused
+            category=category if arrays < 2 else "b",
+            is_array=arrays > 0,
+            labels=tuple(labels),
+        )
+        strings += [name] * is_collatable
+    for name, collation, is_deterministic in _collations(cursor, base, strings):
+        if collation.lower() not in _BYTE_ORDER:
+            columns[name] = replace(
+                columns[name], collation=collation, is_deterministic=is_deterministic
+            )
+    numerics = [column for column in columns.values() if column.type == "numeric"]
+    for column, modifier in zip(numerics, _modifiers(cursor, base, numerics), strict=True):
+        columns[column.name] = replace(column, modifier=modifier)
+    return list(columns.values())
+
+
+def _of_null_row(cursor: Any, base: str, expressions: Sequence[str]) -> list[str]:
+    """Evaluate `expressions` over a row `q` of NULLs of the column types; return SQL literals."""
+    items = ", ".join(f"quote_nullable({expression})" for expression in expressions)
+    cursor.execute(
+        f"SELECT {items} FROM (SELECT) AS one "  # noqa: S608 - the owner's
+        f"LEFT JOIN (SELECT * FROM {base} LIMIT 0) AS q ON true"
+    )
+    return [column[0].as_py() for column in cursor.fetch_arrow_table().columns]
+
+
+def _collations(cursor: Any, base: str, names: Sequence[str]) -> list[tuple[str, str, bool]]:
+    """Return each of the columns `names` with its collation and whether that is deterministic."""
+    if not names:
+        return []
+    found = _of_null_row(cursor, base, [f"pg_collation_for(q.{_quoted(name)})" for name in names])
+    cursor.execute(_COLLATIONS_SQL.replace("{names}", ", ".join(found)))
+    return [(name, row[0], row[1]) for name, row in zip(names, cursor.fetchall(), strict=True)]
+
+
+def _modifiers(cursor: Any, base: str, numerics: Sequence[PostgresColumn]) -> list[int]:
+    """Return the `typmod` of each column. The driver reports it for elements, not for arrays."""
+    if not numerics:
+        return []
+    items = ", ".join(_quoted(column.name) + "[1]" * column.is_array for column in numerics)
+    schema = cursor.adbc_execute_schema(f"SELECT {items} FROM {base}")  # noqa: S608 - the owner's
+    return [int((field.metadata or {}).get(b"POSTGRESQL:typmod", b"-1")) for field in schema]
+
+
+def _quoted(name: str) -> str:
+    return identifier(name, '"')
+
+
+def _read(
+    cursor: Any, base: str, columns: Sequence[ReadColumn], is_empty: bool
+) -> Iterator[pa.RecordBatch]:
+    lists = [column for column in columns if pa.types.is_list(column.type)]
+    # The driver drops the dimensions and the lower bound of an array.
+    checks = [
+        ReadColumn(
+            column.name,
+            pa.string(),
+            "CASE WHEN array_ndims({0}) > 1 OR array_lower({0}, 1) <> 1 "
+            "THEN array_dims({0}) END".format(_quoted(column.name)),
+        )
+        for column in lists
+    ]
+    cursor.execute(select([*columns, *checks], base, is_empty=is_empty))
+    for batch in cursor.fetch_record_batch():
+        for column, bounds in zip(lists, batch.columns[len(columns) :], strict=True):
+            if found := pc.min(bounds).as_py():
+                what = "of several dimensions" if "][" in found else f"with the bounds {found}"
+                way_out = "select to_jsonb({0}) or ARRAY(SELECT unnest({0}))"
+                raise not_held(column, f"an array {what}", way_out)
+        yield batch_of(columns, list(map(_exact, columns, batch.columns)))
+    cursor.execute("ROLLBACK")  # others may alter the table while its rows are written to files
+
+
+def _exact(column: ReadColumn, values: pa.Array) -> pa.Array:
+    elements = values.flatten() if pa.types.is_list(column.type) else values
+    is_date = pa.types.is_date(elements.type)
+    if is_date or pa.types.is_timestamp(elements.type):
+        least = pc.min(elements.cast(pa.int32() if is_date else pa.int64())).as_py()
+        if least is not None and least < _FIRST_DAY * (1 if is_date else _DAY_US):
+            raise not_held(column, "infinity", _INFINITY)
+    return cast(column, values, {})

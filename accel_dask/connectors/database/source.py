@@ -1,0 +1,249 @@
+"""A table or query of a database or OLAP engine as a source.
+
+Options:
+
+- `uri`: the engine's address, such as `postgresql://host/database`, `mysql://host/database` or
+  `grpc://host:port` (Arrow Flight SQL); with `+tls` behind the scheme it is asked by TLS.
+- `table`: as SCHEMA.NAME, or `query`: a SELECT in the engine's own SQL.
+- `partition_by`: a column whose values tell old rows from new ones, such as the day. Times count by
+  their days. When rows of one day change, only that day is loaded again.
+- `user`, `password_env` or `password_file`, `tls_ca_file`.
+- `dialect`: for engines other than those of the scheme's name: `starrocks`, `doris`, `dremio`.
+- `seconds`: the longest that reading may take; 3600 by default.
+- `recheck_seconds`: a polled table is read at least this often, even if the database reports no
+  change; 600 by default.
+- `extract_dir`: where its data is put for hosts to load, in place of the master's setting; for an
+  object store also `s3.endpoint` and the like, see `storage.options`.
+
+A snapshot is what the engine held at one moment. Its rows are put into Parquet files, which the
+cluster keeps while it serves them.
+"""
+
+from __future__ import annotations
+
+import tempfile
+import time
+from collections.abc import Collection
+from contextlib import closing
+from dataclasses import replace
+from typing import Final
+from urllib.parse import urlsplit
+
+from accel_dask.connectors.base import SnapshotSource, Watch
+from accel_dask.connectors.database.errors import translated
+from accel_dask.connectors.database.extract import (
+    EngineTable,
+    ExtractOrder,
+    extract,
+    run_extract,
+    store_of,
+)
+from accel_dask.connectors.database.retained_files import KeptFiles, Pin
+from accel_dask.connectors.database.versions import (
+    VERSIONED,
+    no_version,
+    partition_versions,
+    postgres_version,
+    recheck_period,
+)
+from accel_dask.connectors.olap.registry import open_engine
+from accel_dask.connectors.olap.settings import EngineSettings, kind_at
+from accel_dask.connectors.parquet.source import ParquetSource
+from accel_dask.connectors.projection import check_options
+from accel_dask.errors import ConfigError, SnapshotGone
+from accel_dask.model.datasets.dataset import Dataset, SourceSpec
+from accel_dask.model.datasets.snapshot import SourceSnapshot
+from accel_dask.object_stores.options import STORAGE_OPTIONS
+
+_OPTIONS: Final = frozenset(
+    {
+        "uri", "table", "query", "partition_by", "user", "password", "tls_ca_file", "dialect",
+        "seconds", "recheck_seconds", "extract_dir",
+    }
+) | STORAGE_OPTIONS  # fmt: skip
+_SECONDS: Final = 3600.0
+_RECHECK_SECONDS: Final = 600.0
+_LOOK_SECONDS: Final = 30.0
+"""Somebody waits. It takes long where the table is locked."""
+
+
+class EngineSource(SnapshotSource):
+    """An engine's table; see `SnapshotSource`."""
+
+    def __init__(self, dataset: Dataset) -> None:
+        """Check the options.
+
+        Raises:
+            ConfigError: they do not fit.
+        """
+        check_options(dataset, _OPTIONS)
+        self.dataset = dataset
+        self._table = engine_table(dataset)
+        self._seconds = _seconds(dataset, "seconds", _SECONDS)
+        self._recheck_seconds = _seconds(dataset, "recheck_seconds", _RECHECK_SECONDS)
+        self._watch = Watch()
+
+    def current_version(self) -> str:
+        period = recheck_period(str(self.dataset.dataset_id), self._recheck_seconds, time.time())
+        return f"{self._reported_version()}/{period}"
+
+    def _reported_version(self) -> str:
+        table = self._table
+        kind = table.settings.kind
+        if kind != "postgresql" and not (table.dialect in VERSIONED and table.table):
+            return no_version()
+        with (
+            translated(self._where),
+            closing(open_engine(table.settings, table.dialect)) as engine,
+        ):
+            if kind == "postgresql":
+                return postgres_version(engine, table.table)
+            with engine.cursor() as cursor:
+                return partition_versions(cursor, table.table)
+
+    def watched_by(self, watch: Watch) -> None:
+        self._watch = watch
+
+    def plan(self, snapshot: str | None) -> SourceSnapshot:
+        order = self._order(self._location())
+        if snapshot is not None:
+            pin = self._kept().pinned(snapshot)
+            if pin is None:
+                raise SnapshotGone(
+                    f"{self._where}: an engine has only its present, and its snapshot {snapshot} "
+                    "is not kept any more"
+                )
+            return self._planned(order, pin)
+        read_ns = time.time_ns()
+        done = run_extract(order, self._watch)
+        pin = Pin(files=done.files, read_ns=read_ns, types=done.types)
+        return self._planned(order, pin, done.notices)
+
+    def look(self, snapshot: str | None) -> SourceSnapshot:  # noqa: ARG002 - the master has them
+        with tempfile.TemporaryDirectory(prefix="accel-look-") as directory:
+            seconds = min(self._seconds, _LOOK_SECONDS)
+            order = replace(self._order(directory), is_empty=True, seconds=seconds)
+            done = extract(order)
+            pin = Pin(files=done.files, read_ns=0, types=done.types)
+            planned = self._planned(order, pin, done.notices)
+        return replace(planned, files=())
+
+    def pin(self, planned: SourceSnapshot, label: str) -> None:
+        store = store_of(self._order(self._location()))
+        files = tuple(store.name_of(file.path) for file in planned.files)
+        types = tuple(
+            (column.name, column.type)
+            for column in planned.columns
+            if column.type.startswith(("ENUM(", "INTERVAL"))
+        )
+        self._kept().pin(label, Pin(files=files, read_ns=planned.sequence * 1000, types=types))
+
+    def unpin(self, label: str) -> None:
+        self._kept().unpin([label])
+
+    def pinned_labels(self, prefix: str) -> tuple[str, ...]:
+        return tuple(label for label in self._kept().labels() if label.startswith(prefix))
+
+    def tend_pins(self, held: Collection[str]) -> None:
+        self._kept().tend(held)
+        root = self._location().rpartition("/")[0]
+        for dataset in self._kept(root).abandoned():
+            self._kept(f"{root}/{dataset}").tend(())
+
+    @property
+    def _where(self) -> str:
+        return f"{self.dataset.dataset_id} ({self._table})"
+
+    def _kept(self, location: str = "") -> KeptFiles:
+        return KeptFiles(store_of(self._order(location or self._location())))
+
+    def _location(self) -> str:
+        root = self.dataset.source.option("extract_dir")
+        if not root:
+            raise ConfigError(
+                f"{self.dataset.dataset_id}: name a directory that the master can write to and all "
+                "hosts can read, or a place in an object store: [master] extract_dir. A database's "
+                "data is put there to be loaded"
+            )
+        return f"{root.rstrip('/')}/{self.dataset.dataset_id}"
+
+    def _order(self, location: str) -> ExtractOrder:
+        return ExtractOrder(
+            dataset=self.dataset,
+            table=self._table,
+            location=location,
+            seconds=self._seconds,
+        )
+
+    def _planned(
+        self, order: ExtractOrder, pin: Pin, notices: tuple[str, ...] = ()
+    ) -> SourceSnapshot:
+        """What there is to load, as if the files were all that a directory has."""
+        options = (("hive", "false"), ("path", order.location))
+        source = ParquetSource(
+            replace(self.dataset, source=SourceSpec(connector="parquet", options=options)),
+            store_of(order).place(pin.files, pin.read_ns),
+            str(self._table),
+            dict(pin.types),
+        )
+        planned = source.plan(None)
+        by, is_mysql = self._table.partition_by, self._table.settings.kind == "mysql"
+        return replace(
+            planned,
+            columns=tuple(
+                replace(column, is_ordered=column.is_ordered and not is_mysql)
+                for column in planned.columns
+            ),
+            sort_by=tuple(column.name for column in planned.columns if column.name == by),
+            notices=(*notices, *(_without_files(text, planned) for text in planned.notices)),
+        )
+
+
+def _without_files(notice: str, planned: SourceSnapshot) -> str:
+    """Nobody knows the files by name."""
+    for file in planned.files:
+        notice = notice.replace(f" ({file.path})", "")
+    return notice
+
+
+def engine_table(dataset: Dataset) -> EngineTable:
+    """What the options of `dataset` name.
+
+    Raises:
+        ConfigError: they do not fit.
+    """
+    option, where = dataset.source.option, str(dataset.dataset_id)
+    table, query = option("table") or "", option("query") or ""
+    if bool(table) == bool(query):
+        raise ConfigError(f"{where}: name a table, or a query in its place")
+    return EngineTable(
+        settings=engine_settings(dataset),
+        dialect=option("dialect") or "",
+        table=table,
+        query=query,
+        partition_by=option("partition_by") or "",
+    )
+
+
+def engine_settings(dataset: Dataset) -> EngineSettings:
+    """How to reach it; as `engine_table`."""
+    option = dataset.source.option
+    uri = option("uri") or ""
+    return EngineSettings(
+        kind=kind_at(uri, str(dataset.dataset_id)),
+        uri=uri,
+        user=option("user") or urlsplit(uri).username or "",
+        secret=option("password") or "",
+        tls_ca_file=option("tls_ca_file") or "",
+    )
+
+
+def _seconds(dataset: Dataset, option: str, default: float) -> float:
+    text = dataset.source.option(option)
+    try:
+        seconds = float(text) if text else default
+    except ValueError:
+        seconds = 0.0
+    if not seconds > 0:
+        raise ConfigError(f"{dataset.dataset_id}: {option} is a number above 0, not {text!r}")
+    return seconds

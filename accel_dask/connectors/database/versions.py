@@ -1,0 +1,75 @@
+"""Version strings that tell the poller when a database table should be read again.
+
+A version is a hint. What it misses is found by reading the table at least once per
+`recheck_period`: files are named by their content, so an unchanged table makes no new epoch.
+"""
+
+from __future__ import annotations
+
+import time
+import zlib
+from collections.abc import Callable
+from typing import Any, Final
+
+from accel_dask.connectors.database.tables import base_of
+from accel_dask.connectors.olap.dbapi import OlapEngine
+from accel_dask.model.names import quoted_text
+
+_SERVER: Final = """pg_current_snapshot()::text
+    || CASE WHEN EXISTS (SELECT FROM pg_foreign_table) THEN clock_timestamp()::text ELSE '' END"""
+"""Which transactions have ended in the whole server. Foreign tables change without any here."""
+_COUNTERS_SUFFICE: Final = """current_setting('server_version_num')::int >= 150000
+    AND current_setting('track_counts')::bool AND NOT pg_is_in_recovery()
+    AND bool_and(NOT c.relrowsecurity
+        AND (c.relkind IN ('p', 'm') OR c.relkind = 'r' AND NOT c.relhassubclass))"""
+"""Servers before 15 may report counters late, and standbys have none. Views, row security policies
+and inheritance make the rows depend on other tables."""
+_RELATION: Final = """concat_ws('/', c.oid, c.xmin, pg_relation_filenode(c.oid),
+    has_table_privilege(c.oid, 'SELECT'),
+    (SELECT string_agg(a.xmin::text, ' ' ORDER BY a.attnum) FROM pg_attribute a
+        WHERE a.attrelid = c.oid),
+    pg_stat_get_tuples_inserted(c.oid), pg_stat_get_tuples_updated(c.oid),
+    pg_stat_get_tuples_deleted(c.oid))"""
+"""The `xmin` of a catalog row changes with every ALTER and GRANT that affects it."""
+_DATABASE: Final = """concat_ws('/', pg_postmaster_start_time(),
+    (SELECT stats_reset FROM pg_stat_database WHERE datname = current_database()),
+    (SELECT string_agg(e.xmin::text, ' ' ORDER BY e.oid) FROM pg_enum e))"""
+"""After a reset, counters can return to earlier values. Enum labels are stored outside tables."""
+_POSTGRES_SQL: Final = f"""
+SELECT CASE WHEN {_COUNTERS_SUFFICE}
+    THEN md5({_DATABASE} || string_agg({_RELATION}, ',' ORDER BY c.oid)) ELSE {_SERVER} END
+FROM pg_class c WHERE c.oid = {{table}}::regclass
+    OR c.oid IN (SELECT relid FROM pg_partition_tree({{table}}::regclass))
+"""  # noqa: S608 - of constants
+VERSIONED: Final = frozenset({"starrocks", "doris"})
+"""Dialects of engines whose partitions have versions."""
+_PARTITIONS: Final = ("PartitionId", "VisibleVersion")
+
+
+def postgres_version(engine: OlapEngine, table: str) -> str:
+    sql = f"SELECT {_SERVER}"
+    if table:
+        sql = _POSTGRES_SQL.replace("{table}", quoted_text(base_of(table, "", '"')))
+    with engine.cursor() as cursor:
+        cursor.execute(sql)
+        return str(cursor.fetchall()[0][0])
+
+
+def partition_versions(cursor: Any, table: str) -> str:
+    """Of StarRocks and Doris: the version of each partition that queries see."""
+    cursor.execute(f"SHOW PARTITIONS FROM {base_of(table, '', '`')}")
+    names = [column[0] for column in cursor.description]
+    places = [names.index(name) for name in _PARTITIONS]
+    rows = sorted(tuple(str(row[place]) for place in places) for row in cursor.fetchall())
+    return ",".join(":".join(row) for row in rows)
+
+
+def recheck_period(dataset: str, seconds: float, now: float) -> int:
+    """Return a number that changes every `seconds`, at a different moment for each dataset."""
+    return int(now / seconds + zlib.crc32(dataset.encode()) / 2**32)
+
+
+def no_version(now: Callable[[], int] = time.time_ns) -> str:
+    """Of engines that do not say: a new one each time, so that each look reads the table. What is
+    the same is not loaded again."""
+    return f"at {now()}"

@@ -1,0 +1,212 @@
+"""Where a source's Parquet files are: under a path of a file system, or in an object store."""
+
+from __future__ import annotations
+
+import glob
+import io
+import re
+import tempfile
+import time
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import AbstractContextManager, contextmanager
+from itertools import islice
+from pathlib import Path, PurePath, PurePosixPath
+from typing import IO, Final, Protocol
+
+from fsspec.utils import glob_translate
+
+from accel_dask.connectors.parquet.listing import (
+    ListedFile,
+    Listing,
+    entries_of,
+    is_hidden,
+    list_files,
+)
+from accel_dask.errors import ConfigError, SourceUnavailable
+from accel_dask.object_stores.copies import Copies, Wanted
+from accel_dask.object_stores.objects import ListedObject, Objects, split
+from accel_dask.object_stores.options import is_remote
+from accel_dask.object_stores.ranged import RangedFile
+
+_PATTERN: Final = re.compile(r"[*?\[]")
+_FEW: Final = 1000
+"""Objects that are looked at for a table's metadata: one page of a listing."""
+
+
+class Place(Protocol):
+    """All Parquet files of a source."""
+
+    @property
+    def root(self) -> PurePath:
+        """The directory that everything lies under."""
+
+    def list(self) -> Listing:
+        """The files that are there now.
+
+        Raises:
+            SourceUnavailable: they cannot be listed.
+            ConfigError: there is no such place, or it is not for us.
+        """
+
+    @property
+    def real_directory(self) -> str:
+        """`root` as an absolute path without symbolic links, or as a URL."""
+
+    def sample(self, directory: str, limit: int | None = _FEW) -> tuple[str, ...]:
+        """Return up to `limit` paths in `directory`, which may be outside of `root` or missing."""
+
+    def read(self, path: str) -> bytes:
+        """Return the content of a small file.
+
+        Raises:
+            SourceUnavailable: it cannot be read.
+        """
+
+    def open(self, file: ListedFile) -> IO[bytes] | io.RawIOBase:
+        """Open a listed file for random access. The caller must close it."""
+
+    def opened(self, files: Sequence[ListedFile]) -> AbstractContextManager[Mapping[str, str]]:
+        """Paths that the engine reads the footers of `files` by, each with the file's own."""
+
+
+class LocalPlace:
+    """A directory, a file or a pattern on a mounted file system."""
+
+    def __init__(self, path: str) -> None:
+        """
+        Raises:
+            ConfigError: there is no such directory.
+        """
+        self._path = Path(path).absolute()
+        self._is_pattern = glob.has_magic(path)
+        if not self._is_pattern and not self._path.exists():
+            raise ConfigError(f"there is no directory {path}")
+
+    @property
+    def root(self) -> Path:
+        if self._is_pattern:
+            return Path(fixed_part(str(self._path)))
+        return self._path.parent if self._path.is_file() else self._path
+
+    def list(self) -> Listing:
+        try:
+            if self._is_pattern:
+                return list_files(self.root, str(self._path))
+            return list_files(self._path, None)
+        except OSError as error:
+            raise SourceUnavailable(f"{self._path} cannot be listed: {error}") from error
+
+    @property
+    def real_directory(self) -> str:
+        return str(self.root.resolve())
+
+    def sample(self, directory: str, limit: int | None = _FEW) -> tuple[str, ...]:
+        return entries_of(directory, limit)
+
+    def read(self, path: str) -> bytes:
+        try:
+            return Path(path).read_bytes()
+        except OSError as error:
+            raise SourceUnavailable(f"{path} cannot be read: {error}") from error
+
+    def open(self, file: ListedFile) -> IO[bytes]:
+        return Path(file.path).open("rb")
+
+    @contextmanager
+    def opened(self, files: Sequence[ListedFile]) -> Iterator[Mapping[str, str]]:
+        yield {file.path: file.path for file in files}
+
+
+class ObjectPlace:
+    """A prefix, an object or a pattern in an object store."""
+
+    def __init__(self, location: str, objects: Objects) -> None:
+        self._location = location.rstrip("/")
+        self._objects = objects
+        self._pattern = None
+        if glob.has_magic(self._location):
+            self._pattern = re.compile(glob_translate(self._location))
+
+    @property
+    def root(self) -> PurePosixPath:
+        if self._pattern is not None:
+            return PurePosixPath(fixed_part(self._location))
+        is_file = self._location.endswith(".parquet")
+        whole = PurePosixPath(self._location)
+        return whole.parent if is_file else whole
+
+    def list(self) -> Listing:
+        prefix = self._location if self._pattern is None else fixed_part(self._location)
+        found, others = [], []
+        for listed in self._objects.list(prefix):
+            if self._is_ours(listed.location):
+                found.append(_listed(listed))
+            elif listed.size_bytes or is_hidden(listed.location.rpartition("/")[2]):
+                # Other empty objects stand for directories.
+                others.append(listed.location)
+        if self._pattern is None and not found:
+            # A store lists what is below a prefix, and not the object of that very name.
+            alone = self._objects.head(self._location) if split(self._location)[1] else None
+            found = [_listed(alone)] if alone else []
+        files = tuple(sorted((f for f in found if f.size_bytes), key=lambda file: file.path))
+        # Nothing tells when an object was removed: what is listed later is newer.
+        now = max([time.time_ns(), *(file.modified_ns for file in files)])
+        empty = tuple(sorted(file.path for file in found if not file.size_bytes))
+        return Listing(files, empty, now, tuple(sorted(others)))
+
+    @property
+    def real_directory(self) -> str:
+        return str(self.root).replace(":/", "://", 1)
+
+    def sample(self, directory: str, limit: int | None = _FEW) -> tuple[str, ...]:
+        listed = islice(self._objects.list(directory), limit)
+        # Empty objects stand for directories.
+        return tuple(found.location + ("" if found.size_bytes else "/") for found in listed)
+
+    def read(self, path: str) -> bytes:
+        found = self._objects.head(path)
+        if found is None:
+            raise SourceUnavailable(f"{path} was removed while it was read; publish again")
+        return bytes(self._objects.read(path, 0, found.size_bytes)[0]) if found.size_bytes else b""
+
+    def open(self, file: ListedFile) -> RangedFile:
+        return RangedFile(
+            lambda start, end: bytes(self._objects.read(file.path, start, end, file.version)[0]),
+            file.size_bytes,
+        )
+
+    def _is_ours(self, location: str) -> bool:
+        below = PurePosixPath(location).relative_to(self.root)
+        if any(map(is_hidden, below.parts)):
+            return False
+        if self._pattern is not None:
+            return self._pattern.fullmatch(location) is not None
+        return location.endswith(".parquet")
+
+    @contextmanager
+    def opened(self, files: Sequence[ListedFile]) -> Iterator[Mapping[str, str]]:
+        with tempfile.TemporaryDirectory(prefix="accel-footers-") as directory:
+            copies = Copies(self._objects, Path(directory), only_footers=True).footers(
+                [Wanted(location=f.path, size_bytes=f.size_bytes, version=f.version) for f in files]
+            )
+            yield {copy.path: copy.wanted.location for copy in copies}
+
+
+def _listed(found: ListedObject) -> ListedFile:
+    return ListedFile(found.location, found.size_bytes, found.modified_ns, 0, 0, found.version)
+
+
+def fixed_part(pattern: str) -> str:
+    """The directory above the first name of `pattern` that has a wildcard."""
+    return _PATTERN.split(pattern, maxsplit=1)[0].rpartition("/")[0] or "/"
+
+
+def place_of(path: str, options: Mapping[str, str]) -> Place:
+    """The place at `path`; `options` say how its object store is reached.
+
+    Raises:
+        ConfigError: there is no such directory.
+    """
+    if is_remote(path):
+        return ObjectPlace(path, Objects(options))
+    return LocalPlace(path.removeprefix("file://"))

@@ -1,0 +1,82 @@
+"""How one member of an embedded etcd is run: its flags, its environment."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+
+from accel_dask.config import TlsFiles
+from accel_dask.metastore.etcd.binary import EtcdBinary, clean_environment
+from accel_dask.metastore.etcd.cluster_file import HOST, ClusterFile, EtcdMember
+from accel_dask.system.supervisor import ProcessSpec
+
+_MOST_RESTARTS = 5
+RETENTION_VARIABLE = "ACCEL_ETCD_RETENTION"
+"""Environment variable that overrides how long members keep history, such as `1s` in tests."""
+
+
+def member_process(
+    binary: EtcdBinary,
+    data_dir: Path,
+    cluster: ClusterFile,
+    member: EtcdMember,
+    tls: TlsFiles | None = None,
+) -> ProcessSpec:
+    """One that ends again and again is given up: it cannot read its data, or the disk is full."""
+    return ProcessSpec(
+        name=member.name,
+        argv=(str(binary.path), *_flags(binary, data_dir, cluster, member, tls)),
+        environ=clean_environment(os.environ),
+        most_restarts=_MOST_RESTARTS,
+    )
+
+
+def _flags(
+    binary: EtcdBinary,
+    data_dir: Path,
+    cluster: ClusterFile,
+    member: EtcdMember,
+    tls: TlsFiles | None,
+) -> list[str]:
+    client_url = f"{cluster.scheme}://{HOST}:{member.client_port}"
+    flags = {
+        "name": member.name,
+        "data-dir": str(data_dir / member.name),
+        "listen-client-urls": client_url,
+        "advertise-client-urls": client_url,
+        "listen-peer-urls": cluster.peer_url(member),
+        "initial-advertise-peer-urls": cluster.peer_url(member),
+        "initial-cluster": ",".join(f"{m.name}={cluster.peer_url(m)}" for m in cluster.members),
+        "initial-cluster-token": cluster.token,
+        "initial-cluster-state": "new",
+        "strict-reconfig-check": "true",
+        # A member that comes back must not depose a healthy leader.
+        "pre-vote": "true",
+        # etcd's defaults. Members on one host answer in well under 100 ms, so that a lost
+        # leader is replaced in 1 to 2 s. More would only lengthen that, and the shortest lease
+        # (one and a half election timeouts) with it.
+        "heartbeat-interval": "100",
+        "election-timeout": "1000",
+        "logger": "zap",
+        "log-level": "warn",
+        "log-outputs": "stderr",
+        "auto-compaction-mode": "periodic",
+        "auto-compaction-retention": os.environ.get(RETENTION_VARIABLE) or "10m",
+        "quota-backend-bytes": str(512 * 1024 * 1024),
+        "snapshot-count": "10000",
+        "max-txn-ops": "512",
+    }
+    if tls is not None:
+        for side in ("", "peer-"):
+            flags |= {
+                f"{side}client-cert-auth": "true",
+                f"{side}trusted-ca-file": tls.ca_file,
+                f"{side}cert-file": tls.cert_file,
+                f"{side}key-file": tls.key_file,
+            }
+    if len(cluster.members) > 1:
+        if binary.version < (3, 6, 0):
+            flags["experimental-initial-corrupt-check"] = "true"
+        else:
+            flags["feature-gates"] = "InitialCorruptCheck=true"
+    return [f"--{name}={value}" for name, value in flags.items()]

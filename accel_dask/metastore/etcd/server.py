@@ -1,0 +1,282 @@
+"""Embedded etcd: one or three members as supervised children of this process."""
+
+from __future__ import annotations
+
+import fcntl
+import logging
+import os
+import shutil
+import signal
+import time
+from pathlib import Path
+from typing import IO, Any, Final, Self
+
+import grpc
+
+from accel_dask.config import StoreSettings, TlsFiles
+from accel_dask.errors import ConfigError, StoreError, StoreUnavailable
+from accel_dask.metastore.etcd import messages as pb
+from accel_dask.metastore.etcd.binary import EtcdBinary, find_etcd
+from accel_dask.metastore.etcd.channel import EtcdChannel
+from accel_dask.metastore.etcd.cluster_file import (
+    ClusterFile,
+    confirm_identity,
+    load_cluster,
+    new_cluster,
+    save_cluster,
+    with_tls,
+)
+from accel_dask.metastore.etcd.process import member_process
+from accel_dask.system.supervisor import Supervisor
+
+logger = logging.getLogger(__name__)
+
+_START_ATTEMPTS: Final = 5
+_STOP_SECONDS: Final = 5.0
+_LEADER_STOP_SECONDS: Final = 0.5
+
+
+class EmbeddedEtcd:
+    """A cluster of 1 or 3 members whose data lies in `data_dir`, on fixed local ports.
+
+    The members end with this process, however it ends. With `tls` they take clients and each
+    other by certificate only.
+    """
+
+    def __init__(
+        self,
+        data_dir: Path,
+        members: int = 1,
+        *,
+        binary: EtcdBinary | None = None,
+        tls: TlsFiles | None = None,
+        allow_faulty: bool = False,
+        start_seconds: float = 30.0,
+    ) -> None:
+        if members not in (1, 3):
+            raise ConfigError(f"an embedded etcd has 1 or 3 members, not {members}")
+        self._data_dir = data_dir
+        self._count = members
+        self._binary = binary or find_etcd(allow_faulty=allow_faulty)
+        self._tls = tls
+        self._start_seconds = start_seconds
+        self._cluster: ClusterFile | None = None
+        self._lock_file: IO[bytes] | None = None
+        self._channel: EtcdChannel | None = None
+        self._supervisor: Supervisor | None = None
+
+    @property
+    def endpoints(self) -> tuple[str, ...]:
+        """`host:port` of every member."""
+        assert self._cluster is not None, "start() first"
+        return tuple(member.client_address for member in self._cluster.members)
+
+    @property
+    def binary(self) -> EtcdBinary:
+        return self._binary
+
+    def start(self) -> Self:
+        """Start all members and wait until each answers.
+
+        Raises:
+            ConfigError: the directory is in use, or a fixed port is.
+            StoreMismatch: the directory holds another cluster's data.
+            StoreUnavailable: a member did not come up; the message ends with its last words.
+        """
+        self._take_directory()
+        self._supervisor = Supervisor(self._data_dir)
+        try:
+            self._start_members()
+        except BaseException:
+            self._end(grace=0.0)
+            raise
+        return self
+
+    def stop(self) -> None:
+        """Followers first, then the leader, one by one; what does not end is killed."""
+        if self._supervisor is not None:
+            self._end(grace=_STOP_SECONDS)
+
+    def pids(self) -> tuple[int, ...]:
+        """Process id of every member; 0: it does not run now."""
+        if self._supervisor is None:
+            return ()
+        running = self._supervisor.pids()
+        return tuple(running.get(name, 0) for name in self._names())
+
+    def leader_index(self) -> int:
+        """Raises `StoreUnavailable` if no member knows a leader."""
+        for index in range(self._count):
+            status = self._ask(index, "Status", pb.StatusRequest())
+            if status is not None and status.leader == status.header.member_id:
+                return index
+        raise StoreUnavailable("etcd has no leader now")
+
+    def kill(self, index: int, down_seconds: float = 0.0) -> None:
+        """SIGKILL a member; it is restarted after `down_seconds`. For tests."""
+        self.supervisor.kill(self._names()[index], down_seconds)
+
+    def pause(self, index: int) -> None:
+        """SIGSTOP a member. For tests."""
+        self.supervisor.send(self._names()[index], signal.SIGSTOP)
+
+    def resume(self, index: int) -> None:
+        self.supervisor.send(self._names()[index], signal.SIGCONT)
+
+    @property
+    def supervisor(self) -> Supervisor:
+        """The members' supervisor, by their names."""
+        assert self._supervisor is not None, "start() first"
+        return self._supervisor
+
+    def _names(self) -> tuple[str, ...]:
+        return tuple(member.name for member in self._cluster.members) if self._cluster else ()
+
+    def __enter__(self) -> Self:
+        return self.start()
+
+    def __exit__(self, *_: object) -> None:
+        self.stop()
+
+    def _take_directory(self) -> None:
+        """A second etcd on the same data would hang on its lock without a word."""
+        self._data_dir.mkdir(parents=True, exist_ok=True, mode=0o700)
+        lock_file = (self._data_dir / "lock").open("a+b")
+        try:
+            fcntl.flock(lock_file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except OSError as error:
+            lock_file.seek(0)
+            pid = lock_file.read(20).decode(errors="replace") or "unknown"
+            lock_file.close()
+            raise ConfigError(
+                f"{self._data_dir} is in use by an etcd of process {pid}; use another directory "
+                "or stop that one"
+            ) from error
+        lock_file.truncate(0)
+        lock_file.write(str(os.getpid()).encode())
+        lock_file.flush()
+        self._lock_file = lock_file
+
+    def _start_members(self) -> None:
+        cluster = load_cluster(self._data_dir, self._count, self._binary)
+        fresh = cluster is None or not cluster.etcd_cluster_id
+        has_tls = self._tls is not None
+        if cluster is not None:
+            cluster = with_tls(cluster, has_tls=has_tls)
+        for attempt in range(1, _START_ATTEMPTS + 1):
+            if cluster is None:
+                cluster = with_tls(new_cluster(self._count, self._binary), has_tls=has_tls)
+                save_cluster(self._data_dir, cluster)
+            try:
+                self._start_cluster(cluster)
+            except _PortTaken as error:
+                self._end_members(grace=0.0)
+                if not fresh or attempt == _START_ATTEMPTS:
+                    raise ConfigError(
+                        f"another program uses a port of this etcd: {error}; stop it, or remove "
+                        f"{self._data_dir} if what it holds is not needed"
+                    ) from error
+                logger.info("etcd starts again on other ports: %s", error)
+                self._forget_fresh_data(cluster)
+                cluster = None
+            else:
+                return
+
+    def _start_cluster(self, cluster: ClusterFile) -> None:
+        self._cluster = cluster
+        for member in cluster.members:
+            self.supervisor.start(
+                member_process(self._binary, self._data_dir, cluster, member, self._tls)
+            )
+        tls = self._tls or TlsFiles()
+        self._channel = EtcdChannel(
+            StoreSettings(
+                endpoints=self.endpoints,
+                ca_file=tls.ca_file,
+                cert_file=tls.cert_file,
+                key_file=tls.key_file,
+            )
+        )
+        deadline = time.monotonic() + self._start_seconds
+        for index in range(self._count):
+            while not self._answers(index):
+                self._check_start(deadline)
+        confirmed = confirm_identity(cluster, self._channel.guard.cluster_id, self._binary)
+        save_cluster(self._data_dir, confirmed)
+        self._cluster = confirmed
+        logger.info("etcd %s runs at %s", self._binary.version_text, ", ".join(self.endpoints))
+
+    def _check_start(self, deadline: float) -> None:
+        for name in self._names():
+            code, words = self.supervisor.exit_code(name), self.supervisor.log_tail(name)
+            if code is not None and "address already in use" in words:
+                raise _PortTaken(words[-200:])
+            if code is not None:
+                raise StoreUnavailable(
+                    f"etcd member {name} ended with code {code} "
+                    f"(log: {self.supervisor.log_file(name)}): {words[-600:]}"
+                )
+        if time.monotonic() >= deadline:
+            words = "; ".join(self.supervisor.log_tail(name)[-200:] for name in self._names())
+            raise StoreUnavailable(
+                f"etcd in {self._data_dir} did not come up in {self._start_seconds:g} s: {words}"
+            )
+        time.sleep(0.05)
+
+    def _forget_fresh_data(self, cluster: ClusterFile) -> None:
+        """Only of a cluster that never came up: nothing was ever stored in it."""
+        for member in cluster.members:
+            shutil.rmtree(self._data_dir / member.name, ignore_errors=True)
+
+    def _end(self, grace: float) -> None:
+        self._end_members(grace)
+        self.supervisor.close()
+        self._supervisor = None
+        if self._lock_file is not None:
+            self._lock_file.close()
+            self._lock_file = None
+
+    def _end_members(self, grace: float) -> None:
+        deadline = time.monotonic() + grace
+        names = self._names()
+        for name in names:  # a frozen one would keep the others from ending
+            self.supervisor.send(name, signal.SIGCONT)
+        leader = self._leader_or_none() if grace else None
+        followers = [name for index, name in enumerate(names) if index != leader]
+        for name in followers:
+            self.supervisor.stop(name, max(0.0, deadline - time.monotonic()))
+        if leader is not None:
+            # Alone it can commit nothing more, but would wait 7 s for a successor.
+            alone = _LEADER_STOP_SECONDS if followers else _STOP_SECONDS
+            self.supervisor.stop(names[leader], alone)
+        if self._channel is not None:
+            self._channel.close()
+            self._channel = None
+
+    def _leader_or_none(self) -> int | None:
+        try:
+            return self.leader_index()
+        except StoreError:
+            return None
+
+    def _answers(self, index: int) -> bool:
+        request = pb.RangeRequest(key=b"\0", count_only=True)
+        answer = self._ask(index, "Range", request)
+        return answer is not None
+
+    def _ask(self, index: int, method: str, request: Any) -> Any:
+        """The member's own answer, or None. Raises `StoreMismatch` for a foreign cluster's."""
+        channel = self._channel
+        if channel is None:
+            return None
+        member = channel.members[index]
+        try:
+            answer = member.call(method, request, 1.0, ())
+        except (grpc.RpcError, StoreUnavailable):
+            return None
+        channel.guard.check_cluster(answer.header, member.address)
+        return answer
+
+
+class _PortTaken(Exception):
+    """A member found one of its ports in use."""

@@ -1,0 +1,89 @@
+"""Heat reports and ledgers in the store. They lie outside of the records, so no mirror hears of
+them. There is at most one key for each live gateway, and one for each dataset."""
+
+from __future__ import annotations
+
+import logging
+import zlib
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import replace
+from typing import TypeVar
+
+from accel_dask.errors import CommitConflict, InvariantViolated
+from accel_dask.metastore.base import (
+    MAX_TRANSACTION_OPS,
+    CreateRevisionIs,
+    DeleteOp,
+    KeyValue,
+    Op,
+    PutOp,
+    StateStore,
+    Transaction,
+)
+from accel_dask.metastore.keys import HEAT, LEDGERS, heat_key, ledger_key
+from accel_dask.metastore.leadership import is_leader
+from accel_dask.model.codec import decode, encode
+from accel_dask.model.heat import DatasetLedger, HeatReport
+from accel_dask.model.ids import DatasetId, GatewayId
+from accel_dask.model.member import FencingToken
+
+logger = logging.getLogger(__name__)
+
+T = TypeVar("T")
+
+
+def send_reports(
+    store: StateStore, gateway: GatewayId, reports: Sequence[HeatReport], lease_id: int
+) -> None:
+    """Leave `reports` for the master.
+
+    Raises:
+        CommitConflict: it has not taken the gateway's last ones yet.
+    """
+    key = heat_key(gateway)
+    if store.read(key, keys_only=True).items:  # a refused transaction goes through etcd's log too
+        raise CommitConflict(f"the last heat report of {gateway} has not been taken")
+    put = PutOp(key, zlib.compress(encode(reports), 1), lease_id)
+    store.commit(Transaction(compares=(CreateRevisionIs(key, 0),), ops=(put,)))
+
+
+def take_reports(store: StateStore, token: FencingToken) -> list[HeatReport]:
+    """Remove and return what gateways have left, so that no read is counted twice."""
+    items = store.read(HEAT).items
+    _as_leader(store, token, [DeleteOp(item.key) for item in items])
+    return [report for reports in _decoded(items, list[HeatReport]) for report in reports]
+
+
+def read_ledgers(store: StateStore) -> list[DatasetLedger]:
+    """All ledgers, as the master last wrote them."""
+    return list(_decoded(store.read(LEDGERS).items, DatasetLedger))
+
+
+def write_ledger(store: StateStore, token: FencingToken, ledger: DatasetLedger) -> int:
+    """Keep `ledger` for operators and for the next master; the bytes that this took."""
+    brief = replace(
+        ledger,
+        entries=tuple(replace(e, formerly=()) if e.formerly else e for e in ledger.entries),
+        heat=tuple(tuple(round(reads, 2) for reads in heat) for heat in ledger.heat),
+    )
+    put = PutOp(ledger_key(ledger.dataset_id), zlib.compress(encode(brief)))
+    _as_leader(store, token, [put])
+    return len(put.value)
+
+
+def delete_ledger(store: StateStore, token: FencingToken, dataset: DatasetId) -> None:
+    _as_leader(store, token, [DeleteOp(ledger_key(dataset))])
+
+
+def _as_leader(store: StateStore, token: FencingToken, ops: Sequence[Op]) -> None:
+    leads = is_leader(token)
+    for at in range(0, len(ops), MAX_TRANSACTION_OPS):
+        store.commit(Transaction(compares=(leads,), ops=tuple(ops[at : at + MAX_TRANSACTION_OPS])))
+
+
+def _decoded(items: Iterable[KeyValue], kind: type[T]) -> Iterator[T]:
+    for item in items:
+        try:
+            yield decode(zlib.decompress(item.value), kind)
+        except (zlib.error, InvariantViolated) as error:
+            logger.error("%s is left out: %s", item.key, error)

@@ -1,0 +1,199 @@
+"""The campaign for leadership among masters, and the fencing token that its winner holds."""
+
+from __future__ import annotations
+
+import logging
+import threading
+import time
+from collections.abc import Callable
+from contextlib import closing
+from typing import Final, Self
+
+from accel_dask.errors import (
+    AccelError,
+    CommitConflict,
+    OutcomeUnknown,
+    StoreUnavailable,
+    WatchCompacted,
+)
+from accel_dask.metastore.base import (
+    CreateRevisionIs,
+    Lease,
+    PutEvent,
+    PutOp,
+    StateStore,
+    Transaction,
+    Watch,
+)
+from accel_dask.metastore.keys import key_of
+from accel_dask.metastore.leases import allows, tell
+from accel_dask.metastore.records import get_record
+from accel_dask.model.codec import encode
+from accel_dask.model.ids import Revision
+from accel_dask.model.member import LEADER_PATH, META_PATH, ClusterMeta, FencingToken, Leader
+
+logger = logging.getLogger(__name__)
+
+_POLL_SECONDS: Final = 0.5
+_RETRY_SECONDS: Final = 0.5
+
+
+def is_leader(token: FencingToken) -> CreateRevisionIs:
+    """Return the comparison that holds only during the term of `token`."""
+    return CreateRevisionIs(key_of(LEADER_PATH), token.create_revision)
+
+
+class Campaign:
+    """Runs for leadership for ever: leads while its lease lives, else waits for its turn.
+
+    Callbacks come from the campaign's thread. `may_renew` ties leadership to the progress of
+    the master's loop: once it says no for `ttl_seconds`, somebody else is elected.
+    """
+
+    def __init__(
+        self,
+        store: StateStore,
+        make_leader: Callable[[], Leader],
+        ttl_seconds: float,
+        may_renew: Callable[[], bool] | None = None,
+        on_elected: Callable[[FencingToken], None] | None = None,
+        on_lost: Callable[[], None] | None = None,
+    ) -> None:
+        self._store = store
+        self._make_leader = make_leader
+        self._ttl = ttl_seconds
+        self._may_renew = may_renew
+        self._on_elected = on_elected
+        self._on_lost = on_lost
+        self._key = key_of(LEADER_PATH)
+        self._won: tuple[FencingToken, Lease] | None = None
+        self._lease: Lease | None = None
+        self._closing = threading.Event()
+        self._thread = threading.Thread(target=self._run, name="leader-campaign", daemon=True)
+
+    def start(self) -> Self:
+        self._thread.start()
+        return self
+
+    def token(self) -> FencingToken | None:
+        """Ours, while we were elected and the lease certainly lives; else None."""
+        won = self._won
+        if won is None:
+            return None
+        token, lease = won
+        if lease.is_lost() or time.monotonic() >= lease.valid_until():
+            return None
+        return token
+
+    def close(self) -> None:
+        """Stop running; leadership, if we have it, ends now."""
+        self._closing.set()
+        if self._thread.is_alive() and self._thread is not threading.current_thread():
+            self._thread.join(10)
+
+    def __enter__(self) -> Self:
+        return self if self._thread.is_alive() else self.start()
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def _run(self) -> None:
+        while not self._closing.is_set():
+            try:
+                self._one_term()
+            except AccelError as error:
+                logger.warning("the campaign for leadership begins again: %s", error)
+                self._closing.wait(_RETRY_SECONDS)
+            except Exception:  # a cluster without a leader is worse than one more try
+                logger.exception("the campaign for leadership begins again")
+                self._closing.wait(_RETRY_SECONDS)
+            finally:
+                self._end_term()
+
+    def _one_term(self) -> None:
+        """Wait until nobody leads, run, and lead until it is over."""
+        if (leader := self._store.get(self._key)) is not None:
+            self._follow(leader.create_revision)
+            return
+        if not allows(self._may_renew):
+            self._closing.wait(_RETRY_SECONDS)
+            return
+        meta = get_record(self._store, META_PATH)
+        if meta is None or not isinstance(meta.record, ClusterMeta):
+            logger.info("no election yet: the cluster has no meta record")
+            self._closing.wait(_RETRY_SECONDS)
+            return
+        self._lease = lease = self._store.lease(self._ttl, self._may_renew)
+        create_revision = self._run_for(lease)
+        if create_revision:
+            token = FencingToken(meta.record.incarnation, Revision(create_revision))
+            self._won = (token, lease)
+            logger.info("elected, with fencing token %s", token)
+            tell(self._on_elected, token)
+            self._follow(create_revision)
+
+    def _run_for(self, lease: Lease) -> int:
+        """The create revision of our leader record; 0 if somebody else was elected."""
+        record = encode(self._make_leader())
+        transaction = Transaction(
+            compares=(CreateRevisionIs(self._key, 0),),
+            ops=(PutOp(self._key, record, lease.lease_id),),
+        )
+        try:
+            return self._store.commit(transaction)
+        except CommitConflict:
+            return 0
+        except OutcomeUnknown:
+            leader = self._store.get(self._key)
+            return leader.create_revision if leader and leader.lease_id == lease.lease_id else 0
+
+    def _follow(self, create_revision: int) -> None:
+        """Wait until the leader record created at `create_revision` is gone or our term is over.
+
+        Neither compaction nor an outage of the store ends a term; only the lease does.
+        """
+        while self._keeps_following():
+            try:
+                self._read_and_watch(create_revision)
+            except WatchCompacted:
+                logger.debug("reading the leader record again: its watch was compacted")
+            except StoreUnavailable as error:
+                logger.warning("the leader record cannot be read, retrying: %s", error)
+                self._closing.wait(_RETRY_SECONDS)
+            else:
+                return
+
+    def _read_and_watch(self, create_revision: int) -> None:
+        # Watch from the revision of the read: the record's own may be compacted long since.
+        listing = self._store.read(self._key)
+        if all(item.create_revision != create_revision for item in listing.items):
+            return
+        with closing(self._store.watch(self._key, listing.revision + 1)) as watch:
+            while self._keeps_following():
+                if self._is_gone(watch, create_revision):
+                    return
+
+    def _keeps_following(self) -> bool:
+        return not self._closing.is_set() and not self._term_is_over()
+
+    def _is_gone(self, watch: Watch, create_revision: int) -> bool:
+        batch = watch.next(min(_POLL_SECONDS, self._ttl / 10))
+        for event in batch.events if batch else ():
+            if isinstance(event, PutEvent):
+                if event.item.key == self._key and event.item.create_revision != create_revision:
+                    return True
+            elif event.key == self._key:
+                return True
+        return False
+
+    def _term_is_over(self) -> bool:
+        return self._won is not None and self._won[1].is_lost()
+
+    def _end_term(self) -> None:
+        won, self._won = self._won, None
+        lease, self._lease = self._lease, None
+        if won is not None:
+            logger.warning("no longer leader (fencing token %s)", won[0])
+            tell(self._on_lost)
+        if lease is not None:
+            lease.close()

@@ -1,0 +1,90 @@
+"""Pass 6: what the engine is known to answer wrongly is written in another way.
+
+The faults themselves are in `accel_dask.model.duckdb_workarounds`.
+"""
+
+from __future__ import annotations
+
+import re
+from dataclasses import replace
+from typing import Final
+
+from accel_dask.errors import UnsupportedQuery
+from accel_dask.model import duckdb_workarounds
+from accel_dask.model.duckdb_workarounds.date_average import Average, averages_of_columns
+from accel_dask.model.duckdb_workarounds.date_part import TYPES, PartOfTime, parts_of_times
+from accel_dask.model.duckdb_workarounds.date_trunc import Truncation, short_truncations
+from accel_dask.model.names import folded
+from accel_dask.query_planner.bind.scopes import Names
+from accel_dask.query_planner.gate.implicit_names import check_field_names, kept_names
+from accel_dask.query_planner.plan import Edit, ParsedQuery, PlanContext, QueryDraft
+
+_TIMES: Final = TYPES | {"TIMESTAMP", "TIMESTAMP WITH TIME ZONE"}
+_DATES: Final = frozenset(["DATE"])
+_NEEDS_PART: Final = re.compile(r"timestamp\s*[_(]", re.IGNORECASE)
+"""A cast, or a function, that makes one of `TYPES`."""
+
+_TRUNCATED: Final = (
+    "date_trunc is kept from the engine's optimiser, which errs where it is of a date"
+)
+_TAKEN: Final = (
+    "parts of times are taken by functions of their own: the engine errs on date_part where it "
+    "is of a TIMESTAMP_S, TIMESTAMP_MS or TIMESTAMP_NS"
+)
+
+
+def work_around_engine_bugs(draft: QueryDraft, context: PlanContext) -> QueryDraft:  # noqa: ARG001
+    """Write calls that the engine answers wrongly so that it does not.
+
+    Raises:
+        UnsupportedQuery: one is called in a way that is not understood here.
+    """
+    parsed = draft.parsed
+    assert parsed is not None
+    truncated, parts = _truncations(draft, parsed), _parts(draft, parsed)
+    faults: list[Truncation | PartOfTime | Average] = [
+        *truncated,
+        *parts,
+        *_averages(draft, parsed),
+    ]
+    if not faults:
+        return draft
+    if not all(fault.is_understood for fault in faults):
+        raise UnsupportedQuery(f"the query {duckdb_workarounds.refusal(parsed.text)}")
+    edits = [Edit(start=a, end=b, replacement=new) for fault in faults for a, b, new in fault.edits]
+    check_field_names(parsed, edits)
+    edits = [*edits, *kept_names(parsed, edits)]
+    edited = replace(parsed, edits=(*parsed.edits, *edits))
+    reasons = [_TRUNCATED] * bool(truncated) + [_TAKEN] * bool(parts)
+    return replace(draft, parsed=edited, reasons=(*draft.reasons, *reasons))
+
+
+def _truncations(draft: QueryDraft, parsed: ParsedQuery) -> list[Truncation]:
+    truncations = short_truncations(parsed.text)
+    if not truncations or not all(truncation.is_understood for truncation in truncations):
+        return truncations
+    # Of these the optimiser is right, and leaves out row groups.
+    times = Names(draft).bindings.names_of(_TIMES)
+    return [truncation for truncation in truncations if truncation.column not in times]
+
+
+def _averages(draft: QueryDraft, parsed: ParsedQuery) -> list[Average]:
+    averages = averages_of_columns(parsed.text)
+    names = {average.column for average in averages}
+    columns = (column for scan in draft.scans for column in scan.route.columns)
+    if not names or not any(
+        (c.type in _DATES and folded(c.name) in names)
+        or (c.type not in _DATES and "DATE" in c.type)
+        for c in columns
+    ):
+        return []  # as a rule: the statement need not be looked through
+    dates = Names(draft).bindings.names_of(_DATES)
+    return [average for average in averages if average.column in dates]
+
+
+def _parts(draft: QueryDraft, parsed: ParsedQuery) -> list[PartOfTime]:
+    parts = parts_of_times(parsed.text)
+    if not parts or _NEEDS_PART.search(parsed.text):
+        return parts
+    types = {column.type for scan in draft.scans for column in scan.route.columns}
+    return parts if any(name in kind for kind in types for name in TYPES) else []

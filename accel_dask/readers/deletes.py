@@ -1,0 +1,58 @@
+"""Rows that a table's delete files take out of its data files."""
+
+# ruff: noqa: S608 - SQL is built from quoted names and literals
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+import duckdb
+
+from accel_dask.errors import ValidationFailed
+from accel_dask.model.datasets.snapshot import DataFile
+from accel_dask.model.names import quoted_text
+from accel_dask.readers.source_files import GONE_ROWS, PathOf, file_list, local_path
+
+
+def collect_deletes(
+    connection: duckdb.DuckDBPyConnection,
+    files: Sequence[DataFile],
+    gone_rows: str = GONE_ROWS,
+    path_of: PathOf = local_path,
+) -> int:
+    """Make `gone_rows` from the files' position deletes; the number of rows in it. Under another
+    name than `GONE_ROWS` it is a view over the files.
+
+    A delete counts for a data file only where the snapshot attached it: a delete file may name
+    files of other shards, and older ones never reach newer files.
+    """
+    pairs = [
+        f"({quoted_text(path_of(delete.path))}, {quoted_text(path_of(file.path))}, "
+        f"{quoted_text(local_path(file.path))}, {file.record_count})"
+        for file in files
+        for delete in file.deletes
+        if delete.equality is None
+    ]
+    if not pairs:
+        return 0
+    paths = sorted({path_of(d.path) for file in files for d in file.deletes if d.equality is None})
+    schema = (
+        "schema=MAP {'file_path': {name: 'c0', type: 'VARCHAR', default_value: NULL}, "
+        "'pos': {name: 'c1', type: 'BIGINT', default_value: NULL}}"
+    )
+    # Kept in a table, they would take memory for as long as the database lives.
+    kind = "TEMP TABLE" if gone_rows == GONE_ROWS else "VIEW"
+    try:
+        connection.execute(
+            f"CREATE OR REPLACE {kind} {gone_rows} AS "
+            "SELECT DISTINCT p.file AS file, d.c1 AS position "
+            f"FROM read_parquet({file_list(paths)}, {schema}, filename='accel_file') AS d "
+            f"JOIN (VALUES {', '.join(pairs)}) AS p(delete_file, file, location, rows) "
+            "ON d.accel_file = p.delete_file "
+            "AND regexp_replace(d.c0, '^file:(//(localhost)?)?/', '/') = p.location "
+            "AND d.c1 >= 0 AND d.c1 < p.rows"
+        )
+    except (duckdb.InvalidInputException, duckdb.IOException) as error:
+        raise ValidationFailed(f"a position-delete file cannot be read: {error}") from error
+    counted = connection.execute(f"SELECT count(*) FROM {gone_rows}").fetchone()
+    assert counted is not None
+    return int(counted[0])

@@ -1,0 +1,155 @@
+"""Rows that Iceberg's equality deletes removed: those with the values of a deleted one, in older
+files. Used by loaders and cold executors."""
+
+# ruff: noqa: S608 - SQL is built from quoted names and literals
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, replace
+
+import duckdb
+
+from accel_dask.errors import NotAcceleratable
+from accel_dask.model.datasets.load_plan import LoadTask
+from accel_dask.model.datasets.snapshot import (
+    Column,
+    DataFile,
+    DeleteFile,
+    EqualityDelete,
+    Matching,
+)
+from accel_dask.model.names import quoted_text
+from accel_dask.readers.source_files import (
+    ByValue,
+    Footer,
+    PathOf,
+    Reading,
+    local_path,
+    read_footers,
+    readings_of,
+    select_group,
+)
+
+_SEQUENCED = " JOIN (VALUES {}) AS s(file, partition, sequence) ON d.accel_file = s.file"
+
+
+@dataclass(frozen=True, slots=True)
+class _GoneValues:
+    """What all deletes by the same columns say."""
+
+    field_ids: tuple[int, ...]
+    is_everywhere: bool
+    """Whether they count for all partitions."""
+    rows: str
+    """A SELECT of deleted values `k0`, `k1`, ... with the `partition` whose files they count for
+    and the `sequence` of their latest delete."""
+
+    def join(self, name: str, values: Mapping[int, str]) -> str:
+        conditions = [
+            f"{values[field_id]} IS NOT DISTINCT FROM {name}.k{index}"
+            for index, field_id in enumerate(self.field_ids)
+        ]
+        if not self.is_everywhere:
+            conditions.append(f"s.partition = {name}.partition")
+        conditions.append(f"s.sequence < {name}.sequence")
+        return f" ANTI JOIN ({self.rows}) AS {name} ON {' AND '.join(conditions)}"
+
+
+def leave_out_equal(
+    connection: duckdb.DuckDBPyConnection, task: LoadTask, path_of: PathOf = local_path
+) -> ByValue | None:
+    """How to leave out the rows that equality deletes removed; None: there are no such deletes.
+
+    Raises:
+        SnapshotGone, ValidationFailed: as `read_footers`.
+        NotAcceleratable, SchemaUnsupported: a delete file that would not be read right.
+    """
+    deletes = {
+        delete.path: (delete, delete.equality)
+        for file in task.files
+        for delete in file.deletes
+        if delete.equality is not None
+    }
+    if not deletes:
+        return None
+    columns = {
+        column.field_id: column
+        for file in task.files
+        for column in (*task.columns, *(file.equality.columns if file.equality else ()))
+    }
+    footers = read_footers(
+        connection, [_as_data(delete) for delete, _ in deletes.values()], path_of
+    )
+    alike: defaultdict[tuple[tuple[int, ...], bool], list[tuple[DeleteFile, EqualityDelete]]]
+    alike = defaultdict(list)
+    for delete, equality in deletes.values():
+        alike[equality.field_ids, not equality.partition].append((delete, equality))
+    gone = [
+        _GoneValues(
+            field_ids,
+            is_everywhere,
+            _deleted_values([columns[field_id] for field_id in field_ids], found, footers, path_of),
+        )
+        for (field_ids, is_everywhere), found in alike.items()
+    ]
+    sequenced = ", ".join(
+        _row(path_of(file.path), file.equality.partition, file.equality.sequence)
+        for file in task.files
+        if file.equality is not None
+    )
+
+    def joins(values: Mapping[int, str]) -> str:
+        parts = (one.join(f"e{number}", values) for number, one in enumerate(gone))
+        return _SEQUENCED.format(sequenced) + "".join(parts)
+
+    return joins
+
+
+def _deleted_values(
+    columns: Sequence[Column],
+    deletes: Iterable[tuple[DeleteFile, EqualityDelete]],
+    footers: Mapping[str, Footer],
+    path_of: PathOf,
+) -> str:
+    """A SELECT as `_GoneValues.rows`."""
+    keys = [replace(column, name=f"k{index}") for index, column in enumerate(columns)]
+    groups: defaultdict[tuple[Reading, ...], list[tuple[DeleteFile, EqualityDelete]]]
+    groups = defaultdict(list)
+    for delete, equality in deletes:
+        footer = footers[path_of(delete.path)]
+        if not {c.field_id for c in columns} <= {c.field_id for c in footer.columns}:
+            raise NotAcceleratable(
+                f"{delete.path} deletes rows by columns that it does not have; compact the table "
+                "(rewrite its data files) and publish again"
+            )
+        groups[readings_of(keys, _as_data(delete), footer)].append((delete, equality))
+    selects = [
+        select_group(
+            keys,
+            readings,
+            [path_of(delete.path) for delete, _ in found],
+            _SEQUENCED.format(
+                ", ".join(_row(path_of(d.path), e.partition, e.sequence) for d, e in found)
+            ),
+            more="s.partition, s.sequence",
+        )
+        for readings, found in groups.items()
+    ]
+    return (
+        "SELECT * EXCLUDE (sequence), max(sequence) AS sequence "
+        f"FROM ({' UNION ALL '.join(selects)}) GROUP BY ALL"
+    )
+
+
+def _as_data(delete: DeleteFile) -> DataFile:
+    return DataFile(
+        path=delete.path,
+        size_bytes=delete.size_bytes,
+        record_count=delete.record_count,
+        matching=Matching.FIELD_ID,
+    )
+
+
+def _row(path: str, partition: str, sequence: int) -> str:
+    return f"({quoted_text(path)}, {quoted_text(partition)}, {sequence})"

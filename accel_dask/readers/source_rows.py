@@ -1,0 +1,94 @@
+"""Prepare a shard's files for reading; used by the loader and by cold executors."""
+
+from __future__ import annotations
+
+from collections.abc import Container, Mapping
+from dataclasses import dataclass, replace
+
+import duckdb
+
+from accel_dask.model.datasets.load_plan import LoadTask
+from accel_dask.model.datasets.measurements import ALL_COLUMNS, Contradiction
+from accel_dask.readers.deletes import collect_deletes
+from accel_dask.readers.deletion_vectors import ReadPart, collect_vectors, read_part
+from accel_dask.readers.equality_deletes import leave_out_equal
+from accel_dask.readers.source_files import (
+    GONE_ROWS,
+    VECTORS,
+    ByValue,
+    Footer,
+    PathOf,
+    local_path,
+    read_footers,
+    select_rows,
+)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SourceRows:
+    """The files of a shard, with their footers read and their deletes collected."""
+
+    task: LoadTask
+    """The task with the row counts of the footers."""
+    count: int | None
+    """The number of rows before the row filter; None if there are equality deletes."""
+    contradictions: tuple[Contradiction, ...]
+    """A row count in the table's metadata that differs from the footer's."""
+    footers: Mapping[str, Footer]
+    path_of: PathOf
+    gone_rows: str
+    vectors: str
+    by_value: ByValue | None
+
+    def select(self, distrusted: Container[str] = (), file_column: str = "") -> str:
+        """Return the query for the rows before the row filter; see `select_rows`."""
+        return select_rows(
+            self.task,
+            self.footers,
+            self.gone_rows,
+            self.path_of,
+            self.vectors,
+            self.by_value,
+            distrusted=distrusted,
+            file_column=file_column,
+        )
+
+
+def open_rows(
+    connection: duckdb.DuckDBPyConnection,
+    task: LoadTask,
+    *,
+    path_of: PathOf = local_path,
+    gone_rows: str = GONE_ROWS,
+    vectors: str = VECTORS,
+    read: ReadPart = read_part,
+) -> SourceRows:
+    """Read the footers of the task's files, and create `gone_rows` and `vectors` if needed.
+
+    Raises:
+        LoadError: a file is missing, was replaced or cannot be read.
+    """
+    footers = read_footers(connection, task.files, path_of)
+    files = tuple(replace(f, record_count=footers[path_of(f.path)].rows) for f in task.files)
+    miscounted = [
+        Contradiction(
+            column=ALL_COLUMNS,
+            detail=f"expected {planned.record_count:,} rows in a file, found {file.record_count:,}",
+        )
+        for planned, file in zip(task.files, files, strict=True)
+        if planned.record_count != file.record_count
+    ]
+    task = replace(task, files=files)
+    gone = collect_deletes(connection, files, gone_rows, path_of)
+    gone += collect_vectors(connection, files, vectors, path_of, read)
+    by_value = leave_out_equal(connection, task, path_of)
+    return SourceRows(
+        task=task,
+        count=sum(file.record_count for file in files) - gone if by_value is None else None,
+        contradictions=tuple(miscounted[:1]),
+        footers=footers,
+        path_of=path_of,
+        gone_rows=gone_rows,
+        vectors=vectors,
+        by_value=by_value,
+    )

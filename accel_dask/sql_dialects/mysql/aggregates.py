@@ -1,0 +1,134 @@
+"""Aggregates and window functions."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass, replace
+from functools import partial
+from typing import Final
+
+from accel_dask.sql_dialects.mysql.coercions import (
+    as_double,
+    as_number,
+    as_shown,
+    comparable,
+    unified,
+)
+from accel_dask.sql_dialects.mysql.numbers import divide
+from accel_dask.sql_dialects.mysql.values import (
+    DOUBLE,
+    INTEGER,
+    NULL,
+    Kind,
+    Type,
+    Value,
+    constant_integer,
+    decimal,
+    literal,
+)
+
+_ONE: Final = literal(1)
+
+
+@dataclass(frozen=True, slots=True)
+class Rows:
+    """Which rows a call reads."""
+
+    is_distinct: bool
+    over: str
+    """` OVER (...)`; empty: those of the group."""
+    anchor: str = ""
+    """A FILTER clause that is always true and assigns the aggregate to a query level."""
+    accumulates: bool = False
+    """Whether MySQL keeps the running value in a temporary table."""
+
+    def call(self, name: str, kind: Type, *arguments: object) -> Value:
+        distinct = "DISTINCT " if self.is_distinct else ""
+        return Value(
+            f"{name}({distinct}{', '.join(map(str, arguments))}){self.anchor}{self.over}", kind
+        )
+
+
+def _count(rows: Rows, first: Value, *others: Value) -> Value:
+    if not others:
+        return rows.call("count", INTEGER, as_shown(first))
+    values = [as_shown(value).sql for value in (first, *others)]
+    whole = " AND ".join(f"{value} IS NOT NULL" for value in values)
+    return rows.call("count", INTEGER, f"CASE WHEN {whole} THEN row({', '.join(values)}) END")
+
+
+def _sum(rows: Rows, value: Value) -> Value:
+    number = as_number(value)
+    if number.kind is Kind.DOUBLE:
+        return rows.call("sum", DOUBLE, number)
+    total = rows.call("sum", decimal(number.type.places, number.type.carried), number)
+    if number.kind is Kind.INTEGER:
+        return Value(total.cast(total.type).sql, total.type, unscaled=total.sql)
+    return total
+
+
+def _average(rows: Rows, value: Value) -> Value:
+    number = as_number(value)
+    if number.kind is Kind.DOUBLE:
+        return rows.call("avg", DOUBLE, number)
+    total, count = _sum(rows, number), rows.call("count", INTEGER, number)
+    average = divide(total, count)
+    return (
+        average
+        if rows.accumulates
+        else replace(average, double=divide(as_double(total), count).sql)
+    )
+
+
+def _extreme(name: str, rows: Rows, value: Value) -> Value:
+    comparable(value)
+    return _pick(name, rows, value)
+
+
+def _pick(name: str, rows: Rows, value: Value) -> Value:
+    return rows.call(name, value.type, value)
+
+
+def _spread(name: str, rows: Rows, value: Value) -> Value:
+    return rows.call(name, DOUBLE, as_double(value))
+
+
+def _neighbour(name: str, rows: Rows, value: Value, by: Value = _ONE, other: Value = NULL) -> Value:
+    (value, other), kind = unified([value, other])
+    return rows.call(name, kind, value, constant_integer(by, "an offset"), other)
+
+
+def _rank(name: str, kind: Type, rows: Rows) -> Value:
+    return rows.call(name, kind)
+
+
+FUNCTIONS: Final[dict[str, Callable[..., Value]]] = {
+    **dict.fromkeys(["STD", "STDDEV", "STDDEV_POP"], partial(_spread, "stddev_pop")),
+    **dict.fromkeys(["VARIANCE", "VAR_POP"], partial(_spread, "var_pop")),
+    "AVG": _average,
+    "COUNT": _count,
+    "CUME_DIST": partial(_rank, "cume_dist", DOUBLE),
+    "DENSE_RANK": partial(_rank, "dense_rank", INTEGER),
+    "FIRST_VALUE": partial(_pick, "first_value"),
+    "GROUPING": lambda _, x: Value(f"grouping({as_shown(x)})", INTEGER),
+    "LAG": partial(_neighbour, "lag"),
+    "LAST_VALUE": partial(_pick, "last_value"),
+    "LEAD": partial(_neighbour, "lead"),
+    "MAX": partial(_extreme, "max"),
+    "MIN": partial(_extreme, "min"),
+    "NTH_VALUE": lambda rows, x, n: rows.call(
+        "nth_value", x.type, x, constant_integer(n, "a place")
+    ),
+    "NTILE": lambda rows, n: rows.call("ntile", INTEGER, constant_integer(n, "a count")),
+    "PERCENT_RANK": partial(_rank, "percent_rank", DOUBLE),
+    "RANK": partial(_rank, "rank", INTEGER),
+    "ROW_NUMBER": partial(_rank, "row_number", INTEGER),
+    "STDDEV_SAMP": partial(_spread, "stddev_samp"),
+    "SUM": _sum,
+    "VAR_SAMP": partial(_spread, "var_samp"),
+}
+"""Each takes `Rows` before its arguments."""
+SPREADS: Final = frozenset(
+    ["STD", "STDDEV", "STDDEV_POP", "STDDEV_SAMP", "VARIANCE", "VAR_POP", "VAR_SAMP"]
+)
+"""The aggregates that accumulate doubles."""

@@ -1,0 +1,296 @@
+"""Calls of functions: the allow-list, and those with a syntax of their own."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable
+from dataclasses import replace
+from functools import cache, partial
+from typing import Final
+
+from sqlglot import exp
+
+from accel_dask.errors import InvalidQuery, TextLimit
+from accel_dask.query_planner.gate.lexemes import MAX_TEXT_BYTES
+from accel_dask.sql_dialects.mysql import aggregates, numbers, strings, time_formats, times
+from accel_dask.sql_dialects.mysql.coercions import (
+    as_condition,
+    as_number,
+    as_shown,
+    as_text,
+    comparable,
+    unified,
+)
+from accel_dask.sql_dialects.mysql.parse import only, refused
+from accel_dask.sql_dialects.mysql.rounding import Rounding
+from accel_dask.sql_dialects.mysql.scope import Scope
+from accel_dask.sql_dialects.mysql.values import (
+    BOOLEAN,
+    INTEGER,
+    MOMENTS,
+    NULL,
+    NUMBERS,
+    TEXT,
+    Kind,
+    Value,
+    constant_integer,
+    decimal,
+    literal,
+    null_of,
+)
+
+
+def choice(conditions: list[Value], results: list[Value]) -> Value:
+    """CASE. The last of `results` is that of ELSE."""
+    (*branches, otherwise), kind = unified(results)
+    pairs = zip(map(as_condition, conditions), branches, strict=True)
+    whens = " ".join(f"WHEN {condition} THEN {result}" for condition, result in pairs)
+    return Value(f"CASE {whens} ELSE {otherwise} END", kind)
+
+
+def compare(operator: str, left: Value, right: Value) -> Value:
+    a, b = comparable(left, right)
+    return Value(f"({a} {operator} {b})", BOOLEAN)
+
+
+def _coalesce(first: Value, *others: Value) -> Value:
+    values, kind = unified([first, *others])
+    return Value(f"coalesce({', '.join(map(str, values))})", kind)
+
+
+def _extreme(name: str, first: Value, second: Value, *others: Value) -> Value:
+    """NULL if one of them is, which the engine would skip."""
+    given = [first, second, *others]
+    if len({value.kind is Kind.TEXT for value in given}) > 1:
+        raise refused(f"{name.upper()} of texts and other values", "CAST them to one type")
+    comparable(*given)
+    values, kind = unified(given)
+    known = " AND ".join(f"{value} IS NOT NULL" for value in values)
+    return Value(f"CASE WHEN {known} THEN {name}({', '.join(map(str, values))}) END", kind)
+
+
+def _concat_with(separator: Value, first: Value, *others: Value) -> Value:
+    parts = (as_text(part).sql for part in (separator, first, *others))
+    return Value(f"concat_ws({', '.join(parts)})", TEXT)
+
+
+def _field(value: Value, first: Value, *others: Value) -> Value:
+    if len(value.sql) * len(others) > MAX_TEXT_BYTES:
+        raise TextLimit("FIELD has too many values; join a table of them")
+    if {one.kind for one in (value, first, *others)} <= {Kind.TEXT, *MOMENTS}:  # all are texts here
+        return _place(*map(as_text, (value, first, *others)))
+    return _place(value, first, *others)
+
+
+def _place(value: Value, *others: Value) -> Value:
+    comparable(value, *others)
+    tests = [compare("=", value, other) for other in others]
+    return choice(tests, [literal(place) for place in (*range(1, len(tests) + 1), 0)])
+
+
+_STRICT: Final[dict[str, Callable[..., Value]]] = {
+    **numbers.FUNCTIONS,
+    **strings.FUNCTIONS,
+    **times.FUNCTIONS,
+    **time_formats.FUNCTIONS,
+    "GREATEST": partial(_extreme, "greatest"),
+    "LEAST": partial(_extreme, "least"),
+}
+"""These give NULL for NULL."""
+SCALARS: Final[dict[str, Callable[..., Value]]] = {
+    **_STRICT,
+    "COALESCE": _coalesce,
+    "CONCAT_WS": _concat_with,
+    "FIELD": _field,
+    "IF": lambda test, yes, no: choice([test], [yes, no]),
+    "IFNULL": _coalesce,
+    "ISNULL": lambda x: Value(f"({x} IS NULL)", BOOLEAN),
+    "NULLIF": lambda x, y: choice([compare("=", x, y)], [NULL, x]),
+}
+_NOW: Final = frozenset(
+    ["NOW", "CURRENT_TIMESTAMP", "LOCALTIME", "LOCALTIMESTAMP", "SYSDATE", "UTC_TIMESTAMP"]
+)
+_OF_NOW: Final = {
+    **dict.fromkeys(["CURDATE", "CURRENT_DATE", "UTC_DATE"], "DATE"),
+    **dict.fromkeys(["CURTIME", "CURRENT_TIME", "UTC_TIME"], "TIME"),
+    "UNIX_TIMESTAMP": "UNIX_TIMESTAMP",
+}
+_SHIFTS: Final = {"DATE_ADD": "+", "ADDDATE": "+", "DATE_SUB": "-", "SUBDATE": "-"}
+_signature: Final = cache(inspect.signature)
+
+
+def _apply(name: str, function: Callable[..., Value], *arguments: object) -> Value:
+    try:
+        _signature(function).bind(*arguments)
+    except TypeError:
+        raise refused(f"{name} with this number of arguments") from None
+    return (null_of if name in _STRICT and NULL in arguments else function)(*arguments)
+
+
+def call(name: str, nodes: list[exp.Expr], scope: Scope) -> Value:
+    """`name` is in upper case."""
+    context = scope.translator.context
+    if name in aggregates.FUNCTIONS:
+        return _aggregate(name, nodes, scope, "")
+    if name == "ANY_VALUE" and len(nodes) == 1:
+        return _any_value(nodes[0], scope)
+    if name in context.facts and not nodes:
+        return literal(context.facts[name])
+    if name in _NOW:
+        return _apply(name, times.clock, context.now, *map(scope.value, nodes))
+    if name in _OF_NOW and not nodes:
+        return SCALARS[_OF_NOW[name]](times.clock(context.now))
+    if name in _SHIFTS and len(nodes) == 2:
+        return shift(scope.value(nodes[0]), _SHIFTS[name], nodes[1], scope)
+    if name in {"TIMESTAMPADD", "TIMESTAMPDIFF"} and len(nodes) == 3:
+        unit, a, b = times.unit_of(nodes[0].name), scope.value(nodes[1]), scope.value(nodes[2])
+        return times.shifted(b, "+", a, unit) if "ADD" in name else times.difference(unit, a, b)
+    if name not in SCALARS:
+        raise refused(f"the function {name[:64]}")
+    return _apply(name, SCALARS[name], *map(scope.value, nodes))
+
+
+def shift(start: Value, sign: str, interval: exp.Expr, scope: Scope) -> Value:
+    if not isinstance(interval, exp.Interval):
+        return times.shifted(start, sign, scope.value(interval), "DAY")
+    return times.shifted(
+        start, sign, scope.value(interval.this), times.unit_of(interval.text("unit"))
+    )
+
+
+def _argument_scope(scope: Scope) -> Scope:
+    return replace(scope, preferred=(), keys={}, rounding=Rounding())
+
+
+def _owner(scope: Scope, counts: list[int]) -> tuple[Scope, str]:
+    """Return the query level of an aggregate with the references since `counts`, and its anchor.
+
+    MySQL starts at the innermost referenced level, and moves inward to a clause that allows
+    aggregates. DuckDB ignores references inside subqueries, so the anchor names a column.
+    """
+    referenced = [depth for depth, found in enumerate(scope.referenced_since(counts)) if found]
+    owner, anchor = scope, ""
+    if any(referenced):
+        candidates = list(scope.levels())[referenced[0] :: -1]
+        owner = next((level for level in candidates if level.allows_aggregates), scope)
+        if owner.columns:
+            anchor = f" FILTER (WHERE {owner.columns[0].value} IS NULL OR TRUE)"
+        elif owner is not scope:
+            raise refused("an aggregate of a subquery without FROM", "move it to the outer query")
+    owner.usage.has_aggregates = True
+    return owner, anchor
+
+
+def _any_value(node: exp.Expr, scope: Scope) -> Value:
+    """MySQL's ANY_VALUE is not an aggregate, so it never belongs to an outer query."""
+    counts = scope.reference_counts()
+    value = _argument_scope(scope).value(node)
+    if not scope.rounding.is_grouped:
+        raise refused("ANY_VALUE without GROUP BY", "write MIN")
+    own, *outer = scope.referenced_since(counts)
+    if any(outer) and not own:
+        return value
+    return Value(f"any_value({value}){_owner(scope, counts)[1]}", value.type)
+
+
+def _aggregate(name: str, nodes: list[exp.Expr], scope: Scope, over: str) -> Value:
+    rows = aggregates.Rows(len(nodes) == 1 and isinstance(nodes[0], exp.Distinct), over)
+    if name == "COUNT" and nodes == [exp.Star()]:
+        scope.usage.has_aggregates |= not over
+        return rows.call("count", INTEGER, "*")
+    counts = scope.reference_counts()
+    inner = replace(scope, preferred=()) if over else _argument_scope(scope)
+    values = list(map(inner.value, nodes[0].expressions if rows.is_distinct else nodes))
+    stores_arguments = stores_result = True  # a window function reads and writes temporary tables
+    if not over:
+        owner, anchor = _owner(scope, counts)
+        rounding = owner.rounding
+        rows = replace(rows, anchor=anchor, accumulates=rounding.accumulates)
+        stores_result = rounding.stores_results
+        stores_arguments = (rows.is_distinct and name in {"SUM", "AVG"}) or (
+            rounding.stores_arguments and not (rounding.accumulates and name in aggregates.SPREADS)
+        )
+    arguments = map(as_shown, values) if stores_arguments else values
+    result = _apply(name, aggregates.FUNCTIONS[name], rows, *arguments)
+    return as_shown(result) if stores_result else result
+
+
+def group_concat(node: exp.Expr, scope: Scope) -> Value:
+    only(node, "this", "separator")
+    counts, scope, inner = scope.reference_counts(), _argument_scope(scope), node.this
+    keys: list[tuple[Value, str]] = []
+    if isinstance(inner, exp.Order):
+        inner, keys = inner.this, _sort_keys(inner, scope)
+    is_distinct = isinstance(inner, exp.Distinct)
+    if is_distinct and isinstance(inner.expressions[0], exp.Concat):
+        raise refused("GROUP_CONCAT(DISTINCT a, b)", "write DISTINCT CONCAT(a, b)")
+    value = as_shown(scope.value(inner.expressions[0] if is_distinct else inner))
+    text = as_text(value)
+    separator = as_text(scope.value(node.args.get("separator") or exp.Literal.string(",")))
+    rows = aggregates.Rows(is_distinct, "", _owner(scope, counts)[1])
+    if is_distinct and not value.is_constant:
+        # DuckDB orders distinct values only by themselves, so they become strings afterwards.
+        item = as_number(value) if value.kind is Kind.BOOLEAN else value
+        item = item.cast(decimal(item.type.places)) if item.kind is Kind.DECIMAL else item
+        item = item if item.kind in NUMBERS else text.sort_key
+        keys = [(item if key.sql == value.sort_key.sql else key, how) for key, how in keys]
+        if item != text or not keys:
+            items = rows.call("array_agg", TEXT, f"{item}{_order_by(keys)}").sql
+            items = items if keys else f"list_sort({items})"  # MySQL removes duplicates by sorting
+            return Value(f"array_to_string({items}, {separator})", TEXT)
+    return rows.call("string_agg", TEXT, text, f"{separator}{_order_by(keys)}")
+
+
+def direction(ordered: exp.Expr) -> str:
+    """NULL is the least value in MySQL."""
+    only(ordered, "this", "desc", "nulls_first")
+    nulls = "FIRST" if ordered.args.get("nulls_first") else "LAST"
+    return f"{'DESC' if ordered.args.get('desc') else 'ASC'} NULLS {nulls}"
+
+
+def _sort_keys(order: exp.Expr, scope: Scope) -> list[tuple[Value, str]]:
+    keys = []
+    for ordered in order.expressions:
+        (key,) = comparable(as_shown(scope.value(ordered.this)))
+        if key.is_constant:
+            raise refused("ORDER BY a constant inside of a call", "write the expression")
+        keys.append((key.sort_key, direction(ordered)))
+    return keys
+
+
+def _order_by(keys: list[tuple[Value, str]]) -> str:
+    return f" ORDER BY {', '.join(f'{key} {how}' for key, how in keys)}" if keys else ""
+
+
+def window(node: exp.Expr, scope: Scope) -> Value:
+    only(node, "this", "partition_by", "order", "spec", "alias", "over")
+    name = node.this.name.upper()
+    if not isinstance(node.this, exp.Anonymous) or name not in aggregates.FUNCTIONS:
+        raise refused("this function with OVER")
+    parts = {key: part for key, part in node.args.items() if part}
+    if node.alias:
+        if node.alias.lower() not in scope.windows:
+            raise InvalidQuery(f"unknown window {node.alias[:64]!r}")
+        named = scope.windows[node.alias.lower()]
+        only(named, "this", "partition_by", "order", "spec")
+        parts = named.args | parts
+    inner, over = replace(scope, windows={}), ""
+    if keys := parts.get("partition_by"):
+        over += f"PARTITION BY {', '.join(as_shown(inner.value(key)).sql for key in keys)}"
+    if order := parts.get("order"):
+        over += _order_by(_sort_keys(order, inner))
+    if frame := parts.get("spec"):
+        only(frame, "kind", "start", "start_side", "end", "end_side")
+        unit = "ROWS" if frame.text("kind").upper() == "ROWS" else "RANGE"
+        if unit != frame.text("kind").upper():
+            raise refused("this frame", "write ROWS or RANGE")
+        over += f" {unit} BETWEEN {_bound(frame, 'start', inner)} AND {_bound(frame, 'end', inner)}"
+    return _aggregate(name, node.this.expressions, inner, f" OVER ({over.strip()})")
+
+
+def _bound(frame: exp.Expr, which: str, scope: Scope) -> str:
+    bound = frame.args.get(which) or "CURRENT ROW"
+    side = "FOLLOWING" if frame.text(f"{which}_side").upper() == "FOLLOWING" else "PRECEDING"
+    if isinstance(bound, str):
+        return f"UNBOUNDED {side}" if bound.upper() == "UNBOUNDED" else "CURRENT ROW"
+    return f"{constant_integer(scope.value(bound), 'a bound of a frame')} {side}"

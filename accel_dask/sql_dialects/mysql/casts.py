@@ -1,0 +1,85 @@
+"""CAST and CONVERT. A value that does not fit fails the query, where MySQL cuts it and warns."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from sqlglot import exp
+
+from accel_dask.sql_dialects.mysql.coercions import (
+    NUMBER,
+    as_bytes,
+    as_datetime,
+    as_number,
+    as_text,
+    checked,
+    read_moment,
+)
+from accel_dask.sql_dialects.mysql.parse import refused
+from accel_dask.sql_dialects.mysql.strings import CHARACTER_SETS
+from accel_dask.sql_dialects.mysql.times import date_of, time_of
+from accel_dask.sql_dialects.mysql.values import (
+    DOUBLE,
+    INTEGER,
+    MAX_DIGITS,
+    TEXT,
+    Kind,
+    Type,
+    Value,
+    datetime,
+    decimal,
+)
+
+
+def cast(value: Value, to: exp.Expr) -> Value:
+    name = to.this.name if isinstance(to.this, exp.DType) else ""
+    if not all(size.name.isdecimal() and len(size.name) < 10 for size in to.expressions):
+        raise refused(f"this size of {name}", "write numbers")
+    sizes = [int(size.name) for size in to.expressions]
+    if name == "CHAR" or (name == "CHARACTER_SET" and to.text("kind").lower() in CHARACTER_SETS):
+        if value.kind is Kind.TEXT and (value.enum or value.type.engine != TEXT.engine):
+            value = value.cast(TEXT)  # drops the order of an ENUM
+        return Value(f"left({as_text(value)}, {sizes[0]})", TEXT) if sizes else as_text(value)
+    if name == "BINARY" and not sizes:
+        return as_bytes(value)
+    if name == "DATE":
+        return date_of(value)
+    if name == "DATETIME":
+        return _to_datetime(value, sizes[0] if sizes else 0)
+    if name == "TIMESTAMPTZ" and value.is_constant:  # TIMESTAMP '...'
+        return as_datetime(value)
+    if name == "TIME" and time_of(value).type.places == sum(sizes):
+        return time_of(value)
+    return _to_number(value, _number_type(name, sizes))
+
+
+def _number_type(name: str, sizes: list[int]) -> Type:
+    if name in {"BIGINT", "UBIGINT"}:
+        return replace(INTEGER, engine=name)
+    if name == "DOUBLE":
+        return DOUBLE
+    if name == "DECIMAL":
+        digits, places, *_ = *(sizes or [10]), 0
+        return replace(decimal(places), engine=f"DECIMAL({min(digits, MAX_DIGITS)},{places})")
+    raise refused(
+        f"this CAST to {name}",
+        "cast to SIGNED, DECIMAL, DOUBLE, CHAR, DATE or DATETIME, or write TIME(x)",
+    )
+
+
+def _to_number(value: Value, to: Type) -> Value:
+    if value.kind is Kind.TEXT and not value.enum:
+        return checked(value, "[-+]?[0-9]+" if to.kind is Kind.INTEGER else NUMBER).cast(to)
+    number = as_number(value)
+    if number.kind is Kind.DOUBLE and to.kind is Kind.DECIMAL:
+        number = number.cast(TEXT)  # MySQL rounds the digits that it would print: 1.005 to 1.01
+    return number.cast(to)
+
+
+def _to_datetime(value: Value, places: int) -> Value:
+    moment, kind = as_datetime(read_moment(value)), datetime(places)
+    if moment.type.places <= places:
+        return replace(moment, type=kind)
+    step = 10 ** (6 - places)
+    late = f"({moment} + to_microseconds({step // 2}))"
+    return Value(f"({late} - to_microseconds(microsecond({late}) % {step}))", kind)

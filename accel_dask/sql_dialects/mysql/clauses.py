@@ -1,0 +1,193 @@
+"""The clauses of one SELECT behind FROM, each with MySQL's own rule for what a name means."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import Final
+
+from sqlglot import exp
+
+from accel_dask.errors import InvalidQuery, TextLimit
+from accel_dask.model.names import folded
+from accel_dask.sql_dialects.mysql.calls import direction
+from accel_dask.sql_dialects.mysql.coercions import as_condition, as_integer, as_shown, comparable
+from accel_dask.sql_dialects.mysql.parse import WRITTEN, only, refused
+from accel_dask.sql_dialects.mysql.rounding import has_aggregate, is_pushed_down
+from accel_dask.sql_dialects.mysql.scope import Named, Scope, Subqueries
+from accel_dask.sql_dialects.mysql.values import NULL, Kind, Value, constant_integer
+
+MAX_COLUMNS: Final = 4096
+_ALL_ROWS: Final = 2**60
+
+
+def selected(node: exp.Expr, scope: Scope) -> list[Named]:
+    """The columns of a SELECT, by the names that MySQL gives them."""
+    found: list[Named] = []
+    for item in node.expressions:
+        if isinstance(item, exp.Star):
+            only(item)
+            more = scope.visible
+        elif isinstance(item, exp.Column) and isinstance(item.this, exp.Star):
+            only(item.this)
+            scope.translator.spend(len(scope.columns))
+            more = [column for column in scope.columns if column.table == folded(item.table)]
+        else:
+            more = [_computed(item, scope)]
+        if not more:
+            raise InvalidQuery("* names no table of FROM")
+        if scope.rounding.is_grouped and not has_aggregate(item):
+            more = [column._replace(value=as_shown(column.value)) for column in more]
+        found.extend(more)
+        if len(found) > MAX_COLUMNS:
+            raise TextLimit(f"a SELECT has more than {MAX_COLUMNS:,} columns")
+    if not found:
+        raise InvalidQuery("syntax error: nothing is selected")
+    return found
+
+
+def _computed(item: exp.Expr, scope: Scope) -> Named:
+    counts = scope.reference_counts()
+    value = scope.value(item.unalias())
+    columns = [column for level in scope.referenced_since(counts) for column in level]
+    inputs = {column.subqueries for column in columns}
+    unrounded = next((column.unrounded for column in columns if column.value == value), None)
+    subqueries = Subqueries.NONE
+    if Subqueries.IN_CONSTANT in inputs or item.find(exp.Select):
+        subqueries = Subqueries.PER_ROW if Subqueries.NONE in inputs else Subqueries.IN_CONSTANT
+    return Named("", _name(item), value, subqueries, unrounded)
+
+
+def _name(item: exp.Expr) -> str:
+    if isinstance(item, exp.Alias | exp.Subquery) and item.alias:
+        return item.alias
+    bare = item.unnest()
+    return (
+        bare.name if isinstance(bare, exp.Column) or bare.is_string else item.meta.get(WRITTEN, "")
+    )
+
+
+def conditions(condition: exp.Expr, scope: Scope) -> list[str]:
+    """Translate WHERE or ON. A term on one derived table sees its aggregates before rounding."""
+    unrounded = {column.value.sql: column.unrounded for column in scope.columns if column.unrounded}
+    if not unrounded:
+        return [as_condition(scope.value(condition)).sql]
+    tests, condition = [], condition.unnest()
+    for term in condition.flatten() if isinstance(condition, exp.And) else [condition]:
+        counts = scope.reference_counts()
+        value = scope.value(term)
+        own, *outer = scope.referenced_since(counts)
+        if len({column.table for column in own}) == 1 and not any(outer) and is_pushed_down(term):
+            value = replace(scope, keys=unrounded).value(term)
+        tests.append(as_condition(value).sql)
+    return tests
+
+
+def _key(node: exp.Expr, scope: Scope) -> Value:
+    while isinstance(node, exp.Paren):
+        node = node.this
+    value = as_shown(scope.value(node))
+    scope.translator.spend(len(scope.aliases))
+    if not (isinstance(node, exp.Literal) and isinstance(value.constant, int)):
+        return value
+    if not 1 <= value.constant <= len(scope.aliases):
+        raise InvalidQuery(f"unknown column {value}: {len(scope.aliases)} are selected")
+    return scope.aliases[value.constant - 1].value
+
+
+def _reference(key: Value, outputs: Sequence[Named]) -> str:
+    """Its position if it is selected. A constant must not be taken for one."""
+    for position, output in enumerate(outputs, 1):
+        if output.value.sql == key.sql:
+            return str(position)
+    return "CAST(0 AS INTEGER)" if key.is_constant else key.sql
+
+
+def group_keys(node: exp.Expr, scope: Scope) -> list[Value]:
+    """Return the distinct keys of GROUP BY, where columns hide aliases."""
+    group = node.args.get("group") or exp.Group()
+    only(group, "expressions", "rollup")
+    return list(dict.fromkeys(_key(key, scope) for key in group.expressions))
+
+
+def unrounded_keys(node: exp.Expr, scope: Scope, keys: Sequence[Value]) -> dict[str, Value]:
+    """Return the select list's replacements for the quotient columns among `keys`.
+
+    MySQL groups by the rounded value, but computes with the unrounded value of one row.
+    """
+    found = {}
+    for column in scope.columns if keys else ():
+        value, key = column.value, as_shown(column.value)
+        if key != value and key in keys:
+            sql = f"min({value})"
+            if node.args["group"].args.get("rollup"):
+                sql = f"CASE WHEN grouping({key}) = 0 THEN {sql} END"
+            found[value.sql] = Value(sql, value.type, shown=key.sql)
+    return found
+
+
+def grouping(node: exp.Expr, scope: Scope, keys: Sequence[Value], exact: Sequence[Named]) -> str:
+    """Translate GROUP BY and HAVING, where only grouped columns hide aliases.
+
+    `exact`: the selected expressions before they are rounded to be shown.
+    """
+    group = node.args.get("group") or exp.Group()
+    sql, order, tests = ", ".join(_reference(key, scope.aliases) for key in keys), "", []
+    if rollup := group.args.get("rollup"):
+        only(rollup[0])
+        if len(keys) < len(group.expressions) or any(key.is_constant for key in keys):
+            raise refused("a constant or repeated key WITH ROLLUP", "leave it out of GROUP BY")
+        sql = f"ROLLUP ({', '.join(map(str, keys))})"
+        tests.append("count(*) > 0")  # MySQL has no total of no rows
+        if not node.args.get("order"):  # and puts each total behind its group
+            order = " ORDER BY " + ", ".join(
+                f"grouping({key}), {key.sort_key} NULLS FIRST" for key in keys
+            )
+    if having := node.args.get("having"):
+        grouped = {
+            folded(column.name) for column in scope.visible if as_shown(column.value) in keys
+        }
+        preferred = [
+            shown if shown.value in keys else alias
+            for alias, shown in zip(exact, scope.aliases, strict=True)
+            if folded(alias.name) not in grouped
+        ]
+        rounding = scope.rounding
+        if rounding.accumulates:  # HAVING is evaluated before the results are stored for windows
+            rounding = replace(rounding, stores_results=False)
+        inner = replace(scope, preferred=preferred, rounding=rounding)
+        tests.append(as_condition(inner.value(having.this)).sql)
+    return (
+        (sql and f" GROUP BY {sql}") + (f" HAVING {' AND '.join(tests)}" if tests else "") + order
+    )
+
+
+def ordering(node: exp.Expr, scope: Scope) -> str:
+    """ORDER BY, where an alias hides a column if it stands alone."""
+    keys = []
+    for ordered in (node.args.get("order") or exp.Order()).expressions:
+        bare = ordered.this.unnest()
+        is_name = isinstance(bare, exp.Column) and not bare.table
+        alias = scope.find(scope.aliases, "", bare.name) if is_name else None
+        key = alias.value if alias else _key(ordered.this, scope)
+        comparable(key)
+        if not key.is_constant:
+            keys.append(f"{_reference(key.sort_key, scope.aliases)} {direction(ordered)}")
+    return f" ORDER BY {', '.join(keys)}" if keys else ""
+
+
+def limit(node: exp.Expr, scope: Scope) -> str:
+    sql = ""
+    for word in ("limit", "offset"):
+        if clause := node.args.get(word):
+            only(clause, "expression")
+            count = scope.value(clause.expression)
+            if count == NULL and scope.translator.context.parameters is None:
+                continue
+            if count.kind is Kind.DECIMAL and count.constant == 2**64 - 1:  # MySQL's idiom for all
+                rows = _ALL_ROWS
+            else:
+                rows = min(constant_integer(as_integer(count), f"a {word.upper()}"), _ALL_ROWS)
+            if rows < _ALL_ROWS or word == "offset":
+                sql += f" {word.upper()} {rows}"
+    return sql

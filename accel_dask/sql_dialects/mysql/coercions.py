@@ -1,0 +1,237 @@
+"""The conversions that MySQL makes unasked. Those that guess, as of 'abc' to 0, are refused."""
+
+from __future__ import annotations
+
+import contextlib
+import datetime as dt
+import re
+from collections.abc import Sequence
+from dataclasses import replace
+from decimal import Decimal
+from typing import Final
+
+from accel_dask.errors import InvalidQuery, UnsupportedQuery
+from accel_dask.model.names import quoted_text
+from accel_dask.sql_dialects.mysql.parse import refused
+from accel_dask.sql_dialects.mysql.values import (
+    BOOLEAN,
+    BYTES,
+    DATE,
+    DOUBLE,
+    INTEGER,
+    MOMENTS,
+    NUMBERS,
+    TEXT,
+    Kind,
+    Type,
+    Value,
+    datetime,
+    decimal,
+    literal,
+)
+
+NUMBER: Final = r"[-+]?(?:[0-9]{1,80}(?:\.[0-9]{0,80})?|\.[0-9]{1,80})(?:[eE][-+]?[0-9]{1,3})?"
+_CLOCK: Final = r"(?:[01][0-9]|2[0-3]):[0-9]{2}(?::[0-9]{2}(?:\.[0-9]{1,6})?)?"
+MOMENT: Final = rf"[0-9]{{4}}-[0-9][0-9]?-[0-9][0-9]?(?:[ T]{_CLOCK})?"
+
+
+def _mismatch(value: Value, wanted: str, instead: str) -> UnsupportedQuery:
+    what = repr(value.constant[:40]) if isinstance(value.constant, str) else value.kind
+    return refused(f"{what} in the place of {wanted}", instead)
+
+
+def parse_number(text: str) -> int | Decimal | float:
+    """A number, of the type that its spelling gives it."""
+    if not re.fullmatch(NUMBER, text):
+        raise InvalidQuery(f"{text[:40]!r} is no number")
+    if "e" in text.lower():
+        return float(text)
+    return Decimal(text) if "." in text else int(text)
+
+
+def _spelled_number(value: Value) -> Value:
+    if isinstance(value.constant, str) and re.fullmatch(NUMBER, value.constant):
+        return literal(parse_number(value.constant))
+    return value
+
+
+def as_number(value: Value) -> Value:
+    """An integer, a decimal or a DOUBLE."""
+    if value.kind in {Kind.BOOLEAN, Kind.NULL}:
+        return value.cast(INTEGER)
+    if value.kind in NUMBERS:
+        return value.cast(DOUBLE) if value.type.engine == "FLOAT" else value
+    if isinstance(value.constant, str) and re.fullmatch(NUMBER, value.constant):
+        return literal(float(value.constant))
+    if value.enum:  # MySQL uses the position of the label, even if the label is a number
+        raise refused(
+            "an ENUM in the place of a number",
+            "compare it with a label in quotes, or write FIELD(x, 'first', 'second') for its "
+            "position, or CAST(CAST(x AS CHAR) AS DOUBLE) for a numeric label",
+        )
+    if value.kind in MOMENTS:
+        raise _mismatch(value, "a number", "write DATEDIFF, TIMESTAMPDIFF or + INTERVAL 1 DAY")
+    raise _mismatch(value, "a number", "put the number in quotes, or write CAST(x AS DOUBLE)")
+
+
+def as_double(value: Value) -> Value:
+    number = as_number(value)
+    if isinstance(number.constant, int | Decimal):
+        return literal(float(number.constant))
+    if number.double:
+        return Value(number.double, DOUBLE)
+    return number if number.kind is Kind.DOUBLE else number.cast(DOUBLE)
+
+
+def as_integer(value: Value) -> Value:
+    """Both engines round decimals half away from zero here, and doubles to the even."""
+    number = as_number(_spelled_number(value))
+    if value.kind is Kind.TEXT and number.kind is not Kind.INTEGER:
+        raise _mismatch(value, "an integer", "write a whole number")
+    return number if number.type == INTEGER else number.cast(INTEGER)
+
+
+def as_condition(value: Value) -> Value:
+    if value.kind is Kind.BOOLEAN:
+        return value
+    if value.kind is Kind.TEXT:
+        raise _mismatch(value, "a condition", "compare it; || means OR, and CONCAT joins texts")
+    return Value(f"({as_number(value)} <> 0)", BOOLEAN)
+
+
+def as_shown(value: Value) -> Value:
+    """Without the places that MySQL carries but does not show."""
+    if value.kind is Kind.DECIMAL and value.type.carried != value.type.places:
+        kind = decimal(value.type.places)
+        return Value(value.shown, kind) if value.shown else value.cast(kind)
+    return value
+
+
+def as_text(value: Value) -> Value:
+    if value.kind is Kind.TEXT:
+        return value
+    if value.kind in {Kind.DATETIME, Kind.TIME}:
+        fraction = value.type.places + bool(value.type.places)
+        if value.kind is Kind.TIME:
+            written = f"strftime(DATE '2000-01-01' + {value}, '%H:%M:%S.%f')"
+            return Value(f"left({written}, {8 + fraction})", TEXT)
+        return Value(f"left(strftime({value}, '%Y-%m-%d %H:%M:%S.%f'), {19 + fraction})", TEXT)
+    if value.kind is Kind.DOUBLE:
+        raise _mismatch(value, "a text", "say how many places it has: CAST(x AS DECIMAL(18, 2))")
+    if value.kind in {Kind.BYTES, Kind.NESTED}:
+        raise _mismatch(value, "a text", "select it as it is")
+    if value.kind is Kind.DECIMAL:
+        rounded = as_shown(value)
+        return (value.cast(decimal(value.type.places)) if rounded is value else rounded).cast(TEXT)
+    return (value if value.kind is Kind.DATE else as_number(value)).cast(TEXT)
+
+
+def as_bytes(value: Value) -> Value:
+    return value if value.kind is Kind.BYTES else Value(f"encode({as_text(value)})", BYTES)
+
+
+def as_moment(value: Value) -> Value:
+    """A date or a datetime."""
+    if value.kind in MOMENTS:
+        return value
+    if value.kind is Kind.NULL:
+        return value.cast(DATE)
+    text = value.constant or ("" if "." in value.example else value.example)
+    if isinstance(text, str) and re.fullmatch(MOMENT, text):
+        day, _, clock = text.replace("T", " ").partition(" ")
+        kind = datetime(len(clock.partition(".")[2])) if clock else DATE
+        if not value.is_constant:
+            return checked(value, MOMENT).cast(kind)
+        with contextlib.suppress(ValueError):
+            date = dt.date(*map(int, day.split("-")))
+            moment = dt.datetime.combine(date, dt.time.fromisoformat(clock)) if clock else date
+            return replace(literal(moment), type=kind)
+    raise _mismatch(value, "a date", "write '2026-01-31 12:00:00', or CAST(x AS DATETIME)")
+
+
+def read_moment(value: Value) -> Value:
+    """As `as_moment`, where the form of the result does not depend on that of a text."""
+    if value.kind is Kind.TEXT and not value.is_constant:
+        return checked(value, MOMENT).cast(datetime(6))
+    return as_moment(value)
+
+
+def as_datetime(value: Value) -> Value:
+    """The engine's TIMESTAMP: microseconds, no zone."""
+    moment = as_moment(value)
+    if moment.type.engine == "TIMESTAMP":
+        return moment
+    if isinstance(moment.constant, dt.date):
+        return literal(dt.datetime.combine(moment.constant, dt.time()))
+    return moment.cast(datetime(moment.type.places))
+
+
+def as_time(value: Value) -> Value:
+    if value.kind in {Kind.TIME, Kind.NULL}:
+        return value
+    if isinstance(value.constant, str) and re.fullmatch(_CLOCK, value.constant):
+        with contextlib.suppress(ValueError):
+            kind = Type(Kind.TIME, "TIME", len(value.constant.partition(".")[2]))
+            return replace(literal(dt.time.fromisoformat(value.constant)), type=kind)
+    raise _mismatch(value, "a time of day", "write '12:00:00', or TIME(x)")
+
+
+def checked(text: Value, pattern: str) -> Value:
+    """`text` where it has the form `pattern`; elsewhere one that the engine fails to convert."""
+    return Value(
+        f"CASE WHEN regexp_full_match({text}, {quoted_text(pattern)}) THEN {text} "
+        f"ELSE 'malformed: ' || {text} END",
+        TEXT,
+    )
+
+
+def comparable(*values: Value) -> list[Value]:
+    """`values` so that the engine compares them as MySQL does. Columns stay bare where they can:
+    shards are pruned by those."""
+    kinds = {value.kind for value in values} - {Kind.NULL}
+    if Kind.NESTED in kinds:
+        raise refused("comparing or sorting JSON values")
+    if kinds & MOMENTS:
+        texts = [value for value in values if value.kind is Kind.TEXT]
+        if values[0] in texts and texts[1:] and not all(text.is_constant for text in texts):
+            raise refused("comparing a text with both texts and dates", "CAST it AS DATETIME")
+        return [read_moment(value) for value in values]
+    if Kind.TIME in kinds:
+        return [as_time(value) for value in values]
+    if kinds == {Kind.BOOLEAN}:
+        return list(values)
+    if kinds & NUMBERS:
+        if sum(value.kind is Kind.TEXT for value in values) > 1 and values[0].kind is Kind.TEXT:
+            raise refused("comparing a text with both texts and numbers", "put all in quotes")
+        numbers = [as_number(_spelled_number(value)) for value in values]
+        return [as_double(n) for n in numbers] if Kind.DOUBLE in kinds else numbers
+    if Kind.BYTES in kinds:
+        return [as_bytes(value) for value in values]
+    if any(value.type.ignores_case for value in values):
+        return [Value(f"lower({value})", TEXT) for value in values]
+    return list(values)
+
+
+def unified(values: Sequence[Value]) -> tuple[list[Value], Type]:
+    """The branches of a CASE or UNION in the one type that MySQL gives them, and that type."""
+    types = {value.type for value in values if value.kind is not Kind.NULL}
+    kinds = {kind.kind for kind in types}
+    if len(types) <= 1:
+        return list(values), next(iter(types), values[0].type)
+    places = max(kind.places for kind in types)
+    if kinds <= {Kind.BOOLEAN, Kind.INTEGER}:
+        common = INTEGER
+    elif kinds <= NUMBERS:
+        carried = max(kind.carried for kind in types)
+        common = DOUBLE if Kind.DOUBLE in kinds else decimal(places, carried)
+    elif kinds <= MOMENTS:
+        common = datetime(places)
+    elif kinds == {Kind.TIME}:
+        common = Type(Kind.TIME, "TIME", places)
+    elif Kind.TEXT in kinds:
+        # The planner gives string constants the type of an ENUM among them.
+        enums = {value.type for value in values if value.type.engine.startswith("ENUM(")}
+        return [as_text(value) for value in values], enums.pop() if len(enums) == 1 else TEXT
+    else:
+        raise refused(f"mixing {' and '.join(sorted(kinds))}", "CAST them to one type")
+    return [value if value.type == common else value.cast(common) for value in values], common

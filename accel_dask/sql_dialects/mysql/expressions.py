@@ -1,0 +1,326 @@
+"""The allow-list of expressions: a rule for each kind of node."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import replace
+from functools import partial
+from typing import Final
+
+from sqlglot import exp
+
+from accel_dask.errors import InvalidQuery
+from accel_dask.sql_dialects.mysql import calls, numbers, strings, times
+from accel_dask.sql_dialects.mysql.casts import cast
+from accel_dask.sql_dialects.mysql.coercions import (
+    as_condition,
+    as_shown,
+    as_text,
+    comparable,
+    parse_number,
+    unified,
+)
+from accel_dask.sql_dialects.mysql.parse import OFFSET, only, refused
+from accel_dask.sql_dialects.mysql.rounding import Use
+from accel_dask.sql_dialects.mysql.scope import Relation, Scope
+from accel_dask.sql_dialects.mysql.values import (
+    BOOLEAN,
+    INTEGER,
+    NULL,
+    TEXT,
+    Value,
+    constant_text,
+    literal,
+    null_of,
+)
+
+_COMPARISONS: Final[dict[type[exp.Expr], str]] = {
+    exp.EQ: "=", exp.NEQ: "<>", exp.LT: "<", exp.LTE: "<=", exp.GT: ">", exp.GTE: ">=",
+    exp.NullSafeEQ: "IS NOT DISTINCT FROM",
+}  # fmt: skip
+_WORDS: Final = frozenset(["UTC_DATE", "UTC_TIME", "UTC_TIMESTAMP"])
+"""Functions without parentheses that the parser takes for columns."""
+_TESTS: Final = (exp.Between, exp.In, exp.Like, exp.RegexpLike)
+"""Behind BETWEEN, MySQL applies these to the upper bound, and sqlglot to the whole."""
+_NAMES: Final = {"parameter": "a user variable", "tuple": "a row of values"}
+
+
+def translate_expression(node: exp.Expr, scope: Scope) -> Value:
+    rule = _RULES.get(type(node))
+    if rule is None:
+        if not isinstance(node, exp.Expr):  # the parser leaves holes in some texts that are no SQL
+            raise InvalidQuery("syntax error: an expression is missing")
+        raise refused(_NAMES.get(node.key, f"the expression {type(node).__name__}"))
+    if isinstance(node, _TESTS) and _is_between(node.this):
+        raise refused("a test right behind BETWEEN", "write >= and <= in parentheses")
+    value = rule(node, scope)
+    return _negated(value) if node.args.get("negate") else value
+
+
+def _is_between(node: exp.Expr) -> bool:
+    """The parser puts NOT BETWEEN into parentheses of its own."""
+    inner = node.unnest()
+    return isinstance(inner.this if isinstance(inner, exp.Not) else node, exp.Between)
+
+
+def _negated(value: Value) -> Value:
+    return Value(f"(NOT {as_condition(value)})", BOOLEAN)
+
+
+def _column(node: exp.Expr, scope: Scope) -> Value:
+    only(node, "this", "table", "db")
+    if node.name.upper() in _WORDS and not node.this.args.get("quoted") and not node.text("table"):
+        return calls.call(node.name.upper(), [], scope)
+    return scope.lookup(node.text("table"), node.name)
+
+
+def _parameter(node: exp.Expr, scope: Scope) -> Value:
+    given = scope.translator.context.parameters
+    if given is None:
+        return NULL
+    if node.meta[OFFSET] not in given:
+        raise InvalidQuery("syntax error: ? stands in prepared statements only")
+    return literal(given[node.meta[OFFSET]])
+
+
+def _variable(node: exp.Expr, scope: Scope) -> Value:
+    prefix = "global." if node.text("kind").lower() == "global" else ""
+    return literal(scope.translator.context.variable(prefix + node.name.lower()))
+
+
+def _hexadecimal(node: exp.Expr, _: Scope) -> Value:
+    try:
+        return literal(bytes.fromhex("0" * (len(node.name) % 2) + node.name))
+    except ValueError as error:
+        raise InvalidQuery("syntax error in a hexadecimal string") from error
+
+
+def _introduced(node: exp.Expr, scope: Scope) -> Value:
+    name, value = node.name.lower().removeprefix("_"), scope.value(node.expression)
+    if name == "binary":
+        return literal(value.constant.encode()) if isinstance(value.constant, str) else value
+    if name not in strings.CHARACTER_SETS:
+        raise refused(f"the character set {name}", "all texts are in utf8mb4")
+    return as_text(value)
+
+
+def _collated(node: exp.Expr, scope: Scope) -> Value:
+    value, name = as_text(scope.value(node.this)), node.expression.name.lower()
+    if name.endswith("_ci") and value.type.ignores_case:
+        return value
+    if name == strings.COLLATION or (name.endswith("_bin") and value.type.ignores_case):
+        return replace(value, type=TEXT)
+    raise refused(
+        f"COLLATE {name[:64]}", f"texts are compared as by {strings.COLLATION}: write LOWER(x)"
+    )
+
+
+def _connected(word: str, node: exp.Expr, scope: Scope) -> Value:
+    operands = (as_condition(scope.value(operand)).sql for operand in node.flatten(unnest=False))
+    return Value(f"({f' {word} '.join(operands)})", BOOLEAN)
+
+
+def _either(left: Value, right: Value) -> Value:
+    return Value(f"({as_condition(left)} <> {as_condition(right)})", BOOLEAN)
+
+
+def _binary(function: Callable[[Value, Value], Value], node: exp.Expr, scope: Scope) -> Value:
+    return function(scope.value(node.this), scope.value(node.expression))
+
+
+def _sum(sign: str, node: exp.Expr, scope: Scope) -> Value:
+    if isinstance(node.expression, exp.Interval):
+        return calls.shift(scope.value(node.this), sign, node.expression, scope)
+    return numbers.arithmetic(sign, scope.value(node.this), scope.value(node.expression))
+
+
+def _comparison(node: exp.Expr, scope: Scope) -> Value:
+    operator, left, right = _COMPARISONS[type(node)], scope.value(node.this), node.expression
+    if type(right) in _COMPARISONS:  # MySQL reads them from the left, sqlglot does not
+        raise refused("a chain of comparisons", "write parentheses")
+    if isinstance(right, exp.Any | exp.All):
+        return _against_rows(left, f"{operator} {right.key.upper()}", right.this, scope)
+    return calls.compare(operator, left, scope.value(right))
+
+
+def _one_column(node: exp.Expr, scope: Scope) -> Relation:
+    rows = scope.translator.query(node, scope, Use.VALUES)
+    if len(rows.columns) != 1:
+        raise InvalidQuery(f"the subquery must have one column, not {len(rows.columns)}")
+    return rows
+
+
+def _scalar(node: exp.Expr, scope: Scope) -> Value:
+    rows = _one_column(node, scope)
+    return Value(f"({rows.sql})", rows.columns[0].type)
+
+
+def _against_rows(left: Value, operator: str, query: exp.Expr, scope: Scope) -> Value:
+    rows = _one_column(query, scope)
+    column = Value(f"s.{rows.columns[0].engine_name}", rows.columns[0].type)
+    test = _quantified(left, operator, column, rows)
+    if as_shown(column) == column or operator not in {"IN", "= ANY", "<> ALL"}:
+        return test
+    # MySQL rounds the subquery's quotients only if it estimates that materializing is cheaper.
+    rounded = _quantified(left, operator, as_shown(column), rows)
+    error = (
+        "error: the result of IN depends on whether MySQL rounds the quotients of the subquery; "
+        "apply ROUND to both sides"
+    )
+    return Value(
+        f"CASE WHEN {test} IS NOT DISTINCT FROM {rounded} THEN {test} "
+        f"ELSE CAST('{error}' AS BOOLEAN) END",
+        BOOLEAN,
+    )
+
+
+def _quantified(left: Value, operator: str, column: Value, rows: Relation) -> Value:
+    left, right = comparable(left, column)
+    if left.type.carried != right.type.carried:  # here the engine would round to the fewer places
+        (left, right), _ = unified([left, right])
+    is_bare = right.sql == f"s.{rows.columns[0].engine_name}"
+    sql = rows.sql if is_bare else f"SELECT {right} FROM ({rows.sql}) AS s"
+    return Value(f"({left} {operator} ({sql}))", BOOLEAN)
+
+
+def _in(node: exp.Expr, scope: Scope) -> Value:
+    only(node, "this", "expressions", "query")
+    if isinstance(node.this, exp.Tuple) and node.expressions:
+        return _row_in(node.this, node.expressions, scope)
+    if query := node.args.get("query"):
+        return _against_rows(scope.value(node.this), "IN", query, scope)
+    left, *others = comparable(*map(scope.value, [node.this, *node.expressions]))
+    return Value(f"({left} IN ({', '.join(map(str, others))}))", BOOLEAN)
+
+
+def _row_in(row: exp.Expr, others: list[exp.Expr], scope: Scope) -> Value:
+    alternatives = []
+    for other in others:
+        if not isinstance(other, exp.Tuple) or len(other.expressions) != len(row.expressions):
+            raise InvalidQuery(f"each row behind IN must have {len(row.expressions)} values")
+        pairs = zip(row.expressions, other.expressions, strict=True)
+        tests = (calls.compare("=", scope.value(a), scope.value(b)).sql for a, b in pairs)
+        alternatives.append(" AND ".join(tests))
+    return Value(f"({' OR '.join(alternatives)})", BOOLEAN)
+
+
+def _between(node: exp.Expr, scope: Scope) -> Value:
+    only(node, "this", "low", "high")
+    value, low, high = comparable(*(scope.value(node.args[key]) for key in ("this", "low", "high")))
+    return Value(f"({value} BETWEEN {low} AND {high})", BOOLEAN)
+
+
+def _is(node: exp.Expr, scope: Scope) -> Value:
+    value, wanted = scope.value(node.this), node.expression
+    if isinstance(wanted, exp.Boolean):
+        return Value(f"({as_condition(value)} IS {'TRUE' if wanted.this else 'FALSE'})", BOOLEAN)
+    if not isinstance(wanted, exp.Null):
+        raise InvalidQuery("syntax error: NULL, TRUE or FALSE follows IS")
+    return Value(f"({value} IS NULL)", BOOLEAN)
+
+
+def _escaped(node: exp.Expr, scope: Scope) -> Value:
+    test, escape = node.this, constant_text(scope.value(node.expression), "an ESCAPE")
+    if not isinstance(test, exp.Like) or len(escape) != 1 or escape in "%_":
+        raise refused("this ESCAPE", "give LIKE one character other than % and _")
+    value = strings.like(scope.value(test.this), scope.value(test.expression), escape)
+    return _negated(value) if test.args.get("negate") else value
+
+
+def _case(node: exp.Expr, scope: Scope) -> Value:
+    branches = node.args["ifs"]
+    tests = [scope.value(branch.this) for branch in branches]
+    if node.this is not None:
+        tests = [calls.compare("=", scope.value(node.this), test) for test in tests]
+    results = [
+        *(branch.args["true"] for branch in branches),
+        node.args.get("default") or exp.Null(),
+    ]
+    return calls.choice(tests, [scope.value(result) for result in results])
+
+
+def _cast(node: exp.Expr, scope: Scope) -> Value:
+    only(node, "this", "to")
+    return cast(scope.value(node.this), node.args["to"])
+
+
+def _extract(node: exp.Expr, scope: Scope) -> Value:
+    if node.name.upper() != "YEAR_MONTH":
+        return calls.call(times.unit_of(node.name), [node.expression], scope)
+    day = times.date_of(scope.value(node.expression))
+    return Value(f"(year({day}) * 100 + month({day}))", INTEGER)
+
+
+def _trim(node: exp.Expr, scope: Scope) -> Value:
+    only(node, "this", "expression", "position")
+    values = [scope.value(part) for part in (node.this, node.expression) if part is not None]
+    return (
+        null_of(*values) if NULL in values else strings.trim(node.text("position").upper(), *values)
+    )
+
+
+def _called(name: str, *keys: str) -> Callable[[exp.Expr, Scope], Value]:
+    """The rule for a node that is a call of `name`, with its arguments under `keys`."""
+
+    def rule(node: exp.Expr, scope: Scope) -> Value:
+        only(node, *keys)
+        return calls.call(name, [node.args[key] for key in keys if node.args.get(key)], scope)
+
+    return rule
+
+
+_RULES: Final[dict[type[exp.Expr], Callable[[exp.Expr, Scope], Value]]] = {
+    **dict.fromkeys(_COMPARISONS, _comparison),
+    exp.Add: partial(_sum, "+"),
+    exp.And: partial(_connected, "AND"),
+    exp.Anonymous: lambda node, scope: calls.call(node.name.upper(), node.expressions, scope),
+    exp.Between: _between,
+    exp.Boolean: lambda node, _: literal(int(node.this)),
+    exp.Case: _case,
+    exp.Cast: _cast,
+    exp.Collate: _collated,
+    exp.Column: _column,
+    exp.Concat: lambda node, scope: calls.call("CONCAT", node.expressions, scope),
+    exp.CurrentDate: _called("CURRENT_DATE"),
+    exp.CurrentTime: _called("CURRENT_TIME"),
+    exp.CurrentTimestamp: _called("NOW"),
+    exp.CurrentUser: _called("CURRENT_USER"),
+    exp.Date: _called("DATE", "this"),
+    exp.Div: partial(_binary, numbers.divide),
+    exp.Escape: _escaped,
+    exp.Exists: lambda node, scope: Value(
+        f"(EXISTS ({scope.translator.query(node.this, scope, Use.STORED).sql}))", BOOLEAN
+    ),
+    exp.Extract: _extract,
+    exp.GroupConcat: calls.group_concat,
+    exp.HexString: _hexadecimal,
+    exp.If: _called("IF", "this", "true", "false"),
+    exp.In: _in,
+    exp.IntDiv: partial(_binary, numbers.divide_whole),
+    exp.Introducer: _introduced,
+    exp.Is: _is,
+    exp.Like: partial(_binary, strings.like),
+    exp.Literal: lambda node, _: literal(node.name if node.is_string else parse_number(node.name)),
+    exp.Localtime: _called("NOW"),
+    exp.Localtimestamp: _called("NOW"),
+    exp.Mod: partial(_binary, partial(numbers.arithmetic, "%")),
+    exp.Mul: partial(_binary, partial(numbers.arithmetic, "*")),
+    exp.National: lambda node, _: literal(node.name),
+    exp.Neg: lambda node, scope: numbers.negative(scope.value(node.this)),
+    exp.Not: lambda node, scope: _negated(scope.value(node.this)),
+    exp.Null: lambda *_: NULL,
+    exp.Or: partial(_connected, "OR"),
+    exp.Paren: lambda node, scope: scope.value(node.this),
+    exp.Placeholder: _parameter,
+    exp.RegexpLike: _called("REGEXP_LIKE", "this", "expression"),
+    exp.SessionParameter: _variable,
+    exp.StrPosition: _called("INSTR", "this", "substr"),
+    exp.Sub: partial(_sum, "-"),
+    exp.Subquery: _scalar,
+    exp.Substring: _called("SUBSTRING", "this", "start", "length"),
+    exp.Time: _called("TIME", "this"),
+    exp.Timestamp: _called("TIMESTAMP", "this"),
+    exp.Trim: _trim,
+    exp.Window: calls.window,
+    exp.Xor: partial(_binary, _either),
+}

@@ -1,0 +1,369 @@
+"""Translates a query. Every name is resolved here, and the engine gets unambiguous ones."""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+from typing import Final, NamedTuple
+
+from sqlglot import exp
+
+from accel_dask.errors import InvalidQuery, TextLimit
+from accel_dask.model.names import folded
+from accel_dask.sql_dialects.mysql import clauses
+from accel_dask.sql_dialects.mysql.calls import compare
+from accel_dask.sql_dialects.mysql.coercions import as_shown, unified
+from accel_dask.sql_dialects.mysql.expressions import translate_expression
+from accel_dask.sql_dialects.mysql.parse import only, refused
+from accel_dask.sql_dialects.mysql.rounding import (
+    Use,
+    accepts_conditions,
+    has_aggregate,
+    keeps_places,
+    rounding_of,
+)
+from accel_dask.sql_dialects.mysql.scope import Context, Named, Output, Relation, Scope, Subqueries
+from accel_dask.sql_dialects.mysql.values import TEXT, Kind, Type, Value, decimal
+
+_BUDGET: Final = 4 << 20
+"""Characters that a translation may write and names that it may compare, on all of its levels.
+Rules repeat their operands, so a short text could grow without it."""
+_MAX_EXPRESSION: Final = 128 << 10
+_MODIFIERS: Final = ("with_", "order", "limit", "offset")
+_CLAUSES: Final = (
+    "expressions",
+    "distinct",
+    "from_",
+    "joins",
+    "where",
+    "group",
+    "having",
+    "windows",
+)
+
+
+def translate(tree: exp.Expr, context: Context) -> Relation:
+    """The query `tree` in the engine's SQL.
+
+    Raises:
+        UnsupportedQuery: a part has no translation with the same meaning.
+        InvalidQuery, UnknownTable: it is wrong in MySQL, too.
+        TextLimit: it is too deep or too large.
+    """
+    translator = _Translator(context)
+    try:
+        return translator.query(tree, Scope(translator=translator), Use.STORED)
+    except RecursionError as error:
+        raise TextLimit("the SQL text is nested too deep") from error
+
+
+class _From(NamedTuple):
+    """What stands behind FROM, with `Scope`'s fields of these names."""
+
+    sql: str
+    columns: Sequence[Named]
+    visible: Sequence[Named]
+
+
+class _Translator:
+    def __init__(self, context: Context) -> None:
+        self.context = context
+        self._numbers = itertools.count(1)
+        self._spent = 0
+
+    def spend(self, amount: int) -> None:
+        self.context.check()
+        self._spent += amount
+        if self._spent > _BUDGET:
+            raise TextLimit("the query is too large to translate; nest fewer expressions")
+
+    def value(self, node: exp.Expr, scope: Scope) -> Value:
+        counts = scope.reference_counts() if scope.rounding.stores_operands else None
+        value = translate_expression(node, scope)
+        if counts and as_shown(value) != value and any(scope.referenced_since(counts)):
+            self.spend(sum(1 for _ in (node.parent or node).walk()))
+            value = as_shown(value) if scope.rounding.stores(node) else value
+        self.spend(len(value.sql) if len(value.sql) <= _MAX_EXPRESSION else _BUDGET + 1)
+        if value.sql.count("random()") > 1 and value.sql.count("random()") > _random_calls(node):
+            raise refused("RAND() in this place", "select it in a subquery")
+        return value
+
+    def query(self, node: exp.Expr, outer: Scope, use: Use) -> Relation:
+        prefix, scope = self._with(node, Scope(translator=self, outer=outer, ctes=outer.ctes))
+        if isinstance(node, exp.Select):
+            rows = self._select(node, scope, use)
+        elif isinstance(node, exp.SetOperation):
+            rows = self._modified(self._set_operation(node, scope), node, scope)
+        elif isinstance(node, exp.Subquery):
+            only(node, "this", "alias", *_MODIFIERS)
+            use = Use.STORED if use is Use.TABLE and node.args.get("limit") else use
+            rows = self._modified(self.query(node.this, scope, use), node, scope)
+        else:
+            raise refused(f"{node.key.upper()} in the place of a query", "write a SELECT")
+        self.spend(len(rows.sql))
+        return replace(rows, sql=prefix + rows.sql)
+
+    def _with(self, node: exp.Expr, scope: Scope) -> tuple[str, Scope]:
+        clause, parts = node.args.get("with_"), []
+        if clause is None:
+            return "", scope
+        only(clause, "expressions")
+        names: set[str] = set()
+        for cte in clause.expressions:
+            only(cte, "this", "alias")
+            if folded(cte.alias) in names:
+                raise InvalidQuery(f"the name {cte.alias[:64]!r} is used twice in WITH")
+            names.add(folded(cte.alias))
+            rows = _renamed(self.query(cte.this, scope, Use.TABLE), cte)
+            name = f"w{next(self._numbers)}"
+            parts.append(f"{name} AS ({rows.sql})")
+            scope = replace(
+                scope, ctes={**scope.ctes, folded(cte.alias): Relation(name, rows.columns)}
+            )
+        return f"WITH {', '.join(parts)} ", scope
+
+    def _select(self, node: exp.Expr, scope: Scope, use: Use) -> Relation:
+        only(node, *_CLAUSES, *_MODIFIERS, "operation_modifiers")  # the last are hints
+        source = self._from(node, scope)
+        windows = {window.name.lower(): window for window in node.args.get("windows") or ()}
+        scope = replace(scope, columns=source.columns, visible=source.visible, windows=windows)
+        where = node.args.get("where")
+        tests = clauses.conditions(where.this, scope) if where else []
+        scope = replace(scope, allows_aggregates=True, rounding=rounding_of(node))
+        exact = clauses.selected(node, scope)
+        keys = clauses.group_keys(node, replace(scope, aliases=_rounded(exact)))
+        if unrounded := clauses.unrounded_keys(node, scope, keys):
+            exact = clauses.selected(node, replace(scope, keys=unrounded))
+            scope = replace(scope, keys={sql: as_shown(key) for sql, key in unrounded.items()})
+        scope = replace(scope, aliases=_rounded(exact))
+        grouping = clauses.grouping(node, scope, keys, exact)
+        ordering = clauses.ordering(node, scope)
+        if grouping.startswith(" HAVING ") and not scope.usage.has_aggregates:  # it filters rows
+            tests, grouping = [*tests, grouping.removeprefix(" HAVING ")], ""
+        rest = source.sql and f" FROM {source.sql}"
+        rest += f" WHERE {' AND '.join(tests)}" if tests else ""
+        rest += grouping + ordering + clauses.limit(node, scope)
+        if distinct := node.args.get("distinct"):
+            only(distinct)
+        outputs = _exported(node, exact, use, has_tables=bool(source.sql))
+        rows = _projected(outputs, rest, "DISTINCT " if distinct else "")
+        if rest in {"", " LIMIT 1"} and all(output.value.is_constant for output in outputs):
+            return replace(rows, constants=tuple(output.value.constant for output in outputs))
+        return rows
+
+    def _set_operation(self, node: exp.Expr, scope: Scope) -> Relation:
+        """All operands are converted directly to the types of the whole operation."""
+        operands = [self.query(operand, scope, Use.VALUES) for operand in _operands(node)]
+        if len({len(rows.columns) for rows in operands}) > 1:
+            raise InvalidQuery(f"the sides of {node.key.upper()} differ in their number of columns")
+        sources = [self._aliased(f"({rows.sql})", rows, "") for rows in operands]
+        common = [
+            _stored([column.value for column in columns])
+            for columns in zip(*(source.columns for source in sources), strict=True)
+        ]
+        parts = []
+        for index, (rows, source) in enumerate(zip(operands, sources, strict=True)):
+            values = [converted[index] for converted, _ in common]
+            if values == [column.value for column in source.columns]:
+                parts.append(f"({rows.sql})")
+            else:
+                outputs = [Named("", "", value) for value in values]
+                parts.append(_projected(outputs, f" FROM {source.sql}").sql)
+        columns = (
+            Output(column.name, column.engine_name, kind)
+            for column, (_, kind) in zip(operands[0].columns, common, strict=True)
+        )
+        return Relation(_combined(node, iter(parts)), tuple(columns))
+
+    def _modified(self, rows: Relation, node: exp.Expr, scope: Scope) -> Relation:
+        """With the ORDER BY and LIMIT behind a set operation or parentheses."""
+        if not any(node.args.get(name) for name in _MODIFIERS):
+            return rows
+        source = self._aliased(f"({rows.sql})", rows, "")
+        scope = replace(scope, aliases=source.columns)
+        rest = clauses.ordering(node, scope) + clauses.limit(node, scope)
+        return _projected(source.columns, f" FROM {source.sql}{rest}")
+
+    def _from(self, node: exp.Expr, scope: Scope) -> _From:
+        clause, joins = node.args.get("from_"), node.args.get("joins") or ()
+        if clause is None or _is_dual(clause.this):
+            if joins:
+                raise InvalidQuery("syntax error: a join needs a table before it")
+            return _From("", (), ())
+        groups = [self._table(clause.this, scope)]  # commas bind less than JOIN
+        for join in joins:
+            if not _is_comma(join):
+                groups[-1] = self._join(groups[-1], join, scope)
+            else:
+                groups.append(self._table(join.this, scope))
+        return _From(
+            ", ".join(group.sql for group in groups),
+            [column for group in groups for column in group.columns],
+            [column for group in groups for column in group.visible],
+        )
+
+    def _table(self, node: exp.Expr, scope: Scope) -> _From:
+        if isinstance(node, exp.Table) and isinstance(node.this, exp.Identifier):
+            only(node, "this", "db", "alias", "joins", "hints")
+            cte = None if node.db else scope.ctes.get(folded(node.name))
+            rows = _renamed(cte or self.context.table(node.db, node.name), node)
+            source = self._aliased(rows.sql, rows, node.alias_or_name)
+        elif isinstance(node, exp.Subquery):
+            only(node, "this", "alias", "joins")
+            if node.alias:
+                rows = _renamed(self.query(node.this, scope, Use.TABLE), node)
+                source = self._aliased(f"({rows.sql})", rows, node.alias)
+            else:
+                source = self._table(node.this, scope)
+        else:
+            raise refused(f"this {node.key.upper()} in FROM", "write a table, or (SELECT ...) AS t")
+        joins = node.args.get("joins") or ()
+        if any(map(_is_comma, joins)) and not all(map(_is_comma, joins)):
+            raise refused("a comma beside JOIN in parentheses", "write CROSS JOIN")
+        for join in joins:
+            source = self._join(source, join, scope)
+        return source._replace(sql=f"({source.sql})") if joins else source
+
+    def _aliased(self, sql: str, rows: Relation, name: str) -> _From:
+        alias, columns = f"t{next(self._numbers)}", []
+        self.spend(len(sql) + 100 * len(rows.columns))
+        for column in rows.columns:
+            value = Value(f"{alias}.{column.engine_name}", column.type)
+            is_ordered = value.type.engine.startswith(("ENUM(", "INTERVAL")) and not column.enum
+            if value.kind is Kind.TEXT and value.type.engine != TEXT.engine and not is_ordered:
+                value = value.cast(TEXT)  # such as a UUID
+            value = replace(value, enum=column.enum)
+            hidden = column.unrounded
+            unrounded = hidden and Value(f"{alias}.{hidden.engine_name}", hidden.type)
+            columns.append(Named(folded(name), column.name, value, column.subqueries, unrounded))
+        return _From(f"{sql} AS {alias}", columns, columns)
+
+    def _join(self, left: _From, join: exp.Join, scope: Scope) -> _From:
+        only(join, "this", "on", "side", "kind", "using")
+        if join.side == "FULL" or join.kind not in {"", "INNER", "OUTER", "CROSS", "STRAIGHT_JOIN"}:
+            raise refused(f"{join.side or join.kind} JOIN")
+        right = self._table(join.this, scope)
+        columns, visible = [*left.columns, *right.columns], [*left.visible, *right.visible]
+        if using := join.args.get("using"):
+            first, second = (right, left) if join.side == "RIGHT" else (left, right)
+            test, visible = _using(first, second, {name.name for name in using}, scope)
+        elif on := join.args.get("on"):
+            test = " AND ".join(
+                clauses.conditions(on, replace(scope, columns=columns, visible=visible))
+            )
+        else:
+            test = "TRUE"
+        return _From(
+            f"{left.sql} {join.side or 'INNER'} JOIN {right.sql} ON {test}", columns, visible
+        )
+
+
+def _rounded(outputs: Sequence[Named]) -> list[Named]:
+    return [Named(output.table, output.name, as_shown(output.value)) for output in outputs]
+
+
+def _exported(node: exp.Expr, exact: Sequence[Named], use: Use, *, has_tables: bool) -> list[Named]:
+    """Return the columns of a SELECT with as many places as its consumer receives in MySQL."""
+    is_mergeable = has_tables and all(c.subqueries is not Subqueries.PER_ROW for c in exact)
+    if keeps_places(node, use) and (is_mergeable or use is Use.VALUES):
+        if any(column.unrounded for column in exact) and accepts_conditions(node, use):
+            return list(exact)
+        return [column._replace(unrounded=None) for column in exact]
+    rounded = _rounded(exact)
+    pairs = list(zip(rounded, exact, strict=True))
+    if (
+        any(a.value != b.value for a, b in pairs)
+        and has_aggregate(node)
+        and accepts_conditions(node, use)
+    ):
+        return [a if a.value == b.value else a._replace(unrounded=b.value) for a, b in pairs]
+    return rounded
+
+
+def _nested_operation(node: exp.Expr) -> exp.Expr | None:
+    """Return the set operation that `node` is, unless it has clauses of its own."""
+    while not any(node.args.get(name) for name in _MODIFIERS):
+        if not isinstance(node, exp.Subquery):
+            return node if isinstance(node, exp.SetOperation) else None
+        only(node, "this")
+        node = node.this
+    return None
+
+
+def _operands(node: exp.Expr) -> Iterator[exp.Expr]:
+    """Yield the queries that a tree of set operations combines, from left to right."""
+    only(node, "this", "expression", "distinct", *_MODIFIERS)
+    for side in node.this, node.expression:
+        nested = _nested_operation(side)
+        yield from _operands(nested) if nested else [side]
+
+
+def _combined(node: exp.Expr, parts: Iterator[str]) -> str:
+    """Return the SQL of a tree of set operations, given that of its `_operands`."""
+    sides = []
+    for side in node.this, node.expression:
+        nested = _nested_operation(side)
+        sql = _combined(nested, parts) if nested else next(parts)
+        is_chain = side is node.this and type(side) is type(node)  # a chain does not nest
+        sides.append(f"({sql})" if nested and not is_chain else sql)
+    return f" {node.key.upper()}{'' if node.args.get('distinct') else ' ALL'} ".join(sides)
+
+
+def _stored(values: Sequence[Value]) -> tuple[list[Value], Type]:
+    """Return one column of each operand of a set operation in their common type, and that type."""
+    converted, kind = unified(values)
+    if kind.kind is Kind.TEXT and any(as_shown(value) != value for value in values):
+        raise refused("a quotient or AVG combined with strings", "apply ROUND or CAST(x AS CHAR)")
+    if kind.kind is not Kind.DECIMAL or kind.carried == kind.places:
+        return converted, kind
+    kind = decimal(kind.places)
+    return [value if value.type == kind else value.cast(kind) for value in values], kind
+
+
+def _using(first: _From, second: _From, names: set[str], scope: Scope) -> tuple[str, list[Named]]:
+    """The condition, and the columns of `*`: MySQL puts the common ones first."""
+    pairs = {}
+    for name in sorted(names):
+        a, b = scope.find(first.visible, "", name), scope.find(second.visible, "", name)
+        if a is None or b is None:
+            raise InvalidQuery(f"unknown column {name[:64]!r} in USING")
+        pairs[a] = b
+    test = " AND ".join(compare("=", a.value, b.value).sql for a, b in pairs.items())
+    merged = set(pairs.values())
+    visible = sorted(first.visible, key=lambda column: column not in pairs)
+    return test, [*visible, *(column for column in second.visible if column not in merged)]
+
+
+def _projected(outputs: Sequence[Named], rest: str, distinct: str = "") -> Relation:
+    items, hidden_items, columns = [], [], []
+    for n, (_, name, value, subqueries, unrounded) in enumerate(outputs, 1):
+        items.append(f"{value} AS c{n}")
+        hidden = Output(name, f"x{n}", unrounded.type) if unrounded else None
+        hidden_items += [f"{unrounded} AS x{n}"] if unrounded else []
+        columns.append(Output(name, f"c{n}", value.type, value.enum, subqueries, hidden))
+    return Relation(f"SELECT {distinct}{', '.join(items + hidden_items)}{rest}", tuple(columns))
+
+
+def _renamed(rows: Relation, node: exp.Expr) -> Relation:
+    names = node.alias_column_names
+    if not names:
+        return rows
+    if len(names) != len(rows.columns):
+        raise InvalidQuery(f"{len(names)} names are given to {len(rows.columns)} columns")
+    pairs = zip(rows.columns, names, strict=True)
+    return Relation(rows.sql, tuple(column._replace(name=name) for column, name in pairs))
+
+
+def _is_comma(join: exp.Expr) -> bool:
+    return not any(part for name, part in join.args.items() if name != "this")
+
+
+def _is_dual(table: exp.Expr) -> bool:
+    return (
+        table.name.upper() == "DUAL" and not table.text("db") and not table.this.args.get("quoted")
+    )
+
+
+def _random_calls(node: exp.Expr) -> int:
+    return sum(call.name.upper() == "RAND" for call in node.find_all(exp.Anonymous))

@@ -1,0 +1,122 @@
+"""DATE_FORMAT and STR_TO_DATE, whose letters are not those of strftime."""
+
+from __future__ import annotations
+
+import contextlib
+import datetime as dt
+import re
+from collections.abc import Callable
+from dataclasses import replace
+from typing import Final
+
+from accel_dask.sql_dialects.mysql.coercions import as_text, checked, read_moment
+from accel_dask.sql_dialects.mysql.parse import refused
+from accel_dask.sql_dialects.mysql.times import from_unixtime, time_of, week, year_week
+from accel_dask.sql_dialects.mysql.values import (
+    DATE,
+    TEXT,
+    Value,
+    constant_text,
+    datetime,
+    literal,
+    null_of,
+)
+
+_MAX_FORMAT: Final = 64
+_PIECE: Final = re.compile(r"%?.", re.DOTALL)
+_STRFTIME: Final = {
+    "%a": "%a", "%b": "%b", "%c": "%-m", "%d": "%d", "%e": "%-d", "%f": "%f", "%H": "%H",
+    "%h": "%I", "%I": "%I", "%i": "%M", "%j": "%j", "%k": "%-H", "%l": "%-I", "%M": "%B",
+    "%m": "%m", "%p": "%p", "%r": "%I:%M:%S %p", "%S": "%S", "%s": "%S", "%T": "%H:%M:%S",
+    "%W": "%A", "%w": "%w", "%Y": "%Y", "%y": "%y", "%%": "%%",
+}  # fmt: skip
+_WEEK_MODES: Final = {"%U": 0, "%u": 1, "%V": 2, "%v": 3, "%X": 2, "%x": 3}
+_OF_CLOCK: Final = frozenset(["%H", "%i", "%s", "%S", "%T", "%f"])
+_READ: Final = {
+    **dict.fromkeys(["%m", "%d", "%H", "%i", "%s", "%S"], "[0-9]{1,2}"),
+    "%Y": "[0-9]{4}",
+    "%T": "[0-9]{2}:[0-9]{2}:[0-9]{2}",
+    "%f": "[0-9]{1,6}",
+    **{separator: f"[{separator}]" for separator in "-/.: T"},
+}
+_WEEK_STARTS: Final = {"%X%V %W": ("Sunday", 7), "%x%v %W": ("Monday", 4)}
+"""How Metabase asks for a week's first day; that day, and a day of January in the first week."""
+
+
+def _format_of(value: Value) -> str:
+    written = constant_text(value, "a format")
+    if len(written) > _MAX_FORMAT:
+        raise refused(f"a format of more than {_MAX_FORMAT} characters", "CONCAT shorter ones")
+    return written
+
+
+def _strftime(written: str) -> str:
+    pieces = _PIECE.findall(written)
+    for piece in pieces:
+        if piece.startswith("%") and piece not in _STRFTIME:
+            raise refused(f"{piece} in a format", f"write {' '.join([*_STRFTIME, *_WEEK_MODES])}")
+    return "".join(_STRFTIME.get(piece, piece) for piece in pieces)
+
+
+def _date_format(value: Value, form: Value) -> Value:
+    moment, written, parts = read_moment(value), _format_of(form), []
+    is_plain = bool(written) and set(re.findall("%.?", written)) <= _READ.keys()
+    if is_plain and isinstance(moment.constant, dt.date) and moment.constant.year >= 1000:
+        return literal(moment.constant.strftime(_strftime(written)))  # shards are pruned by it
+    for run in re.findall(r"%[UuVvXx]|(?:[^%]|%[^UuVvXx]|%\Z)+", written):
+        if run not in _WEEK_MODES:
+            parts.append(f"strftime({moment}, {literal(_strftime(run))})")
+        elif run in {"%X", "%x"}:
+            parts.append(
+                f"right('000' || ({year_week(moment, literal(_WEEK_MODES[run]))} // 100), 4)"
+            )
+        else:
+            parts.append(f"right('0' || {week(moment, literal(_WEEK_MODES[run]))}, 2)")
+    example = dt.date(2001, 1, 1).strftime(_strftime(written)) if is_plain else ""
+    return Value(f"({' || '.join(parts)})", TEXT, example=example) if parts else null_of(value)
+
+
+def _time_format(value: Value, form: Value) -> Value:
+    if set(re.findall("%.", _format_of(form))) - _OF_CLOCK:
+        raise refused("this TIME_FORMAT", "write %H, %i, %s and %f, or DATE_FORMAT")
+    return _date_format(Value(f"(DATE '2000-01-01' + {time_of(value)})", datetime(6)), form)
+
+
+def _str_to_date(value: Value, form: Value) -> Value:
+    """A text that does not fit the format fails the query, where MySQL reads what it can."""
+    text, written = as_text(value), _format_of(form)
+    if written in _WEEK_STARTS:
+        return _week_start(text, *_WEEK_STARTS[written])
+    pieces = _PIECE.findall(written)
+    if not {"%Y", "%m", "%d"} <= set(pieces) <= _READ.keys():
+        raise refused(
+            f"STR_TO_DATE with {written!r}", "write %Y, %m, %d, and %H, %i, %s, %f at will"
+        )
+    kind = datetime(6 if "%f" in pieces else 0) if _OF_CLOCK.intersection(pieces) else DATE
+    pattern, engine_form = "".join(_READ[piece] for piece in pieces), _strftime(written)
+    if isinstance(text.constant, str) and len(pieces) < 16 and re.fullmatch(pattern, text.constant):
+        with contextlib.suppress(ValueError, re.error):  # shards are pruned by constants
+            moment = dt.datetime.strptime(text.constant, engine_form)  # noqa: DTZ007
+            return replace(literal(moment.date() if kind == DATE else moment), type=kind)
+    return Value(f"strptime({checked(text, pattern)}, {literal(engine_form)})", kind).cast(kind)
+
+
+def _week_start(text: Value, weekday: str, january: int) -> Value:
+    text = checked(text, f"[0-9]{{4}}(?:0[1-9]|[1-4][0-9]|5[0-3]) {weekday}")
+    number = f"CAST(left({text}, 6) AS INTEGER)"
+    day = f"make_date({number} // 100, 1, {january})"
+    passed = f"dayofweek({day})" if weekday == "Sunday" else f"(isodow({day}) - 1)"
+    return Value(f"({day} + CAST(({number} % 100 - 1) * 7 - {passed} AS INTEGER))", DATE)
+
+
+def _from_unixtime(value: Value, form: Value | None = None) -> Value:
+    moment = from_unixtime(value)
+    return moment if form is None else _date_format(moment, form)
+
+
+FUNCTIONS: Final[dict[str, Callable[..., Value]]] = {
+    "DATE_FORMAT": _date_format,
+    "FROM_UNIXTIME": _from_unixtime,
+    "STR_TO_DATE": _str_to_date,
+    "TIME_FORMAT": _time_format,
+}

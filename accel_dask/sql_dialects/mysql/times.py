@@ -1,0 +1,248 @@
+"""Functions of dates and times. The session's time zone is UTC."""
+
+from __future__ import annotations
+
+import calendar
+import contextlib
+import datetime as dt
+import re
+from collections.abc import Callable
+from dataclasses import replace
+from functools import partial
+from typing import Final
+
+from accel_dask.sql_dialects.mysql.coercions import (
+    as_datetime,
+    as_integer,
+    as_moment,
+    as_number,
+    as_time,
+    read_moment,
+)
+from accel_dask.sql_dialects.mysql.numbers import scaled
+from accel_dask.sql_dialects.mysql.parse import refused
+from accel_dask.sql_dialects.mysql.values import (
+    DATE,
+    INTEGER,
+    MOMENTS,
+    NULL,
+    TEXT,
+    Kind,
+    Type,
+    Value,
+    constant_integer,
+    constant_text,
+    datetime,
+    decimal,
+    literal,
+)
+
+UTC_NAMES: Final = frozenset(["UTC", "GMT", "ETC/UTC", "SYSTEM", "+00:00", "+0:00", "-00:00"])
+_MICROSECONDS: Final = {
+    "MICROSECOND": 1, "SECOND": 10**6, "MINUTE": 60 * 10**6, "HOUR": 3600 * 10**6,
+    "DAY": 86_400 * 10**6, "WEEK": 7 * 86_400 * 10**6,
+}  # fmt: skip
+_MONTHS: Final = {"MONTH": 1, "QUARTER": 3, "YEAR": 12}
+UNITS: Final = (*_MICROSECONDS, *_MONTHS)
+_LAST_SECOND: Final = 32_536_771_199
+"""Of UNIX_TIMESTAMP and FROM_UNIXTIME, in the year 3001."""
+_ZERO: Final = literal(0)
+_OFFSET: Final = re.compile(r"([-+])(0?\d|1[0-3]):([0-5]\d)", re.ASCII)
+
+
+def unit_of(word: str) -> str:
+    if word.upper() not in UNITS:
+        raise refused(f"the unit {word[:30]!r}", f"write one of {', '.join(UNITS)}")
+    return word.upper()
+
+
+def shifted(value: Value, sign: str, amount: Value, unit: str) -> Value:
+    """`value + INTERVAL amount unit`, or `-`. A date stays one under whole days."""
+    moment, count = as_moment(value), as_integer(amount)
+    if amount.kind is Kind.DOUBLE or amount.type.places:
+        raise refused("an INTERVAL with a fraction", "write CAST(x AS SIGNED) of a smaller unit")
+    is_date = moment.kind is Kind.DATE and unit in {"DAY", "WEEK", *_MONTHS}
+    kind = DATE if is_date else datetime(6 if unit == "MICROSECOND" else moment.type.places)
+    start = moment if is_date else as_datetime(moment)
+    if isinstance(start.constant, dt.date) and isinstance(count.constant, int):
+        with contextlib.suppress(ValueError, OverflowError):  # shards are pruned by constants
+            steps = count.constant if sign == "+" else -count.constant
+            return replace(literal(_later(start.constant, steps, unit)), type=kind)
+    interval = f"to_{unit.lower()}s({count})"
+    return Value(f"({start} {sign} {interval})", kind).cast(kind)
+
+
+def _later(start: dt.date, count: int, unit: str) -> dt.date:
+    if unit in _MICROSECONDS:
+        return start + dt.timedelta(microseconds=count * _MICROSECONDS[unit])
+    year, month = divmod(start.year * 12 + start.month - 1 + count * _MONTHS[unit], 12)
+    return start.replace(year, month + 1, min(start.day, calendar.monthrange(year, month + 1)[1]))
+
+
+def difference(unit: str, first: Value, last: Value) -> Value:
+    """TIMESTAMPDIFF: whole units that have passed."""
+    a, b = as_datetime(read_moment(first)), as_datetime(read_moment(last))
+    if unit in _MICROSECONDS:
+        return Value(f"((epoch_us({b}) - epoch_us({a})) // {_MICROSECONDS[unit]})", INTEGER)
+    month = 32 * _MICROSECONDS["DAY"]  # on this scale all months are alike
+
+    def place(x: Value) -> str:
+        within = f"epoch_us({x}) - epoch_us(date_trunc('month', {x}))"
+        return f"((year({x}) * 12 + month({x})) * {month} + {within})"
+
+    return Value(f"(({place(b)} - {place(a)}) // {month * _MONTHS[unit]})", INTEGER)
+
+
+def date_of(value: Value) -> Value:
+    moment = read_moment(value)
+    if isinstance(moment.constant, dt.datetime):
+        return literal(moment.constant.date())
+    return moment if moment.kind is Kind.DATE else moment.cast(DATE)
+
+
+def time_of(value: Value) -> Value:
+    if value.kind in MOMENTS or "-" in str(value.constant):
+        moment = as_datetime(value)
+        return moment.cast(Type(Kind.TIME, "TIME", moment.type.places))
+    return as_time(value)
+
+
+def clock(now: dt.datetime, digits: Value = _ZERO) -> Value:
+    kind = datetime(constant_integer(digits, "a precision"))
+    cut = now.microsecond % 10 ** (6 - kind.places)
+    return replace(literal(now.replace(microsecond=now.microsecond - cut)), type=kind)
+
+
+def _week_mode(mode: Value) -> int:
+    return constant_integer(mode, "a mode of weeks") % 8
+
+
+def _deciding_day(day: Value, mode: int) -> str:
+    """The day of `day`'s week that says which year the week belongs to: its fourth or its first."""
+    passed = f"isodow({day}) - 1" if mode % 2 else f"dayofweek({day})"
+    return f"({day} - CAST({passed} AS INTEGER) + {3 if mode in {1, 3, 4, 6} else 0})"
+
+
+def week(value: Value, mode: Value = _ZERO) -> Value:
+    day, number = date_of(value), _week_mode(mode)
+    deciding = _deciding_day(day, number)
+    if number & 2:  # from 1 to 53, in the week's own year
+        return Value(f"((dayofyear({deciding}) + 6) // 7)", INTEGER)
+    return Value(f"(({deciding} - make_date(year({day}), 1, 1) + 7) // 7)", INTEGER)
+
+
+def year_week(value: Value, mode: Value = _ZERO) -> Value:
+    deciding = _deciding_day(date_of(value), _week_mode(mode))
+    return Value(f"(year({deciding}) * 100 + (dayofyear({deciding}) + 6) // 7)", INTEGER)
+
+
+def _unix_timestamp(value: Value) -> Value:
+    moment = read_moment(value)
+    places, micros = moment.type.places, f"epoch_us({moment})"
+    outside = f"{micros} NOT BETWEEN 1000000 AND {_LAST_SECOND}999999"
+    digits = f"CASE WHEN {outside} THEN 0 ELSE {micros} // {10 ** (6 - places)} END"
+    if not places:
+        return Value(digits, INTEGER)
+    return Value(scaled(digits, places), decimal(places), unscaled=digits)
+
+
+def from_unixtime(value: Value) -> Value:
+    seconds = as_number(value)
+    if isinstance(seconds.constant, int):
+        if not 0 <= seconds.constant <= _LAST_SECOND:
+            return NULL
+        return literal(dt.datetime.fromtimestamp(seconds.constant, dt.UTC).replace(tzinfo=None))
+    places = 6 if seconds.kind is Kind.DOUBLE else min(seconds.type.places, 6)
+    exact = seconds.cast(decimal(places) if places else INTEGER)
+    return Value(
+        f"CASE WHEN {seconds} >= 0 AND {seconds} < {_LAST_SECOND + 1} "
+        f"THEN make_timestamp(CAST({exact} * 1000000 AS BIGINT)) END",
+        datetime(places),
+    )
+
+
+def _make_date(year: Value, day: Value) -> Value:
+    y, n = as_integer(year), as_integer(day)
+    century = f"CASE WHEN {y} < 70 THEN 2000 WHEN {y} < 100 THEN 1900 ELSE 0 END"
+    date = f"make_date({y} + {century}, 1, 1) + CAST({n} - 1 AS INTEGER)"
+    return Value(f"CASE WHEN {n} > 0 AND {y} BETWEEN 0 AND 9999 THEN {date} END", DATE)
+
+
+def _from_days(value: Value) -> Value:
+    days = f"CAST({as_integer(value)} - 366 AS UINTEGER)"  # fails where MySQL has 0000-00-00
+    return Value(f"(DATE '0001-01-01' + CAST({days} AS INTEGER))", DATE)
+
+
+def _seconds_of_day(value: Value) -> Value:
+    return Value(f"(epoch_us({time_of(value)}) // 1000000)", INTEGER)
+
+
+def _minutes_east(zone: str) -> int | None:
+    if offset := _OFFSET.fullmatch(zone):
+        return int(offset[1] + "1") * (int(offset[2]) * 60 + int(offset[3]))
+    return 0 if zone.upper() in UTC_NAMES else None
+
+
+def _convert_zone(value: Value, source: Value, target: Value) -> Value:
+    moment = as_datetime(value)
+    before, after = (_minutes_east(constant_text(zone, "a time zone")) for zone in (source, target))
+    if before is None:  # the engines differ on the hour that occurs twice
+        raise refused("CONVERT_TZ from a named zone", "convert from 'UTC', or from an offset")
+    if before == after:
+        return moment
+    utc = shifted(moment, "-", literal(before), "MINUTE")
+    if after is None:
+        local = f"timezone({target}, timezone('UTC', {utc}))"
+    else:
+        local = shifted(utc, "+", literal(after), "MINUTE").sql
+    inside = f"epoch({utc}) BETWEEN 1 AND {_LAST_SECOND}"
+    return Value(f"CASE WHEN {inside} THEN {local} ELSE {moment} END", moment.type)
+
+
+def _time_difference(left: Value, right: Value) -> Value:
+    """Drivers learn the session's zone from TIMEDIFF(NOW(), UTC_TIMESTAMP())."""
+    if left.is_constant and as_datetime(left) == as_datetime(right):
+        return literal(dt.time())
+    raise refused("TIMEDIFF", "write TIMESTAMPDIFF(SECOND, a, b)")
+
+
+def _of_date(form: str, kind: Type, value: Value) -> Value:
+    return Value(form.format(read_moment(value)), kind)
+
+
+def _year(value: Value) -> Value:
+    return replace(_of_date("year({})", INTEGER, value), example="2001")
+
+
+def _of_time(form: str, value: Value) -> Value:
+    return Value(form.format(value if value.kind is Kind.DATETIME else time_of(value)), INTEGER)
+
+
+FUNCTIONS: Final[dict[str, Callable[..., Value]]] = {
+    **{
+        name.upper(): partial(_of_date, name + "({})", INTEGER)
+        for name in ("quarter", "month", "day", "dayofmonth", "dayofyear")
+    },
+    **{name.upper(): partial(_of_time, name + "({})") for name in ("hour", "minute", "second")},
+    "CONVERT_TZ": _convert_zone,
+    "DATE": date_of,
+    "DATEDIFF": lambda a, b: Value(f"({date_of(a)} - {date_of(b)})", INTEGER),
+    "DAYNAME": partial(_of_date, "dayname({})", TEXT),
+    "DAYOFWEEK": partial(_of_date, "(dayofweek({}) + 1)", INTEGER),
+    "FROM_DAYS": _from_days,
+    "LAST_DAY": partial(_of_date, "last_day({})", DATE),
+    "MAKEDATE": _make_date,
+    "MICROSECOND": partial(_of_time, "(microsecond({}) % 1000000)"),
+    "MONTHNAME": partial(_of_date, "monthname({})", TEXT),
+    "TIME": time_of,
+    "TIME_TO_SEC": _seconds_of_day,
+    "TIMEDIFF": _time_difference,
+    "TIMESTAMP": lambda x: as_datetime(read_moment(x)),
+    "TO_DAYS": lambda x: Value(f"({date_of(x)} - DATE '0001-01-01' + 366)", INTEGER),
+    "UNIX_TIMESTAMP": _unix_timestamp,
+    "WEEK": week,
+    "WEEKDAY": partial(_of_date, "(isodow({}) - 1)", INTEGER),
+    "WEEKOFYEAR": lambda x: week(x, literal(3)),
+    "YEAR": _year,
+    "YEARWEEK": year_week,
+}

@@ -1,0 +1,177 @@
+"""System variables. One can be set to a value only if the gateway then does what that means."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Final
+
+from accel_dask.errors import InvalidQuery
+from accel_dask.query_planner.gate.lexemes import MAX_TEXT_BYTES
+from accel_dask.sql_dialects.mysql.numbers import DIV_PRECISION_INCREMENT
+from accel_dask.sql_dialects.mysql.parse import VERSION, refused
+from accel_dask.sql_dialects.mysql.strings import CHARACTER_SETS, COLLATION
+from accel_dask.sql_dialects.mysql.times import UTC_NAMES
+from accel_dask.sql_dialects.mysql.values import Constant
+
+SERVER_VERSION: Final = f"{VERSION // 10000}.{VERSION // 100 % 100}.{VERSION % 100}-accel-dask"
+NO_LIMIT: Final = 2**63 - 1
+_YEAR_SECONDS: Final = 31_536_000
+_MODES: Final = (
+    "ONLY_FULL_GROUP_BY", "STRICT_TRANS_TABLES", "NO_ZERO_IN_DATE", "NO_ZERO_DATE",
+    "ERROR_FOR_DIVISION_BY_ZERO", "NO_ENGINE_SUBSTITUTION",
+)  # fmt: skip
+_HARMLESS_MODES: Final = frozenset(
+    [*_MODES, "", "STRICT_ALL_TABLES", "TRADITIONAL", "NO_AUTO_VALUE_ON_ZERO", "IGNORE_SPACE"]
+)
+"""None of them changes an answer."""
+_ISOLATIONS: Final = ("READ-UNCOMMITTED", "READ-COMMITTED", "REPEATABLE-READ", "SERIALIZABLE")
+_OLD_NAMES: Final = {
+    "tx_isolation": "transaction_isolation",
+    "tx_read_only": "transaction_read_only",
+}
+_CHARACTER_SETS: Final = [f"character_set_{of}" for of in ("client", "connection", "results")]
+
+DEFAULTS: Final[dict[str, Constant]] = {
+    **dict.fromkeys(_CHARACTER_SETS, "utf8mb4"),
+    **{f"character_set_{of}": "utf8mb4" for of in ("database", "server", "system")},
+    **{f"collation_{of}": COLLATION for of in ("connection", "database", "server")},
+    "auto_increment_increment": 1,
+    "autocommit": 1,
+    "default_storage_engine": "MEMORY",
+    "default_week_format": 0,
+    "div_precision_increment": DIV_PRECISION_INCREMENT,
+    "foreign_key_checks": 1,
+    "group_concat_max_len": NO_LIMIT,
+    "init_connect": "",
+    "interactive_timeout": _YEAR_SECONDS,
+    "lc_time_names": "en_US",
+    "license": "Apache-2.0",
+    "lower_case_table_names": 2,
+    "max_allowed_packet": MAX_TEXT_BYTES,
+    "max_execution_time": 0,
+    "net_buffer_length": 16_384,
+    "net_write_timeout": 60,
+    "performance_schema": 0,
+    "query_cache_size": 0,
+    "query_cache_type": "OFF",
+    "read_only": 1,
+    "session_track_schema": 1,
+    "session_track_system_variables": "",
+    "sql_auto_is_null": 0,
+    "sql_mode": ",".join(_MODES),
+    "sql_quote_show_create": 1,
+    "sql_safe_updates": 0,
+    "sql_select_limit": NO_LIMIT,
+    "system_time_zone": "UTC",
+    "time_zone": "+00:00",
+    "transaction_isolation": "READ-COMMITTED",
+    "transaction_read_only": 0,
+    "version": SERVER_VERSION,
+    "version_comment": "accel-dask",
+    "version_compile_os": "Linux",
+    "wait_timeout": _YEAR_SECONDS,
+}
+
+
+def _switch(value: Constant) -> Constant:
+    found = {"0": 0, "OFF": 0, "FALSE": 0, "1": 1, "ON": 1, "TRUE": 1}.get(str(value).upper())
+    if found is None:
+        raise ValueError("write 0 or 1")
+    return found
+
+
+def _number(least: int, most: int, value: Constant) -> Constant:
+    """As MySQL does, it takes the nearest that is allowed."""
+    if not str(value).isdecimal():
+        raise ValueError("write a whole number")
+    return max(least, min(int(str(value)), most))
+
+
+def _character_set(value: Constant) -> Constant:
+    if value is not None and str(value).lower() not in CHARACTER_SETS:
+        raise ValueError("all texts are in utf8mb4")
+    return "utf8mb4"
+
+
+def _time_zone(value: Constant) -> Constant:
+    if str(value).upper() not in UTC_NAMES:
+        raise ValueError("sessions are in UTC: write CONVERT_TZ(x, 'UTC', 'Europe/Berlin')")
+    return "+00:00"
+
+
+def _isolation(value: Constant) -> Constant:
+    if str(value).upper() not in _ISOLATIONS:
+        raise ValueError(f"write one of {', '.join(_ISOLATIONS)}")
+    return str(value).upper()
+
+
+def _modes(value: Constant) -> Constant:
+    modes = dict.fromkeys([_MODES[0], *str(value).upper().split(",")])
+    if others := modes.keys() - _HARMLESS_MODES:
+        raise ValueError(f"leave out {min(others)[:40]}")
+    return ",".join(filter(None, modes))
+
+
+_SETTABLE: Final[dict[str, Callable[[Constant], Constant]]] = {
+    **dict.fromkeys(_CHARACTER_SETS, _character_set),
+    # These are about writing, which is refused whatever they say.
+    **dict.fromkeys(["foreign_key_checks", "sql_safe_updates", "transaction_read_only"], _switch),
+    **dict.fromkeys(["interactive_timeout", "wait_timeout"], partial(_number, 1, _YEAR_SECONDS)),
+    "autocommit": _switch,
+    "group_concat_max_len": partial(_number, NO_LIMIT, NO_LIMIT),
+    "max_execution_time": partial(_number, 0, 2**32),
+    "net_write_timeout": partial(_number, 1, 60),
+    # No connection has CLIENT_SESSION_TRACK, without which MySQL tracks nothing either.
+    "session_track_schema": _switch,
+    "session_track_system_variables": lambda value: str(value)[:1000],
+    "sql_mode": _modes,
+    "sql_select_limit": partial(_number, 0, NO_LIMIT),
+    "time_zone": _time_zone,
+    "transaction_isolation": _isolation,
+}
+
+
+def _known(name: str) -> str:
+    name = _OLD_NAMES.get(name, name)
+    if name not in DEFAULTS:
+        raise InvalidQuery(f"unknown system variable {name[:64]!r}; SHOW VARIABLES lists them")
+    return name
+
+
+class Variables:
+    """Those of one session, by their names in lower case."""
+
+    def __init__(self) -> None:
+        self._changed: dict[str, Constant] = {}
+
+    def get(self, name: str) -> Constant:
+        """With `global.` before the name: its default."""
+        known = _known(name.removeprefix("global."))
+        return DEFAULTS[known] if "." in name else self._changed.get(known, DEFAULTS[known])
+
+    def shown(self, name: str) -> str:
+        """As SHOW VARIABLES writes it."""
+        value = self.get(name)
+        is_switch = _SETTABLE.get(name.removeprefix("global.")) is _switch
+        return ("ON" if value else "OFF") if is_switch else str(value)
+
+    def number(self, name: str) -> int:
+        return int(str(self.get(name)))
+
+    def update(self, values: dict[str, Constant]) -> None:
+        """Set all of them, or raise a `QueryError` and set none."""
+        checked = {}
+        for given, value in values.items():
+            name = _known(given)
+            if str(value).lower() == str(DEFAULTS[name]).lower():
+                checked[name] = DEFAULTS[name]
+                continue
+            what = f"SET {name} = {str(value)[:60]}"
+            if name not in _SETTABLE:
+                raise refused(what, f"it is always {DEFAULTS[name]!s}")
+            try:
+                checked[name] = _SETTABLE[name](value)
+            except ValueError as error:
+                raise refused(what, str(error)) from error
+        self._changed |= checked

@@ -1,0 +1,159 @@
+"""Reads the statements of a text: queries, and the commands that a session answers itself."""
+
+from __future__ import annotations
+
+from functools import lru_cache
+from typing import Final
+
+from accel_dask.errors import ReadOnly, TextLimit
+from accel_dask.sql_dialects.postgres.sqlstate import not_served
+from accel_dask.sql_dialects.postgres.syntax.queries import QueryParser
+from accel_dask.sql_dialects.postgres.syntax.tokens import Kind, Tokens
+from accel_dask.sql_dialects.postgres.syntax.tree import (
+    Declare,
+    Explain,
+    Fetch,
+    Release,
+    Set,
+    Show,
+    Statement,
+    TransactionControl,
+)
+
+MAX_TEXT: Final = 64 * 1024
+"""Characters, as many as the gate takes."""
+ISOLATIONS: Final = ("serializable", "repeatable read", "read committed", "read uncommitted")
+_KEPT_TEXT: Final = 4096
+_WRITING: Final = frozenset([
+    "insert", "update", "delete", "merge", "create", "drop", "alter", "truncate", "grant", "revoke",
+    "comment", "vacuum", "analyze", "reindex", "cluster", "refresh", "lock",
+])  # fmt: skip
+_INSTEAD: Final = {
+    "copy": "send the SELECT itself (psql: --csv)",
+    "prepare": "let the driver prepare it",
+    "execute": "let the driver prepare it",
+    "listen": "nothing is ever notified",
+    "do": "send a SELECT",
+    "call": "send a SELECT",
+}
+_SETTING_PHRASES: Final = {
+    "time zone": "timezone",
+    "transaction isolation level": "transaction_isolation",
+    "session authorization": "session_authorization",
+    "names": "client_encoding",
+    "schema": "search_path",
+}
+
+
+def parse(sql: str) -> tuple[Statement, ...]:
+    """All statements of `sql`.
+
+    Raises:
+        QueryError: one is wrong, would write or is not served; or the text is too long.
+        RecursionError: one is nested too deeply.
+    """
+    if len(sql) > MAX_TEXT:
+        raise TextLimit(f"the text has {len(sql):,} characters; the limit is {MAX_TEXT:,}")
+    return _kept(sql) if len(sql) <= _KEPT_TEXT else _statements(sql)
+
+
+def _statements(sql: str) -> tuple[Statement, ...]:
+    tokens, found = Tokens(sql), []
+    while tokens.peek().kind is not Kind.END:
+        if tokens.take(";"):
+            continue
+        found.append(_statement(tokens))
+        if tokens.peek().kind is not Kind.END:
+            tokens.expect(";")
+    return tuple(found)
+
+
+_kept: Final = lru_cache(maxsize=256)(_statements)
+
+
+def _statement(tokens: Tokens) -> Statement:
+    word = tokens.key()
+    if word in _WRITING:
+        raise ReadOnly(f"cannot execute {word.upper()}: datasets are read-only; change the source")
+    if word in _INSTEAD:
+        raise not_served(word.upper(), _INSTEAD[word])
+    if tokens.take("explain"):
+        if tokens.key() in ("analyze", "verbose", "("):
+            raise not_served("an option of EXPLAIN", "write EXPLAIN SELECT ...")
+        return Explain(QueryParser(tokens).query())
+    return (
+        _transaction(tokens) or _setting(tokens) or _cursor(tokens) or QueryParser(tokens).query()
+    )
+
+
+def _transaction(tokens: Tokens) -> TransactionControl | None:
+    if word := tokens.take("savepoint", "release savepoint", "release"):
+        return TransactionControl(word.split()[0].upper(), savepoint=tokens.name())
+    word = tokens.take("begin", "start transaction", "commit", "end", "rollback", "abort")
+    if not word:
+        return None
+    tokens.take("work", "transaction")
+    if word in ("commit", "end"):
+        return TransactionControl("COMMIT")
+    if word in ("rollback", "abort"):
+        savepoint = tokens.name() if tokens.take("to savepoint", "to") else ""
+        return TransactionControl("ROLLBACK", savepoint=savepoint)
+    return TransactionControl(word.upper(), _isolation(tokens))
+
+
+def _isolation(tokens: Tokens) -> str:
+    """The level among a transaction's modes. The others change nothing where none can write."""
+    level = ""
+    while mode := tokens.take(
+        "isolation level", "read only", "read write", "deferrable", "not deferrable", ","
+    ):
+        if mode == "isolation level":
+            level = tokens.expect(*ISOLATIONS)
+    return level
+
+
+def _setting(tokens: Tokens) -> Show | Set | None:
+    if tokens.take("show"):
+        return Show(_setting_name(tokens))
+    if tokens.take("reset"):
+        return Set("RESET", _setting_name(tokens))
+    if phrase := tokens.take("set transaction", "set session characteristics as transaction"):
+        level, is_local = _isolation(tokens), phrase == "set transaction"
+        name = "transaction_isolation" if is_local else "default_transaction_isolation"
+        return Set("SET", name if level else "", level, is_local)
+    if not tokens.take("set"):
+        return None
+    is_local = tokens.key(1) != "authorization" and tokens.take("local", "session") == "local"
+    name = _setting_name(tokens)
+    tokens.take("to", "=")
+    if tokens.take("default", "local"):
+        return Set("SET", name, None, is_local)
+    return Set(
+        "SET", name, ", ".join(tokens.listed(lambda: tokens.take("-") + tokens.next())), is_local
+    )
+
+
+def _setting_name(tokens: Tokens) -> str:
+    return _SETTING_PHRASES.get(tokens.take(*_SETTING_PHRASES)) or ".".join(tokens.dotted()).lower()
+
+
+def _cursor(tokens: Tokens) -> Declare | Fetch | Release | None:
+    if tokens.take("declare"):
+        name = tokens.name()
+        tokens.take("no scroll")
+        kind = tokens.take("cursor for", "cursor without hold for", "cursor with hold for")
+        if not kind:
+            raise not_served("this kind of cursor", "write DECLARE name CURSOR FOR")
+        return Declare(name, QueryParser(tokens).query(), kind == "cursor with hold for")
+    if word := tokens.take("fetch", "move"):
+        tokens.take("forward", "next")
+        count = tokens.integer() if tokens.peek().kind is Kind.NUMBER else 1
+        is_all = tokens.take("all")
+        tokens.take("from", "in")
+        return Fetch(word.upper(), tokens.name(), None if is_all else count)
+    if word := tokens.take("close", "deallocate prepare", "deallocate"):
+        tag = "CLOSE CURSOR" if word == "close" else "DEALLOCATE"
+        return Release(f"{tag} ALL") if tokens.take("all") else Release(tag, tokens.name())
+    if word := tokens.take("discard all", "unlisten *"):
+        return Release(word.removesuffix(" *").upper())
+    return None

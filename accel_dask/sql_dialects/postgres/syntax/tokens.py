@@ -1,0 +1,204 @@
+"""The tokens of a text, and a cursor over them."""
+
+from __future__ import annotations
+
+import re
+import string
+from collections.abc import Callable, Iterator
+from enum import Enum
+from typing import Final, NamedTuple, TypeVar
+
+from accel_dask.errors import InvalidQuery
+from accel_dask.sql_dialects.postgres.sqlstate import State, not_served
+
+T = TypeVar("T")
+
+
+class Kind(Enum):
+    WORD = "word"
+    QUOTED = "quoted"
+    STRING = "string"
+    NUMBER = "number"
+    PARAMETER = "parameter"
+    OPERATOR = "operator"
+    MARK = "mark"
+    END = "end"
+
+
+class Token(NamedTuple):
+    kind: Kind
+    text: str
+    """Without quotes and escapes; a word in lower case."""
+
+
+_RESERVED: Final = """
+all and any array as asc between both case cast collate create cross desc distinct do else end
+except false fetch for from full group having ilike in inner intersect into is isnull join lateral
+leading left like limit natural not notnull null offset on only or order outer overlaps right select
+similar some symmetric table tablesample then to trailing true union user using when where window
+with
+"""
+RESERVED: Final = frozenset(_RESERVED.split())
+"""Words that are names only in quotes."""
+
+_TOKEN: Final = re.compile(
+    r"""(?P<space>[ \t\r\n\f]+|--[^\r\n]*) | (?P<comment>/\*)
+    | [eE]'(?P<escaped>(?:[^'\\]++|\\.|'')*+)' | '(?P<string>(?:[^']++|'')*+)'
+    | "(?P<quoted>(?:[^"]++|"")++)"
+    | (?P<number>(?>(?:\d+\.?\d*|\.\d+)(?:[eE][-+]?\d+)?))(?!\w)
+    | (?![uU]&['"])(?P<word>[A-Za-z_\x80-\U0010ffff][\w$\x80-\U0010ffff]*)
+    | \$(?P<parameter>\d{1,5})(?!\w) | (?P<tag>\$(?!\d)\w*\$)
+    | (?P<operator>(?:(?!--|/\*)[-+*/<>=~!@\#%^&|?]){1,8}) | (?P<mark>::|[()\[\],;:.])""",
+    re.VERBOSE | re.DOTALL | re.ASCII,
+)
+_COMMENT_EDGE: Final = re.compile(r"/\*|\*/")
+_ESCAPE: Final = re.compile(
+    r"''|\\(?:([0-7]{1,3})|(x[\da-fA-F]{1,2}|u[\da-fA-F]{4}|U[\da-fA-F]{8})|(.))",
+    re.DOTALL | re.ASCII,
+)
+_CONTROLS: Final = dict(zip("bfnrt", "\b\f\n\r\t", strict=True))
+_LOWER: Final = str.maketrans(string.ascii_uppercase, string.ascii_lowercase)
+_END: Final = Token(Kind.END, "")
+
+
+def _tokenize(sql: str) -> Iterator[Token]:
+    at = 0
+    while at < len(sql):
+        found = _TOKEN.match(sql, at)
+        if found is None or found.lastgroup is None:
+            raise State.SYNTAX_ERROR.error(f'syntax error at or near "{sql[at : at + 20]}"')
+        text, at = found[found.lastgroup], found.end()
+        match found.lastgroup:
+            case "space":
+                pass
+            case "comment":
+                at = _comment_end(sql, at)
+            case "tag":
+                end = sql.find(text, at)
+                if end < 0:
+                    raise State.SYNTAX_ERROR.error("unterminated dollar-quoted string")
+                yield Token(Kind.STRING, sql[at:end])
+                at = end + len(text)
+            case "operator":
+                if set(text).isdisjoint("~!@#%^&|?"):  # `a<-1` has two
+                    text = text.rstrip("+-") or text[0]
+                at = found.start() + len(text)
+                yield Token(Kind.OPERATOR, "<>" if text == "!=" else text)
+            case group:
+                yield _token(group, text)
+
+
+def _token(group: str, text: str) -> Token:
+    match group:
+        case "escaped":
+            return Token(Kind.STRING, _ESCAPE.sub(_unescaped, text))
+        case "string":
+            return Token(Kind.STRING, text.replace("''", "'"))
+        case "quoted":
+            return Token(Kind.QUOTED, text.replace('""', '"'))
+        case _:
+            return Token(Kind(group), text.translate(_LOWER))
+
+
+def _comment_end(sql: str, at: int) -> int:
+    depth = 1
+    for edge in _COMMENT_EDGE.finditer(sql, at):
+        depth += 1 if edge[0] == "/*" else -1
+        if not depth:
+            return edge.end()
+    raise State.SYNTAX_ERROR.error("unterminated /* comment")
+
+
+def _unescaped(found: re.Match[str]) -> str:
+    octal, hexadecimal, other = found.groups()
+    if not octal and not hexadecimal:
+        return _CONTROLS.get(other, other) if other else "'"
+    code = int(octal, 8) if octal else int(hexadecimal[1:], 16)
+    most = 0x7F if octal or hexadecimal[0] == "x" else 0x10FFFF
+    if not 0 < code <= most or 0xD800 <= code <= 0xDFFF:
+        raise not_served(f"the escape {found[0]}", "write the character itself")
+    return chr(code)
+
+
+class Tokens:
+    """Whatever finds another token than it needs raises InvalidQuery."""
+
+    def __init__(self, sql: str) -> None:
+        self._tokens = list(_tokenize(sql))
+        self.at = 0
+
+    def peek(self, ahead: int = 0) -> Token:
+        at = self.at + ahead
+        return self._tokens[at] if at < len(self._tokens) else _END
+
+    def key(self, ahead: int = 0) -> str:
+        """The token as a keyword or a sign; empty if it is in quotes."""
+        kind, text = self.peek(ahead)
+        return "" if kind is Kind.STRING or kind is Kind.QUOTED else text
+
+    def next(self, *kinds: Kind) -> str:
+        """Take a token, which must be of one of `kinds` if any are given."""
+        kind, text = self.peek()
+        if kind is Kind.END or (kinds and kind not in kinds):
+            raise self.unexpected()
+        self.at += 1
+        return text
+
+    def take(self, *phrases: str) -> str:
+        """Take the first of `phrases` that comes next, such as `group by`; empty: none does."""
+        first = self.key()
+        for phrase in phrases:
+            if phrase.startswith(first):
+                words = phrase.split()
+                if all(self.key(ahead) == word for ahead, word in enumerate(words)):
+                    self.at += len(words)
+                    return phrase
+        return ""
+
+    def expect(self, *phrases: str) -> str:
+        if phrase := self.take(*phrases):
+            return phrase
+        raise self.unexpected()
+
+    @property
+    def has_name(self) -> bool:
+        """Whether a name comes next that is no reserved word."""
+        kind, text = self.peek()
+        return kind is Kind.QUOTED or (kind is Kind.WORD and text not in RESERVED)
+
+    def name(self) -> str:
+        return self.next(Kind.WORD, Kind.QUOTED)
+
+    def dotted(self) -> tuple[str, ...]:
+        """`a.b.c`, up to a `.*`."""
+        parts = [self.name()]
+        while self.key(1) != "*" and self.take("."):
+            parts.append(self.name())
+        return tuple(parts)
+
+    def integer(self) -> int:
+        if not self.key().isdecimal() or len(self.key()) > 18:
+            raise self.unexpected()
+        return int(self.next(Kind.NUMBER))
+
+    def listed(self, item: Callable[[], T]) -> tuple[T, ...]:
+        """One `item` or more, with commas between them."""
+        items = [item()]
+        while self.take(","):
+            items.append(item())
+        return tuple(items)
+
+    def enclosed(self, item: Callable[[], T]) -> tuple[T, ...]:
+        """`listed`, in parentheses."""
+        self.expect("(")
+        return self.closed(self.listed(item))
+
+    def closed(self, inside: T, by: str = ")") -> T:
+        """`inside`, behind which the closing sign is taken."""
+        self.expect(by)
+        return inside
+
+    def unexpected(self) -> InvalidQuery:
+        kind, text = self.peek()
+        where = "end of input" if kind is Kind.END else f'or near "{text[:40]}"'
+        return State.SYNTAX_ERROR.error(f"syntax error, or syntax that is not served, at {where}")

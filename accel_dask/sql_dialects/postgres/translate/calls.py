@@ -1,0 +1,170 @@
+"""Calls and operators whose arguments are translated already."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import Final
+
+from accel_dask.sql_dialects.postgres import types
+from accel_dask.sql_dialects.postgres.sqlstate import not_served
+from accel_dask.sql_dialects.postgres.translate.casts import (
+    coerce,
+    common_type,
+    comparable,
+    convert,
+    unified,
+    without_enum,
+)
+from accel_dask.sql_dialects.postgres.translate.context import Context
+from accel_dask.sql_dialects.postgres.translate.datetimes import MOMENTS
+from accel_dask.sql_dialects.postgres.translate.non_finite import corrected
+from accel_dask.sql_dialects.postgres.translate.numbers import (
+    AGGREGATES,
+    NUMBERS,
+    WINDOWS,
+    arithmetic,
+)
+from accel_dask.sql_dialects.postgres.translate.signatures import Signature, choose
+from accel_dask.sql_dialects.postgres.translate.strings import TEXTS
+from accel_dask.sql_dialects.postgres.translate.system import system_call
+from accel_dask.sql_dialects.postgres.translate.values import (
+    Value,
+    composed,
+    constant,
+    listed,
+    null,
+)
+
+SIGNATURES: Final[dict[str, list[Signature]]] = {}
+for _signature in (*NUMBERS, *AGGREGATES, *WINDOWS, *TEXTS, *MOMENTS):
+    SIGNATURES.setdefault(_signature.name, []).append(_signature)
+OVER_ROWS: Final = frozenset(signature.name for signature in (*AGGREGATES, *WINDOWS))
+COMPARISONS: Final = ("=", "<>", "<", "<=", ">", ">=", "is distinct from", "is not distinct from")
+_INTERVAL_SUM: Final = (
+    "(to_months(CAST(sum(12 * year({0}) + month({0})){tail} AS INTEGER))"
+    " + to_days(CAST(sum(day({0})){tail} AS INTEGER))"
+    " + to_microseconds(CAST(sum(epoch_us({0} - date_trunc('day', {0}))){tail} AS BIGINT)))"
+)
+"""The engine's own average of intervals is not PostgreSQL's."""
+
+
+def operate(context: Context, operator: str, operands: Sequence[Value]) -> Value:
+    """
+    Raises:
+        QueryError: there is no such operator for these types.
+    """
+    words = operator.upper()
+    if operator in COMPARISONS and len(operands) == 2:
+        return composed(f"({{0}} {words} {{1}})", types.BOOL, *comparable(context, operands))
+    if operator == "between":
+        return composed("({0} BETWEEN {1} AND {2})", types.BOOL, *comparable(context, operands))
+    if operator == "in":
+        if operands[0].type == types.FLOAT4 and len(operands) > 2:  # a list takes a common type
+            operands = unified(context, operands)
+        left, *items = comparable(context, operands)
+        return Value(f"({left.sql} IN ({listed(items)}))", types.BOOL)
+    if operator in ("and", "or", "not"):
+        conditions = f" {words} ".join(coerce(context, one, types.BOOL).sql for one in operands)
+        return Value(f"(NOT {conditions})" if operator == "not" else f"({conditions})", types.BOOL)
+    if operator.startswith("is "):
+        value = (
+            operands[0] if operator.endswith("null") else coerce(context, operands[0], types.BOOL)
+        )
+        return Value(f"({value.sql} {words})", types.BOOL)
+    categories = "".join(value.type.category for value in operands)
+    if operator in ("+", "-", "*", "/", "%") and categories in ("NN", "NX", "XN"):
+        return arithmetic(context, operator, *operands)
+    signature = choose(operator, SIGNATURES.get(operator, ()), operands)
+    return signature.write(context, signature.converted(context, operands))
+
+
+def invoke(
+    context: Context,
+    name: str,
+    arguments: Sequence[Value],
+    clauses: tuple[str, str, str] = ("", "", ""),
+) -> Value:
+    """`clauses`: what stands before the arguments, behind them, and behind the parenthesis.
+
+    Raises:
+        QueryError: there is no such function for these types.
+    """
+    if any(clauses) and name not in OVER_ROWS:
+        raise not_served(f"{name} as an aggregate or window function")
+    if found := system_call(context, name, arguments) or _variadic(context, name, arguments):
+        return found
+    if (
+        name in ("sum", "avg")
+        and [one.type for one in arguments] == [types.INTERVAL]
+        and not clauses[0]
+    ):
+        template = (
+            _INTERVAL_SUM
+            if name == "sum"
+            else f"({_INTERVAL_SUM} / CAST(count({{0}}){{tail}} AS DOUBLE))"
+        )
+        return composed(template, types.INTERVAL, *arguments, tail=clauses[2])
+    if name in ("lag", "lead") and len(arguments) == 3:
+        value, default = unified(context, arguments[::2])
+        arguments = value, arguments[1], default
+    signature = choose(name, SIGNATURES.get(name, ()), arguments)
+    has_floats = any(argument.type in types.FLOATS for argument in arguments)
+    arguments = signature.converted(context, arguments)
+    before, behind, tail = clauses
+    inside = listed(arguments) or ("*" if name == "count" else "")
+    result = signature.write(context, arguments, f"{name}({before}{inside}{behind}){tail}")
+    return corrected(name, result, arguments, tail) if has_floats else result
+
+
+def _variadic(context: Context, name: str, arguments: Sequence[Value]) -> Value | None:
+    match name, arguments:
+        case "coalesce" | "greatest" | "least", [_, *_]:
+            values = unified(context, arguments)
+            return Value(f"{name}({listed(values)})", values[0].type)
+        case "nullif", [first, second]:
+            left, right = comparable(context, arguments)
+            if first.type == types.UNKNOWN or (
+                first.type in (*types.INTEGERS, types.NUMERIC) and second.type not in types.INTEGERS
+            ):
+                first = convert(context, first, common_type((first.type, second.type)))
+            template = (
+                "nullif({0}, {1})"
+                if first.sql == left.sql
+                else "CASE WHEN {0} = {1} THEN NULL ELSE {2} END"
+            )
+            is_zero = right.type.category == "N" and float(right.text or 1) == 0
+            return replace(
+                composed(template, first.type, left, right, first), is_never_zero=is_zero
+            )
+        case "concat" | "concat_ws", [_, *_]:
+            return Value(
+                f"{name}({listed(_output(context, value) for value in arguments)})", types.TEXT
+            )
+        case "format", [pattern, *rest]:
+            return _format(context, pattern.known("a format"), rest)
+        case "date" | "text" | "int4" | "int8" | "float8", [value]:
+            return convert(context, without_enum(context, value), types.BY_NAME[name])
+        case _:
+            return None
+
+
+def _output(context: Context, value: Value) -> Value:
+    text = convert(context, value, types.TEXT)
+    return composed("left({0}, 1)", types.TEXT, text) if value.type == types.BOOL else text
+
+
+def _format(context: Context, pattern: str | None, arguments: list[Value]) -> Value:
+    if pattern is None:
+        return null(types.TEXT)
+    pieces = []
+    for piece in re.split(r"(%.?)", pattern):
+        if piece in ("%s", "%I") and arguments:
+            text = _output(context, arguments.pop(0))
+            pieces.append(text if piece == "%s" else invoke(context, "quote_ident", [text]))
+        elif piece == "%%" or "%" not in piece:
+            pieces.append(constant(piece.removeprefix("%"), types.TEXT))
+        else:
+            raise not_served(f"{piece} in this format", "write %s or %I, with an argument for each")
+    return Value(f"concat({listed(pieces)})", types.TEXT)

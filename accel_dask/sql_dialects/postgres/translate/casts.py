@@ -1,0 +1,329 @@
+"""Conversions: those that are written, and those that PostgreSQL makes by itself."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from dataclasses import replace
+from typing import Final
+
+from accel_dask.model.names import quoted_text
+from accel_dask.sql_dialects.postgres import types
+from accel_dask.sql_dialects.postgres.sqlstate import State, not_served
+from accel_dask.sql_dialects.postgres.syntax.tree import TypeName
+from accel_dask.sql_dialects.postgres.translate.context import Context
+from accel_dask.sql_dialects.postgres.translate.system import NAMED_BY, name_of_oid, oid_of_name
+from accel_dask.sql_dialects.postgres.translate.values import (
+    Value,
+    array,
+    composed,
+    constant,
+    raising,
+)
+from accel_dask.sql_dialects.postgres.types import PgType
+
+_LADDERS: Final = (
+    (*types.INTEGERS, types.NUMERIC, types.INEXACT, types.FLOAT4, types.FLOAT8),
+    (types.DATE, types.TIMESTAMP, types.TIMESTAMPTZ),
+)
+"""Each type becomes a later one by itself."""
+_EXACT: Final = (*types.INTEGERS, types.NUMERIC)
+_DOUBLE_DIGITS: Final = 15
+_FLOAT_TEXT: Final = (
+    "regexp_replace(replace(regexp_replace(CAST("
+    + raising(
+        "abs({0}) >= {least} AND abs({0}) < 1e16",
+        "a float so large is not served as text, so cast it to bigint first",
+        "{0}",
+    )
+    + " AS VARCHAR), '[.]0$', ''), 'inf', 'Infinity'), '-?nan', 'NaN')"
+)
+
+
+def is_implicit(source: PgType, to: PgType) -> bool:
+    """Whether PostgreSQL converts without being asked."""
+    if source in (to, types.UNKNOWN) or source.category == to.category == "S":
+        return True
+    if source.element and to.element:
+        return is_implicit(source.element, to.element)
+    if to in types.OIDS:
+        return source in (*types.INTEGERS, *types.OIDS)
+    return any(to in ladder[ladder.index(source) :] for ladder in _LADDERS if source in ladder)
+
+
+def common_type(kinds: Iterable[PgType]) -> PgType:
+    """The type of a CASE or a UNION of these.
+
+    Raises:
+        InvalidQuery: there is none.
+    """
+    known = [kind for kind in kinds if kind != types.UNKNOWN] or [types.TEXT]
+    if all(kind.element for kind in known):
+        return types.array_of(common_type(kind.element for kind in known if kind.element))
+    common = known[0]
+    for kind in known:
+        if is_implicit(kind, common):
+            common = kind if common == types.CHAR else common
+        elif is_implicit(common, kind):
+            common = kind
+        else:
+            raise State.DATATYPE_MISMATCH.error(
+                f"types {common} and {kind} cannot be matched; add a cast"
+            )
+    return (
+        types.numeric(max(kind.scale for kind in known))
+        if common == types.NUMERIC
+        else types.widened(common)
+    )
+
+
+def unified(context: Context, values: Sequence[Value]) -> list[Value]:
+    """`values` in their common type. The engine would cut places off decimals to find one."""
+    kind = common_type(value.type for value in values)
+    values = [convert(context, value, kind) for value in values]
+    kind = common_type(value.type for value in values)  # constants have got their places
+    return [
+        replace(value, type=kind)
+        if types.widened(value.type).engine == kind.engine
+        else _engine_cast(value, kind)
+        for value in values
+    ]
+
+
+def comparable(context: Context, values: Sequence[Value]) -> list[Value]:
+    """`values`, ready to be compared. Columns stay bare where they can, for pruning."""
+    kind = common_type(value.type for value in values)
+    if kind == types.JSON:
+        raise State.UNDEFINED_FUNCTION.error("json cannot be compared; take a text from it by ->>")
+    if kind == types.FLOAT4 and any(value.type not in (kind, types.UNKNOWN) for value in values):
+        kind = types.FLOAT8
+    alike: Sequence[PgType] = (
+        _EXACT if kind in _EXACT else (types.DATE, kind) if kind == types.TIMESTAMP else (kind,)
+    )
+    if kind == types.TIMESTAMPTZ and context.zone == "UTC":
+        alike = _LADDERS[1]
+    values = [value if value.type in alike else convert(context, value, kind) for value in values]
+    # The engine runs in UTC, and the planner knows constants without a zone only.
+    return [
+        replace(value, sql=constant(value.text, types.TIMESTAMP).sql)
+        if value.is_constant and value.type == types.TIMESTAMPTZ
+        else value.bare
+        for value in values
+    ]
+
+
+def coerce(context: Context, value: Value, to: PgType) -> Value:
+    """`convert`, if PostgreSQL does so by itself."""
+    if not is_implicit(value.type, to):
+        raise State.DATATYPE_MISMATCH.error(f"an argument must be of type {to}, not {value.type}")
+    return convert(context, value, to)
+
+
+def resolved(context: Context, value: Value) -> Value:
+    """`value`, as a text if nothing has given it a type."""
+    return convert(context, value, types.TEXT) if value.type == types.UNKNOWN else value
+
+
+def without_enum(context: Context, value: Value) -> Value:
+    """Return `value` as plain text if it could be an ENUM, or an array of one, in DuckDB."""
+    kind = types.widened(value.type)
+    columns = (column for found in context.datasets.values() for column in found)
+    if value.is_constant or (kind.element or kind) != types.TEXT:
+        return value
+    return _engine_cast(value, kind) if any("ENUM(" in c.type for c in columns) else value
+
+
+def written_cast(context: Context, value: Value, to: TypeName) -> Value:
+    """`value::to`."""
+    kind = types.BY_NAME.get(to.name)
+    if kind is None or kind == types.BPCHAR:
+        instead = {"jsonb": "cast to json", "bpchar": "cast to text", "character": "cast to text"}
+        raise not_served(
+            f"the type {to.name}", instead.get(to.name, "pg_type lists those that are")
+        )
+    if kind.category == "S":
+        value = without_enum(context, value)
+    match to.name, to.modifiers:
+        case _, ():
+            return convert(context, value, types.array_of(kind) if to.is_array else kind)
+        case _ if to.is_array:
+            pass
+        case "float", (bits,):
+            return convert(context, value, types.FLOAT4 if bits <= 24 else types.FLOAT8)
+        case "numeric" | "decimal", (precision, *scale):
+            number = value if value.type.category == "S" else convert(context, value, kind)
+            return to_decimal(number, types.numeric(sum(scale), precision))
+        case "varchar" | "character varying", (length,):
+            return composed(f"left({{0}}, {length})", kind, convert(context, value, kind))
+        case "timestamp" | "timestamptz" | "time", (6,):
+            return convert(context, value, kind)
+        case _:
+            pass
+    raise not_served(f"{to.name} with this modifier", "leave it out")
+
+
+def convert(context: Context, value: Value, to: PgType) -> Value:
+    """`value` as a `to`. A numeric keeps its own places, and a float becomes an inexact one.
+
+    Raises:
+        QueryError: there is no such cast, or a constant is no such value.
+    """
+    source, to = value.type, types.widened(to)
+    if value.parameter:
+        context.parameters.kinds[value.parameter - 1] = to
+    if to.name in NAMED_BY and source.category in "SX" and not (value.text or "").isdecimal():
+        return oid_of_name(context, value, to)
+    if source == types.UNKNOWN or (value.is_constant and _reads_the_same(context, source, to)):
+        return constant(value.text, to, context.zone)
+    if to.element:
+        return _to_array(context, value, to.element)
+    if source == to:
+        # An ENUM is a text that keeps its order until `written_cast` converts it.
+        is_native = source.engine == to.engine or source.engine.startswith(("DECIMAL", "ENUM("))
+        return value if is_native else _engine_cast(value, to)
+    by_category = {"S": _to_text, "N": _to_number, "D": _to_moment}
+    found = by_category.get(to.category, _to_other)(context, value, to)
+    if found is None:
+        raise not_served(
+            f"the cast of this {source} to {to}",
+            "write n * INTERVAL '1 day'"
+            if to == types.INTERVAL
+            else "let the client convert it, or use round(), to_char() or to_timestamp()",
+        )
+    return found
+
+
+def to_decimal(value: Value, to: PgType) -> Value:
+    """A numeric, rounded half away from zero. No digit is made up for an inexact one."""
+    if value.type != types.INEXACT:
+        return _engine_cast(value, to)
+    checked = raising(
+        f"abs({{0}}) >= 1e{_DOUBLE_DIGITS - to.scale}",
+        f"a quotient, an average or a float must be finite and has {_DOUBLE_DIGITS} digits here, "
+        f"so use fewer places or cast it to double precision",
+        "{0}",
+    )
+    if "random()" in value.sql:  # it has no true digits to miss
+        checked = "{0}"
+    return composed(f"CAST(CAST({checked} AS VARCHAR) AS {to.engine})", to, value)
+
+
+def snapped(value: Value, digits: int = _DOUBLE_DIGITS) -> Value:
+    """The nearest decimal of so many digits: 0.29 * 100 is 29 again."""
+    return composed(f"CAST(printf('%.{digits}g', {{0}}) AS DOUBLE)", types.INEXACT, value)
+
+
+def in_zone(value: Value, zone: str) -> Value:
+    """An instant as the clocks of `zone` show it, or the other way round."""
+    to = types.TIMESTAMP if value.type == types.TIMESTAMPTZ else types.TIMESTAMPTZ
+    if zone == "UTC":
+        return _engine_cast(value, to)
+    return composed("timezone({zone}, {0})", to, value, zone=quoted_text(zone))
+
+
+def _engine_cast(value: Value, to: PgType) -> Value:
+    is_nested = to == types.JSON and value.type == to
+    return composed("to_json({0})" if is_nested else f"CAST({{0}} AS {to.engine})", to, value)
+
+
+def _reads_the_same(context: Context, source: PgType, to: PgType) -> bool:
+    if source in _LADDERS[1] and to in _LADDERS[1]:
+        return source != types.TIMESTAMPTZ or context.zone == "UTC"
+    is_wider = source in _EXACT and is_implicit(source, to)
+    return source.category == "S" or is_wider or (source in types.INTEGERS and to in types.INTEGERS)
+
+
+def _to_array(context: Context, value: Value, element: PgType) -> Value:
+    if value.items is not None:
+        items = [convert(context, item, element) for item in value.items]
+        return array(items, items[0].type if items else element)
+    source = value.type.element
+    if source == element:
+        return value
+    plain = (*types.INTEGERS, *types.OIDS)
+    if source and (
+        (source in plain and element.category == "N") or source.category == element.category == "S"
+    ):
+        return _engine_cast(value, types.array_of(element))
+    raise not_served(f"the cast of {value.type} to {element}[]", "unnest it and cast its items")
+
+
+def _to_text(context: Context, value: Value, to: PgType) -> Value | None:
+    source = value.type
+    if source.name in NAMED_BY:
+        return replace(name_of_oid(context, value), type=to)
+    if to == types.CHAR:
+        return composed("left({0}, 1)", to, value) if source.category == "S" else None
+    if source.engine == "VARCHAR":
+        return Value(value.sql, to)
+    if source in (types.FLOAT4, types.FLOAT8):
+        return composed(_FLOAT_TEXT, to, value, least="1e6" if source == types.FLOAT4 else "1e15")
+    if source == types.BYTEA:
+        return composed("('\\x' || lower(hex({0})))", to, value)
+    is_local = source == types.TIMESTAMPTZ and context.zone != "UTC"
+    if is_local or source.element or source in (types.INEXACT, types.INTERVAL):
+        return None
+    return _engine_cast(convert(context, value, source), to)
+
+
+def _to_number(_: Context, value: Value, to: PgType) -> Value | None:
+    source = value.type
+    if source.category not in "NS" and (source, to) != (types.BOOL, types.INT4):
+        return None
+    if to == types.NUMERIC:
+        return _to_numeric(value)
+    if to in types.INTEGERS and source == types.INEXACT:
+        value = to_decimal(value, types.NUMERIC)
+    if to in types.INTEGERS and source.category == "S":  # the engine would round '1.5'
+        is_wrong = "regexp_matches({0}, '[^-+0-9[:space:]]')"
+        return composed(
+            raising(is_wrong, f"invalid input syntax for type {to}", f"CAST({{0}} AS {to.engine})"),
+            to,
+            value,
+        )
+    return Value(value.sql, to) if source.engine == to.engine else _engine_cast(value, to)
+
+
+def _to_numeric(value: Value) -> Value:
+    source = value.type
+    if source in (*types.INTEGERS, *types.OIDS):
+        digits = 19 if source == types.INT8 else 10
+        return composed(f"CAST({{0}} AS DECIMAL({digits},0))", types.NUMERIC, value)
+    if source in (types.FLOAT4, types.FLOAT8):
+        return snapped(value, 6 if source == types.FLOAT4 else _DOUBLE_DIGITS)
+    if source == types.INEXACT:
+        return value
+    checked = raising(
+        f"length(trim(regexp_replace({{0}}, '[^0-9]', '', 'g'), '0')) > {_DOUBLE_DIGITS}",
+        "a text of so many digits needs its places named, so cast it to numeric(38, 2) or the like",
+        "CAST({0} AS DOUBLE)",
+    )
+    return composed(checked, types.INEXACT, value)
+
+
+def _to_moment(context: Context, value: Value, to: PgType) -> Value | None:
+    source = value.type
+    if source.category == "S":
+        if to == types.TIMESTAMPTZ and context.zone != "UTC":
+            return None
+        # The engine reads 01-02-03 as the year 1, and counts an offset that PostgreSQL drops.
+        if to != types.TIME:
+            value = composed(r"regexp_replace({0}, '^\s*(\d\d?\D)', 'not ISO: \1')", source, value)
+        if to == types.TIMESTAMP:
+            value = composed(
+                r"regexp_replace({0}, '(:[\d.]+) ?[-+][\d:]+\s*$', '\1')", source, value
+            )
+        return _engine_cast(value, to)
+    if source not in _LADDERS[1]:
+        return None
+    if to == types.TIMESTAMPTZ:
+        return in_zone(convert(context, value, types.TIMESTAMP), context.zone)
+    if source == types.TIMESTAMPTZ and (context.zone != "UTC" or to == types.TIME):
+        return convert(context, in_zone(value, context.zone), to)
+    return _engine_cast(value, to)
+
+
+def _to_other(_: Context, value: Value, to: PgType) -> Value | None:
+    is_text = value.type.category == "S" and to in (types.BOOL, types.UUID, types.JSON)
+    return (
+        _engine_cast(value, to) if is_text or (value.type, to) == (types.INT4, types.BOOL) else None
+    )

@@ -1,0 +1,95 @@
+"""Translates a WITH clause, and decides which of its queries each of them can see."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from functools import partial
+
+from accel_dask.sql_dialects.postgres.sqlstate import State, not_served
+from accel_dask.sql_dialects.postgres.syntax.tree import QueryTree, SetOperation, Table
+from accel_dask.sql_dialects.postgres.translate.context import Context
+from accel_dask.sql_dialects.postgres.translate.expressions import Subqueries
+from accel_dask.sql_dialects.postgres.translate.scope import Relation, Scope, renamed
+
+
+class WithClause:
+    """The common table expressions (CTEs) of one query.
+
+    Without RECURSIVE a CTE sees the earlier ones; with RECURSIVE it sees all, including itself.
+    DuckDB sees only earlier ones, so a CTE is translated and written at its first reference.
+    """
+
+    def __init__(self, context: Context, subquery: Subqueries) -> None:
+        self._context = context
+        self._subquery = subquery
+        self._scopes: dict[str, Scope] = {}
+        self._aliases: dict[str, str] = {}
+        self._relations: dict[str, Relation] = {}
+        self._unfinished: list[str] = []
+        self._written: list[str] = []
+        self._has_recursion = False
+
+    def translate(self, query: QueryTree, outer: Scope) -> tuple[str, Scope]:
+        """Return the clause in DuckDB's SQL, and the scope of the query's body.
+
+        Raises:
+            QueryError: a name is repeated, or a CTE is invalid or not supported.
+        """
+        scope = outer
+        for cte in query.ctes:
+            if cte.alias in self._scopes:
+                raise State.DUPLICATE_ALIAS.error(
+                    f'WITH query name "{cte.alias}" specified more than once'
+                )
+            self._scopes[cte.alias], self._aliases[cte.alias] = scope, self._context.new_alias()
+            scope = replace(scope, ctes={**scope.ctes, cte.alias: partial(self._resolve, cte)})
+        if query.is_recursive:
+            self._scopes = dict.fromkeys(self._scopes, scope)
+        for cte in query.ctes:
+            self._resolve(cte)
+        keyword = "WITH RECURSIVE" if self._has_recursion else "WITH"
+        return f"{keyword} {', '.join(self._written)} " if self._written else "", scope
+
+    def _resolve(self, cte: Table) -> Relation:
+        name = cte.alias
+        assert isinstance(cte.source, QueryTree)
+        if name in self._unfinished:
+            return self._self_reference(cte, cte.source)
+        if name not in self._relations:
+            self._unfinished.append(name)
+            try:
+                rows = self._subquery(cte.source, self._scopes[name])
+            finally:
+                self._unfinished.pop()
+            self._written.append(f"{self._aliases[name]} AS ({rows.sql})")
+            self._relations[name] = self._named(cte, rows)
+        return self._relations[name]
+
+    def _self_reference(self, cte: Table, query: QueryTree) -> Relation:
+        """Return the working table of a recursive CTE, typed by its non-recursive term."""
+        name, body = cte.alias, query.body
+        if self._unfinished[-1] != name:
+            raise not_served(
+                f'mutual recursion between "{name}" and "{self._unfinished[-1]}"',
+                "rename the WITH query that hides a table",
+            )
+        is_in_first_term = self._unfinished.count(name) > 1
+        if is_in_first_term or not (isinstance(body, SetOperation) and "UNION" in body.operator):
+            raise State.INVALID_RECURSION.error(
+                f'recursive query "{name}" does not have the form non-recursive-term UNION [ALL] '
+                "recursive-term"
+            )
+        if query.ctes:
+            raise not_served(
+                f'WITH inside the recursive query "{name}"', "move it to the outer WITH"
+            )
+        self._has_recursion = True
+        self._unfinished.append(name)
+        try:
+            return self._named(cte, self._subquery(body.left, self._scopes[name]))
+        finally:
+            self._unfinished.pop()
+
+    def _named(self, cte: Table, rows: Relation) -> Relation:
+        outputs = renamed(rows.outputs, cte.columns)
+        return replace(rows, sql=self._aliases[cte.alias], outputs=outputs)

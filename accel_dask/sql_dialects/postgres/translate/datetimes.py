@@ -1,0 +1,375 @@
+"""Functions of dates and times. The engine runs in UTC, so the session's zone is written out."""
+
+from __future__ import annotations
+
+import datetime as dt
+import re
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import replace
+from functools import partial
+from typing import Final
+
+from accel_dask.errors import InvalidQuery
+from accel_dask.model.names import quoted_text
+from accel_dask.sql_dialects.postgres import types
+from accel_dask.sql_dialects.postgres.literals import zone_name
+from accel_dask.sql_dialects.postgres.sqlstate import not_served
+from accel_dask.sql_dialects.postgres.translate.casts import convert, in_zone
+from accel_dask.sql_dialects.postgres.translate.context import Context
+from accel_dask.sql_dialects.postgres.translate.signatures import declare
+from accel_dask.sql_dialects.postgres.translate.values import (
+    Value,
+    composed,
+    constant,
+    listed,
+    null,
+    raising,
+)
+from accel_dask.sql_dialects.postgres.types import PgType
+
+_WITHIN_DAY: Final = ("microsecond", "millisecond", "second", "minute", "hour")
+_TRUNCATED: Final = (*_WITHIN_DAY, "day", "week", "month", "quarter", "year", "decade")
+_OF_CALENDAR: Final = (
+    "week",
+    "quarter",
+    "dow",
+    "isodow",
+    "doy",
+    "isoyear",
+    "decade",
+    "century",
+    "millennium",
+)
+_PLACES: Final = {"second": 6, "millisecond": 3, "epoch": 6}
+_MONOTONIC: Final = ("epoch", "year", "isoyear", "decade", "century", "millennium")
+"""The fields that are infinite for an infinite date or timestamp. The others are NULL."""
+_READ_CODES: Final = {
+    "YYYY": "%Y",
+    "MM": "%m",
+    "DD": "%d",
+    "HH24": "%H",
+    "MI": "%M",
+    "SS": "%S",
+    "US": "%f",
+}
+_DIGIT_CODES: Final = _READ_CODES | {
+    "YY": "%y",
+    "HH12": "%I",
+    "HH": "%I",
+    "MS": "%g",
+    "DDD": "%j",
+    "IW": "%V",
+    "IYYY": "%G",
+    "ID": "%u",
+}
+_WORD_CODES: Final = {"MONTH": "%B", "MON": "%b", "DAY": "%A", "DY": "%a", "AM": "%p", "PM": "%p"}
+_COUNTED_CODES: Final = {
+    "Q": "quarter({0})",
+    "D": "(dayofweek({0}) + 1)",
+    "W": "((day({0}) + 6) // 7)",
+    "WW": "((dayofyear({0}) + 6) // 7)",
+}
+_CODES: Final = sorted(
+    [*_DIGIT_CODES, *_WORD_CODES, *_COUNTED_CODES, "SSSS", "IDDD"], key=len, reverse=True
+)
+_FORMAT: Final = re.compile(
+    rf'(FM)?({"|".join(_CODES)})|"([^"\\]*)"|([^a-z"\\])|.', re.IGNORECASE | re.DOTALL
+)
+
+
+def _unit(unit: Value, served: Sequence[str]) -> str | None:
+    text = unit.known("a unit")
+    name = text and text.lower().removesuffix("s")
+    if name is not None and name not in served:
+        raise not_served(f"the unit {text} of this type", f"served are {', '.join(served)}")
+    return name
+
+
+def _local(context: Context, value: Value) -> Value:
+    is_shifted = value.type == types.TIMESTAMPTZ and context.zone != "UTC"
+    return in_zone(value, context.zone) if is_shifted else value
+
+
+def _zone(zone: Value) -> str | None:
+    text = zone.known("a time zone")
+    try:
+        return None if text is None else zone_name(text)
+    except ValueError as error:
+        raise not_served(f"the time zone {text}", str(error)) from error
+
+
+def _at_time_zone(_: Context, zone: Value, value: Value) -> Value:
+    name = _zone(zone)
+    return in_zone(value if name else null(value.type), name or "UTC")
+
+
+def _truncated(context: Context, unit: Value, value: Value, zone: Value | None = None) -> Value:
+    name, place = _unit(unit, _TRUNCATED), _zone(zone) if zone else context.zone
+    if name is None or place is None:
+        return null(value.type)
+    template = f"date_trunc('{name}', {{0}})"
+    if value.type == types.TIMESTAMP or place == "UTC":
+        return composed(template, value.type, value)
+    local = in_zone(value, place)
+    start = composed(template, local.type, local)
+    if name in _WITHIN_DAY:  # an hour that clocks show twice stays two hours
+        template = "CASE WHEN isinf({0}) THEN {0} ELSE {0} - ({1} - {2}) END"
+        return composed(template, value.type, value, local, start)
+    return in_zone(start, place)
+
+
+def _extracted(context: Context, unit: Value, value: Value) -> Value:
+    has_calendar = value.type not in (types.TIME, types.INTERVAL)
+    name = _unit(
+        unit, (*_WITHIN_DAY, "epoch", "day", "month", "year", *_OF_CALENDAR * has_calendar)
+    )
+    if name is None:
+        return null(types.NUMERIC)
+    places = 0 if value.type == types.DATE else _PLACES.get(name, 0)
+    if name in _MONOTONIC and value.text in ("infinity", "-infinity"):
+        return constant(value.text, types.NUMERIC)
+    is_checked = name in _MONOTONIC and has_calendar and not _is_finite(value)
+    if name != "epoch":
+        count, value = (
+            f"date_part('{'microsecond' if places else name}', {{0}})",
+            _local(context, value),
+        )
+    elif value.type == types.INTERVAL:  # a year has 365.25 days, not twelve months of 30
+        count = "epoch_us({0}) + date_part('year', {0}) * 453600000000"
+    else:
+        count = "epoch_us({0})" if places else "epoch({0})"
+    if not is_checked:
+        return _scaled(count, places, value)
+    # Truncated, so that a rollup can supply them, and to different units, because DuckDB would
+    # compute a repeated expression for every row.
+    source, infinite = (
+        "{0}" if name == "epoch" else f"date_trunc('{span}', {{0}})"
+        for span in ("decade", "century")
+    )
+    failure = _failure(
+        f"extract({name}) of an infinite value is not supported, so use date_part()",
+        "BIGINT",
+        source,
+    )
+    divisor = f" / 1e{places}" if places else ""
+    infinity = f"CASE WHEN isinf({source}) THEN CAST(CAST({infinite} AS VARCHAR) AS DOUBLE) END"
+    as_double = f"coalesce(CAST({count} AS DOUBLE){divisor}, {infinity})"
+    return replace(
+        _scaled(f"coalesce({count}, {failure})", places, value),
+        as_double=as_double.format(value.sql),
+    )
+
+
+def _scaled(count: str, places: int, value: Value) -> Value:
+    whole = f"CAST({count} AS DECIMAL(18,0))"
+    return composed(
+        f"({whole} * {10**-places:.{places}f})" if places else whole, types.numeric(places), value
+    )
+
+
+def _is_finite(value: Value) -> bool:
+    """Return whether a date or timestamp needs no check for infinity."""
+    if value.is_constant:
+        return "infinity" not in (value.text or "")
+    is_of_clock = "now()" in value.sql and not re.search(r"_t\d|infinity", value.sql)
+    return is_of_clock or "random()" in value.sql
+
+
+def _failure(message: str, kind: str, *operands: str) -> str:
+    """Return a template that fails with `message` if an operand is infinite and none is NULL.
+
+    DuckDB's date functions return NULL for infinite input. As the last argument of `coalesce`,
+    the template detects that case without being evaluated for finite rows.
+    """
+    text = (
+        " || ".join((f"'error: {message}: '", *operands)) if operands[1:] else f"'error: {message}'"
+    )
+    is_infinite = " OR ".join(f"isinf({one})" for one in operands)
+    return f"CASE WHEN {is_infinite} THEN CAST({text} AS {kind}) END"
+
+
+def _days_between(_: Context, end: Value, start: Value) -> Value:
+    if _is_finite(end) and _is_finite(start):
+        return composed("({0} - {1})", types.INT4, end, start)
+    failure = _failure("cannot subtract infinite dates", "BIGINT", "{0}", "{1}")
+    template = f"coalesce(date_diff('day', {{1}}, {{0}}), {failure})"
+    return Value(template.format(end.sql, start.sql), types.INT4)
+
+
+def _date_part(context: Context, unit: Value, value: Value) -> Value:
+    part = _extracted(context, unit, value)
+    if part.as_double:
+        return Value(part.as_double, types.FLOAT8)
+    return convert(context, part, types.FLOAT8)
+
+
+def _has_one_unit(span: Value) -> bool:
+    """Else the engine may add the time to an instant before the months, and PostgreSQL after."""
+    return span.is_constant and (span.text or "").count(" ") <= 1
+
+
+def _shifted(sign: str, context: Context, value: Value, span: Value) -> Value:
+    if value.type == types.INTERVAL:
+        value, span = span, value
+    template = f"({{0}} {sign} {{1}})"
+    if value.type != types.TIMESTAMPTZ or (context.zone == "UTC" and _has_one_unit(span)):
+        return composed(
+            template, types.TIMESTAMP if value.type == types.DATE else value.type, value, span
+        )
+    if context.zone == "UTC":
+        return in_zone(composed(template, types.TIMESTAMP, in_zone(value, "UTC"), span), "UTC")
+    # Months and days are those of the calendar; hours are those that pass.
+    days = composed("date_trunc('day', {0})", span.type, span)
+    moved = in_zone(composed(template, types.TIMESTAMP, _local(context, value), days), context.zone)
+    return composed(
+        f"(CASE WHEN {{2}} = to_days(0) THEN {{0}} ELSE {{3}} END {sign} ({{1}} - {{2}}))",
+        value.type,
+        value,
+        span,
+        days,
+        moved,
+    )
+
+
+def _now(kind: PgType, context: Context) -> Value:
+    return convert(context, Value("now()", types.TIMESTAMPTZ), kind)
+
+
+def _age(context: Context, *moments: Value) -> Value:
+    pair = (_now(types.DATE, context), *moments)[-2:]
+    failure = _failure("age() of an infinite value is out of range", "INTERVAL", "{0}", "{1}")
+    operands = (convert(context, one, types.TIMESTAMP).sql for one in pair)
+    return Value(f"coalesce(age({{0}}, {{1}}), {failure})".format(*operands), types.INTERVAL)
+
+
+def _binned(_: Context, stride: Value, value: Value, origin: Value) -> Value:
+    if "month" in (stride.known("the stride of date_bin") or ""):
+        raise InvalidQuery("timestamps cannot be binned into intervals containing months or years")
+    rest = "(epoch_us({1}) - epoch_us({2})) % epoch_us({0})"  # negative before the origin
+    template = "({1} - to_microseconds((" + rest + " + epoch_us({0})) % epoch_us({0})))"
+    if stride.text is not None and not (_is_finite(value) and _is_finite(origin)):
+        failure = _failure("origin out of range", value.type.engine, "{1}", "{2}")
+        infinite = f"CASE WHEN isinf({{1}}) AND {{2}} IS NOT NULL THEN {{1}} ELSE {failure} END"
+        template = f"coalesce({template}, {infinite})"
+    return composed(template, value.type, stride, value, origin)
+
+
+def _to_char(context: Context, value: Value, pattern: Value) -> Value:
+    text = pattern.known("a format")
+    if not text:
+        return null(types.TEXT)
+    local = convert(context, value, types.TIMESTAMP)
+    context.spend(len(text) * (len(local.sql) + 100))
+    pieces = [_formatted(found, local.sql) for found in _FORMAT.finditer(text)]
+    return composed(
+        "CASE WHEN isfinite({0}) THEN concat({pieces}) END",
+        types.TEXT,
+        local,
+        pieces=", ".join(pieces),
+    )
+
+
+def _formatted(found: re.Match[str], moment: str) -> str:
+    is_bare, written = found[1], found[2] or ""
+    code = written.upper()
+    if found[3] is not None or found[4]:
+        return quoted_text(found[4] or found[3])
+    if code in _COUNTED_CODES and written in (code, code.lower()):
+        number = _COUNTED_CODES[code].format(moment)
+        return f"right('0' || {number}, 2)" if code == "WW" and not is_bare else number
+    if code in _DIGIT_CODES and written in (code, code.lower()):
+        digits = f"strftime({moment}, '{_DIGIT_CODES[code]}')"
+        return f"CAST({digits} AS INTEGER)" if is_bare and code not in ("MS", "US") else digits
+    if code not in _WORD_CODES:
+        raise not_served(
+            f"{found[0]} in a format",
+            f"served are {', '.join([*_DIGIT_CODES, *_WORD_CODES, *_COUNTED_CODES])} and text in "
+            "double quotes",
+        )
+    word = f"strftime({moment}, '{_WORD_CODES[code]}')"
+    if code in ("MONTH", "DAY") and not is_bare:
+        word = f"left({word} || '      ', 9)"
+    return (
+        f"upper({word})" if written.isupper() else f"lower({word})" if written.islower() else word
+    )
+
+
+def _parsed(kind: PgType, context: Context, text: Value, pattern: Value) -> Value:
+    known = pattern.known("a format")
+    if known is None:
+        return null(kind)
+    pieces = [
+        _READ_CODES.get(found[0].upper()) or found[4] or found[3]
+        for found in _FORMAT.finditer(known[:100])
+    ]
+    if not all(pieces) or "%" in known or "%Y" not in pieces:
+        raise not_served(
+            f"reading by the format {known}", f"write YYYY, with any of {', '.join(_READ_CODES)}"
+        )
+    layout = "".join(pieces)
+    moment = composed("strptime({0}, {layout})", types.TIMESTAMP, text, layout=quoted_text(layout))
+    if text.text is not None:  # as a constant it leaves out shards
+        with suppress(ValueError, re.error):
+            moment = constant(str(dt.datetime.strptime(text.text, layout)), types.TIMESTAMP)  # noqa: DTZ007
+    return convert(context, moment, kind)
+
+
+def _series(context: Context, start: Value, stop: Value, step: Value | None = None) -> Value:
+    if step and start.type == types.TIMESTAMPTZ:
+        is_local = context.zone != "UTC" and re.search("month|day", step.text or "")
+        if is_local or not _has_one_unit(step):
+            raise not_served(
+                f"a series of instants with this step in {context.zone}",
+                "cast its bounds to timestamp",
+            )
+    bounds = (start, stop, step) if step else (start, stop)
+    return Value(f"unnest(generate_series({listed(bound.bare for bound in bounds)}))", start.type)
+
+
+_STAMPS: Final = "timestamp timestamptz"
+MOMENTS: Final = (
+    *declare("+", "T interval; interval T", partial(_shifted, "+"), f"date time {_STAMPS}"),
+    *declare("-", "T interval", partial(_shifted, "-"), f"date time {_STAMPS}"),
+    *declare("+ -", "date int4 > date", "({0} {name} CAST({1} AS INTEGER))"),
+    *declare("+", "int4 date > date", "(CAST({0} AS INTEGER) + {1})"),
+    *declare("+", "interval interval > interval; date time > timestamp", "({0} + {1})"),
+    *declare("-", "date date", _days_between),
+    *declare("-", "T T > interval", "({0} - {1})", f"interval {_STAMPS}"),
+    *declare("-", "time time > interval", "to_microseconds(epoch_us({0}) - epoch_us({1}))"),
+    *declare("*", "interval float8 > interval; float8 interval > interval", "({0} * {1})"),
+    *declare(
+        "/",
+        "interval float8 > interval",
+        "({0} / " + raising("{1} = 0", "division by zero", "{1}") + ")",
+    ),
+    *declare(
+        "now current_timestamp statement_timestamp transaction_timestamp clock_timestamp",
+        "",
+        partial(_now, types.TIMESTAMPTZ),
+    ),
+    *declare("localtimestamp", "", partial(_now, types.TIMESTAMP)),
+    *declare("localtime", "", partial(_now, types.TIME)),
+    *declare("current_date", "", partial(_now, types.DATE)),
+    *declare("timezone", "text T", _at_time_zone, _STAMPS),
+    *declare("date_trunc", "text timestamp; text timestamptz; text timestamptz text", _truncated),
+    *declare("extract", "text T", _extracted, f"date time interval {_STAMPS}"),
+    *declare("date_part", "text T", _date_part, f"date time interval {_STAMPS}"),
+    *declare("date_bin", "interval T T", _binned, _STAMPS),
+    *declare("age", "T; T T", _age, _STAMPS),
+    *declare("isfinite", "T > bool", each=f"date {_STAMPS}"),
+    *declare("make_date", "int4 int4 int4 > date"),
+    *declare(
+        "make_interval",
+        "int4 int4 int4 int4 int4 int4 float8 > interval",
+        "(to_years({0}) + to_months({1}) + to_weeks({2}) + to_days({3}) + to_hours({4})"
+        " + to_minutes({5}) + to_microseconds(CAST({6} * 1e6 AS BIGINT)))",
+    ),
+    *declare("make_timestamp", "int4 int4 int4 int4 int4 float8 > timestamp"),
+    *declare("to_timestamp", "float8 > timestamptz"),
+    *declare("to_timestamp", "text text", partial(_parsed, types.TIMESTAMPTZ)),
+    *declare("to_date", "text text", partial(_parsed, types.DATE)),
+    *declare("to_char", "T text", _to_char, _STAMPS),
+    *declare("generate_series", "T T; T T T", _series, "int4 int8"),
+    *declare("generate_series", "T T interval", _series, _STAMPS),
+)

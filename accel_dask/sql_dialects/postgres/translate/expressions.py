@@ -1,0 +1,409 @@
+"""Translates the expressions of one SELECT."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import replace
+from typing import Final
+
+from accel_dask.sql_dialects.postgres import types
+from accel_dask.sql_dialects.postgres.sqlstate import State, not_served
+from accel_dask.sql_dialects.postgres.syntax.tree import (
+    Call,
+    Case,
+    Cast,
+    Constant,
+    Expression,
+    Name,
+    Operation,
+    Parameter,
+    Quantified,
+    QueryTree,
+    SortKey,
+    Subquery,
+    TypeName,
+    Window,
+)
+from accel_dask.sql_dialects.postgres.translate.calls import COMPARISONS, OVER_ROWS, invoke, operate
+from accel_dask.sql_dialects.postgres.translate.casts import (
+    coerce,
+    common_type,
+    comparable,
+    convert,
+    resolved,
+    unified,
+    without_enum,
+    written_cast,
+)
+from accel_dask.sql_dialects.postgres.translate.context import Context
+from accel_dask.sql_dialects.postgres.translate.non_finite import interpolated
+from accel_dask.sql_dialects.postgres.translate.scope import Output, Relation, Scope, select_list
+from accel_dask.sql_dialects.postgres.translate.values import (
+    MAX_ITEMS,
+    Value,
+    array,
+    composed,
+    constant,
+    listed,
+    null,
+    number,
+)
+
+Subqueries = Callable[[QueryTree, Scope], Relation]
+_TESTS: Final = (*COMPARISONS, "between", "in", "is null", "is not null")
+_DOUBLE_PLACES: Final = 6
+"""The places to which a double distinguishes the results of `extract`."""
+_CONCATENATING: Final = ("array_agg", "string_agg")
+
+
+def sort_key(sql: str, key: SortKey) -> str:
+    """PostgreSQL takes NULL for the largest value; the engine puts it last either way."""
+    return (
+        sql + (" DESC" if key.is_descending else "") + (" NULLS FIRST" if key.nulls_first else "")
+    )
+
+
+def is_aggregate(call: Call) -> bool:
+    return not call.window and bool(
+        call.name in OVER_ROWS or call.within_group or call.name.endswith(("agg", "every"))
+    )
+
+
+def _cannot_fail(node: Expression) -> bool:
+    """Overflows aside."""
+    if isinstance(node, Operation) and node.operator in ("+", "-", "*"):
+        return all(map(_cannot_fail, node.operands))
+    return isinstance(node, Name | Constant)
+
+
+class Expressions:
+    """Its methods raise QueryError for what is wrong or not served."""
+
+    def __init__(
+        self, context: Context, scope: Scope, subquery: Subqueries, *, is_grouped: bool = False
+    ) -> None:
+        """`is_grouped`: the expressions must match the keys of a GROUP BY literally."""
+        self._is_grouped = is_grouped
+        self.scope: Final = scope
+        self._context = context
+        self._subquery = subquery
+        self._unmovable = 0
+        """The number of calls so far that would read other rows if moved into a subquery."""
+        self._unnested: list[Value] = []
+
+    def before_grouping(self) -> Expressions:
+        """Return the translator for WHERE and for the arguments of aggregates."""
+        return Expressions(self._context, self.scope, self._subquery)
+
+    def selected(self, node: Expression) -> Value:
+        """Translate an output column. Set-returning functions decide the number of rows, so they
+        must remain in it."""
+        self._unnested.clear()
+        value = self.value(node)
+        if any(one.sql not in value.sql for one in self._unnested):
+            raise not_served("a function of a set that ignores its values", "write the set in FROM")
+        return value
+
+    def value(self, node: Expression) -> Value:
+        context = self._context
+        match node:
+            case Constant(str(text), "number"):
+                value = number(text)
+            case Constant(text, kind):
+                value = constant(text, types.BOOL if kind == "boolean" else types.UNKNOWN)
+            case Parameter(index):
+                value = self._parameter(index)
+            case Name(parts):
+                value = self.scope.column(parts)
+            case Cast(inner, to):
+                value = self._cast(inner, to)
+            case Operation():
+                value = self._operation(node)
+            case Quantified():
+                value = self._quantified(node)
+            case Call():
+                value = self._aggregate(node) if is_aggregate(node) else self._function(node)
+            case Case():
+                value = self._case(node)
+            case Subquery():
+                value = self._of_subquery(node)
+            case _:
+                raise not_served("a whole row as a value", "name its columns")
+        context.spend(len(value.sql) + 50)
+        return value
+
+    def _function(self, node: Call) -> Value:
+        value = self.call(node)
+        self._unmovable += node.window is not None
+        if node.name in ("unnest", "generate_series"):
+            self._unnested.append(value)
+        return value
+
+    def _aggregate(self, node: Call) -> Value:
+        """Translate an aggregate over the rows of the innermost query level that it references.
+
+        DuckDB has the same rule, but ignores references inside subqueries. An aggregate with outer
+        references therefore gets a filter that is always true and names a column of its level.
+        """
+        counts, inner = self.scope.reference_counts(), self.before_grouping()
+        value = inner.call(node)
+        levels = self.scope.referenced_since(counts)
+        owner, anchor, position = levels[0] if levels else self.scope, "", ""
+        if levels and levels[-1].usage is not self.scope.usage and node.name != "grouping":
+            anchor = f"({owner.source.columns[0].value.sql} IS NULL OR true)"
+        if node.name in _CONCATENATING and owner.source.numbered:
+            # PostgreSQL aggregates a sorted subquery in its order, which DuckDB does not keep.
+            position = "" if node.order or node.is_distinct else owner.source.numbered.position
+            owner.usage.needs_positions |= bool(position)
+        if anchor or position:
+            value = inner.call(node, anchor, position)
+        self._unmovable += not levels
+        owner.usage.aggregates.append(value)
+        return value
+
+    def condition(self, node: Expression) -> str:
+        return coerce(self._context, self.value(node), types.BOOL).sql
+
+    def _values(self, nodes: Iterable[Expression]) -> list[Value]:
+        return [self.value(node) for node in nodes]
+
+    def _cast(self, node: Expression, to: TypeName) -> Value:
+        match node, to:
+            case Operation("||", (count, Constant(str(unit)))), TypeName("interval", (), False) if (
+                re.fullmatch(r" *[a-zA-Z]+", unit)
+            ):
+                return self._span(self.value(count), unit)
+            case _:
+                return written_cast(self._context, self.value(node), to)
+
+    def _span(self, count: Value, unit: str) -> Value:
+        """`(7 || ' days')::interval`, which is how Looker and many people write one."""
+        count = resolved(self._context, count)
+        if count.is_constant:
+            return constant(None if count.text is None else count.text + unit, types.INTERVAL)
+        if count.type not in (*types.INTEGERS, types.NUMERIC) or count.type.scale:
+            raise not_served("an interval from this text", "write n * INTERVAL '1 day'")
+        return operate(self._context, "*", (count, constant(f"1{unit}", types.INTERVAL)))
+
+    def _parameter(self, index: int) -> Value:
+        kinds, texts = self._context.parameters.kinds, self._context.parameters.texts
+        if not 0 < index <= (MAX_ITEMS if texts is None else len(texts)):
+            raise State.UNDEFINED_PARAMETER.error(f"there is no parameter ${index}")
+        kinds += [types.UNKNOWN] * (index - len(kinds))
+        value = constant(None if texts is None else texts[index - 1], types.UNKNOWN)
+        if kinds[index - 1] == types.UNKNOWN:
+            return replace(value, parameter=index)
+        return convert(self._context, value, kinds[index - 1])
+
+    def _operation(self, node: Operation) -> Value:
+        match node.operator, node.operands:
+            case "array", operands:
+                items = unified(self._context, self._values(operands))
+                found = array(items, items[0].type if items else types.TEXT)
+                if without_enum(self._context, found) is found or all(i.is_constant for i in items):
+                    return found
+                return replace(found, sql=f"[{listed(items)}]")  # a cast would drop an ENUM's order
+            case "in", (Operation("row") as row, *rows):
+                return self.value(
+                    Operation("or", tuple(Operation("=", (row, other)) for other in rows))
+                )
+            case "=" | "<>", (Operation("row", left), Operation("row", right)) if len(left) == len(
+                right
+            ):
+                pairs = tuple(
+                    Operation(node.operator, pair) for pair in zip(left, right, strict=True)
+                )
+                return self.value(Operation("and" if node.operator == "=" else "or", pairs))
+            case "row" | ".", _:
+                raise not_served(
+                    "a row as a value",
+                    "compare its columns one by one; a field of a struct is written "
+                    "address->>'city'",
+                )
+            case operator, operands if operator in _TESTS and not self._is_grouped:
+                values = self._values(operands)
+                if all(value.type.scale <= _DOUBLE_PLACES for value in values):
+                    values = [replace(one, sql=one.as_double or one.sql) for one in values]
+                return operate(self._context, operator, values)
+            case operator, operands:
+                return operate(self._context, operator, self._values(operands))
+
+    def _quantified(self, node: Quantified) -> Value:
+        context, left = self._context, self.value(node.left)
+        if isinstance(node.right, Subquery) and not node.right.kind:
+            return self._against_rows(node, left, self._one_column(node.right.query))
+        unmovable = self._unmovable
+        right = self.value(node.right)
+        if right.type == types.UNKNOWN:
+            right = convert(context, right, types.array_of(common_type([left.type])))
+        if right.type.element is None:
+            raise State.DATATYPE_MISMATCH.error("ANY and ALL need an array or a subquery")
+        if right.is_constant:  # NULL
+            operate(context, node.operator, (left, null(right.type.element)))
+            return null(types.BOOL)
+        if right.items is None:
+            if self._unmovable > unmovable:
+                raise not_served(
+                    f"{node.quantifier} over an array computed from a window function or count(*)",
+                    "compute the array in a subquery",
+                )
+            item = Value(f"unnest({right.sql})", right.type.element)
+            rows = Relation(f"SELECT {select_list([item])}", (Output("", item),))
+            return composed(
+                "CASE WHEN {0} IS NOT NULL THEN {1} END",
+                types.BOOL,
+                right,
+                self._against_rows(node, left, rows),
+            )
+        if not right.items:
+            return constant(str(node.quantifier == "ALL"), types.BOOL)
+        if (node.operator, node.quantifier) in (("=", "ANY"), ("<>", "ALL")):
+            left, *items = comparable(context, (left, *right.items))
+            found = Value(f"({left.sql} IN ({listed(items)}))", types.BOOL)
+            return found if node.operator == "=" else operate(context, "not", [found])
+        context.spend(len(left.sql) * len(right.items))
+        each = [operate(context, node.operator, (left, item)) for item in right.items]
+        return operate(context, "or" if node.quantifier == "ANY" else "and", each)
+
+    def _against_rows(self, node: Quantified, left: Value, rows: Relation) -> Value:
+        if node.operator not in COMPARISONS:
+            raise not_served(f"{node.operator} {node.quantifier} over rows", "write EXISTS")
+        alias = self._context.new_alias()
+        column = rows.seen_as(alias)[0].value
+        left, right = comparable(self._context, (left, column))
+        sql = (
+            rows.sql
+            if right.sql == column.sql
+            else f"SELECT {right.sql} FROM ({rows.sql}) AS {alias}"
+        )
+        words = f"{node.operator} {node.quantifier}"
+        return Value(f"({left.sql} {'IN' if words == '= ANY' else words} ({sql}))", types.BOOL)
+
+    def _one_column(self, query: QueryTree) -> Relation:
+        rows = self._subquery(query, self.scope)
+        if len(rows.outputs) != 1:
+            raise State.SYNTAX_ERROR.error("subquery must return only one column")
+        return rows
+
+    def _of_subquery(self, node: Subquery) -> Value:
+        if node.kind == "exists":
+            return Value(f"(EXISTS ({self._subquery(node.query, self.scope).sql}))", types.BOOL)
+        rows = self._one_column(node.query)
+        kind = rows.outputs[0].value.type
+        if node.kind == "array":
+            return Value(f"ARRAY({rows.sql})", types.array_of(kind))
+        return null(kind) if rows.is_empty else Value(f"({rows.sql})", kind)
+
+    def _case(self, node: Case) -> Value:
+        tests = [
+            self.condition(when if node.subject is None else Operation("=", (node.subject, when)))
+            for when, _ in node.branches
+        ]
+        otherwise, *results = unified(
+            self._context, self._values((node.otherwise, *(then for _, then in node.branches)))
+        )
+        branches = " ".join(
+            f"WHEN {test} THEN {result.sql}" for test, result in zip(tests, results, strict=True)
+        )
+        return Value(f"CASE {branches} ELSE {otherwise.sql} END", otherwise.type)
+
+    def call(self, node: Call, anchor: str = "", position: str = "") -> Value:
+        """Translate a call, with `anchor` added to its FILTER and `position` as its ORDER BY."""
+        tail = self._tail(node, anchor)
+        if node.within_group:
+            return self._ordered_set(node, tail)
+        order = node.order
+        match node:
+            case Call("count", (Operation("row", parts),), True) if parts:
+                row = listed(resolved(self._context, part) for part in self._values(parts))
+                return Value(f"count(DISTINCT row({row})){tail}", types.INT8)
+            case _:
+                pass
+        if node.is_distinct and node.name in _CONCATENATING and not order:
+            # PostgreSQL sorts to find duplicates, and queries rely on that.
+            order = tuple(SortKey(first, False, False) for first in node.arguments[:1])
+        order_by = f" ORDER BY {position}" if position else self._order(order)
+        clauses = "DISTINCT " if node.is_distinct else "", order_by, tail
+        name = "bool_and" if node.name == "every" else node.name
+        arguments = [self._argument(node, argument) for argument in node.arguments]
+        return invoke(self._context, name, arguments, clauses)
+
+    def _argument(self, call: Call, node: Expression) -> Value:
+        """The engine computes it also for the rows that FILTER leaves out, and may fail there."""
+        value = self.value(node)
+        if call.filter is None or value.is_constant or _cannot_fail(node):
+            return value
+        condition = self.condition(call.filter)
+        if "random()" in condition or (call.is_distinct and call.name.endswith("agg")):
+            return value  # DISTINCT may be ordered by the argument itself
+        return Value(f"CASE WHEN {condition} THEN {value.sql} END", value.type)
+
+    def _ordered_set(self, node: Call, tail: str) -> Value:
+        if node.name not in ("percentile_cont", "percentile_disc") or (
+            len(node.arguments),
+            len(node.within_group),
+        ) != (1, 1):
+            raise not_served(
+                f"{node.name} WITHIN GROUP", "write GROUP BY with ORDER BY count(*) DESC"
+            )
+        key = node.within_group[0]
+        fraction = coerce(self._context, self.value(node.arguments[0]), types.FLOAT8)
+        value = resolved(self._context, self._argument(node, key.value))
+        interpolates_floats = node.name == "percentile_cont" and value.type in types.FLOATS
+        if node.name == "percentile_cont":
+            value = coerce(self._context, value, types.FLOAT8)
+        result = Value(
+            f"{node.name}({fraction.sql}) WITHIN GROUP (ORDER BY {sort_key(value.sql, key)}){tail}",
+            value.type,
+        )
+        if not interpolates_floats:
+            return result
+        return interpolated(result, value, fraction, tail, is_descending=key.is_descending)
+
+    def _tail(self, node: Call, anchor: str) -> str:
+        written = self.condition(node.filter) if node.filter else ""
+        tests = " AND ".join(filter(None, (written, anchor)))
+        condition = tests and f" FILTER (WHERE {tests})"
+        return condition + (f" OVER ({self._window(node.window)})" if node.window else "")
+
+    def _order(self, keys: Sequence[SortKey]) -> str:
+        pairs = ((self.value(key.value), key) for key in keys)
+        written = ", ".join(
+            sort_key(value.sql, key) for value, key in pairs if not value.is_constant
+        )
+        return written and f" ORDER BY {written}"
+
+    def _window(self, window: Window) -> str:
+        if window.base:
+            base = self.scope.windows.get(window.base)
+            if base is None:
+                raise State.UNDEFINED_OBJECT.error(f'window "{window.base}" does not exist')
+            return self._window(
+                replace(base, order=window.order or base.order, frame=window.frame or base.frame)
+            )
+        partition = (
+            f"PARTITION BY {listed(self._values(window.partition))}" if window.partition else ""
+        )
+        frame = (
+            part.upper() if isinstance(part, str) else self._offset(part, window)
+            for part in window.frame
+        )
+        return " ".join((partition + self._order(window.order), *frame)).strip()
+
+    def _offset(self, node: Expression, window: Window) -> str:
+        kind = types.INT8
+        if window.frame[0] == "range" and window.order:
+            kind = self.value(window.order[0].value).type
+            if kind == types.TIMESTAMPTZ and self._context.zone != "UTC":
+                raise not_served(
+                    f"a RANGE of instants in {self._context.zone}", "order by a timestamp"
+                )
+        kind = (
+            types.INTERVAL
+            if kind.category == "D"
+            else types.INT8
+            if kind in types.INTEGERS
+            else kind
+        )
+        return coerce(self._context, self.value(node), kind).bare.sql

@@ -1,0 +1,55 @@
+"""Aggregates whose results for NaN and infinity differ between DuckDB and PostgreSQL.
+
+The corrections need additional aggregates, so they apply only to floating-point arguments.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from accel_dask.sql_dialects.postgres.translate.values import Value
+
+_NAN: Final = "CAST('nan' AS DOUBLE)"
+# For a single row DuckDB returns 0 whatever its value. Zero times a non-finite value is NaN.
+_SXX: Final = "(regr_sxx({0}, {1}){tail} + 0 * regr_avgx({0}, {1}){tail})"
+_SYY: Final = "(regr_syy({0}, {1}){tail} + 0 * regr_avgy({0}, {1}){tail})"
+_OTHERWISE: Final = f"WHEN isnan(covar_pop({{0}}, {{1}}){{tail}}) THEN {_NAN} ELSE {{call}} END"
+_CORRECTIONS: Final = {
+    **dict.fromkeys(("var_pop", "stddev_pop"), "({call} + 0 * max({0}){tail})"),
+    "regr_sxx": _SXX,
+    "regr_syy": _SYY,
+    **dict.fromkeys(
+        ("regr_slope", "regr_intercept"), f"CASE WHEN {_SXX} = 0 THEN NULL {_OTHERWISE}"
+    ),
+    "corr": f"CASE WHEN {_SXX} = 0 OR {_SYY} = 0 THEN NULL {_OTHERWISE}",
+    "regr_r2": f"CASE WHEN {_SXX} = 0 THEN NULL WHEN {_SYY} = 0 THEN 1 {_OTHERWISE}",
+}
+
+
+def corrected(name: str, result: Value, arguments: list[Value], tail: str) -> Value:
+    """Return the `result` of the function `name` as PostgreSQL computes it for non-finite input.
+
+    `tail` holds the call's FILTER and OVER clauses.
+    """
+    if name not in _CORRECTIONS:
+        return result
+    operands = (argument.sql for argument in arguments)
+    return Value(_CORRECTIONS[name].format(*operands, call=result.sql, tail=tail), result.type)
+
+
+def interpolated(
+    result: Value, key: Value, fraction: Value, tail: str, *, is_descending: bool
+) -> Value:
+    """Return the `result` of percentile_cont, or NaN if it starts interpolating at an infinity.
+
+    PostgreSQL computes `first + (second - first) * proportion`.
+    """
+    first, last, precedes = ("inf", "-inf", ">") if is_descending else ("-inf", "inf", "<")
+    row = f"{fraction.sql} * (count({key.sql}){tail} - 1)"
+    before_last = f"count(CASE WHEN {key.sql} {precedes} CAST('{last}' AS DOUBLE) THEN 1 END){tail}"
+    starts_at_infinity = f"{result.sql} = CAST('{first}' AS DOUBLE) OR {row} > {before_last}"
+    return Value(
+        f"CASE WHEN {row} <> floor({row}) AND ({starts_at_infinity}) THEN {_NAN} "
+        f"ELSE {result.sql} END",
+        result.type,
+    )

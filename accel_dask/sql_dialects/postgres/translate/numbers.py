@@ -1,0 +1,226 @@
+"""Arithmetic. The engine divides integers to doubles, and goes on with infinity or NaN where
+PostgreSQL stops."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Final
+
+from accel_dask.sql_dialects.postgres import types
+from accel_dask.sql_dialects.postgres.sqlstate import not_served
+from accel_dask.sql_dialects.postgres.translate.casts import (
+    common_type,
+    convert,
+    snapped,
+    to_decimal,
+)
+from accel_dask.sql_dialects.postgres.translate.context import Context
+from accel_dask.sql_dialects.postgres.translate.signatures import declare
+from accel_dask.sql_dialects.postgres.translate.values import Value, composed, null, raising
+
+_WHOLE: Final = "int2 int4 int8"
+_DOUBLES: Final = "inexact float8"
+_INVALID_POWER: Final = (
+    "{0} < 0 AND {1} <> floor({1}) OR {0} = 0 AND {1} < 0"
+    " OR isinf(pow({0}, {1})) AND isfinite({0}) AND isfinite({1})"
+)
+
+
+def arithmetic(context: Context, operator: str, left: Value, right: Value) -> Value:
+    """`+ - * / %` of two numbers."""
+    kind = common_type((left.type, right.type))
+    if kind == types.FLOAT4 and {left.type, right.type} - {kind, types.UNKNOWN}:
+        kind = types.FLOAT8
+    is_guarded = right.is_never_zero
+    if (
+        operator == "/"
+        and is_guarded
+        and right.type in types.INTEGERS
+        and kind not in types.INTEGERS
+    ):
+        right = Value(right.sql, types.NUMERIC if kind == types.NUMERIC else kind)  # stays portable
+    left, right = convert(context, left, kind), convert(context, right, kind)
+    kind = common_type((left.type, right.type))
+    template = f"({{0}} {operator} {{1}})"
+    if kind in (*types.INTEGERS, *types.OIDS):
+        return composed(
+            template.replace("/", "//"), kind, left, right if left.is_constant else right.bare
+        )
+    if operator == "%":
+        if kind != types.NUMERIC:
+            raise not_served("the remainder of a float or a quotient", "cast it to numeric(38, 6)")
+        left, right = (
+            composed(f"CAST({{0}} AS {kind.engine})", kind, side) for side in (left, right)
+        )
+    if kind == types.NUMERIC and operator != "/":
+        scale = left.type.scale + right.type.scale if operator == "*" else kind.scale
+        if operator == "*" and scale > 4:  # the engine keeps products of short ones to 18 digits
+            left = to_decimal(left, types.numeric(left.type.scale))
+        return composed(template, types.numeric(scale), left, right)
+    if operator == "/" and not is_guarded and not (right.text and float(right.text)):
+        fails = "NOT isnan({0})" if kind in types.FLOATS else "{0} IS NOT NULL"
+        is_zero = "{1} = 0" if "random()" in left.sql else "{1} = 0 AND " + fails
+        right = composed(raising(is_zero, "division by zero", "{1}"), right.type, left, right)
+    if kind == types.NUMERIC:
+        # Whole numbers are exact as doubles, so that 0.3 / 0.1 is 3.
+        left, right = (_whole(side, kind.scale) for side in (left, right))
+        return composed(template, types.INEXACT, left, right)
+    value = composed(template, kind, left, right)
+    return snapped(value) if kind == types.INEXACT else value
+
+
+def _whole(value: Value, scale: int) -> Value:
+    return (
+        composed(f"round(CAST({{0}} AS DOUBLE) * 1e{scale})", types.INEXACT, value)
+        if scale
+        else value
+    )
+
+
+def _to_places(name: str, _: Context, value: Value, places: Value | None = None) -> Value:
+    text = places.known("a number of places") if places else "0"
+    if text is None:
+        return null(types.NUMERIC)
+    count = int(text)
+    kind = types.numeric(max(count, 0))
+    if name == "round" and count >= 0:
+        return to_decimal(value, kind)
+    if not count:
+        return to_decimal(composed(f"{name}({{0}})", value.type, value), kind)
+    if value.type == types.INEXACT:
+        shifted = snapped(composed(f"({{0}} * 1e{count})", value.type, value))
+        return to_decimal(composed(f"({name}({{0}}) * 1e{-count})", value.type, shifted), kind)
+    return to_decimal(
+        composed(
+            f"{name}({{0}}, {count})", value.type, to_decimal(value, types.widened(value.type))
+        ),
+        kind,
+    )
+
+
+def _unless(condition: str, message: str, template: str, value: Value) -> str:
+    """Return `template` with a check. A random() must not be evaluated twice, and is finite."""
+    return template if "random()" in value.sql else raising(condition, message, template)
+
+
+def _periodic(name: str, _: Context, angle: Value) -> Value:
+    template = _unless("isinf({0})", "input is out of range", f"{name}({{0}})", angle)
+    return composed(template, types.FLOAT8, angle)
+
+
+def _sign(_: Context, value: Value) -> Value:
+    message = "the sign of a numeric NaN is not supported, so cast it to double precision"
+    template = _unless("isnan({0})", message, "sign({0})", value)
+    return composed(f"CAST({template} AS DECIMAL(1,0))", types.NUMERIC, value)
+
+
+def _modulo(context: Context, left: Value, right: Value) -> Value:
+    return arithmetic(context, "%", left, right)
+
+
+NUMBERS: Final = (
+    *declare("-", "T > same", "(- {0})", f"{_WHOLE} numeric float4 {_DOUBLES} interval"),
+    *declare("+", "T > same", "{0}", f"{_WHOLE} numeric float4 {_DOUBLES}"),
+    *declare("abs @", "T > same", "abs({0})", f"{_WHOLE} numeric float4 {_DOUBLES}"),
+    *declare("& |", "T T > T", "({0} {name} {1})", _WHOLE),
+    *declare("#", "T T > T", "xor({0}, {1})", _WHOLE),
+    *declare("~", "T > T", "(~ {0})", _WHOLE),
+    *declare(
+        "<< >>",
+        "T int4 > T",
+        raising("{1} NOT BETWEEN 0 AND 31", "shifts by 0 to 31 are served", "{0} {name} {1}"),
+        "int4 int8",
+    ),
+    *declare("gcd lcm", "T T > T", each="int4 int8"),
+    *declare("mod", "T T", _modulo, f"{_WHOLE} numeric"),
+    *declare("round", "T; T int4", partial(_to_places, "round"), "numeric inexact"),
+    *declare("trunc", "T; T int4", partial(_to_places, "trunc"), "numeric inexact"),
+    *declare("floor", "T", partial(_to_places, "floor"), "numeric inexact"),
+    *declare("ceil ceiling", "T", partial(_to_places, "ceil"), "numeric inexact"),
+    *declare("round", "float8 > float8", "round_even({0}, 0)"),
+    *declare("sign", "numeric > numeric", "CAST({call} AS DECIMAL(1,0))"),
+    *declare("sign", "inexact", _sign),
+    *declare("sign", "float8 > float8", "CAST({call} AS DOUBLE)"),
+    *declare(
+        "trunc floor ceil ceiling cbrt atan sinh cosh tanh degrees radians", "float8 > float8"
+    ),
+    *(
+        signature
+        for name in ("sin", "cos", "tan", "cot")
+        for signature in declare(name, "float8", partial(_periodic, name))
+    ),
+    *declare(
+        "asin acos",
+        "float8 > float8",
+        raising("abs({0}) > 1 AND NOT isnan({0})", "input is out of range", "{name}({0})"),
+    ),
+    *declare("atan2", "float8 float8 > float8"),
+    *declare("pi random", "> float8"),
+    *declare("exp", "T > T", each=_DOUBLES),
+    *declare(
+        "sqrt |/",
+        "T > T",
+        raising("{0} < 0", "cannot take square root of a negative number", "sqrt({0})"),
+        _DOUBLES,
+    ),
+    *declare(
+        "ln log log10",
+        "T > T",
+        raising("{0} <= 0", "cannot take logarithm of zero or less", "{name}({0})"),
+        _DOUBLES,
+    ),
+    *declare(
+        "log",
+        "T T > T",
+        raising(
+            "least({0}, {1}) <= 0 OR {0} = 1 OR {0} < 1 AND isinf({1})",
+            "cannot take this logarithm",
+            "log({0}, {1})",
+        ),
+        "inexact",
+    ),
+    *declare(
+        "power pow ^",
+        "T T > T",
+        raising(_INVALID_POWER, "the power is out of range", "pow({0}, {1})"),
+        _DOUBLES,
+    ),
+)
+
+AGGREGATES: Final = (
+    *declare("count", "> int8; any > int8"),
+    *declare("sum", "int2 > int8; int4 > int8; float8 > float8; numeric > same; inexact > inexact"),
+    *declare("sum", "int8 > numeric", "CAST({call} AS DECIMAL(38,0))"),
+    *declare("sum", "float4 > float4", "CAST({call} AS FLOAT)"),
+    *declare(
+        "avg stddev stddev_pop stddev_samp variance var_pop var_samp",
+        "T > inexact",
+        each=f"{_WHOLE} numeric inexact",
+    ),
+    *declare("avg stddev stddev_pop stddev_samp variance var_pop var_samp", "float8 > float8"),
+    *declare("min max any_value", "any > same"),
+    *declare("bool_and bool_or", "bool > bool"),
+    *declare("bit_and bit_or bit_xor", "T > T", each=_WHOLE),
+    *declare("array_agg", "any > array"),
+    *declare("string_agg", "text text > text"),
+    *declare(
+        "covar_pop covar_samp regr_avgx regr_avgy regr_sxx regr_sxy regr_syy",
+        "float8 float8 > float8",
+    ),
+    *declare(
+        "corr regr_slope regr_intercept regr_r2",
+        "float8 float8 > float8",
+        "nullif({call}, CAST('nan' AS DOUBLE))",
+    ),
+    *declare("regr_count", "float8 float8 > int8", "CAST({call} AS BIGINT)"),
+)
+
+WINDOWS: Final = (
+    *declare("row_number rank dense_rank", "> int8"),
+    *declare("percent_rank cume_dist", "> float8"),
+    *declare("ntile", "int4 > int4"),
+    *declare("first_value last_value lag lead", "any > same"),
+    *declare("nth_value lag lead", "any int4 > same"),
+    *declare("lag lead", "any int4 any > same"),
+    *declare("grouping", "any > int4; any any > int4; any any any > int4; any any any any > int4"),
+)

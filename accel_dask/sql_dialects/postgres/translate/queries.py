@@ -1,0 +1,222 @@
+"""Translates whole queries: WITH, set operations, VALUES, LIMIT."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+from typing import Final, assert_never
+
+from accel_dask.errors import InvalidQuery
+from accel_dask.sql_dialects.postgres import types
+from accel_dask.sql_dialects.postgres.sqlstate import State, not_served
+from accel_dask.sql_dialects.postgres.syntax.tree import (
+    Call,
+    Expression,
+    Name,
+    Operation,
+    QueryTree,
+    Select,
+    SetOperation,
+    SortKey,
+    Table,
+    Target,
+    Values,
+)
+from accel_dask.sql_dialects.postgres.translate.casts import convert, unified
+from accel_dask.sql_dialects.postgres.translate.context import Context
+from accel_dask.sql_dialects.postgres.translate.ctes import WithClause
+from accel_dask.sql_dialects.postgres.translate.expressions import Expressions, sort_key
+from accel_dask.sql_dialects.postgres.translate.scope import (
+    MAX_COLUMNS,
+    Output,
+    Relation,
+    Scope,
+    select_list,
+)
+from accel_dask.sql_dialects.postgres.translate.selects import SelectWriter, output_position
+from accel_dask.sql_dialects.postgres.translate.system import NAMED_BY, name_of_oid
+from accel_dask.sql_dialects.postgres.translate.tables import Tables
+from accel_dask.sql_dialects.postgres.translate.values import Value, listed, null
+from accel_dask.sql_dialects.postgres.types import Field
+
+_SESSION_FUNCTIONS: Final = {
+    "set_config": (types.TEXT, (types.TEXT, types.TEXT, types.BOOL)),
+    "pg_cancel_backend": (types.BOOL, (types.INT4,)),
+    "pg_terminate_backend": (types.BOOL, (types.INT4,)),
+}
+"""Functions that do something, with their result and their parameters."""
+
+
+@dataclass(frozen=True, slots=True)
+class Translation:
+    """A query for the engine, and its columns as PostgreSQL names and types them."""
+
+    sql: str
+    columns: tuple[Field, ...]
+    reads_catalog: bool
+    row: tuple[str | None, ...] | None
+    """The whole answer, if it is one row of plain constants, as those that test a connection."""
+
+
+def translate(query: QueryTree, context: Context) -> Translation:
+    """
+    Raises:
+        AccelError: it is wrong, names what is not there, or would mean something else.
+        RecursionError: it is nested too deeply.
+    """
+    rows = _Queries(context).relation(query, Scope())
+    sql, values = rows.sql, [value for _, value in rows.outputs]
+    if any(value.type.name in NAMED_BY for value in values):
+        alias = context.new_alias()
+        values = [
+            name_of_oid(context, value) if value.type.name in NAMED_BY else value
+            for _, value in rows.seen_as(alias)
+        ]
+        numbered = f"SELECT *, row_number() OVER () AS _0 FROM ({sql})"
+        sql = f"SELECT {select_list(values)} FROM ({numbered}) AS {alias} ORDER BY _0"
+    if context.reads_catalog and context.datasets:
+        raise not_served("a query of both the catalog and a dataset", "ask in two statements")
+    is_row = sql == f"SELECT {select_list(values)}" and all(
+        value.is_constant and (value.type.category in "SB" or value.type in types.INTEGERS)
+        for value in values
+    )
+    columns = tuple(
+        Field(name, value.type) for (name, _), value in zip(rows.outputs, values, strict=True)
+    )
+    return Translation(
+        sql,
+        columns,
+        context.reads_catalog,
+        tuple(value.text for value in values) if is_row else None,
+    )
+
+
+def session_function(query: QueryTree) -> tuple[Call, Field] | None:
+    """The call and the column of a query that is nothing but a function that does something."""
+    match query.body:
+        case Select((Target(Call(name) as call, alias),) as targets, tables, where=where) if (
+            name in _SESSION_FUNCTIONS and query == QueryTree(Select(targets, tables, where=where))
+        ):
+            column = Field(alias or name, _SESSION_FUNCTIONS[name][0])
+        case _:
+            return None
+    match call.arguments, tables, where:
+        case _, (), None if len(call.arguments) == len(_SESSION_FUNCTIONS[name][1]):
+            return call, column
+        case (Name(("pid",)),), (Table(Name(("pg_stat_activity",))),), Operation(
+            "=", (Name(("pid",)), process)
+        ):
+            return Call(name, (process,)), column  # as Superset stops a query
+        case _:
+            return None
+
+
+def constant_arguments(call: Call, context: Context) -> tuple[str | None, ...]:
+    """Of what `session_function` found, in the text format."""
+    expressions = Expressions(context, Scope(), _Queries(context).relation)
+    pairs = zip(call.arguments, _SESSION_FUNCTIONS[call.name][1], strict=False)
+    return tuple(
+        convert(context, expressions.value(node), kind).known("an argument") for node, kind in pairs
+    )
+
+
+class _Queries:
+    def __init__(self, context: Context) -> None:
+        self._context = context
+
+    def relation(self, query: QueryTree, scope: Scope, *, keeps_unknown: bool = False) -> Relation:
+        head, scope = WithClause(self._context, self.relation).translate(query, scope)
+        match query.body:
+            case Select() as node:
+                source = Tables(self._context, self.relation).source(node.tables, scope)
+                inner = replace(scope.within(source), windows=dict(node.windows))
+                expressions = Expressions(
+                    self._context, inner, self.relation, is_grouped=bool(node.groups)
+                )
+                rows = SelectWriter(self._context, node, expressions).relation(
+                    query.order, keeps_unknown=keeps_unknown
+                )
+            case Values(cells):
+                rows = self._ordered(self._values(cells, scope), query.order)
+            case SetOperation(operator, left, right):
+                sides = [self.relation(side, scope, keeps_unknown=True) for side in (left, right)]
+                rows = self._ordered(
+                    self._combined(operator, sides, _goes_on(left, operator)), query.order
+                )
+            case other:
+                assert_never(other)
+        sql = head + rows.sql
+        for keyword, count in ("LIMIT", query.limit), ("OFFSET", query.offset):
+            if count is not None:
+                value = convert(self._context, self._expressions(scope).value(count), types.INT8)
+                sql += "" if value == null(types.INT8) else f" {keyword} {value.bare.sql}"
+        self._context.spend(len(sql))
+        return replace(rows, sql=sql, is_sorted=rows.is_sorted or bool(query.order))
+
+    def _expressions(self, scope: Scope) -> Expressions:
+        return Expressions(self._context, scope, self.relation)
+
+    def _values(self, cells: Sequence[Sequence[Expression]], scope: Scope) -> Relation:
+        value, alias = self._expressions(scope).value, self._context.new_alias()
+        rows = self._aligned([[value(cell) for cell in row] for row in cells])
+        outputs = tuple(
+            Output(f"column{at}", Value(f"_{at}", cell.type)) for at, cell in enumerate(rows[0], 1)
+        )
+        written = ", ".join(f"({listed(row)})" for row in rows)
+        return Relation(
+            f"SELECT * FROM (VALUES {written}) AS {alias}({listed(cell for _, cell in outputs)})",
+            outputs,
+        )
+
+    def _aligned(self, rows: Sequence[Sequence[Value]]) -> list[tuple[Value, ...]]:
+        if len(set(map(len, rows))) > 1 or len(rows[0]) > MAX_COLUMNS:
+            raise State.SYNTAX_ERROR.error(
+                f"all rows must have the same number of columns, at most {MAX_COLUMNS}"
+            )
+        columns = [unified(self._context, column) for column in zip(*rows, strict=True)]
+        return list(zip(*columns, strict=True))
+
+    def _combined(self, operator: str, sides: Sequence[Relation], goes_on: bool) -> Relation:
+        alias = self._context.new_alias()
+        given = [
+            [
+                own if own.type == types.UNKNOWN else seen
+                for (_, own), (_, seen) in zip(side.outputs, side.seen_as(alias), strict=True)
+            ]
+            for side in sides
+        ]
+        wanted = self._aligned(given)
+        left, right = (
+            side.sql
+            if listed(before) == listed(after)
+            else f"SELECT {select_list(after)} FROM ({side.sql}) AS {alias}"
+            for side, before, after in zip(sides, given, wanted, strict=True)
+        )
+        outputs = tuple(
+            Output(name, Value(f"_{at + 1}", wanted[0][at].type))
+            for at, (name, _) in enumerate(sides[0].outputs)
+        )
+        return Relation(
+            f"{left if goes_on else f'({left})'} {operator} ({right})",
+            outputs,
+            all(side.is_empty for side in sides),
+        )
+
+    def _ordered(self, rows: Relation, order: Sequence[SortKey]) -> Relation:
+        self._context.spend(len(order) * len(rows.outputs))
+        positions = [output_position(key.value, rows.outputs) for key in order]
+        if not all(positions):
+            raise InvalidQuery(
+                "ORDER BY of a set operation or of VALUES takes names and numbers of columns only"
+            )
+        keys = ", ".join(map(sort_key, map(str, positions), order))
+        return replace(rows, sql=f"{rows.sql} ORDER BY {keys}") if order else rows
+
+
+def _goes_on(left: QueryTree, operator: str) -> bool:
+    """Whether `left` needs no parentheses, whose depth the gate bounds."""
+    return (
+        isinstance(left.body, SetOperation)
+        and left.body.operator == operator
+        and left == QueryTree(left.body)
+    )

@@ -1,0 +1,195 @@
+"""The names that an expression can see, and the names that columns get."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Final, NamedTuple
+
+from accel_dask.errors import InvalidQuery, UnknownTable
+from accel_dask.model.names import quoted
+from accel_dask.sql_dialects.postgres import types
+from accel_dask.sql_dialects.postgres.sqlstate import State
+from accel_dask.sql_dialects.postgres.syntax.tree import (
+    Call,
+    Case,
+    Cast,
+    Expression,
+    Name,
+    Operation,
+    QueryTree,
+    Select,
+    SetOperation,
+    Subquery,
+    Window,
+)
+from accel_dask.sql_dialects.postgres.translate.values import Value
+
+MAX_COLUMNS: Final = 1664
+
+
+class Output(NamedTuple):
+    name: str
+    value: Value
+
+
+@dataclass(frozen=True, slots=True)
+class Relation:
+    """A translated query. To the engine its columns are `_1`, `_2`, ..."""
+
+    sql: str
+    outputs: tuple[Output, ...]
+    is_empty: bool = False
+    """Whether it cannot have rows, as it joins a part of the catalog that has none."""
+    is_sorted: bool = False
+
+    def seen_as(self, alias: str) -> tuple[Output, ...]:
+        return tuple(
+            Output(name, Value(f"{alias}._{at}", value.type))
+            for at, (name, value) in enumerate(self.outputs, 1)
+        )
+
+
+class NumberedRows(NamedTuple):
+    """A FROM item with an additional column that numbers its rows in their order."""
+
+    sql: str
+    position: str
+
+
+@dataclass(frozen=True, slots=True)
+class Source:
+    """A translated FROM, or a part of one."""
+
+    sql: str = ""
+    columns: tuple[Output, ...] = ()
+    """What `*` stands for."""
+    tables: Mapping[str, tuple[Output, ...]] = field(default_factory=dict)
+    is_empty: bool = False
+    qualifiable: frozenset[str] = frozenset()
+    """The `tables` that a schema can qualify: stored relations without an alias."""
+    numbered: NumberedRows | None = None
+    """Set if FROM is a single subquery whose rows are sorted."""
+
+
+@dataclass(slots=True)
+class Usage:
+    """What the expressions translated so far use of one query level."""
+
+    references: int = 0
+    """The number of references to its columns, including those from subqueries."""
+    aggregates: list[Value] = field(default_factory=list)
+    """The aggregates over its rows, including those written in subqueries."""
+    needs_positions: bool = False
+    """Whether an aggregate is ordered by `Source.numbered`."""
+
+
+@dataclass(frozen=True, slots=True)
+class Scope:
+    """One SELECT's names, inside those of the queries around it."""
+
+    source: Source = field(default_factory=Source)
+    outer: Scope | None = None
+    ctes: Mapping[str, Callable[[], Relation]] = field(default_factory=dict)
+    """Each returns a relation whose `sql` is its name in DuckDB."""
+    windows: Mapping[str, Window] = field(default_factory=dict)
+    usage: Usage = field(default_factory=Usage)
+
+    def within(self, source: Source) -> Scope:
+        return Scope(source, self, self.ctes)
+
+    def table(self, parts: Sequence[str]) -> tuple[Output, ...]:
+        """Return the columns of a FROM item, whose name may be qualified by a schema."""
+        name = parts[-1]
+        for level in self.levels():
+            if name in (level.source.qualifiable if parts[:-1] else level.source.tables):
+                level.usage.references += 1
+                return level.source.tables[name]
+        raise UnknownTable(
+            f'missing FROM-clause entry for table "{".".join(parts)}"; a field of a struct is '
+            f"written {name}->>'field'"
+        )
+
+    def column(self, parts: Sequence[str]) -> Value:
+        """
+        Raises:
+            QueryError: there is none, or more than one.
+        """
+        name = parts[-1]
+        columns = self.table(parts[:-1]) if parts[:-1] else self._columns_with(name)
+        found = [value for own, value in columns if own == name]
+        if len(found) > 1:
+            raise State.AMBIGUOUS_COLUMN.error(f'column reference "{name}" is ambiguous')
+        if found:
+            return found[0]
+        hint = case_hint(name, (own for own, _ in columns))
+        raise State.UNDEFINED_COLUMN.error(f'column "{".".join(parts)}" does not exist{hint}')
+
+    def _columns_with(self, name: str) -> Sequence[Output]:
+        """Return the columns of the innermost level that has `name`, or else all columns."""
+        for level in self.levels():
+            if any(column.name == name for column in level.source.columns):
+                level.usage.references += 1
+                return level.source.columns
+        return [column for level in self.levels() for column in level.source.columns]
+
+    def levels(self) -> Iterator[Scope]:
+        """Yield this scope and the enclosing ones, innermost first."""
+        scope: Scope | None = self
+        while scope is not None:
+            yield scope
+            scope = scope.outer
+
+    def reference_counts(self) -> list[int]:
+        """Return a starting point for `referenced_since`."""
+        return [level.usage.references for level in self.levels()]
+
+    def referenced_since(self, counts: Sequence[int]) -> list[Scope]:
+        """Return the levels whose columns were referenced since `counts`, innermost first."""
+        pairs = zip(self.levels(), counts, strict=True)
+        return [level for level, count in pairs if level.usage.references > count]
+
+
+def case_hint(name: str, known: Iterable[str]) -> str:
+    return next(
+        (f"; write {quoted(one)}, in quotes" for one in known if one.lower() == name.lower()), ""
+    )
+
+
+def renamed(columns: Sequence[Output], names: Sequence[str]) -> tuple[Output, ...]:
+    if len(names) > len(columns):
+        raise InvalidQuery(f"{len(names)} names are given for {len(columns)} columns")
+    return (*map(Output, names, (value for _, value in columns)), *columns[len(names) :])
+
+
+def select_list(values: Iterable[Value]) -> str:
+    return ", ".join(f"{value.sql} AS _{at}" for at, value in enumerate(values, 1))
+
+
+def column_name(node: Expression) -> str:
+    """What PostgreSQL calls a column that has no alias."""
+    if name := _own_name(node):
+        return name
+    if isinstance(node, Cast):
+        is_real = node.to.name == "float" and 0 < sum(node.to.modifiers) <= 24
+        return "float4" if is_real else types.BY_NAME.get(node.to.name, node.to).name
+    return "case" if isinstance(node, Case) else "?column?"
+
+
+def _own_name(node: Expression) -> str:
+    match node:
+        case (
+            Name((*_, name))
+            | Call(name)
+            | Operation("array" as name)
+            | Subquery(_, "exists" | "array" as name)
+        ):
+            return name
+        case Cast(inner) | Case(_, _, inner) | Operation("[]", (inner, *_)):
+            return _own_name(inner)
+        case Subquery(QueryTree(Select((target, *_)))):
+            return target.alias or column_name(target.value)
+        case Subquery(QueryTree(SetOperation(_, left))):
+            return _own_name(Subquery(left))
+        case _:
+            return ""

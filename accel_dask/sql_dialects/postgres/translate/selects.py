@@ -1,0 +1,242 @@
+"""Translates one SELECT with its GROUP BY, DISTINCT and ORDER BY."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from dataclasses import fields, is_dataclass
+from typing import Final
+
+from accel_dask.errors import InvalidQuery, QueryError, TextLimit
+from accel_dask.sql_dialects.postgres import types
+from accel_dask.sql_dialects.postgres.sqlstate import State, not_served
+from accel_dask.sql_dialects.postgres.syntax.tree import (
+    Call,
+    Constant,
+    Expression,
+    Name,
+    Operation,
+    Parameter,
+    Select,
+    SortKey,
+    Star,
+    Subquery,
+    Target,
+)
+from accel_dask.sql_dialects.postgres.translate.casts import resolved
+from accel_dask.sql_dialects.postgres.translate.context import Context
+from accel_dask.sql_dialects.postgres.translate.expressions import (
+    Expressions,
+    is_aggregate,
+    sort_key,
+)
+from accel_dask.sql_dialects.postgres.translate.scope import (
+    MAX_COLUMNS,
+    Output,
+    Relation,
+    column_name,
+    select_list,
+)
+from accel_dask.sql_dialects.postgres.translate.values import Value, composed, null, raising
+
+_GROUPINGS: Final = {
+    "rollup": "ROLLUP ",
+    "cube": "CUBE ",
+    "grouping sets": "GROUPING SETS ",
+    "row": "",
+}
+
+
+class SelectWriter:
+    """Its methods raise QueryError for what is wrong or not served."""
+
+    def __init__(self, context: Context, node: Select, expressions: Expressions) -> None:
+        self._context = context
+        self._node = node
+        self._expressions = expressions
+        self._source = expressions.scope.source
+        # Tools ask the catalog about indexes and triggers with much that is not served. Where no
+        # row can come, none of that is ever computed.
+        self._is_empty = self._source.is_empty and not _has_total(node)
+        self._outputs: list[Output] = []
+        self._positions: dict[Expression, int] = {}
+        for target in node.targets:
+            self._add(target)
+        if self._is_empty and expressions.scope.usage.aggregates and not node.groups:
+            raise not_served(
+                "an aggregate of this catalog table in a subquery", "move it to the outer query"
+            )
+
+    def relation(self, order: Sequence[SortKey], *, keeps_unknown: bool) -> Relation:
+        """`keeps_unknown`: a set operation gives constants their types."""
+        clauses = distinct = ""
+        with suppress(*(QueryError,) * self._is_empty):
+            clauses, distinct = self._clauses(order), self._distinct()
+        outputs = tuple(
+            Output(name, value if keeps_unknown else self._typed(value))
+            for name, value in self._outputs
+        )
+        if self._is_empty:
+            return Relation(
+                f"SELECT {select_list(null(value.type) for _, value in outputs)} WHERE false",
+                outputs,
+                True,
+            )
+        return Relation(
+            f"SELECT {distinct}{select_list(_sendable(value) for _, value in outputs)}{clauses}",
+            outputs,
+            is_sorted=bool(self._source.numbered) and not (self._node.groups or distinct),
+        )
+
+    def _typed(self, value: Value) -> Value:
+        """A parameter may have got its type elsewhere meanwhile."""
+        again = self._expressions.value(Parameter(value.parameter)) if value.parameter else value
+        return resolved(self._context, again)
+
+    def _add(self, target: Target) -> None:
+        node = target.value
+        if isinstance(node, Star):
+            if not self._source.sql and not node.table:
+                raise State.SYNTAX_ERROR.error("SELECT * with no tables specified is not valid")
+            self._outputs += (
+                self._expressions.scope.table(node.table) if node.table else self._source.columns
+            )
+        else:
+            value = null(types.UNKNOWN)
+            with suppress(*(QueryError,) * self._is_empty):
+                value = self._expressions.selected(node)
+            self._outputs.append(Output(target.alias or column_name(node), value))
+            self._positions.setdefault(node, len(self._outputs))
+        if len(self._outputs) > MAX_COLUMNS:
+            raise TextLimit(f"target lists can have at most {MAX_COLUMNS} entries")
+
+    def _clauses(self, order: Sequence[SortKey]) -> str:
+        node, condition = self._node, self._expressions.condition
+        self._refuse_twin_keys()
+        clauses = {
+            "FROM": self._source.sql,
+            "WHERE": self._expressions.before_grouping().condition(node.where)
+            if node.where
+            else "",
+            "GROUP BY": ", ".join(map(self._group, node.groups)),
+            "HAVING": condition(node.having) if node.having else "",
+            "ORDER BY": ", ".join(sort_key(self._sorted(key.value), key) for key in order),
+        }
+        if self._source.numbered and self._expressions.scope.usage.needs_positions:
+            clauses["FROM"] = self._source.numbered.sql
+        if not node.groups and self._has_lost_aggregates(clauses["HAVING"], clauses["ORDER BY"]):
+            clauses["HAVING"] = " AND ".join(filter(None, (clauses["HAVING"], "count(*) >= 0")))
+        return "".join(f" {keyword} {text}" for keyword, text in clauses.items() if text)
+
+    def _has_lost_aggregates(self, *clauses: str) -> bool:
+        """Return whether the query has aggregates, but none remains in its translation.
+
+        They decide the number of rows even if their values are unused, as in `pg_typeof(sum(x))`.
+        """
+        aggregates = self._expressions.scope.usage.aggregates
+        sql = " ".join((*(value.sql for _, value in self._outputs), *clauses))
+        return bool(aggregates) and not any(one.sql in sql for one in aggregates)
+
+    def _refuse_twin_keys(self) -> None:
+        """In `SELECT a, a ... GROUP BY ROLLUP (1, 2)` PostgreSQL has two keys, the engine one."""
+        if not any(map(_is_grouping, self._node.groups)):
+            return
+        first: dict[str, int] = {}
+        for key in _keys(self._node.groups):
+            if (at := self._position(key)) and first.setdefault(self._group(key), at) != at:
+                raise not_served(
+                    "one expression as two keys of grouping sets", "write both in a subquery"
+                )
+
+    def _distinct(self) -> str:
+        if self._node.distinct:
+            return f"DISTINCT ON ({', '.join(map(self._key, self._node.distinct))}) "
+        return "" if self._node.distinct is None else "DISTINCT "
+
+    def _group(self, node: Expression) -> str:
+        match node:
+            case Operation(operator, operands) if operator in _GROUPINGS:
+                return f"{_GROUPINGS[operator]}({', '.join(map(self._group, operands))})"
+            case Name((name,)) if any(name == column.name for column in self._source.columns):
+                return self._expressions.value(node).sql  # here a column goes before an alias
+            case _:
+                at = self._position(node)
+                value = self._outputs[at - 1].value if at else None
+                return value.sql if value and not value.is_constant else self._key(node)
+
+    def _sorted(self, node: Expression) -> str:
+        key = self._key(node)
+        if self._node.distinct == () and not key.isdecimal():
+            raise InvalidQuery(
+                "for SELECT DISTINCT, ORDER BY expressions must appear in select list"
+            )
+        return key
+
+    def _key(self, node: Expression) -> str:
+        if at := self._position(node):
+            return str(at)
+        value = self._expressions.value(node)
+        same = (at for at, output in enumerate(self._outputs, 1) if output.value.sql == value.sql)
+        # The engine would take a constant for a position.
+        return str(next(same, f"coalesce({value.sql})" if value.is_constant else value.sql))
+
+    def _position(self, node: Expression) -> int:
+        self._context.spend(len(self._outputs))
+        return output_position(node, self._outputs) or self._positions.get(node, 0)
+
+
+def output_position(node: Expression, outputs: Sequence[Output]) -> int:
+    """Of the output that a number or a bare name stands for, from 1; 0: `node` is neither."""
+    match node:
+        case Constant(text, kind):
+            if kind != "number" or str(text) not in map(str, range(1, len(outputs) + 1)):
+                raise InvalidQuery(f"position {text} is not in select list")
+            return int(text or 0)
+        case Name((name,)):
+            found = {value.sql: at for at, (own, value) in enumerate(outputs, 1) if own == name}
+            if len(found) > 1:
+                raise State.AMBIGUOUS_COLUMN.error(f'"{name}" is ambiguous')
+            return sum(found.values())
+        case _:
+            return 0
+
+
+def _sendable(value: Value) -> Value:
+    """Arrow has an interval's time in 64 bits of nanoseconds, and the engine lets them overflow."""
+    if value.type != types.INTERVAL:
+        return value
+    message = (
+        "an interval of 2,562,047 hours or more is not served, so write extract(epoch FROM it)"
+    )
+    return composed(
+        f"({{0}} + to_days({raising('abs(hour({0})) >= 2562047', message, '0')}))",
+        value.type,
+        value,
+    )
+
+
+def _is_grouping(node: Expression) -> bool:
+    return isinstance(node, Operation) and node.operator in _GROUPINGS
+
+
+def _keys(groups: Sequence[Expression]) -> Iterator[Expression]:
+    for node in groups:
+        if isinstance(node, Operation) and _is_grouping(node):
+            yield from _keys(node.operands)
+        else:
+            yield node
+
+
+def _has_total(node: Select) -> bool:
+    """Whether it may have a row when its FROM has none."""
+    if node.groups:
+        return any(map(_is_grouping, node.groups))
+    return node.having is not None or _aggregates(node.targets)
+
+
+def _aggregates(node: object) -> bool:
+    if isinstance(node, Call) and is_aggregate(node):
+        return True
+    if is_dataclass(node) and not isinstance(node, Subquery):
+        return any(_aggregates(getattr(node, part.name)) for part in fields(node))
+    return isinstance(node, tuple) and any(map(_aggregates, node))

@@ -1,0 +1,118 @@
+"""A function's or an operator's signatures, and PostgreSQL's way to choose among them."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, replace
+from itertools import product
+from typing import Final
+
+from accel_dask.sql_dialects.postgres import types
+from accel_dask.sql_dialects.postgres.sqlstate import State
+from accel_dask.sql_dialects.postgres.translate.casts import convert, is_implicit, resolved, snapped
+from accel_dask.sql_dialects.postgres.translate.context import Context
+from accel_dask.sql_dialects.postgres.translate.values import Value, composed
+from accel_dask.sql_dialects.postgres.types import PgType
+
+Writer = Callable[..., Value]
+"""Is given the context and each argument."""
+_PREFERRED: Final = (types.FLOAT8, types.TEXT, types.TIMESTAMPTZ)
+
+
+@dataclass(frozen=True, slots=True)
+class Signature:
+    name: str
+    parameters: tuple[str, ...]
+    """Names of types; `any`; `array`."""
+    result: str
+    """A type's name. Or, of the first argument: `same`, `array`, `element`."""
+    writer: str | Writer
+    """A template of `composed`, in which `{call}` is the call under its own name."""
+
+    def converted(self, context: Context, arguments: Sequence[Value]) -> list[Value]:
+        return [
+            resolved(context, value)
+            if name in ("any", "array")
+            else convert(context, value, _type(name))
+            for value, name in zip(arguments, self.parameters, strict=True)
+        ]
+
+    def write(self, context: Context, arguments: Sequence[Value], call: str = "") -> Value:
+        """`arguments` are `converted`."""
+        if callable(self.writer):
+            return self.writer(context, *arguments)
+        value = composed(self.writer, self._result(arguments), *arguments, call=call)
+        has_binary_errors = self.result == "inexact" and arguments[0].type not in types.INTEGERS
+        return snapped(value) if has_binary_errors else value
+
+    def _result(self, arguments: Sequence[Value]) -> PgType:
+        if self.result not in ("same", "array", "element"):
+            return _type(self.result)
+        first = arguments[0].type
+        if self.result == "element" and first.element:
+            first = first.element
+        first = replace(first, precision=0)
+        return types.array_of(first) if self.result == "array" else first
+
+
+def declare(
+    names: str, shapes: str, writer: str | Writer = "{call}", each: str = "T"
+) -> list[Signature]:
+    """Signatures of all `names` in all `shapes`, such as `T int4 > T; text > text`, with `T` as
+    `each` type. A `writer` that is a function knows its result itself."""
+    found = []
+    for name, kind, shape in product(names.split(), each.split(), shapes.split(";")):
+        parameters, _, result = shape.replace("T", kind).partition(">")
+        own = writer.replace("{name}", name) if isinstance(writer, str) else writer
+        found.append(Signature(name, tuple(parameters.split()), result.strip(), own))
+    return found
+
+
+def choose(name: str, candidates: Sequence[Signature], arguments: Sequence[Value]) -> Signature:
+    """The one with the most exact matches, then with the most preferred types, then the first.
+
+    Raises:
+        InvalidQuery: none takes `arguments`.
+    """
+    kinds = [value.type for value in arguments]
+    known = [kind for kind in kinds if kind != types.UNKNOWN]
+    fitting = [
+        signature
+        for signature in candidates
+        if len(signature.parameters) == len(kinds) and all(map(_takes, signature.parameters, kinds))
+    ]
+    if not fitting:
+        raise State.UNDEFINED_FUNCTION.error(
+            f"{'function' if name[0].isalpha() else 'operator'} "
+            f"{name}({', '.join(map(str, kinds))}) "
+            "does not exist or is not served; add casts, or write DuckDB's SQL over Flight SQL"
+        )
+
+    def rank(signature: Signature) -> tuple[bool, int, int]:
+        pairs = list(zip(signature.parameters, kinds, strict=True))
+        # An operator's untyped operand is first taken to be as the other one.
+        is_alike = (
+            not name[0].isalpha()
+            and len(known) == 1
+            and set(signature.parameters) == {known[0].name}
+        )
+        exact = sum(
+            to == kind.name or (to, kind) == ("inexact", types.NUMERIC) for to, kind in pairs
+        )
+        return (
+            is_alike,
+            exact,
+            sum(to != kind.name and types.BY_NAME.get(to) in _PREFERRED for to, kind in pairs),
+        )
+
+    return max(fitting, key=rank)
+
+
+def _type(name: str) -> PgType:
+    return types.INEXACT if name == "inexact" else types.BY_NAME[name]
+
+
+def _takes(parameter: str, kind: PgType) -> bool:
+    if parameter == "array":
+        return kind.element is not None
+    return parameter == "any" or is_implicit(kind, _type(parameter))

@@ -1,0 +1,281 @@
+"""Functions of texts, patterns, arrays and JSON."""
+
+from __future__ import annotations
+
+import re
+from functools import partial
+from typing import Final
+
+from accel_dask.model.names import quoted_text
+from accel_dask.sql_dialects.postgres import types
+from accel_dask.sql_dialects.postgres.sqlstate import not_served
+from accel_dask.sql_dialects.postgres.syntax.tokens import RESERVED, Kind, Tokens
+from accel_dask.sql_dialects.postgres.translate.casts import convert, unified
+from accel_dask.sql_dialects.postgres.translate.context import Context
+from accel_dask.sql_dialects.postgres.translate.signatures import declare
+from accel_dask.sql_dialects.postgres.translate.values import (
+    Value,
+    array,
+    composed,
+    constant,
+    listed,
+    null,
+    raising,
+)
+from accel_dask.sql_dialects.postgres.types import PgType
+
+_PIECE: Final = re.compile(r"\\.|\[:\w+:\]|\[\^?\]?|\(\?.|.", re.DOTALL)
+_CLASSES: Final = {
+    r"\w": r"\pL\p{Nd}_", r"\d": "0-9", r"\s": r"\s\v", "[:alpha:]": r"\pL", "[:digit:]": "0-9",
+    "[:alnum:]": r"\pL\p{Nd}", "[:upper:]": r"\p{Lu}", "[:lower:]": r"\p{Ll}", "[:space:]": r"\s\v",
+}  # fmt: skip
+
+
+def _regex(pattern: str, *, takes_match: bool = False) -> str:
+    """A regular expression as a constant for RE2, whose classes know ASCII only.
+
+    Of alternatives PostgreSQL takes the longest and RE2 the first, which matters to who
+    `takes_match`.
+    """
+    if takes_match and re.search(r"\||[*+?}]\?", re.sub(r"\\.|\[[^]]{1,99}\]", "x", pattern)):
+        raise not_served(
+            "a pattern with | or *? whose match is used",
+            "write one call for each alternative, and [^x]* for .*?",
+        )
+    pieces, in_class = [], False
+    for piece in _PIECE.findall(pattern):
+        if piece in _CLASSES:
+            pieces.append(_CLASSES[piece] if in_class else f"[{_CLASSES[piece]}]")
+        elif piece in (r"\W", r"\D", r"\S") and not in_class:
+            pieces.append(f"[^{_CLASSES[piece.lower()]}]")
+        elif re.fullmatch(r"\\[^\Wnrtf_]|\[:\w+:\]|\(\?[^:i]", piece) or (
+            in_class and piece[0] == "["
+        ):
+            raise not_served(f"{piece} in a regular expression", "write a class such as [^a-z]")
+        else:
+            pieces.append(piece)
+            in_class = piece[0] == "[" or (in_class and piece != "]")
+    return quoted_text("(?s)" + "".join(pieces))
+
+
+def _matches(operator: str, _: Context, text: Value, pattern: Value) -> Value:
+    known = pattern.known("a regular expression")
+    if known is None:
+        return null(types.BOOL)
+    template = (
+        "(NOT regexp_matches({0}, {regex}))" if "!" in operator else "regexp_matches({0}, {regex})"
+    )
+    return composed(
+        template, types.BOOL, text, regex=_regex(f"(?i){known}" if "*" in operator else known)
+    )
+
+
+def _like(
+    operator: str, _: Context, text: Value, pattern: Value, escape: Value | None = None
+) -> Value:
+    words = ("NOT " if "!" in operator else "") + ("ILIKE" if "*" in operator else "LIKE")
+    if escape is None and pattern.text is not None and "\\" not in pattern.text:
+        return composed(f"({{0}} {words} {{1}})", types.BOOL, text, pattern)
+    return composed(
+        f"({{0}} {words} {{1}} ESCAPE {{2}})",
+        types.BOOL,
+        text,
+        pattern,
+        escape or constant("\\", types.TEXT),
+    )
+
+
+def _replace_matches(_: Context, text: Value, *rest: Value) -> Value:
+    pattern, new, flags = [*(value.known("an argument of regexp_replace") for value in rest), ""][
+        :3
+    ]
+    if pattern is None or new is None or flags is None:
+        return null(types.TEXT)
+    groups = re.sub(r"\\.|\(\?|\[[^]]{1,99}\]", "", pattern).count("(")
+    escapes = set(re.findall(r"(?s)\\(.?)", new)) - {"\\", *map(str, range(1, groups + 1))}
+    if set(flags) - set("gi") or escapes:
+        raise not_served("this regexp_replace", r"it takes the flags g and i, and \1 for a group")
+    # Behind a match PostgreSQL finds an empty one, and RE2 does not.
+    regex = _regex(pattern, takes_match=True)
+    if "g" in flags and new:
+        check = raising(
+            "regexp_matches('', {regex})",
+            "a pattern that matches the empty text is not served with the flag g, so write + for *",
+            "1",
+        )
+        text = composed(f"substr({{0}}, {check})", types.TEXT, text, regex=regex)
+    return composed(
+        "regexp_replace({0}, {regex}, {1}, {flags})",
+        types.TEXT,
+        text,
+        rest[1],
+        regex=regex,
+        flags=quoted_text(flags),
+    )
+
+
+def _first_match(_: Context, text: Value, pattern: Value) -> Value:
+    known = pattern.known("a regular expression")
+    if known is None:
+        return null(types.TEXT)
+    plain = re.sub(r"\\.|\(\?|\[[^]]{1,99}\]", "", known)
+    return composed(
+        f"regexp_extract_all({{0}}, {{regex}}, {int('(' in plain)})[1]",
+        types.TEXT,
+        text,
+        regex=_regex(known, takes_match=True),
+    )
+
+
+def _substring(_: Context, text: Value, start: Value, length: Value | None = None) -> Value:
+    """The engine counts a start below 1 from the end, and a negative length backwards."""
+    numbers = (start, length) if length else (start,)
+    if all(value.text and int(value.text) > 0 for value in numbers):
+        return Value(f"substr({listed((text, *numbers))})", types.TEXT)
+    if length:
+        end = raising(
+            "{2} < 0",
+            "negative substring length not allowed",
+            "CASE WHEN {1} + {2} < 1 THEN 0 ELSE {1} + {2} - 1 END",
+        )
+        text = composed(f"left({{0}}, {end})", types.TEXT, text, start, length)
+    return composed("substr({0}, CASE WHEN {1} < 1 THEN 1 ELSE {1} END)", types.TEXT, text, start)
+
+
+def _concatenated(context: Context, left: Value, right: Value) -> Value:
+    return composed(
+        "({0} || {1})", types.TEXT, *(convert(context, side, types.TEXT) for side in (left, right))
+    )
+
+
+def _joined_arrays(context: Context, left: Value, right: Value) -> Value:
+    left, right = unified(context, (left, right))
+    return composed(
+        "CASE WHEN coalesce({0}, {1}) IS NOT NULL THEN list_concat({0}, {1}) END",
+        left.type,
+        left,
+        right,
+    )
+
+
+def _place_in_array(context: Context, items: Value, item: Value) -> Value:
+    items, wanted = unified(context, (items, array([item], item.type)))
+    return composed("list_position({0}, {1}[1])", types.INT4, items, wanted)
+
+
+def _array_text(_: Context, items: Value, separator: Value) -> Value:
+    element = items.type.element
+    if element is None or (element.category != "S" and element not in (*types.INTEGERS, types.OID)):
+        raise not_served(f"array_to_string of {items.type}", "write string_agg over unnest")
+    return composed(
+        "CASE WHEN {0} IS NOT NULL AND {1} IS NOT NULL THEN coalesce(array_to_string({0}, {1}), "
+        "'') END",
+        types.TEXT,
+        items,
+        separator,
+    )
+
+
+def _member(kind: PgType, _: Context, document: Value, key: Value) -> Value:
+    known = key.known("a key of JSON")
+    if known is None:
+        return null(kind)
+    if key.type == types.INT4:
+        path = f"$[{known.replace('-', '#-')}]"
+    elif re.search(r'["\\]|^\*?$', known):
+        raise not_served("this key of JSON")
+    else:
+        path = f'$."{known}"'
+    name = "json_extract" if kind == types.JSON else "json_extract_string"
+    return composed(f"{name}({{0}}, {{path}})", kind, document, path=quoted_text(path))
+
+
+def _quote_ident(_: Context, name: Value) -> Value:
+    template = (
+        "CASE WHEN regexp_full_match({0}, '[a-z_][a-z0-9_]*') AND NOT regexp_full_match({0}, "
+        "'{words}') "
+        """THEN {0} ELSE '"' || replace({0}, '"', '""') || '"' END"""
+    )
+    return composed(template, types.TEXT, name, words="|".join(sorted(RESERVED)))
+
+
+def _parse_ident(_: Context, name: Value) -> Value:
+    known = name.known("the argument of parse_ident")
+    if known is None:
+        return null(types.array_of(types.TEXT))
+    tokens = Tokens(known[:1000])
+    parts = tokens.dotted()
+    if tokens.peek().kind is not Kind.END or known[1000:]:
+        raise tokens.unexpected()
+    return array([constant(part, types.TEXT) for part in parts], types.TEXT)
+
+
+TEXTS: Final = (
+    *(
+        one
+        for sign in ("~", "~*", "!~", "!~*")
+        for one in declare(sign, "text text", partial(_matches, sign))
+    ),
+    *(
+        one
+        for sign in ("~~", "~~*", "!~~", "!~~*")
+        for one in declare(sign, "text text; text text text", partial(_like, sign))
+    ),
+    *declare("||", "text text; text any; any text", _concatenated),
+    *declare("||", "bytea bytea > bytea", "({0} || {1})"),
+    *declare("|| array_cat", "array array", _joined_arrays),
+    *declare("lower md5", "text > text"),
+    *declare("ltrim rtrim", "text > text", "{name}({0}, ' ')"),
+    *declare("upper", "text > text", "replace({call}, 'ẞ', 'ß')"),
+    *declare("reverse", "text > text", "array_to_string(list_reverse(string_split({0}, '')), '')"),
+    *declare("ltrim rtrim", "text text > text"),
+    *declare("btrim", "text > text", "trim({0}, ' ')"),
+    *declare("btrim", "text text > text", "trim({0}, {1})"),
+    *declare("length char_length character_length", "text > int4", "length({0})"),
+    *declare("octet_length", "text > int4", "strlen({0})"),
+    *declare("length octet_length", "bytea > int4", "octet_length({0})"),
+    *declare("ascii", "text > int4"),
+    *declare("chr", "int4 > text"),
+    *declare("left right", "text int4 > text"),
+    *declare("lpad rpad", "text int4 text > text"),
+    *declare("lpad rpad", "text int4 > text", "{name}({0}, {1}, ' ')"),
+    *declare("replace translate", "text text text > text"),
+    *declare("strpos position", "text text > int4", "strpos({0}, {1})"),
+    *declare("starts_with", "text text > bool"),
+    *declare(
+        "split_part",
+        "text text int4 > text",
+        "CASE WHEN {0} IS NULL OR {2} IS NULL THEN NULL WHEN {1} <> '' THEN {call} WHEN {1} = '' "
+        "THEN CASE WHEN abs({2}) = 1 THEN {0} ELSE '' END END",
+    ),
+    *declare("substr substring", "text int4; text int4 int4", _substring),
+    *declare("substring", "text text", _first_match),
+    *declare("regexp_replace", "text text text; text text text text", _replace_matches),
+    *declare("parse_ident", "text", _parse_ident),
+    *declare("quote_ident", "text", _quote_ident),
+    *declare(
+        "string_to_array",
+        "text text > _text",
+        "CASE WHEN {0} = '' THEN [] WHEN {1} = '' AND {0} <> '' THEN [{0}] ELSE string_split({0}, "
+        "coalesce({1}, '')) END",
+    ),
+    *declare("array_to_string", "array text", _array_text),
+    *declare("array_position", "array any", _place_in_array),
+    *declare("cardinality", "array > int4", "len({0})"),
+    *declare(
+        "array_length array_upper",
+        "array int4 > int4",
+        "CASE WHEN {1} = 1 THEN nullif(len({0}), 0) END",
+    ),
+    *declare("array_lower", "array int4 > int4", "CASE WHEN {1} = 1 AND len({0}) > 0 THEN 1 END"),
+    *declare("unnest", "array > element"),
+    *declare("[]", "array int8 > element", "list_extract({0}, greatest({1}, 0))"),
+    *declare(
+        "[]",
+        "array int8 int8 > same",
+        "list_slice({0}, CASE WHEN {1} < 1 THEN 1 ELSE {1} END, CASE WHEN {2} < 0 THEN 0 ELSE {2} "
+        "END)",
+    ),
+    *declare("->", "json text; json int4", partial(_member, types.JSON)),
+    *declare("->>", "json text; json int4", partial(_member, types.TEXT)),
+)

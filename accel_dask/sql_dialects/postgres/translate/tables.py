@@ -1,0 +1,175 @@
+"""Translates FROM: datasets, the catalog, subqueries, functions and joins."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from dataclasses import replace
+
+from accel_dask.errors import InvalidQuery, QueryError, UnknownTable
+from accel_dask.model.names import quoted
+from accel_dask.query_planner.plan import CATALOG
+from accel_dask.sql_dialects.postgres import types
+from accel_dask.sql_dialects.postgres.catalog.contents import (
+    DATABASE,
+    FILLED,
+    rows_query,
+    setting_rows,
+)
+from accel_dask.sql_dialects.postgres.catalog.relations import RELATIONS
+from accel_dask.sql_dialects.postgres.settings import searches
+from accel_dask.sql_dialects.postgres.syntax.tree import Call, Join, Name, Table
+from accel_dask.sql_dialects.postgres.translate.calls import invoke, operate
+from accel_dask.sql_dialects.postgres.translate.casts import unified
+from accel_dask.sql_dialects.postgres.translate.context import Context
+from accel_dask.sql_dialects.postgres.translate.expressions import Expressions, Subqueries
+from accel_dask.sql_dialects.postgres.translate.scope import (
+    NumberedRows,
+    Output,
+    Relation,
+    Scope,
+    Source,
+    renamed,
+)
+from accel_dask.sql_dialects.postgres.translate.values import Value
+from accel_dask.sql_dialects.postgres.types import PgType
+
+
+class Tables:
+    """Its methods raise AccelError for what is wrong, unknown or not served."""
+
+    def __init__(self, context: Context, subquery: Subqueries) -> None:
+        self._context = context
+        self._subquery = subquery
+
+    def source(self, items: Sequence[Table | Join], outer: Scope) -> Source:
+        found = Source()
+        for item in items:
+            right = self._item(item, outer, outer.within(found))
+            found = self._beside(found, right, f"{found.sql}, {right.sql}") if found.sql else right
+        return found
+
+    def _beside(self, left: Source, right: Source, sql: str) -> Source:
+        if twice := left.tables.keys() & right.tables.keys():
+            raise InvalidQuery(f'table name "{min(twice)}" specified more than once')
+        self._context.spend(len(sql) + len(left.columns))
+        return Source(
+            sql,
+            left.columns + right.columns,
+            {**left.tables, **right.tables},
+            left.is_empty or right.is_empty,
+            left.qualifiable | right.qualifiable,
+        )
+
+    def _item(self, node: Table | Join, outer: Scope, lateral: Scope) -> Source:
+        """`lateral` also has what stands before `node`."""
+        if isinstance(node, Join):
+            return self._join(node, outer, lateral)
+        alias = self._context.new_alias()
+        match node.source:
+            case Name(parts):
+                name, found = parts[-1], self._named(parts, alias, outer)
+            case Call() as call:
+                name, found = call.name, self._function(call, node, alias, lateral)
+            case query:
+                rows = self._subquery(query, lateral if node.is_lateral else outer)
+                sql = f"{'LATERAL ' if node.is_lateral else ''}({rows.sql})"
+                name, found = alias, _derived(sql, alias, rows)
+        columns = renamed(found.columns, node.columns)
+        self._context.spend(50 * len(columns))
+        qualifiable = frozenset() if node.alias else found.qualifiable
+        return replace(
+            found, columns=columns, tables={node.alias or name: columns}, qualifiable=qualifiable
+        )
+
+    def _named(self, parts: tuple[str, ...], alias: str, scope: Scope) -> Source:
+        context, tenant = self._context, self._context.principal.tenant
+        *qualifiers, name = parts[1:] if parts[:-2] == (CATALOG,) else parts
+        schema = ".".join(qualifiers)
+        if not schema and name in scope.ctes:
+            rows = scope.ctes[name]()
+            return _derived(rows.sql, alias, rows)
+        if (key := f"{schema or 'pg_catalog'}.{name}") in RELATIONS:
+            return replace(self._of_catalog(key, alias), qualifiable=frozenset([name]))
+        if schema not in (tenant, "public") and (schema or not searches(context.settings, tenant)):
+            raise UnknownTable(
+                f'relation "{".".join(parts)}" does not exist; datasets are in the schema {tenant}'
+            )
+        columns = context.datasets[name] = context.datasets.get(name) or context.columns_of(name)
+        kinds = {column.name: types.of_engine(column.type) for column in columns}
+        table = _table(f"{quoted(tenant)}.{quoted(name)}", alias, kinds)
+        return replace(table, qualifiable=frozenset([name]))
+
+    def _of_catalog(self, key: str, alias: str) -> Source:
+        self._context.reads_catalog = True
+        sql = f"{DATABASE}.{quoted(key)}"
+        if key == "pg_catalog.pg_settings":
+            sql = f"({rows_query(RELATIONS[key], setting_rows(self._context.settings))})"
+        return replace(_table(sql, alias, RELATIONS[key]), is_empty=key not in FILLED)
+
+    def _function(self, call: Call, node: Table, alias: str, scope: Scope) -> Source:
+        if call.name == "pg_get_keywords":
+            return self._of_catalog("pg_catalog.pg_get_keywords", alias)
+        value = Expressions(self._context, scope, self._subquery).value(call)
+        sql = value.sql if call.name == "unnest" else f"(SELECT {value.sql})"
+        if call.name == "generate_series":
+            sql = value.sql.removeprefix("unnest(").removesuffix(")")
+        columns = [Output(node.alias or call.name, Value(f"{alias}._1", value.type))]
+        if not node.has_ordinality:
+            return Source(f"{sql} AS {alias}(_1)", tuple(columns))
+        columns.append(Output("ordinality", Value(f"{alias}._2", types.INT8)))
+        return Source(f"{sql} WITH ORDINALITY AS {alias}(_1, _2)", tuple(columns))
+
+    def _join(self, node: Join, outer: Scope, lateral: Scope) -> Source:
+        left = self._item(node.left, outer, lateral)
+        right = self._item(node.right, outer, lateral.within(left))
+        other = f"({right.sql})" if isinstance(node.right, Join) else right.sql
+        both = self._beside(left, right, f"{left.sql} {node.kind} JOIN {other}")
+        if node.kind == "CROSS":
+            return both
+        kept = {"LEFT": [left], "RIGHT": [right], "FULL": [left, right]}.get(node.kind, [both])
+        columns, condition = both.columns, "false"
+        if node.on is None:
+            columns, condition = self._using(node, left, right)
+        else:
+            with suppress(*(QueryError,) * both.is_empty):
+                written = Expressions(self._context, outer.within(both), self._subquery).condition(
+                    node.on
+                )
+                condition = "false" if both.is_empty else written
+        is_empty = all(side.is_empty for side in kept)
+        return replace(both, sql=f"{both.sql} ON {condition}", columns=columns, is_empty=is_empty)
+
+    def _using(self, node: Join, left: Source, right: Source) -> tuple[tuple[Output, ...], str]:
+        """The shared columns come first, which they do not in the engine."""
+        on_right = {name for name, _ in right.columns}
+        names = node.using or tuple(name for name, _ in left.columns if name in on_right)
+        shared, conditions = [], []
+        for name in names:
+            self._context.spend(len(left.columns) + len(right.columns))
+            pair = [Scope(side).column([name]) for side in (left, right)]
+            conditions.append(operate(self._context, "=", pair).sql)
+            either = invoke(self._context, "coalesce", pair)
+            shared.append(
+                Output(
+                    name,
+                    either
+                    if node.kind == "FULL"
+                    else unified(self._context, pair)[node.kind == "RIGHT"],
+                )
+            )
+        rest = (column for column in left.columns + right.columns if column.name not in names)
+        return (*shared, *rest), " AND ".join(conditions) or "true"
+
+
+def _derived(sql: str, alias: str, rows: Relation) -> Source:
+    source = Source(f"{sql} AS {alias}", rows.seen_as(alias), is_empty=rows.is_empty)
+    if not rows.is_sorted:
+        return source
+    numbered = f"(SELECT *, row_number() OVER () AS _0 FROM {sql}) AS {alias}"
+    return replace(source, numbered=NumberedRows(numbered, f"{alias}._0"))
+
+
+def _table(sql: str, alias: str, kinds: Mapping[str, PgType]) -> Source:
+    columns = (Output(name, Value(f"{alias}.{quoted(name)}", kind)) for name, kind in kinds.items())
+    return Source(f"{sql} AS {alias}", tuple(columns))

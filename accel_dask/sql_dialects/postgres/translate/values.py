@@ -1,0 +1,228 @@
+"""A translated expression, and the constants among them."""
+
+from __future__ import annotations
+
+import datetime as dt
+import re
+import uuid
+import zoneinfo
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass, replace
+from decimal import Decimal
+from itertools import islice
+from typing import Final
+
+from accel_dask.errors import TextLimit
+from accel_dask.model.names import quoted_text
+from accel_dask.sql_dialects.postgres import types
+from accel_dask.sql_dialects.postgres.literals import (
+    read_array,
+    read_boolean,
+    read_bytes,
+    read_interval,
+    read_moment,
+    read_number,
+)
+from accel_dask.sql_dialects.postgres.sqlstate import State, not_served
+from accel_dask.sql_dialects.postgres.types import PgType
+
+MAX_ITEMS: Final = 10_000
+_MAX_SQL: Final = 1_000_000
+
+
+@dataclass(frozen=True, slots=True)
+class Value:
+    """An expression of the engine that needs no parentheses around it, and its type."""
+
+    sql: str
+    type: PgType
+    is_constant: bool = False
+    text: str | None = None
+    """A constant in PostgreSQL's text format; None: NULL, or a parameter that has no value yet."""
+    parameter: int = 0
+    """Its number, if it is a parameter whose type is still open."""
+    items: tuple[Value, ...] | None = None
+    """Of an array that is written out."""
+    is_never_zero: bool = False
+    """As `nullif(x, 0)`."""
+    template: str = ""
+    """What `composed` made it from."""
+    as_double: str = ""
+    """The same number as a double, if `sql` is a decimal that fails where it would be infinite."""
+
+    def known(self, what: str) -> str | None:
+        """Its `text`.
+
+        Raises:
+            UnsupportedQuery: it is no constant.
+        """
+        if not self.is_constant:
+            raise not_served(f"{what} that is computed", "write a constant or a parameter")
+        return self.text
+
+    @property
+    def bare(self) -> Value:
+        """An exact number without its cast, for where its width does not matter."""
+        is_exact = self.type in types.INTEGERS or self.type == types.NUMERIC
+        return replace(self, sql=_signed(self.text)) if self.text and is_exact else self
+
+
+def composed(template: str, kind: PgType, *operands: Value, **pieces: str) -> Value:
+    """`template` with `operands` for `{0}`, `{1}`. No client's text may be part of a template.
+
+    Raises:
+        QueryError: an operand cannot be repeated, or the result is too long.
+    """
+    texts = [operand.sql for operand in operands]
+    if sum(map(len, texts)) > _MAX_SQL:
+        raise TextLimit("an expression grows too large in the engine's SQL; name its parts in WITH")
+    for at, text in enumerate(texts):
+        if "random()" in text and template.count(f"{{{at}}}") > 1:
+            raise not_served("random() at this place", "compute it in a subquery")
+    if (
+        operands
+        and operands[0].template == template
+        and template in ("({0} + {1})", "({0} || {1})")
+    ):
+        texts[0] = texts[0][1:-1]  # the gate bounds the depth of parentheses
+    return Value(template.format(*texts, **pieces), kind, template=template)
+
+
+def listed(values: Iterable[Value]) -> str:
+    return ", ".join(value.sql for value in values)
+
+
+def raising(condition: str, message: str, otherwise: str) -> str:
+    """A number that is an error under `condition`, where the engine would go on with something."""
+    return f"CASE WHEN {condition} THEN CAST('error: {message}' AS SMALLINT) ELSE {otherwise} END"
+
+
+def null(kind: PgType) -> Value:
+    kind = types.widened(kind)
+    return Value("NULL" if kind == types.UNKNOWN else f"CAST(NULL AS {kind.engine})", kind, True)
+
+
+def number(text: str) -> Value:
+    """A number as it stands in a statement, with the type that PostgreSQL gives it."""
+    if re.fullmatch(r"-?\d{1,19}", text):
+        for kind in types.INT4, types.INT8:
+            if _fits(int(text), kind):
+                return constant(text, kind)
+    return constant(text, types.NUMERIC)
+
+
+def array(items: Sequence[Value], element: PgType) -> Value:
+    if len(items) > MAX_ITEMS:
+        raise TextLimit(f"an array has more than {MAX_ITEMS:,} items, the limit")
+    if element == types.NUMERIC:
+        element = types.numeric(max((item.type.scale for item in items), default=0))
+    kind = types.array_of(types.widened(element))
+    return Value(
+        f"CAST([{listed(item.bare for item in items)}] AS {kind.engine})", kind, items=tuple(items)
+    )
+
+
+def constant(text: str | None, kind: PgType, zone: str = "UTC") -> Value:
+    """`text`, read as PostgreSQL reads a `kind` in the time zone `zone`.
+
+    Raises:
+        InvalidQuery: it is none, or is spelled in a way that is not served.
+    """
+    if text is None:
+        return null(kind)
+    kind = types.widened(kind)
+    try:
+        if kind.element:
+            items = islice(read_array(text), MAX_ITEMS + 1)
+            return array([constant(item, kind.element, zone) for item in items], kind.element)
+        if kind.category == "N":
+            return _number(text.strip(), kind)
+        text = _canonical(text, kind, zone)
+    except (ValueError, ArithmeticError) as error:
+        raise State.INVALID_TEXT_REPRESENTATION.error(
+            f'invalid input syntax for type {kind}: "{text[:60]}"; {error}'
+        ) from error
+    sql = quoted_text(text)
+    if kind == types.BOOL:
+        sql = text
+    elif kind == types.BYTEA:
+        sql = f"unhex('{text[2:]}')"
+    elif kind == types.INTERVAL and text.count(" ") == 1:  # the form that the planner computes with
+        sql = f"INTERVAL {sql}"
+    elif kind.engine != "VARCHAR":
+        sql = f"CAST({sql} AS {kind.engine})"
+    return Value(sql, kind, True, text)
+
+
+def _canonical(text: str, kind: PgType, zone: str) -> str:
+    match kind.name:
+        case "bool":
+            return str(read_boolean(text)).lower()
+        case "date" | "timestamp" | "timestamptz":
+            return (
+                text.lower()
+                if text.lower() in ("infinity", "-infinity")
+                else _moment(text, kind, zone)
+            )
+        case "time":
+            moment = read_moment(f"2000-01-01 {text}")
+            return str(moment.time()) if moment.day == 1 else "24:00:00"
+        case "interval":
+            return str(read_interval(text))
+        case "bytea":
+            return f"\\x{read_bytes(text).hex()}"
+        case "uuid":
+            return str(uuid.UUID(text))
+        case _:
+            return text[:1] if kind == types.CHAR else text
+
+
+def _moment(text: str, kind: PgType, zone: str) -> str:
+    moment = read_moment("1970-01-01Z" if text == "epoch" else text)
+    if kind == types.DATE:
+        return str(moment.date())
+    if kind == types.TIMESTAMP:
+        return str(moment.replace(tzinfo=None))
+    # Where clocks change, PostgreSQL takes the later of two readings.
+    place = moment.tzinfo or zoneinfo.ZoneInfo(zone)
+    return str(max(moment.replace(tzinfo=place, fold=fold).astimezone(dt.UTC) for fold in (0, 1)))
+
+
+def _number(text: str, kind: PgType) -> Value:
+    if kind == types.NUMERIC:
+        if re.fullmatch(r"(?i)nan|[-+]?inf(inity)?", text):
+            return _number(text, types.INEXACT)
+        return _decimal(read_number(text))
+    if kind.engine in ("FLOAT", "DOUBLE"):
+        text = repr(float(text))
+        is_short = (
+            kind.engine == "DOUBLE" and text != "-0.0" and re.fullmatch(r"-?\d{1,9}\.\d{1,6}", text)
+        )
+        return Value(
+            f"CAST({text if is_short else quoted_text(text)} AS {kind.engine})", kind, True, text
+        )
+    if not re.fullmatch(r"[-+]?[0-9]{1,30}", text) or not _fits(int(text), kind):
+        raise ValueError("write a whole number within its range")
+    text = str(int(text))
+    is_plain = kind == types.INT4 and int(text) != -(2**31)
+    return Value(_signed(text) if is_plain else f"CAST({text} AS {kind.engine})", kind, True, text)
+
+
+def _decimal(value: Decimal) -> Value:
+    text = f"{value:f}"
+    whole, _, places = text.lstrip("-").partition(".")
+    if len(whole + places) > types.MAX_DIGITS:
+        if Decimal(repr(float(value))) != value:
+            raise ValueError(f"write at most {types.MAX_DIGITS} digits")
+        return _number(text, types.INEXACT)
+    sql = _signed(text) if places else f"CAST({text} AS DECIMAL({len(whole)},0))"
+    return Value(sql, types.numeric(len(places)), True, text)
+
+
+def _signed(digits: str) -> str:
+    return f"({digits})" if digits.startswith("-") else digits
+
+
+def _fits(value: int, kind: PgType) -> bool:
+    half = 1 << (8 * kind.size - 1)
+    return 0 <= value < 2 * half if kind in types.OIDS else -half <= value < half

@@ -1,0 +1,1 @@
+"""Lexical operations on SQL strings that need no parser."""

@@ -1,0 +1,1 @@
+"""Authentication of users, and limits on the rate of logins."""

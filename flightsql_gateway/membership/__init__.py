@@ -1,0 +1,1 @@
+"""The gateway's registration in the metastore."""

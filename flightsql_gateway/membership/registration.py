@@ -1,0 +1,168 @@
+"""The record of this gateway in the store: alive, how far its routing has come, what it has served.
+
+`applied_revision` is a promise to the master: every query admitted from now on uses a table of
+that revision or a later one. So it is written after the table is in place, promptly when an
+epoch waits to retire, and else at most every two seconds.
+"""
+
+from __future__ import annotations
+
+import logging
+import secrets
+import threading
+import time
+from collections.abc import Callable
+from functools import partial
+from typing import Final
+
+from accel_dask.errors import AccelError, StoreUnavailable
+from accel_dask.metastore.base import Lease, StateStore
+from accel_dask.metastore.heat import send_reports
+from accel_dask.metastore.records import put_record
+from accel_dask.model.cluster import ClusterView
+from accel_dask.model.datasets.epoch import Epoch, EpochState
+from accel_dask.model.ids import GatewayId, Revision
+from accel_dask.model.member import Gateway
+from accel_dask.model.serving.placement import Serving
+from accel_dask.system.liveness import LifeSign
+from flightsql_gateway.observability.heat import HeatCounter
+from flightsql_gateway.observability.load_statistics import LoadFigures
+from flightsql_gateway.pipeline.admission.slot_shares import Shares
+from flightsql_gateway.pipeline.admission.slots import Admission
+from flightsql_gateway.pipeline.fallback.governor import Fallback
+from flightsql_gateway.routing.transactions import Transactions
+
+log = logging.getLogger(__name__)
+
+_REFRESH_SECONDS: Final = 2.0
+_RETRY_SECONDS: Final = 1.0
+
+
+class Registration:
+    """Keeps the `Gateway` record on a lease, on a thread of its own."""
+
+    def __init__(  # noqa: PLR0913 - all that the record tells of
+        self,
+        store: StateStore,
+        figures: LoadFigures,
+        admission: Admission,
+        shares: Shares,
+        fallback: Fallback,
+        transactions: Transactions,
+        *,
+        heat: HeatCounter,
+        address: str,
+        lease_seconds: float,
+        gets_on: Callable[[], bool],
+    ) -> None:
+        """`gets_on`: whether newer views are routed by; without that the record goes."""
+        self.gateway = GatewayId(f"gateway-{secrets.token_hex(4)}")
+        self._life_sign = LifeSign(self.gateway)
+        self._store = store
+        self._figures = figures
+        self._admission = admission
+        self._shares = shares
+        self._fallback = fallback
+        self._transactions = transactions
+        self._heat = heat
+        self._address = address
+        self._lease_seconds = lease_seconds
+        self._gets_on = gets_on
+        self._lease: Lease | None = None
+        self._wake = threading.Condition()
+        self._view = ClusterView(0, {})
+        self._applied = Revision(0)
+        self._awaited = Revision(0)
+        """The master waits for this revision to be applied."""
+        self._written = Revision(0)
+        self._is_closing = False
+        self._thread = threading.Thread(target=self._run, name="registration", daemon=True)
+
+    def start(self) -> None:
+        self._thread.start()
+
+    def applied(self, view: ClusterView) -> None:
+        """Every query admitted from now on is routed by `view` or a later one."""
+        with self._wake:
+            self._applied = max(self._applied, view.revision)
+            self._awaited = max(self._awaited, _awaited_revision(self._view, view))
+            self._view = view
+            if self._awaited > self._written:
+                self._wake.notify_all()
+
+    def close(self) -> None:
+        """Take the record back."""
+        with self._wake:
+            self._is_closing = True
+            self._wake.notify_all()
+        if self._thread.is_alive():
+            self._thread.join(10)
+        if self._lease is not None:
+            self._lease.close()
+        self._life_sign.close()
+
+    def _run(self) -> None:
+        while not self._is_closing:
+            try:
+                self._write()
+            except AccelError as error:
+                log.warning("%s could not renew its record: %s", self.gateway, error)
+                self._pause(_RETRY_SECONDS, until=lambda: self._is_closing)
+            except Exception:  # without the thread the gateway would seem to be gone
+                log.exception("%s could not renew its record", self.gateway)
+                self._pause(_RETRY_SECONDS, until=lambda: self._is_closing)
+            else:
+                self._pause(
+                    _REFRESH_SECONDS,
+                    until=lambda: (
+                        self._is_closing or self._awaited > self._written or self._has_lost_lease()
+                    ),
+                )
+
+    def _has_lost_lease(self) -> bool:
+        return self._lease is not None and self._lease.is_lost()
+
+    def _wake_up(self) -> None:
+        with self._wake:
+            self._wake.notify_all()
+
+    def _pause(self, seconds: float, until: Callable[[], bool]) -> None:
+        with self._wake:
+            self._wake.wait_for(until, seconds)
+
+    def _write(self) -> None:
+        lease = self._lease
+        if lease is None or lease.is_lost():
+            if not self._gets_on():
+                raise StoreUnavailable("its routing hangs; restart it")
+            lease = self._lease = self._store.lease(
+                self._lease_seconds, self._gets_on, self._wake_up
+            )
+            self._shares.leased(lease)
+        with self._wake:
+            applied = self._applied
+        record = Gateway(
+            gateway=self.gateway,
+            address=self._address,
+            applied_revision=applied,
+            held_epochs=self._transactions.held(),
+            life_sign_in=self._life_sign.seen_in,
+            admission=self._admission.loads(),
+            engines=tuple(engine.load() for engine in self._fallback.engines()),
+        )
+        put_record(self._store, self._figures.shown_in(record), lease.lease_id)
+        with self._wake:
+            self._written = applied
+        send = partial(send_reports, self._store, self.gateway, lease_id=lease.lease_id)
+        self._heat.report(time.monotonic(), send)
+
+
+def _awaited_revision(old: ClusterView, view: ClusterView) -> Revision:
+    """The newest revision since `old` at which an epoch began to retire or a pointer moved."""
+    revisions = [new.mod_revision for _, _, new in view.changes_since(old, Serving) if new]
+    revisions += [
+        new.mod_revision
+        for _, _, new in view.changes_since(old, Epoch)
+        if new and new.record.state is EpochState.RETIRING
+    ]
+    return max(revisions, default=Revision(0))

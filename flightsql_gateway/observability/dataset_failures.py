@@ -1,0 +1,102 @@
+"""Tracks the datasets whose queries fail because of the cluster, for `accel-dask status`."""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Final
+
+from accel_dask.errors import (
+    AccelError,
+    EngineDisagrees,
+    EngineFailed,
+    EngineUnavailable,
+    ExecutorUnavailable,
+    InvariantViolated,
+    NotResident,
+    ShardDamaged,
+    StaleEpoch,
+)
+from accel_dask.model.serving.activity import FAILURE_SECONDS, DatasetFailure
+from flightsql_gateway.observability.receipts import DatasetReceipt, Receipt
+
+_OF_ROUTING: Final = frozenset(e.code for e in (ExecutorUnavailable, NotResident, StaleEpoch))
+_OF_CLUSTER: Final = _OF_ROUTING | {
+    error.code
+    for error in (
+        AccelError,
+        InvariantViolated,
+        ShardDamaged,
+        EngineUnavailable,
+        EngineFailed,
+        EngineDisagrees,
+    )
+}
+"""Executors report failed cold reads themselves, since only they can probe the files."""
+_MAX_REPORTED: Final = 10
+
+
+@dataclass(frozen=True, slots=True)
+class _Entry:
+    failure: DatasetFailure
+    sql: str
+    failed_at: float
+
+
+class DatasetFailures:
+    """The latest failure of each dataset, until it is over. Thread-safe."""
+
+    def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
+        self._clock = clock
+        self._lock = threading.Lock()
+        self._entries: dict[tuple[str, str], _Entry] = {}
+
+    def add(self, receipt: Receipt) -> None:
+        """Record the outcome of a query."""
+        if receipt.outcome in _OF_CLUSTER:
+            self._failed(receipt)
+        elif receipt.outcome == "OK" and self._entries:
+            self._succeeded(receipt)
+
+    def current(self) -> tuple[DatasetFailure, ...]:
+        """Return the failures that are not over, the most frequent first."""
+        since = self._clock() - FAILURE_SECONDS
+        with self._lock:
+            self._entries = {k: e for k, e in self._entries.items() if e.failed_at > since}
+            failures = [entry.failure for entry in self._entries.values()]
+        return tuple(sorted(failures, key=lambda failure: -failure.count)[:_MAX_REPORTED])
+
+    def _failed(self, receipt: Receipt) -> None:
+        epochs = [(used.dataset, used.epoch) for used in receipt.datasets]
+        # Without a plan, a routing error is about a dataset that status reports as not served.
+        if not epochs and receipt.outcome not in _OF_ROUTING:
+            epochs = [("", 0)]
+        with self._lock:
+            for dataset, epoch in epochs:
+                known = self._entries.get((receipt.tenant, dataset))
+                is_repeated = known is not None and known.failure.code == receipt.outcome
+                failure = DatasetFailure(
+                    tenant=receipt.tenant,
+                    dataset=dataset,
+                    epoch=epoch,
+                    code=receipt.outcome,
+                    count=known.failure.count + 1 if known and is_repeated else 1,
+                    query_id=receipt.query_id,
+                )
+                self._entries[receipt.tenant, dataset] = _Entry(failure, receipt.sql, self._clock())
+
+    def _succeeded(self, receipt: Receipt) -> None:
+        read: dict[str, DatasetReceipt | None] = {used.dataset: used for used in receipt.datasets}
+        with self._lock:
+            for dataset, used in (*read.items(), ("", None)):
+                known = self._entries.get((receipt.tenant, dataset))
+                if known is None:
+                    continue
+                # Another query may have avoided the executor or the engine that fails.
+                is_whole = (
+                    used is not None and receipt.executor and used.shards == used.total_shards
+                )
+                if known.sql == receipt.sql or (is_whole and known.failure.code in _OF_ROUTING):
+                    del self._entries[receipt.tenant, dataset]

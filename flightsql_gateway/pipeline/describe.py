@@ -1,0 +1,87 @@
+"""Says what an answer will look like, and whether there can be one, before it is asked for."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Hashable
+from dataclasses import replace
+
+import pyarrow as pa
+
+from accel_dask.errors import LimitExceeded, NotResident, RoutingError, UnsupportedQuery
+from accel_dask.query_planner.plan import QueryPlan
+from accel_dask.query_planner.recently_used import RecentlyUsed
+from flightsql_gateway.pipeline.catalog.recognize import flavor_of
+from flightsql_gateway.pipeline.fallback.governor import Fallback
+from flightsql_gateway.pipeline.local import answer_locally, explained
+from flightsql_gateway.pipeline.planning import Planner
+from flightsql_gateway.pipeline.requests.query import Query
+from flightsql_gateway.pipeline.result import Answer
+
+
+class Descriptions:
+    """Describes the answers that `run` gives. Safe to use from several threads."""
+
+    def __init__(
+        self,
+        planner: Planner,
+        fallback: Fallback,
+        run: Callable[[Query, Callable[[], bool]], Answer],
+    ) -> None:
+        self._planner = planner
+        self._fallback = fallback
+        self._run = run
+        self._schemas: RecentlyUsed[Hashable, pa.Schema] = RecentlyUsed(1000)
+
+    def check(self, query: Query) -> QueryPlan | None:
+        """Check what can be checked without running it: its plan, if it has one now.
+
+        Raises:
+            QueryError: the gate refuses it, or it names an unknown table.
+            NotResident: a dataset of it has never been loaded.
+        """
+        table = self._planner.routing.current()
+        if flavor_of(query) is not None:
+            return None
+        statement = explained(query.sql)
+        if statement is not None:
+            query = replace(query, sql=statement)
+        try:
+            return self._planner.plan(query)
+        except (RoutingError, LimitExceeded, UnsupportedQuery):
+            pass  # an engine may answer it, or an executor that is to come
+        try:
+            self._planner.check(query.sql, query.principal)
+        except NotResident as error:
+            if statement is not None or not self._fallback.can_handle(query, table, error):
+                raise
+        return None
+
+    def describe(
+        self, query: Query, is_cancelled: Callable[[], bool]
+    ) -> tuple[QueryPlan, pa.Schema]:
+        """The plan of `query` and the schema of its answer. Without parameters it is described
+        with NULL for each; then an executor is asked once per form of statement and epoch.
+
+        Raises:
+            AccelError: as `QueryService.run`.
+        """
+        quota = self._planner.routing.current().quota_of(query.principal.tenant)
+        local = answer_locally(query, quota, self._planner)
+        if local is not None:
+            return local.plan, local.schema
+        plan = self.check(query)
+        is_kept = plan is not None and not query.parameters
+        if plan is not None and is_kept:
+            schema = self._schemas.get(self._schema_key(query, plan))
+            if schema is not None:
+                return plan, schema
+        with self._run(replace(query, describe_only=True), is_cancelled) as answer:
+            for _ in answer.batches():
+                pass
+        if is_kept:
+            self._schemas.keep(self._schema_key(query, answer.plan), answer.schema)
+        return answer.plan, answer.schema
+
+    def _schema_key(self, query: Query, plan: QueryPlan) -> Hashable:
+        read = tuple((used.dataset_id, used.epoch, used.snapshot_id) for used in plan.datasets)
+        return plan.tenant, self._planner.form_key(query), read

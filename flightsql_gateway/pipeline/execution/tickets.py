@@ -1,0 +1,111 @@
+"""Signed tickets of a plan: the fragment's own, and those of the parts that it asks peers for."""
+
+from __future__ import annotations
+
+import time
+from dataclasses import dataclass, replace
+from typing import Final
+
+import pyarrow as pa
+
+from accel_dask.model.codec import encode
+from accel_dask.model.serving.ticket import Input, Piece, Source, Ticket, sign, tenant_key
+from accel_dask.query_planner.plan import Fragment, Part, PartInput, QueryPlan
+
+TICKET_VERSION: Final = 1
+COUNTED_ROWS: Final = 5_000_000
+"""The cost of a query that reads as many is counted by the engine."""
+_SPARE_MS: Final = 1000
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class TicketContext:
+    """What the tickets of one query have in common."""
+
+    query_id: str
+    parameters: bytes
+    describe_only: bool
+    key: bytes
+    """The cluster's; tickets are signed with the tenant's."""
+    store_unreachable: bool = False
+
+
+def ticket_of(
+    plan: QueryPlan, fragment: Fragment, context: TicketContext, remaining_seconds: float
+) -> bytes:
+    """The signed ticket of `fragment`, to be run within `remaining_seconds`."""
+    timeout_ms = max(int(remaining_seconds * 1000), 1)
+    ticket = Ticket(
+        version=TICKET_VERSION,
+        query_id=context.query_id,
+        tenant=plan.tenant,
+        sql=fragment.sql,
+        parameters=select_parameters(context.parameters, fragment.parameters),
+        tokens=fragment.tokens,
+        expires_at_ms=int(time.time() * 1000) + timeout_ms + _SPARE_MS,
+        timeout_ms=timeout_ms,
+        client_idle_ms=plan.limits.client_idle_ms + _SPARE_MS,
+        max_result_rows=plan.limits.max_result_rows,
+        max_result_bytes=plan.limits.max_result_bytes,
+        max_cpu_ms=plan.limits.max_cpu_ms,
+        measure=is_worth_counting(plan),
+        describe_only=context.describe_only,
+        store_unreachable=context.store_unreachable,
+    )
+    inputs = tuple(
+        Input(
+            name=source.name,
+            pieces=tuple(_piece(ticket, source, part, context) for part in source.parts),
+            max_rows=source.max_rows,
+            max_bytes=source.max_bytes,
+            enough_rows=source.enough_rows,
+        )
+        for source in fragment.inputs
+    )
+    key = tenant_key(context.key, plan.tenant)
+    return sign(encode(replace(ticket, inputs=inputs)), key)
+
+
+def is_worth_counting(plan: QueryPlan) -> bool:
+    """Whether the engines should count what they read: not for short queries, which would feel
+    it, each engine by a third of a millisecond."""
+    rows = plan.verdict.scan_rows
+    engines = 1 + sum(len(source.parts) for source in plan.fragments[0].inputs)
+    return rows is None or rows >= COUNTED_ROWS * engines
+
+
+def _piece(ticket: Ticket, of: PartInput, part: Part, context: TicketContext) -> Piece:
+    """The order for a peer's share, with the query's own deadline."""
+    own = replace(
+        ticket,
+        sql=part.sql,
+        parameters=select_parameters(context.parameters, part.parameters),
+        tokens=part.tokens,
+        max_result_rows=of.max_rows,
+        max_result_bytes=of.max_bytes,
+        is_part=True,
+        store_unreachable=False,
+    )
+    signed = sign(encode(own), tenant_key(context.key, ticket.tenant))
+    return Piece(
+        alternatives=tuple(
+            Source(address=candidate.address, ticket=signed) for candidate in part.candidates
+        )
+    )
+
+
+def select_parameters(parameters: bytes, wanted: tuple[int, ...] | None) -> bytes:
+    """The columns `wanted` of `parameters`, an Arrow IPC stream of one row; None: all."""
+    if not parameters or wanted is None:
+        return parameters
+    if not wanted:
+        return b""
+    row = pa.ipc.open_stream(parameters).read_all()
+    selected = pa.Table.from_arrays(
+        [row.column(index) for index in wanted], [f"p{n}" for n in range(len(wanted))]
+    )
+    sink = pa.BufferOutputStream()
+    with pa.ipc.new_stream(sink, selected.schema) as writer:
+        writer.write_table(selected)
+    data: bytes = sink.getvalue().to_pybytes()
+    return data

@@ -1,0 +1,38 @@
+"""CommandGetCatalogs, -DbSchemas and -TableTypes: one catalog, in which a tenant sees one schema,
+named as itself, with tables."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+import pyarrow as pa
+
+from accel_dask.query_planner.plan import CATALOG
+from flightsql_gateway.protocols.flight_sql.metadata.get_tables import TABLE_TYPE
+from flightsql_gateway.protocols.flight_sql.metadata.patterns import matches, optional
+from flightsql_gateway.protocols.flight_sql.request import Request
+
+_SCHEMAS: Final = {
+    "CommandGetCatalogs": pa.schema([pa.field("catalog_name", pa.string(), nullable=False)]),
+    "CommandGetDbSchemas": pa.schema(
+        [
+            pa.field("catalog_name", pa.string()),
+            pa.field("db_schema_name", pa.string(), nullable=False),
+        ]
+    ),
+    "CommandGetTableTypes": pa.schema([pa.field("table_type", pa.string(), nullable=False)]),
+}
+
+
+def schema(command: Any) -> pa.Schema:
+    return _SCHEMAS[type(command).DESCRIPTOR.name]
+
+
+def answer(command: Any, request: Request) -> pa.Table:
+    tenant = request.principal.tenant
+    row = {"catalog_name": CATALOG, "db_schema_name": tenant, "table_type": TABLE_TYPE}
+    is_wanted = type(command).DESCRIPTOR.name != "CommandGetDbSchemas" or (
+        optional(command, "catalog") in (None, CATALOG)
+        and matches(optional(command, "db_schema_filter_pattern"), tenant)
+    )
+    return pa.Table.from_pylist([row] if is_wanted else [], schema=schema(command))

@@ -1,0 +1,59 @@
+"""What every command is given: who asks, and the parts of the gateway that answer."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+
+from accel_dask.model.principal import Principal
+from accel_dask.model.routing import RoutingTable
+from flightsql_gateway.observability.receipts import Receipts
+from flightsql_gateway.pipeline.requests.options import Options
+from flightsql_gateway.pipeline.service import QueryService
+from flightsql_gateway.protocols.flight_sql.bindings import Bindings
+from flightsql_gateway.protocols.flight_sql.open_sessions import OpenSessions
+from flightsql_gateway.protocols.sessions.commands import command_of
+from flightsql_gateway.protocols.sessions.session import Session
+from flightsql_gateway.routing.pins import seen_by
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Request:
+    """One authenticated call."""
+
+    principal: Principal
+    table: RoutingTable
+    """The routing table of the moment, for metadata."""
+    service: QueryService
+    sessions: OpenSessions
+    session_id: str
+    receipts: Receipts
+    bindings: Bindings
+    handle_key: bytes
+    """Signs tickets and prepared-statement handles."""
+    is_cancelled: Callable[[], bool]
+    temporary_token: Callable[[], str]
+    """Issues a bearer token of the caller that expires."""
+    user_agent: str
+    """User agent of the client's library."""
+    options: Options
+
+    @property
+    def session(self) -> Session:
+        return self.sessions.find(self.principal, self.session_id)
+
+    @property
+    def pinned_table(self) -> RoutingTable:
+        """`table` at the epochs that the call's header names, as far as they are retained."""
+        return seen_by(self.table, self.principal.tenant, self.options.pins, None)[0]
+
+    def is_command(self, sql: str) -> bool:
+        """Whether `sql` speaks of the session, and has no rows. Raises as `command_of`."""
+        return command_of(sql, self.principal.tenant) is not None
+
+    def apply_command(self, sql: str) -> bool:
+        """As `is_command`; if it is one, it is carried out."""
+        command = command_of(sql, self.principal.tenant)
+        if command is not None:
+            self.sessions.apply(self.principal, self.session_id, command)
+        return command is not None

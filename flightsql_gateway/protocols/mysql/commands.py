@@ -1,0 +1,139 @@
+"""Answers the commands of a client that has logged in."""
+
+from __future__ import annotations
+
+import logging
+import struct
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from typing import Final
+
+import pyarrow as pa
+from mysql_mimic.types import Commands, ServerStatus, uint_len
+
+from accel_dask.errors import AccelError, InvalidQuery, InvariantViolated, QueryCancelled
+from accel_dask.sql_dialects.mysql.parse import refused, statements
+from flightsql_gateway.protocols.mysql.columns import MySqlType, definition, mysql_type
+from flightsql_gateway.protocols.mysql.packets import Channel, Fields, decoded
+from flightsql_gateway.protocols.mysql.prepared import PreparedStatements
+from flightsql_gateway.protocols.mysql.processes import Process
+from flightsql_gateway.protocols.mysql.result_rows import binary_rows, text_rows
+from flightsql_gateway.protocols.mysql.statements import Columns, Result, Statements
+from flightsql_gateway.protocols.rows.cells import slices
+
+log = logging.getLogger(__name__)
+
+_Encoder = Callable[[pa.RecordBatch, Sequence[MySqlType]], pa.Array]
+_PARAMETER: Final = ("?", mysql_type(pa.string()))
+
+
+class Responder:
+    """Its work blocks, so it runs on a thread: one command at a time."""
+
+    def __init__(
+        self, channel: Channel, session: Statements, process: Process, *, takes_several: bool
+    ) -> None:
+        """`takes_several`: whether the client has allowed several statements in one text."""
+        self._channel = channel
+        self._session = session
+        self._process = process
+        self._takes_several = takes_several
+        self._prepared = PreparedStatements()
+
+    def answer(self, packet: bytes) -> None:
+        """An error ends the answer, also behind rows. Raises OSError if the client is gone."""
+        fields = Fields(packet)
+        try:
+            self._dispatch(fields.integer(1), fields)
+        except AccelError as error:
+            self._channel.send_error(error)
+        except OSError:
+            raise
+        except Exception:
+            log.exception("a command failed unexpectedly")
+            self._channel.send_error(InvariantViolated("the gateway failed; its log says why"))
+
+    def _dispatch(self, command: int, fields: Fields) -> None:
+        match command:
+            case Commands.COM_QUERY:
+                self._query(fields)
+            case Commands.COM_STMT_PREPARE:
+                self._prepare(fields)
+            case Commands.COM_STMT_EXECUTE:
+                with self._session.run(*self._prepared.bind(fields)) as result:
+                    self._send(result, binary_rows, self._session.status)
+            case Commands.COM_STMT_CLOSE:
+                with suppress(InvalidQuery):  # the client reads no answer
+                    self._prepared.close(fields)
+            case Commands.COM_STMT_SEND_LONG_DATA:
+                with suppress(InvalidQuery):
+                    self._prepared.append(fields)
+            case Commands.COM_FIELD_LIST:
+                self._describe(self._session.columns_of(fields.terminated()), is_listed=True)
+            case Commands.COM_SET_OPTION:
+                self._takes_several = fields.integer(2) == 0
+                self._channel.send_eof(self._session.status)
+            case _:
+                self._change_session(command, fields)
+                self._channel.send_ok(self._session.status)
+
+    def _change_session(self, command: int, fields: Fields) -> None:
+        if command == Commands.COM_INIT_DB:
+            self._session.use(decoded(fields.rest()))
+        elif command == Commands.COM_STMT_RESET:
+            self._prepared.reset(fields)
+        elif command == Commands.COM_RESET_CONNECTION:
+            self._session.reset()
+            self._prepared.clear()
+        elif command != Commands.COM_PING:
+            name = next((known.name for known in Commands if known == command), command)
+            raise refused(f"the command {name}", "send SQL, or open a new connection")
+
+    def _query(self, fields: Fields) -> None:
+        found = _statements(fields, takes_several=self._takes_several)
+        for number, statement in enumerate(found, 1):
+            self._go_on()
+            more = ServerStatus.SERVER_MORE_RESULTS_EXISTS if number < len(found) else 0
+            with self._session.run(statement) as result:
+                self._send(result, text_rows, self._session.status | more)
+
+    def _prepare(self, fields: Fields) -> None:
+        number = self._prepared.next_id()
+        (statement,) = _statements(fields, takes_several=False)
+        count, columns = self._session.describe(statement)
+        self._prepared.add(number, statement, count)
+        self._channel.send(struct.pack("<xIHH3x", number, len(columns), count))
+        for described in filter(None, ([_PARAMETER] * count, columns)):
+            self._describe(described)
+
+    def _describe(self, columns: Columns, *, is_listed: bool = False) -> None:
+        for name, kind in columns:
+            self._channel.send(definition(name, kind, is_listed=is_listed))
+        self._channel.send_eof(self._session.status)
+
+    def _send(self, result: Result | None, encode: _Encoder, status: ServerStatus) -> None:
+        if result is None:
+            self._channel.send_ok(status)
+            return
+        self._channel.send(uint_len(len(result.columns)))
+        self._describe(result.columns)
+        types = [kind for _, kind in result.columns]
+        for batch in result.batches:
+            for part in slices(batch):
+                self._channel.send_rows(encode(part, types))
+                self._go_on()
+        self._channel.send_eof(status)
+
+    def _go_on(self) -> None:
+        self._channel.flush_if_full()
+        if self._process.is_killed:
+            raise QueryCancelled("the query was killed")
+
+
+def _statements(fields: Fields, *, takes_several: bool) -> list[str]:
+    found = statements(decoded(fields.rest()))
+    if not found:
+        raise InvalidQuery("the SQL text holds no statement")
+    if len(found) > 1 and not takes_several:
+        raise InvalidQuery("the SQL text holds several statements; send one at a time")
+    return found

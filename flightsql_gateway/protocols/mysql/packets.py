@@ -1,0 +1,137 @@
+"""Packets: numbered frames on a connection, and the fields in one."""
+
+from __future__ import annotations
+
+from typing import Final
+
+import numpy as np
+import pyarrow as pa
+from mysql_mimic.packets import make_eof, make_ok
+from mysql_mimic.types import Capabilities, ServerStatus, uint_2
+
+from accel_dask import errors
+from accel_dask.errors import AccelError, InvalidQuery, TextLimit
+from flightsql_gateway.protocols.rows.cells import contiguous, joined, lengths, packed
+from flightsql_gateway.protocols.tcp.link import Link
+
+_FULL_FRAME: Final = 0xFFFFFF
+"""A frame of this size is continued by the next."""
+_FLUSH_BYTES: Final = 64 * 1024
+_LENGTH_BYTES: Final = {0xFC: 2, 0xFD: 3, 0xFE: 8}
+_ERROR_CODES: Final[dict[type, tuple[int, str]]] = {
+    errors.Unauthenticated: (1045, "28000"),
+    errors.InvalidQuery: (1064, "42000"),
+    errors.UnknownTable: (1146, "42S02"),
+    errors.UnsupportedQuery: (1235, "42000"),
+    errors.ReadOnly: (1792, "25006"),
+    errors.DeadlineExceeded: (3024, "HY000"),
+    errors.LimitExceeded: (1104, "42000"),
+    errors.AdmissionError: (1226, "42000"),
+    errors.EpochRetired: (1213, "40001"),
+    errors.QueryCancelled: (1317, "70100"),
+    errors.AccelError: (1105, "HY000"),
+}
+"""MySQL's number and SQLSTATE."""
+
+
+class Fields:
+    """Reads a packet from its start. Every method raises `InvalidQuery` at the packet's end."""
+
+    def __init__(self, packet: bytes) -> None:
+        self._packet = packet
+        self._at = 0
+
+    @property
+    def left(self) -> int:
+        return len(self._packet) - self._at
+
+    def take(self, size: int) -> bytes:
+        if not 0 <= size <= self.left:
+            raise InvalidQuery("malformed packet: it ends inside of a field")
+        self._at += size
+        return self._packet[self._at - size : self._at]
+
+    def rest(self) -> bytes:
+        return self.take(self.left)
+
+    def integer(self, size: int, *, signed: bool = False) -> int:
+        return int.from_bytes(self.take(size), "little", signed=signed)
+
+    def counted(self) -> bytes:
+        """A length-encoded string."""
+        size = self.integer(1)
+        return self.take(self.integer(_LENGTH_BYTES[size]) if size in _LENGTH_BYTES else size)
+
+    def terminated(self) -> str:
+        """A text that ends with NUL."""
+        data = self.take(self._packet.find(b"\0", self._at) - self._at)
+        self.take(1)
+        return decoded(data)
+
+
+def decoded(data: bytes) -> str:
+    try:
+        return data.decode()
+    except UnicodeDecodeError as error:
+        raise InvalidQuery(
+            "the text is not UTF-8: connect with utf8mb4, and write bytes as x'ff'"
+        ) from error
+
+
+class Channel:
+    """What is sent waits for `flush`, so that a small answer takes one write."""
+
+    def __init__(self, link: Link) -> None:
+        self._link = link
+        self._sequence = 0
+        self._pending = bytearray()
+
+    async def receive(self, most: int) -> bytes:
+        """The next packet.
+
+        Raises:
+            TextLimit: it has more than `most` bytes. Nothing can be read behind it.
+        """
+        header = await self._link.read(4)
+        size, self._sequence = int.from_bytes(header[:3], "little"), header[3] + 1
+        if size > most:
+            raise TextLimit(f"a packet has {size:,} bytes; the limit is {most:,}")
+        return await self._link.read(size)
+
+    def send(self, packet: bytes) -> None:
+        for start in range(0, len(packet) + 1, _FULL_FRAME):
+            frame = packet[start : start + _FULL_FRAME]
+            self._pending += (len(frame) | self._sequence % 256 << 24).to_bytes(4, "little") + frame
+            self._sequence += 1
+
+    def send_rows(self, rows: pa.Array) -> None:
+        """A packet for each of `rows`."""
+        sizes = lengths(rows)
+        if sizes.max() >= _FULL_FRAME:
+            for row in rows:
+                self.send(row.as_py())
+            return
+        numbers = (np.arange(len(rows)) + self._sequence) % 256
+        self._pending += contiguous(joined(packed((sizes | numbers << 24).astype("<u4")), rows))
+        self._sequence += len(rows)
+
+    def send_ok(self, status: ServerStatus) -> None:
+        self.send(make_ok(Capabilities.CLIENT_PROTOCOL_41, status))
+
+    def send_eof(self, status: ServerStatus) -> None:
+        self.send(make_eof(Capabilities.CLIENT_PROTOCOL_41, status))
+
+    def send_error(self, error: AccelError) -> None:
+        number, state = next(_ERROR_CODES[c] for c in type(error).__mro__ if c in _ERROR_CODES)
+        text = f"#{state}{error.code}: {error}"
+        self.send(b"\xff" + uint_2(number) + text.encode(errors="replace"))
+
+    async def flush(self) -> None:
+        data, self._pending = self._pending, bytearray()
+        await self._link.write(data)
+
+    def flush_if_full(self) -> None:
+        """For a command's thread, which waits here for a slow reader."""
+        if len(self._pending) >= _FLUSH_BYTES:
+            data, self._pending = self._pending, bytearray()
+            self._link.write_from_thread(data)

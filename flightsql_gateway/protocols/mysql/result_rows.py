@@ -1,0 +1,119 @@
+"""Batches as rows of the text protocol and of the binary one, column by column."""
+
+from __future__ import annotations
+
+import datetime as dt
+from collections.abc import Sequence
+from typing import Final
+
+import numpy as np
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from accel_dask.errors import UnsupportedQuery
+from accel_dask.sql_dialects.mysql.values import Kind
+from flightsql_gateway.protocols.mysql.columns import MySqlType
+from flightsql_gateway.protocols.rows.cells import joined, lengths, packed
+from flightsql_gateway.protocols.rows.text import as_text, plain, without_nanoseconds
+
+_NULL: Final = 0xFB
+"""In the place of a length, all smaller ones of which take one byte."""
+_DATE: Final = [("size", "u1"), ("year", "<u2"), ("month", "u1"), ("day", "u1")]
+_CLOCK: Final = [("hour", "u1"), ("minute", "u1"), ("second", "u1"), ("fraction", "<u4")]
+_LAYOUTS: Final = {
+    Kind.DATE: _DATE,
+    Kind.DATETIME: [*_DATE, *_CLOCK],
+    Kind.TIME: [("size", "u1"), ("sign_and_days", "V5"), *_CLOCK],
+}
+_FIRST_DAY, _LAST_DAY = ((day - dt.date(1970, 1, 1)).days for day in (dt.date.min, dt.date.max))
+_DAY_MICROSECONDS: Final = 86_400 * 10**6
+
+
+def text_rows(batch: pa.RecordBatch, types: Sequence[MySqlType]) -> pa.Array:
+    """The payload of each row's packet.
+
+    Raises:
+        UnsupportedQuery: MySQL has no such value.
+    """
+    parts = []
+    for column, kind in zip(batch.columns, types, strict=True):
+        cells = _text(_checked(column, kind), kind)
+        parts += [_length_prefixes(cells), cells]
+    return joined(*parts)
+
+
+def binary_rows(batch: pa.RecordBatch, types: Sequence[MySqlType]) -> pa.Array:
+    """As `text_rows`, for a prepared statement."""
+    # A zero byte, then a bit for each column behind two that are not used.
+    nulls = np.zeros((batch.num_rows, 10 + len(types)), bool)
+    parts = []
+    for index, kind in enumerate(types):
+        column = _checked(batch.column(index), kind)
+        nulls[:, 10 + index] = column.is_null()
+        if kind.kind in {Kind.BOOLEAN, Kind.INTEGER, Kind.DOUBLE}:
+            numbers = column.fill_null(0).to_numpy()
+            parts.append(packed(numbers.astype(numbers.dtype.newbyteorder("<")), column))
+        elif kind.kind in _LAYOUTS:
+            parts.append(_temporal(column, kind.kind))
+        else:
+            cells = _text(column, kind)
+            parts += [pc.if_else(cells.is_valid(), _length_prefixes(cells), None), cells]
+    return joined(packed(np.packbits(nulls, axis=1, bitorder="little")), *parts)
+
+
+def _checked(column: pa.Array, kind: MySqlType) -> pa.Array:
+    column = plain(column)
+    if kind.kind is Kind.BOOLEAN:
+        return column.cast(pa.int8())
+    if kind.kind is Kind.DOUBLE and not pc.all(pc.is_finite(column), min_count=0).as_py():
+        raise UnsupportedQuery(
+            "the answer has an infinity or a NaN, which MySQL has not; "
+            "select IF(ABS(x) <= 1e308, x, NULL)"
+        )
+    if kind.kind is Kind.DATE:
+        _check_days(column.view(pa.int32()), 1)
+    if kind.kind is Kind.DATETIME:
+        column = without_nanoseconds(column.view(pa.timestamp(column.type.unit)))
+        column = column.cast(pa.timestamp("us"))
+        _check_days(column.view(pa.int64()), _DAY_MICROSECONDS)
+    return column
+
+
+def _check_days(ticks: pa.Array, per_day: int) -> None:
+    ends = pc.min_max(ticks).as_py().values()
+    if not all(_FIRST_DAY <= (end or 0) // per_day <= _LAST_DAY for end in ends):
+        raise UnsupportedQuery(
+            "the answer has a date outside of MySQL's years 1 to 9999; "
+            "select IF(YEAR(x) BETWEEN 1 AND 9999, x, NULL)"
+        )
+
+
+def _text(column: pa.Array, kind: MySqlType) -> pa.Array:
+    if kind.kind is Kind.BYTES:
+        return column
+    text = as_text(column)
+    if kind.kind in {Kind.DATETIME, Kind.TIME} and kind.places < 6:
+        return pc.binary_slice(text.cast(pa.binary()), 0, kind.length)
+    return text
+
+
+def _length_prefixes(cells: pa.Array) -> pa.Array:
+    sizes = lengths(cells)
+    prefixes = packed(np.where(sizes < 0, _NULL, sizes).astype("u1"))
+    for least, mark, width in ((_NULL, b"\xfc", 2), (1 << 16, b"\xfd", 3), (1 << 24, b"\xfe", 8)):
+        if sizes.max() < least:
+            break
+        digits = sizes.astype("<u8").view("u1").reshape(-1, 8)[:, :width]
+        prefixes = pc.if_else(sizes >= least, joined(mark, packed(digits)), prefixes)
+    return prefixes
+
+
+def _temporal(column: pa.Array, kind: Kind) -> pa.Array:
+    fields = np.zeros(len(column), _LAYOUTS[kind])
+    fields["size"] = fields.itemsize - 1
+    for name, _ in _LAYOUTS[kind]:
+        if name == "fraction":
+            fields[name] = column.view(pa.int64()).fill_null(0).to_numpy() % 10**6
+        elif name not in {"size", "sign_and_days"}:
+            fields[name] = pc.call_function(name, [column]).fill_null(0)
+    return packed(fields, column)

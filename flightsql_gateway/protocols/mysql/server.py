@@ -1,0 +1,152 @@
+"""A connection's life: greeting, TLS, login, and one command after the other."""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import hmac
+from contextlib import closing
+from functools import partial
+from typing import Final, NamedTuple
+
+from mysql_mimic.charset import CharacterSet
+from mysql_mimic.packets import make_auth_switch_request, make_handshake_v10
+from mysql_mimic.types import Capabilities, Commands, ServerStatus
+from mysql_mimic.utils import nonce, xor
+
+from accel_dask.errors import AccelError, Unauthenticated
+from accel_dask.model.verifiers import Verifiers
+from accel_dask.query_planner.gate.lexemes import MAX_TEXT_BYTES
+from accel_dask.sql_dialects.mysql.variables import SERVER_VERSION
+from flightsql_gateway.pipeline.requests.calls import ClientLimit
+from flightsql_gateway.pipeline.service import QueryService
+from flightsql_gateway.protocols.base import FrontEnd, GatewayParts
+from flightsql_gateway.protocols.mysql.commands import Responder
+from flightsql_gateway.protocols.mysql.packets import Channel, Fields
+from flightsql_gateway.protocols.mysql.processes import Process, Processes
+from flightsql_gateway.protocols.mysql.statements import Statements
+from flightsql_gateway.protocols.sessions.session import Session
+from flightsql_gateway.protocols.sessions.turns import Turns
+from flightsql_gateway.protocols.tcp.connection_limiter import Doorkeeper
+from flightsql_gateway.protocols.tcp.link import Link
+from flightsql_gateway.protocols.tcp.listener import Listener
+
+MAX_LOGIN_BYTES: Final = 8192
+_PLUGIN: Final = "mysql_native_password"
+_SHA1_BYTES: Final = 20
+_QUIT: Final = bytes([Commands.COM_QUIT])
+_CAPABILITIES: Final = (
+    Capabilities.CLIENT_LONG_PASSWORD
+    | Capabilities.CLIENT_LONG_FLAG
+    | Capabilities.CLIENT_CONNECT_WITH_DB
+    | Capabilities.CLIENT_PROTOCOL_41
+    | Capabilities.CLIENT_TRANSACTIONS
+    | Capabilities.CLIENT_SECURE_CONNECTION
+    | Capabilities.CLIENT_MULTI_STATEMENTS
+    | Capabilities.CLIENT_MULTI_RESULTS
+    | Capabilities.CLIENT_PLUGIN_AUTH
+    | Capabilities.CLIENT_PLUGIN_AUTH_LENENC_CLIENT_DATA
+)
+
+
+class _Hello(NamedTuple):
+    """What a client has said of itself."""
+
+    user: str
+    database: str
+    challenge: bytes
+    proof: bytes
+    takes_several: bool
+
+    def proves(self, verifiers: Verifiers) -> bool:
+        stored = bytes.fromhex(verifiers.mysql_native)
+        once = xor(self.proof, hashlib.sha1(self.challenge + stored).digest())  # noqa: S324
+        matches = hmac.compare_digest(hashlib.sha1(once).digest(), stored)  # noqa: S324
+        return matches and len(self.proof) == _SHA1_BYTES
+
+
+def serve(parts: GatewayParts) -> FrontEnd:
+    """Listen on `mysql_port`. Raises `ConfigError` if that cannot be done."""
+    return Listener(parts, "mysql", parts.settings.mysql_port, _Server(parts.service).converse)
+
+
+class _Server:
+    def __init__(self, service: QueryService) -> None:
+        self._service = service
+        self._processes = Processes()
+        self._turns = Turns()
+
+    async def converse(self, link: Link, doorkeeper: Doorkeeper) -> None:
+        channel = Channel(link)
+        try:
+            with self._processes.open(link) as process:
+                await self._attend(process, channel, doorkeeper)
+        except AccelError as error:
+            channel.send_error(error)
+            await channel.flush()
+
+    async def _attend(self, process: Process, channel: Channel, doorkeeper: Doorkeeper) -> None:
+        link = process.link
+        hello = await _greet(process, channel)
+        login = await doorkeeper.log_in(link, hello.user, hello.proves)
+        process.principal = login.principal
+        with closing(Session(self._service, login.principal)) as session:
+            turn = self._turns.of(login.principal.tenant, process.is_cancelled)
+            statements = Statements(session, process, self._processes, turn)
+            statements.use(hello.database or login.principal.tenant)
+            responder = Responder(channel, statements, process, takes_several=hello.takes_several)
+            channel.send_ok(statements.status)
+            while True:
+                await channel.flush()
+                with link.idle():
+                    async with asyncio.timeout(statements.variables.number("wait_timeout")):
+                        packet = await channel.receive(MAX_TEXT_BYTES)
+                if packet == _QUIT:
+                    return
+                doorkeeper.check(login)
+                process.is_killed = False
+                link.write_limit = _write_limit(statements.variables.number("net_write_timeout"))
+                await link.in_thread(partial(responder.answer, packet))
+
+
+def _write_limit(seconds: int) -> ClientLimit:
+    return ClientLimit(
+        seconds,
+        f"the client did not read the result for {seconds} s (net_write_timeout); read it "
+        "without pauses, or select fewer rows",
+    )
+
+
+async def _greet(process: Process, channel: Channel) -> _Hello:
+    link, challenge = process.link, nonce(_SHA1_BYTES)
+    channel.send(
+        make_handshake_v10(
+            capabilities=_CAPABILITIES | (Capabilities.CLIENT_SSL if link.needs_tls else 0),
+            server_charset=CharacterSet.utf8mb4,
+            server_version=SERVER_VERSION,
+            connection_id=process.id,
+            auth_data=challenge + b"\0",
+            status_flags=ServerStatus.SERVER_STATUS_AUTOCOMMIT,
+            auth_plugin_name=_PLUGIN,
+        )
+    )
+    await channel.flush()
+    if link.needs_tls:
+        request = Fields(await channel.receive(MAX_LOGIN_BYTES))
+        if not request.integer(4) & Capabilities.CLIENT_SSL.value:
+            raise Unauthenticated("this gateway takes connections by TLS only")
+        await link.start_tls()
+    fields = Fields(await channel.receive(MAX_LOGIN_BYTES))
+    agreed = Capabilities(fields.integer(4) & _CAPABILITIES.value)
+    if Capabilities.CLIENT_PROTOCOL_41 not in agreed:
+        raise Unauthenticated("the client must speak the protocol of MySQL 4.1 or later")
+    fields.take(
+        28
+    )  # with its collation: ours holds, as under --skip-character-set-client-handshake
+    user, proof = fields.terminated(), fields.counted()
+    database = fields.terminated() if Capabilities.CLIENT_CONNECT_WITH_DB in agreed else ""
+    if Capabilities.CLIENT_PLUGIN_AUTH in agreed and fields.left and fields.terminated() != _PLUGIN:
+        channel.send(make_auth_switch_request(CharacterSet.utf8mb4, _PLUGIN, challenge + b"\0"))
+        await channel.flush()
+        proof = await channel.receive(MAX_LOGIN_BYTES)
+    return _Hello(user, database, challenge, proof, Capabilities.CLIENT_MULTI_STATEMENTS in agreed)

@@ -1,0 +1,230 @@
+"""The simple and the extended query protocol: what each message of a logged-in client does."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Iterable, Sequence
+from contextlib import closing
+from dataclasses import replace
+from typing import Final
+
+from accel_dask.errors import (
+    AccelError,
+    InvariantViolated,
+    QueryCancelled,
+    TextLimit,
+    UnsupportedQuery,
+)
+from accel_dask.sql_dialects.postgres import types
+from accel_dask.sql_dialects.postgres.settings import REPORTED, Settings
+from accel_dask.sql_dialects.postgres.sqlstate import State, not_served
+from accel_dask.sql_dialects.postgres.syntax.statements import parse
+from accel_dask.sql_dialects.postgres.translate.context import Parameters
+from accel_dask.sql_dialects.postgres.types import PgType
+from flightsql_gateway.protocols.postgres import messages
+from flightsql_gateway.protocols.postgres.cancel import BackendKey
+from flightsql_gateway.protocols.postgres.messages import Body
+from flightsql_gateway.protocols.postgres.portals import Portal, Prepared
+from flightsql_gateway.protocols.postgres.runner import Runner
+from flightsql_gateway.protocols.postgres.values.data_rows import data_rows
+from flightsql_gateway.protocols.postgres.values.parameters import text_of_binary
+
+log = logging.getLogger(__name__)
+
+_FLUSH_BYTES: Final = 64 * 1024
+
+
+class Backend:
+    """Used by one thread at a time, which it blocks."""
+
+    def __init__(self, runner: Runner, key: BackendKey) -> None:
+        self._turn = runner.turn
+        self._runner = runner
+        self._transaction = runner.transaction
+        self._key = key
+        self._output = bytearray()
+        self._reported: Settings = {}
+        self._awaits_sync = False
+
+    def handle(self, received: Iterable[tuple[bytes, bytes]]) -> bytearray:
+        """Act on messages, each a kind and a body. Large answers are written as they
+        come; the result is what is still to be written.
+
+        Raises:
+            OSError: the client is gone.
+        """
+        for kind, data in received:
+            if self._awaits_sync and kind != b"S":
+                continue
+            try:
+                with self._key.busy():
+                    self._dispatch(kind, Body(data))
+            except OSError:
+                raise
+            except Exception as error:  # noqa: BLE001 - the client is told, and goes on
+                self._send(messages.error_response(_told(error)))
+                self._transaction.has_failed = self._transaction.is_open
+                self._runner.portals.discard("")
+                self._awaits_sync = True
+            if kind in b"QS":
+                self._send(self.ready())
+        output, self._output = self._output, bytearray()
+        return output
+
+    def ready(self) -> bytes:
+        """End a cycle of messages: the settings that have changed, and ReadyForQuery."""
+        self._awaits_sync = False
+        if not self._transaction.is_open:
+            self._runner.end_portals()
+        before, now = self._reported, self._transaction.settings
+        self._reported = now
+        changes = (
+            messages.message(b"S", name, now[name.lower()])
+            for name in REPORTED
+            if now[name.lower()] != before.get(name.lower())
+        )
+        return b"".join(changes) + messages.message(b"Z", self._transaction.status)
+
+    def _dispatch(self, kind: bytes, body: Body) -> None:
+        match kind:
+            case b"Q":
+                self._query(body)
+            case b"P":
+                self._parse(body)
+            case b"B":
+                self._bind(body)
+            case b"D":
+                self._describe(body)
+            case b"E":
+                name, (count,) = body.text(), body.numbers("i")
+                self._execute(self._runner.portals[name], count if count > 0 else None)
+            case b"C":
+                kept = self._runner.statements if _names_statement(body) else self._runner.portals
+                kept.discard(body.text())
+                self._send(messages.CLOSE_COMPLETE)
+            case _:  # Sync and Flush: all is written before more is read
+                body.end()
+
+    def _query(self, body: Body) -> None:
+        sql = body.text()
+        body.end()
+        self._runner.statements.discard("")
+        self._runner.portals.discard("")
+        with self._turn:
+            sql, pins = self._runner.session.split_as_of(sql)
+            statements = parse(sql) or (None,)
+        for number, statement in enumerate(statements, 1):
+            own = pins if number == len(statements) else ()
+            with self._turn:
+                portal = self._runner.bind(statement, Parameters([], ()), own)
+            with closing(portal):
+                if portal.columns:
+                    self._send(messages.row_description(portal.columns))
+                self._execute(portal, None)
+
+    def _parse(self, body: Body) -> None:
+        name, sql, oids = body.text(), body.text(), body.counted("I")
+        body.end()
+        if not name:
+            self._runner.statements.discard(name)
+        if unknown := set(oids) - {0, *types.BY_OID}:
+            raise not_served(f"a parameter of the type with OID {min(unknown)}", "send it as text")
+        parameters = Parameters([types.BY_OID.get(oid, types.UNKNOWN) for oid in oids])
+        portal = self._portal(sql, parameters)
+        kinds = tuple(types.TEXT if kind == types.UNKNOWN else kind for kind in parameters.kinds)
+        size = len(sql) + 8 * len(kinds) + 64 * len(portal.columns)
+        self._runner.statements.add(name, Prepared(sql, kinds, portal.columns), size)
+        self._send(messages.PARSE_COMPLETE)
+
+    def _bind(self, body: Body) -> None:
+        name, prepared = body.text(), self._runner.statements[body.text()]
+        formats = body.counted("h")
+        cells = [body.cell() for _ in range(body.count())]
+        are_binary = _are_binary(body.counted("h"), len(prepared.columns))
+        body.end()
+        if len(cells) != len(prepared.parameters):
+            raise State.PROTOCOL_VIOLATION.error(
+                f"bind message supplies {len(cells)} parameters, but the prepared statement "
+                f"requires {len(prepared.parameters)}"
+            )
+        if not name:
+            self._runner.portals.discard(name)
+        texts = tuple(map(_parameter, cells, prepared.parameters, _are_binary(formats, len(cells))))
+        portal = self._portal(prepared.sql, Parameters(list(prepared.parameters), texts))
+        if portal.columns != prepared.columns:
+            raise UnsupportedQuery(messages.STALE_STATEMENT)
+        columns = tuple(
+            column._replace(is_binary=is_binary)
+            for column, is_binary in zip(portal.columns, are_binary, strict=True)
+        )
+        size = len(prepared.sql) + sum(len(text or "") for text in texts)
+        self._runner.portals.add(name, replace(portal, columns=columns), size)
+        self._send(messages.BIND_COMPLETE)
+
+    def _portal(self, sql: str, parameters: Parameters) -> Portal:
+        with self._turn:
+            sql, pins = self._runner.session.split_as_of(sql)
+            statement, *more = parse(sql) or (None,)
+            if more:
+                raise State.SYNTAX_ERROR.error(
+                    "cannot insert multiple commands into a prepared statement"
+                )
+            return self._runner.bind(statement, parameters, pins)
+
+    def _describe(self, body: Body) -> None:
+        if _names_statement(body):
+            prepared = self._runner.statements[body.text()]
+            self._send(messages.parameter_description(prepared.parameters))
+            self._send(messages.row_description(prepared.columns))
+        else:
+            self._send(messages.row_description(self._runner.portals[body.text()].columns))
+
+    def _execute(self, portal: Portal, most: int | None) -> None:
+        if portal.command is None and portal.rows is None:
+            self._send(messages.EMPTY_QUERY)
+            return
+        self._transaction.check(portal.command)
+        count = 0
+        for batch in portal.rows.take(most) if portal.rows else ():
+            if self._key.is_cancelled():
+                raise QueryCancelled("canceling statement due to user request")
+            self._send(data_rows(batch, portal.columns, self._transaction.settings["timezone"]))
+            count += batch.num_rows
+        if count == most:
+            self._send(messages.PORTAL_SUSPENDED)
+        else:
+            self._send(messages.command_complete(self._runner.complete(portal, count)))
+
+    def _send(self, data: bytes | memoryview) -> None:
+        self._output += data
+        if len(self._output) >= _FLUSH_BYTES:
+            output, self._output = self._output, bytearray()
+            self._key.link.write_from_thread(output)
+
+
+def _told(error: Exception) -> AccelError:
+    if isinstance(error, AccelError):
+        return error
+    if isinstance(error, RecursionError):
+        return TextLimit("the statement is nested too deeply; name its parts in WITH")
+    log.error("a message failed unexpectedly", exc_info=error)
+    return InvariantViolated("the gateway failed over this message; its log says why")
+
+
+def _names_statement(body: Body) -> bool:
+    kind = body.take(1)
+    if kind not in b"SP":
+        raise State.PROTOCOL_VIOLATION.error("the message names neither a statement nor a portal")
+    return kind == b"S"
+
+
+def _are_binary(formats: Sequence[int], count: int) -> list[bool]:
+    if len(formats) not in (0, 1, count) or not set(formats) <= {0, 1}:
+        raise State.PROTOCOL_VIOLATION.error(f"the format codes do not fit {count} values")
+    return list(map(bool, formats)) if len(formats) == count else [any(formats)] * count
+
+
+def _parameter(data: bytes | None, kind: PgType, is_binary: bool) -> str | None:
+    if data is None:
+        return None
+    return text_of_binary(data, kind) if is_binary else messages.decoded(data)

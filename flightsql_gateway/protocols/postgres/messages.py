@@ -1,0 +1,122 @@
+"""Messages of version 3.0 of the protocol: the fields of the client's, the bytes of ours."""
+
+from __future__ import annotations
+
+import re
+import struct
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import Final
+
+from accel_dask.errors import AccelError
+from accel_dask.sql_dialects.postgres.sqlstate import State, sqlstate_of
+from accel_dask.sql_dialects.postgres.types import Field, PgType
+
+STALE_STATEMENT: Final = "cached plan must not change result type; prepare it again"
+_RAISED: Final = re.compile(r"Could not convert string ['\"]error: ([^'\"]+)")
+"""How the engine reports what `translate.values.raising` wrote."""
+
+
+class Body:
+    """Reads a message from its start. Raises InvalidQuery where it has not what is asked for."""
+
+    def __init__(self, data: bytes) -> None:
+        self._data = data
+        self._at = 0
+
+    def take(self, size: int) -> bytes:
+        if not 0 <= size <= len(self._data) - self._at:
+            raise State.PROTOCOL_VIOLATION.error("insufficient data left in message")
+        self._at += size
+        return self._data[self._at - size : self._at]
+
+    def numbers(self, layout: str) -> tuple[int, ...]:
+        """`layout`: as `struct` has it."""
+        return struct.unpack(f"!{layout}", self.take(struct.calcsize(f"!{layout}")))
+
+    def count(self) -> int:
+        return int.from_bytes(self.take(2))
+
+    def counted(self, layout: str) -> tuple[int, ...]:
+        return self.numbers(f"{self.count()}{layout}")
+
+    def text(self) -> str:
+        data = self.take(self._data.find(0, self._at) - self._at)
+        self._at += 1
+        return decoded(data)
+
+    def cell(self) -> bytes | None:
+        (size,) = self.numbers("i")
+        return None if size == -1 else self.take(size)
+
+    def end(self) -> None:
+        if self._at != len(self._data):
+            raise State.PROTOCOL_VIOLATION.error("invalid message format")
+
+
+def decoded(data: bytes) -> str:
+    """
+    Raises:
+        InvalidQuery: `data` is not UTF-8, or has a zero byte.
+    """
+    with suppress(UnicodeDecodeError):
+        if 0 not in data:
+            return data.decode()
+    raise State.CHARACTER_NOT_IN_REPERTOIRE.error('invalid byte sequence for encoding "UTF8"')
+
+
+def message(kind: bytes, *parts: bytes | str) -> bytes:
+    """Each text among `parts` ends with a zero byte."""
+    body = b"".join(
+        part
+        if isinstance(part, bytes)
+        else part.replace("\0", " ").encode(errors="replace") + b"\0"
+        for part in parts
+    )
+    return kind + (len(body) + 4).to_bytes(4) + body
+
+
+PARSE_COMPLETE: Final = message(b"1")
+BIND_COMPLETE: Final = message(b"2")
+CLOSE_COMPLETE: Final = message(b"3")
+NO_DATA: Final = message(b"n")
+EMPTY_QUERY: Final = message(b"I")
+PORTAL_SUSPENDED: Final = message(b"s")
+
+
+def authentication(step: int, *parts: bytes | str) -> bytes:
+    return message(b"R", step.to_bytes(4), *parts)
+
+
+def command_complete(tag: str) -> bytes:
+    return message(b"C", tag)
+
+
+def error_response(error: AccelError, severity: str = "ERROR") -> bytes:
+    """Its detail is the error's code, as the reference of errors has it."""
+    raised = _RAISED.search(str(error))
+    text = raised[1] if raised else str(error)[:4000]
+    # By this routine's name asyncpg and PgJDBC know that they have to prepare again.
+    routine = ["RRevalidateCachedQuery"] if text == STALE_STATEMENT else []
+    return message(
+        b"E",
+        f"S{severity}",
+        f"V{severity}",
+        f"C{sqlstate_of(error)}",
+        f"M{text}",
+        f"D{error.code}",
+        *routine,
+        "",
+    )
+
+
+def parameter_description(kinds: Sequence[PgType]) -> bytes:
+    return message(b"t", len(kinds).to_bytes(2), *(kind.oid.to_bytes(4) for kind in kinds))
+
+
+def row_description(columns: Sequence[Field]) -> bytes:
+    """NoData if there are no `columns`."""
+    parts: list[bytes | str] = []
+    for name, kind, is_binary in columns:
+        parts += name, struct.pack("!IhIhih", 0, 0, kind.oid, kind.size, kind.modifier, is_binary)
+    return message(b"T", len(columns).to_bytes(2), *parts) if columns else NO_DATA

@@ -1,0 +1,117 @@
+"""Columns in PostgreSQL's binary format."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+import numpy as np
+import pyarrow as pa
+import pyarrow.compute as pc
+from numpy.typing import NDArray
+
+from accel_dask.sql_dialects.postgres import types
+from accel_dask.sql_dialects.postgres.types import PgType
+from flightsql_gateway.protocols.rows.cells import contiguous, joined, lengths, packed
+from flightsql_gateway.protocols.rows.text import concat, interval_parts
+
+_DAYS_TO_2000: Final = 10_957
+_INTERVAL: Final = np.dtype([("microseconds", ">i8"), ("days", ">i4"), ("months", ">i4")])
+
+
+def binary_cells(column: pa.Array, kind: PgType) -> pa.Array:
+    """Bytes or strings, NULL where `column` is."""
+    if kind.element:
+        return _arrays(column, kind.element)
+    if not len(column):
+        return pa.array([], pa.binary())
+    match kind.name:
+        case "bool" | "int2" | "int4" | "int8" | "oid" | "float4" | "float8" | "inexact":
+            numbers = (
+                (column.cast(pa.int8()) if kind == types.BOOL else column).fill_null(0).to_numpy()
+            )
+            return packed(numbers.astype(numbers.dtype.newbyteorder(">")), column)
+        case "date" | "time" | "timestamp" | "timestamptz":
+            return _moments(column, kind)
+        case "interval":
+            parts, cells = interval_parts(column), np.empty(len(column), _INTERVAL)
+            cells["microseconds"] = parts["nanoseconds"] // 1000
+            cells["days"], cells["months"] = parts["days"], parts["months"]
+            return packed(cells, column)
+        case "numeric":
+            return _numerics(column)
+        case "uuid":
+            digits = contiguous(pc.replace_substring(column, "-", "").fill_null("0" * 32))
+            data = bytes.fromhex(str(digits, "ascii"))
+            return packed(np.frombuffer(data, np.uint8).reshape(-1, 16), column)
+        case _:
+            return column
+
+
+def _with_lengths(cells: pa.Array) -> tuple[pa.Array, pa.Array]:
+    """Four bytes of length, -1 for NULL, and `cells`."""
+    return packed(lengths(cells).astype(">i4")), cells
+
+
+def _moments(column: pa.Array, kind: PgType) -> pa.Array:
+    ticks = column.view(pa.int32() if kind == types.DATE else pa.int64()).fill_null(0).to_numpy()
+    per_day = {types.DATE: 1, types.TIME: 0}.get(kind, 86_400_000_000)
+    is_infinite = np.abs(ticks) == np.iinfo(ticks.dtype).max
+    shifted = np.where(is_infinite, ticks - (ticks < 0), ticks - _DAYS_TO_2000 * per_day)
+    return packed(shifted.astype(f">i{kind.size}"), column)
+
+
+def _numerics(column: pa.Array) -> pa.Array:
+    """A header, and digits to the base 10,000 without zeros at either end."""
+    scale = column.type.scale
+    is_negative, groups = _digit_groups(column)
+    has_begun, goes_on = groups != 0, groups != 0
+    for at in range(1, len(groups)):
+        has_begun[at] |= has_begun[at - 1]
+        goes_on[-at - 1] |= goes_on[-at]
+    is_kept = has_begun & goes_on
+    counts = is_kept.sum(axis=0)
+    weights = np.where(counts, has_begun.sum(axis=0) - 1 - (scale + 3) // 4, 0)
+    words = np.empty((len(column), 4 + len(groups)), ">i2")
+    for at, word in enumerate((counts, weights, is_negative * 0x4000, scale, *groups)):
+        words[:, at] = word
+    is_sent = np.ones(words.shape, bool)
+    is_sent[:, 4:] = is_kept.T
+    offsets = np.concatenate(([0], np.cumsum(8 + 2 * counts))).astype(np.int32)
+    buffers = [None, pa.py_buffer(offsets), pa.py_buffer(words[is_sent].tobytes())]
+    cells = pa.Array.from_buffers(pa.binary(), len(column), buffers)
+    return pc.if_else(column.is_valid(), cells, None) if column.null_count else cells
+
+
+def _digit_groups(column: pa.Array) -> tuple[NDArray[Any], NDArray[Any]]:
+    """Signs, and digits to the base 10,000 of shape (places, rows), aligned at the point."""
+    unscaled = column.view(pa.decimal128(column.type.precision, 0))
+    zeros = -column.type.scale % 4
+    low, high = (
+        np.frombuffer(column.buffers()[1], np.int64, 2 * len(column), 16 * column.offset)
+        .reshape(-1, 2)
+        .T
+    )
+    if np.all((high == low >> 63) & (low > -(10**15)) & (low < 10**15)):  # as of most
+        sizes = np.abs(low) * 10**zeros
+        places = reversed(range(0, len(str(sizes.max())), 4))
+        return high < 0, np.stack([sizes // 10**place % 10_000 for place in places])
+    text = pc.ascii_ltrim(unscaled.cast(pa.string()).fill_null("0"), "-")
+    aligned = contiguous(pc.ascii_lpad(concat(text, "0" * zeros), 44, "0"))
+    digits = np.frombuffer(aligned, np.uint8).reshape(len(column), -1, 4) - ord("0")
+    return high < 0, (digits @ np.array([1000, 100, 10, 1], np.int16)).T
+
+
+def _arrays(column: pa.Array, element: PgType) -> pa.Array:
+    items, counts = column.flatten(), pc.list_value_length(column).fill_null(0).to_numpy()
+    header = np.zeros((len(column), 3), ">i4")
+    header[:, 0], header[:, 2] = counts > 0, element.oid
+    header[np.repeat(np.arange(len(column)), counts)[np.asarray(items.is_null())], 1] = 1
+    bounds = packed(np.column_stack((counts, np.ones_like(counts))).astype(">i4"))
+    body = _grouped(joined(*_with_lengths(binary_cells(items, element))), counts)
+    cells = joined(packed(header), pc.if_else(counts > 0, bounds, None), body)
+    return pc.if_else(column.is_valid(), cells, None)
+
+
+def _grouped(cells: pa.Array, counts: NDArray[Any]) -> pa.Array:
+    offsets = pa.array(np.concatenate(([0], np.cumsum(counts))), pa.int32())
+    return pc.binary_join(pa.ListArray.from_arrays(offsets, cells), b"")

@@ -1,0 +1,95 @@
+"""Arrow's batches as DataRow messages."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+import numpy as np
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from accel_dask.sql_dialects.postgres import types
+from accel_dask.sql_dialects.postgres.sqlstate import not_served
+from accel_dask.sql_dialects.postgres.types import PgType
+from flightsql_gateway.protocols.postgres.values.binary_format import binary_cells
+from flightsql_gateway.protocols.postgres.values.text_format import text_cells
+from flightsql_gateway.protocols.rows.cells import contiguous
+from flightsql_gateway.protocols.rows.text import as_text, plain, without_nanoseconds
+
+_GAP: Final = pa.scalar(bytes(4))
+_ARROW: Final = {
+    types.BOOL: pa.bool_(),
+    types.BYTEA: pa.binary(),
+    types.INT2: pa.int16(),
+    types.INT4: pa.int32(),
+    types.INT8: pa.int64(),
+    types.OID: pa.uint32(),
+    types.FLOAT4: pa.float32(),
+    types.FLOAT8: pa.float64(),
+    types.INEXACT: pa.float64(),
+    types.DATE: pa.date32(),
+    types.TIME: pa.time64("us"),
+    types.TIMESTAMP: pa.timestamp("us"),
+    types.TIMESTAMPTZ: pa.timestamp("us", "UTC"),
+    types.INTERVAL: pa.month_day_nano_interval(),
+}
+
+
+def data_rows(batch: pa.RecordBatch, columns: Sequence[types.Field], zone: str) -> memoryview:
+    """One message for each row of `batch`, which has some.
+
+    Raises:
+        UnsupportedQuery: a value is none of its column's type.
+    """
+    cells = []
+    for values, (name, kind, is_binary) in zip(batch.columns, columns, strict=True):
+        try:
+            column = _conformed(values, kind)
+        except (pa.ArrowInvalid, pa.ArrowNotImplementedError) as error:
+            raise not_served(
+                f"column {name}, which has {values.type} that is no {kind},", f"cast it: ::{kind}"
+            ) from error
+        cells.append(binary_cells(column, kind) if is_binary else text_cells(column, kind, zone))
+    return _framed(cells)
+
+
+def _framed(cells: Sequence[pa.Array]) -> memoryview:
+    """Joins the cells with gaps, and then writes the lengths there: half the pieces to join."""
+    head = pa.scalar(b"D\0\0\0\0" + len(cells).to_bytes(2), pa.binary())
+    columns = (column.view(pa.binary()) for column in cells)
+    rows = pc.binary_join_element_wise(head, *columns, _GAP, null_handling="replace")
+    data = contiguous(rows)
+    starts = np.frombuffer(rows.buffers()[1], np.int32, len(rows) + 1).astype(np.intp)
+    at_byte = np.ndarray((len(data) - 3,), ">i4", data, strides=(1,))
+    at_byte[starts[:-1] + 1] = np.diff(starts) - 1
+    gaps = starts[:-1] + 7
+    for column in cells:
+        size = np.diff(
+            np.frombuffer(column.buffers()[1], np.int32, len(rows) + 1, column.offset * 4)
+        )
+        if column.null_count:
+            size[np.asarray(column.is_null())] = -1
+        at_byte[gaps] = size
+        gaps += np.maximum(size, 0) + 4
+    return data
+
+
+def _conformed(column: pa.Array, kind: PgType) -> pa.Array:
+    """`column` as the type that the client was promised, by casts that lose only nanoseconds."""
+    wanted = _arrow_type(kind)
+    if column.type == wanted:
+        return column
+    if column.null_count == len(column):
+        return pa.nulls(len(column), wanted)
+    if wanted == pa.string():
+        return as_text(column)
+    return without_nanoseconds(plain(column)).cast(wanted)
+
+
+def _arrow_type(kind: PgType) -> pa.DataType:
+    if kind.element:
+        return pa.list_(_arrow_type(kind.element))
+    if kind == types.NUMERIC:
+        return pa.decimal128(kind.precision or types.MAX_DIGITS, kind.scale)
+    return _ARROW.get(kind, pa.string())

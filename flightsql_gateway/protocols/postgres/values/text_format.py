@@ -1,0 +1,118 @@
+"""Columns in PostgreSQL's text format, with DateStyle ISO and IntervalStyle postgres."""
+
+from __future__ import annotations
+
+from decimal import Decimal
+from typing import Any, Final
+
+import numpy as np
+import pyarrow as pa
+import pyarrow.compute as pc
+from numpy.typing import NDArray
+
+from accel_dask.sql_dialects.postgres import types
+from accel_dask.sql_dialects.postgres.sqlstate import not_served
+from accel_dask.sql_dialects.postgres.types import PgType
+from flightsql_gateway.protocols.rows.text import as_text, concat, interval_parts, joined_items
+
+_FIRST_DAY: Final = -719_162
+"""0001-01-01, in days from 1970."""
+
+
+def text_cells(column: pa.Array, kind: PgType, zone: str) -> pa.Array:
+    """Strings, NULL where `column` is. Instants are written as they are in `zone`."""
+    if kind.element:
+        return _arrays(column, kind.element, zone)
+    match kind.name:
+        case "bool":
+            return pc.if_else(column, "t", "f")
+        case "bytea":
+            return concat("\\x", as_text(column))
+        case "float4" | "float8" | "inexact":
+            return _floats(column)
+        case "date" | "time" | "timestamp" | "timestamptz":
+            return _moments(column, kind, zone)
+        case "interval":
+            return _intervals(column)
+        case _:
+            return as_text(column)
+
+
+def _floats(column: pa.Array) -> pa.Array:
+    """The shortest digits that read back the same, with an exponent where PostgreSQL has one."""
+    text, size = as_text(column), np.abs(column.fill_null(0).to_numpy())
+    most = 1e6 if column.type == pa.float32() else 1e15
+    is_odd = ~((size >= 1e-4) & (size < min(most, 1e10)) | (size == 0))
+    if not is_odd.any():
+        return text
+    odd = [_float(digits, most) for digits in text.filter(is_odd).to_pylist()]
+    return pc.replace_with_mask(text, pa.array(is_odd), pa.array(odd))
+
+
+def _float(digits: str, most: float) -> str:
+    number = Decimal(digits).normalize()
+    if not number.is_finite() or 1e-4 <= abs(float(digits)) < most:
+        return f"{number:f}"
+    return f"{number.scaleb(-number.adjusted()):f}e{number.adjusted():+03}"
+
+
+def _moments(column: pa.Array, kind: PgType, zone: str) -> pa.Array:
+    text = as_text(column)
+    if kind == types.TIME:
+        return _trimmed(pc.if_else(pc.starts_with(text, "<"), "24:00:00.0", text))
+    ticks = column.view(pa.int32() if kind == types.DATE else pa.int64())
+    first = _FIRST_DAY if kind == types.DATE else _FIRST_DAY * 86_400_000_000
+    if (pc.min(ticks).as_py() or 0) < first and pc.any(
+        pc.match_substring_regex(text, r"^(-\d|0000)")
+    ).as_py():
+        raise not_served("a date before the year 1 in the text format")
+    if kind == types.DATE:
+        return text
+    if kind == types.TIMESTAMP:
+        return _trimmed(text)
+    is_infinite = pc.ends_with(text, "y")
+    if zone == "UTC":
+        return pc.if_else(is_infinite, text, concat(_trimmed(text), "+00"))
+    finite = pc.if_else(is_infinite, None, column).view(pa.timestamp("us", zone))
+    local = pc.local_timestamp(finite)
+    east = pc.subtract(local.view(pa.int64()), finite.view(pa.int64())).fill_null(0).to_numpy()
+    offset = pc.replace_substring_regex(_clock(np.abs(east)), "(:00)+$", "")
+    sign = pc.if_else(east < 0, "-", "+")
+    return pc.if_else(is_infinite, text, concat(_trimmed(as_text(local)), sign, offset))
+
+
+def _trimmed(with_fraction: pa.Array) -> pa.Array:
+    return pc.ascii_rtrim(pc.ascii_rtrim(with_fraction, "0"), ".")
+
+
+def _clock(microseconds: NDArray[Any]) -> pa.Array:
+    hours, rest = np.divmod(microseconds, 3_600_000_000)
+    minutes = pc.utf8_slice_codeunits(as_text(pa.array(rest).view(pa.time64("us"))), 2)
+    return concat(pc.ascii_lpad(as_text(pa.array(hours)), 2, "0"), _trimmed(minutes))
+
+
+def _intervals(column: pa.Array) -> pa.Array:
+    parts = interval_parts(column)
+    months, time = np.fmod(parts["months"], 12), parts["nanoseconds"] // 1000
+    before = np.zeros(len(column), np.int64)  # behind a negative part, a positive one has its sign
+    texts = []
+    for count, unit in (
+        ((parts["months"] - months) // 12, " year"),
+        (months, " mon"),
+        (parts["days"], " day"),
+    ):
+        plus = pc.if_else((before < 0) & (count > 0), "+", "")
+        text = concat(plus, as_text(pa.array(count)), unit, pc.if_else(count == 1, " ", "s "))
+        texts.append(pc.if_else(count != 0, text, ""))
+        before = np.where(count, count, before)
+    sign = pc.if_else(time < 0, "-", pc.if_else(before < 0, "+", ""))
+    clock = pc.if_else((time != 0) | (before == 0), concat(sign, _clock(np.abs(time))), "")
+    return pc.if_else(column.is_valid(), pc.ascii_rtrim(concat(*texts, clock), " "), None)
+
+
+def _arrays(column: pa.Array, element: PgType, zone: str) -> pa.Array:
+    items = text_cells(column.flatten(), element, zone)
+    escaped = pc.replace_substring_regex(items, r'["\\]', r"\\\0")
+    needs_quotes = pc.match_substring_regex(items, r'(?i)^$|^null$|[{},"\\\s\v]')
+    items = pc.if_else(needs_quotes, concat('"', escaped, '"'), items).fill_null("NULL")
+    return concat("{", joined_items(column, items), "}")
