@@ -13,9 +13,8 @@ from accel_dask.model.principal import Principal
 from accel_dask.query_planner.fallback_sql.from_clause import Table
 from accel_dask.query_planner.pipeline import plan_query, shards_to_read
 from accel_dask.sql_dialects.postgres.settings import initial_settings
-from accel_dask.sql_dialects.postgres.syntax.statements import parse
 from accel_dask.sql_dialects.postgres.translate.context import Context, Parameters
-from accel_dask.sql_dialects.postgres.translate.queries import translate
+from accel_dask.sql_dialects.postgres.translator import PostgresTranslator
 
 ROLLUP = "daily: date_trunc('day', \"at\"), carrier; count(*), sum(price), avg(x), sum(delay)"
 
@@ -37,7 +36,7 @@ def translated(world: SpreadWorld, sql: str) -> str:
         parameters=Parameters([], ()),
         columns_of=lambda name: world.context.routing.datasets[DatasetId(ACME, name)].columns,
     )
-    return translate(parse(sql)[0], context).sql
+    return PostgresTranslator().translate(sql, context).sql
 
 
 @pytest.mark.parametrize(

@@ -58,7 +58,7 @@ class Context:
     facts: Mapping[str, Constant]
     """What functions such as DATABASE() give, by their names."""
     now: dt.datetime
-    parameters: Mapping[int, Constant] | None
+    parameters: Mapping[int, Constant] | None = None
     """By the offset of their marks. None: it is only being prepared."""
     check: Callable[[], None] = lambda: None
     """Raises AccelError if the translation is to stop."""

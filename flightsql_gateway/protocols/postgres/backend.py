@@ -18,7 +18,6 @@ from accel_dask.errors import (
 from accel_dask.sql_dialects.postgres import types
 from accel_dask.sql_dialects.postgres.settings import REPORTED, Settings
 from accel_dask.sql_dialects.postgres.sqlstate import State, not_served
-from accel_dask.sql_dialects.postgres.syntax.statements import parse
 from accel_dask.sql_dialects.postgres.translate.context import Parameters
 from accel_dask.sql_dialects.postgres.types import PgType
 from flightsql_gateway.protocols.postgres import messages
@@ -112,7 +111,7 @@ class Backend:
         self._runner.portals.discard("")
         with self._turn:
             sql, pins = self._runner.session.split_as_of(sql)
-            statements = parse(sql) or (None,)
+            statements = self._runner.translator.split(sql) or (None,)
         for number, statement in enumerate(statements, 1):
             own = pins if number == len(statements) else ()
             with self._turn:
@@ -164,7 +163,7 @@ class Backend:
     def _portal(self, sql: str, parameters: Parameters) -> Portal:
         with self._turn:
             sql, pins = self._runner.session.split_as_of(sql)
-            statement, *more = parse(sql) or (None,)
+            statement, *more = self._runner.translator.split(sql) or (None,)
             if more:
                 raise State.SYNTAX_ERROR.error(
                     "cannot insert multiple commands into a prepared statement"

@@ -19,12 +19,12 @@ from accel_dask.sql_dialects.postgres.catalog.contents import catalog_setup
 from accel_dask.sql_dialects.postgres.settings import REPORTED, Settings, setting, timeout_ms
 from accel_dask.sql_dialects.postgres.sqlstate import State, not_served
 from accel_dask.sql_dialects.postgres.syntax.tree import (
-    Call,
     Declare,
     Explain,
     Fetch,
-    QueryTree,
+    QueryText,
     Release,
+    SessionCall,
     Set,
     Show,
     Statement,
@@ -34,10 +34,9 @@ from accel_dask.sql_dialects.postgres.translate.context import Context, Paramete
 from accel_dask.sql_dialects.postgres.translate.queries import (
     Translation,
     constant_arguments,
-    session_function,
-    translate,
 )
 from accel_dask.sql_dialects.postgres.translate.scope import case_hint
+from accel_dask.sql_dialects.postgres.translator import PostgresTranslator
 from accel_dask.sql_dialects.postgres.types import Field
 from flightsql_gateway.pipeline.requests.options import Options
 from flightsql_gateway.pipeline.requests.query import CatalogFlavor, Query
@@ -67,6 +66,7 @@ class Runner:
     ) -> None:
         self.turn: Final = turn
         """To be held around `bind`."""
+        self.translator: Final = PostgresTranslator()
         self._routing = parts.routing
         self._backend = backend
         self._ended = 0
@@ -87,13 +87,13 @@ class Runner:
     def bind(self, statement: Statement | None, parameters: Parameters, pins: Pins) -> Portal:
         """Check and describe `statement`; nothing runs yet. `parameters` learns their types."""
         self.transaction.check(statement)
-        if pins and not isinstance(statement, QueryTree | Explain | Declare):
+        if pins and not isinstance(statement, QueryText | SessionCall | Explain | Declare):
             raise InvalidQuery("AS OF belongs to a query")
         match statement:
-            case QueryTree():
+            case QueryText() | SessionCall():
                 return self._query(statement, parameters, pins)
             case Explain(query):
-                sql = translate(query, self._context(parameters, pins)).sql
+                sql = self.translator.translate(query.text, self._context(parameters, pins)).sql
                 return Portal(
                     statement,
                     (Field("QUERY PLAN", types.TEXT),),
@@ -160,11 +160,11 @@ class Runner:
         self.portals.discard()
         self.session.close()
 
-    def _query(self, query: QueryTree, parameters: Parameters, pins: Pins) -> Portal:
-        if function := session_function(query):
-            return self._call(*function, parameters)
+    def _query(self, query: QueryText | SessionCall, parameters: Parameters, pins: Pins) -> Portal:
+        if isinstance(query, SessionCall):
+            return self._call(query, parameters)
         context = self._context(parameters, pins)
-        translation = translate(query, context)
+        translation = self.translator.translate(query.text, context)
         return Portal(None, translation.columns, Rows(self._read(translation, context, pins)))
 
     def _read(self, translation: Translation, context: Context, pins: Pins) -> Batches:
@@ -201,7 +201,8 @@ class Runner:
                     raise EpochRetired(f"the columns of {name} have just changed; ask again")
             yield from answer.batches()
 
-    def _call(self, call: Call, column: Field, parameters: Parameters) -> Portal:
+    def _call(self, query: SessionCall, parameters: Parameters) -> Portal:
+        call, column = query.call, query.column
         arguments = constant_arguments(call, self._context(parameters))
 
         def result() -> Batches:

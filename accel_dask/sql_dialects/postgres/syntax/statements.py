@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from functools import lru_cache
-from typing import Final
+from collections.abc import Callable, Mapping
+from typing import Final, NamedTuple
 
 from accel_dask.errors import ReadOnly, TextLimit
 from accel_dask.sql_dialects.postgres.sqlstate import not_served
@@ -13,6 +13,8 @@ from accel_dask.sql_dialects.postgres.syntax.tree import (
     Declare,
     Explain,
     Fetch,
+    QueryText,
+    QueryTree,
     Release,
     Set,
     Show,
@@ -23,7 +25,7 @@ from accel_dask.sql_dialects.postgres.syntax.tree import (
 MAX_TEXT: Final = 64 * 1024
 """Characters, as many as the gate takes."""
 ISOLATIONS: Final = ("serializable", "repeatable read", "read committed", "read uncommitted")
-_KEPT_TEXT: Final = 4096
+WHITESPACE: Final = " \t\r\n\f"
 _WRITING: Final = frozenset([
     "insert", "update", "delete", "merge", "create", "drop", "alter", "truncate", "grant", "revoke",
     "comment", "vacuum", "analyze", "reindex", "cluster", "refresh", "lock",
@@ -44,34 +46,45 @@ _SETTING_PHRASES: Final = {
     "schema": "search_path",
 }
 
+_QueryReader = Callable[[int], QueryText]
+"""Parses the next query, whose text starts at the given offset."""
 
-def parse(sql: str) -> tuple[Statement, ...]:
-    """All statements of `sql`.
+
+class Script(NamedTuple):
+    """The statements of an SQL text."""
+
+    statements: tuple[Statement, ...]
+    trees: Mapping[str, QueryTree]
+    """The syntax tree of each `QueryText` in `statements`, by its text."""
+
+
+def parse(sql: str) -> Script:
+    """Parse all statements of `sql`.
 
     Raises:
-        QueryError: one is wrong, would write or is not served; or the text is too long.
-        RecursionError: one is nested too deeply.
+        QueryError: If a statement is invalid, writes or is not supported, or `sql` is too long.
+        RecursionError: If a statement is nested too deeply.
     """
     if len(sql) > MAX_TEXT:
         raise TextLimit(f"the text has {len(sql):,} characters; the limit is {MAX_TEXT:,}")
-    return _kept(sql) if len(sql) <= _KEPT_TEXT else _statements(sql)
+    tokens, statements, trees, start = Tokens(sql), [], {}, 0
 
+    def query(offset: int) -> QueryText:
+        tree = QueryParser(tokens).query()
+        text = sql[offset : tokens.offset].strip(WHITESPACE)
+        trees[text] = tree
+        return QueryText(text)
 
-def _statements(sql: str) -> tuple[Statement, ...]:
-    tokens, found = Tokens(sql), []
     while tokens.peek().kind is not Kind.END:
-        if tokens.take(";"):
-            continue
-        found.append(_statement(tokens))
+        if tokens.key() != ";":
+            statements.append(_command(tokens, query) or query(start))
+        start = tokens.offset + 1
         if tokens.peek().kind is not Kind.END:
             tokens.expect(";")
-    return tuple(found)
+    return Script(tuple(statements), trees)
 
 
-_kept: Final = lru_cache(maxsize=256)(_statements)
-
-
-def _statement(tokens: Tokens) -> Statement:
+def _command(tokens: Tokens, query: _QueryReader) -> Statement | None:
     word = tokens.key()
     if word in _WRITING:
         raise ReadOnly(f"cannot execute {word.upper()}: datasets are read-only; change the source")
@@ -80,10 +93,8 @@ def _statement(tokens: Tokens) -> Statement:
     if tokens.take("explain"):
         if tokens.key() in ("analyze", "verbose", "("):
             raise not_served("an option of EXPLAIN", "write EXPLAIN SELECT ...")
-        return Explain(QueryParser(tokens).query())
-    return (
-        _transaction(tokens) or _setting(tokens) or _cursor(tokens) or QueryParser(tokens).query()
-    )
+        return Explain(query(tokens.offset))
+    return _transaction(tokens) or _setting(tokens) or _cursor(tokens, query)
 
 
 def _transaction(tokens: Tokens) -> TransactionControl | None:
@@ -137,14 +148,14 @@ def _setting_name(tokens: Tokens) -> str:
     return _SETTING_PHRASES.get(tokens.take(*_SETTING_PHRASES)) or ".".join(tokens.dotted()).lower()
 
 
-def _cursor(tokens: Tokens) -> Declare | Fetch | Release | None:
+def _cursor(tokens: Tokens, query: _QueryReader) -> Declare | Fetch | Release | None:
     if tokens.take("declare"):
         name = tokens.name()
         tokens.take("no scroll")
         kind = tokens.take("cursor for", "cursor without hold for", "cursor with hold for")
         if not kind:
             raise not_served("this kind of cursor", "write DECLARE name CURSOR FOR")
-        return Declare(name, QueryParser(tokens).query(), kind == "cursor with hold for")
+        return Declare(name, query(tokens.offset), kind == "cursor with hold for")
     if word := tokens.take("fetch", "move"):
         tokens.take("forward", "next")
         count = tokens.integer() if tokens.peek().kind is Kind.NUMBER else 1

@@ -61,7 +61,8 @@ _LOWER: Final = str.maketrans(string.ascii_uppercase, string.ascii_lowercase)
 _END: Final = Token(Kind.END, "")
 
 
-def _tokenize(sql: str) -> Iterator[Token]:
+def _tokenize(sql: str) -> Iterator[tuple[int, Token]]:
+    """Yield each token with its offset in `sql`."""
     at = 0
     while at < len(sql):
         found = _TOKEN.match(sql, at)
@@ -77,15 +78,15 @@ def _tokenize(sql: str) -> Iterator[Token]:
                 end = sql.find(text, at)
                 if end < 0:
                     raise State.SYNTAX_ERROR.error("unterminated dollar-quoted string")
-                yield Token(Kind.STRING, sql[at:end])
+                yield found.start(), Token(Kind.STRING, sql[at:end])
                 at = end + len(text)
             case "operator":
                 if set(text).isdisjoint("~!@#%^&|?"):  # `a<-1` has two
                     text = text.rstrip("+-") or text[0]
                 at = found.start() + len(text)
-                yield Token(Kind.OPERATOR, "<>" if text == "!=" else text)
+                yield found.start(), Token(Kind.OPERATOR, "<>" if text == "!=" else text)
             case group:
-                yield _token(group, text)
+                yield found.start(), _token(group, text)
 
 
 def _token(group: str, text: str) -> Token:
@@ -124,8 +125,15 @@ class Tokens:
     """Whatever finds another token than it needs raises InvalidQuery."""
 
     def __init__(self, sql: str) -> None:
-        self._tokens = list(_tokenize(sql))
+        located = list(_tokenize(sql))
+        self._tokens = [token for _, token in located]
+        self._offsets = [*(offset for offset, _ in located), len(sql)]
         self.at = 0
+
+    @property
+    def offset(self) -> int:
+        """The offset of the next token in the SQL text, or the length of the text at its end."""
+        return self._offsets[self.at]
 
     def peek(self, ahead: int = 0) -> Token:
         at = self.at + ahead

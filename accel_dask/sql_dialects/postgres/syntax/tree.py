@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+from accel_dask.sql_dialects.postgres.types import Field
+
 
 @dataclass(frozen=True, slots=True)
 class Constant:
@@ -161,8 +163,23 @@ class QueryTree:
 
 
 @dataclass(frozen=True, slots=True)
+class QueryText:
+    """A query as the client wrote it, including comments."""
+
+    text: str
+
+
+@dataclass(frozen=True, slots=True)
+class SessionCall:
+    """A query that only calls a function with a side effect, such as `set_config`."""
+
+    call: Call
+    column: Field
+
+
+@dataclass(frozen=True, slots=True)
 class Explain:
-    query: QueryTree
+    query: QueryText
 
 
 @dataclass(frozen=True, slots=True)
@@ -190,7 +207,7 @@ class TransactionControl:
 @dataclass(frozen=True, slots=True)
 class Declare:
     cursor: str
-    query: QueryTree
+    query: QueryText | SessionCall
     is_held: bool
     """WITH HOLD: it outlives its transaction."""
 
@@ -215,4 +232,6 @@ class Release:
 Expression = (
     Constant | Parameter | Name | Star | Cast | Operation | Quantified | Call | Case | Subquery
 )
-Statement = QueryTree | Explain | Show | Set | TransactionControl | Declare | Fetch | Release
+Statement = (
+    QueryText | SessionCall | Explain | Show | Set | TransactionControl | Declare | Fetch | Release
+)

@@ -1,0 +1,81 @@
+"""The entry point for MySQL's SQL: splits a text into statements and translates queries."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import nullcontext
+from dataclasses import replace
+from typing import NamedTuple
+
+from sqlglot import exp
+
+from accel_dask.sql_dialects.mysql.parse import marks, parse, statements
+from accel_dask.sql_dialects.mysql.queries import translate
+from accel_dask.sql_dialects.mysql.scope import Context, Output, Relation
+from accel_dask.sql_dialects.mysql.values import Constant
+from accel_dask.sql_dialects.mysql.variables import NO_LIMIT
+from accel_dask.sql_text.cache import DEFAULT_BUDGET, CacheBudget, Turn
+
+
+class Description(NamedTuple):
+    """The signature of a prepared query."""
+
+    parameter_count: int
+    columns: tuple[Output, ...]
+
+
+class MySqlTranslator:
+    """Translates the statements of one tenant. Thread-safe.
+
+    The methods ignore `context.parameters`.
+    """
+
+    def __init__(self, budget: CacheBudget = DEFAULT_BUDGET) -> None:
+        self._budget = budget
+
+    def split(self, text: str) -> list[str]:
+        """Return the statements of `text`, without comments but with the code in `/*! ... */`.
+
+        Raises:
+            InvalidQuery: If a comment is not terminated.
+        """
+        return statements(text)
+
+    def describe(self, text: str, context: Context, turn: Turn = nullcontext) -> Description:
+        """Return the parameter count and the columns of the query `text`.
+
+        Raises:
+            AccelError: If the query is invalid or not supported.
+        """
+        with turn():
+            tree = parse(text)
+            rows = translate(tree, replace(context, parameters=None))
+            return Description(len(marks(tree)), rows.columns)
+
+    def translate(
+        self,
+        text: str,
+        context: Context,
+        values: Sequence[Constant] = (),
+        row_limit: int = NO_LIMIT,
+        turn: Turn = nullcontext,
+    ) -> Relation:
+        """Translate the query `text` to DuckDB's SQL.
+
+        Args:
+            text: One statement, as `split` returns it.
+            context: The session that runs the query.
+            values: The values of the `?` parameters, in order.
+            row_limit: The LIMIT to apply if the query has none (`sql_select_limit`).
+            turn: Entered around parsing and translating.
+
+        Raises:
+            AccelError: If the query is invalid or not supported.
+        """
+        with turn():
+            tree = parse(text)
+            parameters = dict(zip(marks(tree), values, strict=True)) if values else {}
+            if row_limit != NO_LIMIT and not tree.args.get("limit"):
+                tree = tree.copy()
+                tree.set("limit", exp.Limit(expression=exp.Literal.number(row_limit)))
+            return translate(tree, replace(context, parameters=parameters))
