@@ -47,7 +47,7 @@ DRIVERS: Final = {
     "ADBC": """from adbc_driver_flightsql import dbapi
 cursor = dbapi.connect(FLIGHT, db_kwargs=dict(username="bench", password=PGPASSWORD)).cursor()
 run, cancel = cursor.execute, cursor.adbc_cancel""",
-    "accel://": """from accel_dask.dialect import dbapi
+    "accel://": """from accel_dask.client.drivers import dbapi
 cursor = dbapi.connect(FLIGHT, user="bench", token=PGPASSWORD).cursor()
 run, cancel = cursor.execute, cursor.cancel""",
     "psycopg": """import psycopg

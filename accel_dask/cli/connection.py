@@ -7,9 +7,10 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+from accel_dask.client.connection_file import find_current
 from accel_dask.config import Settings, load_settings
 from accel_dask.errors import ConfigError
-from accel_dask.local.current import find_current, require_current
+from accel_dask.local.current import require_current
 from accel_dask.metastore.base import StateStore
 
 

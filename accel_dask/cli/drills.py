@@ -16,8 +16,8 @@ from accel_dask.cli.terminal import (
     ignore_interrupts,
     until_interrupted,
 )
+from accel_dask.client.connection_file import find_current
 from accel_dask.demo.drill.workload import Attack
-from accel_dask.local.current import find_current
 
 drills = typer.Typer(help="Drills on the running cluster.", no_args_is_help=True)
 

@@ -25,16 +25,10 @@ from accel_dask.cli.terminal import (
     ignore_interrupts,
     until_interrupted,
 )
+from accel_dask.client.connection_file import Current, find_current, home
 from accel_dask.config import GatewaySettings
 from accel_dask.errors import AccelError, ConfigError
-from accel_dask.local.current import (
-    Current,
-    find_current,
-    forget_current,
-    home,
-    remember,
-    require_current,
-)
+from accel_dask.local.current import forget_current, remember, require_current
 from accel_dask.local.ports import (
     DASHBOARD_PORT,
     GATEWAY_PORT,
@@ -53,7 +47,7 @@ from accel_dask.local.start_options import (
 from accel_dask.metastore.records import read_view
 from accel_dask.scheduler_plugin.status.health import Problem, Severity, problems
 from accel_dask.system.interruptible import wait_for_signal
-from accel_dask.worker_plugin.executors.process_record import start_ticks
+from accel_dask.system.process_start import start_ticks
 
 if TYPE_CHECKING:
     from accel_dask.local.cluster import LocalAccelCluster

@@ -9,8 +9,9 @@ from pathlib import Path
 import typer
 
 from accel_dask.cli import connection
+from accel_dask.client.connection_file import Current, find_current
 from accel_dask.errors import ConfigError
-from accel_dask.local.current import Current, find_current, require_current, write_current
+from accel_dask.local.current import require_current, write_current
 from accel_dask.system.access import read_token
 
 

@@ -11,8 +11,8 @@ from typing import Annotated
 import typer
 
 from accel_dask.cli.terminal import console, examples
+from accel_dask.client.connection_file import find_current, home
 from accel_dask.errors import ConfigError
-from accel_dask.local.current import find_current, home
 
 _LOOK_SECONDS = 0.25
 

@@ -11,8 +11,8 @@ from accel_dask.cli import connection
 from accel_dask.cli.dataset.settings import masked
 from accel_dask.cli.options import ConfigOption
 from accel_dask.cli.terminal import console
+from accel_dask.client.connection_file import find_current
 from accel_dask.config import Settings, load_settings, settings_to_toml
-from accel_dask.local.current import find_current
 
 configs = typer.Typer(help="Settings that the processes of a cluster read.", no_args_is_help=True)
 

@@ -12,8 +12,8 @@ from rich.text import Text
 from accel_dask.cli import connection
 from accel_dask.cli.options import ConfigOption, JsonOption
 from accel_dask.cli.terminal import console, errors, examples, print_json
+from accel_dask.client.connection_file import find_current
 from accel_dask.errors import AccelError
-from accel_dask.local.current import find_current
 
 WARNING, ERROR = 1, 2
 """Exit codes of `--check`, as monitoring systems read them."""

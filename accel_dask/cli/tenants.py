@@ -25,8 +25,8 @@ from accel_dask.cli.options import (
     size_of,
 )
 from accel_dask.cli.terminal import confirm, console, examples, listed, print_json
+from accel_dask.client.connection_file import find_current
 from accel_dask.errors import ConfigError
-from accel_dask.local.current import find_current
 from accel_dask.metastore.records import read_view
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.counted import counted

@@ -33,7 +33,7 @@ _HOMES = {
     "Grouper": "pandas",
     "NamedAgg": "pandas",
     "Options": "options",
-    "Provenance": "answers.provenance",
+    "Provenance": "results.provenance",
     "Series": "frames.series",
     "Session": "session",
     "connect": "session",

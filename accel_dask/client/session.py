@@ -15,6 +15,7 @@ from weakref import ref
 import pyarrow as pa
 
 from accel_dask.client import display
+from accel_dask.client.connection_file import find_current
 from accel_dask.client.frames.frame import DataFrame
 from accel_dask.client.lowering import dtypes, nodes
 from accel_dask.client.lowering.nodes import Field, Scan, Text
@@ -110,8 +111,6 @@ def known_token(url: str, user: str) -> str:
 
 
 def _local(url: str | None, user: str | None, token: str | None) -> tuple[str, str, str]:
-    from accel_dask.local.current import find_current
-
     current = find_current()
     if current is None:
         raise ConfigError(

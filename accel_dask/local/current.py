@@ -3,58 +3,20 @@
 from __future__ import annotations
 
 import os
-from dataclasses import dataclass, field
-from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import msgspec
 
+from accel_dask.client.connection_file import Current, connection_path, find_current, home
 from accel_dask.config import load_settings
 from accel_dask.errors import ConfigError
 from accel_dask.local.dask_security import connect_dask
-from accel_dask.worker_plugin.executors.process_record import start_ticks
+from accel_dask.system.process_start import start_ticks
 
 if TYPE_CHECKING:
     from distributed import Client
 
     from accel_dask.local.cluster import LocalAccelCluster
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Current:
-    """A running local cluster."""
-
-    pid: int
-    """Id of the process that supervises the cluster."""
-    start_ticks: int
-    """When that process started: another one may get its id."""
-    directory: str
-    config_file: str
-    gateways: tuple[str, ...]
-    dashboard: str
-    scheduler: str
-    tokens: dict[str, str]
-    """By user; of tenants created on this machine for this cluster."""
-    tenants: dict[str, str] = field(default_factory=dict)
-    """By user, as far as they are known."""
-    protocols: dict[str, str] = field(default_factory=dict)
-    """By protocol, the URLs of the gateways that do not speak Flight SQL."""
-
-    @property
-    def default_user(self) -> str | None:
-        """Who asks where nobody is named: the first of the users of one tenant, who all see the
-        same. None: there is nobody, or they are of several tenants."""
-        asking = {self.tenants.get(user, user) for user in self.tokens}
-        return next(iter(self.tokens)) if len(asking) == 1 else None
-
-    def has_gateway(self, url: str) -> bool:
-        """Whether `url` is of this cluster: no other one's gateway is to see its tokens."""
-        return url.rstrip("/").replace("//localhost:", "//127.0.0.1:") in self.gateways
-
-
-def home() -> Path:
-    """`ACCEL_HOME`, else `~/.accel-dask`."""
-    return Path(os.environ.get("ACCEL_HOME") or Path.home() / ".accel-dask")
 
 
 def remember(
@@ -80,26 +42,17 @@ def remember(
 
 def write_current(current: Current) -> None:
     home().mkdir(parents=True, exist_ok=True, mode=0o700)
-    temporary = _file().with_suffix(".tmp")
+    temporary = connection_path().with_suffix(".tmp")
     temporary.touch(mode=0o600)
     temporary.write_bytes(msgspec.json.format(msgspec.json.encode(current)))
-    temporary.replace(_file())
+    temporary.replace(connection_path())
 
 
 def forget_current(pid: int) -> None:
     """Forget the current cluster if process `pid` supervises it."""
     current = find_current()
     if current is not None and current.pid == pid:
-        _file().unlink(missing_ok=True)
-
-
-def find_current() -> Current | None:
-    """The running local cluster, or None."""
-    try:
-        current = msgspec.json.decode(_file().read_bytes(), type=Current)
-    except (OSError, msgspec.MsgspecError):
-        return None
-    return current if start_ticks(current.pid) == current.start_ticks else None
+        connection_path().unlink(missing_ok=True)
 
 
 def require_current() -> Current:
@@ -126,7 +79,3 @@ def dask_client(**options: Any) -> Client:
     """
     current = require_current()
     return connect_dask(current.scheduler, load_settings(current.config_file).dask, **options)
-
-
-def _file() -> Path:
-    return home() / "current.json"

@@ -13,7 +13,7 @@ from typing import Final
 
 from accel_dask.errors import ConfigError
 from accel_dask.system.ownership import is_own_directory, make_own_directory
-from accel_dask.worker_plugin.executors.process_record import start_ticks
+from accel_dask.system.process_start import start_ticks
 
 log = logging.getLogger(__name__)
 

@@ -42,6 +42,7 @@ from accel_dask.cli.local_tokens import (
 from accel_dask.cli.main import app
 from accel_dask.cli.query_output import first_rows
 from accel_dask.client import connect
+from accel_dask.client.connection_file import Current
 from accel_dask.connectors import describe
 from accel_dask.connectors.base import KeptSnapshot
 from accel_dask.connectors.registry import open_source
@@ -53,7 +54,7 @@ from accel_dask.errors import (
     RowLimit,
     SchemaUnsupported,
 )
-from accel_dask.local.current import Current, write_current
+from accel_dask.local.current import write_current
 from accel_dask.metastore.records import put_record, read_view
 from accel_dask.model.datasets.dataset import ColdPolicy, Dataset, Hold, Rollup, SourceSpec
 from accel_dask.model.datasets.fallback import FallbackPolicy, FallbackSpec
@@ -62,7 +63,7 @@ from accel_dask.model.member import Gateway
 from accel_dask.model.serving.ticket import Ticket
 from accel_dask.model.tenant import MIB, Quota, User
 from accel_dask.scheduler_plugin.epochs.holds import without_failed_hold
-from accel_dask.worker_plugin.executors.process_record import start_ticks
+from accel_dask.system.process_start import start_ticks
 
 ORDERS = DatasetId(TenantId("acme"), "orders")
 ENGINE = FallbackSpec(

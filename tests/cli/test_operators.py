@@ -29,6 +29,7 @@ from accel_dask.cli import connection, local_cluster, terminal
 from accel_dask.cli.dataset import publishing
 from accel_dask.cli.main import app
 from accel_dask.cli.terminal import INTERRUPTED
+from accel_dask.client.connection_file import Current, find_current
 from accel_dask.demo import lakehouse
 from accel_dask.demo.servers import seaweed
 from accel_dask.demo.servers.processes import NotInstalled
@@ -41,7 +42,7 @@ from accel_dask.errors import (
 )
 from accel_dask.local import cluster as local
 from accel_dask.local import directories as local_directories
-from accel_dask.local.current import Current, find_current, write_current
+from accel_dask.local.current import write_current
 from accel_dask.local.ports import AskedPorts, Ports, keep_ports, kept_ports, port_notices
 from accel_dask.metastore.mirror import Mirror
 from accel_dask.metastore.records import delete_record, put_record, read_view
@@ -49,7 +50,7 @@ from accel_dask.metastore.transactions import Transaction
 from accel_dask.model.datasets.dataset import ColdPolicy, Dataset
 from accel_dask.model.ids import TenantId, WorkerId
 from accel_dask.model.tenant import MIB, Quota, Tenant, User, hash_token, user_path
-from accel_dask.worker_plugin.executors.process_record import start_ticks
+from accel_dask.system.process_start import start_ticks
 
 
 @pytest.fixture

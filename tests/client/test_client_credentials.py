@@ -29,7 +29,7 @@ COUNTS = {"C0": 34, "C1": 33, "C2": 33}
 def without_other_tokens(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delenv("ACCEL_TOKEN", raising=False)
     monkeypatch.delenv("ACCEL_USER", raising=False)
-    monkeypatch.setattr("accel_dask.local.current.find_current", lambda: None)
+    monkeypatch.setattr("accel_dask.client.session.find_current", lambda: None)
 
 
 def objects_of(session: Session) -> Iterator[Any]:

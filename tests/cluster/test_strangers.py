@@ -29,11 +29,12 @@ from pyarrow import flight
 from waiting import wait_until
 from whole_cluster import CHECK, Lakehouse, ask
 
+from accel_dask.client.connection_file import find_current
 from accel_dask.config import Settings, TlsFiles, load_settings
 from accel_dask.errors import StoreUnavailable, Unauthenticated
 from accel_dask.local.certificates import cluster_certificates
 from accel_dask.local.cluster import LocalAccelCluster, LocalOptions
-from accel_dask.local.current import find_current, require_current
+from accel_dask.local.current import require_current
 from accel_dask.metastore.connect import open_store
 from accel_dask.metastore.etcd.channel import Deadlines
 from accel_dask.metastore.etcd.store import EtcdStore

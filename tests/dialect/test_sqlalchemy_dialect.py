@@ -3,11 +3,15 @@
 from __future__ import annotations
 
 import datetime as dt
+import shutil
+import subprocess
+import sys
 import threading
 import tomllib
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from decimal import Decimal
+from pathlib import Path
 from typing import Any
 
 import duckdb
@@ -18,14 +22,15 @@ from base_install import PROJECT, declared, register_dialects, run_with_base
 from gateway_world import World, flights
 from waiting import wait_until
 
-from accel_dask.dialect import dbapi
-from accel_dask.dialect.estimate import estimate_of
+from accel_dask.client.drivers import dbapi
+from accel_dask.client.drivers.estimate import estimate_of
 from accel_dask.errors import QueryCancelled
 from accel_dask.model.tenant import Quota
 
 pytestmark = pytest.mark.conformance
 needs_2 = pytest.mark.skipif(sa.__version__ < "2", reason="needs SQLAlchemy 2")
 
+SUPERSET = PROJECT.parent / "integrations" / "superset"
 VALUES = {
     "BOOLEAN": True,
     "TINYINT": -128,
@@ -249,21 +254,37 @@ def test_the_estimate_has_the_figures_of_the_plan(cursor: dbapi.Cursor) -> None:
 
 
 @pytest.fixture
-def theirs() -> dict[str, Any]:
-    """The table `project` of the package for Superset."""
-    file = PROJECT.parent / "integrations" / "superset" / "pyproject.toml"
-    return dict(tomllib.loads(file.read_text())["project"])
+def superset_project() -> dict[str, Any]:
+    """Return the `project` table of the distribution for Superset."""
+    return dict(tomllib.loads((SUPERSET / "pyproject.toml").read_text())["project"])
 
 
-def test_the_dialect_needs_no_more_than_the_package_for_superset_brings(
-    theirs: dict[str, Any],
+def test_superset_distribution_works_with_only_its_own_files_and_requirements(
+    superset_project: dict[str, Any], tmp_path: Path
 ) -> None:
-    code = "import accel_dask.dialect.estimate, accel_dask.dialect.sqlalchemy"
-    done = run_with_base(code, requirements=theirs["dependencies"])
+    shutil.copytree(
+        PROJECT.parent / "accel_dask",
+        tmp_path / "accel_dask_superset",
+        ignore=shutil.ignore_patterns("__pycache__"),
+    )
+    subprocess.run((sys.executable, SUPERSET / "rename_imports.py", tmp_path), check=True)
+    for group in superset_project["entry-points"].values():
+        for target in group.values():
+            assert (tmp_path / f"{target.partition(':')[0].replace('.', '/')}.py").is_file()
+    code = """
+sys.modules["accel_dask"] = None
+import accel_dask_superset.client.drivers.estimate, accel_dask_superset.client.drivers.sqlalchemy
+"""
+    done = run_with_base(code, requirements=superset_project["dependencies"], cwd=tmp_path)
     assert done.returncode == 0, done.stderr
 
 
-def test_the_package_for_superset_has_the_same_version_and_dialects(theirs: dict[str, Any]) -> None:
+def test_superset_distribution_has_the_same_version_and_dialects(
+    superset_project: dict[str, Any],
+) -> None:
     group = "sqlalchemy.dialects"
-    assert theirs["version"] == declared()["version"]
-    assert theirs["entry-points"][group] == declared()["entry-points"][group]
+    assert superset_project["version"] == declared()["version"]
+    assert superset_project["entry-points"][group] == {
+        name: target.replace("accel_dask.", "accel_dask_superset.")
+        for name, target in declared()["entry-points"][group].items()
+    }

@@ -16,7 +16,7 @@ from base_install import register_dialects
 from docs_site.wire import scheduler_metrics
 from documented import Block, Reader, blocks
 
-from accel_dask.local.current import find_current
+from accel_dask.client.connection_file import find_current
 
 DOCS = Path(__file__).parents[2] / "docs"
 BACK_UP = DOCS / "how-to" / "back-up.md"

@@ -36,7 +36,8 @@ from accel_dask.model.codec import decode, encode
 from accel_dask.model.ids import EpochNumber, ShardId
 from accel_dask.model.serving.executor import Attachment
 from accel_dask.model.tenant import Quota
-from accel_dask.worker_plugin.executors.process_record import ProcessRecords, start_ticks
+from accel_dask.system.process_start import start_ticks
+from accel_dask.worker_plugin.executors.process_record import ProcessRecords
 
 SHARD = ShardId("0123456789abcdef" * 2)
 

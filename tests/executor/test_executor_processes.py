@@ -67,8 +67,8 @@ from accel_dask.model.tenant import MIB, Quota
 from accel_dask.query_planner.gate.lexemes import MAX_NESTING
 from accel_dask.query_planner.gate.statement import MAX_IN_LIST
 from accel_dask.scheduler_plugin.epochs.sharding import cut_shards
+from accel_dask.system.process_start import start_ticks
 from accel_dask.worker_plugin.executors.pool import ExecutorHost
-from accel_dask.worker_plugin.executors.process_record import start_ticks
 from accel_dask.worker_plugin.executors.running_executor import RunningExecutor
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(60)]

@@ -13,7 +13,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from waiting import wait_until
 
-from accel_dask.dialect import dbapi
+from accel_dask.client.drivers import dbapi
 from accel_dask.model.codec import encode
 from accel_dask.model.ids import GatewayId, Revision
 from accel_dask.model.member import Gateway

@@ -16,7 +16,7 @@ CASES = {
     "flightsql_gateway.app": HEAVY | {"duckdb"},
     "accel_dask.client.session": HEAVY | {"duckdb", "grpc"},
     "accel_dask.client.transport": HEAVY | {"duckdb", "grpc", "sqlglot"},
-    "accel_dask.dialect.sqlalchemy": HEAVY | {"duckdb", "grpc", "sqlglot", "rich", "typer"},
+    "accel_dask.client.drivers.sqlalchemy": HEAVY | {"duckdb", "grpc", "sqlglot", "rich", "typer"},
     "accel_dask.cli.main": HEAVY | {"duckdb", "grpc", "pyarrow", "sqlglot"},
     # What `status` works with, besides the store's own client.
     "accel_dask.cli.status_tables": HEAVY | {"duckdb", "grpc", "pyarrow", "sqlglot"},

@@ -11,7 +11,7 @@ import pytest
 from browser import browser_page, screenshot
 from shop_cluster import LONG_QUERY, open_shop
 
-from accel_dask.dialect import dbapi
+from accel_dask.client.drivers import dbapi
 
 pytestmark = [pytest.mark.tools, pytest.mark.timeout(600)]
 

@@ -28,8 +28,8 @@ from accel_dask.cli.dataset.source_options import (
 )
 from accel_dask.cli.options import ConfigOption, JsonOption, dataset_id_of
 from accel_dask.cli.terminal import console, examples, print_json
+from accel_dask.client.connection_file import find_current
 from accel_dask.errors import AccelError, ConfigError
-from accel_dask.local.current import find_current
 from accel_dask.local.dask_security import connect_dask
 from accel_dask.metastore.records import read_view
 from accel_dask.model.datasets.dataset import Dataset

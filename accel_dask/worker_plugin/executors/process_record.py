@@ -12,10 +12,10 @@ from pathlib import Path
 from accel_dask.errors import InvariantViolated
 from accel_dask.model.codec import decode, encode
 from accel_dask.system.pidfd import kill_pidfd, open_pidfd
+from accel_dask.system.process_start import start_ticks
 
 log = logging.getLogger(__name__)
 
-_ENDED = frozenset("ZXx")
 _BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
 
 
@@ -37,17 +37,6 @@ def record_of(pid: int, label: str) -> ProcessRecord | None:
     return ProcessRecord(
         pid=pid, start_ticks=ticks, boot_id=_BOOT_ID.read_text().strip(), label=label
     )
-
-
-def start_ticks(pid: int) -> int | None:
-    """When `pid` started, in clock ticks since boot; None if there is no such process, or only its
-    exit code, which nobody has asked for yet."""
-    try:
-        stat = Path(f"/proc/{pid}/stat").read_text()
-    except OSError:
-        return None
-    fields = stat.rpartition(")")[2].split()
-    return None if fields[0] in _ENDED else int(fields[19])
 
 
 class ProcessRecords:

@@ -8,7 +8,7 @@ from typing import Any
 from sqlalchemy import types
 from sqlalchemy.sql import compiler
 
-from accel_dask.dialect.parameters import literal
+from accel_dask.client.drivers.parameters import literal
 
 
 class IdentifierPreparer(compiler.IdentifierPreparer):
@@ -21,7 +21,7 @@ class IdentifierPreparer(compiler.IdentifierPreparer):
 
 class StatementCompiler(compiler.SQLCompiler):
     def limit_clause(self, select: Any, **kw: Any) -> str:
-        clauses = (("LIMIT", select._limit_clause), ("OFFSET", select._offset_clause))  # noqa: SLF001
+        clauses = (("LIMIT", select._limit_clause), ("OFFSET", select._offset_clause))
         return "".join(
             f" {word} {self.process(count, **kw)}" for word, count in clauses if count is not None
         )

@@ -9,10 +9,10 @@ from sqlalchemy import exc, types, util
 from sqlalchemy.engine import URL, Connection
 from sqlalchemy.engine.default import DefaultDialect
 
+from accel_dask.client.drivers import dbapi as driver_module
+from accel_dask.client.drivers.column_types import Interval, TypeCompiler, type_of
+from accel_dask.client.drivers.compiler import IdentifierPreparer, StatementCompiler
 from accel_dask.config import GatewaySettings
-from accel_dask.dialect import dbapi as driver_module
-from accel_dask.dialect.column_types import Interval, TypeCompiler, type_of
-from accel_dask.dialect.compiler import IdentifierPreparer, StatementCompiler
 
 _OPTIONS: Final[dict[str, Any]] = {
     "tls": util.asbool,

@@ -12,9 +12,9 @@ from superset.db_engine_specs.base import BaseEngineSpec
 from superset.sql.parse import SQLGLOT_DIALECTS
 from superset.utils.core import GenericDataType
 
-from accel_dask.dialect.dbapi import Cursor
-from accel_dask.dialect.estimate import estimate_of
-from accel_dask.dialect.parameters import literal
+from accel_dask.client.drivers.dbapi import Cursor
+from accel_dask.client.drivers.estimate import estimate_of
+from accel_dask.client.drivers.parameters import literal
 
 # Superset parses each statement and writes it anew. In its generic dialect that changes meanings.
 SQLGLOT_DIALECTS.setdefault("accel", SQLGLOT_DIALECTS["duckdb"])

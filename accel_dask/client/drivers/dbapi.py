@@ -14,9 +14,9 @@ from typing import Final, Self
 
 import pyarrow as pa
 
+from accel_dask.client.drivers.parameters import bind
+from accel_dask.client.drivers.results import Row, description_of, rows_of
 from accel_dask.client.transport import FlightTransport
-from accel_dask.dialect.parameters import bind
-from accel_dask.dialect.results import Row, description_of, rows_of
 from accel_dask.errors import AccelError, LimitExceeded, QueryError, ReadOnly, UnsupportedQuery
 from accel_dask.sql_text.tokens import tokens
 from accel_dask.wire.flight_client import trusted_certificates

@@ -1,0 +1,69 @@
+"""The connection file, `current.json`, which describes the running local cluster.
+
+`accel-dask up` writes the file. `connect()` and the command line read it to find the gateway and
+the tokens.
+"""
+
+from __future__ import annotations
+
+import os
+from dataclasses import dataclass, field
+from pathlib import Path
+
+import msgspec
+
+from accel_dask.system.process_start import start_ticks
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Current:
+    """The addresses and credentials of a running local cluster."""
+
+    pid: int
+    """The PID of the process that supervises the cluster."""
+    start_ticks: int
+    """The start time of the supervisor, which detects reuse of its PID."""
+    directory: str
+    config_file: str
+    gateways: tuple[str, ...]
+    dashboard: str
+    scheduler: str
+    tokens: dict[str, str]
+    """The token of each user that was created for this cluster on this machine."""
+    tenants: dict[str, str] = field(default_factory=dict)
+    """The tenant of each user, if known."""
+    protocols: dict[str, str] = field(default_factory=dict)
+    """The URL of each enabled protocol other than Flight SQL."""
+
+    @property
+    def default_user(self) -> str | None:
+        """The user to log in as when the caller names none.
+
+        Users of one tenant see the same data, so the first user is the default. The value is None
+        if there are no users or if they belong to several tenants.
+        """
+        tenants = {self.tenants.get(user, user) for user in self.tokens}
+        return next(iter(self.tokens)) if len(tenants) == 1 else None
+
+    def has_gateway(self, url: str) -> bool:
+        """Return whether `url` belongs to this cluster, and may therefore receive its tokens."""
+        return url.rstrip("/").replace("//localhost:", "//127.0.0.1:") in self.gateways
+
+
+def home() -> Path:
+    """Return the directory named by `ACCEL_HOME`, or `~/.accel-dask` if the variable is unset."""
+    return Path(os.environ.get("ACCEL_HOME") or Path.home() / ".accel-dask")
+
+
+def connection_path() -> Path:
+    """Return the path of the connection file."""
+    return home() / "current.json"
+
+
+def find_current() -> Current | None:
+    """Return the running local cluster, or None if the file is missing, invalid or stale."""
+    try:
+        current = msgspec.json.decode(connection_path().read_bytes(), type=Current)
+    except (OSError, msgspec.MsgspecError):
+        return None
+    return current if start_ticks(current.pid) == current.start_ticks else None
