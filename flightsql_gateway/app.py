@@ -154,7 +154,7 @@ class GatewayApp:
             self._receipts.forget(tenant)
             self._figures.forget(tenant)
             self._metrics.forget(tenant)
-            self._fallback.forget(tenant)
+            self._fallback.of(tenant).close()
             if self._server is not None:
                 self._server.forget(tenant)
             self._deleted.remove(tenant)

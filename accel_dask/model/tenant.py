@@ -55,6 +55,10 @@ class Quota:
     As many rows of three keys or numbers as `max_gather_bytes` holds: what is scarce is memory."""
     max_gather_bytes: int = 96 * MIB
     """Bytes that one query's coordinator may fetch from other executors, in Arrow buffers."""
+    max_joins: int = 16
+    """Joins in one statement, including those in its subqueries and CTEs."""
+    max_set_operations: int = 64
+    """UNION, INTERSECT and EXCEPT operators in one statement."""
     fallback_concurrency: int = 2
     """Queries of the tenant that one gateway has at OLAP engines at once."""
     fallback_deadline_ms: int = 30_000

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterator, Set
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import Final
 
@@ -37,6 +37,13 @@ _CALL: Final = re.compile(
 is taken for a call."""
 
 
+@dataclass(slots=True)
+class _CachedColumns:
+    """The columns of a statement form whose `date_trunc` calls may be rewritten."""
+
+    names: frozenset[str] | None = None
+
+
 def optimize_date_trunc(draft: QueryDraft, context: PlanContext) -> QueryDraft:  # noqa: ARG001
     """The plan with fragments that say the same, the engine's faster way."""
     assert draft.parsed is not None
@@ -56,10 +63,10 @@ def _listed(parsed: ParsedQuery) -> frozenset[str]:
     than a list, DuckDB may have a better use for it, or the two no longer match."""
     if "trunc" not in parsed.text.lower():
         return frozenset()
-    facts = parsed.facts
-    if facts.truncated is None:
-        facts.truncated = frozenset(_found(parsed))
-    return facts.truncated
+    cached = parsed.facts.of(_CachedColumns)
+    if cached.names is None:
+        cached.names = frozenset(_found(parsed))
+    return cached.names
 
 
 def _found(parsed: ParsedQuery) -> Iterator[str]:

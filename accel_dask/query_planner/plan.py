@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 from enum import StrEnum
-from typing import TYPE_CHECKING
+from typing import Any, TypeVar
 
 from sqlglot import exp
 
 from accel_dask.model.datasets.epoch import ShardSummary
-from accel_dask.model.datasets.snapshot import Column, SnapshotId
+from accel_dask.model.datasets.snapshot import SnapshotId
 from accel_dask.model.heat import ShardReads
 from accel_dask.model.ids import DatasetId, EpochNumber, TenantId
 from accel_dask.model.routing import DatasetRoute, ExecutorRoute, RoutingTable
@@ -18,8 +18,7 @@ from accel_dask.model.serving.shard_ref import ShardRef
 from accel_dask.model.serving.ticket import EpochToken
 from accel_dask.model.tenant import Quota
 
-if TYPE_CHECKING:
-    from accel_dask.query_planner.bind.binder import Bindings
+_T = TypeVar("_T")
 
 CATALOG = "accel"
 """The catalog that clients see; its schemas are the tenants' names."""
@@ -221,28 +220,22 @@ class ValuePlace:
     node: exp.Literal
 
 
-@dataclass(slots=True, eq=False)
 class FormFacts:
-    """What passes have found out of a statement's form, each once, for all statements of the form:
-    nothing that the value of a condition could change."""
+    """Results that passes compute once and share among all statements of one statement form.
 
-    bindings: Bindings | None = None
-    """What its names stand for, if its tables have `bound_columns`."""
-    bound_columns: tuple[tuple[Column, ...], ...] = ()
-    used_columns: dict[tuple[int, str], tuple[tuple[Column, ...], tuple[Column, ...]]] = field(
-        default_factory=dict
-    )
-    """By where a table is named and which of its dataset's is read: all its columns, and those that
-    the statement can use."""
-    shape: str = ""
-    """As in `Verdict`."""
-    select_kinds: dict[int, tuple[tuple[str, str] | None, bool]] = field(default_factory=dict)
-    """By the id of each SELECT: why its rows have no bound, and in which clause, if they have none;
-    whether it gives one row."""
-    truncated: frozenset[str] | None = None
-    """Columns in `date_trunc` that may be truncated in another way."""
-    rewritten: list[ParsedQuery] = field(default_factory=list)
-    """What passes made of it; see `rewrite`."""
+    Each pass defines the record that it stores here. A record must not depend on the values of
+    the statement's literals.
+    """
+
+    def __init__(self) -> None:
+        self._records: dict[type, Any] = {}
+
+    def of(self, kind: type[_T]) -> _T:
+        """Return the record of type `kind`, creating an empty one on first use."""
+        record: _T | None = self._records.get(kind)
+        if record is None:
+            record = self._records[kind] = kind()
+        return record
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -260,6 +253,8 @@ class ParsedQuery:
     """Start and end in `text` of each token of the parser."""
     token_starts: tuple[int, ...]
     """Where each token begins in the statement as it was sent."""
+    joins: int = 0
+    set_operations: int = 0
     series: tuple[exp.Expr, ...] = ()
     """The calls of `range` and `generate_series`."""
     form: str = ""

@@ -19,6 +19,10 @@ from accel_dask.query_planner.plan import Edit, ParsedQuery, PlanContext, QueryD
 _MAX_KNOWN: Final = 4
 
 
+class _CachedRewrites(list[ParsedQuery]):
+    """The most recent rewritten versions of a statement form."""
+
+
 def rewritten(draft: QueryDraft, edits: Iterable[Edit], context: PlanContext) -> QueryDraft:
     """`draft` with `edits` in its text, which leave its tables as they are.
 
@@ -29,7 +33,7 @@ def rewritten(draft: QueryDraft, edits: Iterable[Edit], context: PlanContext) ->
     assert parsed is not None
     names = [edit for edit in parsed.edits if edit.replacement.startswith(" AS ")]
     sql = SplicedText(parsed, [*numbered_marks(parsed), *edits, *names]).all()
-    again = _parsed(sql, parsed.facts.rewritten, context)
+    again = _parsed(sql, parsed.facts.of(_CachedRewrites), context)
     references = zip(draft.scans, again.tables, strict=True)
     return replace(
         draft,

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import dataclass, field
 from functools import lru_cache
 from typing import Final
 
 from sqlglot import exp
 
+from accel_dask.query_planner.bind.binder import CachedBindings
 from accel_dask.query_planner.bind.nodes import count_of, own_nodes
 from accel_dask.query_planner.distribute.aggregates import calls_in
 from accel_dask.query_planner.gate.ctes import cte_of, is_recursive
@@ -17,6 +19,17 @@ from accel_dask.query_planner.plan import FormFacts, ParsedQuery, Scan, Series, 
 _MAX_ROWS: Final = 10**15
 """Above this a bound says nothing."""
 _MAX_DEPTH: Final = 64
+
+
+@dataclass(slots=True)
+class _CachedAnalysis:
+    """The parts of a verdict that are the same for all statements of one statement form."""
+
+    shape: str = ""
+    """See `Verdict.shape`."""
+    select_kinds: dict[int, tuple[tuple[str, str] | None, bool]] = field(default_factory=dict)
+    """For each SELECT, by node ID: the reason and the clause that make its row count unbounded, if
+    any, and whether it returns a single row."""
 
 
 class _Unbounded(Exception):
@@ -38,9 +51,10 @@ def verdict_of(
     known = [count for count in rows.values() if count is not None]
     scan_rows = sum(known) if len(known) == len(rows) else None
     size = sum(scan.route.shards[i].source_bytes for scan in scans for i in scan.shards)
-    if not parsed.facts.shape:
-        parsed.facts.shape = _shape(frozenset(type(node) for node in tree.walk()))
-    shape = parsed.facts.shape
+    cached = parsed.facts.of(_CachedAnalysis)
+    if not cached.shape:
+        cached.shape = _shape(frozenset(type(node) for node in tree.walk()))
+    shape = cached.shape
     try:
         result_rows = _Rows(rows, parsed.facts).of(tree, 0)
     except _Unbounded as unbounded:
@@ -102,8 +116,8 @@ class _Rows:
     def __init__(self, tables: dict[int, int | None], facts: FormFacts) -> None:
         self._tables = tables
         self._ctes: dict[int, int] = {}
-        self._kinds = facts.select_kinds
-        self._bindings = facts.bindings
+        self._kinds = facts.of(_CachedAnalysis).select_kinds
+        self._bindings = facts.of(CachedBindings).bindings
 
     def of(self, node: exp.Expr, depth: int) -> int:
         """Rows of a query at most.

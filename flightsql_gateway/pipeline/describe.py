@@ -11,7 +11,7 @@ from accel_dask.errors import LimitExceeded, NotResident, RoutingError, Unsuppor
 from accel_dask.query_planner.plan import QueryPlan
 from accel_dask.query_planner.recently_used import RecentlyUsed
 from flightsql_gateway.pipeline.catalog.recognize import flavor_of
-from flightsql_gateway.pipeline.fallback.governor import Fallback
+from flightsql_gateway.pipeline.fallback.request import fallback_request
 from flightsql_gateway.pipeline.local import answer_locally, explained
 from flightsql_gateway.pipeline.planning import Planner
 from flightsql_gateway.pipeline.requests.query import Query
@@ -24,11 +24,9 @@ class Descriptions:
     def __init__(
         self,
         planner: Planner,
-        fallback: Fallback,
         run: Callable[[Query, Callable[[], bool]], Answer],
     ) -> None:
         self._planner = planner
-        self._fallback = fallback
         self._run = run
         self._schemas: RecentlyUsed[Hashable, pa.Schema] = RecentlyUsed(1000)
 
@@ -52,7 +50,9 @@ class Descriptions:
         try:
             self._planner.check(query.sql, query.principal)
         except NotResident as error:
-            if statement is not None or not self._fallback.can_handle(query, table, error):
+            if statement is not None or not fallback_request(
+                query, table, error, self._planner.statement
+            ):
                 raise
         return None
 

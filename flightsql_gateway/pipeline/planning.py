@@ -15,7 +15,7 @@ from accel_dask.model.routing import RoutingTable
 from accel_dask.query_planner.bind.lineage import Lineage
 from accel_dask.query_planner.cache.plans import PlanCache
 from accel_dask.query_planner.pipeline import plan_query, result_lineage, shards_to_read
-from accel_dask.query_planner.plan import PlanContext, QueryPlan, Scan
+from accel_dask.query_planner.plan import ParsedQuery, PlanContext, QueryPlan, Scan
 from flightsql_gateway.observability.heat import HeatCounter
 from flightsql_gateway.pipeline.record import QueryRecord
 from flightsql_gateway.pipeline.requests.limits import AskedLimits, lowered
@@ -93,6 +93,12 @@ class Planner:
         context = self._context(principal)
         with self._turn_to_parse(sql, context):
             self._cache(sql).check(sql, context)
+
+    def statement(self, query: Query) -> ParsedQuery:
+        """Return the gated statement of `query`; see `PlanCache.statement`."""
+        context = self._context(query.principal, query.options.limits)
+        with self._turn_to_parse(query.sql, context):
+            return self._cache(query.sql).statement(query.sql, context)
 
     def form_key(self, query: Query) -> Hashable:
         """As `PlanCache.form_key`, of a query that has a plan."""

@@ -24,6 +24,7 @@ from flightsql_gateway.pipeline.describe import Descriptions
 from flightsql_gateway.pipeline.execution.execute import Execution, Order
 from flightsql_gateway.pipeline.execution.tickets import TicketContext, ticket_of
 from flightsql_gateway.pipeline.fallback.governor import Fallback, combine_errors
+from flightsql_gateway.pipeline.fallback.request import FallbackRequest, fallback_request
 from flightsql_gateway.pipeline.local import LocalStream, answer_locally
 from flightsql_gateway.pipeline.planning import Planner
 from flightsql_gateway.pipeline.record import BatchStream, QueryRecord
@@ -52,7 +53,7 @@ class QueryService:
         self.planner: Final = Planner(routing, observations.heat)
         self.fallback: Final = fallback
         self.admission: Final = admission
-        self.descriptions: Final = Descriptions(self.planner, fallback, self.run)
+        self.descriptions: Final = Descriptions(self.planner, self.run)
         self.transactions: Final = Transactions(routing)
         self._catalogs = catalogs
         self._routing = routing
@@ -85,18 +86,20 @@ class QueryService:
             record.stream = answer_locally(query, quota, self.planner)
             if record.stream is not None:
                 return Answer(record.stream, call, None, record)
-            if not self.fallback.prefers_engine(query, table):
+            request = fallback_request(query, table, None, self.planner.statement)
+            if request is None:
                 return self._ask_memory(query, record, table, quota, call)
         except BaseException as error:
             call.close()
-            if isinstance(error, AccelError) and self.fallback.can_handle(
-                query, self._routing.current(), error
-            ):
-                return self._ask_engine(query, record, quota, call, error)
+            if isinstance(error, AccelError):
+                table = self._routing.current()
+                request = fallback_request(query, table, error, self.planner.statement)
+                if request is not None:
+                    return self._ask_engine(request, record, quota, call)
             record.finish(error)
             raise
         call.close()
-        return self._ask_engine(query, record, quota, call, None)
+        return self._ask_engine(request, record, quota, call)
 
     def _ask_catalog(
         self, query: Query, record: QueryRecord, flavor: CatalogFlavor, quota: Quota, call: Call
@@ -151,19 +154,15 @@ class QueryService:
         return Answer(record.stream, call, slot, record)
 
     def _ask_engine(
-        self,
-        query: Query,
-        record: QueryRecord,
-        quota: Quota,
-        memory: Call,
-        error: AccelError | None,
+        self, request: FallbackRequest, record: QueryRecord, quota: Quota, memory: Call
     ) -> Answer:
-        """The answer of the engine behind memory, which gave `error`; None: it was not asked."""
+        """Return the fallback engine's result for `request`."""
+        query, error = request.query, request.error
         started = time.monotonic()
         call = open_engine_call(query, quota, memory, self._watch)
         try:
             table = self._routing.current()
-            stream = self.fallback.start(query, table, quota, error, call)
+            stream = self.fallback.of(query.principal.tenant).start(request, table, quota, call)
             _keep_to_transaction(query, table, stream)
         except BaseException as failure:
             call.close()

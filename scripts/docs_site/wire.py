@@ -113,8 +113,8 @@ def refused_parts() -> str:
 def sql_limits() -> str:
     return entries([
         ("Values of an `IN` list", f"{code.statement.MAX_IN_LIST:,}"),
-        ("Joins", f"{code.statement.MAX_JOINS:,}"),
-        ("Set operations", f"{code.statement.MAX_SET_OPERATIONS:,}"),
+        ("Joins", "`max_joins` of the tenant's quota"),
+        ("Set operations", "`max_set_operations` of the tenant's quota"),
         ("Names, values and operators in a lambda", f"{code.sized_calls.MAX_LAMBDA_SIZE:,}"),
         ("Rows of a series whose bounds are no literals", f"{code.series.MAX_OPEN_SERIES:,}"),
         ("Values of all series in `unnest`", f"{code.series.MAX_UNNESTED:,}"),

@@ -196,7 +196,7 @@ def test_a_hundred_equal_queries_are_one_at_the_engine(world: LiarWorld) -> None
     world.tenant("acme", Quota(fallback_deadline_ms=30_000))
     world.wait_applied()
     world.engine.says(RIGHT, late)
-    under_way = world.app._fallback._under_way
+    under_way = world.app._fallback.of("acme")._running
     with ThreadPoolExecutor(100) as pool:
         asked = [pool.submit(world.ask) for _ in range(100)]
         deadline = time.monotonic() + 25

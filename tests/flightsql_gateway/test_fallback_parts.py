@@ -40,11 +40,12 @@ from accel_dask.metastore.records import read_view
 from accel_dask.model.datasets.dataset import Dataset, SourceSpec
 from accel_dask.model.datasets.fallback import FallbackPolicy, FallbackReason, FallbackSpec
 from accel_dask.model.datasets.snapshot import Column
-from accel_dask.model.ids import DatasetId
+from accel_dask.model.ids import DatasetId, TenantId
 from accel_dask.query_planner.fallback_sql.dialects import DIALECTS
 from accel_dask.query_planner.fallback_sql.from_clause import Table
 from accel_dask.query_planner.fallback_sql.write import EngineTable
 from flightsql_gateway.pipeline.fallback.breaker import FAILURES, Breaker
+from flightsql_gateway.pipeline.fallback.governor import Fallback
 from flightsql_gateway.pipeline.fallback.reasons import reason_of
 from flightsql_gateway.pipeline.fallback.slots import EngineSlots
 
@@ -121,43 +122,45 @@ def test_a_breaker_opens_after_failures_in_a_row_and_probes_one_at_a_time() -> N
 
 
 def test_slots_are_handed_over_in_order() -> None:
-    slots = EngineSlots()
-    assert slots.take("a", "first", 1, time.monotonic() + 1, lambda: None)
-    assert slots.take("b", "first", 1, time.monotonic() + 1, lambda: None)
-    assert not slots.take("a", "late", 1, time.monotonic() + 0.05, lambda: None)
+    fallback = Fallback()
+    slots = fallback.of(TenantId("a"))._slots
+    assert slots.acquire("first", 1, time.monotonic() + 1, lambda: None)
+    other_tenant = fallback.of(TenantId("b"))._slots
+    assert other_tenant.acquire("first", 1, time.monotonic() + 1, lambda: None)
+    assert not slots.acquire("late", 1, time.monotonic() + 0.05, lambda: None)
     order: list[int] = []
 
     def wait(number: int) -> None:
-        assert slots.take("a", number, 1, time.monotonic() + 10, lambda: None)
+        assert slots.acquire(number, 1, time.monotonic() + 10, lambda: None)
         order.append(number)
-        slots.leave("a", number)
+        slots.release(number)
 
     threads = []
     for number in range(5):
         threads.append(threading.Thread(target=wait, args=(number,)))
         threads[-1].start()
         deadline = time.monotonic() + 5
-        while number not in slots.lines["a"]:
+        while number not in slots.queue:
             assert time.monotonic() < deadline
             time.sleep(0.001)
-    slots.leave("a", "first")
+    slots.release("first")
     for thread in threads:
         thread.join(10)
     assert order == [0, 1, 2, 3, 4]
-    assert slots.lines == {"b": ["first"]}
+    assert (slots.queue, other_tenant.queue) == ([], ["first"])
 
 
 def test_who_gives_up_waiting_leaves_no_slot_taken() -> None:
     slots = EngineSlots()
-    assert slots.take("a", "first", 1, time.monotonic() + 1, lambda: None)
+    assert slots.acquire("first", 1, time.monotonic() + 1, lambda: None)
 
     def gone() -> None:
         raise QueryCancelled("gone")
 
     with pytest.raises(QueryCancelled):
-        slots.take("a", "second", 1, time.monotonic() + 5, gone)
-    slots.leave("a", "first")
-    assert slots.lines == {}
+        slots.acquire("second", 1, time.monotonic() + 5, gone)
+    slots.release("first")
+    assert slots.queue == []
 
 
 def spec(engine: str = "flightsql", **options: str) -> FallbackSpec:

@@ -201,7 +201,7 @@ class FallbackWorld(World):
 
     @property
     def source_queries(self) -> int:
-        return self.app._fallback.source_queries
+        return sum(one.source_queries for one in self.app._fallback._tenants.values())
 
 
 @pytest.fixture
@@ -457,7 +457,7 @@ def run_directly(world: FallbackWorld) -> Answer:
 
 
 def readers(world: FallbackWorld) -> int:
-    return sum(one._readers for one in world.app._fallback._under_way.values())
+    return sum(one._readers for one in world.app._fallback.of("acme")._running.values())
 
 
 def test_a_construct_that_is_not_portable_is_refused_with_both_reasons(
@@ -541,7 +541,7 @@ def test_an_engine_that_is_silent_costs_no_more_than_the_deadline(
         assert world.refusal().code in {"DEADLINE_EXCEEDED", "ENGINE_UNAVAILABLE"}
         assert time.monotonic() - began < 6.0
     deadline = time.monotonic() + 15
-    while world.app._fallback._slots.lines:
+    while world.app._fallback.of("acme")._slots.queue:
         assert time.monotonic() < deadline, "its place is never given back"
         threading.Event().wait(0.05)
     world.tenant("acme", Quota())
@@ -586,7 +586,7 @@ def test_a_client_that_goes_away_or_cancels_ends_the_source_query(
         else:
             gone.set()
         assert asked.result(10) == "QUERY_CANCELLED"
-    wait_until(lambda: not world.app._fallback._slots.lines, 5)
+    wait_until(lambda: not world.app._fallback.of("acme")._slots.queue, 5)
     deadline = time.monotonic() + (45 if is_sail else 5)
     while statements(engine):
         assert time.monotonic() < deadline, f"the source query goes on: {statements(engine)}"

@@ -26,8 +26,6 @@ from accel_dask.query_planner.gate.parse import parse
 from accel_dask.query_planner.gate.sized_calls import MAX_LAMBDA_SIZE
 from accel_dask.query_planner.gate.statement import (
     MAX_IN_LIST,
-    MAX_JOINS,
-    MAX_SET_OPERATIONS,
 )
 from accel_dask.query_planner.plan import ParsedQuery, PlanContext, QueryDraft
 
@@ -308,9 +306,9 @@ def test_a_syntax_error_says_where(sql: str, place: str) -> None:
         "SELECT " + "CASE WHEN x THEN " * (MAX_NESTING + 1) + "1" + " END" * (MAX_NESTING + 1),
         "SELECT x FROM t WHERE x IN (" + ",".join(["1"] * (MAX_IN_LIST + 1)) + ")",
         f"SELECT list_transform(l, lambda x: [{', '.join(['x'] * MAX_LAMBDA_SIZE)}]) FROM t",
-        "SELECT 1" + " UNION ALL SELECT 1" * (MAX_SET_OPERATIONS + 1),
-        "SELECT 1 FROM t" + " JOIN t USING (x)" * (MAX_JOINS + 1),
-        "SELECT 1 FROM t" + ", t" * (MAX_JOINS + 1),
+        "SELECT 1" + " UNION ALL SELECT 1" * (CONTEXT.quota.max_set_operations + 1),
+        "SELECT 1 FROM t" + " JOIN t USING (x)" * (CONTEXT.quota.max_joins + 1),
+        "SELECT 1 FROM t" + ", t" * (CONTEXT.quota.max_joins + 1),
         "SELECT 1 WHERE " + " AND ".join(["x = 1"] * 700),
         "SELECT " + "||".join(["'a'"] * 700),
         "SELECT 1" + "::int" * 700,
@@ -327,8 +325,8 @@ def test_what_is_too_large_is_refused(sql: str) -> None:
     [
         "SELECT " + "(" * MAX_NESTING + "1" + ")" * MAX_NESTING,
         "SELECT x FROM t WHERE x IN (" + ",".join(["1"] * MAX_IN_LIST) + ")",
-        "SELECT 1" + " UNION ALL SELECT 1" * MAX_SET_OPERATIONS,
-        "SELECT 1 FROM t" + " JOIN t USING (x)" * MAX_JOINS,
+        "SELECT 1" + " UNION ALL SELECT 1" * CONTEXT.quota.max_set_operations,
+        "SELECT 1 FROM t" + " JOIN t USING (x)" * CONTEXT.quota.max_joins,
         "SELECT " + ", ".join(f"x AS c{i}" for i in range(1000)) + " FROM t",
     ],
 )

@@ -1,4 +1,4 @@
-"""TPC-H: data from `tpchgen-cli`, cut by date as a lakehouse would have it, its datasets and its
+"""TPC-H: data from `tpcgen-cli`, cut by date as a lakehouse would have it, its datasets and its
 22 queries. For tests and benchmarks.
 """
 
@@ -70,8 +70,8 @@ def tpch_directory(scale: float) -> Path:
 
 def _generate(scale: float, target: Path) -> None:
     target.mkdir()
-    program = Path(sys.executable).parent / "tpchgen-cli"
-    command = [str(program), "parquet", "-s", f"{scale:g}", "-o", str(target), "-q"]
+    program = Path(sys.executable).parent / "tpcgen-cli"
+    command = [str(program), "tpch", "parquet", "-s", f"{scale:g}", "-o", str(target), "-q"]
     subprocess.run([*command, "--no-progress"], check=True, timeout=600)
 
 

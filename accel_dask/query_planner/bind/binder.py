@@ -13,12 +13,13 @@ from __future__ import annotations
 import logging
 from collections.abc import Iterable, Iterator, Mapping, Sequence, Set
 from contextlib import contextmanager
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from types import MappingProxyType
 from typing import Final, NamedTuple
 
 from sqlglot import exp
 
+from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.names import folded
 from accel_dask.model.routing import DatasetRoute
 from accel_dask.query_planner.bind.nodes import (
@@ -158,15 +159,24 @@ def bindings_of(tree: exp.Expr, tables: Iterable[tuple[exp.Table, DatasetRoute]]
     )
 
 
+@dataclass(slots=True)
+class CachedBindings:
+    """The bindings of a statement form, valid while its tables have `bound_columns`."""
+
+    bindings: Bindings | None = None
+    bound_columns: tuple[tuple[Column, ...], ...] = ()
+
+
 def bind(
     tree: exp.Expr, tables: Sequence[tuple[exp.Table, DatasetRoute]], facts: FormFacts
 ) -> Bindings:
     """As `bindings_of`, found out once per `facts`; none if that fails."""
-    if facts.bindings is not None and all(
+    cached = facts.of(CachedBindings)
+    if cached.bindings is not None and all(
         columns is route.columns
-        for columns, (_, route) in zip(facts.bound_columns, tables, strict=True)
+        for columns, (_, route) in zip(cached.bound_columns, tables, strict=True)
     ):
-        return facts.bindings
+        return cached.bindings
     try:
         bindings = bindings_of(tree, tables)
     except Exception as error:
@@ -176,7 +186,7 @@ def bind(
             exc_info=without_text(error),
         )
         bindings = Bindings()
-    facts.bindings, facts.bound_columns = bindings, tuple(route.columns for _, route in tables)
+    cached.bindings, cached.bound_columns = bindings, tuple(route.columns for _, route in tables)
     return bindings
 
 

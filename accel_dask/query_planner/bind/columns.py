@@ -20,6 +20,10 @@ _NAMES: Final = re.compile(r'"((?:[^"]|"")*)"|([^\W\d][\w$]*)')
 _TEXT_WIDTH: Final = 4
 
 
+class _CachedColumns(dict[tuple[int, str], tuple[tuple[Column, ...], tuple[Column, ...]]]):
+    """All columns and the used columns of each table, by its offset in the text and its name."""
+
+
 class UsedColumns:
     """Reads the statement once for all of its tables. Errs on the side of too many."""
 
@@ -63,11 +67,11 @@ class UsedColumns:
         # Words in values only ever add columns, so what one statement found holds for all of its
         # form.
         columns, key = scan.route.columns, (scan.reference.start, scan.route.table)
-        known = self._parsed.facts.used_columns.get(key)
+        known = self._parsed.facts.of(_CachedColumns).get(key)
         if known is not None and known[0] is columns:
             return known[1]
         used = self._found(scan)
-        self._parsed.facts.used_columns[key] = columns, used
+        self._parsed.facts.of(_CachedColumns)[key] = columns, used
         return used
 
     def _found(self, scan: Scan) -> tuple[Column, ...]:

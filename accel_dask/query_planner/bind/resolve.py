@@ -13,6 +13,7 @@ from accel_dask.model.names import did_you_mean, folded
 from accel_dask.model.routing import DatasetRoute
 from accel_dask.query_planner.bind.binder import Bindings
 from accel_dask.query_planner.bind.scopes import Names
+from accel_dask.query_planner.gate.statement import check_complexity
 from accel_dask.query_planner.physical import placeholders
 from accel_dask.query_planner.plan import (
     CATALOG,
@@ -37,6 +38,8 @@ def resolve(draft: QueryDraft, context: PlanContext) -> QueryDraft:
     """
     parsed = draft.parsed
     assert parsed is not None
+    # A cached statement may have passed the gate under a higher quota.
+    check_complexity(parsed.joins, parsed.set_operations, context.quota)
     own = {
         folded(route.dataset_id.name): route
         for route in context.routing.datasets_of(context.tenant)

@@ -13,8 +13,16 @@ from accel_dask.model.ids import TenantId
 from accel_dask.query_planner.bind.resolve import resolve
 from accel_dask.query_planner.cache.form_plans import KeptPlan, PatternCache
 from accel_dask.query_planner.cache.known_form import KnownForm
-from accel_dask.query_planner.gate.places import fits, parse_with_places, plain_form
-from accel_dask.query_planner.plan import PlanContext, QueryDraft, QueryPlan
+from accel_dask.query_planner.gate.copies import copy_parsed
+from accel_dask.query_planner.gate.places import (
+    fits,
+    parse_with_places,
+    plain_form,
+    values_of,
+    with_values,
+)
+from accel_dask.query_planner.gate.statement import check_complexity
+from accel_dask.query_planner.plan import ParsedQuery, PlanContext, QueryDraft, QueryPlan
 from accel_dask.query_planner.recently_used import RecentlyUsed
 from accel_dask.sql_text.literals import Form
 
@@ -58,6 +66,19 @@ class PlanCache:
         """
         known = self._known(sql, plain_form(sql), context)
         resolve(QueryDraft(sql=sql, parsed=known.parsed), context)
+
+    def statement(self, sql: str, context: PlanContext) -> ParsedQuery:
+        """Return `sql` as it passed the gate, with a syntax tree that belongs to the caller.
+
+        The statement is parsed only if its statement form is not cached.
+
+        Raises:
+            QueryError: If the gate rejects the statement.
+        """
+        form = plain_form(sql)
+        parsed = self._known(sql, form, context).parsed
+        check_complexity(parsed.joins, parsed.set_operations, context.quota)
+        return with_values(copy_parsed(parsed), values_of(parsed, sql, form))
 
     def form_key(self, sql: str, context: PlanContext) -> Hashable:
         """Equal for statements that differ only in values of conditions. Raises as `check`."""

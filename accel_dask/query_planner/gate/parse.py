@@ -39,13 +39,13 @@ def parse(draft: QueryDraft, context: PlanContext) -> QueryDraft:
         UnsupportedQuery: a statement, construct or function that is not served.
         TextLimit: it is larger than the gate accepts.
     """
-    return replace(draft, parsed=_parse(draft.sql, context.tenant))
+    return replace(draft, parsed=_parse(draft.sql, context))
 
 
-def _parse(sql: str, tenant: TenantId) -> ParsedQuery:
+def _parse(sql: str, context: PlanContext) -> ParsedQuery:
     tokens, all_lexemes, first_lexemes = tokenize(sql)
     tree, lexemes = parse_statement(sql, tokens, all_lexemes)
-    check_tree(tree, lexemes)
+    joins, set_operations = check_tree(tree, lexemes, context.quota)
     if "with" in sql.lower():  # walking the tree takes its time
         find_ctes(tree)
     text, offsets = render(lexemes)
@@ -69,8 +69,10 @@ def _parse(sql: str, tenant: TenantId) -> ParsedQuery:
     parsed = ParsedQuery(
         text=text,
         tables=tuple(sorted(tables, key=lambda table: table.start)),
+        joins=joins,
+        set_operations=set_operations,
         series=tuple(series),
-        edits=(*names.session_calls(tenant), *froms),
+        edits=(*names.session_calls(context.tenant), *froms),
         marks=tuple(
             ParameterMark(
                 start=offsets[index],

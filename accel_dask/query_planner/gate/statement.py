@@ -13,6 +13,7 @@ from sqlglot.errors import ParseError
 from sqlglot.tokenizer_core import Token
 
 from accel_dask.errors import InvalidQuery, ReadOnly, TextLimit, UnsupportedQuery
+from accel_dask.model.tenant import Quota
 from accel_dask.query_planner.gate.clauses import check_collation, check_pivot, check_sample
 from accel_dask.query_planner.gate.grammar import IS_PLUS, Parser
 from accel_dask.query_planner.gate.lexemes import Kind, Lexeme, position
@@ -21,8 +22,6 @@ from accel_dask.query_planner.gate.reserved import check_names, may_be_reserved
 from accel_dask.query_planner.gate.sized_calls import check_lambda, check_sized_call, is_generated
 
 MAX_IN_LIST: Final = 10_000
-MAX_JOINS: Final = 16
-MAX_SET_OPERATIONS: Final = 64
 MAX_TREE_DEPTH: Final = 600
 """Below DuckDB's own limit for expressions."""
 
@@ -252,8 +251,8 @@ def position_of(element: exp.Expr) -> int | None:
     return sign * int(element.name) if is_number and element.name.isdigit() else None
 
 
-def check_tree(tree: exp.Expr, lexemes: list[Lexeme]) -> None:
-    """Check every node of `tree`.
+def check_tree(tree: exp.Expr, lexemes: list[Lexeme], quota: Quota) -> tuple[int, int]:
+    """Check every node of `tree`, and return its numbers of joins and set operations.
 
     Raises:
         InvalidQuery: a name that DuckDB takes for a word of SQL.
@@ -276,16 +275,29 @@ def check_tree(tree: exp.Expr, lexemes: list[Lexeme]) -> None:
             raise TextLimit(
                 f"an IN list has {len(node.expressions):,} values; the limit is {MAX_IN_LIST:,}"
             )
-    if joins > MAX_JOINS:
-        raise TextLimit(f"the query has {joins} joins; the limit is {MAX_JOINS}")
-    if set_operations > MAX_SET_OPERATIONS:
-        raise TextLimit(
-            f"the query has {set_operations} set operations; the limit is {MAX_SET_OPERATIONS}"
-        )
+    check_complexity(joins, set_operations, quota)
     if lambdas and lambdas > sum(lexeme.word == "lambda" for lexeme in lexemes):
         raise UnsupportedQuery("x -> ... is not served here; write lambda x: ...")
     if words:
         check_names(words, lexemes)
+    return joins, set_operations
+
+
+def check_complexity(joins: int, set_operations: int, quota: Quota) -> None:
+    """Check a statement's numbers of joins and set operations against the tenant's quota.
+
+    Raises:
+        TextLimit: If either number exceeds its limit.
+    """
+    for count, noun, setting, limit in (
+        (joins, "joins", "max_joins", quota.max_joins),
+        (set_operations, "set operations", "max_set_operations", quota.max_set_operations),
+    ):
+        if count > limit:
+            raise TextLimit(
+                f"The query has {count:,} {noun}, which exceeds the tenant's limit of {limit:,}. "
+                f"Simplify the query or raise {setting}."
+            )
 
 
 def _nodes(tree: exp.Expr) -> Iterator[exp.Expr]:

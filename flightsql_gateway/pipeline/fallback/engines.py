@@ -7,6 +7,7 @@ import logging
 import threading
 import time
 from collections import OrderedDict
+from collections.abc import Collection
 from typing import Final
 
 from accel_dask.connectors.olap.dbapi import OlapEngine
@@ -33,7 +34,7 @@ _MAX_TABLES: Final = 1000
 _BLAMED: Final = (EngineUnavailable, EngineDisagrees, DeadlineExceeded)
 """What speaks against the engine, rather than against a query."""
 
-_EngineKey = tuple[EngineSettings, str]
+EngineKey = tuple[EngineSettings, str]
 
 
 class Engine:
@@ -170,47 +171,38 @@ class TenantEngine:
 
 
 class Engines:
-    """Safe to use from several threads."""
+    """The gateway's open fallback engines, which tenants share. This class is thread-safe."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
-        self._engines: dict[_EngineKey, Engine] = {}
-        self._of_tenants: dict[tuple[TenantId, _EngineKey], TenantEngine] = {}
+        self._engines: dict[EngineKey, Engine] = {}
+        self._users: list[TenantEngine] = []
 
-    def engine(self, target: Target) -> TenantEngine:
-        """The tenant's way to the target's engine.
+    def acquire(self, tenant: TenantId, key: EngineKey) -> TenantEngine:
+        """Return a new handle on a fallback engine for `tenant`, opening the engine if necessary.
 
         Raises:
-            ConfigError: its package is not installed.
+            ConfigError: If the driver package is not installed.
         """
-        key = (target.settings, target.dialect)
         with self._lock:
-            known = self._of_tenants.get((target.tenant, key))
-            if known is None:
-                engine = self._engines.get(key)
-                if engine is None:
-                    engine = self._engines[key] = Engine(*key, open_engine(*key))
-                known = self._of_tenants[(target.tenant, key)] = TenantEngine(target.tenant, engine)
-            return known
+            if key not in self._engines:
+                self._engines[key] = Engine(*key, open_engine(*key))
+            self._users.append(TenantEngine(tenant, self._engines[key]))
+            return self._users[-1]
 
-    def engines(self) -> tuple[TenantEngine, ...]:
-        """Engines that were ever asked for."""
+    def release(self, handles: Collection[TenantEngine]) -> None:
+        """Release `handles`, and close the fallback engines that are no longer in use."""
         with self._lock:
-            return tuple(self._of_tenants.values())
-
-    def forget(self, tenant: TenantId) -> None:
-        """The tenant was deleted. Engines that nobody else asks are closed."""
-        with self._lock:
-            others = {key: one for key, one in self._of_tenants.items() if key[0] != tenant}
-            self._of_tenants = others
-            used = {engine for _, engine in others}
+            self._users = [user for user in self._users if user not in handles]
+            used = {(user.engine.settings, user.engine.dialect) for user in self._users}
             unused = [self._engines.pop(key) for key in self._engines.keys() - used]
         for engine in unused:
             engine.close()
 
-    def close(self) -> None:
+    def engines(self) -> tuple[TenantEngine, ...]:
+        """Return the handles of all tenants."""
         with self._lock:
-            engines, self._engines = list(self._engines.values()), {}
-            self._of_tenants = {}
-        for engine in engines:
-            engine.close()
+            return tuple(self._users)
+
+    def close(self) -> None:
+        self.release(self.engines())

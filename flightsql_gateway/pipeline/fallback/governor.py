@@ -10,6 +10,7 @@ from __future__ import annotations
 import logging
 import threading
 import time
+from collections.abc import Callable
 from dataclasses import replace
 from typing import Final
 
@@ -25,7 +26,6 @@ from accel_dask.errors import (
     QueryCancelled,
     ResourceExhausted,
 )
-from accel_dask.model.datasets.fallback import FallbackReason
 from accel_dask.model.ids import TenantId
 from accel_dask.model.routing import RoutingTable
 from accel_dask.model.serving.measured import Measured
@@ -38,11 +38,11 @@ from accel_dask.query_planner.plan import (
     Verdict,
 )
 from flightsql_gateway.observability.receipts import FallbackNote
-from flightsql_gateway.pipeline.fallback.engines import Engines, TenantEngine
-from flightsql_gateway.pipeline.fallback.reasons import reason_of
+from flightsql_gateway.pipeline.fallback.engines import EngineKey, Engines, TenantEngine
+from flightsql_gateway.pipeline.fallback.request import FallbackRequest
 from flightsql_gateway.pipeline.fallback.slots import EngineSlots
 from flightsql_gateway.pipeline.fallback.source_query import SharedReader, SourceQuery
-from flightsql_gateway.pipeline.fallback.target import Target, allows, target_of
+from flightsql_gateway.pipeline.fallback.target import Target, target_of
 from flightsql_gateway.pipeline.requests.calls import Call
 from flightsql_gateway.pipeline.requests.limits import lowered_at_engine
 from flightsql_gateway.pipeline.requests.query import Query
@@ -96,35 +96,46 @@ class FallbackStream:
 
 
 class Fallback:
-    """The governor of one gateway. Safe to use from several threads."""
+    """The fallback engines of one gateway and its tenants' state. This class is thread-safe."""
 
-    def __init__(self, engines: Engines | None = None) -> None:
-        self._engines = engines or Engines()
-        self._slots = EngineSlots()
+    def __init__(self) -> None:
+        self.pool: Final = Engines()
+        self._tenants: dict[TenantId, TenantFallback] = {}
+
+    def of(self, tenant: TenantId) -> TenantFallback:
+        """Return the state of `tenant`, creating it on first use. Closing the state removes it."""
+        return self._tenants.get(tenant) or self._tenants.setdefault(
+            tenant, TenantFallback(tenant, self.pool, lambda: self._tenants.pop(tenant, None))
+        )
+
+    def engines(self) -> tuple[TenantEngine, ...]:
+        """Return each tenant's handle on each fallback engine that it has used."""
+        return self.pool.engines()
+
+    def close(self) -> None:
+        self.pool.close()
+
+
+class TenantFallback:
+    """One tenant's slots, running queries and circuit breakers. This class is thread-safe."""
+
+    def __init__(
+        self, tenant: TenantId, pool: Engines, on_close: Callable[[], object] = lambda: None
+    ) -> None:
+        self._tenant = tenant
+        self._pool = pool
+        self._on_close = on_close
         self._lock = threading.Lock()
-        self._under_way: dict[tuple[object, ...], SourceQuery] = {}
+        self._engines: dict[EngineKey, TenantEngine] = {}
+        self._slots = EngineSlots()
+        self._running: dict[tuple[object, ...], SourceQuery] = {}
         self.source_queries = 0
-        """Begun since the gateway started."""
-
-    def prefers_engine(self, query: Query, table: RoutingTable) -> bool:
-        """Whether the policy is to ask the engine and not memory."""
-        if query.principal.tenant not in table.always_at_engines or query.options.pins:
-            return False
-        return allows(query, table, FallbackReason.POLICY)
-
-    def can_handle(self, query: Query, table: RoutingTable, error: AccelError) -> bool:
-        """Whether the engine would be asked where memory gives `error`."""
-        reason = reason_of(error)
-        # The engine reads its own snapshot, not the epochs that a query is pinned to.
-        if reason is None or not table.fallbacks or query.options.pins:
-            return False
-        return allows(query, table, reason)
+        """The number of queries that have been started at fallback engines."""
 
     def start(
-        self, query: Query, table: RoutingTable, quota: Quota, error: AccelError | None, call: Call
+        self, request: FallbackRequest, table: RoutingTable, quota: Quota, call: Call
     ) -> FallbackStream:
-        """The engine's answer, its first batch here. `error` is what memory gave; None: it was
-        not asked.
+        """Run the request at its fallback engine, and return once the first batch has arrived.
 
         Raises:
             FallbackForbidden: the caller will have none of it.
@@ -133,12 +144,11 @@ class Fallback:
             LimitExceeded: it is beyond the tenant's limits for fallbacks.
             DeadlineExceeded, QueryCancelled: the call ended.
         """
+        query, reason, error = request.query, request.reason, request.error
         if not query.options.may_fall_back:
             raise _forbidden(error)
-        reason = FallbackReason.POLICY if error is None else reason_of(error)
-        assert reason is not None
         quota = lowered_at_engine(quota, query.options.limits)
-        target = target_of(query, table)
+        target = target_of(request, table)
         because = "" if error is None else f"{error.code}: {error}"
         note = FallbackNote(reason, because, target.description, target.is_pinned)
         plan = _plan_of(query, target, quota, note)
@@ -160,18 +170,24 @@ class Fallback:
     def _join(self, target: Target, quota: Quota) -> SharedReader:
         """A reader of the query under way, or of a new one."""
         key = (*target.key, quota.fallback_max_rows, quota.fallback_max_bytes)
-        engine = self._engines.engine(target)
+        engine = self._engine((target.settings, target.dialect))
         with self._lock:
-            under_way = self._under_way.get(key)
-            reader = under_way.join() if under_way is not None else None
+            running = self._running.get(key)
+            reader = running.join() if running is not None else None
             if reader is not None:
                 return reader
-            source = self._under_way[key] = self._new(key, engine, target, quota)
+            source = self._running[key] = self._new(key, engine, target, quota)
             reader = source.join()
             self.source_queries += 1
         assert reader is not None
         source.begin()
         return reader
+
+    def _engine(self, key: EngineKey) -> TenantEngine:
+        with self._lock:
+            if key not in self._engines:
+                self._engines[key] = self._pool.acquire(self._tenant, key)
+            return self._engines[key]
 
     def _new(
         self, key: tuple[object, ...], engine: TenantEngine, target: Target, quota: Quota
@@ -183,8 +199,7 @@ class Fallback:
 
         def start() -> EngineStream:
             nonlocal entered
-            has_slot = self._slots.take(
-                target.tenant,
+            has_slot = self._slots.acquire(
                 source,
                 quota.fallback_concurrency,
                 min(ends_at, time.monotonic() + quota.queue_wait_ms / 1000),
@@ -208,27 +223,23 @@ class Fallback:
 
         def on_end(error: AccelError | None) -> None:
             with self._lock:
-                if self._under_way.get(key) is source:
-                    del self._under_way[key]
+                if self._running.get(key) is source:
+                    del self._running[key]
             if entered is not None:
                 engine.leave(entered, _as_late(error, ends_at))
-            self._slots.leave(target.tenant, source)
+            self._slots.release(source)
             if error is not None:
                 log.info("a query of tenant %s at %s: %s", target.tenant, target.settings, error)
 
         source = SourceQuery(start, on_end, ends_at)
         return source
 
-    def engines(self) -> tuple[TenantEngine, ...]:
-        """Each tenant's way to each engine that was ever asked for it."""
-        return self._engines.engines()
-
-    def forget(self, tenant: TenantId) -> None:
-        """The tenant was deleted."""
-        self._engines.forget(tenant)
-
     def close(self) -> None:
-        self._engines.close()
+        """Release the tenant's fallback engines. Call this when the tenant is deleted."""
+        self._on_close()
+        with self._lock:
+            engines, self._engines = list(self._engines.values()), {}
+        self._pool.release(engines)
 
 
 def _forbidden(memory: AccelError | None) -> FallbackForbidden:

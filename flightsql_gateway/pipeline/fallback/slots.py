@@ -1,4 +1,4 @@
-"""Slots at engines: so many queries of a tenant at once, the others wait in order for a while."""
+"""Concurrency slots that limit one tenant's queries at fallback engines."""
 
 from __future__ import annotations
 
@@ -7,44 +7,40 @@ import time
 from collections.abc import Callable
 from typing import Final
 
-_LOOK_SECONDS: Final = 0.05
+_POLL_SECONDS: Final = 0.05
 
 
 class EngineSlots:
-    """Safe to use from several threads."""
+    """A first-in, first-out queue for slots. This class is thread-safe."""
 
     def __init__(self) -> None:
         self._changed = threading.Condition()
-        self.lines: Final[dict[str, list[object]]] = {}
-        """By tenant, whoever has a slot or waits for one: as many of the first as there are slots
-        have one."""
+        self.queue: Final[list[object]] = []
+        """The owners of the slots, followed by the waiters in order of arrival."""
 
-    def take(
-        self, tenant: str, who: object, limit: int, until: float, check: Callable[[], None]
-    ) -> bool:
-        """Wait for a slot until `until`; False: none became free. `check` may raise meanwhile."""
+    def acquire(self, owner: object, limit: int, until: float, check: Callable[[], None]) -> bool:
+        """Wait for one of `limit` slots, and return False if none is free by the time `until`.
+
+        `check` is called periodically and may raise an exception to abandon the wait.
+        """
         with self._changed:
-            line = self.lines.setdefault(tenant, [])
-            line.append(who)
+            self.queue.append(owner)
             try:
-                while who in line[limit:]:
+                while owner in self.queue[limit:]:
                     check()
                     left = until - time.monotonic()
                     if left <= 0:
-                        self.leave(tenant, who)
+                        self.release(owner)
                     else:
-                        self._changed.wait(min(left, _LOOK_SECONDS))
+                        self._changed.wait(min(left, _POLL_SECONDS))
             except BaseException:
-                self.leave(tenant, who)
+                self.release(owner)
                 raise
-            return who in line
+            return owner in self.queue
 
-    def leave(self, tenant: str, who: object) -> None:
-        """Give up a slot, or waiting for one; nothing if `who` does neither."""
+    def release(self, owner: object) -> None:
+        """Release the slot or queue position of `owner`, if it has one."""
         with self._changed:
-            line = self.lines.get(tenant, [])
-            if who in line:
-                line.remove(who)
-                if not line:
-                    del self.lines[tenant]
+            if owner in self.queue:
+                self.queue.remove(owner)
                 self._changed.notify_all()

@@ -15,11 +15,8 @@ import pyarrow as pa
 
 from accel_dask.connectors.olap.settings import EngineSettings, engine_settings
 from accel_dask.errors import NotPortable
-from accel_dask.model.datasets.fallback import FallbackPolicy, FallbackReason
 from accel_dask.model.ids import TenantId
-from accel_dask.model.names import folded
 from accel_dask.model.routing import FallbackRoute, RoutingTable
-from accel_dask.query_planner.bind.resolve import own_name
 from accel_dask.query_planner.fallback_sql import literals
 from accel_dask.query_planner.fallback_sql.compile import PortableQuery, compile_portable
 from accel_dask.query_planner.fallback_sql.dialects import dialect_named
@@ -27,14 +24,11 @@ from accel_dask.query_planner.fallback_sql.engine_choice import engine_table, tr
 from accel_dask.query_planner.fallback_sql.from_clause import Table
 from accel_dask.query_planner.fallback_sql.tree import Node
 from accel_dask.query_planner.fallback_sql.write import EngineTable, Writer
-from accel_dask.query_planner.gate.parse import parse
 from accel_dask.query_planner.plan import (
     ParsedQuery,
-    PlanContext,
-    QueryDraft,
-    TableReference,
 )
 from accel_dask.wire.arrow_types import answer_type
+from flightsql_gateway.pipeline.fallback.request import FallbackRequest, fallback_routes
 from flightsql_gateway.pipeline.requests.query import Query
 
 
@@ -71,43 +65,15 @@ class Target:
         return f"{self.settings}, {self.dialect}; {pinned}"
 
 
-def allows(query: Query, table: RoutingTable, reason: FallbackReason) -> bool:
-    """Whether the policies of all datasets have the engine asked for this reason. Where one of
-    them is always answered by its engine, the others go along."""
-    routes = _parsed(query, table)[1]
-    if reason is FallbackReason.POLICY:
-        return any(route.spec.policy is FallbackPolicy.ALWAYS for route in routes)
-    return bool(routes) and all(route.spec.allows(reason) for route in routes)
+def target_of(request: FallbackRequest, table: RoutingTable) -> Target:
+    """Compile the request's statement for the fallback engine of its datasets.
 
-
-def _parsed(query: Query, table: RoutingTable) -> tuple[ParsedQuery, list[FallbackRoute]]:
-    """The statement, and the fallback of each of its tables; empty: one of them has none."""
-    tenant = query.principal.tenant
-    parsed = parse(QueryDraft(sql=query.sql), PlanContext(tenant=tenant, routing=table)).parsed
-    assert parsed is not None
-    routes = [_route_of(reference, tenant, table) for reference in parsed.tables]
-    known = [route for route in routes if route is not None]
-    return parsed, known if len(known) == len(routes) else []
-
-
-def _route_of(
-    reference: TableReference, tenant: TenantId, table: RoutingTable
-) -> FallbackRoute | None:
-    name = own_name(reference, tenant)
-    if name is None or table.alike.get((tenant, name)):
-        return None
-    own = (key for key in table.fallbacks.of(tenant) if folded(key.name) == name)
-    key = next(own, None)
-    return table.fallbacks[key] if key is not None else None
-
-
-def target_of(query: Query, table: RoutingTable) -> Target:
-    """
     Raises:
-        NotPortable: the engine might answer this otherwise than memory.
-        ConfigError: a dataset's fallback is declared wrongly.
+        NotPortable: If the fallback engine might return a different result than DuckDB.
+        ConfigError: If a dataset's fallback is configured incorrectly.
     """
-    parsed, routes = _parsed(query, table)
+    query, parsed = request.query, request.statement
+    routes = fallback_routes(parsed, query.principal.tenant, table)
     if not routes:
         raise NotPortable("a table of the query has no fallback engine")
     parameters = _parameters(query, parsed)

@@ -8,7 +8,6 @@ from typing import Any, Final
 
 import pyarrow as pa
 
-from accel_dask.query_planner.gate.statement import MAX_JOINS
 from flightsql_gateway.protocols.flight_sql.request import Request
 
 _MAP = pa.map_(pa.int32(), pa.list_(pa.int32()))
@@ -94,7 +93,6 @@ _INFO: Final[dict[int, Any]] = {
     556: False,
     557: 64 * 1024,  # bytes of a statement
     558: _NO_LIMIT,
-    560: MAX_JOINS + 1,  # tables in a SELECT
     562: _Flags(0),
     563: False,  # transactions
     564: _Flags(0),
@@ -111,6 +109,7 @@ _INFO: Final[dict[int, Any]] = {
     575: False,
     576: False,
 }
+_MAX_TABLES_IN_SELECT: Final = 560
 _UNLIMITED: Final = (*range(541, 556), 559, 561)
 
 
@@ -118,8 +117,9 @@ def schema(command: Any) -> pa.Schema:  # noqa: ARG001 - the same for every comm
     return SCHEMA
 
 
-def answer(command: Any, request: Request) -> pa.Table:  # noqa: ARG001
-    return _table(tuple(command.info))
+def answer(command: Any, request: Request) -> pa.Table:
+    quota = request.table.quota_of(request.principal.tenant)
+    return _table(_info() | {_MAX_TABLES_IN_SELECT: quota.max_joins + 1}, tuple(command.info))
 
 
 @cache
@@ -135,8 +135,7 @@ def _version(package: str = "accel-dask") -> str:
         return "0"
 
 
-def _table(wanted: tuple[int, ...]) -> pa.Table:
-    info = _info()
+def _table(info: dict[int, Any], wanted: tuple[int, ...]) -> pa.Table:
     names = [name for name in wanted if name in info] if wanted else sorted(info)
     children: list[list[Any]] = [[] for _ in range(_VALUE.num_fields)]
     types, offsets = [], []

@@ -1,0 +1,40 @@
+"""Private copies of parsed statements, for callers that cannot share the cached syntax tree."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Any
+
+from sqlglot import exp
+
+from accel_dask.query_planner.plan import FormFacts, ParsedQuery
+
+
+def copy_parsed(parsed: ParsedQuery) -> ParsedQuery:
+    """Return a copy of `parsed` that shares no syntax node with it.
+
+    Another thread may be setting the literals of the original, so the caller must set those of
+    the copy. sqlglot's own `copy` is unsuitable, because it duplicates the CTE that each table
+    refers to and does not terminate for a recursive CTE.
+    """
+    nodes = list(parsed.tree.walk())
+    copies = {id(node): type(node)() for node in nodes}
+
+    def copied(value: Any) -> Any:
+        if isinstance(value, list):
+            return [copied(item) for item in value]
+        return copies[id(value)] if isinstance(value, exp.Expr) else value
+
+    for node in nodes:
+        copy = copies[id(node)]
+        copy.args.update((key, copied(value)) for key, value in node.args.items())
+        copy.meta.update((key, copied(value)) for key, value in node.meta.items())
+        copy.parent, copy.arg_key, copy.index = copied(node.parent), node.arg_key, node.index
+    return replace(
+        parsed,
+        tree=copied(parsed.tree),
+        tables=tuple(replace(table, node=copied(table.node)) for table in parsed.tables),
+        series=tuple(map(copied, parsed.series)),
+        places=tuple(replace(place, node=copied(place.node)) for place in parsed.places),
+        facts=FormFacts(),
+    )

@@ -1,0 +1,85 @@
+"""The decision whether a query is sent to a fallback engine. This module performs no I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+
+from accel_dask.errors import AccelError
+from accel_dask.model.datasets.fallback import FallbackPolicy, FallbackReason
+from accel_dask.model.ids import TenantId
+from accel_dask.model.names import folded
+from accel_dask.model.routing import FallbackRoute, RoutingTable
+from accel_dask.query_planner.bind.resolve import own_name
+from accel_dask.query_planner.plan import ParsedQuery, TableReference
+from flightsql_gateway.pipeline.fallback.reasons import reason_of
+from flightsql_gateway.pipeline.requests.query import Query
+
+
+@dataclass(frozen=True, slots=True)
+class FallbackRequest:
+    """A query that the policies of its datasets send to a fallback engine."""
+
+    query: Query
+    statement: ParsedQuery
+    """The statement as it passed the gate. The fallback never parses the SQL text itself."""
+    reason: FallbackReason
+    error: AccelError | None
+    """The error of the in-memory attempt, or None if the policy skips that attempt."""
+
+
+def fallback_request(
+    query: Query,
+    table: RoutingTable,
+    error: AccelError | None,
+    statement_of: Callable[[Query], ParsedQuery],
+) -> FallbackRequest | None:
+    """Return the request for a fallback engine, or None if the query does not fall back.
+
+    Before the in-memory attempt, `error` is None, and the query falls back if any of its datasets
+    has the policy ALWAYS. After a failed attempt, all of its datasets must allow a fallback for
+    `error`. `statement_of` is called only if the decision depends on the statement's tables.
+
+    Raises:
+        QueryError: If `error` is None and the gate rejects the statement.
+    """
+    tenant = query.principal.tenant
+    if error is None:
+        reason = FallbackReason.POLICY if tenant in table.always_at_engines else None
+    else:
+        reason = reason_of(error) if table.fallbacks else None
+    # A fallback engine reads its own snapshot, not the epochs that a query is pinned to.
+    if reason is None or query.options.pins:
+        return None
+    try:
+        statement = statement_of(query)
+    except AccelError:
+        if error is None:
+            raise
+        return None  # The caller reports `error`.
+    specs = [route.spec for route in fallback_routes(statement, tenant, table)]
+    if error is None:
+        is_allowed = any(spec.policy is FallbackPolicy.ALWAYS for spec in specs)
+    else:
+        is_allowed = bool(specs) and all(spec.allows(reason) for spec in specs)
+    return FallbackRequest(query, statement, reason, error) if is_allowed else None
+
+
+def fallback_routes(
+    statement: ParsedQuery, tenant: TenantId, table: RoutingTable
+) -> list[FallbackRoute]:
+    """Return the fallback of each of the statement's tables, or [] if any table has none."""
+    routes = [_route_of(reference, tenant, table) for reference in statement.tables]
+    known = [route for route in routes if route is not None]
+    return known if len(known) == len(routes) else []
+
+
+def _route_of(
+    reference: TableReference, tenant: TenantId, table: RoutingTable
+) -> FallbackRoute | None:
+    name = own_name(reference, tenant)
+    if name is None or table.alike.get((tenant, name)):
+        return None
+    own = (key for key in table.fallbacks.of(tenant) if folded(key.name) == name)
+    key = next(own, None)
+    return table.fallbacks[key] if key is not None else None
