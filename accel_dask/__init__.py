@@ -1,1 +1,5 @@
-"""accel-dask: an in-memory serving layer above a lakehouse. Each package says what it is for."""
+"""accel-dask: an in-memory, read-only serving layer above a lakehouse."""
+
+from __future__ import annotations
+
+__version__ = "0.1.0"

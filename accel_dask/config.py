@@ -128,10 +128,14 @@ class GatewaySettings:
     """Address that clients connect to."""
     port: int = 31337
     """Port of Flight SQL."""
+    postgres: bool = False
+    """Whether the gateway also serves the PostgreSQL protocol."""
     postgres_port: int = 15432
-    """Port of a gateway that is started with `--protocol postgres`."""
+    """Port for the PostgreSQL protocol."""
+    mysql: bool = False
+    """Whether the gateway also serves the MySQL protocol. Requires the `mysql` extra."""
     mysql_port: int = 13306
-    """Port of a gateway that is started with `--protocol mysql`."""
+    """Port for the MySQL protocol."""
     max_connections: int = 4096
     """Connections of all tenants to one gateway of PostgreSQL's or MySQL's protocol."""
     max_tenant_connections: int = 1024
@@ -144,6 +148,12 @@ class GatewaySettings:
     """A gateway that is silent for so long is taken for lost."""
     concurrency: int = 64
     """Queries of all tenants that run at once; beyond, tenants take turns by their weights."""
+    cache_entries_per_tenant: int = 1000
+    """Maximum number of translations and plans that a gateway caches for one tenant."""
+    cache_bytes_per_tenant: int = 32 * 1024 * 1024
+    """Maximum estimated size of the translations and plans that a gateway caches for one tenant."""
+    retry_seconds: float = 5.0
+    """How long a gateway retries a query while the executors that it needs are unavailable."""
     token_seconds: float = 0.0
     """Life of a session's bearer token, which is renewed while it is used; 0: as long as the user's
     token. Drivers log in once per connection, so one that rests for longer is dead for good."""

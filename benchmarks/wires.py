@@ -240,8 +240,7 @@ def rows(site: Site) -> Figures:
 
 def idle(site: Site) -> Figures:
     for protocol in PROTOCOLS:
-        name = "0" if protocol == "flight" else protocol
-        gateway = psutil.Process(site.cluster.pids()[f"gateway-{name}"])
+        gateway = psutil.Process(site.cluster.pids()["gateway-0"])
         with ExitStack() as stack:
             fetched(stack.enter_context(site.connect(protocol)), LOOKUP)
             before = gateway.memory_info().rss

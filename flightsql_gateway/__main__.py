@@ -1,6 +1,8 @@
-"""`python -m flightsql_gateway`: one gateway, as the settings and the environment say.
+"""Run a gateway: `python -m flightsql_gateway`.
 
-Prints `READY <url>` when it serves. SIGTERM or SIGINT drains it and ends it.
+The gateway always serves Flight SQL. It also serves the PostgreSQL and MySQL protocols if they are
+enabled. Options override the [gateway] settings. When it accepts connections, the gateway prints
+READY followed by the URL of each protocol. SIGTERM or SIGINT shuts it down gracefully.
 """
 
 from __future__ import annotations
@@ -17,7 +19,6 @@ from dataclasses import replace
 from accel_dask.config import load_settings
 from accel_dask.errors import AccelError
 from accel_dask.metastore.connect import open_store
-from accel_dask.model.member import WireProtocol
 from accel_dask.system.interruptible import wait_for_signal
 from accel_dask.system.logs import log_no_signatures
 from accel_dask.system.speedups import Speedup, is_on
@@ -27,32 +28,49 @@ from flightsql_gateway.protocols.flight_sql import thread_state
 log = logging.getLogger("flightsql_gateway")
 
 
-def main(arguments: list[str] | None = None) -> int:
-    parser = argparse.ArgumentParser(prog="flightsql_gateway", description=__doc__)
-    parser.add_argument("--config", help="settings file (TOML); default: $ACCEL_CONFIG")
-    parser.add_argument(
-        "--protocol",
-        type=WireProtocol,
-        choices=list(WireProtocol),
-        default=WireProtocol.FLIGHT_SQL,
-        help="what clients speak",
+_OVERRIDES = ("host", "port", "postgres", "postgres_port", "mysql", "mysql_port", "metrics_port")
+
+
+def _parser() -> argparse.ArgumentParser:
+    parser = argparse.ArgumentParser(
+        prog="python -m flightsql_gateway",
+        description=__doc__,
+        epilog="Example: python -m flightsql_gateway --config accel.toml --postgres",
     )
+    parser.add_argument("--config", help="TOML settings file (default: $ACCEL_CONFIG)")
     parser.add_argument("--host", help="address to listen on")
-    parser.add_argument("--port", type=int, help="port to listen on; 0: any free one")
-    parser.add_argument("--metrics-port", type=int, help="port of Prometheus metrics; 0: none")
-    parser.add_argument("--drain-seconds", type=float, default=DRAIN_SECONDS)
-    parser.add_argument("--log-level", default="INFO")
-    options = parser.parse_args(arguments)
+    parser.add_argument("--port", type=int, help="Flight SQL port; 0 picks a free port")
+    for flag, name in (("--postgres", "PostgreSQL"), ("--mysql", "MySQL")):
+        parser.add_argument(
+            flag, action=argparse.BooleanOptionalAction, help=f"also serve the {name} protocol"
+        )
+        parser.add_argument(
+            f"{flag}-port", type=int, help=f"{name} port, which implies {flag}; 0 picks a free port"
+        )
+    parser.add_argument("--metrics-port", type=int, help="Prometheus port; 0 disables metrics")
+    parser.add_argument(
+        "--drain-seconds",
+        type=float,
+        default=DRAIN_SECONDS,
+        help="time that running queries get to finish at shutdown (default: %(default)s)",
+    )
+    parser.add_argument("--log-level", default="INFO", help="log level (default: %(default)s)")
+    return parser
+
+
+def main(arguments: list[str] | None = None) -> int:
+    """Run a gateway until it receives a signal. Return 1 if it cannot start."""
+    options = _parser().parse_args(arguments)
     log_no_signatures()
     logging.basicConfig(
         level=options.log_level.upper(),
         format="%(asctime)s %(levelname)s %(name)s: %(message)s",
     )
     logging.getLogger("sqlglot").setLevel(logging.ERROR)
-    # Flight sends the traceback of what a handler raises; there must be none to send.
+    # Flight sends the traceback of a handler's exception to the client, so suppress tracebacks.
     sys.tracebacklimit = 0
     if is_on(Speedup.SHORT_SWITCHES):
-        # Many threads hand the interpreter to each other for a few microseconds of work each.
+        # Many threads need the GIL for only a few microseconds each.
         sys.setswitchinterval(0.0005)
     stop = threading.Event()
     for number in (signal.SIGTERM, signal.SIGINT):
@@ -65,13 +83,13 @@ def main(arguments: list[str] | None = None) -> int:
 
 
 def _use_calling_threads() -> None:
-    """Have Flight's gRPC read and write sockets on the threads that wait for them, not on a pool of
-    its own: a call of a millisecond then wakes half as many threads and takes two thirds of the
-    time. What the operator has set for gRPC stays.
+    """Make gRPC perform socket I/O on the calling threads instead of its own thread pool.
 
-    To be called before the process uses Flight for the first time, and after the store has
-    connected: the Python package grpcio reads the same variable when it is loaded, and then answers
-    nothing.
+    A 1 ms call then wakes half as many threads and takes a third less time. An existing value of
+    `GRPC_EXPERIMENTS` takes precedence.
+
+    Call this before the first use of Flight but after connecting to the metastore. The grpcio
+    package reads the same variable on import, and its calls hang if the variable is set.
     """
     os.environ.setdefault("GRPC_EXPERIMENTS", "-event_engine_client,-event_engine_listener")
 
@@ -79,36 +97,35 @@ def _use_calling_threads() -> None:
 def _serve(options: argparse.Namespace, stop: threading.Event) -> int:
     settings = load_settings(options.config)
     overrides = {
-        name: value
-        for name in ("host", "port", "metrics_port")
-        if (value := getattr(options, name)) is not None
+        name: value for name in _OVERRIDES if (value := getattr(options, name)) is not None
     }
-    if "port" in overrides and options.protocol is not WireProtocol.FLIGHT_SQL:
-        overrides[f"{options.protocol}_port"] = overrides.pop("port")
+    for protocol in ("postgres", "mysql"):
+        if f"{protocol}_port" in overrides:
+            overrides.setdefault(protocol, True)
     store = open_store(settings.store, renews_apart=True)
     if is_on(Speedup.CALLING_THREADS):
         _use_calling_threads()
     if is_on(Speedup.THREAD_STATES):
         thread_state.allow_pinning()
-    app = GatewayApp(replace(settings.gateway, **overrides), store, settings.web, options.protocol)
+    app = GatewayApp(replace(settings.gateway, **overrides), store, settings.web)
     try:
-        url = app.start()
+        app.start()
         if is_on(Speedup.FROZEN_OBJECTS):
-            # What is there by now stays: a full collection that looks through all of it takes as
-            # long as several queries.
+            # Objects created during startup are permanent. A full garbage collection that scans
+            # them takes as long as several queries.
             gc.collect()
             gc.freeze()
-        print(f"READY {url}", flush=True)  # noqa: T201 - who started this waits for it
+        print("READY", *app.urls.values(), flush=True)  # noqa: T201 - the parent waits for this
         wait_for_signal(stop)
-        log.info("draining for at most %.0f s", options.drain_seconds)
+        log.info("Waiting up to %.0f s for running queries.", options.drain_seconds)
     finally:
         is_drained = app.close(options.drain_seconds)
         store.close()
     if not is_drained:
-        log.warning("queries were still running; they end here")
+        log.warning("Aborting the queries that are still running.")
     logging.shutdown()
-    # Flight's threads cannot be stopped otherwise; and Arrow waits for those that end with the
-    # interpreter's lock held, which they want once more (see `thread_state`).
+    # Flight's threads cannot be stopped in any other way. A normal exit would also deadlock: Arrow
+    # holds the GIL while it joins threads that need the GIL to exit (see `thread_state`).
     os._exit(0)
 
 

@@ -1,10 +1,11 @@
-"""Builds a gateway out of its parts, starts it and ends it. The only place that knows them all."""
+"""Assembles a gateway from its components, starts it and shuts it down."""
 
 from __future__ import annotations
 
 import importlib
 import logging
 import threading
+import time
 from typing import Final
 
 from accel_dask.config import GatewaySettings, WebSettings
@@ -17,6 +18,7 @@ from accel_dask.model.principal import Principal
 from accel_dask.model.tenant import Tenant
 from accel_dask.query_planner.pipeline import warm_up
 from accel_dask.system.access import read_token
+from flightsql_gateway.authentication.authenticator import Authenticator
 from flightsql_gateway.membership.dead_gateways import forget_dead_gateways
 from flightsql_gateway.membership.registration import Registration
 from flightsql_gateway.observability.load_statistics import LoadFigures
@@ -31,27 +33,27 @@ from flightsql_gateway.pipeline.execution.execute import Execution
 from flightsql_gateway.pipeline.fallback.governor import Fallback
 from flightsql_gateway.pipeline.requests.calls import CallWatch
 from flightsql_gateway.pipeline.service import QueryService
-from flightsql_gateway.protocols.base import FrontEnd, GatewayParts
+from flightsql_gateway.protocols.base import GatewayParts
+from flightsql_gateway.protocols.flight_sql import server as flight_sql
+from flightsql_gateway.protocols.tcp.listener import Endpoint, Listener
 from flightsql_gateway.routing.cache import RoutingCache
 
 log = logging.getLogger(__name__)
 
 DRAIN_SECONDS: Final = 10.0
 _SHARES_SECONDS: Final = 5.0
-"""How long a gateway waits at its start for its shares of the tenants' concurrency."""
+"""How long a starting gateway waits for its shares of the tenants' concurrency slots."""
 
 
 class GatewayApp:
-    """One gateway on `store`. Serves from `start` on."""
+    """A gateway that serves Flight SQL and, if enabled, the PostgreSQL and MySQL protocols.
+
+    All protocols share one routing table, authenticator, query pipeline and registration.
+    """
 
     def __init__(
-        self,
-        settings: GatewaySettings,
-        store: StateStore,
-        web: WebSettings | None = None,
-        protocol: WireProtocol = WireProtocol.FLIGHT_SQL,
+        self, settings: GatewaySettings, store: StateStore, web: WebSettings | None = None
     ) -> None:
-        self._protocol = protocol
         self._settings = settings
         self._web = web or WebSettings()
         self._store = store
@@ -68,7 +70,7 @@ class GatewayApp:
         self._registration: Registration | None = None
         self._view = ClusterView(0, {})
         self._deleted: set[TenantId] = set()
-        """Tenants of which something is still kept, because their queries have not ended."""
+        """Deleted tenants whose state is retained until their running queries finish."""
         self.routing: Final = RoutingCache(
             store,
             frozen_serving_seconds=settings.frozen_serving_seconds,
@@ -84,23 +86,43 @@ class GatewayApp:
             admission=self._admission,
             catalogs=self._catalogs,
         )
-        self._server: FrontEnd | None = None
+        self._authenticator = Authenticator(self.routing, settings.token_seconds)
+        self._flight: flight_sql.FlightSqlServer | None = None
+        self._listener: Listener | None = None
+        self.urls: Final[dict[WireProtocol, str]] = {}
+        """The URL of each enabled protocol, Flight SQL first. Set by `start`."""
 
     def start(self, store_timeout_seconds: float = 30.0) -> str:
-        """Follow the store, listen, register; the URL that clients use.
+        """Load the routing table, listen, register, and return the Flight SQL URL.
+
+        The caller must call `close`, even if this method raises.
 
         Raises:
-            StoreUnavailable: the store gave no listing in time.
-            ConfigError: the address cannot be listened on, or a certificate not read.
+            StoreUnavailable: If the metastore does not respond in time.
+            ConfigError: If a port cannot be bound, a certificate cannot be read, or an enabled
+                protocol needs a package that is not installed.
         """
+        parts = GatewayParts(
+            settings=self._settings,
+            authenticator=self._authenticator,
+            service=self.service,
+            routing=self.routing,
+            receipts=self._receipts,
+        )
+        endpoints = _tcp_endpoints(parts)
         warm_up()
         self.routing.start(store_timeout_seconds)
         try:
             forget_dead_gateways(self._store, self.routing.view)
         except StoreError as error:
-            log.warning("slots of gateways that were killed are free later: %s", error)
-        self._server = self._listen()
-        url = self._server.url
+            log.warning(
+                "Cannot free the slots of killed gateways before their leases expire: %s", error
+            )
+        if endpoints:
+            self._listener = Listener(parts, endpoints)
+        self._flight = flight_sql.serve(parts)
+        self.urls[WireProtocol.FLIGHT_SQL] = self._flight.url
+        self.urls.update(self._listener.urls if self._listener else {})
         if self._settings.metrics_port:
             token = read_token(self._web.token_file)
             self._metrics.serve(self._settings.metrics_port, self._settings.host, token)
@@ -112,7 +134,7 @@ class GatewayApp:
             self._fallback,
             self.service.transactions,
             heat=self._observations.heat,
-            address=url,
+            urls=self.urls,
             lease_seconds=self._settings.lease_seconds,
             gets_on=self.routing.gets_on,
         )
@@ -120,20 +142,8 @@ class GatewayApp:
         self._registration.start()
         self._shares.serve(self._registration.gateway, self._admission)
         self._shares.start(_SHARES_SECONDS)
-        log.info("%s serves at %s", self._registration.gateway, url)
-        return url
-
-    def _listen(self) -> FrontEnd:
-        # By name: a gateway loads one protocol, and needs the libraries of no other.
-        module = importlib.import_module(f"flightsql_gateway.protocols.{self._protocol}.server")
-        parts = GatewayParts(
-            settings=self._settings,
-            service=self.service,
-            routing=self.routing,
-            receipts=self._receipts,
-        )
-        server: FrontEnd = module.serve(parts)
-        return server
+        log.info("%s is listening on %s", self._registration.gateway, ", ".join(self.urls.values()))
+        return self._flight.url
 
     def _applied(self, view: ClusterView) -> None:
         if self._registration is not None:
@@ -142,7 +152,7 @@ class GatewayApp:
         self._forget_deleted(view)
 
     def _forget_deleted(self, view: ClusterView) -> None:
-        """What is kept of a tenant goes with it, also when another one has its name at once."""
+        """Discard the state of deleted tenants, even if a new tenant already has the same name."""
         for _, was, now in view.changes_since(self._view, Tenant):
             if was is not None and (now is None or now.create_revision != was.create_revision):
                 self._deleted.add(was.record.tenant)
@@ -155,27 +165,25 @@ class GatewayApp:
             self._figures.forget(tenant)
             self._metrics.forget(tenant)
             self._fallback.of(tenant).close()
-            if self._server is not None:
-                self._server.forget(tenant)
+            self._authenticator.forget(tenant)
+            if self._flight is not None:
+                self._flight.forget(tenant)
             self._deleted.remove(tenant)
 
     def _observe(self, principal: Principal, receipt: Receipt) -> None:
-        if self._view.tenant(principal.tenant) is None:  # deleted meanwhile
+        if self._view.tenant(principal.tenant) is None:  # The tenant was deleted during the query.
             return
         self._receipts.add(principal.tenant, receipt)
         self._figures.add(receipt)
         self._metrics.observe(principal, receipt)
 
     def close(self, drain_seconds: float = DRAIN_SECONDS) -> bool:
-        """Take no more calls, let those under way end, and leave. False: some were still running
-        after `drain_seconds`; the caller should end the process."""
-        is_drained = True
-        if self._server is not None:
-            # `shutdown` waits without a limit.
-            drain = threading.Thread(target=self._server.shutdown, name="drain", daemon=True)
-            drain.start()
-            drain.join(drain_seconds)
-            is_drained = not drain.is_alive()
+        """Stop accepting requests, wait for running requests, and deregister.
+
+        Return False if requests are still running after `drain_seconds`. The caller should then
+        exit the process.
+        """
+        is_drained = self._drain(drain_seconds)
         self._shares.close()
         if self._registration is not None:
             self._registration.close()
@@ -185,3 +193,30 @@ class GatewayApp:
         self._catalogs.close()
         self._clients.close()
         return is_drained
+
+    def _drain(self, seconds: float) -> bool:
+        """Shut down all protocols concurrently, and return whether they finished in time."""
+        deadline = time.monotonic() + seconds
+        threads = [
+            threading.Thread(target=server.shutdown, name="drain", daemon=True)  # Has no timeout.
+            for server in (self._flight, self._listener)
+            if server is not None
+        ]
+        for thread in threads:
+            thread.start()
+        for thread in threads:
+            thread.join(max(deadline - time.monotonic(), 0))
+        return not any(thread.is_alive() for thread in threads)
+
+
+def _tcp_endpoints(parts: GatewayParts) -> dict[WireProtocol, Endpoint]:
+    """Import only the enabled protocols, because their dependencies are optional."""
+    settings = parts.settings
+    enabled = {WireProtocol.POSTGRES: settings.postgres, WireProtocol.MYSQL: settings.mysql}
+    return {
+        protocol: importlib.import_module(f"{__package__}.protocols.{protocol}.server").endpoint(
+            parts
+        )
+        for protocol, is_enabled in enabled.items()
+        if is_enabled
+    }

@@ -65,7 +65,7 @@ def find_gateway(config: Path | None) -> str:
     from accel_dask.model.member import Gateway
 
     with cluster_store(config) as store:
-        addresses = [g.address for g in read_view(store).records(Gateway) if g.speaks_flight_sql]
+        addresses = [g.address for g in read_view(store).records(Gateway)]
     if not addresses:
         raise ConfigError("the cluster has no gateway at the moment; start one, or name --gateway")
     return addresses[0]

@@ -142,7 +142,7 @@ def up(
     ] = None,
     postgres: Annotated[
         bool | None,
-        typer.Option(help=f"Run a gateway for PostgreSQL's protocol {_LAST_HELP.format('no')}"),
+        typer.Option(help=f"Also serve the PostgreSQL protocol {_LAST_HELP.format('no')}"),
     ] = None,
     postgres_port: Annotated[
         int | None,
@@ -150,7 +150,7 @@ def up(
     ] = None,
     mysql: Annotated[
         bool | None,
-        typer.Option(help=f"Run a gateway for MySQL's protocol {_LAST_HELP.format('no')}"),
+        typer.Option(help=f"Also serve the MySQL protocol {_LAST_HELP.format('no')}"),
     ] = None,
     mysql_port: Annotated[
         int | None,

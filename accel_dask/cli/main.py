@@ -14,6 +14,7 @@ from typing import Annotated
 import typer
 from rich.text import Text
 
+from accel_dask import __version__
 from accel_dask.cli import terminal
 from accel_dask.cli.dataset.commands import datasets
 from accel_dask.cli.dataset.holds import rollback
@@ -42,9 +43,7 @@ app = typer.Typer(
 
 def _show_version(is_asked: bool) -> None:
     if is_asked:
-        from importlib.metadata import version
-
-        terminal.console.print(f"accel-dask {version('accel-dask')}")
+        terminal.console.print(f"accel-dask {__version__}")
         raise typer.Exit
 
 

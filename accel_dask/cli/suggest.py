@@ -74,9 +74,6 @@ def ask_for_suggestions(
     with ExitStack() as stack:
         gateways = []
         for gateway in view.records(Gateway):
-            if not gateway.speaks_flight_sql:
-                log.warning("the history of %s is left out: not Flight SQL", gateway.address)
-                continue
             try:
                 transport = FlightTransport(gateway.address, user, token, trusted_certificates())
             except ExecutorUnavailable as error:

@@ -11,7 +11,6 @@ import uuid
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass, replace
-from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Self
 
@@ -74,11 +73,11 @@ class LocalOptions:
     dashboard_port: int | None = None
     """Port of the Dask dashboard, as `gateway_port`."""
     postgres: bool = False
-    """Whether one more gateway speaks PostgreSQL's protocol."""
+    """Whether the first gateway also serves the PostgreSQL protocol."""
     postgres_port: int | None = None
     """Its port, as `gateway_port`."""
     mysql: bool = False
-    """Whether one more gateway speaks MySQL's protocol."""
+    """Whether the first gateway also serves the MySQL protocol."""
     mysql_port: int | None = None
     """Its port, as `gateway_port`."""
     host_memory_bytes: int = 0
@@ -122,7 +121,7 @@ class LocalAccelCluster:
         self.settings = Settings()
         self.gateway_urls: tuple[str, ...] = ()
         self.protocol_urls: dict[str, str] = {}
-        """Of the gateways `postgres` and `mysql`, if they were asked for."""
+        """The first gateway's `postgres` and `mysql` URLs, if those protocols are enabled."""
         self.dashboard_url = ""
         self.scheduler_address = ""
 
@@ -204,9 +203,7 @@ class LocalAccelCluster:
             lambda view: len(list(view.records(Worker))) >= self.options.workers,
             "worker-0",
         )
-        for protocol, url in self.protocol_urls.items():
-            self._wait(f"the {protocol} gateway", partial(_has_gateway, url), f"gateway-{protocol}")
-        gateways = self.options.gateways + len(self.protocol_urls)
+        gateways = self.options.gateways
         self._wait("every gateway", lambda view: len(view.of(Gateway)) >= gateways, "gateway-0")
         keep_ports(self.directory, self._ports)
         progress("cluster is up")
@@ -398,17 +395,16 @@ class LocalAccelCluster:
 
     def _start_gateways(self) -> None:
         for index, port in enumerate(self._ports.gateways):
-            self._start_gateway(f"gateway-{index}", WireProtocol.FLIGHT_SQL, port)
+            argv = [sys.executable, "-m", "flightsql_gateway", "--port", str(port)]
+            for protocol, scheme in (("postgres", "postgresql"), ("mysql", "mysql")):
+                if index == 0 and (protocol_port := self._ports.protocols.get(protocol)):
+                    argv += [f"--{protocol}-port", str(protocol_port)]
+                    self.protocol_urls[protocol] = f"{scheme}://127.0.0.1:{protocol_port}"
+                else:
+                    argv.append(f"--no-{protocol}")
+            name = f"gateway-{index}"
+            self._running().start(ProcessSpec(name=name, argv=tuple(argv), environ=self._environ()))
         self.gateway_urls = tuple(f"grpc://127.0.0.1:{port}" for port in self._ports.gateways)
-        for protocol, port in self._ports.protocols.items():
-            self._start_gateway(f"gateway-{protocol}", protocol, port)
-            scheme = "postgresql" if protocol == WireProtocol.POSTGRES else protocol
-            self.protocol_urls[protocol] = f"{scheme}://127.0.0.1:{port}"
-
-    def _start_gateway(self, name: str, protocol: str, port: int) -> None:
-        options = ("--port", str(port), "--protocol", protocol)
-        argv = (sys.executable, "-m", "flightsql_gateway", *options)
-        self._running().start(ProcessSpec(name=name, argv=argv, environ=self._environ()))
 
     def _environ(self) -> dict[str, str]:
         return {
@@ -474,10 +470,6 @@ def forget_members(store: StateStore) -> None:
     for first in range(0, len(left), MAX_TRANSACTION_OPS):
         deletions = map(DeleteOp, left[first : first + MAX_TRANSACTION_OPS])
         store.commit(Transaction(ops=tuple(deletions), idempotent=True))
-
-
-def _has_gateway(url: str, view: ClusterView) -> bool:
-    return any(gateway.address == url for gateway in view.records(Gateway))
 
 
 def _release_pins(view: ClusterView) -> None:

@@ -78,7 +78,7 @@ def protocol_notices(
     for protocol, url in urls.items():
         port, before = urlsplit(url).port, last.protocols.get(protocol)
         if given.get(protocol) is None and before not in (None, port):
-            yield f"port {before} is in use, so the {protocol} gateway has {port} from now on"
+            yield f"port {before} is in use, so the {protocol} protocol has {port} from now on"
 
 
 class ReservedPorts:

@@ -135,6 +135,9 @@ class Gateway:
 
     gateway: GatewayId
     address: str
+    """The Flight SQL URL. Every gateway serves Flight SQL."""
+    endpoints: tuple[str, ...] = ()
+    """The URLs of all protocols that the gateway serves, starting with `address`."""
     applied_revision: Revision
     """Every query admitted from now on is routed by this revision or a later one."""
     held_epochs: tuple[tuple[DatasetId, EpochNumber], ...] = ()
@@ -155,10 +158,6 @@ class Gateway:
     activity: Activity = _IDLE
     admission: tuple[TenantLoad, ...] = ()
     engines: tuple[EngineLoad, ...] = ()
-
-    @property
-    def speaks_flight_sql(self) -> bool:
-        return self.address.startswith("grpc")
 
     @property
     def path(self) -> Path:

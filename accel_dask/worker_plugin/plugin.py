@@ -14,7 +14,6 @@ import weakref
 import zlib
 from collections.abc import Awaitable, Callable
 from concurrent.futures import Future
-from importlib.metadata import version
 from pathlib import Path
 from typing import Any, Final, Protocol
 
@@ -22,6 +21,7 @@ import psutil
 from distributed import Status
 from tornado.ioloop import PeriodicCallback
 
+from accel_dask import __version__
 from accel_dask.config import HostSettings, load_settings
 from accel_dask.errors import AccelError, ConfigError
 from accel_dask.executor.confinement.landlock import describe_isolation, landlock_version
@@ -182,7 +182,7 @@ def _worker_record(
         in_memory=is_memory_fs(shard_dir.path),
         enforcement=enforcement,
         isolation=describe_isolation(landlock_version()),
-        version=version("accel-dask"),
+        version=__version__,
     )
 
 

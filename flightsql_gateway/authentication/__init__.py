@@ -1,1 +1,5 @@
-"""Authentication of users, and limits on the rate of logins."""
+"""Authentication for all protocols. Start at `authenticator`.
+
+`credentials` defines each kind of credential and how it is verified, `session_tokens` signs the
+bearer tokens of sessions, and `login_limits` limits the rate of logins.
+"""

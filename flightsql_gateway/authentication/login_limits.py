@@ -1,12 +1,13 @@
-"""How often a tenant's users may log in at one gateway, and anybody may fail to.
+"""Rate limits on each tenant's logins and on failed logins, shared by all protocols of a gateway.
 
-A new connection with its login takes as much of a gateway's time as several queries, and comes
-before every limit on queries: without a limit of its own, a tenant that connects anew for each
-query takes that time from all others. It counts once, whichever way it logs in: by a handshake, by
-name and token or a token alone in its first call, or by a session that another connection opened.
-Those beyond the rate wait their turn instead of being refused, which would have them back at once.
-So do those whom nobody knows: who guesses tokens, or asks with an old one for ever, takes no more
-of the gateway's time than that.
+A new connection costs the gateway as much as several queries, and no limit on queries covers it.
+Without a separate limit, a tenant that reconnects for every query would slow down all others. A
+connection counts once, whether it logs in with a handshake, with credentials in its first call, or
+with a session that another connection opened.
+
+Logins above the rate are delayed rather than rejected, because a rejected client would retry
+immediately. Failed logins are delayed in the same way, which bounds the cost of a client that
+guesses tokens or keeps retrying with a revoked token.
 """
 
 from __future__ import annotations
@@ -22,29 +23,34 @@ from accel_dask.model.ids import TenantId
 from accel_dask.model.tenant import Quota
 
 BURST_SECONDS: Final = 2.0
-"""So many seconds' logins may come at once, after as long without any."""
+"""After an idle period, this many seconds' worth of logins are admitted without delay."""
 MAX_WAIT_SECONDS: Final = 5.0
 MAX_WAITING: Final = 128
-"""The most logins of one tenant that wait: each keeps a thread."""
+"""Maximum number of delayed logins per tenant. Each delayed login occupies a thread."""
 FAILED_PER_SECOND: Final = 20
-"""Refused logins of all who ask, as `Quota.logins_per_second`."""
+"""Rate limit on the failed logins of all clients together."""
 _MAX_CONNECTIONS: Final = 20_000
-"""Remembered; one that is older than so many counts as new."""
+"""Number of connections that are remembered. An older connection counts as a new login."""
 
 
 @dataclass(slots=True)
-class _Turns:
-    """One tenant's."""
+class _Bucket:
+    """The state of one rate limit."""
 
-    paid_until: float = 0.0
-    """Monotonic seconds up to which logins have used the rate."""
+    used_until: float = 0.0
+    """Monotonic time up to which admitted logins have consumed the rate."""
     waiting: int = 0
-    unused: int = 0
-    """Handshakes whose connections have not made a call yet."""
+    handshake_credits: int = 0
+    """Number of handshakes whose connections have not yet made a call."""
 
 
-class Logins:
-    """Safe to use from several threads."""
+class LoginRateLimiter:
+    """Delays logins that exceed a rate limit. Thread-safe.
+
+    The `admit` methods and `throttle_failure` block until it is the caller's turn. They raise
+    ResourceExhausted if the delay would exceed `MAX_WAIT_SECONDS` or `MAX_WAITING` logins are
+    already waiting.
+    """
 
     def __init__(
         self,
@@ -54,74 +60,74 @@ class Logins:
         self._clock = clock
         self._sleep = sleep
         self._lock = threading.Lock()
-        self._turns: dict[TenantId, _Turns] = {}
-        self._failed = _Turns()
+        self._buckets: dict[TenantId, _Bucket] = {}
+        self._failures = _Bucket()
         self._connections: dict[tuple[str, TenantId], None] = {}
 
     def admit(self, tenant: TenantId, quota: Quota) -> None:
-        """Let a handshake of `tenant` through, when its turn has come.
+        """Count one login of `tenant`."""
+        self._acquire(self._bucket(tenant), quota.logins_per_second, _limit_message(tenant, quota))
 
-        Raises:
-            ResourceExhausted: too many wait already, or it would wait for too long.
-        """
-        turns = self._turns_of(tenant)
-        self._take_turn(turns, quota.logins_per_second, _too_often(tenant, quota))
+    def admit_handshake(self, tenant: TenantId, quota: Quota) -> None:
+        """Count one login of `tenant`, and exempt one later `admit_connection` from counting."""
+        bucket = self._bucket(tenant)
+        self._acquire(bucket, quota.logins_per_second, _limit_message(tenant, quota))
         with self._lock:
-            turns.unused = min(turns.unused + 1, _MAX_CONNECTIONS)
+            bucket.handshake_credits = min(bucket.handshake_credits + 1, _MAX_CONNECTIONS)
 
     def is_known(self, tenant: TenantId, peer: str) -> bool:
-        """Whether the connection from `peer` has made a call for `tenant` before."""
+        """Return whether the connection from `peer` was already admitted for `tenant`."""
         return (peer, tenant) in self._connections
 
     def admit_connection(self, tenant: TenantId, quota: Quota, peer: str) -> None:
-        """Let a connection make its first call, as `admit`; free if it shook hands."""
-        turns = self._turns_of(tenant)
+        """Count a connection's first call as a login, unless a handshake was counted for it."""
+        bucket = self._bucket(tenant)
         with self._lock:
-            is_paid = turns.unused > 0
-            turns.unused -= is_paid
-        if not is_paid:
-            self._take_turn(turns, quota.logins_per_second, _too_often(tenant, quota))
+            has_credit = bucket.handshake_credits > 0
+            bucket.handshake_credits -= has_credit
+        if not has_credit:
+            self._acquire(bucket, quota.logins_per_second, _limit_message(tenant, quota))
         with self._lock:
             while len(self._connections) >= _MAX_CONNECTIONS:
                 del self._connections[next(iter(self._connections))]
             self._connections[peer, tenant] = None
 
-    def refuse(self) -> None:
-        """Wait until it is a refused login's turn to be told so. Raises as `admit`."""
-        message = "too many logins are refused at this gateway; check the token"
-        self._take_turn(self._failed, FAILED_PER_SECOND, message)
+    def throttle_failure(self) -> None:
+        """Count one failed login. Call this before sending the error to the client."""
+        message = "Too many logins have failed at this gateway. Check the token"
+        self._acquire(self._failures, FAILED_PER_SECOND, message)
 
     def forget(self, tenant: TenantId) -> None:
-        """The tenant was deleted."""
+        """Discard the state of a deleted tenant."""
         with self._lock:
-            self._turns.pop(tenant, None)
+            self._buckets.pop(tenant, None)
             self._connections = {key: None for key in self._connections if key[1] != tenant}
 
-    def _turns_of(self, tenant: TenantId) -> _Turns:
+    def _bucket(self, tenant: TenantId) -> _Bucket:
         with self._lock:
-            return self._turns.setdefault(tenant, _Turns())
+            return self._buckets.setdefault(tenant, _Bucket())
 
-    def _take_turn(self, turns: _Turns, per_second: int, too_often: str) -> None:
+    def _acquire(self, bucket: _Bucket, per_second: int, message: str) -> None:
         with self._lock:
             now = self._clock()
-            paid_until = max(turns.paid_until, now)
-            wait = round(paid_until - now - BURST_SECONDS, 3)
-            if wait > MAX_WAIT_SECONDS or (wait > 0 and turns.waiting >= MAX_WAITING):
+            used_until = max(bucket.used_until, now)
+            wait = round(used_until - now - BURST_SECONDS, 3)
+            if wait > MAX_WAIT_SECONDS or (wait > 0 and bucket.waiting >= MAX_WAITING):
                 retry_ms = round(max(wait, 0.1) * 1000)
-                raise ResourceExhausted(f"{too_often}, and retry after {retry_ms} ms")
-            turns.paid_until = paid_until + 1 / per_second
+                raise ResourceExhausted(f"{message}, and retry after {retry_ms} ms.")
+            bucket.used_until = used_until + 1 / per_second
             if wait <= 0:
                 return
-            turns.waiting += 1
+            bucket.waiting += 1
         try:
             self._sleep(wait)
         finally:
             with self._lock:
-                turns.waiting -= 1
+                bucket.waiting -= 1
 
 
-def _too_often(tenant: TenantId, quota: Quota) -> str:
+def _limit_message(tenant: TenantId, quota: Quota) -> str:
     return (
-        f"tenant {tenant} logs in more often than {quota.logins_per_second} times a second in one "
-        "gateway, its limit (logins_per_second); keep connections open"
+        f"Tenant {tenant} exceeds its limit of {quota.logins_per_second} logins per second at this "
+        "gateway (logins_per_second). Reuse connections"
     )

@@ -11,7 +11,7 @@ import logging
 import secrets
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Final
 
@@ -22,7 +22,7 @@ from accel_dask.metastore.records import put_record
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.datasets.epoch import Epoch, EpochState
 from accel_dask.model.ids import GatewayId, Revision
-from accel_dask.model.member import Gateway
+from accel_dask.model.member import Gateway, WireProtocol
 from accel_dask.model.serving.placement import Serving
 from accel_dask.system.liveness import LifeSign
 from flightsql_gateway.observability.heat import HeatCounter
@@ -51,7 +51,7 @@ class Registration:
         transactions: Transactions,
         *,
         heat: HeatCounter,
-        address: str,
+        urls: Mapping[WireProtocol, str],
         lease_seconds: float,
         gets_on: Callable[[], bool],
     ) -> None:
@@ -65,7 +65,7 @@ class Registration:
         self._fallback = fallback
         self._transactions = transactions
         self._heat = heat
-        self._address = address
+        self._urls = urls
         self._lease_seconds = lease_seconds
         self._gets_on = gets_on
         self._lease: Lease | None = None
@@ -143,7 +143,8 @@ class Registration:
             applied = self._applied
         record = Gateway(
             gateway=self.gateway,
-            address=self._address,
+            address=self._urls[WireProtocol.FLIGHT_SQL],
+            endpoints=tuple(self._urls.values()),
             applied_revision=applied,
             held_epochs=self._transactions.held(),
             life_sign_in=self._life_sign.seen_in,

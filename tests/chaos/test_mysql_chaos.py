@@ -48,7 +48,7 @@ def site(tmp_path_factory):
             pids=cluster.pids,
             port=int(cluster.protocol_urls["mysql"].rpartition(":")[2]),
             token=token,
-            memory=psutil.Process(cluster.pids()["gateway-mysql"]).memory_info,
+            memory=psutil.Process(cluster.pids()["gateway-0"]).memory_info,
         )
 
 

@@ -60,7 +60,7 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SimpleNamespace]:
             port=int(url.rpartition(":")[2]),
             token=token,
             connect=partial(psycopg.connect, url, user="acme", password=token, autocommit=True),
-            memory=psutil.Process(cluster.pids()["gateway-postgres"]).memory_info,
+            memory=psutil.Process(cluster.pids()["gateway-0"]).memory_info,
         )
 
 
@@ -94,7 +94,7 @@ def test_ten_thousand_damaged_messages_end_no_process_and_leave_nothing(
     print(f"grown by {grown / MIB:.1f} MiB")
     assert grown < 32 * MIB
     assert site.cluster.pids() == pids
-    assert "unexpectedly" not in site.cluster.log_tail("gateway-postgres")
+    assert "unexpectedly" not in site.cluster.log_tail("gateway-0")
 
 
 def test_a_thousand_idle_sessions_take_little_memory(site: SimpleNamespace) -> None:

@@ -19,7 +19,9 @@ from accel_dask.client import Session, connect
 from accel_dask.client.dask.task_login import TaskLogin
 from accel_dask.client.transport import FlightTransport
 from accel_dask.errors import ConfigError, Unauthenticated
-from flightsql_gateway.authentication.authenticator import TEMPORARY_SECONDS, Authenticator
+from flightsql_gateway.authentication.authenticator import Authenticator
+from flightsql_gateway.authentication.credentials import AuthorizationHeader
+from flightsql_gateway.authentication.session_tokens import TEMPORARY_SECONDS
 
 TOKEN = "secret-of-acme"
 COUNTS = {"C0": 34, "C1": 33, "C2": 33}
@@ -94,7 +96,7 @@ def test_a_temporary_token_expires_and_cannot_be_renewed(world: World, session: 
     def gateway_after(seconds: float) -> Authenticator:
         return Authenticator(world.app.routing, 60, lambda: time.time() + seconds)
 
-    header = f"Bearer {where.token}"
+    header = AuthorizationHeader(f"Bearer {where.token}")
     assert gateway_after(TEMPORARY_SECONDS - 20).authenticate(header).bearer is None
     with pytest.raises(Unauthenticated):
         gateway_after(TEMPORARY_SECONDS + 1).authenticate(header)

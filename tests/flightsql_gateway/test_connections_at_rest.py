@@ -27,9 +27,7 @@ def test_an_adbc_connection_that_rested_for_hours_goes_on(monkeypatch: pytest.Mo
     def authenticator(routing: RoutingCache, session_seconds: float) -> Authenticator:
         return Authenticator(routing, session_seconds, clock)
 
-    monkeypatch.setattr(
-        "flightsql_gateway.protocols.flight_sql.server.Authenticator", authenticator
-    )
+    monkeypatch.setattr("flightsql_gateway.app.Authenticator", authenticator)
     world = World()
     token = world.tenant("acme")
     world.serve("acme", {"flights": (1, [flights()])})

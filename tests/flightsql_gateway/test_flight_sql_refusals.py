@@ -66,7 +66,7 @@ def test_a_wrong_user_or_token_is_refused_in_the_same_words(
         world.connect(user, token) as connection,
     ):
         connection.cursor().execute("select 1")
-    assert "user name and token do not match" in str(refused.value)
+    assert "UNAUTHENTICATED" in str(refused.value)
     assert user not in str(refused.value).replace("UNAUTHENTICATED", "")
     assert not FORBIDDEN.search(str(refused.value))
 
@@ -371,7 +371,7 @@ def test_a_connection_at_rest_lives_until_its_users_token_is_another(
 ) -> None:
     now, has_ended = [time.time()], False
     clocked = partial(Authenticator, clock=lambda: now[0])
-    monkeypatch.setattr("flightsql_gateway.protocols.flight_sql.server.Authenticator", clocked)
+    monkeypatch.setattr("flightsql_gateway.app.Authenticator", clocked)
     world = World()
     token = world.tenant("acme")
     world.serve("acme", {"t": (1, [pa.table({"a": [1]})])})
@@ -391,7 +391,7 @@ def test_a_connection_at_rest_lives_until_its_users_token_is_another(
             now[0] += 3000
             assert cursor.execute("select a from t").fetchall() == [(1,)]
             now[0] += 1000
-            with pytest.raises(dbapi.Error, match="do not match"):
+            with pytest.raises(dbapi.Error, match="UNAUTHENTICATED"):
                 cursor.execute("select a from t")
             has_ended = True
         assert has_ended
@@ -406,7 +406,7 @@ def test_each_way_to_log_in_counts(
     world: World, monkeypatch: pytest.MonkeyPatch, kind: str
 ) -> None:
     waits: list[float] = []
-    logins = world.app._server._logins  # type: ignore[union-attr]
+    logins = world.app._authenticator._limiter
     monkeypatch.setattr(logins, "_clock", lambda: 0.0)
     monkeypatch.setattr(logins, "_sleep", waits.append)
     acme = Tenant(tenant=TenantId("acme"), quota=Quota(logins_per_second=1))

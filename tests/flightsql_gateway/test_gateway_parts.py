@@ -16,7 +16,9 @@ from accel_dask.model.ids import TenantId
 from accel_dask.model.routing import RoutingTable
 from accel_dask.model.serving.ticket import purpose_key, sign, tenant_key
 from accel_dask.model.tenant import Quota, User, hash_token
-from flightsql_gateway.authentication.authenticator import Authenticator, BearerToken
+from flightsql_gateway.authentication.authenticator import Authenticator
+from flightsql_gateway.authentication.credentials import AuthorizationHeader, Login
+from flightsql_gateway.authentication.session_tokens import SessionClaims
 from flightsql_gateway.observability.receipts import Receipt, Receipts, shortened
 from flightsql_gateway.pipeline.admission.slots import Admission
 from flightsql_gateway.pipeline.requests.calls import Call, CallWatch, ClientLimit, ask_pause
@@ -267,6 +269,10 @@ class Routing:
 ANN = User(name="ann", tenant=ACME, token_sha256=hash_token("right"))
 
 
+def authenticate(authenticator: Authenticator, header: str | None) -> Login:
+    return authenticator.authenticate(AuthorizationHeader(header))
+
+
 def basic(name: str, token: str, padding: bool = True) -> str:
     value = base64.b64encode(f"{name}:{token}".encode()).decode()
     return "Basic " + (value if padding else value.rstrip("="))
@@ -275,10 +281,10 @@ def basic(name: str, token: str, padding: bool = True) -> str:
 def test_a_token_is_exchanged_for_a_bearer_token_that_is_accepted() -> None:
     auth = Authenticator(Routing(ANN), 3600)  # type: ignore[arg-type]
     for padding in (True, False):
-        admitted = auth.authenticate(basic("ann", "right", padding))
+        admitted = authenticate(auth, basic("ann", "right", padding))
         assert admitted.principal.tenant == "acme"
         assert admitted.bearer is not None
-        again = auth.authenticate(admitted.bearer)
+        again = authenticate(auth, admitted.bearer)
         assert again.principal == admitted.principal
         assert again.bearer is None
 
@@ -287,17 +293,17 @@ def test_a_token_is_exchanged_for_a_bearer_token_that_is_accepted() -> None:
 def test_what_an_executor_holds_makes_no_bearer_token(purpose: str | None) -> None:
     routing = Routing(ANN)
     auth = Authenticator(routing, 3600)  # type: ignore[arg-type]
-    claims = BearerToken(
+    claims = SessionClaims(
         user="ann", token_hash=ANN.token_sha256[:16], expires_at=int(time.time()) + 60
     )
 
     def token(key: bytes) -> str:
         return "Bearer " + base64.urlsafe_b64encode(sign(encode(claims), key)).decode()
 
-    assert auth.authenticate(token(purpose_key(routing.key, "bearer"))).principal.user == "ann"
+    assert authenticate(auth, token(purpose_key(routing.key, "bearer"))).principal.user == "ann"
     held = tenant_key(routing.key, ACME)
     with pytest.raises(Unauthenticated):
-        auth.authenticate(token(purpose_key(held, purpose) if purpose else held))
+        authenticate(auth, token(purpose_key(held, purpose) if purpose else held))
 
 
 @pytest.mark.parametrize(
@@ -320,28 +326,30 @@ def test_what_an_executor_holds_makes_no_bearer_token(purpose: str | None) -> No
 )
 def test_everything_else_is_refused_in_the_same_words(header: str) -> None:
     auth = Authenticator(Routing(ANN), 3600)  # type: ignore[arg-type]
+    with pytest.raises(Unauthenticated) as wrong_token:
+        authenticate(auth, basic("ann", "another"))
     with pytest.raises(Unauthenticated) as refused:
-        auth.authenticate(header)
-    assert str(refused.value) == "user name and token do not match"
+        authenticate(auth, header)
+    assert str(refused.value) == str(wrong_token.value)
 
 
 def test_no_header_is_refused() -> None:
     with pytest.raises(Unauthenticated):
-        Authenticator(Routing(ANN), 3600).authenticate(None)  # type: ignore[arg-type]
+        authenticate(Authenticator(Routing(ANN), 3600), None)  # type: ignore[arg-type]
 
 
 def test_a_users_own_token_is_accepted_as_a_bearer_token() -> None:
     routing = Routing(ANN, User(name="bob", tenant=ACME, token_sha256=hash_token("his")))
     auth = Authenticator(routing, 0)  # type: ignore[arg-type]
     for _ in range(2):
-        assert auth.authenticate("Bearer his").principal.user == "bob"
-        assert auth.authenticate("Bearer right").principal.user == "ann"
-    session = auth.authenticate("Bearer his").bearer
-    assert auth.authenticate(session).principal.user == "bob"
+        assert authenticate(auth, "Bearer his").principal.user == "bob"
+        assert authenticate(auth, "Bearer right").principal.user == "ann"
+    session = authenticate(auth, "Bearer his").bearer
+    assert authenticate(auth, session).principal.user == "bob"
     routing.users = (ANN,)
     for gone in ("Bearer his", session):
         with pytest.raises(Unauthenticated):
-            auth.authenticate(gone)
+            authenticate(auth, gone)
 
 
 class Clock:
@@ -354,63 +362,63 @@ class Clock:
 def test_a_session_at_rest_lives_as_long_as_the_users_token() -> None:
     clock, routing = Clock(), Routing(ANN)
     auth = Authenticator(routing, 0, clock)  # type: ignore[arg-type]
-    session = auth.authenticate(basic("ann", "right")).bearer
+    session = authenticate(auth, basic("ann", "right")).bearer
     clock.now += 400 * 86400
-    assert auth.authenticate(session).principal.user == "ann"
+    assert authenticate(auth, session).principal.user == "ann"
     routing.users = (ANN.rotated("new", int(clock.now * 1000), 0),)
     with pytest.raises(Unauthenticated):
-        auth.authenticate(session)
+        authenticate(auth, session)
     routing.users = ()
     with pytest.raises(Unauthenticated):
-        auth.authenticate(session)
+        authenticate(auth, session)
 
 
 def test_an_old_token_and_its_sessions_last_as_long_as_was_said_at_its_rotation() -> None:
     clock, routing = Clock(), Routing(ANN)
     auth = Authenticator(routing, 0, clock)  # type: ignore[arg-type]
-    old = [basic("ann", "right"), "Bearer right", auth.authenticate(basic("ann", "right")).bearer]
+    old = [basic("ann", "right"), "Bearer right", authenticate(auth, basic("ann", "right")).bearer]
     routing.users = (ANN.rotated("second", int(clock.now * 1000), 86_400_000),)
-    second = [basic("ann", "second"), auth.authenticate(basic("ann", "second")).bearer]
+    second = [basic("ann", "second"), authenticate(auth, basic("ann", "second")).bearer]
     clock.now += 86_000
     for header in (*old, *second):
-        assert auth.authenticate(header).principal.user == "ann"
+        assert authenticate(auth, header).principal.user == "ann"
     # Rotated once more, each keeps the time that it was given.
     routing.users = (routing.users[0].rotated("third", int(clock.now * 1000), 86_400_000),)
-    assert auth.authenticate(old[0]).principal.user == "ann"
+    assert authenticate(auth, old[0]).principal.user == "ann"
     clock.now += 401
     for header in old:
         with pytest.raises(Unauthenticated):
-            auth.authenticate(header)
+            authenticate(auth, header)
     for header in (*second, basic("ann", "third")):
-        assert auth.authenticate(header).principal.user == "ann"
+        assert authenticate(auth, header).principal.user == "ann"
     routing.users = (routing.users[0].rotated("fourth", int(clock.now * 1000), 0),)
     for header in (*second, basic("ann", "third")):
         with pytest.raises(Unauthenticated):
-            auth.authenticate(header)
+            authenticate(auth, header)
 
 
 def test_a_gateway_may_let_sessions_end_that_are_not_used() -> None:
     clock = Clock()
     auth = Authenticator(Routing(ANN), 3600, clock)  # type: ignore[arg-type]
-    session = auth.authenticate(basic("ann", "right")).bearer
+    session = authenticate(auth, basic("ann", "right")).bearer
     clock.now += 1700
-    assert auth.authenticate(session).bearer is None
+    assert authenticate(auth, session).bearer is None
     clock.now += 200
-    renewed = auth.authenticate(session).bearer
+    renewed = authenticate(auth, session).bearer
     assert renewed is not None
     assert renewed != session
     clock.now += 3500
-    assert auth.authenticate(renewed).principal.user == "ann"
+    assert authenticate(auth, renewed).principal.user == "ann"
     with pytest.raises(Unauthenticated, match="expired"):
-        auth.authenticate(session)
+        authenticate(auth, session)
 
 
 def test_another_clusters_bearer_token_is_refused() -> None:
     ours, theirs = Routing(ANN), Routing(ANN)
     theirs.key = b"x" * 32
-    bearer = Authenticator(theirs, 3600).authenticate(basic("ann", "right")).bearer  # type: ignore[arg-type]
+    bearer = authenticate(Authenticator(theirs, 3600), basic("ann", "right")).bearer  # type: ignore[arg-type]
     with pytest.raises(Unauthenticated):
-        Authenticator(ours, 3600).authenticate(bearer)  # type: ignore[arg-type]
+        authenticate(Authenticator(ours, 3600), bearer)  # type: ignore[arg-type]
 
 
 # Receipts and figures

@@ -13,7 +13,6 @@ from simulated_world import World, make_dataset
 from accel_dask.config import GatewaySettings
 from accel_dask.errors import ResourceExhausted
 from accel_dask.model.ids import TenantId, WorkerId
-from accel_dask.model.member import WireProtocol
 from accel_dask.model.principal import Principal
 from accel_dask.model.routing import ExecutorRoute, build_routing
 from accel_dask.model.serving.executor import Executor
@@ -120,14 +119,10 @@ def test_what_is_kept_of_a_tenant_goes_with_it(is_there_again: bool) -> None:
     assert b'tenant="acme"' not in generate_latest(app._metrics.registry)
 
 
-@pytest.mark.parametrize("protocol", list(WireProtocol))
-def test_a_tenants_logins_do_not_count_against_the_next_of_its_name(protocol: WireProtocol) -> None:
+def test_a_tenants_logins_do_not_count_against_the_next_of_its_name() -> None:
     world, tenant, quota = World().begin(), TenantId("acme"), Quota(logins_per_second=1)
-    settings = GatewaySettings(port=0, postgres_port=0, mysql_port=0)
-    with closing(GatewayApp(settings, MemoryStore(), protocol=protocol)) as app:
-        server = app._server = app._listen()
-        is_flight = protocol is WireProtocol.FLIGHT_SQL
-        logins = server._logins if is_flight else server._doorkeeper._rates
+    with closing(GatewayApp(GatewaySettings(), MemoryStore())) as app:
+        logins = app._authenticator._limiter
         logins._clock, logins._sleep = Clock(), lambda _: None
         app._applied(world.view)
         with pytest.raises(ResourceExhausted):

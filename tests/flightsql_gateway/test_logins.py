@@ -14,7 +14,7 @@ from flightsql_gateway.authentication.login_limits import (
     FAILED_PER_SECOND,
     MAX_WAIT_SECONDS,
     MAX_WAITING,
-    Logins,
+    LoginRateLimiter,
 )
 
 ACME, OTHER = TenantId("acme"), TenantId("other")
@@ -29,8 +29,8 @@ class Clock:
         self.now = 1000.0
         self.waits: list[float] = []
 
-    def logins(self) -> Logins:
-        return Logins(lambda: self.now, self.waits.append)
+    def logins(self) -> LoginRateLimiter:
+        return LoginRateLimiter(lambda: self.now, self.waits.append)
 
 
 def test_a_burst_passes_at_once_and_the_next_wait_their_turn() -> None:
@@ -68,7 +68,7 @@ def test_who_would_wait_for_too_long_is_refused_and_uses_no_turn() -> None:
     logins = clock.logins()
     for _ in range(BURST + int(MAX_WAIT_SECONDS * 10)):
         logins.admit(ACME, QUOTA)
-    with pytest.raises(ResourceExhausted, match="10 times a second") as refused:
+    with pytest.raises(ResourceExhausted, match=r"acme.*\b10\b.*logins_per_second") as refused:
         logins.admit(ACME, QUOTA)
     assert refused.value.retry_after_ms >= MAX_WAIT_SECONDS * 1000
     for _ in range(50):
@@ -83,7 +83,7 @@ def test_a_connection_counts_once_whichever_way_it_logs_in() -> None:
     logins = clock.logins()
     for number in range(BURST):  # half of them shake hands first
         if number % 2:
-            logins.admit(ACME, QUOTA)
+            logins.admit_handshake(ACME, QUOTA)
         logins.admit_connection(ACME, QUOTA, f"peer {number}")
     assert clock.waits == []
     assert logins.is_known(ACME, "peer 1")
@@ -97,14 +97,14 @@ def test_whoever_nobody_knows_waits_to_be_told_so_and_no_tenant_with_him() -> No
     clock = Clock()
     logins = clock.logins()
     for _ in range(int(BURST_SECONDS * FAILED_PER_SECOND) + 3):
-        logins.refuse()
+        logins.throttle_failure()
     assert clock.waits == pytest.approx([0.05, 0.1])
     logins.admit(ACME, QUOTA)
     assert len(clock.waits) == 2
     for _ in range(int(MAX_WAIT_SECONDS * FAILED_PER_SECOND) - 2):
-        logins.refuse()
-    with pytest.raises(ResourceExhausted, match="check the token"):
-        logins.refuse()
+        logins.throttle_failure()
+    with pytest.raises(ResourceExhausted):
+        logins.throttle_failure()
 
 
 def test_only_so_many_wait_at_once() -> None:
@@ -114,7 +114,7 @@ def test_only_so_many_wait_at_once() -> None:
         all_wait.release()
         release.wait(10)
 
-    logins, quota = Logins(lambda: 0.0, sleep), Quota(logins_per_second=1000)
+    logins, quota = LoginRateLimiter(lambda: 0.0, sleep), Quota(logins_per_second=1000)
     for _ in range(int(BURST_SECONDS * 1000) + 1):
         logins.admit(ACME, quota)
     threads = [

@@ -153,5 +153,5 @@ def test_a_gateway_with_a_certificate_takes_tls_only(tmp_path):
         with connect(world.port, ssl_ca=path("ca.pem"), ssl_verify_cert=True) as secure:
             assert ask(secure, "SELECT 1 + 1") == [(2,)]
             assert ask(secure, "SHOW TABLES") == []
-        with pytest.raises(pymysql.OperationalError, match="TLS only"):
+        with pytest.raises(pymysql.OperationalError, match="requires TLS"):
             connect(world.port, ssl_disabled=True)

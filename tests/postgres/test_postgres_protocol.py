@@ -108,7 +108,7 @@ def test_a_gateway_with_a_certificate_takes_tls_only(tmp_path: Path) -> None:
         with connect(world, sslmode="verify-full", sslrootcert=tmp_path / "ca.pem") as connection:
             rows = connection.execute("SELECT %s FROM flights LIMIT 20", ["x" * 40_000]).fetchall()
             assert rows == [("x" * 40_000,)] * 20
-        with pytest.raises(psycopg.OperationalError, match="TLS only"):
+        with pytest.raises(psycopg.OperationalError, match="requires TLS"):
             connect(world, sslmode="disable")
 
 
@@ -128,7 +128,7 @@ def test_who_does_not_log_in_is_hung_up_on() -> None:
 
 
 def test_silent_connections_keep_nobody_out(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("flightsql_gateway.protocols.tcp.connection_limiter.MAX_STRANGERS", 1)
+    monkeypatch.setattr("flightsql_gateway.protocols.tcp.connection_limiter.MAX_PENDING", 1)
     with (
         postgres_world(login_seconds=1000) as world,
         closing(RawClient(world.port)) as silent,
@@ -254,7 +254,7 @@ def test_a_gateway_that_drains_ends_idle_connections_and_finishes_queries(
 ) -> None:
     with closing(RawClient(world.port, TOKEN)) as idle, ThreadPoolExecutor() as threads:
         with held_query(world, client):
-            threads.submit(world.app._server.shutdown)
+            threads.submit(world.app._listener.shutdown)
             assert idle.ask() == []
         assert client.kinds(until=b"") == b"TDCZ"
 
@@ -292,7 +292,7 @@ def test_stalled_client_does_not_delay_shutdown(
     world: World, client: RawClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     stall(world, client, monkeypatch)
-    world.app._server.shutdown()
+    world.app._listener.shutdown()
     assert b"C" not in client.kinds()
 
 

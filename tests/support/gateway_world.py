@@ -157,18 +157,22 @@ class World:
     store: MemoryStore = field(default_factory=MemoryStore)
     settings: GatewaySettings = field(default_factory=lambda: GatewaySettings(port=0))
     protocol: WireProtocol = WireProtocol.FLIGHT_SQL
+    """The protocol that `url` and `port` refer to. The gateway also serves Flight SQL."""
 
     def __post_init__(self) -> None:
         self.meta = ensure_meta(self.store, "test")
         self.key = bytes.fromhex(self.meta.ticket_key)
         self.executors: list[FakeExecutor] = []
         settings = replace(self.settings, postgres_port=0, mysql_port=0)
-        self.app = GatewayApp(settings, self.store, protocol=self.protocol)
+        if self.protocol is not WireProtocol.FLIGHT_SQL:
+            settings = replace(settings, port=0, **{self.protocol.value: True})
+        self.app = GatewayApp(settings, self.store)
         self.url = ""
         self._shards = 0
 
     def start(self) -> str:
-        self.url = self.app.start(10)
+        self.app.start(10)
+        self.url = self.app.urls[self.protocol]
         return self.url
 
     @property

@@ -61,9 +61,7 @@ class Target:
         Raises:
             ConfigError: no gateway runs.
         """
-        gateways = sorted(
-            g.address for g in self.mirror.view.records(Gateway) if g.speaks_flight_sql
-        )
+        gateways = sorted(g.address for g in self.mirror.view.records(Gateway))
         if not gateways:
             raise ConfigError("the cluster has no gateway; see `accel-dask status`")
         return gateways[0]

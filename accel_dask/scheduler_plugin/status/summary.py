@@ -247,6 +247,7 @@ def _gateway(gateway: Gateway, now_ns: int) -> Row:
     return {
         "gateway": gateway.gateway,
         "address": gateway.address,
+        "endpoints": list(gateway.endpoints or (gateway.address,)),
         "applied_revision": gateway.applied_revision,
         "up_seconds": _age(gateway.started_ns, now_ns) if gateway.started_ns else None,
         "queries": gateway.queries,

@@ -303,7 +303,7 @@ _EXECUTORS: Final = (
     _extra("reason", _text("reason"), LONG),
 )
 _GATEWAYS: Final = (
-    Column("gateway", _text("address"), NAME),
+    Column("gateway", lambda row: " ".join(row["endpoints"]), NAME),
     Column("up for", _age("up_seconds"), NUMBER),
     _QUERIES,
     _FAILED,

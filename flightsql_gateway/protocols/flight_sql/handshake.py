@@ -1,4 +1,4 @@
-"""Authentication of every call, as Flight middleware; the token goes back in a header."""
+"""Flight middleware that authenticates every call and returns the session token in a header."""
 
 from __future__ import annotations
 
@@ -7,10 +7,10 @@ from collections.abc import Callable
 
 from pyarrow import flight
 
-from accel_dask.errors import AccelError, Unauthenticated
-from accel_dask.model.principal import Principal
+from accel_dask.errors import AccelError
 from accel_dask.wire.flight_errors import to_flight
-from flightsql_gateway.authentication.authenticator import Admission, Authenticator
+from flightsql_gateway.authentication.authenticator import Authenticator
+from flightsql_gateway.authentication.credentials import AuthorizationHeader, Login
 from flightsql_gateway.protocols.flight_sql.refusals import without_repetition
 from flightsql_gateway.protocols.flight_sql.thread_state import pin_thread_state
 
@@ -20,33 +20,33 @@ MIDDLEWARE = "accel"
 
 
 class NoHandshake(flight.ServerAuthHandler):  # type: ignore[misc]
-    """Flight answers Handshake only if there is a handler. The middleware has done the work."""
+    """A no-op handler, which Flight requires for Handshake. The middleware authenticates."""
 
     def authenticate(self, outgoing: object, incoming: object) -> None:
-        """Nothing: the token is in the response's headers."""
+        """Do nothing, because the middleware returns the token in the response headers."""
 
     def is_valid(self, token: bytes) -> bytes:  # noqa: ARG002
         return b""
 
 
 class SessionMiddleware(flight.ServerMiddleware):  # type: ignore[misc]
-    """One call's principal."""
+    """The login and headers of one call."""
 
-    def __init__(self, admission: Admission, headers: dict[str, list[str]]) -> None:
-        self.admission = admission
-        self.principal = admission.principal
-        self.session_id = admission.session_id
+    def __init__(self, login: Login, headers: dict[str, list[str]]) -> None:
+        self.login = login
+        self.principal = login.principal
+        self.session_id = login.session_id
         self.headers = headers
         self.on_end: Callable[[], None] | None = None
-        """Runs when the call has ended, however it ended, while its context still exists."""
-        self._bearer = admission.bearer
+        """Called when the call ends for any reason, while its context still exists."""
+        self._bearer = login.bearer
 
     @property
     def user_agent(self) -> str:
         return next(iter(self.headers.get("user-agent", ())), "")
 
     def sending_headers(self) -> dict[str, str]:
-        """Asked twice per call, so it must say the same both times."""
+        """Return the response headers. Flight calls this twice and needs the same result."""
         return {"authorization": self._bearer} if self._bearer else {}
 
     def call_completed(self, exception: BaseException | None) -> None:  # noqa: ARG002
@@ -56,40 +56,25 @@ class SessionMiddleware(flight.ServerMiddleware):  # type: ignore[misc]
 
 
 class SessionMiddlewareFactory(flight.ServerMiddlewareFactory):  # type: ignore[misc]
-    """Lets nobody in who is not known."""
+    """Rejects calls that have no valid credentials."""
 
-    def __init__(
-        self,
-        authenticator: Authenticator,
-        logged_in: Callable[[Principal], None] = lambda _: None,
-        refused: Callable[[], None] = lambda: None,
-    ) -> None:
-        """`logged_in`: told of each handshake; what it raises refuses it. `refused`: told of each
-        call of nobody that is known, before its sender is; it may take its time."""
+    def __init__(self, authenticator: Authenticator) -> None:
         self._authenticator = authenticator
-        self._logged_in = logged_in
-        self._refused = refused
 
     def start_call(self, info: flight.CallInfo, headers: dict[str, list[str]]) -> SessionMiddleware:
-        """`headers`: their names in lower case, as HTTP/2 has them."""
+        """Authenticate a call. The names in `headers` are lowercase, as in HTTP/2."""
         pin_thread_state()
         try:
-            header = next(iter(headers.get("authorization", ())), None)
-            admission = self._admitted(header)
+            header = AuthorizationHeader(next(iter(headers.get("authorization", ())), None))
             if info.method == flight.FlightMethod.HANDSHAKE:
-                self._logged_in(admission.principal)
-            return SessionMiddleware(admission, headers)
+                login = self._authenticator.log_in(header, is_handshake=True)
+            else:
+                login = self._authenticator.authenticate(header)
+            return SessionMiddleware(login, headers)
         except AccelError as error:
-            log.info("refused a call of %s: %s", info.method, error)
+            log.info("Rejected a %s call: %s", info.method, error)
             raised = without_repetition(to_flight(error))
-        except Exception as error:  # whatever it is, the client must not see the inside
-            log.exception("authentication failed unexpectedly")
+        except Exception as error:  # Internal details must never reach the client.
+            log.exception("Authentication failed unexpectedly.")
             raised = without_repetition(to_flight(error))
         raise raised
-
-    def _admitted(self, header: str | None) -> Admission:
-        try:
-            return self._authenticator.authenticate(header)
-        except Unauthenticated:
-            self._refused()
-            raise

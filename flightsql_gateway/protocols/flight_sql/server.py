@@ -16,10 +16,8 @@ from pyarrow import flight
 from accel_dask.config import content_of
 from accel_dask.errors import ConfigError, InvalidQuery, UnsupportedQuery
 from accel_dask.model.ids import TenantId
-from accel_dask.model.principal import Principal
 from accel_dask.model.serving.ticket import purpose_key
 from flightsql_gateway.authentication.authenticator import Authenticator
-from flightsql_gateway.authentication.login_limits import Logins
 from flightsql_gateway.observability.receipts import Receipts
 from flightsql_gateway.pipeline.requests.options import read_options
 from flightsql_gateway.pipeline.service import QueryService
@@ -137,11 +135,15 @@ def serve(parts: GatewayParts) -> FlightSqlServer:
             certificate=content_of(settings.tls_cert_file, "tls_cert_file"),
             private_key=content_of(settings.tls_key_file, "tls_key_file"),
         )
-    authenticator = Authenticator(parts.routing, settings.token_seconds)
     try:
-        return FlightSqlServer(address, parts.service, parts.routing, authenticator, parts.receipts)
-    except OSError as error:
-        raise ConfigError(f"cannot listen on {address.location}: {error}") from error
+        return FlightSqlServer(
+            address, parts.service, parts.routing, parts.authenticator, parts.receipts
+        )
+    except (OSError, pa.ArrowException) as error:
+        raise ConfigError(
+            f"Cannot listen on {address.location}: {error}. Check that the port is free and that "
+            "the certificate, if any, is valid."
+        ) from error
 
 
 class FlightSqlServer(flight.FlightServerBase):  # type: ignore[misc]
@@ -160,7 +162,6 @@ class FlightSqlServer(flight.FlightServerBase):  # type: ignore[misc]
         self._routing = routing
         self._authenticator = authenticator
         self._receipts = receipts
-        self._logins = Logins()
         self._sessions = OpenSessions(service)
         self._bindings = Bindings()
         certificates = [(address.certificate, address.private_key)] if address.certificate else None
@@ -168,16 +169,11 @@ class FlightSqlServer(flight.FlightServerBase):  # type: ignore[misc]
             address.location,
             auth_handler=handshake.NoHandshake(),
             tls_certificates=certificates,
-            middleware={
-                handshake.MIDDLEWARE: handshake.SessionMiddlewareFactory(
-                    authenticator, self._logged_in, self._logins.refuse
-                )
-            },
+            middleware={handshake.MIDDLEWARE: handshake.SessionMiddlewareFactory(authenticator)},
         )
         self.url: Final = replace(address, port=self.port).location
 
     def forget(self, tenant: TenantId) -> None:
-        self._logins.forget(tenant)
         self._sessions.forget(tenant)
         self._bindings.forget_all(tenant)
 
@@ -244,9 +240,6 @@ class FlightSqlServer(flight.FlightServerBase):  # type: ignore[misc]
         self._guard(context, lambda _: _refuse("DoExchange is not served here"))
 
     # What they do
-
-    def _logged_in(self, principal: Principal) -> None:
-        self._logins.admit(principal.tenant, self._routing.current().quota_of(principal.tenant))
 
     def _flight_info(
         self, descriptor: flight.FlightDescriptor, request: Request
@@ -339,8 +332,7 @@ class FlightSqlServer(flight.FlightServerBase):  # type: ignore[misc]
         session = context.get_middleware(handshake.MIDDLEWARE)
         table = self._routing.current()
         tenant, peer = session.principal.tenant, context.peer()
-        if not self._logins.is_known(tenant, peer):
-            self._logins.admit_connection(tenant, table.quota_of(tenant), peer)
+        self._authenticator.admit_connection(tenant, peer)
         return Request(
             principal=session.principal,
             table=table,
@@ -351,7 +343,7 @@ class FlightSqlServer(flight.FlightServerBase):  # type: ignore[misc]
             bindings=self._bindings,
             handle_key=purpose_key(self._routing.ticket_key(), "handle"),
             is_cancelled=context.is_cancelled,
-            temporary_token=lambda: self._authenticator.temporary_token(session.admission),
+            temporary_token=lambda: self._authenticator.temporary_token(session.login),
             user_agent=session.user_agent,
             options=read_options(session.headers, tenant),
         )

@@ -18,18 +18,18 @@ from accel_dask.errors import AccelError, Unauthenticated
 from accel_dask.model.verifiers import Verifiers
 from accel_dask.query_planner.gate.lexemes import MAX_TEXT_BYTES
 from accel_dask.sql_dialects.mysql.variables import SERVER_VERSION
+from flightsql_gateway.authentication.credentials import ChallengeResponse
 from flightsql_gateway.pipeline.requests.calls import ClientLimit
-from flightsql_gateway.pipeline.service import QueryService
-from flightsql_gateway.protocols.base import FrontEnd, GatewayParts
+from flightsql_gateway.protocols.base import GatewayParts
 from flightsql_gateway.protocols.mysql.commands import Responder
 from flightsql_gateway.protocols.mysql.packets import Channel, Fields
 from flightsql_gateway.protocols.mysql.processes import Process, Processes
 from flightsql_gateway.protocols.mysql.statements import Statements
 from flightsql_gateway.protocols.sessions.session import Session
 from flightsql_gateway.protocols.sessions.turns import Turns
-from flightsql_gateway.protocols.tcp.connection_limiter import Doorkeeper
+from flightsql_gateway.protocols.tcp.connection_limiter import ConnectionLimiter
 from flightsql_gateway.protocols.tcp.link import Link
-from flightsql_gateway.protocols.tcp.listener import Listener
+from flightsql_gateway.protocols.tcp.listener import Endpoint
 
 MAX_LOGIN_BYTES: Final = 8192
 _PLUGIN: Final = "mysql_native_password"
@@ -50,7 +50,7 @@ _CAPABILITIES: Final = (
 
 
 class _Hello(NamedTuple):
-    """What a client has said of itself."""
+    """The client's handshake response, and the challenge that it responds to."""
 
     user: str
     database: str
@@ -58,39 +58,41 @@ class _Hello(NamedTuple):
     proof: bytes
     takes_several: bool
 
-    def proves(self, verifiers: Verifiers) -> bool:
+    def matches(self, verifiers: Verifiers) -> bool:
         stored = bytes.fromhex(verifiers.mysql_native)
         once = xor(self.proof, hashlib.sha1(self.challenge + stored).digest())  # noqa: S324
         matches = hmac.compare_digest(hashlib.sha1(once).digest(), stored)  # noqa: S324
         return matches and len(self.proof) == _SHA1_BYTES
 
 
-def serve(parts: GatewayParts) -> FrontEnd:
-    """Listen on `mysql_port`. Raises `ConfigError` if that cannot be done."""
-    return Listener(parts, "mysql", parts.settings.mysql_port, _Server(parts.service).converse)
+def endpoint(parts: GatewayParts) -> Endpoint:
+    """Return the endpoint that serves MySQL's protocol."""
+    return Endpoint("mysql", parts.settings.mysql_port, _Server(parts).converse)
 
 
 class _Server:
-    def __init__(self, service: QueryService) -> None:
-        self._service = service
+    def __init__(self, parts: GatewayParts) -> None:
+        self._parts = parts
         self._processes = Processes()
         self._turns = Turns()
 
-    async def converse(self, link: Link, doorkeeper: Doorkeeper) -> None:
+    async def converse(self, link: Link, connections: ConnectionLimiter) -> None:
         channel = Channel(link)
         try:
             with self._processes.open(link) as process:
-                await self._attend(process, channel, doorkeeper)
+                await self._attend(process, channel, connections)
         except AccelError as error:
             channel.send_error(error)
             await channel.flush()
 
-    async def _attend(self, process: Process, channel: Channel, doorkeeper: Doorkeeper) -> None:
+    async def _attend(
+        self, process: Process, channel: Channel, connections: ConnectionLimiter
+    ) -> None:
         link = process.link
         hello = await _greet(process, channel)
-        login = await doorkeeper.log_in(link, hello.user, hello.proves)
+        login = await connections.log_in(link, ChallengeResponse(hello.user, hello.matches))
         process.principal = login.principal
-        with closing(Session(self._service, login.principal)) as session:
+        with closing(Session(self._parts.service, login.principal)) as session:
             turn = self._turns.of(login.principal.tenant, process.is_cancelled)
             statements = Statements(session, process, self._processes, turn)
             statements.use(hello.database or login.principal.tenant)
@@ -103,7 +105,7 @@ class _Server:
                         packet = await channel.receive(MAX_TEXT_BYTES)
                 if packet == _QUIT:
                     return
-                doorkeeper.check(login)
+                self._parts.authenticator.check(login)
                 process.is_killed = False
                 link.write_limit = _write_limit(statements.variables.number("net_write_timeout"))
                 await link.in_thread(partial(responder.answer, packet))
@@ -134,15 +136,14 @@ async def _greet(process: Process, channel: Channel) -> _Hello:
     if link.needs_tls:
         request = Fields(await channel.receive(MAX_LOGIN_BYTES))
         if not request.integer(4) & Capabilities.CLIENT_SSL.value:
-            raise Unauthenticated("this gateway takes connections by TLS only")
+            raise Unauthenticated("This gateway requires TLS. Enable TLS in the client.")
         await link.start_tls()
     fields = Fields(await channel.receive(MAX_LOGIN_BYTES))
     agreed = Capabilities(fields.integer(4) & _CAPABILITIES.value)
     if Capabilities.CLIENT_PROTOCOL_41 not in agreed:
-        raise Unauthenticated("the client must speak the protocol of MySQL 4.1 or later")
-    fields.take(
-        28
-    )  # with its collation: ours holds, as under --skip-character-set-client-handshake
+        raise Unauthenticated("The client must support the protocol of MySQL 4.1 or later.")
+    # Ignore the client's collation, as MySQL does with --skip-character-set-client-handshake.
+    fields.take(28)
     user, proof = fields.terminated(), fields.counted()
     database = fields.terminated() if Capabilities.CLIENT_CONNECT_WITH_DB in agreed else ""
     if Capabilities.CLIENT_PLUGIN_AUTH in agreed and fields.left and fields.terminated() != _PLUGIN:

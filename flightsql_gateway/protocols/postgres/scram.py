@@ -1,6 +1,7 @@
-"""The server's side of SCRAM-SHA-256 (RFC 5802, RFC 7677), without channel binding.
+"""The server side of SCRAM-SHA-256 (RFC 5802, RFC 7677), without channel binding.
 
-Libraries check one password; while a token rotates, a proof may be of any of several.
+Existing libraries check a proof against a single password, but a user has several valid tokens
+during token rotation.
 """
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ class Proof:
     signed: bytes
     proof: bytes
 
-    def proves(self, verifiers: Verifiers) -> bool:
+    def matches(self, verifiers: Verifiers) -> bool:
         stored = bytes.fromhex(verifiers.scram_stored_key)
         signature = hmac.digest(stored, self.signed, "sha256")
         client_key = bytes(a ^ b for a, b in zip(self.proof, signature, strict=True))
@@ -40,7 +41,7 @@ class Proof:
 
 
 class Exchange:
-    """One login. Raises InvalidQuery at a message that is not the one to come."""
+    """The SCRAM messages of one login. An unexpected message raises InvalidQuery."""
 
     def __init__(self, user: str, client_first: bytes) -> None:
         found = _FIRST.fullmatch(client_first)

@@ -14,6 +14,7 @@ from accel_dask.model.principal import Principal
 from accel_dask.query_planner.plan import CATALOG
 from accel_dask.sql_dialects.postgres.settings import Settings, initial_settings, with_setting
 from accel_dask.sql_dialects.postgres.sqlstate import State
+from flightsql_gateway.authentication.credentials import ChallengeResponse, Login
 from flightsql_gateway.pipeline.admit import client_limit
 from flightsql_gateway.protocols.base import GatewayParts
 from flightsql_gateway.protocols.postgres import messages
@@ -23,9 +24,9 @@ from flightsql_gateway.protocols.postgres.messages import Body
 from flightsql_gateway.protocols.postgres.runner import Runner
 from flightsql_gateway.protocols.postgres.scram import MECHANISM, Exchange
 from flightsql_gateway.protocols.sessions.turns import Turns
-from flightsql_gateway.protocols.tcp.connection_limiter import Doorkeeper, Login
+from flightsql_gateway.protocols.tcp.connection_limiter import ConnectionLimiter
 from flightsql_gateway.protocols.tcp.link import Link
-from flightsql_gateway.protocols.tcp.listener import Listener
+from flightsql_gateway.protocols.tcp.listener import Endpoint
 
 _CANCEL, _TLS, _GSS = 80877102, 80877103, 80877104
 _OK, _SASL, _SASL_CONTINUE, _SASL_FINAL = 0, 10, 11, 12
@@ -35,13 +36,9 @@ _MAX_AT_ONCE: Final = 16
 """Messages that go to a thread together; a query of the extended protocol has five."""
 
 
-def serve(parts: GatewayParts) -> Listener:
-    """Listen for PostgreSQL's protocol.
-
-    Raises:
-        ConfigError: the address cannot be listened on, or a certificate not be used.
-    """
-    return Listener(parts, "postgresql", parts.settings.postgres_port, _Server(parts).converse)
+def endpoint(parts: GatewayParts) -> Endpoint:
+    """Return the endpoint that serves PostgreSQL's protocol."""
+    return Endpoint("postgresql", parts.settings.postgres_port, _Server(parts).converse)
 
 
 class _Server:
@@ -50,7 +47,7 @@ class _Server:
         self._keys: dict[int, BackendKey] = {}
         self._turns = Turns()
 
-    async def converse(self, link: Link, doorkeeper: Doorkeeper) -> None:
+    async def converse(self, link: Link, connections: ConnectionLimiter) -> None:
         try:
             code, body = await _first_packet(link)
             if code == _CANCEL:
@@ -59,14 +56,12 @@ class _Server:
                     key.cancel()
                 return
             asked = await _startup(link, code, body)
-            login = await _log_in(link, doorkeeper, asked.pop("user", ""))
-            await self._attend(link, doorkeeper, login, _settings(login.principal, asked))
+            login = await _log_in(link, connections, asked.pop("user", ""))
+            await self._attend(link, login, _settings(login.principal, asked))
         except AccelError as error:
             await link.write(messages.error_response(error, "FATAL"))
 
-    async def _attend(
-        self, link: Link, doorkeeper: Doorkeeper, login: Login, settings: Settings
-    ) -> None:
+    async def _attend(self, link: Link, login: Login, settings: Settings) -> None:
         tenant = login.principal.tenant
         with closing(BackendKey(self._keys, link, login.principal)) as key:
             turn = self._turns.of(tenant, key.is_cancelled)
@@ -76,7 +71,7 @@ class _Server:
                 key_data = messages.message(b"K", key.process_id.to_bytes(4), key.secret)
                 await link.write(messages.authentication(_OK) + key_data + backend.ready())
                 while received := await _next_messages(link):
-                    doorkeeper.check(login)
+                    self._parts.authenticator.check(login)
                     quota = self._parts.routing.current().quota_of(tenant)
                     link.write_limit = client_limit(tenant, quota)
                     await link.write(await link.in_thread(partial(backend.handle, received)))
@@ -86,7 +81,7 @@ class _Server:
 
 
 async def _first_packet(link: Link) -> tuple[int, Body]:
-    """The code and the rest of the packet that follows the requests for encryption."""
+    """Negotiate encryption, then return the code and body of the next packet."""
     open_requests = {_TLS, _GSS}
     while True:
         body = Body(await _read_sized(link, _MAX_LOGIN_BYTES))
@@ -107,7 +102,7 @@ async def _startup(link: Link, version: int, body: Body) -> dict[str, str]:
         raise UnsupportedQuery(f"unsupported frontend protocol {major}.{minor}: 3.0 is served")
     if link.needs_tls:
         raise State.INVALID_AUTHORIZATION_SPECIFICATION.error(
-            "this gateway takes TLS only; connect with sslmode=verify-full"
+            "This gateway requires TLS. Connect with sslmode=verify-full."
         )
     asked = {name: body.text() for name in iter(body.text, "")}
     extensions = [name for name in asked if name.startswith("_pq_.")]
@@ -118,17 +113,18 @@ async def _startup(link: Link, version: int, body: Body) -> dict[str, str]:
     return {name: value for name, value in asked.items() if name not in extensions}
 
 
-async def _log_in(link: Link, doorkeeper: Doorkeeper, user: str) -> Login:
+async def _log_in(link: Link, connections: ConnectionLimiter, user: str) -> Login:
     await link.write(messages.authentication(_SASL, MECHANISM, ""))
     _, data = await _read_message(link, b"p", _MAX_LOGIN_BYTES)
     first = Body(data)
     if first.text() != MECHANISM:
-        raise State.PROTOCOL_VIOLATION.error(f"log in by {MECHANISM}")
+        raise State.PROTOCOL_VIOLATION.error(f"Only {MECHANISM} authentication is supported.")
     exchange = Exchange(user, first.cell() or b"")
     await link.write(messages.authentication(_SASL_CONTINUE, exchange.server_first))
     _, data = await _read_message(link, b"p", _MAX_LOGIN_BYTES)
     proof = exchange.proof(data)
-    login = await doorkeeper.log_in(link, user, proof.proves)
+    login = await connections.log_in(link, ChallengeResponse(user, proof.matches))
+    assert login.verifiers is not None
     await link.write(messages.authentication(_SASL_FINAL, proof.server_final(login.verifiers)))
     return login
 

@@ -8,6 +8,7 @@ from typing import Any, Final
 
 import pyarrow as pa
 
+from accel_dask import __version__
 from flightsql_gateway.protocols.flight_sql.request import Request
 
 _MAP = pa.map_(pa.int32(), pa.list_(pa.int32()))
@@ -124,11 +125,11 @@ def answer(command: Any, request: Request) -> pa.Table:
 
 @cache
 def _info() -> dict[int, Any]:
-    names = {0: "accel-dask", 1: f"duckdb v{_version('duckdb')}, accel-dask v{_version()}"}
+    names = {0: "accel-dask", 1: f"duckdb v{_version('duckdb')}, accel-dask v{__version__}"}
     return names | _INFO | dict.fromkeys(_UNLIMITED, _NO_LIMIT)
 
 
-def _version(package: str = "accel-dask") -> str:
+def _version(package: str) -> str:
     try:
         return version(package)
     except PackageNotFoundError:

@@ -1,0 +1,210 @@
+"""The kinds of credentials that clients can present, and how each kind is verified.
+
+To add a kind, add a class with a `verify` method. If clients send it in an `authorization` header,
+also add its scheme to `AuthorizationHeader`. Login rate limits and revocation then apply to it.
+
+An unknown user and a wrong token produce the same error and take the same time, so that a client
+cannot discover which users exist.
+"""
+
+from __future__ import annotations
+
+import base64
+import binascii
+import hmac
+import logging
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from typing import Final, Protocol
+
+from accel_dask.errors import Unauthenticated
+from accel_dask.model.principal import Principal
+from accel_dask.model.tenant import User, hash_token
+from accel_dask.model.verifiers import Verifiers
+from flightsql_gateway.authentication.session_tokens import SessionTokens
+from flightsql_gateway.routing.cache import RoutingCache
+
+log = logging.getLogger(__name__)
+
+_MAX_HEADER_CHARACTERS: Final = 4096
+_MAX_CACHED_OWNERS: Final = 1024
+_MISMATCH: Final = "The user name and token do not match."
+_DUMMY_HASH: Final = hash_token("")
+_DUMMY_VERIFIERS: Final = Verifiers(
+    scram_stored_key="00" * 32, scram_server_key="00" * 32, mysql_native="00" * 20
+)
+
+
+@dataclass(frozen=True, slots=True)
+class Login:
+    """The result of a successful authentication."""
+
+    principal: Principal
+    token_hash: str = field(repr=False)
+    """Hash of the user token behind the credential. Revoking that token ends the login."""
+    bearer: str | None = field(default=None, repr=False)
+    """A new `authorization` header value that the client should send from now on."""
+    session_id: str = ""
+    """Empty unless the credential was a session token."""
+    is_temporary: bool = False
+    """Whether the credential was a temporary token."""
+    verifiers: Verifiers | None = field(default=None, repr=False)
+    """The verifiers that matched a `ChallengeResponse`. SCRAM signs its last message with them."""
+
+
+class UserDirectory:
+    """The users of the current routing table and their valid tokens. Thread-safe.
+
+    Lookups raise StoreUnavailable if the routing table is too old to be trusted.
+    """
+
+    def __init__(self, routing: RoutingCache, clock: Callable[[], float]) -> None:
+        self._routing = routing
+        self._clock = clock
+        self._owners: dict[str, str] = {}
+        """User names by token hash. An entry is only a hint and is verified on every use."""
+
+    def get(self, name: str) -> User | None:
+        """Return the user called `name`, or None if there is no such user."""
+        return self._routing.current().users.get(name)
+
+    def owner_of(self, token_hash: str) -> User | None:
+        """Return the user who has a valid token with this hash, or None."""
+        users = self._routing.current().users
+        user = users.get(self._owners.get(token_hash, ""))
+        if token_hash in self.token_hashes(user):
+            return user
+        for user in users.values():
+            if token_hash in self.token_hashes(user):
+                if len(self._owners) >= _MAX_CACHED_OWNERS:
+                    self._owners.clear()
+                self._owners[token_hash] = user.name
+                return user
+        return None
+
+    def token_hashes(self, user: User | None) -> tuple[str, ...]:
+        """Return the hashes of the user's currently valid tokens."""
+        return user.token_hashes(int(self._clock() * 1000)) if user else ()
+
+    def token_verifiers(self, user: User | None) -> dict[str, Verifiers]:
+        """Return the challenge-response verifiers of the user's valid tokens, by token hash."""
+        return user.token_verifiers(int(self._clock() * 1000)) if user else {}
+
+
+class Credential(Protocol):
+    """Evidence of a user's identity, as presented by a client."""
+
+    def verify(self, users: UserDirectory, sessions: SessionTokens) -> Login:
+        """Return the login that the credential proves, or raise Unauthenticated."""
+
+
+@dataclass(frozen=True, slots=True)
+class Password:
+    """A user name with the user's token in clear text. Verifying it opens a session."""
+
+    user: str
+    token: str = field(repr=False)
+
+    def verify(self, users: UserDirectory, sessions: SessionTokens) -> Login:
+        user, presented = users.get(self.user), hash_token(self.token)
+        expected = users.token_hashes(user) if user else (_DUMMY_HASH,)
+        matches = [hmac.compare_digest(presented, known) for known in expected]
+        if user is None or not any(matches) or not self.token:
+            log.info("Login rejected: the user name and token do not match.")
+            raise Unauthenticated(_MISMATCH)
+        return Login(_principal(user), presented, sessions.issue(user.name, presented))
+
+
+@dataclass(frozen=True, slots=True)
+class BearerToken:
+    """A session token, or a user's own token for clients that cannot send a user name."""
+
+    token: str = field(repr=False)
+
+    def verify(self, users: UserDirectory, sessions: SessionTokens) -> Login:
+        claims = sessions.decode(self.token)
+        if claims is None:
+            return self._verify_user_token(users, sessions)
+        user = users.get(claims.user)
+        matches = [
+            known for known in users.token_hashes(user) if known.startswith(claims.token_hash)
+        ]
+        if user is None or not matches:
+            log.info("Login rejected: the session's user was deleted or its token was revoked.")
+            raise Unauthenticated(_MISMATCH)
+        renewed = sessions.renew(claims)
+        return Login(_principal(user), matches[0], renewed, claims.session_id, claims.is_temporary)
+
+    def _verify_user_token(self, users: UserDirectory, sessions: SessionTokens) -> Login:
+        presented = hash_token(self.token)
+        user = users.owner_of(presented)
+        if user is None or not self.token:
+            log.info("Login rejected: the bearer token is neither a session nor a user token.")
+            raise Unauthenticated(_MISMATCH)
+        return Login(_principal(user), presented, sessions.issue(user.name, presented))
+
+
+@dataclass(frozen=True, slots=True)
+class ChallengeResponse:
+    """A proof that the client knows the token: SCRAM-SHA-256 or mysql_native_password."""
+
+    user: str
+    matches: Callable[[Verifiers], bool]
+    """Checks the client's proof against the verifiers of one token."""
+
+    def verify(self, users: UserDirectory, sessions: SessionTokens) -> Login:  # noqa: ARG002
+        user = users.get(self.user)
+        tokens = users.token_verifiers(user)
+        for token_hash, verifiers in tokens.items():
+            if user is not None and self.matches(verifiers):
+                return Login(_principal(user), token_hash, verifiers=verifiers)
+        if not tokens:
+            self.matches(_DUMMY_VERIFIERS)  # Take as long as for a wrong token.
+            if user is not None:
+                log.warning(
+                    "Login rejected: the token of user %s does not support this protocol. Run "
+                    "`accel-dask user rotate-token`.",
+                    user.name,
+                )
+        raise Unauthenticated(
+            f"{_MISMATCH} If the token predates support for this protocol, replace it with "
+            "`accel-dask user rotate-token`."
+        )
+
+
+@dataclass(frozen=True, slots=True)
+class AuthorizationHeader:
+    """The value of an `authorization` header, or None if the request has no such header."""
+
+    value: str | None = field(repr=False)
+
+    def verify(self, users: UserDirectory, sessions: SessionTokens) -> Login:
+        return self._parse().verify(users, sessions)
+
+    def _parse(self) -> Credential:
+        if not self.value:
+            raise Unauthenticated(
+                "The request has no credentials. Send a user name and token, or a bearer token."
+            )
+        scheme, _, rest = self.value[:_MAX_HEADER_CHARACTERS].partition(" ")
+        match scheme.lower():
+            case "basic":
+                return _parse_basic(rest.strip())
+            case "bearer":
+                return BearerToken(rest.strip())
+            case _:
+                raise Unauthenticated(_MISMATCH)
+
+
+def _parse_basic(encoded: str) -> Password:
+    try:
+        # Some drivers omit the padding.
+        decoded = base64.b64decode(encoded + "=" * (-len(encoded) % 4), validate=True).decode()
+    except (binascii.Error, ValueError) as error:
+        raise Unauthenticated(_MISMATCH) from error
+    user, _, token = decoded.partition(":")
+    return Password(user, token)
+
+
+def _principal(user: User) -> Principal:
+    return Principal(user=user.name, tenant=user.tenant)

@@ -1,0 +1,112 @@
+"""Signed bearer tokens that identify a session.
+
+Session tokens are stateless, so any gateway of the cluster can verify them. A session token is
+valid only while the user token from which it was issued is valid.
+"""
+
+from __future__ import annotations
+
+import base64
+import binascii
+import secrets
+from collections.abc import Callable
+from dataclasses import dataclass
+from functools import lru_cache
+from typing import Final
+
+from accel_dask.errors import InvariantViolated, Unauthenticated
+from accel_dask.model.codec import decode, encode
+from accel_dask.model.serving.ticket import purpose_key, sign, verify
+
+TEMPORARY_SECONDS: Final = 12 * 3600
+"""Lifetime of a temporary token."""
+_HASH_DIGITS: Final = 16
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SessionClaims:
+    """The signed contents of a session token."""
+
+    user: str
+    token_hash: str
+    """Prefix of the hash of the user token from which the session token was issued."""
+    expires_at: int
+    """Expiry time in Unix seconds, or 0 if the session lasts as long as the user token."""
+    session_id: str = ""
+    """Random identifier that distinguishes the sessions of one user."""
+    is_temporary: bool = False
+    """A temporary token is never renewed and cannot be exchanged for another token."""
+
+
+class SessionTokens:
+    """Issues, renews and decodes session tokens. Thread-safe."""
+
+    def __init__(
+        self, cluster_key: Callable[[], bytes], lifetime_seconds: float, clock: Callable[[], float]
+    ) -> None:
+        """Create an issuer whose tokens expire after `lifetime_seconds`, or never if that is 0."""
+        self._cluster_key = cluster_key
+        self._lifetime_seconds = lifetime_seconds
+        self._clock = clock
+
+    def issue(self, user: str, token_hash: str, session_id: str = "") -> str:
+        """Return an `authorization` header value for `session_id`, or for a new session."""
+        lifetime = self._lifetime_seconds
+        claims = SessionClaims(
+            user=user,
+            token_hash=token_hash[:_HASH_DIGITS],
+            expires_at=int(self._clock() + lifetime) if lifetime else 0,
+            session_id=session_id or secrets.token_hex(8),
+        )
+        return f"Bearer {self._encode(claims)}"
+
+    def issue_temporary(self, user: str, token_hash: str) -> str:
+        """Return a token that expires after `TEMPORARY_SECONDS` and cannot be renewed."""
+        claims = SessionClaims(
+            user=user,
+            token_hash=token_hash[:_HASH_DIGITS],
+            expires_at=int(self._clock() + TEMPORARY_SECONDS),
+            session_id=secrets.token_hex(8),
+            is_temporary=True,
+        )
+        return self._encode(claims)
+
+    def decode(self, token: str) -> SessionClaims | None:
+        """Return the claims of `token`, or None if this cluster did not sign the token."""
+        try:
+            return _decode(token, self._key())
+        except (binascii.Error, ValueError, InvariantViolated, Unauthenticated):
+            return None
+
+    def renew(self, claims: SessionClaims) -> str | None:
+        """Return a replacement header value if the token is past half its lifetime, else None.
+
+        Clients adopt any token in a response, so a session that is in use does not expire.
+
+        Raises:
+            Unauthenticated: If the token has expired.
+        """
+        if not claims.expires_at:
+            return None
+        remaining = claims.expires_at - self._clock()
+        if remaining <= 0:
+            raise Unauthenticated("The session has expired. Log in again.")
+        if claims.is_temporary or 0 < self._lifetime_seconds / 2 <= remaining:
+            return None
+        return self.issue(claims.user, claims.token_hash, claims.session_id)
+
+    def _encode(self, claims: SessionClaims) -> str:
+        return base64.urlsafe_b64encode(sign(encode(claims), self._key())).decode().rstrip("=")
+
+    def _key(self) -> bytes:
+        return purpose_key(self._cluster_key(), "bearer")
+
+
+@lru_cache(maxsize=1024)
+def _decode(token: str, key: bytes) -> SessionClaims:
+    """Verify and decode `token`. Cached because a session sends the same token with every call."""
+    signed = base64.urlsafe_b64decode(token + "=" * (-len(token) % 4))
+    claims = decode(verify(signed, key), SessionClaims)
+    if len(claims.token_hash) != _HASH_DIGITS:
+        raise InvariantViolated("The session token does not identify a user token.")
+    return claims
