@@ -10,8 +10,10 @@ from __future__ import annotations
 
 import argparse
 import os
+import random
 import signal
 import statistics
+import string
 import sys
 import tempfile
 import threading
@@ -117,6 +119,7 @@ class Bench:
             self.launches()
             executor = self.launch()
             self.queries(executor)
+            self.lookups()
             self.together()
             self.stops(executor)
             self.comebacks(executor)
@@ -171,6 +174,35 @@ class Bench:
                 self.report.line(f"plain DuckDB: {name}", timed(plain, times))
                 self.report.line(f"executor: {name}", timed(ask, times))
         self.many_clients(executor)
+
+    def lookups(self) -> None:
+        """Time a lookup in 10,000 rows, with a new number and a new string each time."""
+        shard = make_shard(self.shard_dir, SALES.format(rows=10_000, per_day=30))
+        executor = self.host.launch(make_spec(self.shard_dir, shard, quota=Quota()))
+        chance = random.Random(0)
+
+        def sql() -> str:
+            code = "".join(chance.choices(string.ascii_lowercase, k=8))
+            return (
+                f"SELECT id, store, amount FROM {shard_relation(shard)} "
+                f"WHERE id = {chance.randrange(10_000)} AND code <> '{code}'"
+            )
+
+        plain: list[float] = []
+        taken: list[float] = []
+        with duckdb.connect(":memory:", config={"threads": "2"}) as database:
+            file = self.shard_dir / f"{shard}.duckdb"
+            database.execute(f"ATTACH '{file}' AS \"s_{shard}\" (READ_ONLY)")
+            cpu = -cpu_ms(executor.pid)
+            for _ in range(self.repeat):  # in turns, so that both see the same load
+                plain += timed(lambda: database.execute(sql()).fetchall(), 100)
+                taken += timed(lambda: self.ask(executor, signed(make_ticket(sql(), shard))), 100)
+            cpu += cpu_ms(executor.pid)
+        executor.kill()
+        self.report.line("plain DuckDB: lookup with new literals", plain)
+        self.report.line("executor: lookup with new literals", taken)
+        ratio = statistics.median(taken) / statistics.median(plain)
+        print(f"{'':58} {ratio:.2f} x DuckDB, {cpu / len(taken):.2f} ms of executor CPU a query")
 
     def many_clients(self, executor: RunningExecutor) -> None:
         sql = f"SELECT store, count(*) FROM {self.table} WHERE day = '2024-03-01' GROUP BY store"

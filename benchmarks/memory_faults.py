@@ -2,7 +2,7 @@
 
     python benchmarks/memory_faults.py [--count 1000] [--seconds 0] [--rows 2000000]
 
-Most of the memory is taken by the executor's own hook for tests (`worker_plugin/executor/faults`),
+Most of the memory is taken by the executor's own hook for tests (`demo/fault_injection.py`),
 as a fault of the engine would: its limit does not count it. Measured all the while: what the
 executor and the shard files take, against the tenant's budget; the neighbour's dashboard queries,
 each with what was going on meanwhile if it was slow; and, when the executor was stopped, how long
@@ -29,8 +29,9 @@ from accel_dask.demo.drill.arrivals import percentile
 from accel_dask.demo.drill.clients import Load, RunningLoad, Seen, Shape
 from accel_dask.demo.drill.run_delay import RunDelay
 from accel_dask.demo.drill.workload import DASHBOARD, write_facts
+from accel_dask.demo.fault_injection import FAULT_HOOK, fault
 from accel_dask.errors import AccelError
-from accel_dask.executor.fault_injection import FAULTS_VARIABLE, fault
+from accel_dask.executor.spec import HOOK_VARIABLE
 from accel_dask.local.cluster import LocalAccelCluster
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.codec import encode
@@ -248,7 +249,7 @@ def main() -> None:
     parser.add_argument("--rows", type=int, default=2_000_000)
     parser.add_argument("--seed", type=int, default=1)
     options = parser.parse_args()
-    os.environ[FAULTS_VARIABLE] = "1"
+    os.environ[HOOK_VARIABLE] = FAULT_HOOK
     print(f"load average {os.getloadavg()[0]:.1f} on {os.cpu_count()} cores")
     with (
         tempfile.TemporaryDirectory(prefix="accel-memory-") as name,

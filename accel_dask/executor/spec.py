@@ -9,6 +9,10 @@ from accel_dask.model.ids import EpochNumber, ShardId, TenantId, WorkerId
 from accel_dask.model.serving.executor import Attachment
 from accel_dask.model.tenant import MIB, Quota
 
+HOOK_VARIABLE = "ACCEL_EXECUTOR_HOOK"
+"""The variable in a host's environment that sets `ExecutorSpec.statement_hook`. It is meant for
+fault injection. No setting, record, ticket or SQL statement can enable a hook."""
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ColdShard:
@@ -69,5 +73,5 @@ class ExecutorSpec:
     address_space_slack_bytes: int = 512 * MIB
     """Address space beyond what is in use after the start and DuckDB's memory limit: results,
     threads and what DuckDB does not count."""
-    faults: bool = False
-    """For tests alone: queries may order faults of this executor; see `faults`."""
+    statement_hook: str = ""
+    """A function, as `module:name`, that is called with the SQL of each query before it runs."""

@@ -6,15 +6,14 @@ conda-forge's builds are not. This module therefore makes the two system calls i
 
 from __future__ import annotations
 
-import ctypes
-import os
 import signal
 from typing import Final
+
+from accel_dask.system.syscall import system_call
 
 # These numbers are the same on all architectures.
 _PIDFD_SEND_SIGNAL: Final = 424
 _PIDFD_OPEN: Final = 434
-_LIBC: Final = ctypes.CDLL(None, use_errno=True)
 
 
 def open_pidfd(pid: int) -> int:
@@ -25,7 +24,7 @@ def open_pidfd(pid: int) -> int:
     Raises:
         ProcessLookupError: the process does not exist.
     """
-    return _system_call(_PIDFD_OPEN, pid, 0)
+    return system_call(_PIDFD_OPEN, pid, 0)
 
 
 def kill_pidfd(descriptor: int) -> None:
@@ -34,12 +33,4 @@ def kill_pidfd(descriptor: int) -> None:
     Raises:
         ProcessLookupError: the process has exited and has been reaped.
     """
-    _system_call(_PIDFD_SEND_SIGNAL, descriptor, signal.SIGKILL, 0, 0)
-
-
-def _system_call(*arguments: int) -> int:
-    result: int = _LIBC.syscall(*map(ctypes.c_long, arguments))
-    if result < 0:
-        number = ctypes.get_errno()
-        raise OSError(number, os.strerror(number))
-    return result
+    system_call(_PIDFD_SEND_SIGNAL, descriptor, signal.SIGKILL, 0, 0)

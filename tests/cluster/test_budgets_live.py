@@ -15,8 +15,9 @@ from waiting import wait_until
 from whole_cluster import CHECK, Lakehouse, ask, querying
 
 from accel_dask import admin
+from accel_dask.demo.fault_injection import FAULT_HOOK, fault
 from accel_dask.errors import ExecutorUnavailable, MemoryLimit, QuotaExceeded
-from accel_dask.executor.fault_injection import FAULTS_VARIABLE, fault
+from accel_dask.executor.spec import HOOK_VARIABLE
 from accel_dask.local.cluster import LocalAccelCluster
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.codec import encode
@@ -36,7 +37,7 @@ QUOTA = Quota(memory_bytes_per_host=512 * MIB, executor_memory_bytes=128 * MIB, 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[LocalAccelCluster]:
     with pytest.MonkeyPatch.context() as patch:
-        patch.setenv(FAULTS_VARIABLE, "1")
+        patch.setenv(HOOK_VARIABLE, FAULT_HOOK)
         with LocalAccelCluster() as running:
             yield running
 

@@ -87,10 +87,9 @@ def _nothing_is_left_behind(world: World) -> Iterator[None]:
     assert world.stuck == []
 
 
-def test_a_spare_cursor_is_for_one_query_and_sees_nothing_of_the_last(world: World) -> None:
+def test_new_cursor_shares_no_state_with_others(world: World) -> None:
     engine = world.engine
     with engine.cursor() as first:
-        engine.make_spare()
         first.execute("SET VARIABLE x = 1")
         first.execute("CREATE TEMP MACRO one() AS 1")
         with engine.cursor() as second, engine.cursor() as third:

@@ -8,35 +8,22 @@ from pathlib import Path
 import pytest
 from executor_builders import make_shard, make_spec, make_ticket
 
+from accel_dask.demo.fault_injection import FAULT_HOOK, cause_fault, fault
 from accel_dask.errors import InvalidQuery, MemoryLimit
 from accel_dask.executor.engine.engine import Engine
-from accel_dask.executor.fault_injection import are_faults_allowed, cause_fault, fault
-
-
-@pytest.mark.parametrize(
-    ("environ", "expected"),
-    [
-        ({}, False),
-        ({"ACCEL_TEST_FAULTS": ""}, False),
-        ({"ACCEL_TEST_FAULTS": "true"}, False),
-        ({"ACCEL_TEST_FAULTS": "1"}, True),
-    ],
-)
-def test_only_the_hosts_own_environment_allows_them(
-    environ: dict[str, str], expected: bool
-) -> None:
-    assert are_faults_allowed(environ) is expected
 
 
 def test_a_spec_allows_none_unless_it_says_so(tmp_path: Path) -> None:
-    assert make_spec(tmp_path).faults is False
+    assert make_spec(tmp_path).statement_hook == ""
 
 
 def test_an_executor_obeys_only_if_its_spec_allows_it(tmp_path: Path) -> None:
     sql = f"SELECT {fault('memory', 500_000)} AS x"
     shard = make_shard(tmp_path)
     for allowed in (False, True):
-        engine = Engine(make_spec(tmp_path, shard, faults=allowed), pytest.fail)
+        engine = Engine(
+            make_spec(tmp_path, shard, statement_hook=FAULT_HOOK if allowed else ""), pytest.fail
+        )
         try:
             if allowed:
                 with pytest.raises(MemoryLimit):
@@ -55,5 +42,5 @@ def test_a_deaf_one_takes_the_time_that_was_ordered() -> None:
 
 def test_what_orders_none_does_nothing_and_an_unknown_one_is_an_error() -> None:
     cause_fault("SELECT 'accel-fault', 1")
-    with pytest.raises(InvalidQuery, match="no fault flood"):
+    with pytest.raises(InvalidQuery, match="flood"):
         cause_fault(f"SELECT {fault('flood', 1)}")

@@ -43,6 +43,7 @@ from iceberg_lake import Lake
 from waiting import wait_until
 
 from accel_dask.connectors.registry import open_source
+from accel_dask.demo.fault_injection import FAULT_HOOK, fault
 from accel_dask.errors import (
     AccelError,
     DeadlineExceeded,
@@ -57,7 +58,6 @@ from accel_dask.errors import (
     UnsupportedQuery,
 )
 from accel_dask.executor.confinement.landlock import landlock_version
-from accel_dask.executor.fault_injection import fault
 from accel_dask.executor.spec import ColdShard
 from accel_dask.model.codec import encode
 from accel_dask.model.datasets.dataset import Dataset, SourceSpec
@@ -256,7 +256,7 @@ def test_no_user_of_the_machine_reads_a_tenants_name_off_its_processes(site: Sit
 def test_memory_that_the_engine_does_not_count_harms_at_most_its_own_executor(
     site: Site, mib: int, expected: type[AccelError] | None
 ) -> None:
-    executor, bystander = site.launch(faults=True), site.launch(generation=2)
+    executor, bystander = site.launch(statement_hook=FAULT_HOOK), site.launch(generation=2)
     try:
         sql = f"SELECT {fault('memory', mib)} AS x"
         if expected is None:
@@ -272,7 +272,7 @@ def test_memory_that_the_engine_does_not_count_harms_at_most_its_own_executor(
 
 
 def test_a_crash_ends_one_executor_and_its_host_hears_of_what(site: Site) -> None:
-    executor, bystander = site.launch(faults=True), site.launch(generation=2)
+    executor, bystander = site.launch(statement_hook=FAULT_HOOK), site.launch(generation=2)
     with pytest.raises(ExecutorUnavailable):
         ask(executor, f"SELECT {fault('signal', signal.SIGSEGV)}")
     assert executor.wait_ended(5)
@@ -283,7 +283,7 @@ def test_a_crash_ends_one_executor_and_its_host_hears_of_what(site: Site) -> Non
 
 @pytest.mark.skipif(not landlock_version(), reason="this kernel has no Landlock")
 def test_even_a_broken_engine_sees_no_file_that_is_not_its_own(site: Site) -> None:
-    executor = site.launch(faults=True)
+    executor = site.launch(statement_hook=FAULT_HOOK)
     with pytest.raises(InvalidQuery, match="Permission denied"):
         ask(executor, f"SELECT {fault('look', 1)}")
     assert site.count(executor) == ROWS
@@ -391,7 +391,7 @@ def test_an_error_never_tells_a_path_or_a_shard(site: Site, shared: Shared) -> N
 
 
 def test_a_query_that_cannot_be_interrupted_ends_its_executor_only(site: Site) -> None:
-    executor = site.launch(stuck_seconds=0.3, faults=True)
+    executor = site.launch(stuck_seconds=0.3, statement_hook=FAULT_HOOK)
     started = time.monotonic()
     with pytest.raises((ExecutorUnavailable, DeadlineExceeded)):
         ask(executor, f"SELECT {fault('deaf', 20_000)}", timeout_ms=500)

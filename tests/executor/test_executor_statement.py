@@ -8,7 +8,7 @@ import re
 import duckdb
 import pytest
 
-from accel_dask.errors import AccelError
+from accel_dask.errors import AccelError, UnsupportedQuery
 from accel_dask.executor.engine import statement
 from accel_dask.executor.engine.statement import check_select
 
@@ -35,6 +35,11 @@ STATEMENTS = (
     "SET threads = 9",
     "SELECT 1 FRO M 2 2",
     "SELECT '1",
+    "SELECT 'it''s 1' AS \"a'1\", '--2' AS \"b'\"",
+    "SELECT 1 --'\n, '2'",
+    "SELECT * FROM 'S_12.DuckDB'",
+    "SELECT ?1, ?2, '?'",
+    "SELECT 'setseed(1)', setseed(0.1)",
     "",
 )
 
@@ -67,3 +72,24 @@ def test_statements_that_differ_in_digits_are_parsed_once() -> None:
         after = statement._passed.cache_info()
         assert after.misses == before.misses
         assert after.hits > before.hits
+
+
+def test_statements_that_differ_in_strings_are_parsed_once() -> None:
+    text = "SELECT 1 FROM strings_once WHERE name = '{}'"
+    check_select(text.format("a"))
+    before = statement._passed.cache_info().misses, statement._known.cache_info().misses
+    for value in ("", "Müller", "it''s", "what?", "a -- b", 'a"b', "query(1)"):
+        check_select(text.format(value))
+    assert (statement._passed.cache_info().misses, statement._known.cache_info().misses) == before
+
+
+@pytest.mark.parametrize(
+    "sql",
+    [
+        """SELECT 1 AS "'" FROM pragma_version() AS "'" """,
+        "SELECT $a$'$a$ FROM pragma_version() WHERE $a$'$a$ <> $a$$a$",
+    ],
+)
+def test_apostrophe_outside_a_string_does_not_hide_a_function(sql: str) -> None:
+    with pytest.raises(UnsupportedQuery, match="pragma_version"):
+        check_select(sql)

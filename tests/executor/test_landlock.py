@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import json
 import subprocess
 import sys
@@ -76,10 +77,14 @@ def test_older_versions_are_asked_for_what_they_know(tmp_path: Path, version: in
     assert (found["own"], found["other"]) == ("yes", "PermissionError")
 
 
+def failing_call(*_: object) -> int:
+    raise OSError(errno.ENOSYS, "Function not implemented")
+
+
 def test_without_landlock_nothing_changes_and_the_host_says_so(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(landlock, "_call", lambda *_: -1)  # ENOSYS, or EOPNOTSUPP if it is off
+    monkeypatch.setattr(landlock, "system_call", failing_call)  # ENOSYS, or EOPNOTSUPP if it is off
     assert landlock_version() == 0
     see_only([str(tmp_path)])
     assert list(tmp_path.iterdir()) == []
@@ -89,8 +94,8 @@ def test_without_landlock_nothing_changes_and_the_host_says_so(
 def test_a_kernel_that_has_it_and_refuses_lets_no_executor_start(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(landlock, "_call", lambda *_: -1)
-    with pytest.raises(ExecutorUnavailable, match="does not keep an executor from the files"):
+    monkeypatch.setattr(landlock, "system_call", failing_call)
+    with pytest.raises(ExecutorUnavailable, match="Landlock"):
         see_only([], version=7)
 
 

@@ -8,7 +8,6 @@ three system calls are few.
 
 from __future__ import annotations
 
-import ctypes
 import os
 import struct
 import sys
@@ -18,6 +17,7 @@ from pathlib import Path
 from typing import Final
 
 from accel_dask.errors import ExecutorUnavailable
+from accel_dask.system.syscall import LIBC, system_call
 
 _CREATE_RULESET: Final = 444
 _ADD_RULE: Final = 445
@@ -49,7 +49,10 @@ _OWN: Final = ("/proc/self", "/dev/null")
 
 def landlock_version() -> int:
     """Version of the kernel's Landlock; 0: it has none, or it is off."""
-    return max(_call(_CREATE_RULESET, None, ctypes.c_size_t(0), ctypes.c_uint32(_VERSION)), 0)
+    try:
+        return system_call(_CREATE_RULESET, None, 0, _VERSION)
+    except OSError:
+        return 0
 
 
 def describe_isolation(version: int) -> str:
@@ -80,7 +83,7 @@ def see_only(files: Iterable[str], listed: Iterable[str] = (), version: int | No
         _SCOPED if version >= _SCOPE_VERSION else 0,
     )
     size = 24 if version >= _SCOPE_VERSION else 16 if version >= _NET_VERSION else 8
-    ruleset = _checked(_CREATE_RULESET, attributes, ctypes.c_size_t(size), ctypes.c_uint32(0))
+    ruleset = _checked(_CREATE_RULESET, attributes, size, 0)
     try:
         for path in (*_SYSTEM, *_code()):
             _allow(ruleset, path, _READ_FILE | _READ_DIR)
@@ -93,9 +96,9 @@ def see_only(files: Iterable[str], listed: Iterable[str] = (), version: int | No
         if version >= _NET_VERSION:
             # Peers listen on ports of their systems' choice, so connecting is not bounded.
             any_port = struct.pack("QQ", _BIND_TCP, 0)
-            _checked(_ADD_RULE, ruleset, _NET_PORT, any_port, ctypes.c_uint32(0))
-        _LIBC.prctl(_PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0)
-        _checked(_RESTRICT_SELF, ruleset, ctypes.c_uint32(0))
+            _checked(_ADD_RULE, ruleset, _NET_PORT, any_port, 0)
+        LIBC.prctl(_PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0)
+        _checked(_RESTRICT_SELF, ruleset, 0)
     finally:
         os.close(ruleset)
 
@@ -117,23 +120,15 @@ def _allow(ruleset: int, path: str, rights: int) -> None:
             if not os.path.isdir(path):  # noqa: PTH112 - many files, and a start to be short
                 rights &= ~_READ_DIR
             rule = struct.pack("=Qi", rights, descriptor)
-            _checked(_ADD_RULE, ruleset, _PATH_BENEATH, rule, ctypes.c_uint32(0))
+            _checked(_ADD_RULE, ruleset, _PATH_BENEATH, rule, 0)
         finally:
             os.close(descriptor)
 
 
-_LIBC: Final = ctypes.CDLL(None, use_errno=True)
-
-
-def _call(number: int, *arguments: object) -> int:
-    return int(_LIBC.syscall(ctypes.c_long(number), *arguments))
-
-
-def _checked(number: int, *arguments: object) -> int:
-    result = _call(number, *arguments)
-    if result < 0:
+def _checked(number: int, *arguments: int | bytes) -> int:
+    try:
+        return system_call(number, *arguments)
+    except OSError as error:
         raise ExecutorUnavailable(
-            "the kernel does not keep an executor from the files of others: "
-            f"{os.strerror(ctypes.get_errno())}"
-        )
-    return result
+            f"Could not confine the executor with Landlock: {error.strerror}."
+        ) from error

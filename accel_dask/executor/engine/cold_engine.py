@@ -227,6 +227,7 @@ class ColdEngine(Engine):
             ColdReadFailed: a file is gone, was replaced or cannot be read.
             UnsupportedQuery: the SQL names a file.
         """
+        super().prepare(ticket, cursor, check_stopped)
         self._refuse_files(ticket.sql)
         for task in self._tasks_of(ticket):
             check_stopped()

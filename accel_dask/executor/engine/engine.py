@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-import contextlib
 import logging
+import pkgutil
 import threading
 import time
 from collections.abc import Callable
@@ -14,9 +14,9 @@ import duckdb
 
 from accel_dask.errors import AccelError, ShardDamaged, ValidationFailed
 from accel_dask.executor.engine.batches import SentSchemas
+from accel_dask.executor.engine.connections import ConnectionPool
 from accel_dask.executor.engine.cpu_time import CpuMeter
 from accel_dask.executor.engine.errors import clean_text, kind_of, may_be_broken, translate
-from accel_dask.executor.engine.input_views import InputViews
 from accel_dask.executor.engine.running import RunningQuery
 from accel_dask.executor.engine.threads import EngineThreads
 from accel_dask.executor.engine.watchdog import Watchdog
@@ -64,7 +64,7 @@ class Engine:
         Raises:
             ShardDamaged: a shard file is not there or cannot be attached.
         """
-        self.spec: Final = spec
+        self.spec = spec
         self._database = duckdb.connect(
             ":memory:",
             config={
@@ -80,23 +80,17 @@ class Engine:
         for setting in LOCK:
             self._database.execute(f"SET GLOBAL {setting}")
         self._cursor_lock = threading.Lock()
-        self._spare: duckdb.DuckDBPyConnection | None = None
+        self._hook = pkgutil.resolve_name(spec.statement_hook) if spec.statement_hook else None
         quota = spec.quota
-        self.threads: Final = EngineThreads(
-            spec.tenant, "queries", quota.concurrency, quota.queue_length
-        )
+        self.threads = EngineThreads(spec.tenant, "queries", quota.concurrency, quota.queue_length)
         # Parts have their own: a query that waits for a peer's part never stands in the way of
         # a part that the peer waits for.
-        self.part_threads: Final = EngineThreads(
-            spec.tenant, "parts of queries", quota.concurrency, None
-        )
-        self.peers: Final = Peers(spec.tenant, quota, bytes.fromhex(spec.ticket_key))
-        self.input_views: Final = InputViews(self.cursor)
-        self.sent_schemas: Final = SentSchemas()
-        self.cpu: Final = CpuMeter()
-        self.watchdog: Final = Watchdog(
-            spec.stuck_seconds, on_stuck, cpu=self.cpu, die_frozen=die_frozen
-        )
+        self.part_threads = EngineThreads(spec.tenant, "parts of queries", quota.concurrency, None)
+        self.peers = Peers(spec.tenant, quota, bytes.fromhex(spec.ticket_key))
+        self.connections = ConnectionPool(self.cursor)
+        self.sent_schemas = SentSchemas()
+        self.cpu = CpuMeter()
+        self.watchdog = Watchdog(spec.stuck_seconds, on_stuck, cpu=self.cpu, die_frozen=die_frozen)
         self._on_stuck = on_stuck
 
     def _attach_all(self) -> None:
@@ -113,9 +107,14 @@ class Engine:
             raise self._damaged(shard_id, error) from error
 
     def prepare(
-        self, ticket: Ticket, cursor: duckdb.DuckDBPyConnection, check_stopped: Callable[[], None]
+        self,
+        ticket: Ticket,
+        cursor: duckdb.DuckDBPyConnection,  # noqa: ARG002
+        check_stopped: Callable[[], None],  # noqa: ARG002
     ) -> None:
-        """Called before `ticket` is run on `cursor`: shard files need nothing."""
+        """Prepare `cursor` for `ticket`. Shard files need no preparation."""
+        if self._hook is not None:
+            self._hook(ticket.sql)
 
     def verify(self, ticket: Ticket) -> None:
         """Called after it was read to its end: shard files never change."""
@@ -158,14 +157,7 @@ class Engine:
     def cursor(self) -> duckdb.DuckDBPyConnection:
         """A fresh connection: no macro, variable or schema of an earlier query is in it."""
         with self._cursor_lock:
-            spare, self._spare = self._spare, None
-            return spare if spare is not None else self._database.cursor()
-
-    def make_spare(self) -> None:
-        """Make the next query's cursor, which takes as long as much of a small query."""
-        with self._cursor_lock, contextlib.suppress(duckdb.Error):  # the query will tell
-            if self._spare is None:
-                self._spare = self._database.cursor()
+            return self._database.cursor()
 
     def run(
         self,
@@ -210,5 +202,5 @@ class Engine:
         self.threads.close()
         self.part_threads.close()
         self.peers.close()
-        self.input_views.close()
+        self.connections.close()
         self._database.close()

@@ -8,7 +8,7 @@ import time
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final, Protocol
 
 import duckdb
 import pyarrow as pa
@@ -26,29 +26,49 @@ from accel_dask.executor.engine.batches import (
     READ_ELEMENTS,
     READ_ROWS,
     SentSchema,
+    SentSchemas,
     read_some,
     slices,
 )
+from accel_dask.executor.engine.connections import ConnectionPool, PooledConnection
 from accel_dask.executor.engine.counting import count_costs, counted_costs
-from accel_dask.executor.engine.cpu_time import CpuAccount
+from accel_dask.executor.engine.cpu_time import CpuAccount, CpuMeter
 from accel_dask.executor.engine.errors import is_of_engine
-from accel_dask.executor.engine.input_views import ShownInputs
 from accel_dask.executor.engine.parameters import bind_values
 from accel_dask.executor.engine.statement import check_select
 from accel_dask.executor.engine.streaming import open_stream
-from accel_dask.executor.engine.threads import EngineThread
-from accel_dask.executor.engine.watchdog import StopReason
-from accel_dask.executor.fault_injection import cause_fault
+from accel_dask.executor.engine.threads import EngineThread, EngineThreads
+from accel_dask.executor.engine.watchdog import StopReason, Watchdog
 from accel_dask.executor.parts.gathered import Inputs, InputStats
-from accel_dask.executor.parts.inputs import Fetch
+from accel_dask.executor.parts.inputs import Fetch, Peers
 from accel_dask.executor.parts.part_types import with_types
 from accel_dask.executor.spec import ExecutorSpec
 from accel_dask.model.codec import encode
 from accel_dask.model.serving.measured import Measured
 from accel_dask.model.serving.ticket import Ticket
 
-if TYPE_CHECKING:
-    from accel_dask.executor.engine.engine import Engine
+
+class QueryEngine(Protocol):
+    """The resources and callbacks that a running query uses. `Engine` documents the methods."""
+
+    spec: ExecutorSpec
+    threads: EngineThreads
+    part_threads: EngineThreads
+    connections: ConnectionPool
+    sent_schemas: SentSchemas
+    peers: Peers
+    cpu: CpuMeter
+    watchdog: Watchdog
+
+    def prepare(
+        self, ticket: Ticket, cursor: duckdb.DuckDBPyConnection, check_stopped: Callable[[], None]
+    ) -> None: ...
+
+    def verify(self, ticket: Ticket) -> None: ...
+
+    def ended(self, ticket: Ticket, error: BaseException | None) -> None: ...
+
+    def translate(self, error: BaseException) -> AccelError: ...
 
 
 class RunningQuery:
@@ -56,7 +76,7 @@ class RunningQuery:
 
     def __init__(
         self,
-        engine: Engine,
+        engine: QueryEngine,
         ticket: Ticket,
         started_at: float,
         is_cancelled: Callable[[], bool],
@@ -79,8 +99,8 @@ class RunningQuery:
         self._thread: EngineThread | None = None
         self._fetch: Fetch | None = None
         self._inputs: Inputs | None = None
-        self._shown: ShownInputs | None = None
-        self._cursor: duckdb.DuckDBPyConnection | None = None
+        self._connection: PooledConnection | None = None
+        self._changes_connection = ticket.measure or ticket.describe_only
         self._reader: pa.RecordBatchReader | None = None
         self._pending: deque[pa.RecordBatch] = deque()
         self._rows = self._bytes = 0
@@ -126,9 +146,9 @@ class RunningQuery:
             # thread cannot do it: that may be the one that waits for the client.
             if self._reader is None or not _start_thread(self._let_go):
                 self._let_go()
-        elif (cursor := self._cursor) is not None:
+        elif (connection := self._connection) is not None:
             with contextlib.suppress(duckdb.Error):  # closed in this moment
-                cursor.interrupt()
+                connection.cursor.interrupt()
 
     def _note_stop(self, reason: StopReason) -> None:
         if self._stop_reason is None:
@@ -325,27 +345,24 @@ class RunningQuery:
                 raise self._engine.translate(error) from error
             raise
         if self.is_complete:
-            self._drop(is_well=True)
+            self._drop(succeeded=True)
 
     def _begin(self) -> None:
         statement = check_select(self._ticket.sql)
         values = bind_values(self._ticket.parameters)
-        if self._inputs is not None:
-            self._shown = self._engine.input_views.show(self._inputs.take())
-            self._cursor = self._shown.cursor
-        else:
-            self._cursor = self._engine.cursor()
+        self._changes_connection |= statement.changes_connection
+        tables = {} if self._inputs is None else self._inputs.take()
+        self._connection = self._engine.connections.acquire(tables)
+        cursor = self._connection.cursor
         if self._ticket.measure:
-            count_costs(self._cursor)
-        if self._engine.spec.faults:
-            cause_fault(self._ticket.sql)
-        self._engine.prepare(self._ticket, self._cursor, self.check_stopped)
+            count_costs(cursor)
+        self._engine.prepare(self._ticket, cursor, self.check_stopped)
         if self._ticket.describe_only:
             if values is None and statement.parameters:
                 values = [None] * statement.parameters
-            self._describe(self._cursor.sql(self._ticket.sql, params=values))
+            self._describe(cursor.sql(self._ticket.sql, params=values))
         else:
-            self._execute(self._cursor, values)
+            self._execute(cursor, values)
 
     def _describe(self, relation: Any) -> None:
         with relation.limit(0).to_arrow_reader(1) as reader:
@@ -384,8 +401,8 @@ class RunningQuery:
                 self._pending.append(batch)
             else:
                 self._pending.extend(slices(batch, self._ticket.max_batch_bytes))
-        if is_last and self._ticket.measure and self._cursor is not None:
-            self._counted = counted_costs(self._cursor)
+        if is_last and self._ticket.measure and self._connection is not None:
+            self._counted = counted_costs(self._connection.cursor)
         self.is_complete = is_last
 
     def _count(self, rows: int, size: int) -> None:
@@ -403,30 +420,24 @@ class RunningQuery:
                 "aggregate less"
             )
 
-    def _drop(self, *, is_well: bool = False) -> None:
-        """Let the engine forget the result."""
+    def _drop(self, *, succeeded: bool = False) -> None:
+        """Free the result, the connection and the inputs."""
         reader, self._reader = self._reader, None
-        cursor, self._cursor = self._cursor, None
-        shown, self._shown = self._shown, None
+        connection, self._connection = self._connection, None
         if reader is not None:
-            if cursor is not None and not is_well:
-                # The engine's own threads compute ahead of the reader, and closing waits for them.
+            if connection is not None and not succeeded:
+                # DuckDB's worker threads compute ahead of the reader, and closing waits for them.
                 with contextlib.suppress(duckdb.Error):
-                    cursor.interrupt()
+                    connection.cursor.interrupt()
             with contextlib.suppress(pa.ArrowException, OSError):
                 reader.close()
-        # Who stops a query says so before it looks for the cursor, to interrupt that: what it may
-        # have found is for nobody else.
-        is_plain = not self._ticket.measure and not self._ticket.describe_only
-        if shown is not None and is_well and is_plain and self._stop_reason is None:
-            self._engine.input_views.give_back(shown)
-        elif cursor is not None:
-            with contextlib.suppress(duckdb.Error):
-                cursor.abort()
-            if is_well and self._thread is not None:
-                self._thread.later(partial(_close, cursor))
+        if connection is not None:
+            # `stop` sets the reason before it reads `_connection`. A connection that may still be
+            # interrupted is therefore never passed on to another query.
+            if succeeded and not self._changes_connection and self._stop_reason is None:
+                self._engine.connections.release(connection)
             else:
-                _close(cursor)
+                connection.close()
         if self._inputs is not None:
             self._inputs.release()
 
@@ -438,11 +449,6 @@ def _start_thread(work: Callable[[], None]) -> bool:
     except RuntimeError:
         return False
     return True
-
-
-def _close(cursor: duckdb.DuckDBPyConnection) -> None:
-    with contextlib.suppress(duckdb.Error):
-        cursor.close()
 
 
 def _max_rows(ticket: Ticket, spec: ExecutorSpec) -> int:

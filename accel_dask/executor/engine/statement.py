@@ -11,7 +11,6 @@ import duckdb
 
 from accel_dask.errors import AccelError, InvalidQuery, ReadOnly, TextLimit, UnsupportedQuery
 from accel_dask.model.tenant import MIB
-from accel_dask.sql_text.literals import form_of
 
 MAX_TEXT: Final = MIB // 2
 """Characters of physical SQL, which names every shard; the gateway's own limit is far lower. The
@@ -29,7 +28,10 @@ _INSIDE: Final = re.compile(
 _SHARD_FILE: Final = re.compile(
     r"""(?:\bFROM|\bJOIN|,)\s*(?:'[^']*\.duckdb\b|"[^"]*\.duckdb\b)""", re.IGNORECASE
 )
-_STRING: Final = re.compile(r"'(?:[^']|'')*'")
+_STRING: Final = re.compile(r"""("[^"]*")|'[^']*(?:''[^']*)*'""")
+"""Matches a string literal, or a quoted name (group 1), which may contain apostrophes."""
+_NUMBER: Final = re.compile(r"""("[^"]*")|(?<![\w.#])[0-9]+(?![\w.])""")
+_CHANGES_CONNECTION: Final = re.compile(r"setseed|_profiling", re.IGNORECASE)
 _QUOTED: Final = re.compile(r"""'(?:[^']|'')*'|"(?:[^"]|"")*\"""")
 _COMMENT: Final = re.compile(r"--|/\*")
 _HIDES_QUOTES: Final = re.compile(r"\$\w*\$|\\'")
@@ -50,6 +52,8 @@ class Select:
 
     parameters: int
     """How many values must be bound."""
+    changes_connection: bool
+    """Whether it may change its connection's state, so that the connection must not be reused."""
 
 
 def check_select(sql: str) -> Select:
@@ -64,22 +68,26 @@ def check_select(sql: str) -> Select:
     """
     if len(sql) > _SHORT:
         return _check(sql)
-    if not sql.isascii() or _may_hide_digits(sql):
+    if "$" in sql or "\\" in sql or "\0" in sql or "duckdb" in sql.lower():
+        return _known(sql)  # The contents of its strings may affect the result of the check.
+    # Statements that differ only in their strings and digits get the same result, because no
+    # keyword contains a digit. Only the parser distinguishes digits, in names that must be unique;
+    # such statements are cached with their names intact. A rejection is always derived from the
+    # original statement, so that the error quotes the right text. This deliberately does not use
+    # the gateway's lexer: one bug must not defeat both checks.
+    form = _without_strings(sql)
+    if "?" in form:  # Digits may be parameter numbers.
         return _known(sql)
-    # No keyword has digits, and nothing here tells one from another, so that statements which
-    # differ in nothing but digits have one verdict. But the parser may mind them, in names that
-    # must differ: then only literals may do without theirs, and if it still minds, it is to say
-    # so of the statement itself.
-    select = _passed(sql.encode().translate(_ZEROS))
-    if select is not None:
-        return select
-    form = form_of(sql)
-    return (form and _passed(form.text.encode())) or _check(sql)
+    return (
+        _passed(form.encode().translate(_ZEROS))
+        or _passed(_NUMBER.sub(lambda match: match[1] or "0", form).encode())
+        or _check(sql)
+    )
 
 
-def _may_hide_digits(sql: str) -> bool:
-    """Whether digits may stand for something else: numbers of parameters, escaped characters."""
-    return "$" in sql or "\\" in sql or "?" in sql or "--" in sql or "/*" in sql or "\0" in sql
+def _without_strings(sql: str) -> str:
+    """Return `sql` with every string literal emptied."""
+    return _STRING.sub(lambda match: match[1] or "''", sql) if "'" in sql else sql
 
 
 def _check(sql: str) -> Select:
@@ -93,8 +101,11 @@ def _check(sql: str) -> Select:
         raise ReadOnly(f"{kind} would change data; only queries are answered here")
     if kind != "SELECT":
         raise UnsupportedQuery(f"{kind} statements are not answered here, only SELECT")
-    _refuse_inside(sql)
-    return Select(len(statements[0].named_parameters))
+    # A string may contain any word. If the statement uses a quoting style that could hide the end
+    # of a string, all of its text is treated as code.
+    code = sql if _HIDES_QUOTES.search(sql) else _without_strings(sql)
+    _refuse_inside(sql, code)
+    return Select(len(statements[0].named_parameters), bool(_CHANGES_CONNECTION.search(code)))
 
 
 _known: Final = lru_cache(maxsize=1000)(_check)
@@ -110,15 +121,12 @@ def _passed(sql: bytes) -> Select | None:
         return None
 
 
-def _refuse_inside(sql: str) -> None:
+def _refuse_inside(sql: str, code: str) -> None:
     if _has_comment(sql):  # what stands before a name could hide behind it
         raise UnsupportedQuery("comments are not read here; the gateway leaves them out")
     if _SHARD_FILE.search(sql):
         raise UnsupportedQuery("files are not available here")
-    # Plain strings may hold any word. Other ways to quote could hide their end, so that then
-    # every word counts.
-    plain = "$$" not in sql and "\\'" not in sql
-    inside = _INSIDE.search(_STRING.sub("''", sql) if plain else sql)
+    inside = _INSIDE.search(code)
     if inside:
         name = inside[0].rstrip('( "').lower()
         raise UnsupportedQuery(f"{name} is not available here")

@@ -178,7 +178,6 @@ class TicketConnection:
             if not self._is_sent_now(reply):
                 self._unsent = reply
                 return
-            reservation.thread.do_later()
             reply.close()
             del reply
             self._tracker.keep(self._connection)

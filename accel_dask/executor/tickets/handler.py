@@ -104,7 +104,6 @@ class TicketHandler:
     def _ended(self) -> None:
         with self._lock:
             self._in_flight -= 1
-        self._engine.make_spare()  # its answer is sent
 
     def _check_ticket(self, signed: bytes) -> Ticket:
         """The ticket in `signed`, if this executor may answer it.

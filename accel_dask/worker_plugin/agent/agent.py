@@ -26,8 +26,7 @@ from accel_dask.errors import (
     StoreError,
     StoreUnavailable,
 )
-from accel_dask.executor.fault_injection import are_faults_allowed
-from accel_dask.executor.spec import ExecutorSpec
+from accel_dask.executor.spec import HOOK_VARIABLE, ExecutorSpec
 from accel_dask.metastore.base import StateStore
 from accel_dask.metastore.mirror import Mirror
 from accel_dask.model.cluster import ClusterView
@@ -229,7 +228,7 @@ class HostAgent:
             ticket_key=tenant_key(bytes.fromhex(meta.ticket_key), plan.tenant).hex(),
             host=self._settings.host,
             grace_seconds=self._settings.executor_grace_seconds,
-            faults=are_faults_allowed(),
+            statement_hook=os.environ.get(HOOK_VARIABLE, ""),
         )
         with self._starts:
             running = self._confined.launch(spec, _START_SECONDS)

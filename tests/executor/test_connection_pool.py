@@ -15,8 +15,8 @@ from executor_builders import make_input, make_ticket
 from peer_doubles import ALL, PeerWorld, batch
 
 from accel_dask.errors import InvalidQuery, InvariantViolated, QueryCancelled
-from accel_dask.executor.engine import input_views
-from accel_dask.executor.engine.input_views import InputViews
+from accel_dask.executor.engine import connections
+from accel_dask.executor.engine.connections import ConnectionPool
 from accel_dask.executor.engine.watchdog import StopReason
 from accel_dask.executor.parts.part_types import with_types
 
@@ -29,15 +29,15 @@ def world(tmp_path: Path) -> Iterator[PeerWorld]:
 
 
 @pytest.fixture
-def views() -> Iterator[InputViews]:
+def views() -> Iterator[ConnectionPool]:
     with duckdb.connect() as database:
-        built = InputViews(database.cursor)
+        built = ConnectionPool(database.cursor)
         yield built
         built.close()
 
 
 def kept(world: PeerWorld) -> int:
-    return world.engine.input_views._count
+    return world.engine.connections._count
 
 
 def rows(cursor: duckdb.DuckDBPyConnection, sql: str = ALL) -> list[tuple[object, ...]]:
@@ -59,7 +59,7 @@ def test_the_next_query_of_the_same_form_has_the_connection_and_its_own_rows(
         world.engine.run(make_ticket(ALL))
 
 
-def test_inputs_of_another_form_have_another_connection(views: InputViews) -> None:
+def test_inputs_of_another_form_have_another_connection(views: ConnectionPool) -> None:
     number, text = pa.table({"x": [1]}), pa.table({"x": ["a"]})
     huge = pa.table(
         [pa.array([1], pa.decimal128(38, 0))],
@@ -75,32 +75,32 @@ def test_inputs_of_another_form_have_another_connection(views: InputViews) -> No
         ({"input_0": number, "input_1": number}, "BIGINT"),
     ):
         for _ in range(2):
-            shown = views.show(tables)
+            shown = views.acquire(tables)
             cursors.add(shown.cursor)
             assert rows(shown.cursor, "SELECT typeof(x) FROM input_0") == [(kind,)]
             if len(tables) == 1:
                 with pytest.raises(duckdb.Error):
                     shown.cursor.sql("FROM input_1")
-            views.give_back(shown)
+            views.release(shown)
     assert len(cursors) == 5
 
 
-def test_queries_at_once_have_connections_of_their_own(views: InputViews) -> None:
-    shown = [views.show({"input_0": pa.table({"x": [n]})}) for n in range(4)]
+def test_queries_at_once_have_connections_of_their_own(views: ConnectionPool) -> None:
+    shown = [views.acquire({"input_0": pa.table({"x": [n]})}) for n in range(4)]
     assert [rows(each.cursor) for each in shown] == [[(0,)], [(1,)], [(2,)], [(3,)]]
     for each in shown:
-        views.give_back(each)
-    again = [views.show({"input_0": pa.table({"x": [-n]})}) for n in range(4)]
+        views.release(each)
+    again = [views.acquire({"input_0": pa.table({"x": [-n]})}) for n in range(4)]
     assert {id(each) for each in again} == {id(each) for each in shown}
     assert sorted(rows(each.cursor)[0] for each in again) == [(-3,), (-2,), (-1,), (0,)]
 
 
-def test_nothing_of_a_query_stays(views: InputViews) -> None:
+def test_nothing_of_a_query_stays(views: ConnectionPool) -> None:
     table = pa.table({"x": pa.array(range(100))})
     memory = weakref.ref(table)
-    shown = views.show({"input_0": table})
+    shown = views.acquire({"input_0": table})
     assert len(rows(shown.cursor)) == 100
-    views.give_back(shown)
+    views.release(shown)
     del table
     gc.collect()
     assert memory() is None
@@ -109,29 +109,33 @@ def test_nothing_of_a_query_stays(views: InputViews) -> None:
 
 
 def test_many_rows_are_read_as_a_table_of_known_size_and_nothing_is_kept(
-    views: InputViews, monkeypatch: pytest.MonkeyPatch
+    views: ConnectionPool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(input_views, "SMALL_ROWS", 5)
-    shown = views.show({"input_0": pa.table({"x": range(4)}), "input_1": pa.table({"x": [1, 2]})})
+    monkeypatch.setattr(connections, "SMALL_ROWS", 5)
+    shown = views.acquire(
+        {"input_0": pa.table({"x": range(4)}), "input_1": pa.table({"x": [1, 2]})}
+    )
     assert len(rows(shown.cursor)) == 4
-    views.give_back(shown)
+    views.release(shown)
     assert views._count == 0
     with pytest.raises(duckdb.Error):
         shown.cursor.execute("SELECT 1")
 
 
-def test_no_more_are_kept_than_a_few(views: InputViews, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(input_views, "_MAX_KEPT", 3)
-    shown = [views.show({"input_0": pa.table({f"c{n}": [n]})}) for n in range(5)]
+def test_no_more_are_kept_than_a_few(
+    views: ConnectionPool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(connections, "_MAX_IDLE", 3)
+    shown = [views.acquire({"input_0": pa.table({f"c{n}": [n]})}) for n in range(5)]
     for each in shown:
-        views.give_back(each)
+        views.release(each)
     assert views._count == 3
     for n, each in enumerate(shown):
         if n < 2:
             with pytest.raises(duckdb.Error):
                 each.cursor.execute("SELECT 1")
         else:
-            assert views.show({"input_0": pa.table({f"c{n}": [n]})}) is each
+            assert views.acquire({"input_0": pa.table({f"c{n}": [n]})}) is each
     assert views._count == 0
 
 
@@ -175,3 +179,33 @@ def test_what_counts_its_cost_or_tells_its_form_keeps_nothing(world: PeerWorld) 
     assert world.rows(world.peer(batch(1)).source(), measure=True) == [{"x": 1}]
     assert world.rows(world.peer(batch(1)).source(), describe_only=True) == []
     assert kept(world) == 0
+
+
+def values(world: PeerWorld, sql: str) -> list[object]:
+    return [v for rows in world.engine.run(make_ticket(sql)) for v in rows.column(0).to_pylist()]
+
+
+def test_queries_without_inputs_share_a_connection_but_not_a_transaction(world: PeerWorld) -> None:
+    sql = "SELECT current_connection_id() || '/' || current_transaction_id()"
+    pairs = [str(values(world, sql)[0]).split("/") for _ in range(3)]
+    assert len({connection for connection, _ in pairs}) == 1
+    assert len({transaction for _, transaction in pairs}) == 3
+
+
+def test_random_seed_does_not_reach_the_next_query(world: PeerWorld) -> None:
+    drawn = []
+    for _ in range(2):
+        values(world, "SELECT SetSeed(0.5)")
+        drawn += values(world, "SELECT random()")
+    assert drawn[0] != drawn[1]
+
+
+def test_idle_connection_retains_no_memory_of_its_query(world: PeerWorld) -> None:
+    def used_bytes() -> list[tuple[object, ...]]:
+        with world.engine.cursor() as cursor:
+            return rows(cursor, "SELECT sum(memory_usage_bytes) FROM duckdb_memory()")
+
+    before = used_bytes()
+    values(world, "SELECT i % 50000, count(*) FROM range(100000) t(i) GROUP BY 1 ORDER BY 1")
+    assert kept(world) == 1
+    assert used_bytes() == before

@@ -1,9 +1,9 @@
-"""Faults on order, for tests: an executor takes memory or time, or ends, as a query tells it to.
+"""Fault injection for tests and benchmarks: make an executor exhaust memory, hang or crash.
 
-What guards executors is tried with these, and not with statements that harm the engine. A query
-orders one by a text in its SQL: `SELECT 'accel-fault memory 300'`. Only an executor whose
-`ExecutorSpec.faults` is set looks for it. Hosts set it if the variable `ACCEL_TEST_FAULTS` is 1 in
-the environment that they were started with; no setting, record, ticket or SQL does.
+The safeguards around executors are tested with these faults rather than with statements that
+happen to harm DuckDB. A query requests a fault with a string: `SELECT 'accel-fault memory 300'`.
+Executors load this module only if their host was started with `ACCEL_EXECUTOR_HOOK` set to
+`FAULT_HOOK`.
 """
 
 from __future__ import annotations
@@ -15,7 +15,6 @@ import os
 import re
 import signal
 import time
-from collections.abc import Mapping
 from typing import Final
 
 from accel_dask.errors import InvalidQuery
@@ -23,14 +22,9 @@ from accel_dask.model.tenant import MIB
 
 log = logging.getLogger(__name__)
 
-FAULTS_VARIABLE: Final = "ACCEL_TEST_FAULTS"
+FAULT_HOOK: Final = f"{__name__}:cause_fault"
 _ORDER: Final = re.compile(r"'accel-fault (\w+) (\d{1,6})'")
 _HELD_SECONDS: Final = 0.1
-
-
-def are_faults_allowed(environ: Mapping[str, str] = os.environ) -> bool:
-    """Whether executors started from `environ` may be given faults."""
-    return environ.get(FAULTS_VARIABLE) == "1"
 
 
 def fault(kind: str, amount: int) -> str:

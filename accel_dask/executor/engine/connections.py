@@ -1,0 +1,155 @@
+"""A pool of DuckDB connections, with a query's inputs registered as views.
+
+Opening and closing a connection costs about 0.14 ms, and creating a view 0.4 ms, which is half of a
+small query. A connection is therefore reused by the next query whose inputs have the same names,
+columns and types; only the tables behind the views change. Queries without inputs are the common
+case of this rule.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import threading
+from collections import OrderedDict
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from typing import Any, Final
+
+import duckdb
+import pyarrow as pa
+
+from accel_dask.errors import InvariantViolated
+from accel_dask.executor.parts.part_types import typed_columns, types_to_cast
+
+SMALL_ROWS: Final = 10_000
+"""The maximum number of input rows for a reusable connection. DuckDB does not know the row count of
+a reusable view, and it needs the count to plan queries over larger inputs."""
+_MAX_IDLE: Final = 32
+
+_Key = tuple[tuple[str, bytes], ...]
+"""The name and the serialized schema of each input."""
+
+
+class _TableSlot:
+    """The source of a view: a table that can be replaced by another with the same schema."""
+
+    def __init__(self, schema: pa.Schema) -> None:
+        self.table: pa.Table | None = None
+        self._schema = schema
+
+    def __arrow_c_schema__(self) -> object:
+        return self._schema.__arrow_c_schema__()
+
+    def __arrow_c_stream__(self, requested_schema: object | None = None) -> object:
+        if self.table is None:  # A missing input must never look like an empty one.
+            raise InvariantViolated("A statement read an input that its query does not have.")
+        return self.table.__arrow_c_stream__(requested_schema)
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class PooledConnection:
+    """A connection in which the inputs of one query are visible."""
+
+    cursor: duckdb.DuckDBPyConnection
+    key: _Key | None
+    """None if the connection cannot be reused."""
+    slots: Mapping[str, _TableSlot]
+
+    def close(self) -> None:
+        """Cancel any unread result and close the connection."""
+        with contextlib.suppress(duckdb.Error):
+            self.cursor.abort()
+        with contextlib.suppress(duckdb.Error):
+            self.cursor.close()
+
+
+class ConnectionPool:
+    """The idle connections of one DuckDB instance. Thread-safe."""
+
+    def __init__(self, new_cursor: Callable[[], duckdb.DuckDBPyConnection]) -> None:
+        self._new_cursor = new_cursor
+        self._lock = threading.Lock()
+        self._idle: OrderedDict[_Key, list[PooledConnection]] = OrderedDict()
+        """The least recently used key comes first."""
+        self._count = 0
+
+    def acquire(self, tables: Mapping[str, pa.Table]) -> PooledConnection:
+        """Return a connection in which `tables` are visible by name.
+
+        The caller must either release or close it.
+
+        Raises:
+            duckdb.Error: If DuckDB cannot read the tables.
+        """
+        if sum(table.num_rows for table in tables.values()) > SMALL_ROWS:
+            cursor = self._new_cursor()
+            for name, table in tables.items():
+                _create_view(cursor, name, table, table.schema)
+            return PooledConnection(cursor, None, {})
+        key = tuple((name, bytes(table.schema.serialize())) for name, table in tables.items())
+        with self._lock:
+            connection = self._pop(key) if key in self._idle else None
+        connection = connection or self._open(key, tables)
+        for name, table in tables.items():
+            connection.slots[name].table = table
+        return connection
+
+    def release(self, connection: PooledConnection) -> None:
+        """Return a connection to the pool.
+
+        Its query must have succeeded without changing the connection's state, and no other thread
+        may still interrupt it.
+        """
+        if connection.key is None:
+            connection.close()
+            return
+        for slot in connection.slots.values():
+            slot.table = None
+        with self._lock:
+            self._idle.setdefault(connection.key, []).append(connection)
+            self._idle.move_to_end(connection.key)
+            self._count += 1
+            if self._count <= _MAX_IDLE:
+                return
+            evicted = self._pop(next(iter(self._idle)))
+        evicted.close()
+
+    def close(self) -> None:
+        with self._lock:
+            idle, self._idle = self._idle, OrderedDict()
+            self._count = 0
+        for connections in idle.values():
+            for connection in connections:
+                connection.close()
+
+    def _pop(self, key: _Key) -> PooledConnection:
+        """Remove and return an idle connection. The caller must hold the lock."""
+        connections = self._idle[key]
+        connection = connections.pop()
+        self._count -= 1
+        if not connections:
+            del self._idle[key]
+        return connection
+
+    def _open(self, key: _Key, tables: Mapping[str, pa.Table]) -> PooledConnection:
+        slots = {name: _TableSlot(table.schema) for name, table in tables.items()}
+        connection = PooledConnection(self._new_cursor(), key, slots)
+        try:
+            for name, table in tables.items():
+                _create_view(connection.cursor, name, slots[name], table.schema)
+        except BaseException:
+            connection.close()
+            raise
+        return connection
+
+
+def _create_view(
+    cursor: duckdb.DuckDBPyConnection, name: str, rows: Any, schema: pa.Schema
+) -> None:
+    types = types_to_cast(schema)
+    if types is None:
+        cursor.register(name, rows)
+        return
+    cursor.register(f"{name}_raw", rows)
+    columns = typed_columns(schema, types)
+    cursor.execute(f'CREATE TEMP VIEW "{name}" AS SELECT {columns} FROM "{name}_raw"')  # noqa: S608
