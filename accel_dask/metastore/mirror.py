@@ -17,14 +17,14 @@ from accel_dask.metastore.records import versioned_of
 from accel_dask.model.cluster import ClusterView, Record, Versioned
 from accel_dask.model.ids import Path
 from accel_dask.system.heap import trim_heap
+from accel_dask.system.retry import Backoff
 
 logger = logging.getLogger(__name__)
 
 _POLL_SECONDS: Final = 0.5
 _BURST_EVENTS: Final = 5000
 """Events that one new view may take in before it is shown."""
-_FIRST_BACKOFF_SECONDS: Final = 0.1
-_MAX_BACKOFF_SECONDS: Final = 5.0
+_BACKOFF: Final = Backoff(0.1, 5.0)
 
 _Changes = dict[Path, Versioned[Record] | None]
 
@@ -42,7 +42,7 @@ class Mirror:
         self._changed = threading.Condition()
         self._closing = threading.Event()
         self._last_contact = float("-inf")
-        self._backoff = _FIRST_BACKOFF_SECONDS
+        self._attempts = 1
         self._failure: AccelError | None = None
         self._watch: Watch | None = None
         self._thread = threading.Thread(target=self._run, name="store-mirror", daemon=True)
@@ -125,7 +125,7 @@ class Mirror:
             except WatchCompacted as error:
                 # Not a failure, so no growing delay: it happens at most once per compaction.
                 logger.info("listing all records again: %s", error)
-                self._backoff = _FIRST_BACKOFF_SECONDS
+                self._attempts = 1
             except AccelError as error:
                 self._failure = error
                 if self._closing.is_set():
@@ -133,13 +133,13 @@ class Mirror:
                 logger.warning(
                     "the view stays at revision %d, listing again in %.1f s: %s",
                     self._view.revision,
-                    self._backoff,
+                    _BACKOFF.delay(self._attempts),
                     error,
                 )
             except Exception:  # a fault of ours must not freeze the view for good
                 logger.exception("the mirror begins again after revision %d", self._view.revision)
-            self._closing.wait(self._backoff)
-            self._backoff = min(2 * self._backoff, _MAX_BACKOFF_SECONDS)
+            self._closing.wait(_BACKOFF.delay(self._attempts))
+            self._attempts += 1
 
     def _list_and_watch(self) -> None:
         listing = self._store.read(RECORDS)
@@ -161,7 +161,7 @@ class Mirror:
         self._last_contact = max(self._last_contact, watch.last_contact())
         if batch is None:
             return
-        self._backoff = _FIRST_BACKOFF_SECONDS
+        self._attempts = 1
         events: list[Event] = list(batch.events)
         revision = batch.revision
         while len(events) < _BURST_EVENTS and (more := watch.next(0)) is not None:

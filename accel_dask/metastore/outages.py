@@ -3,17 +3,17 @@
 from __future__ import annotations
 
 import logging
-import time
 from collections.abc import Callable
 from typing import Final, TypeVar
 
 from accel_dask.errors import OutcomeUnknown, StoreUnavailable
+from accel_dask.system.retry import Backoff, retry
 
 logger = logging.getLogger(__name__)
 
 T = TypeVar("T")
 
-_RETRY_SECONDS: Final = 0.2
+_BACKOFF: Final = Backoff(0.2, 0.2)
 
 
 def despite_outage(operation: Callable[[], T], may_retry: Callable[[], bool]) -> T:
@@ -22,11 +22,12 @@ def despite_outage(operation: Callable[[], T], may_retry: Callable[[], bool]) ->
     Raises:
         StoreUnavailable, OutcomeUnknown: the store did not respond, and `may_retry` returned False.
     """
-    while True:
-        try:
-            return operation()
-        except (StoreUnavailable, OutcomeUnknown) as error:
-            if not may_retry():
-                raise
-            logger.info("the state store is unavailable, retrying: %s", error)
-            time.sleep(_RETRY_SECONDS)
+
+    def should_retry(error: Exception) -> bool:
+        if not may_retry():
+            return False
+        logger.info("The metastore is unavailable; retrying: %s", error)
+        return True
+
+    outages = (StoreUnavailable, OutcomeUnknown)
+    return retry(operation, on=outages, should_retry=should_retry, backoff=_BACKOFF)

@@ -24,6 +24,7 @@ from accel_dask.object_stores.options import (
     has_credentials,
     profile_credentials,
 )
+from accel_dask.system.retry import Backoff
 
 _CONNECT_SECONDS: Final = 3
 _REQUEST_SECONDS: Final = 60
@@ -34,7 +35,7 @@ _LOOK_SECONDS: Final = 15
 _UNTOLD_TIME: Final = timedelta(minutes=10)
 """After so long, credentials that do not say when they are over are asked for again."""
 _LINK_TIME: Final = timedelta(hours=12)
-_MOST_PAUSE_SECONDS: Final = 15.0
+_BACKOFF: Final = Backoff(0.1, 15.0)
 _STATUS: Final = re.compile(r"status code: (\d+[ \w]*)")
 _BODY_ATTEMPTS: Final = 4
 """For answers that end too early: the library repeats requests, and not what comes after them."""
@@ -132,7 +133,7 @@ class Objects:
                     raise
                 if self._tell is not None:
                     self._tell(self._read_bytes, f"{root} {_in_short(error)}, try {attempt + 1}")
-                    time.sleep(min(2**attempt / 20, _MOST_PAUSE_SECONDS))
+                    time.sleep(_BACKOFF.delay(attempt))
                 continue
             if self._tell is not None:
                 with self._lock:

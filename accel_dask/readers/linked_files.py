@@ -22,6 +22,7 @@ from accel_dask.model.datasets.snapshot import DataFile
 from accel_dask.object_stores.options import is_remote, scheme_of
 from accel_dask.object_stores.ranged import RangedFile
 from accel_dask.readers.source_files import REPLACED, SILENT
+from accel_dask.system.retry import Backoff, retry
 
 _BUSY_SECONDS: Final = 30.0
 """A store that answers, if only that it is busy, is asked for so long at most."""
@@ -30,7 +31,7 @@ _REFUSED_SECONDS: Final = 1.0
 _SILENT_SECONDS: Final = 4.0
 """For the next bytes. A store that is silent is asked once more, on another connection."""
 _LEAST_SILENT_SECONDS: Final = 0.5
-_PAUSE_SECONDS: Final = 0.1
+_BACKOFF: Final = Backoff(0.1, 0.1)
 _RENEWAL_SECONDS: Final = 10.0
 _CONNECTIONS: Final = 16
 _OVER: Final = frozenset({400, 401, 403})
@@ -151,15 +152,16 @@ class LinkedFiles(AbstractFileSystem):  # type: ignore[misc]
         self, location: str, url: str, headers: Mapping[str, str]
     ) -> urllib3.BaseHTTPResponse:
         since = time.monotonic()
-        while True:
-            try:
-                return self._pool.request("GET", url, headers=headers)
-            except urllib3.exceptions.HTTPError as error:
-                if time.monotonic() - since > self._patience(error):
-                    host = urlsplit(url).netloc
-                    # Its text has the link.
-                    raise OSError(f"the store of {location} {SILENT} {host}") from None
-            time.sleep(_PAUSE_SECONDS)
+        try:
+            return retry(
+                lambda: self._pool.request("GET", url, headers=headers),
+                on=urllib3.exceptions.HTTPError,
+                should_retry=lambda error: time.monotonic() - since <= self._patience(error),
+                backoff=_BACKOFF,
+            )
+        except urllib3.exceptions.HTTPError:
+            # The original error is dropped because its message contains the signed URL.
+            raise OSError(f"the store of {location} {SILENT} {urlsplit(url).netloc}") from None
 
     def _patience(self, error: urllib3.exceptions.HTTPError) -> float:
         """For how long, in seconds, a request is tried again that fails so."""

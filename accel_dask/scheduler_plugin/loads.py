@@ -21,6 +21,7 @@ from accel_dask.model.codec import encode
 from accel_dask.model.ids import EpochNumber, ShardId, WorkerId
 from accel_dask.scheduler_plugin.controller import Load
 from accel_dask.scheduler_plugin.placement.wanted import WantedLoad
+from accel_dask.system.retry import Backoff
 
 logger = logging.getLogger(__name__)
 
@@ -29,8 +30,7 @@ TASK_PREFIX: Final = "accel-load"
 
 _RUNS_PER_HOST: Final = 4
 """Loads handed to one host at once; the rest wait here, where they cost nothing."""
-_RETRY_SECONDS: Final = 1.0
-_MAX_RETRY_SECONDS: Final = 30.0
+_BACKOFF: Final = Backoff(1.0, 30.0)
 _SETTLE_SECONDS: Final = 2.0
 """A load's end is seen twice: as its task's end and as its replica. This much may lie between,
 whichever comes first, before a load is tried again or cancelled."""
@@ -265,8 +265,7 @@ class LoadDispatcher:
         else:
             error = await self._reason(run)
             tried.failures += 1
-            delay = min(_RETRY_SECONDS * 2 ** (tried.failures - 1), _MAX_RETRY_SECONDS)
-            tried.not_before = now + delay
+            tried.not_before = now + _BACKOFF.delay(tried.failures)
             logger.warning("load %s failed (try %d): %s", run.load.name, tried.failures, error)
         run.future.release()
         del self._runs[slot]

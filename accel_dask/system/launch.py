@@ -1,15 +1,31 @@
-"""Child processes that must not outlive us: the kernel kills them (PR_SET_PDEATHSIG, prctl(2)) when
-the thread that starts them ends. So start them from one that lives as long as they should."""
+"""Starting child processes, and making sure that they do not outlive their parent.
+
+There are three kinds of child process:
+
+- A `Job` handles one request and exits. Loaders and database extracts are jobs.
+- A helper (`start_helper`) serves its parent over inherited descriptors until these are closed.
+- A service is restarted whenever it exits; see `accel_dask.system.supervisor`.
+
+Jobs and services rely on PR_SET_PDEATHSIG (see prctl(2)), which kills them when the *thread* that
+started them exits. Start them from a thread that lives as long as they should.
+"""
 
 from __future__ import annotations
 
+import contextlib
 import ctypes
 import os
 import signal
+import subprocess
 import sys
-from collections.abc import Sequence
+import threading
+from collections.abc import Callable, Mapping, Sequence
+from typing import IO, Final, NamedTuple, Self
 
-# A launcher, since code between fork and exec is not safe in a process with threads.
+_POLL_SECONDS: Final = 0.5
+
+# A separate launcher is needed because running code between fork and exec is unsafe in a
+# multithreaded process.
 _LAUNCH = """
 import ctypes, os, signal, sys
 ctypes.CDLL(None).prctl(1, int(signal.SIGKILL), 0, 0, 0)
@@ -19,12 +35,99 @@ if os.getppid() == int(sys.argv[1]):
 
 
 def dying_with_parent(argv: Sequence[str]) -> tuple[str, ...]:
-    """`argv` for a program that knows nothing of this."""
+    """Wrap the command line of any program so that the program is killed when its parent exits."""
     return (sys.executable, "-I", "-S", "-c", _LAUNCH, str(os.getpid()), *argv)
 
 
 def die_with(parent: int) -> None:
-    """For our own programs, whose parent told them its process id: spares them the launcher."""
+    """Have the kernel kill this process when `parent` exits, or exit now if it already has."""
     ctypes.CDLL(None).prctl(1, int(signal.SIGKILL), 0, 0, 0)
     if os.getppid() != parent:
         os._exit(1)
+
+
+def start_helper(
+    module: str, descriptors: Sequence[int], environ: Mapping[str, str] | None = None
+) -> subprocess.Popen[bytes]:
+    """Run a Python module that inherits `descriptors` and receives their numbers as arguments.
+
+    The helper has its own session, so it does not receive the terminal's Ctrl-C and has its own
+    CPU weight where the kernel schedules by session. The caller must reap it.
+    """
+    return subprocess.Popen(
+        (sys.executable, "-P", "-m", module, *map(str, descriptors)),
+        stdin=subprocess.DEVNULL,
+        pass_fds=descriptors,
+        env=environ,
+        start_new_session=True,
+    )
+
+
+class JobOutput(NamedTuple):
+    """The output of a job that has exited."""
+
+    returncode: int
+    last_line: bytes
+    """The last complete line of standard output, or empty if there is none."""
+    stderr: bytes
+
+
+class Job:
+    """A child process that reads one request from standard input and writes lines in response.
+
+    Each line supersedes the previous one: progress reports come first and the result last. The
+    child has its own session, and receives its parent's process ID as its last argument, to pass
+    to `die_with`. Leaving the `with` block kills and reaps the child.
+    """
+
+    def __init__(self, command: Sequence[str]) -> None:
+        """Start the process, which then waits for its request.
+
+        Raises:
+            OSError: If the process cannot be started.
+        """
+        self._process = subprocess.Popen(
+            (*command, str(os.getpid())),
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.PIPE,
+            start_new_session=True,
+        )
+        self.pid = self._process.pid
+
+    def run(self, request: bytes, on_poll: Callable[[bytes], None]) -> JobOutput:
+        """Send the request and wait for the process to exit.
+
+        `on_poll` is called at the start and then twice a second with the last complete line of
+        output, which is empty until there is one. It can abort the job by raising an exception.
+        """
+        # A thread writes the request because `communicate` stops sending input after a timeout.
+        stdin, self._process.stdin = self._process.stdin, None
+        threading.Thread(target=_send, args=(stdin, request), name="job-input", daemon=True).start()
+        stdout = b""
+        while True:
+            on_poll(_last_line(stdout))
+            try:
+                stdout, stderr = self._process.communicate(timeout=_POLL_SECONDS)
+            except subprocess.TimeoutExpired as timeout:
+                stdout = timeout.output or b""
+            else:
+                return JobOutput(self._process.returncode, _last_line(stdout), stderr)
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        with self._process:  # Closes the pipes.
+            self._process.kill()
+            self._process.wait()
+
+
+def _send(stdin: IO[bytes], request: bytes) -> None:
+    with contextlib.suppress(OSError), stdin:  # If the child exited early, its output says why.
+        stdin.write(request)
+
+
+def _last_line(output: bytes) -> bytes:
+    *lines, _incomplete = output.rsplit(b"\n", 2)
+    return lines[-1] if lines else b""

@@ -16,11 +16,11 @@ from typing import Final
 
 from accel_dask.errors import ConfigError
 from accel_dask.system.launch import dying_with_parent
+from accel_dask.system.retry import Backoff
 
 _LOG = logging.getLogger(__name__)
 _LOOK_SECONDS: Final = 0.1
-_FIRST_BACKOFF_SECONDS: Final = 0.1
-_MAX_BACKOFF_SECONDS: Final = 5.0
+_BACKOFF: Final = Backoff(0.1, 5.0)
 _WINDOW_SECONDS: Final = 60.0
 """Ends longer ago than this do not count."""
 _MAX_LOG_BYTES: Final = 16 * 1024 * 1024
@@ -188,13 +188,13 @@ class Supervisor:
             except (ConfigError, OSError) as error:  # this thread's end would be every process's
                 _LOG.exception("process %s could not be started; trying again", child.spec.name)
                 child.error = error
-                child.start_at = now + _MAX_BACKOFF_SECONDS
+                child.start_at = now + _BACKOFF.max_seconds
 
     def _plan_restart(self, child: _Child, now: float) -> None:
         """Soon the first time, and later and later if it ends again and again."""
         child.ends = [*(at for at in child.ends if now - at < _WINDOW_SECONDS), now]
         count, most = len(child.ends), child.spec.most_restarts
-        delay = min(_FIRST_BACKOFF_SECONDS * 2 ** (count - 1), _MAX_BACKOFF_SECONDS)
+        delay = _BACKOFF.delay(count)
         if most is not None and count > most:
             delay = math.inf
         child.start_at = now + delay

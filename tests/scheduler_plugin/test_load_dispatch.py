@@ -20,6 +20,7 @@ from accel_dask.model.codec import decode
 from accel_dask.model.datasets.load_plan import LoadOrder
 from accel_dask.scheduler_plugin import loads as module
 from accel_dask.scheduler_plugin.loads import LoadDispatcher
+from accel_dask.system.retry import Backoff
 
 STARTED: list[str] = []
 RUNNING: Counter[str] = Counter()
@@ -79,7 +80,7 @@ async def dispatching() -> AsyncIterator[tuple[Any, LoadDispatcher]]:
 @pytest.fixture(autouse=True)
 def quick(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "_TICK_SECONDS", 0.02)
-    monkeypatch.setattr(module, "_RETRY_SECONDS", 0.1)
+    monkeypatch.setattr(module, "_BACKOFF", Backoff(0.1, 30))
     monkeypatch.setattr(module, "_SETTLE_SECONDS", 0.2)
 
 

@@ -44,6 +44,7 @@ from accel_dask.model.serving.executor import Attachment, Executor, ExecutorPlan
 from accel_dask.model.serving.placement import Placement
 from accel_dask.model.serving.replica import Replica, ReplicaState
 from accel_dask.model.tenant import MIB, Quota
+from accel_dask.system.retry import Backoff
 from accel_dask.worker_plugin.agent import agent as agent_module
 from accel_dask.worker_plugin.agent import loads as loads_module
 from accel_dask.worker_plugin.agent.agent import HostAgent
@@ -393,7 +394,7 @@ def test_a_dead_executor_is_started_again_at_once(
     site: Site, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(keeper_module, "_STEADY_END_SECONDS", 5.0)
-    monkeypatch.setattr(keeper_module, "_FIRST_BACKOFF_SECONDS", 5.0)
+    monkeypatch.setattr(keeper_module, "_BACKOFF", Backoff(5.0, 15))
     shard_id = site.shard()
     site.place(shard_id)
     agent = site.started()
@@ -433,7 +434,7 @@ def test_an_executor_that_keeps_dying_has_to_wait(
 def test_store_outage_during_a_start_is_not_recorded_as_a_failed_executor(
     site: Site, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(keeper_module, "_FIRST_BACKOFF_SECONDS", 0.01)
+    monkeypatch.setattr(keeper_module, "_BACKOFF", Backoff(0.01, 15))
     shard_id = site.shard()
     site.place(shard_id)
     site.started()
@@ -448,7 +449,7 @@ def test_store_outage_during_a_start_is_not_recorded_as_a_failed_executor(
 def test_an_executor_that_cannot_start_says_why_and_is_tried_again(
     site: Site, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(keeper_module, "_FIRST_BACKOFF_SECONDS", 0.2)
+    monkeypatch.setattr(keeper_module, "_BACKOFF", Backoff(0.2, 15))
     shard_id = site.shard()
     site.place(shard_id)
     site.started()

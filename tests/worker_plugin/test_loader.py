@@ -458,7 +458,7 @@ def test_the_process_hands_back_the_manifest_and_the_errors(tmp_path: Path) -> N
 def test_a_long_order_reaches_a_loader_that_is_slow_to_start(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("accel_dask.worker_plugin.loader.run._LOOK_SECONDS", 0.01)
+    monkeypatch.setattr("accel_dask.system.launch._POLL_SECONDS", 0.01)
     order = order_for(tmp_path, write(tmp_path / "1.parquet", {"n": [1], "s": ["a"]}))
     long = replace(order, dataset="trips" * 60_000)  # no pipe holds that
     gives_up_at = time.monotonic() + 30

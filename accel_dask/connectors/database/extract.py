@@ -10,7 +10,6 @@ import itertools
 import logging
 import os
 import shutil
-import subprocess
 import sys
 import tempfile
 import threading
@@ -42,7 +41,7 @@ from accel_dask.model.codec import decode, encode
 from accel_dask.model.datasets.dataset import Dataset
 from accel_dask.model.names import did_you_mean
 from accel_dask.object_stores.options import storage_options
-from accel_dask.system.launch import die_with
+from accel_dask.system.launch import Job, die_with
 from accel_dask.system.priority import stay_behind_queries
 
 logger = logging.getLogger(__name__)
@@ -208,46 +207,31 @@ def run_extract(order: ExtractOrder, watch: Watch) -> Extract:
     ends_at = time.monotonic() + order.seconds
     workspace = store_of(order).workspace
     _remove_left(workspace)
-    with (
-        tempfile.TemporaryFile() as errors,
-        subprocess.Popen(
-            (*_COMMAND, str(os.getpid())),
-            stdin=subprocess.PIPE,
-            stdout=subprocess.PIPE,
-            stderr=errors,
-            start_new_session=True,
-        ) as process,
-    ):
-        end = threading.Timer(order.seconds, process.kill)
-        end.start()
-        try:
-            assert process.stdin is not None
-            assert process.stdout is not None
-            with suppress(BrokenPipeError), process.stdin as stdin:  # it ended already
-                stdin.write(encode(order))
-            for line in process.stdout:  # each second
-                answer = decode(line, _Answer)
-                if answer.is_last:
-                    return _result(answer)
-                watch.tell_rows(answer.rows)
-                if not watch.is_wanted():
-                    raise SourceUnavailable(f"{where} is not wanted any more")
-        finally:
-            end.cancel()
-            process.kill()
-            process.wait()
-            for left in workspace.glob(f"{INCOMING}{process.pid}-*"):
-                shutil.rmtree(left, ignore_errors=True)
-        errors.seek(0)
-        told = errors.read()[-10_000:].decode(errors="replace").strip()
-    if time.monotonic() >= ends_at:
-        raise SourceUnavailable(
-            f"{where} was not read within {order.seconds:g} s; filter it in a query, or give it "
-            "more time: option.seconds"
-        )
-    logger.error("%s: the process that reads it ended with %s: %s", where, process.returncode, told)
+
+    def poll(line: bytes) -> None:
+        if time.monotonic() >= ends_at:
+            raise SourceUnavailable(
+                f"{where} was not read within {order.seconds:g} s; filter it in a query, or give "
+                "it more time: option.seconds"
+            )
+        if line and not (progress := decode(line, _Answer)).is_last:
+            watch.tell_rows(progress.rows)
+            if not watch.is_wanted():
+                raise SourceUnavailable(f"{where} is not wanted any more")
+
+    job = Job(_COMMAND)
+    try:
+        with job:
+            output = job.run(encode(order), poll)
+    finally:
+        for left in workspace.glob(f"{INCOMING}{job.pid}-*"):
+            shutil.rmtree(left, ignore_errors=True)
+    if output.last_line and (answer := decode(output.last_line, _Answer)).is_last:
+        return _result(answer)
+    told = output.stderr[-10_000:].decode(errors="replace").strip()
+    logger.error("%s: the process that reads it ended with %s: %s", where, output.returncode, told)
     raise LoadError(
-        f"{where}: the process that reads it ended with {process.returncode}; see the master's log"
+        f"{where}: the process that reads it ended with {output.returncode}; see the master's log"
     )
 
 

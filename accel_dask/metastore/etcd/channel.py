@@ -18,9 +18,11 @@ from accel_dask.metastore.etcd import messages as pb
 from accel_dask.metastore.etcd.failures import Meaning, describe, details_of, meaning_of, refusal
 from accel_dask.metastore.etcd.headers import HeaderGuard
 from accel_dask.system.interruptible import off_main_thread
+from accel_dask.system.retry import Backoff
 
 logger = logging.getLogger(__name__)
 
+_BACKOFF: Final = Backoff(0.05, 0.5)
 _METHODS: Final = {
     "Range": ("KV", pb.RangeRequest, pb.RangeResponse),
     "Txn": ("KV", pb.TxnRequest, pb.TxnResponse),
@@ -217,7 +219,7 @@ class EtcdChannel:
     ) -> Any:
         """`once` with one member after the other until one answers or time is up."""
         deadline = time.monotonic() + seconds
-        pause = 0.05
+        rounds = 0
         while True:
             failures: list[Exception] = []
             for member in self._in_order():
@@ -235,10 +237,11 @@ class EtcdChannel:
                     return answer
                 if time.monotonic() >= deadline:
                     break
+            rounds += 1
+            pause = _BACKOFF.delay(rounds)
             if time.monotonic() + pause >= deadline:
                 raise self._no_answer(method, failures)
             time.sleep(pause)
-            pause = min(2 * pause, 0.5)
 
     def _failure(self, member: Member, method: str, error: grpc.RpcError) -> Exception:
         if self._closed:

@@ -6,7 +6,6 @@ import logging
 import os
 import socket
 import subprocess
-import sys
 import threading
 import time
 from typing import Final
@@ -14,6 +13,7 @@ from typing import Final
 from accel_dask.config import StoreSettings
 from accel_dask.metastore.etcd.renewal_slots import FreeSlots, LeaseSlot, LeaseSlots
 from accel_dask.model.codec import encode
+from accel_dask.system.launch import start_helper
 
 logger = logging.getLogger(__name__)
 
@@ -120,13 +120,7 @@ class LeaseProcess:
             self._socket.close()
         ours, theirs = socket.socketpair()
         with theirs:
-            descriptors = (theirs.fileno(), self._memory)
-            self._process = subprocess.Popen(
-                (sys.executable, "-m", _MODULE, *map(str, descriptors)),
-                stdin=subprocess.DEVNULL,
-                pass_fds=descriptors,
-                start_new_session=True,  # with a weight of its own, where sessions compete
-            )
+            self._process = start_helper(_MODULE, (theirs.fileno(), self._memory))
         self._socket = ours
         ours.sendall(encode(self._settings) + b"\n")
 

@@ -24,6 +24,7 @@ from accel_dask.metastore.etcd import messages as pb
 from accel_dask.metastore.etcd.channel import EtcdChannel, Member, prefix_bytes
 from accel_dask.metastore.etcd.failures import Meaning, describe, meaning_of
 from accel_dask.system.interruptible import off_main_thread
+from accel_dask.system.retry import Backoff
 
 logger = logging.getLogger(__name__)
 
@@ -32,7 +33,7 @@ _SILENCE_SECONDS: Final = 1.0
 _PATIENCE_SECONDS: Final = 1.5
 """How long it may take to give one; doubled each time that a new stream stays silent too."""
 _MAX_PATIENCE_SECONDS: Final = 12.0
-_MAX_BACKOFF_SECONDS: Final = 1.0
+_BACKOFF: Final = Backoff(0.05, 1.0)
 _QUEUED_BATCHES: Final = 256
 _QUEUED_RESPONSES: Final = 64
 
@@ -126,7 +127,7 @@ class EtcdWatch:
         self._last_contact = time.monotonic()
         self._final: AccelError | None = None
         self._patience = _PATIENCE_SECONDS
-        self._backoff = 0.0
+        self._attempts = 0
         self._fragments: list[Any] = []
         self._stream: WatchStream | None = None
         self._thread = threading.Thread(target=self._run, name="etcd-watch", daemon=True)
@@ -161,8 +162,8 @@ class EtcdWatch:
 
     def _run(self) -> None:
         avoid: Member | None = None
-        while not self._closing.wait(self._backoff):
-            self._backoff = min(max(0.05, 2 * self._backoff), _MAX_BACKOFF_SECONDS)
+        while not self._closing.wait(_BACKOFF.delay(self._attempts)):
+            self._attempts += 1
             try:
                 self._stream = stream = self._open(avoid)
                 try:
@@ -231,7 +232,7 @@ class EtcdWatch:
         if response.created:
             return
         self._patience = _PATIENCE_SECONDS
-        self._backoff = 0.0
+        self._attempts = 0
         self._fragments += response.events
         if response.fragment:
             return

@@ -20,6 +20,7 @@ from accel_dask.model.commit import Commit, Incarnation, Put
 from accel_dask.model.ids import Revision, TenantId
 from accel_dask.model.member import worker_path
 from accel_dask.model.serving.executor import Executor, ExecutorKind, ExecutorPlan, ExecutorState
+from accel_dask.system.retry import Backoff
 from accel_dask.worker_plugin.desired import LocalExecutor
 from accel_dask.worker_plugin.executors.running_executor import RunningExecutor
 
@@ -33,8 +34,7 @@ nobody else on this host."""
 _STEADY_END_SECONDS: Final = 0.2
 """After that a start waits so long. Not longer: what ends it is its own tenant's, such as queries
 over its memory, and so is the CPU that the start takes."""
-_FIRST_BACKOFF_SECONDS: Final = 0.5
-_MAX_BACKOFF_SECONDS: Final = 15.0
+_BACKOFF: Final = Backoff(0.5, 15.0)
 _UNANSWERED_PINGS: Final = 2
 """The lease of an executor that left more than these unanswered is not renewed."""
 _REPORT_SECONDS: Final = 5.0
@@ -167,7 +167,7 @@ class ExecutorKeeper:
                     self._back_off(_STEADY_END_SECONDS)
             else:
                 failures += 1
-                self._back_off(_FIRST_BACKOFF_SECONDS * 2.0 ** min(failures - 1, 10))
+                self._back_off(_BACKOFF.delay(failures))
 
     def _ends_steadily(self, deaths: deque[float]) -> bool:
         """Whether the executor has ended so often lately that the next start shall wait."""
@@ -181,7 +181,7 @@ class ExecutorKeeper:
         return True
 
     def _back_off(self, seconds: float) -> None:
-        seconds = min(_MAX_BACKOFF_SECONDS, seconds)
+        seconds = min(_BACKOFF.max_seconds, seconds)
         if not self._draining.is_set():
             logger.warning("%s: starting it again in %.1f s", self, seconds)
         until = time.monotonic() + seconds

@@ -4,11 +4,10 @@ from __future__ import annotations
 
 import os
 import socket
-import subprocess
-import sys
 from typing import Final
 
 from accel_dask.executor.control import LineBuffer, Message, to_line
+from accel_dask.system.launch import start_helper
 from accel_dask.system.speedups import OFF_VARIABLE
 
 _MODULE: Final = "accel_dask.executor.zygote"
@@ -42,13 +41,7 @@ class ZygoteProcess:
         self.socket, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         environment = {k: os.environ[k] for k in _PASSED_ON if k in os.environ} | _SET
         try:
-            self._process = subprocess.Popen(
-                [sys.executable, "-P", "-m", _MODULE, str(theirs.fileno()), str(life_line)],
-                stdin=subprocess.DEVNULL,
-                pass_fds=(theirs.fileno(), life_line),
-                env=environment,
-                start_new_session=True,  # a terminal's Ctrl-C is for the host
-            )
+            self._process = start_helper(_MODULE, (theirs.fileno(), life_line), environment)
         finally:
             theirs.close()
         self.pid = self._process.pid

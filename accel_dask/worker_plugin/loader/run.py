@@ -2,29 +2,25 @@
 
 from __future__ import annotations
 
-import contextlib
 import logging
-import os
 import re
 import shutil
 import signal
-import subprocess
 import sys
-import threading
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import IO, Final
+from typing import Final
 
 from accel_dask.errors import InvariantViolated, LoaderCrashed, error_class
 from accel_dask.model.codec import decode, encode
 from accel_dask.model.datasets.load_plan import LoadOrder, ShardManifest
+from accel_dask.system.launch import Job, JobOutput
 from accel_dask.worker_plugin.loader.result import LoaderProgress, LoaderResult
 from accel_dask.worker_plugin.loader.shard_dir import ShardDir, is_live_loader
 
 logger = logging.getLogger(__name__)
 
 _COMMAND: Final = (sys.executable, "-m", "accel_dask.worker_plugin.loader.main")
-_LOOK_SECONDS: Final = 0.5
 _STDERR_TAIL: Final = 2_000
 _SPILL: Final = re.compile(r"[0-9a-f]{32}\.(\d+)\.spill")
 
@@ -47,24 +43,23 @@ def run_loader(
         LoaderCrashed: it could not start, ended without a result, or had to end.
     """
     try:
-        process = subprocess.Popen(
-            (*_COMMAND, str(os.getpid())),
-            stdin=subprocess.PIPE,
-            stdout=subprocess.PIPE,
-            stderr=subprocess.PIPE,
-            start_new_session=True,  # with a weight of its own, where sessions compete
-        )
+        job = Job(_COMMAND)
     except OSError as error:
         raise LoaderCrashed(f"{order}: its loader cannot be started: {error}") from error
-    with process:
-        try:
-            _confine(order, process.pid, join_files)
-            stdout, stderr = _talk(order, process, why_end, tell)
-        finally:
-            process.kill()
-            process.wait()
-            _clean_after(order, process.pid)
-    return _result(order, process.returncode, stdout, stderr)
+
+    def poll(line: bytes) -> None:
+        if line and (progress := decode(line, LoaderResult).progress):
+            tell(progress)
+        if because := why_end(job.pid):
+            raise LoaderCrashed(f"{order}: {because}")
+
+    try:
+        with job:
+            _confine(order, job.pid, join_files)
+            output = job.run(encode(order), poll)
+    finally:
+        _clean_after(order, job.pid)
+    return _result(order, output)
 
 
 def _confine(order: LoadOrder, pid: int, join_files: Sequence[str]) -> None:
@@ -78,42 +73,13 @@ def _confine(order: LoadOrder, pid: int, join_files: Sequence[str]) -> None:
             raise LoaderCrashed(f"{order}: its loader cannot join the group of {file}") from error
 
 
-def _talk(
-    order: LoadOrder,
-    process: subprocess.Popen[bytes],
-    why_end: Callable[[int], str],
-    tell: Callable[[LoaderProgress], None],
-) -> tuple[bytes, bytes]:
-    # `communicate` sends no more of a long text once it has timed out.
-    stdin, process.stdin = process.stdin, None
-    assert stdin is not None
-    threading.Thread(
-        target=_tell, args=(stdin, encode(order)), name="loader-order", daemon=True
-    ).start()
-    while True:
-        if because := why_end(process.pid):
-            raise LoaderCrashed(f"{order}: {because}")
-        try:
-            return process.communicate(timeout=_LOOK_SECONDS)
-        except subprocess.TimeoutExpired as error:  # it has what was said until now
-            *lines, _ = (error.output or b"").rsplit(b"\n", 2)
-            if lines and (progress := decode(lines[-1], LoaderResult).progress):
-                tell(progress)
-
-
-def _tell(stdin: IO[bytes], text: bytes) -> None:
-    with contextlib.suppress(OSError), stdin:  # a loader that ended early says why
-        stdin.write(text)
-
-
-def _result(order: LoadOrder, returncode: int, stdout: bytes, stderr: bytes) -> ShardManifest:
-    lines = stdout.splitlines()
+def _result(order: LoadOrder, output: JobOutput) -> ShardManifest:
     try:
-        result = decode(lines[-1] if lines else b"", LoaderResult)
+        result = decode(output.last_line, LoaderResult)
     except InvariantViolated as error:
-        message = stderr.decode(errors="replace")[-_STDERR_TAIL:].strip()
+        message = output.stderr.decode(errors="replace")[-_STDERR_TAIL:].strip()
         raise LoaderCrashed(
-            f"{order}: the loader {_ending(returncode)} without a result"
+            f"{order}: the loader {_ending(output.returncode)} without a result"
             + (f": {message}" if message else "")
         ) from error
     if result.ok is not None:

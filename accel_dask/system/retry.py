@@ -1,0 +1,58 @@
+"""Exponential backoff and retries.
+
+`retry` repeats one call. Loops that must stay interruptible, and schedulers that only record when
+the next attempt is due, take their delays from `Backoff` and do their own waiting.
+"""
+
+from __future__ import annotations
+
+import itertools
+import time
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Final, TypeVar
+
+T = TypeVar("T")
+E = TypeVar("E", bound=Exception)
+
+_MAX_DOUBLINGS: Final = 64
+"""Prevents a floating-point overflow after a very long series of failures."""
+
+
+@dataclass(frozen=True, slots=True)
+class Backoff:
+    """A delay that starts at `first_seconds` and doubles with each failure up to `max_seconds`."""
+
+    first_seconds: float
+    max_seconds: float
+
+    def delay(self, failures: int) -> float:
+        """Return the seconds to wait after `failures` consecutive failures, or 0 after none."""
+        if failures <= 0:
+            return 0.0
+        return min(self.first_seconds * 2.0 ** min(failures - 1, _MAX_DOUBLINGS), self.max_seconds)
+
+
+def retry(
+    operation: Callable[[], T],
+    *,
+    on: type[E] | tuple[type[E], ...],
+    should_retry: Callable[[E], bool],
+    backoff: Backoff,
+) -> T:
+    """Call `operation` until it succeeds, and return its result.
+
+    Args:
+        operation: The call to make. It must be safe to repeat.
+        on: The exceptions that may be retried. Any other exception propagates immediately.
+        should_retry: Called with each such exception, which is re-raised if this returns False.
+        backoff: The delays between attempts.
+    """
+    failures = itertools.count(1)
+    while True:
+        try:
+            return operation()
+        except on as error:
+            if not should_retry(error):
+                raise
+        time.sleep(backoff.delay(next(failures)))
