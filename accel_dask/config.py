@@ -66,6 +66,9 @@ class MasterSettings:
     idle_host_seconds: float = 600.0
     """How long an epoch waits for a host that has free threads and begins no load; then it
     fails."""
+    plan_seconds: float = 600.0
+    """Time limit for listing and planning a snapshot of a source, after which the publish fails.
+    Database sources are limited by their option `seconds` instead."""
     validate_seconds: float = 60.0
     """How long an epoch waits for its executors to come up; then it fails."""
     retire_grace_seconds: float = 0.0

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from typing import Annotated, Any, Final
+from typing import Annotated, Final
 
 import typer
 
@@ -12,6 +12,10 @@ from accel_dask.cli.options import ConfigOption, JsonOption, size_of
 from accel_dask.cli.terminal import console, examples, print_json
 from accel_dask.errors import ConfigError
 from accel_dask.model.ids import DatasetId, TenantId
+from accel_dask.scheduler_plugin.status.records import (
+    ResidencyReport,
+    to_json,
+)
 
 RESIDENCY_EXAMPLES = examples(
     "accel-dask residency",
@@ -52,13 +56,12 @@ def residency(
         find_dataset(view, DatasetId(TenantId(tenant), dataset))
     elif tenant and view.tenant(TenantId(tenant)) is None:
         raise ConfigError(f"there is no tenant {tenant}; `accel-dask tenant list` has them all")
-    told = {
-        key: [row for row in rows if dataset in {"", row["dataset"]}]
-        for key, rows in explain(ledgers, time.time_ns(), more_bytes).items()
-    }
+    told = explain(ledgers, time.time_ns(), more_bytes)
+    if dataset:
+        told = told.for_dataset(dataset)
     if as_json:
-        print_json(told)
-    elif told["residency"]:
+        print_json(to_json(told))
+    elif told.residency:
         _print(told, more, has_shards=bool(dataset))
     else:
         console.print(
@@ -67,16 +70,16 @@ def residency(
         )
 
 
-def _print(told: dict[str, Any], more: str, *, has_shards: bool) -> None:
+def _print(told: ResidencyReport, more: str, *, has_shards: bool) -> None:
     from accel_dask.cli.status_tables import status_table
     from accel_dask.scheduler_plugin.status import tables
 
-    console.print(status_table(tables.RESIDENCY, told["residency"]))
-    for row in told["residency"]:
-        notes = (f"{more} more would buy {tables.gain(row)}", tables.residency_note(row).text)
-        console.print(f" {tables.dataset_name(row)}: {'; '.join(filter(None, notes))}")
-    table = tables.SHARDS if has_shards else tables.MOVES
-    if told[table.rows]:
+    console.print(status_table(tables.RESIDENCY, told.residency))
+    for row in told.residency:
+        notes = (f"{more} more would save {tables.gain(row)}", tables.residency_note(row).text)
+        console.print(f" {row.qualified_name}: {'; '.join(filter(None, notes))}")
+    table, rows = (tables.SHARDS, told.shards) if has_shards else (tables.MOVES, told.moves)
+    if rows:
         console.print()
-        console.print(status_table(table, told[table.rows]))
+        console.print(status_table(table, rows))
         console.print(f" {_BENEFIT}")

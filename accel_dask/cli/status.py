@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import time
+from collections.abc import Sequence
 from pathlib import Path
-from typing import Annotated, Any
+from typing import Annotated
 
 import typer
 from rich.text import Text
@@ -14,6 +15,12 @@ from accel_dask.cli.options import ConfigOption, JsonOption
 from accel_dask.cli.terminal import console, errors, examples, print_json
 from accel_dask.client.connection_file import find_current
 from accel_dask.errors import AccelError
+from accel_dask.scheduler_plugin.status.records import (
+    DatasetRow,
+    Severity,
+    Summary,
+    to_json,
+)
 
 WARNING, ERROR = 1, 2
 """Exit codes of `--check`, as monitoring systems read them."""
@@ -50,35 +57,35 @@ def status(
         errors.print(str(error))
         raise typer.Exit(ERROR) from error
     if as_json:
-        print_json(state)
+        print_json(to_json(state))
     else:
         _print_problems(state)
         if not check:
             _print_tables(state, config, is_all=is_all)
-    if check and state["problems"]:
-        raise typer.Exit(ERROR if state["problems"][0]["severity"] == "error" else WARNING)
+    if check and state.problems:
+        raise typer.Exit(ERROR if state.problems[0].severity is Severity.ERROR else WARNING)
 
 
-def _read_state(config: Path | None) -> dict[str, Any]:
+def _read_state(config: Path | None) -> Summary:
     from accel_dask.metastore.heat import read_ledgers
     from accel_dask.metastore.records import read_view
     from accel_dask.scheduler_plugin.benefit.explain import explain
     from accel_dask.scheduler_plugin.status.summary import summarize
 
     with connection.cluster_store(config) as store:
-        state = summarize(read_view(store), time.time_ns())
-        told = explain(read_ledgers(store), time.time_ns())
-    return state | {rows: told[rows] for rows in ("residency", "moves")}
+        view = read_view(store)
+        residency = explain(read_ledgers(store), time.time_ns())
+    return summarize(view, time.time_ns(), residency)
 
 
-def _print_problems(state: dict[str, Any]) -> None:
-    problems = state["problems"]
+def _print_problems(state: Summary) -> None:
+    problems = state.problems
     colours = {"error": "bold red", "warning": "bold yellow"}
     if not problems:
-        console.print(state["headline"], style="bold green")
+        console.print(state.headline, style="bold green")
     for number, problem in enumerate(problems[:_SHOWN_PROBLEMS]):
-        severity, colour = problem["severity"], colours[problem["severity"]]
-        message = f"{problem['subject']} {problem['problem']} -> {problem['advice']}"
+        severity, colour = problem.severity, colours[problem.severity]
+        message = f"{problem.subject} {problem.problem} -> {problem.advice}"
         if number:
             console.print(Text.assemble((severity, colour), " ", message))
         else:  # the worst
@@ -87,7 +94,7 @@ def _print_problems(state: dict[str, Any]) -> None:
         console.print(f"... and {len(problems) - _SHOWN_PROBLEMS} more; see --json")
 
 
-def _print_tables(state: dict[str, Any], config: Path | None, *, is_all: bool) -> None:
+def _print_tables(state: Summary, config: Path | None, *, is_all: bool) -> None:
     from accel_dask.cli.status_tables import status_tables
 
     console.print()
@@ -97,16 +104,16 @@ def _print_tables(state: dict[str, Any], config: Path | None, *, is_all: bool) -
         for protocol, url in current.protocols.items():
             console.print(f"{protocol:<10} {url}")
         console.print(f"dashboard  {current.dashboard}")
-    console.print(f"master     {state['leader'] or 'none leads'}")
-    if state["datasets"]:
+    console.print(f"master     {state.leader or 'none leads'}")
+    if state.datasets:
         console.print()
-        print_datasets(state["datasets"])
+        print_datasets(state.datasets)
     for table in status_tables(state, is_all=is_all):
         console.print()
         console.print(table)
 
 
-def print_datasets(rows: list[dict[str, Any]]) -> None:
+def print_datasets(rows: Sequence[DatasetRow]) -> None:
     """Rows of `summarize`, and what is to be known of them."""
     from accel_dask.cli.status_tables import dataset_notes, dataset_table
 

@@ -3,43 +3,47 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Final
+from typing import Final, TypeVar
 
 from rich import box
 from rich.table import Table
 from rich.text import Text
 
 from accel_dask.scheduler_plugin.status import tables
-from accel_dask.scheduler_plugin.status.tables import Cell, Row, StatusTable
+from accel_dask.scheduler_plugin.status.records import (
+    DatasetRow,
+    Summary,
+)
+from accel_dask.scheduler_plugin.status.tables import Cell, StatusTable
+
+R = TypeVar("R")
 
 _STYLES: Final = {tables.WARNING: "yellow", tables.ERROR: "red"}
 
 
-def status_tables(state: Row, *, is_all: bool = False) -> tuple[Table, ...]:
+def status_tables(state: Summary, *, is_all: bool = False) -> tuple[Table, ...]:
     """Hosts, gateways and engines of `state`, as `summarize` makes it. `is_all`: also what waits,
     every epoch with its reason, how budgets are enforced, executors, and tenants' slots."""
     return tuple(
-        status_table(table, state[table.rows])
+        status_table(table, table.rows(state))
         for table in tables.TABLES
-        if table is not tables.DATASETS and state[table.rows] and (is_all or not table.is_detail)
+        if table is not tables.DATASETS and table.rows(state) and (is_all or not table.is_detail)
     )
 
 
-def dataset_table(datasets: Iterable[Row]) -> Table:
+def dataset_table(datasets: Iterable[DatasetRow]) -> Table:
     """What each dataset serves, how old it is, and how its source is polled."""
     return status_table(tables.DATASETS, datasets)
 
 
-def dataset_notes(datasets: Iterable[Row]) -> tuple[str, ...]:
+def dataset_notes(datasets: Iterable[DatasetRow]) -> tuple[str, ...]:
     """What else is to be known of them."""
     return tuple(
-        f"{tables.dataset_name(row)}: {told}"
-        for row in datasets
-        if (told := tables.dataset_note(row))
+        f"{row.qualified_name}: {told}" for row in datasets if (told := tables.dataset_note(row))
     )
 
 
-def status_table(described: StatusTable, rows: Iterable[Row]) -> Table:
+def status_table(described: StatusTable[R], rows: Iterable[R]) -> Table:
     table = Table(title=described.title, title_justify="left", box=box.SIMPLE_HEAD, show_edge=False)
     columns = [column for column in described.columns if not column.is_extra]
     for column in columns:

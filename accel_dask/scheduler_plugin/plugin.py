@@ -35,7 +35,13 @@ from accel_dask.scheduler_plugin.controller import Controller
 from accel_dask.scheduler_plugin.loads import LoadDispatcher
 from accel_dask.scheduler_plugin.placement.locality import ShardPlaces
 from accel_dask.scheduler_plugin.status.metrics import AccelCollector
-from accel_dask.scheduler_plugin.status.queries import tenant_figures
+from accel_dask.scheduler_plugin.status.queries import tenant_statistics
+from accel_dask.scheduler_plugin.status.records import (
+    MasterEvent,
+    MasterStatus,
+    Summary,
+    to_json,
+)
 from accel_dask.scheduler_plugin.status.summary import summarize
 from accel_dask.system.access import read_token
 from accel_dask.system.dask_history import FORGET_MS, forget_task_keys
@@ -69,7 +75,7 @@ class AccelSchedulerPlugin(SchedulerPlugin):
         """What the webhook asks for; empty: there is no webhook."""
         self.controller: Controller | None = None
         self.samples: deque[tuple[float, dict[str, dict[str, float]]]] = deque(maxlen=_SAMPLES)
-        """(wall clock seconds, `tenant_figures`), one sample a second."""
+        """(wall clock seconds, `tenant_statistics`), one sample a second."""
 
     async def start(self, scheduler: Any) -> None:
         try:
@@ -145,19 +151,22 @@ class AccelSchedulerPlugin(SchedulerPlugin):
         except Exception:  # they run elsewhere then, and are right there too
             logger.exception("tasks were not placed beside their shards")
 
-    def state(self) -> dict[str, Any]:
+    def state(self) -> Summary:
         """What the page, the JSON route and the metrics show."""
         assert self.controller is not None, "the plugin has started"
         now_ns = time.time_ns()
-        state = summarize(self.controller.view, now_ns)
-        state |= self.controller.balancer.rows(now_ns)
-        state["is_leader"] = self.controller.is_leader
-        state["loads"] = [load.name for load in self._loads.running()] if self._loads else []
-        state["story"] = [
-            {"seconds_ago": round((now_ns - told.at_ns) / 1e9, 1), "sentence": told.sentence}
-            for told in self.controller.story()[-_STORY_LINES:]
-        ]
-        return state
+        master = MasterStatus(
+            is_leader=self.controller.is_leader,
+            loads=tuple(load.name for load in self._loads.running()) if self._loads else (),
+            story=tuple(
+                MasterEvent(
+                    seconds_ago=round((now_ns - event.at_ns) / 1e9, 1), sentence=event.sentence
+                )
+                for event in self.controller.story()[-_STORY_LINES:]
+            ),
+        )
+        residency = self.controller.balancer.report(now_ns)
+        return summarize(self.controller.view, now_ns, residency, master)
 
     async def request_publish(
         self, tenant: str, dataset: str, snapshot: str | None, requested_by: str
@@ -179,12 +188,12 @@ class AccelSchedulerPlugin(SchedulerPlugin):
     def _sample(self) -> None:
         if self.controller is not None:
             gateways = self.controller.view.records(Gateway)
-            self.samples.append((time.time(), tenant_figures(gateways)))
+            self.samples.append((time.time(), tenant_statistics(gateways)))
 
     # RPC: plain values in and out, an exception reaches the caller.
 
     async def _handle_status(self) -> dict[str, Any]:
-        return self.state()
+        return to_json(self.state())
 
     async def _handle_publish(
         self, tenant: str, dataset: str, snapshot: str | None = None

@@ -11,11 +11,12 @@ from accel_dask.config import load_settings
 from accel_dask.errors import ConfigError
 from accel_dask.scheduler_plugin.pages import dashboard
 from accel_dask.scheduler_plugin.pages.web_guard import check_guarded, guard_pages
+from accel_dask.scheduler_plugin.pages.webhook import PublishHandler
 from accel_dask.scheduler_plugin.plugin import AccelSchedulerPlugin, end_scheduler
 from accel_dask.system import server_extra  # noqa: F401 - before what it looks for
 from accel_dask.system.access import warn_if_open
 from accel_dask.system.dask_history import shorten_history
-from accel_dask.system.heap import intern_no_paths, share_one_arena
+from accel_dask.system.heap import share_one_arena
 from accel_dask.system.logs import log_beside_dask
 from accel_dask.system.priority import end_quickly, stay_behind_queries
 
@@ -24,7 +25,7 @@ logger = logging.getLogger(__name__)
 
 def _set_up_pages() -> None:
     try:
-        guard_pages(load_settings().web, (HealthHandler, dashboard.PublishHandler))
+        guard_pages(load_settings().web, (HealthHandler, PublishHandler))
     except ConfigError as error:
         end_scheduler(error)
     dashboard.register_pages()
@@ -39,7 +40,6 @@ def dask_setup(scheduler: Any) -> None:
     """Called by Dask once the scheduler listens; it then starts the plugin."""
     log_beside_dask()
     share_one_arena()
-    intern_no_paths()
     try:
         check_guarded(scheduler)
     except ConfigError as error:

@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import ctypes
-import pathlib
-import sys
 from contextlib import suppress
 from typing import Final
 
@@ -24,17 +22,3 @@ def share_one_arena() -> None:
     eight arenas for each core, and in time each grows to the most that a thread ever needed."""
     with suppress(AttributeError, OSError):
         ctypes.CDLL(None).mallopt(_M_ARENA_MAX, 1)
-
-
-class _SysWithoutInterning:
-    intern = str
-
-    def __getattr__(self, name: str) -> object:
-        return getattr(sys, name)
-
-
-def intern_no_paths() -> None:
-    """For the start of a process that meets new file names for ever. `pathlib` interns each part of
-    a path, and early releases of Python 3.12, as Ubuntu 24.04's, never free an interned text."""
-    if sys.version_info < (3, 13):
-        vars(pathlib)["sys"] = _SysWithoutInterning()

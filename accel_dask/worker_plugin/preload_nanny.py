@@ -8,7 +8,7 @@ import logging
 from accel_dask.system import server_extra  # noqa: F401 - before what it looks for
 from accel_dask.system.access import warn_if_open
 from accel_dask.system.dask_history import shorten_history
-from accel_dask.system.heap import intern_no_paths, share_one_arena
+from accel_dask.system.heap import share_one_arena
 from accel_dask.system.priority import end_quickly
 from accel_dask.worker_plugin.plugin import HostNanny, set_up_nanny, tear_down_nanny
 
@@ -21,7 +21,6 @@ shorten_history()
 async def dask_setup(nanny: HostNanny) -> None:
     end_quickly()
     share_one_arena()
-    intern_no_paths()
     await set_up_nanny(nanny)
     warn_if_open(nanny.listen_address, logger)
 

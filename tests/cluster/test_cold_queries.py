@@ -34,7 +34,8 @@ from accel_dask.model.datasets.dataset import ColdPolicy, Dataset, SourceSpec, S
 from accel_dask.model.ids import DatasetId, TenantId
 from accel_dask.model.serving.executor import Executor, ExecutorKind, ExecutorPlan, ExecutorState
 from accel_dask.model.tenant import MIB, Quota
-from accel_dask.scheduler_plugin.status.health import Problem, Severity, problems
+from accel_dask.scheduler_plugin.status.health import problems
+from accel_dask.scheduler_plugin.status.records import Problem, Severity
 
 pytestmark = pytest.mark.cluster
 

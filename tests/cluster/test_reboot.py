@@ -45,8 +45,8 @@ def test_after_a_reboot_whatever_can_be_answered_is_and_the_rest_says_why(
             wait_until(lambda of=table: _answer(cluster, token, of) == [expected[of]], 90)
         why = "loading them on worker-0 failed"
         wait_until(lambda: why in str(_answer(cluster, token, "lost")))
-        datasets = summarize(cluster.view, time.time_ns())["datasets"]
-        states = {row["dataset"]: row["state"] for row in datasets}
+        datasets = summarize(cluster.view, time.time_ns()).datasets
+        states = {row.dataset: row.state for row in datasets}
         assert states == {"one": "served", "two": "served", "lost": "lost"}
 
 

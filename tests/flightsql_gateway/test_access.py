@@ -13,7 +13,7 @@ from prometheus_client import CollectorRegistry, Gauge
 from tornado.httputil import HTTPHeaders, HTTPServerRequest, RequestStartLine
 
 from accel_dask.errors import ConfigError
-from accel_dask.scheduler_plugin.pages.dashboard import why_not_publish
+from accel_dask.scheduler_plugin.pages.webhook import why_not_publish
 from accel_dask.system.access import WebRequest, cookie_of, read_token, warn_if_open, why_not_read
 from flightsql_gateway.observability.metrics_server import serve_metrics
 

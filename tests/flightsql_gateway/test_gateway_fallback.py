@@ -666,7 +666,7 @@ def test_what_each_engine_is_asked_is_counted_and_shown(
     assert load.p99_ms >= load.p50_ms > 0
     view = read_view(world.store)
     assert any(table.title == "Fallback engines" for table in status_tables(summarize(view, 0)))
-    assert load.engine in "".join(render_sections(summarize(view, 0) | {"loads": [], "story": []}))
+    assert load.engine in "".join(render_sections(summarize(view, 0)))
 
 
 def test_a_breaker_that_one_tenant_opened_is_open_for_nobody_else(

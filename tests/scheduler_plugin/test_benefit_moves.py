@@ -29,6 +29,9 @@ from accel_dask.scheduler_plugin.benefit.balancer import Balancer
 from accel_dask.scheduler_plugin.benefit.explain import explain
 from accel_dask.scheduler_plugin.jobs import Jobs
 from accel_dask.scheduler_plugin.status.health import missing_replicas
+from accel_dask.scheduler_plugin.status.records import (
+    to_json,
+)
 
 SALES = make_dataset(name="sales", cold=ColdPolicy.ALLOW)
 OTHER = replace(SALES, name="other")
@@ -105,7 +108,7 @@ class Site:
 
     def told(self, more_bytes: int = MIB) -> dict[str, Any]:
         """The stored ledgers' rows, by the name of their shard or dataset."""
-        told = explain(read_ledgers(self.store), self.world.now_ns, more_bytes)
+        told = to_json(explain(read_ledgers(self.store), self.world.now_ns, more_bytes))
         return {row.get("shard", row["dataset"]): row for row in told["shards"] + told["residency"]}
 
 

@@ -7,6 +7,7 @@ from collections.abc import Callable, Collection, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from dataclasses import dataclass, field, replace
+from typing import Any
 
 import pytest
 from invariants import check_invariants
@@ -561,7 +562,7 @@ def test_a_publish_gets_the_memory_of_retained_epochs_and_of_evicted_shards_toge
         bench.wait(serves(number))
     bench.publish(facts, "n3")
     bench.wait(serves(1, facts))
-    wait_until(lambda: master.balancer.rows(0)["residency"])
+    wait_until(lambda: master.balancer.report(0).residency)
     bench.host.removes_files = True
     source.file_bytes = 2500 * MIB
     bench.publish(FLIGHTS, "n4")
@@ -1194,6 +1195,31 @@ def test_operators_see_which_sources_do_not_answer(
     released.set()
     assert poll.failures == 1
     assert ("did not answer within 0.2 s" if hangs else "the catalog does not") in poll.error
+
+
+def test_publish_fails_when_planning_exceeds_plan_seconds(bench: Bench) -> None:
+    released = threading.Event()
+
+    class Hanging(FakeSource):
+        def plan(self, *args: Any, **kwargs: Any) -> Any:
+            released.wait(20)
+            return super().plan(*args, **kwargs)
+
+    bench.sources[FLIGHTS.name] = Hanging()
+    bench.settings = replace(
+        bench.settings, master=replace(bench.settings.master, plan_seconds=0.1)
+    )
+    controller = bench.controller()
+    controller.start()
+    try:
+        bench.publish(FLIGHTS, "n1")
+        view = bench.wait(lambda view: view.last_failure(FLIGHTS.dataset_id) is not None)
+    finally:
+        released.set()
+        controller.close()
+    failed = view.last_failure(FLIGHTS.dataset_id)
+    assert failed is not None
+    assert "0.1 s" in failed.reason
 
 
 def test_polls_are_reported_rarely_and_only_if_there_were_any() -> None:

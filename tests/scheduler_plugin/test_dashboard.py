@@ -19,24 +19,29 @@ from accel_dask.model.serving.activity import Activity, Failures, QuerySample, T
 from accel_dask.model.serving.executor import ExecutorState
 from accel_dask.model.tenant import MIB
 from accel_dask.scheduler_plugin.epochs.opening import refuse
-from accel_dask.scheduler_plugin.pages.dashboard import _parse_publish
 from accel_dask.scheduler_plugin.pages.plots import TenantPlot, tenant_colors
 from accel_dask.scheduler_plugin.pages.selection import matching_tenants
 from accel_dask.scheduler_plugin.pages.tables import render_overview, render_sections
+from accel_dask.scheduler_plugin.pages.webhook import _parse_publish
 from accel_dask.scheduler_plugin.plugin import AccelSchedulerPlugin
 from accel_dask.scheduler_plugin.status.metrics import AccelCollector
+from accel_dask.scheduler_plugin.status.records import (
+    MasterEvent,
+    MasterStatus,
+    Summary,
+    to_json,
+)
 from accel_dask.scheduler_plugin.status.summary import summarize
 from accel_dask.scheduler_plugin.status.tables import age, mib
 
 FLIGHTS = make_dataset()
 
 
-def state_of(world: World, **more: Any) -> dict[str, Any]:
-    state = summarize(world.view, world.now_ns)
-    return state | {"is_leader": True, "loads": [], "story": []} | more
+def state_of(world: World, **master: Any) -> Summary:
+    return summarize(world.view, world.now_ns, master=MasterStatus(**{"is_leader": True} | master))
 
 
-def render_tables(state: dict[str, Any], wanted: str = "") -> str:
+def render_tables(state: Summary, wanted: str = "") -> str:
     return "".join(render_sections(state, wanted))
 
 
@@ -67,8 +72,8 @@ def busy_world() -> World:
 
 def test_an_empty_cluster_has_a_page_that_says_so() -> None:
     html = render_tables(state_of(World()))
-    assert "no dataset is declared" in html
-    assert "no host is alive" in html
+    assert "No datasets" in html
+    assert "No live hosts" in html
     assert "Publish requests" not in html
     overview = render_overview(state_of(World(), is_leader=False))
     assert "no leader" in overview
@@ -132,7 +137,7 @@ def test_whatever_a_record_says_is_only_text_on_the_page() -> None:
     world.write(replace(worker, enforcement="<img src=x onerror=alert(1)>"))
     world.fail_load("host-1", "a", retryable=False, code="<b>")
     world.reconcile()
-    story = [{"seconds_ago": 1.0, "sentence": "</ul><script>"}]
+    story = (MasterEvent(seconds_ago=1.0, sentence="</ul><script>"),)
     html = render_tables(state_of(world, story=story))
     assert "<script" not in html
     assert "<img" not in html
@@ -152,18 +157,25 @@ def test_a_tenant_over_its_budget_has_a_red_bar() -> None:
 
 def test_the_summary_is_plain_json_without_secrets() -> None:
     world = busy_world()
-    text = json.dumps(state_of(world))
+    text = json.dumps(to_json(state_of(world)))
     meta = world.view.meta
     assert meta is not None
     assert "ticket_key" not in text
     assert "token_sha256" not in text
 
 
+def test_json_has_master_fields_at_the_top_level_only_in_a_master() -> None:
+    world = busy_world()
+    in_master, in_cli = to_json(state_of(world)), to_json(summarize(world.view, world.now_ns))
+    assert in_master.keys() - in_cli.keys() == {"is_leader", "loads", "story"}
+    assert "master" not in in_cli
+
+
 def test_rates_add_up_over_gateways() -> None:
     world = busy_world()
     gateway = next(world.view.records(Gateway))
     world.write(replace(gateway, gateway=GatewayId("gw-2"), per_tenant=(("acme", 1.0), ("b", 2.0))))
-    assert state_of(world)["queries_per_second"] == {"acme": 13.5, "b": 2.0}
+    assert state_of(world).queries_per_second == {"acme": 13.5, "b": 2.0}
 
 
 def test_queries_of_all_gateways_are_shown_together() -> None:
@@ -180,9 +192,9 @@ def test_queries_of_all_gateways_are_shown_together() -> None:
         name = GatewayId(f"gw-{number}")
         world.write(replace(gateway, gateway=name, activity=activity, latencies=(latency,)))
     state = state_of(world)
-    assert [row["user"] for row in state["running"]] == ["user-2", "user-1"]
-    assert [(row["count"], row["user"]) for row in state["failures"]] == [(3, "user-1")]
-    assert (state["p50_ms"], state["p99_ms"]) == ({"acme": 2}, {"acme": 10})
+    assert [row.user for row in state.running] == ["user-2", "user-1"]
+    assert [(row.count, row.user) for row in state.failures] == [(3, "user-1")]
+    assert (state.p50_ms, state.p99_ms) == ({"acme": 2}, {"acme": 10})
     assert "<b>18</b><span>running" in render_overview(state)
     assert "The tenant has no dataset of that name<" in render_tables(state)
     assert "SELECT a &lt;b" in render_tables(state)
@@ -190,9 +202,10 @@ def test_queries_of_all_gateways_are_shown_together() -> None:
 
 def test_of_many_datasets_the_troubled_and_the_old_are_shown_and_the_filter_finds_all() -> None:
     state = state_of(busy_world())
-    served = state["datasets"][0] | {"coming": ""}
-    state["datasets"] = [served | {"dataset": f"d{n:03}", "data_seconds": n} for n in range(200)]
-    state["datasets"][100]["state"] = "lost"
+    served = replace(state.datasets[0], coming="")
+    datasets = [replace(served, dataset=f"d{n:03}", data_seconds=n) for n in range(200)]
+    datasets[100] = replace(datasets[100], state="lost")
+    state = replace(state, datasets=tuple(datasets))
     html = render_tables(state)
     assert html.index("acme.d100") < html.index("acme.d199") < html.index("175 more")
     assert "acme.d007" not in html
@@ -229,7 +242,7 @@ def test_the_metrics_are_what_the_summary_says() -> None:
 
 
 def test_registering_the_metrics_asks_for_no_state_yet() -> None:
-    def not_there_yet() -> dict[str, Any]:
+    def not_there_yet() -> Summary:
         raise AssertionError("half built")
 
     CollectorRegistry().register(AccelCollector(not_there_yet))

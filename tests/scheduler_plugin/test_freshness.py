@@ -35,7 +35,7 @@ def world() -> World:
 
 
 def row(world: World) -> Any:
-    return summarize(world.view, world.now_ns)["datasets"][0]
+    return summarize(world.view, world.now_ns).datasets[0]
 
 
 def fail_publish(world: World) -> None:
@@ -61,8 +61,8 @@ def test_data_is_as_old_as_its_commit_and_not_stale_while_nothing_is_newer(world
     snapshot = replace(planned.snapshot, committed_ns=world.now_ns - 3600 * SECOND)
     world.apply(open_epoch(world.round(), replace(planned, snapshot=snapshot)))
     world.settle()
-    assert row(world)["data_seconds"] == pytest.approx(3600, abs=30)
-    assert (row(world)["stale_seconds"], row(world)["is_late"]) == (0, False)
+    assert row(world).data_seconds == pytest.approx(3600, abs=30)
+    assert (row(world).stale_seconds, row(world).is_late) == (0, False)
 
 
 def test_staleness_counts_from_the_first_notice_through_failures_until_ready(world: World) -> None:
@@ -71,15 +71,13 @@ def test_staleness_counts_from_the_first_notice_through_failures_until_ready(wor
         world.now_ns += 25 * SECOND
     world.publish(FLIGHTS, ["b"], sequence=2)
     state = summarize(world.view, world.now_ns)
-    assert (
-        "50 s behind its source with a max_staleness of 40 s: epoch 4 LOADING" in state["headline"]
-    )
+    assert "50 s behind its source with a max_staleness of 40 s: epoch 4 LOADING" in state.headline
     assert dataset_note(row(world)).startswith("stale for 50 s of 40 s allowed; epoch 4")
     metrics = {s.name: s.value for m in AccelCollector(lambda: state).collect() for s in m.samples}
     assert metrics["accel_dataset_staleness_seconds"] == 50
     assert metrics["accel_dataset_max_staleness_seconds"] == 40
     world.settle()
-    assert row(world)["stale_seconds"] == 0
+    assert row(world).stale_seconds == 0
 
 
 def test_a_source_that_cannot_be_polled_is_not_called_fresh(world: World) -> None:
@@ -90,7 +88,7 @@ def test_a_source_that_cannot_be_polled_is_not_called_fresh(world: World) -> Non
     report = poller.report(world.now_ns)
     assert report is not None
     world.write(report)
-    assert (row(world)["stale_seconds"], row(world)["is_late"]) == (60, True)
+    assert (row(world).stale_seconds, row(world).is_late) == (60, True)
 
 
 @pytest.mark.parametrize(

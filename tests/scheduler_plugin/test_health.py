@@ -28,7 +28,8 @@ from accel_dask.query_planner.pipeline import plan_query
 from accel_dask.query_planner.plan import PlanContext
 from accel_dask.scheduler_plugin.epochs.opening import next_number, open_epoch, refuse
 from accel_dask.scheduler_plugin.epochs.poller import Poller
-from accel_dask.scheduler_plugin.status.health import Severity, problems
+from accel_dask.scheduler_plugin.status.health import problems
+from accel_dask.scheduler_plugin.status.records import Severity
 from accel_dask.scheduler_plugin.status.summary import summarize
 
 FLIGHTS = make_dataset()
@@ -55,7 +56,7 @@ def told(world: World) -> list[str]:
 
 
 def headline(world: World) -> str:
-    text: str = summarize(world.view, world.now_ns)["headline"]
+    text: str = summarize(world.view, world.now_ns).headline
     return text
 
 
@@ -63,9 +64,9 @@ def shown(world: World, *, is_all: bool = False) -> str:
     out = StringIO()
     console = PlainConsole(file=out, width=250)
     state = summarize(world.view, world.now_ns)
-    for table in (dataset_table(state["datasets"]), *status_tables(state, is_all=is_all)):
+    for table in (dataset_table(state.datasets), *status_tables(state, is_all=is_all)):
         console.print(table)
-    return "\n".join((out.getvalue(), *dataset_notes(state["datasets"])))
+    return "\n".join((out.getvalue(), *dataset_notes(state.datasets)))
 
 
 def test_a_cluster_that_serves_everything_is_well(world: World) -> None:
@@ -95,9 +96,9 @@ def test_a_tenant_that_holds_more_than_its_lowered_quota_is_told(world: World) -
 def test_an_executors_memory_is_compared_with_what_its_process_may_have(world: World) -> None:
     """Which is more than its engine's part."""
     change_quota(world, memory_bytes_per_host=64 * MIB, executor_memory_bytes=32 * MIB)
-    (executor,) = summarize(world.view, world.now_ns)["executors"]
-    assert executor["limit_bytes"] == MIN_EXECUTOR_BYTES
-    assert executor["shard_budget_bytes"] == 32 * MIB
+    (executor,) = summarize(world.view, world.now_ns).executors
+    assert executor.limit_bytes == MIN_EXECUTOR_BYTES
+    assert executor.shard_budget_bytes == 32 * MIB
 
 
 def test_what_is_on_its_way_is_no_problem(world: World) -> None:

@@ -32,6 +32,9 @@ from accel_dask.scheduler_plugin.epochs.opening import (
 from accel_dask.scheduler_plugin.placement.hosts import place
 from accel_dask.scheduler_plugin.placement.tenant_budget import admit, memory_is_coming_back
 from accel_dask.scheduler_plugin.status.health import problems
+from accel_dask.scheduler_plugin.status.records import (
+    EpochRow,
+)
 from accel_dask.scheduler_plugin.status.summary import summarize
 from accel_dask.scheduler_plugin.status.waiting import request_waits_for, waiting_for
 
@@ -249,25 +252,25 @@ def test_the_summary_follows_an_epoch_through_its_life() -> None:
     world = world_with(hosts=2)
     world.publish(FLIGHTS, ["a", "b"])
 
-    def seen() -> dict[str, object]:
-        (epoch,) = summarize(world.view, world.now_ns)["epochs"]
+    def seen() -> EpochRow:
+        (epoch,) = summarize(world.view, world.now_ns).epochs
         return epoch
 
-    assert seen()["state"] == "LOADING"
-    assert seen()["waiting_for"] == (
+    assert seen().state == "LOADING"
+    assert seen().waiting_for == (
         "0 of 2 replicas are READY (0.0 MiB of 2.0 MiB); to load: 2 on host-1"
     )
     world.load_missing()
     world.reconcile()
-    assert "is still starting" in str(seen()["waiting_for"])
+    assert "is still starting" in str(seen().waiting_for)
     world.reconcile()
-    assert "is starting" in str(seen()["waiting_for"])
+    assert "is starting" in str(seen().waiting_for)
     world.settle()
-    assert (seen()["state"], seen()["waiting_for"]) == ("READY", "")
+    assert (seen().state, seen().waiting_for) == ("READY", "")
     state = summarize(world.view, world.now_ns)
-    assert state["datasets"][0]["epoch"] == 1
-    assert state["executors"][0]["epochs"] == ["flights@1"]
-    assert TenantId("acme") in {row["tenant"] for row in state["datasets"]}
+    assert state.datasets[0].epoch == 1
+    assert state.executors[0].epochs == ("flights@1",)
+    assert TenantId("acme") in {row.tenant for row in state.datasets}
 
 
 def test_what_a_dataset_is_held_at_and_serves_is_published_without_its_source() -> None:

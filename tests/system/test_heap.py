@@ -8,18 +8,6 @@ import sys
 
 import pytest
 
-_PATHS = """
-from pathlib import Path
-from accel_dask.system.heap import intern_no_paths
-
-def is_interned():
-    return Path("/a/shard-1").name is Path("/b/shard-1").name
-
-before = is_interned()
-intern_no_paths()
-print(before, is_interned(), bool(list(Path("/").glob("*"))))
-"""
-
 _ARENAS = """
 import ctypes, sys, threading
 from accel_dask.system.heap import share_one_arena
@@ -37,11 +25,6 @@ ctypes.CDLL(None).malloc_stats()
 def output_of(script: str, *arguments: str) -> str:
     argv = [sys.executable, "-c", script, *arguments]
     return subprocess.check_output(argv, stderr=subprocess.STDOUT, text=True)
-
-
-@pytest.mark.skipif(sys.version_info >= (3, 13), reason="it frees interned texts")
-def test_paths_work_without_interning_their_parts() -> None:
-    assert output_of(_PATHS).split() == ["True", "False", "True"]
 
 
 @pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="arenas are glibc's")

@@ -55,6 +55,9 @@ from accel_dask.metastore.records import read_view
 from accel_dask.model.datasets.dataset import ColdPolicy, Dataset, Spread
 from accel_dask.model.datasets.rollup import parse_rollup
 from accel_dask.model.ids import DatasetId
+from accel_dask.scheduler_plugin.status.records import (
+    to_json,
+)
 from accel_dask.scheduler_plugin.status.summary import summarize
 
 datasets = typer.Typer(help="Datasets: named tables, each fed by one source.", no_args_is_help=True)
@@ -216,9 +219,9 @@ def dataset_list(
     """List datasets with what they serve."""
     with connection.cluster_store(config) as store:
         state = summarize(read_view(store), time.time_ns())
-    rows = [row for row in state["datasets"] if tenant in {"", row["tenant"]}]
+    rows = [row for row in state.datasets if tenant in {"", row.tenant}]
     if as_json:
-        print_json(rows)
+        print_json([to_json(row) for row in rows])
     elif rows:
         print_datasets(rows)
     else:
@@ -237,14 +240,14 @@ def dataset_show(
     settings = {name: masked(name, text) for name, text in settings_of(declared).items()}
     rows = [
         row
-        for row in summarize(view, time.time_ns())["datasets"]
-        if (row["tenant"], row["dataset"]) == dataset_id
+        for row in summarize(view, time.time_ns()).datasets
+        if (row.tenant, row.dataset) == dataset_id
     ]
     epoch = view.serving_epoch(dataset_id)
     columns = epoch.columns if epoch else ()
     if as_json:
         types = {column.name: column.type for column in columns}
-        print_json({**rows[0], "settings": settings, "columns": types})
+        print_json({**to_json(rows[0]), "settings": settings, "columns": types})
         return
     table = Table("setting", "value")
     for name, text in settings.items():
@@ -256,8 +259,8 @@ def dataset_show(
             table.add_row(column.name, type_of(column))
         console.print(table)
     print_datasets(rows)
-    if rows[0]["failure"]:
-        console.print(f"newest publish failed: {rows[0]['failure']['reason']}", style="red")
+    if rows[0].failure:
+        console.print(f"newest publish failed: {rows[0].failure.reason}", style="red")
 
 
 @datasets.command(

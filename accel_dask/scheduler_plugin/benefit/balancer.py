@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Collection, Iterator
+from dataclasses import replace
 from functools import partial
 from itertools import islice
 from typing import Final
@@ -24,12 +25,15 @@ from accel_dask.model.ids import DatasetId, ShardId, TenantId
 from accel_dask.model.serving.placement import Placement, Serving
 from accel_dask.model.tenant import Tenant
 from accel_dask.scheduler_plugin.benefit.account import Account, Batch
-from accel_dask.scheduler_plugin.benefit.explain import Row, explain
+from accel_dask.scheduler_plugin.benefit.explain import explain
 from accel_dask.scheduler_plugin.benefit.ledgers import Served, pins_of, served
 from accel_dask.scheduler_plugin.benefit.source_check import check_source
 from accel_dask.scheduler_plugin.benefit.survey import is_changing
 from accel_dask.scheduler_plugin.jobs import Jobs
 from accel_dask.scheduler_plugin.round import Round
+from accel_dask.scheduler_plugin.status.records import (
+    ResidencyReport,
+)
 
 CheckSource = Callable[[StateStore, Served, Collection[ShardId]], None]
 
@@ -54,7 +58,7 @@ class Balancer:
         self._check_source = check
         self._view: ClusterView | None = None
         self._accounts: dict[TenantId, Account] = {}
-        self._rows: dict[TenantId, Row] = {}
+        self._explanations: dict[TenantId, tuple[int, ResidencyReport]] = {}
         self._due: dict[TenantId, float] = {}
         """Tenants that wait for a decision, and since when."""
         self._looked_at: dict[TenantId, float] = {}
@@ -62,17 +66,17 @@ class Balancer:
         self._unwritten: dict[DatasetId, None] = {}
         self._collected_at = self._written_at = float("-inf")
 
-    def rows(self, now_ns: int) -> Row:
-        """`residency` and `moves` of `explain`, as of the last look at each tenant."""
-        told = [rows for _, rows in sorted(self._rows.copy().items())]
-        return {
-            "residency": [row for rows in told for row in rows["residency"]],
-            "moves": [
-                row | {"since_seconds": row["since_seconds"] + (now_ns - rows["at_ns"]) / 1e9}
-                for rows in told
-                for row in rows["moves"]
-            ],
-        }
+    def report(self, now_ns: int) -> ResidencyReport:
+        """Return the residency and recent moves as of each tenant's last evaluation."""
+        reports = [entry for _, entry in sorted(self._explanations.copy().items())]
+        return ResidencyReport(
+            residency=tuple(row for _, report in reports for row in report.residency),
+            moves=tuple(
+                replace(row, since_seconds=row.since_seconds + (now_ns - at_ns) / 1e9)
+                for at_ns, report in reports
+                for row in report.moves
+            ),
+        )
 
     def commits(self, round_: Round) -> Iterator[Commit]:
         """Moves to try; once one is made, the others are out of date."""
@@ -174,7 +178,7 @@ class Balancer:
             if tenant in self._moving:
                 pass
             elif not account.ledgers:
-                del self._accounts[tenant], self._looked_at[tenant], self._rows[tenant]
+                del self._accounts[tenant], self._looked_at[tenant], self._explanations[tenant]
             elif is_patient and is_changing(round_.view, tenant):
                 self._due[tenant] = since
             else:
@@ -186,8 +190,8 @@ class Balancer:
     def _follow(self, round_: Round, account: Account) -> None:
         self._unwritten |= dict.fromkeys(account.follow(round_))
         self._looked_at[account.tenant] = round_.ages.now
-        rows = explain(account.ledgers.values(), round_.now_ns)
-        self._rows[account.tenant] = rows | {"shards": (), "at_ns": round_.now_ns}
+        report = explain(account.ledgers.values(), round_.now_ns)
+        self._explanations[account.tenant] = (round_.now_ns, replace(report, shards=()))
 
     def _write(self, round_: Round) -> None:
         if not self._unwritten or round_.ages.now - self._written_at < 1:

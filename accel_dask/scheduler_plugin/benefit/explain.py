@@ -5,8 +5,10 @@ Rows are plain values, as those of the summary. Pure.
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
-from typing import Any, Final
+from dataclasses import replace
+from typing import Final
 
 from accel_dask.model.counted import counted
 from accel_dask.model.heat import DatasetLedger, LedgerEntry
@@ -15,8 +17,11 @@ from accel_dask.model.tenant import MIB
 from accel_dask.scheduler_plugin.benefit import policy
 from accel_dask.scheduler_plugin.benefit.policy import Cause, Move, Shard
 from accel_dask.scheduler_plugin.benefit.worth import Worth, with_reports, worths
-
-Row = dict[str, Any]
+from accel_dask.scheduler_plugin.status.records import (
+    ResidencyReport,
+    ResidencyRow,
+    ShardRow,
+)
 
 GIB: Final = 1024 * MIB
 SHORT_ID: Final = 8
@@ -25,7 +30,7 @@ _RECENT_MOVES: Final = 10
 """For each tenant."""
 
 
-def figure(value: float) -> str:
+def format_number(value: float) -> str:
     """A rate or a benefit for people."""
     return f"{value:,.0f}" if value >= 100 else f"{round(value, 3):.3g}"
 
@@ -37,42 +42,60 @@ def reasons_of(move: Move, published: DatasetId | None) -> Iterator[tuple[Shard,
         why = f"for a publish of {published}" if published else "as its tenant was above its quota"
     else:
         kind = {Cause.PIN: "pinned", Cause.GUARANTEE: "guaranteed"}.get(move.cause)
-        benefit = f"benefit {figure(new.worth.benefit)}"
+        benefit = f"benefit {format_number(new.worth.benefit)}"
         why = f"for {new.dataset}/{new.shard_id[:SHORT_ID]} ({kind or benefit})"
         victims = counted(len(move.evicted), "shard")
         where = f"in place of {victims}" if move.evicted else "into free memory"
         yield new, f"admitted {f'as {kind}' if kind else f'at {benefit}'} {where}"
     for shard in move.evicted:
-        yield shard, f"evicted at benefit {figure(shard.worth.benefit)} {why}"
+        yield shard, f"evicted at benefit {format_number(shard.worth.benefit)} {why}"
 
 
-def explain(ledgers: Iterable[DatasetLedger], now_ns: int, more_bytes: int = GIB) -> Row:
-    """Rows for each dataset (`residency`), each shard (`shards`) and the last `moves`.
-    `more_bytes`: the memory, for each tenant over all its hosts, whose gain is to be told."""
+def explain(
+    ledgers: Iterable[DatasetLedger], now_ns: int, more_bytes: int = GIB
+) -> ResidencyReport:
+    """Explain the residency of every dataset and shard in `ledgers`.
+
+    The report also predicts the effect of giving each tenant `more_bytes` of additional memory
+    across all of its hosts.
+    """
     by_tenant: dict[TenantId, list[DatasetLedger]] = {}
     for ledger in sorted(ledgers, key=lambda ledger: ledger.dataset_id):
         by_tenant.setdefault(ledger.dataset_id.tenant, []).append(with_reports(ledger, (), now_ns))
-    told: Row = {"residency": [], "shards": [], "moves": []}
-    for own in by_tenant.values():
-        by_dataset = _shard_rows(own, now_ns)
-        shards = sorted((row for rows in by_dataset for row in rows), key=_rank)
-        left = more_bytes
-        for row in shards:
-            is_wanted = row["is_pinned"] or row["reads_per_hour"] >= policy.LEAST_READS_PER_HOUR
-            row["fits_in_more"] = not row["is_hot"] and is_wanted and row["bytes"] <= left
-            left -= row["bytes"] if row["fits_in_more"] else 0
-        moved = sorted((row for row in shards if row["moved"]), key=lambda r: r["since_seconds"])
-        told["residency"] += map(_dataset_row, own, by_dataset)
-        told["shards"] += shards
-        told["moves"] += moved[:_RECENT_MOVES]
-    return told
+    datasets: list[ResidencyRow] = []
+    shards: list[ShardRow] = []
+    moves: list[ShardRow] = []
+    for tenant_ledgers in by_tenant.values():
+        ranked = sorted(_shard_rows(tenant_ledgers, now_ns), key=_rank)
+        rows = list(_mark_fitting(ranked, more_bytes))
+        by_dataset: dict[str, list[ShardRow]] = defaultdict(list)
+        for row in rows:
+            by_dataset[row.dataset].append(row)
+        datasets += (
+            _dataset_row(ledger, by_dataset[ledger.dataset_id.name]) for ledger in tenant_ledgers
+        )
+        shards += rows
+        moved = sorted((row for row in rows if row.moved), key=lambda row: row.since_seconds)
+        moves += moved[:_RECENT_MOVES]
+    return ResidencyReport(residency=tuple(datasets), shards=tuple(shards), moves=tuple(moves))
 
 
-def _rank(row: Row) -> tuple[bool, float]:
-    return not row["is_pinned"], -row["benefit"]
+def _mark_fitting(ranked: Iterable[ShardRow], free_bytes: int) -> Iterator[ShardRow]:
+    """Set `fits_in_more` on the cold shards that would be admitted into `free_bytes`."""
+    for row in ranked:
+        is_wanted = row.is_pinned or row.reads_per_hour >= policy.LEAST_READS_PER_HOUR
+        if not row.is_hot and is_wanted and row.bytes <= free_bytes:
+            free_bytes -= row.bytes
+            yield replace(row, fits_in_more=True)
+        else:
+            yield row
 
 
-def _shard_rows(ledgers: Sequence[DatasetLedger], now_ns: int) -> list[list[Row]]:
+def _rank(row: ShardRow) -> tuple[bool, float]:
+    return not row.is_pinned, -row.benefit
+
+
+def _shard_rows(ledgers: Sequence[DatasetLedger], now_ns: int) -> list[ShardRow]:
     figures = [list(_with_guarantee(ledger)) for ledger in ledgers]
     evictable = (
         worth.benefit
@@ -82,29 +105,29 @@ def _shard_rows(ledgers: Sequence[DatasetLedger], now_ns: int) -> list[list[Row]
     )
     least = min(evictable, default=None)
     return [
-        [
-            {
-                "tenant": ledger.dataset_id.tenant,
-                "dataset": ledger.dataset_id.name,
-                "shard": entry.shard_id,
-                "key_column": ledger.key_column,
-                "lower": entry.lower,
-                "upper": entry.upper,
-                "is_hot": entry.is_hot,
-                "is_pinned": entry.is_pinned,
-                "bytes": worth.size_bytes * ledger.replicas,
-                "reads_per_hour": worth.reads_per_hour,
-                "saved_seconds_per_hour": worth.saved_ms_per_hour / 1000,
-                "benefit": worth.benefit,
-                "why": _why_hot(entry, worth, is_guaranteed=is_guaranteed)
+        ShardRow(
+            tenant=ledger.dataset_id.tenant,
+            dataset=ledger.dataset_id.name,
+            shard=entry.shard_id,
+            key_column=ledger.key_column,
+            lower=entry.lower,
+            upper=entry.upper,
+            is_hot=entry.is_hot,
+            is_pinned=entry.is_pinned,
+            bytes=worth.size_bytes * ledger.replicas,
+            reads_per_hour=worth.reads_per_hour,
+            saved_seconds_per_hour=worth.saved_ms_per_hour / 1000,
+            benefit=worth.benefit,
+            why=(
+                _why_hot(entry, worth, is_guaranteed=is_guaranteed)
                 if entry.is_hot
-                else _why_cold(ledger, entry, worth, least),
-                "moved": entry.because,
-                "since_seconds": max(0.0, (now_ns - entry.since_ns) / 1e9),
-            }
-            for entry, worth, is_guaranteed in shards
-        ]
+                else _why_cold(ledger, entry, worth, least)
+            ),
+            moved=entry.because,
+            since_seconds=max(0.0, (now_ns - entry.since_ns) / 1e9),
+        )
         for ledger, shards in zip(ledgers, figures, strict=True)
+        for entry, worth, is_guaranteed in shards
     ]
 
 
@@ -124,7 +147,7 @@ def _why_hot(entry: LedgerEntry, worth: Worth, *, is_guaranteed: bool) -> str:
         return "guaranteed"
     if worth.reads_per_hour < policy.LEAST_READS_PER_HOUR:
         return "not read: among the first to go"
-    return f"saves {figure(worth.saved_ms_per_hour / 1000)} s an hour"
+    return f"saves {format_number(worth.saved_ms_per_hour / 1000)} s an hour"
 
 
 def _why_cold(ledger: DatasetLedger, entry: LedgerEntry, worth: Worth, least: float | None) -> str:
@@ -135,39 +158,35 @@ def _why_cold(ledger: DatasetLedger, entry: LedgerEntry, worth: Worth, least: fl
     if entry.is_pinned or least is None:
         return "pinned, but there is no room" if entry.is_pinned else "nothing can make room for it"
     if worth.benefit <= policy.MARGIN * least:
-        return f"needs a benefit above {figure(policy.MARGIN * least)}"
+        return f"needs a benefit above {format_number(policy.MARGIN * least)}"
     gain = worth.saved_ms_per_hour * (1 - least / worth.benefit)
     if gain * policy.PAYBACK_HOURS <= worth.load_ms:
         return f"would not pay for its load in {policy.PAYBACK_HOURS:g} h"
     return "waits for enough shards of less benefit on its hosts, or for turnover_per_hour"
 
 
-def _dataset_row(ledger: DatasetLedger, shards: Sequence[Row]) -> Row:
-    hot = [row for row in shards if row["is_hot"]]
-    more = [row for row in shards if row["fits_in_more"]]
-    reads = _total(shards, "reads_per_hour")
-    short = ledger.guaranteed_bytes * ledger.replicas - _total(hot, "bytes")
-    return {
-        "tenant": ledger.dataset_id.tenant,
-        "dataset": ledger.dataset_id.name,
-        "shards": len(shards),
-        "shards_hot": len(hot),
-        "bytes": _total(shards, "bytes"),
-        "hot_bytes": _total(hot, "bytes"),
-        "reads_per_hour": reads,
-        "hit_ratio": _total(hot, "reads_per_hour") / reads if reads else None,
-        "saved_seconds_per_hour": _total(hot, "saved_seconds_per_hour"),
-        "more_shards": len(more),
-        "more_bytes": _total(more, "bytes"),
-        "more_seconds_per_hour": _total(more, "saved_seconds_per_hour"),
-        "pinned": sum(row["is_pinned"] for row in shards),
-        "pinned_cold": sum(row["is_pinned"] and not row["is_hot"] for row in shards),
-        "guaranteed_bytes": ledger.guaranteed_bytes,
-        "is_below_guarantee": any(not row["is_hot"] and row["bytes"] <= short for row in shards),
-        "is_measured": bool(ledger.cold.source_bytes),
-        "held_up": ledger.held_up,
-    }
-
-
-def _total(rows: Iterable[Row], field: str) -> Any:
-    return sum(row[field] for row in rows)
+def _dataset_row(ledger: DatasetLedger, shards: Sequence[ShardRow]) -> ResidencyRow:
+    hot = [row for row in shards if row.is_hot]
+    more = [row for row in shards if row.fits_in_more]
+    reads = sum(row.reads_per_hour for row in shards)
+    short = ledger.guaranteed_bytes * ledger.replicas - sum(row.bytes for row in hot)
+    return ResidencyRow(
+        tenant=ledger.dataset_id.tenant,
+        dataset=ledger.dataset_id.name,
+        shards=len(shards),
+        shards_hot=len(hot),
+        bytes=sum(row.bytes for row in shards),
+        hot_bytes=sum(row.bytes for row in hot),
+        reads_per_hour=reads,
+        hit_ratio=sum(row.reads_per_hour for row in hot) / reads if reads else None,
+        saved_seconds_per_hour=sum(row.saved_seconds_per_hour for row in hot),
+        more_shards=len(more),
+        more_bytes=sum(row.bytes for row in more),
+        more_seconds_per_hour=sum(row.saved_seconds_per_hour for row in more),
+        pinned=sum(row.is_pinned for row in shards),
+        pinned_cold=sum(row.is_pinned and not row.is_hot for row in shards),
+        guaranteed_bytes=ledger.guaranteed_bytes,
+        is_below_guarantee=any(not row.is_hot and row.bytes <= short for row in shards),
+        is_measured=bool(ledger.cold.source_bytes),
+        held_up=ledger.held_up,
+    )

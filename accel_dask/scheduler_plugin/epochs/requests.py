@@ -77,7 +77,7 @@ _PLAN: Final = "plan"
 _POLL: Final = "poll"
 _UNPIN: Final = "unpin"
 _SWEEP: Final = "sweep"
-_MOST_SECONDS: Final = {_PLAN: 600.0, _POLL: 60.0, _UNPIN: 60.0, _SWEEP: 60.0}
+_MOST_SECONDS: Final = {_POLL: 60.0, _UNPIN: 60.0, _SWEEP: 60.0}
 """A source that takes longer is given up; its thread is left behind."""
 _MOST_LEFT: Final = 3
 """Threads of one dataset that are left behind for plans that nobody wants any more."""
@@ -146,8 +146,9 @@ class Publishing:
 
     def _give_up_overdue(self, round_: Round) -> None:
         """A source that hangs must not keep its dataset, or all threads, from being published."""
+        limits = _MOST_SECONDS | {_PLAN: round_.settings.plan_seconds}
         for key, job in self._jobs.items():
-            seconds = _MOST_SECONDS.get(job.kind)
+            seconds = limits.get(job.kind)
             if seconds is None or job.is_done or not isinstance(key, DatasetId):
                 continue
             if isinstance(job.subject, TakenRequest) and job.subject.dataset.source.is_engine:

@@ -7,7 +7,6 @@ that touches what Dask's dashboard does not document as its API.
 from __future__ import annotations
 
 import contextlib
-import json
 from collections.abc import Mapping
 from typing import Any, Final
 
@@ -20,7 +19,7 @@ from distributed.dashboard.components.scheduler import env, individual_doc
 from distributed.dashboard.scheduler import applications, template_variables
 from distributed.http.utils import RequestHandler
 
-from accel_dask.errors import AccelError, AuthError, ConfigError
+from accel_dask.errors import ConfigError
 from accel_dask.scheduler_plugin.pages.plots import (
     RATE,
     TITLES,
@@ -30,10 +29,13 @@ from accel_dask.scheduler_plugin.pages.plots import (
 )
 from accel_dask.scheduler_plugin.pages.selection import matching_tenants
 from accel_dask.scheduler_plugin.pages.tables import STYLE, render_overview, render_sections
-from accel_dask.scheduler_plugin.pages.web_guard import web_request
+from accel_dask.scheduler_plugin.pages.web_guard import write_json
+from accel_dask.scheduler_plugin.pages.webhook import PublishHandler
 from accel_dask.scheduler_plugin.plugin import plugin_of
+from accel_dask.scheduler_plugin.status.records import (
+    to_json,
+)
 from accel_dask.scheduler_plugin.status.tables import TABLES
-from accel_dask.system.access import comes_from_another_site, shows_token
 
 PAGE: Final = "accel"
 _UPDATE_MS: Final = 1000
@@ -43,7 +45,6 @@ body .navbar { position: relative; margin: 0 -10px 6px; }
 @media (max-width: 1250px) { body .navbar li a { padding: 11px 7px; font-size: 14px; } }
 """
 """Dask's menu lies above the page, and covers its top once it takes two lines."""
-_MAX_BODY_BYTES: Final = 16 * 1024
 
 
 def register_pages() -> None:
@@ -139,68 +140,9 @@ class StateHandler(RequestHandler):
 
     def get(self) -> None:
         try:
-            _answer(self, 200, plugin_of(self.server).state())
+            write_json(self, 200, to_json(plugin_of(self.server).state()))
         except ConfigError as error:
-            _answer(self, 503, {"code": error.code, "message": str(error)})
-
-
-class PublishHandler(RequestHandler):
-    """POST accel/publish with {"tenant", "dataset"}: a hint that there is a new snapshot. The
-    source is asked for its newest; which one to serve is not for the sender to say."""
-
-    async def post(self) -> None:
-        try:
-            plugin = plugin_of(self.server)
-            refusal = why_not_publish(self.request, plugin.publish_token)
-            if refusal is not None:
-                status, reason = refusal
-                _answer(self, status, {"code": AuthError.code, "message": reason})
-                return
-            tenant, dataset = _parse_publish(self.request.body)
-            by = f"webhook {self.request.remote_ip}"
-            nonce = await plugin.request_publish(tenant, dataset, None, by)
-            _answer(self, 202, {"nonce": nonce})
-        except ConfigError as error:
-            _answer(self, 400, {"code": error.code, "message": str(error)})
-        except AccelError as error:
-            _answer(self, 503, {"code": error.code, "message": str(error)})
-
-
-def why_not_publish(request: Any, token: str) -> tuple[int, str] | None:
-    """Status and reason if the webhook does not take Tornado's `request`."""
-    sender = web_request(request)
-    if not token:
-        return 403, "there is no webhook: set [web] publish_token_file"
-    if comes_from_another_site(sender) or not shows_token(sender, token):
-        return 401, "show the webhook's token: 'Authorization: Bearer ...'"
-    if request.headers.get("Content-Type", "").partition(";")[0].strip() != "application/json":
-        return 415, "the body must be application/json"
-    return None
-
-
-def _parse_publish(body: bytes) -> tuple[str, str]:
-    if len(body) > _MAX_BODY_BYTES:
-        raise ConfigError(f"the body is larger than {_MAX_BODY_BYTES} bytes")
-    message: Any = None
-    with contextlib.suppress(ValueError):
-        message = json.loads(body)
-    if not isinstance(message, dict):
-        raise ConfigError('the body must be JSON: {"tenant": ..., "dataset": ...}')
-    tenant, dataset = message.get("tenant"), message.get("dataset")
-    if not (isinstance(tenant, str) and isinstance(dataset, str)):
-        raise ConfigError('"tenant" and "dataset" must be texts')
-    if "snapshot" in message:
-        raise ConfigError(
-            "the webhook publishes the newest snapshot only; for another one: "
-            f"accel-dask publish {tenant}.{dataset} --snapshot ID"
-        )
-    return tenant, dataset
-
-
-def _answer(handler: Any, status: int, body: Mapping[str, Any]) -> None:
-    handler.set_status(status)
-    handler.set_header("Content-Type", "application/json")
-    handler.write(json.dumps(body))
+            write_json(self, 503, {"code": error.code, "message": str(error)})
 
 
 routes: list[tuple[str, type, dict[str, Any]]] = [

@@ -19,7 +19,7 @@ from bokeh.palettes import Category10
 from bokeh.plotting import figure
 
 Sample = tuple[float, Mapping[str, Mapping[str, float]]]
-"""Wall clock seconds, and `tenant_figures` then."""
+"""Wall clock seconds, and `tenant_statistics` then."""
 
 RATE: Final = "queries_per_second"
 TITLES: Final = {

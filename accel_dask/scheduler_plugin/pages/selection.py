@@ -1,28 +1,50 @@
-"""What a visitor's filter leaves of the summary. Pure."""
+"""Applies the dashboard's search filter to the rows of the summary."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
+from typing import TypeVar
 
-from accel_dask.scheduler_plugin.status.tables import Row, dataset_name
+from accel_dask.scheduler_plugin.status.records import (
+    DatasetRow,
+    DatasetScoped,
+    EpochRow,
+    ExecutorRow,
+    QueryRow,
+    Summary,
+    TenantScoped,
+)
+
+R = TypeVar("R")
 
 
-def matching(rows: Iterable[Row], wanted: str) -> list[Row]:
-    """Rows that have every word of `wanted`, in any case. Those of no tenant, as hosts, stay."""
-    words = wanted.casefold().split()
-    return [row for row in rows if "tenant" not in row or all(w in _text(row) for w in words)]
+def matching(rows: Iterable[R], search: str) -> list[R]:
+    """Return the rows that contain every word of `search`, ignoring case.
+
+    Rows that belong to no tenant, such as hosts, always match.
+    """
+    words = search.casefold().split()
+
+    def matches(row: TenantScoped) -> bool:
+        text = " ".join(_searchable_fields(row)).casefold()
+        return all(word in text for word in words)
+
+    return [row for row in rows if not isinstance(row, TenantScoped) or matches(row)]
 
 
-def matching_tenants(state: Row, wanted: str) -> set[str] | None:
-    """Tenants of which a dataset or a query is left; None: all."""
-    if not wanted.strip():
+def matching_tenants(state: Summary, search: str) -> set[str] | None:
+    """Return the tenants with a matching dataset or query, or None if `search` is blank."""
+    if not search.strip():
         return None
-    rows = (row for name in ("datasets", "running", "slowest", "failures") for row in state[name])
-    return {row["tenant"] for row in matching(rows, wanted)}
+    rows = (*state.datasets, *state.running, *state.slowest, *state.failures)
+    return {row.tenant for row in matching(rows, search)}
 
 
-def _text(row: Row) -> str:
-    name = dataset_name(row) if "dataset" in row else row["tenant"]
-    fields = (row.get(field, "") for field in ("state", "user", "outcome", "statement"))
-    epochs = (f"{name}.{epoch}" for epoch in row.get("epochs", ()))
-    return " ".join((name, *fields, *epochs)).casefold()
+def _searchable_fields(row: TenantScoped) -> Iterator[str]:
+    yield row.qualified_name if isinstance(row, DatasetScoped) else row.tenant
+    if isinstance(row, DatasetRow | EpochRow | ExecutorRow):
+        yield row.state
+    if isinstance(row, QueryRow):
+        yield from (row.user, row.outcome, row.statement)
+    if isinstance(row, ExecutorRow):
+        yield from (f"{row.tenant}.{epoch}" for epoch in row.epochs)

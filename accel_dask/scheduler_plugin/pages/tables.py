@@ -4,11 +4,22 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from html import escape
-from typing import Final
+from typing import Any, Final, TypeVar
 
 from accel_dask.scheduler_plugin.pages.selection import matching
 from accel_dask.scheduler_plugin.status import tables
-from accel_dask.scheduler_plugin.status.tables import Cell, Column, Row, StatusTable, age
+from accel_dask.scheduler_plugin.status.records import (
+    DatasetRow,
+    EpochRow,
+    ExecutorRow,
+    MasterEvent,
+    MasterStatus,
+    Summary,
+    TenantScoped,
+)
+from accel_dask.scheduler_plugin.status.tables import Cell, Column, StatusTable, age
+
+R = TypeVar("R")
 
 STYLE: Final = """
 :host, .bk-clearfix { width: 100%; }
@@ -63,107 +74,106 @@ _MAX_ROWS: Final = 25
 _CLASSES: Final = {tables.WARNING: "wait", tables.ERROR: "ill"}
 
 
-def render_overview(state: Row) -> str:
+def render_overview(state: Summary) -> str:
     """Whether all is well, and the tiles below that."""
-    executors = state["executors"]
-    running = sum(row["state"] == "READY" for row in executors)
-    serving = sum(row["epoch"] is not None for row in state["datasets"])
-    failed = sum(row["failed"] for row in state["gateways"])
-    ages = [row["data_seconds"] for row in state["datasets"] if row["data_seconds"] is not None]
-    late = sum(row["is_late"] for row in state["datasets"])
+    master = state.master or MasterStatus()
+    executors = state.executors
+    running = sum(row.state == "READY" for row in executors)
+    serving = sum(row.epoch is not None for row in state.datasets)
+    failed = sum(row.failed for row in state.gateways)
+    ages = [row.data_seconds for row in state.datasets if row.data_seconds is not None]
+    late = sum(row.is_late for row in state.datasets)
     tiles = [
-        (_role(state), "this master", not state["leader"]),
-        (f"{serving} / {len(state['datasets'])}", "datasets served", False),
+        (_role(state), "this master", not state.leader),
+        (f"{serving} / {len(state.datasets)}", "datasets served", False),
         (
             age(max(ages)) if ages else "-",
             f"oldest; {late} late" if late else "oldest data",
             late > 0,
         ),
-        (str(len(state["hosts"])), "hosts", not state["hosts"]),
+        (str(len(state.hosts)), "hosts", not state.hosts),
         (f"{running} / {len(executors)}", "executors READY", running < len(executors)),
-        (str(len(state["gateways"])), "gateways", False),
-        (f"{sum(state['queries_per_second'].values()):,.1f}", "queries per second", False),
-        (f"{sum(row['running'] for row in state['gateways']):,}", "running", False),
-        (f"{failed:,}", "failed queries", bool(state["failures"])),
-        (str(len(state["loads"])), "loads", False),
+        (str(len(state.gateways)), "gateways", False),
+        (f"{sum(state.queries_per_second.values()):,.1f}", "queries per second", False),
+        (f"{sum(row.running for row in state.gateways):,}", "running", False),
+        (f"{failed:,}", "failed queries", bool(state.failures)),
+        (str(len(master.loads)), "loads", False),
     ]
     body = "".join(
         f'<div class="tile{" bad" if bad else ""}"><b>{escape(value)}</b>'
         f"<span>{escape(label)}</span></div>"
         for value, label, bad in tiles
     )
-    worst = state["problems"][0]["severity"] if state["problems"] else ""
+    worst = state.problems[0].severity if state.problems else ""
     kind = {"": "well", "warning": "warned"}.get(worst, "ill")
-    headline = f'<div class="{kind}">{escape(state["headline"])}</div>'
+    headline = f'<div class="{kind}">{escape(state.headline)}</div>'
     return f'<div class="accel">{headline}<div class="tiles">{body}</div></div>'
 
 
-def render_sections(state: Row, wanted: str = "") -> list[str]:
+def render_sections(state: Summary, wanted: str = "") -> list[str]:
     """Each table of the summary with the rows that match the filter `wanted`, and what the master
     said last. Always as many texts; some may be empty."""
     sections = [(table.title, _section(table, state, wanted)) for table in tables.TABLES]
-    sections.append(("What this master did", _story(state["story"])))
+    sections.append(("What this master did", _story(state.master.story if state.master else ())))
     return [
         f'<div class="accel"><h2>{escape(title)}</h2>{html}</div>' if html else ""
         for title, html in sections
     ]
 
 
-def _section(table: StatusTable, state: Row, wanted: str) -> str:
-    rows = matching(state[table.rows], wanted)
-    if state[table.rows] and not rows:
+def _section(table: StatusTable[Any], state: Summary, wanted: str) -> str:
+    rows = matching(table.rows(state), wanted)
+    if table.rows(state) and not rows:
         return _note("nothing matches the filter")
     if table is tables.EPOCHS:
-        return _epochs({**state, "epochs": rows})
+        return _epochs(rows, state.datasets)
     if table is tables.DATASETS:
-        rows.sort(key=lambda row: (_is_well(row), not row["is_late"], -(row["data_seconds"] or 0)))
+        rows.sort(key=_urgency)
     return _table(table, rows)
 
 
-def _is_well(dataset: Row) -> bool:
-    troubles = ("failure", "failed_polls", "missing_replicas", "coming")
-    return dataset["state"] in {"served", "declared"} and not any(
-        dataset[name] for name in troubles
-    )
+def _urgency(row: DatasetRow) -> tuple[bool, bool, float]:
+    """Return a sort key that puts unhealthy datasets first, then late ones, then the oldest."""
+    needs_attention = row.failure or row.failed_polls or row.missing_replicas or row.coming
+    is_healthy = row.state in {"served", "declared"} and not needs_attention
+    return is_healthy, not row.is_late, -(row.data_seconds or 0)
 
 
-def _role(state: Row) -> str:
-    if state["is_leader"]:
+def _role(state: Summary) -> str:
+    if state.master and state.master.is_leader:
         return "leads"
-    return "stands by" if state["leader"] else "no leader"
+    return "stands by" if state.leader else "no leader"
 
 
-def _epochs(state: Row) -> str:
+def _epochs(epochs: Sequence[EpochRow], datasets: Sequence[DatasetRow]) -> str:
     """The table of epochs that are held or on their way, and of the failures that are still told
     of."""
-    failures = {
-        (row["tenant"], row["dataset"], row["failure"]["epoch"])
-        for row in state["datasets"]
-        if row["failure"]
-    }
+    failures = {(row.tenant, row.dataset, row.failure.epoch) for row in datasets if row.failure}
     shown = [
         row
-        for row in _newest_first(state["epochs"])
-        if row["state"] != "FAILED" or (row["tenant"], row["dataset"], row["epoch"]) in failures
+        for row in _newest_first(epochs)
+        if row.state != "FAILED" or (row.tenant, row.dataset, row.epoch) in failures
     ]
-    older = len(state["epochs"]) - len(shown)
+    older = len(epochs) - len(shown)
     message = (
         f"older epochs that FAILED: {older}; accel-dask status --all shows them" if older else ""
     )
     return (_table(tables.EPOCHS, shown) if shown or not older else "") + _note(message)
 
 
-def _newest_first(epochs: Sequence[Row]) -> list[Row]:
-    return sorted(epochs, key=lambda r: (r["tenant"], r["dataset"], -r["epoch"]))
+def _newest_first(epochs: Sequence[EpochRow]) -> list[EpochRow]:
+    return sorted(epochs, key=lambda r: (r.tenant, r.dataset, -r.epoch))
 
 
-def _table(table: StatusTable, rows: Sequence[Row]) -> str:
+def _table(table: StatusTable[R], rows: Sequence[R]) -> str:
     if not rows:
         return _note(table.empty)
     more = ""
-    if len(rows) > _MAX_ROWS and "tenant" in rows[0]:
+    if len(rows) > _MAX_ROWS and isinstance(rows[0], TenantScoped):
         more = f"{len(rows) - _MAX_ROWS:,} more; the filter finds them"
-        rows = sorted(rows, key=lambda row: row.get("state") == "READY")[:_MAX_ROWS]
+        rows = sorted(
+            rows, key=lambda row: isinstance(row, EpochRow | ExecutorRow) and row.state == "READY"
+        )[:_MAX_ROWS]
     head = "".join(
         f'<th class="{_class(column)}">{escape(column.heading)}</th>' for column in table.columns
     )
@@ -174,7 +184,7 @@ def _table(table: StatusTable, rows: Sequence[Row]) -> str:
     return f'<div class="scrolls">{html}</div>{_note(more)}'
 
 
-def _class(column: Column) -> str:
+def _class(column: Column[Any]) -> str:
     return f"{column.kind} extra" if column.is_extra else column.kind
 
 
@@ -182,7 +192,7 @@ def _note(text: str) -> str:
     return f'<div class="none">{escape(text)}</div>' if text else ""
 
 
-def _cell(column: Column, row: Row) -> str:
+def _cell(column: Column[R], row: R) -> str:
     told = column.cell(row)
     cell = Cell(told) if isinstance(told, str) else told
     text = escape(cell.text)
@@ -200,9 +210,9 @@ def _bar(shares: Sequence[float]) -> str:
     return f'<span class="bar{" full" if left > 1 else ""}">{bars}</span>' if shares else ""
 
 
-def _story(lines: Iterable[Row]) -> str:
+def _story(lines: Iterable[MasterEvent]) -> str:
     items = "".join(
-        f"<li><span>{age(line['seconds_ago'])} ago</span>{escape(line['sentence'])}</li>"
+        f"<li><span>{age(line.seconds_ago)} ago</span>{escape(line.sentence)}</li>"
         for line in reversed(list(lines))
     )
     return f"<ul>{items}</ul>" if items else _note("nothing yet")

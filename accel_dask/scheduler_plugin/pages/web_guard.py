@@ -6,6 +6,7 @@ class of Dask's; `check_guarded` says whether that worked.
 
 from __future__ import annotations
 
+import json
 from collections.abc import Iterable
 from typing import Any
 from urllib.parse import parse_qsl, urlencode, urlsplit
@@ -116,3 +117,10 @@ def web_request(request: Any) -> WebRequest:
 def _cookie_name(request: Any) -> str:
     """Browsers give all ports of a machine the same cookies."""
     return f"accel-dask-{urlsplit(f'//{request.host}').port or 80}"
+
+
+def write_json(handler: Any, status: int, body: object) -> None:
+    """Send `body` as the JSON response of a Tornado request handler."""
+    handler.set_status(status)
+    handler.set_header("Content-Type", "application/json")
+    handler.write(json.dumps(body))

@@ -8,8 +8,6 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
-from enum import StrEnum
 from typing import Final
 
 from accel_dask.connectors.secret_options import VARIABLE_PREFIX, plain_secrets
@@ -36,6 +34,10 @@ from accel_dask.model.serving.executor import Executor
 from accel_dask.model.serving.placement import Placement
 from accel_dask.model.tenant import MIB, Tenant
 from accel_dask.scheduler_plugin.placement.budget import mib
+from accel_dask.scheduler_plugin.status.records import (
+    Problem,
+    Severity,
+)
 from accel_dask.scheduler_plugin.status.tables import age
 from accel_dask.scheduler_plugin.status.waiting import (
     describe_coming,
@@ -56,28 +58,6 @@ _REMEDIES: Final = {
     EngineDisagrees.code: "give the fallback engine's table the column types of the dataset",
 }
 """Advice by the error code of failing queries."""
-
-
-class Severity(StrEnum):
-    """How bad it is."""
-
-    ERROR = "error"
-    WARNING = "warning"
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Problem:
-    """One thing that is wrong."""
-
-    severity: Severity
-    subject: str
-    """A dataset, or a part of the cluster."""
-    problem: str
-    advice: str
-    """What to do: a sentence or a command."""
-
-    def __str__(self) -> str:
-        return f"{self.subject} {self.problem}"
 
 
 def problems(view: ClusterView, now_ns: int) -> tuple[Problem, ...]:

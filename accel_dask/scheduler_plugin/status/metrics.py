@@ -1,128 +1,137 @@
-"""The master's Prometheus metrics, on the scheduler's own `/metrics`."""
+"""The master's Prometheus metrics, exposed on the scheduler's `/metrics` endpoint."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
-from typing import Any
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator, Sequence
 
 from prometheus_client.core import GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
-Row = dict[str, Any]
+from accel_dask.scheduler_plugin.status.records import (
+    DatasetRow,
+    GatewayRow,
+    HostRow,
+    Summary,
+)
+
+_Sample = tuple[tuple[str, ...], float]
 
 
 class AccelCollector(Collector):
-    """Gauges made from the summary whenever they are scraped."""
+    """Computes gauges from the status summary at each scrape."""
 
-    def __init__(self, summary: Callable[[], Row]) -> None:
+    def __init__(self, summary: Callable[[], Summary]) -> None:
         self._summary = summary
 
     def describe(self) -> list[Metric]:
-        """Nothing: else registering would ask for a summary that is not there yet."""
+        """Return no metrics, so that registering does not request a summary before one exists."""
         return []
 
     def collect(self) -> Iterator[Metric]:
         state = self._summary()
-        yield _gauge("accel_master_is_leader", "1 on the master that leads", [((), _flag(state))])
-        yield _gauge("accel_view_revision", "Store revision of the view", [((), state["revision"])])
-        yield from _datasets(state)
-        yield from _hosts(state)
-        yield from _executors(state)
-        yield from _gateways(state)
+        is_leader = state.master is not None and state.master.is_leader
+        yield _scalar("accel_master_is_leader", "1 if this master is the leader, else 0", is_leader)
+        yield _scalar(
+            "accel_view_revision", "Latest metastore revision seen by this master", state.revision
+        )
+        yield from _datasets(state.datasets)
+        yield _gauge(
+            "accel_epochs",
+            "Number of epochs by state",
+            Counter((row.tenant, row.dataset, row.state) for row in state.epochs).items(),
+            ("tenant", "dataset", "state"),
+        )
+        yield _scalar(
+            "accel_publish_requests", "Number of pending publish requests", len(state.requests)
+        )
+        yield from _hosts(state.hosts)
+        yield _gauge(
+            "accel_executors",
+            "Number of executors by state",
+            Counter((row.tenant, row.host, row.state) for row in state.executors).items(),
+            ("tenant", "host", "state"),
+        )
+        yield from _gateways(state.gateways)
+        yield _gauge(
+            "accel_tenant_queries_per_second",
+            "Queries per second of the tenant across all gateways",
+            (((tenant,), rate) for tenant, rate in state.queries_per_second.items()),
+            ("tenant",),
+        )
 
 
-Sample = tuple[tuple[str, ...], float]
-
-
-def _gauge(name: str, text: str, samples: list[Sample], labels: tuple[str, ...] = ()) -> Metric:
+def _gauge(name: str, text: str, samples: Iterable[_Sample], labels: Sequence[str]) -> Metric:
     family = GaugeMetricFamily(name, text, labels=labels)
     for values, value in samples:
-        family.add_metric([str(label) for label in values], float(value))
+        family.add_metric(values, float(value))
     return family
 
 
-def _flag(state: Row) -> float:
-    return 1.0 if state.get("is_leader") else 0.0
+def _scalar(name: str, text: str, value: float) -> Metric:
+    return GaugeMetricFamily(name, text, value=float(value))
 
 
-def _datasets(state: Row) -> Iterator[Metric]:
-    labels = ("tenant", "dataset")
-    rows = state["datasets"]
+def _datasets(rows: Sequence[DatasetRow]) -> Iterator[Metric]:
+    def gauge(name: str, text: str, value: Callable[[DatasetRow], float | None]) -> Metric:
+        samples = (((row.tenant, row.dataset), value(row) or 0) for row in rows)
+        return _gauge(f"accel_dataset_{name}", text, samples, ("tenant", "dataset"))
 
-    def of(field: str) -> list[Sample]:
-        return [((r["tenant"], r["dataset"]), r[field] or 0) for r in rows]
-
-    yield _gauge("accel_dataset_epoch", "Epoch that is served, 0: none", of("epoch"), labels)
-    yield _gauge("accel_dataset_rows", "Rows of the epoch that is served", of("rows"), labels)
-    yield _gauge("accel_dataset_bytes", "Bytes of its shard files, once each", of("bytes"), labels)
-    yield _gauge(
-        "accel_dataset_age_seconds", "Since the epoch is served", of("since_seconds"), labels
+    yield gauge("epoch", "Number of the serving epoch, or 0 if there is none", lambda r: r.epoch)
+    yield gauge("rows", "Number of rows in the serving epoch", lambda r: r.rows)
+    yield gauge(
+        "bytes",
+        "Size of the serving epoch's shard files, counting one replica of each",
+        lambda r: r.bytes,
     )
-    for name, field, text in (
-        ("data_age_seconds", "data_seconds", "Since the source wrote the snapshot that is served"),
-        (
-            "staleness_seconds",
-            "stale_seconds",
-            "How long new data has waited to be served, 0: none",
-        ),
-        ("max_staleness_seconds", "max_staleness_seconds", "How long new data may wait"),
-    ):
-        yield _gauge(f"accel_dataset_{name}", text, of(field), labels)
-    counts: dict[tuple[str, ...], float] = {}
-    for row in state["epochs"]:
-        key = (row["tenant"], row["dataset"], row["state"])
-        counts[key] = counts.get(key, 0) + 1
-    yield _gauge("accel_epochs", "Epochs by state", list(counts.items()), (*labels, "state"))
-    yield _gauge(
-        "accel_publish_requests", "Publish requests not answered", [((), len(state["requests"]))]
+    yield gauge("age_seconds", "Time since the epoch began serving", lambda r: r.since_seconds)
+    yield gauge(
+        "data_age_seconds",
+        "Time since the source committed the served snapshot",
+        lambda r: r.data_seconds,
+    )
+    yield gauge(
+        "staleness_seconds",
+        "How long newer data has been waiting to be served, or 0 if there is none",
+        lambda r: r.stale_seconds,
+    )
+    yield gauge(
+        "max_staleness_seconds",
+        "The dataset's max_staleness setting",
+        lambda r: r.max_staleness_seconds,
     )
 
 
-def _hosts(state: Row) -> Iterator[Metric]:
-    rows = state["hosts"]
-    yield _gauge("accel_hosts", "Live worker hosts", [((), len(rows))])
+def _hosts(rows: Sequence[HostRow]) -> Iterator[Metric]:
+    def gauge(name: str, text: str, value: Callable[[HostRow], float]) -> Metric:
+        return _gauge(f"accel_host_{name}", text, (((r.host,), value(r)) for r in rows), ("host",))
+
+    yield _scalar("accel_hosts", "Number of live hosts", len(rows))
     yield _gauge(
         "accel_host_enforcement",
-        "1; the label says how a host holds processes to their budgets",
-        [((r["host"], r["enforcement"]), 1) for r in rows],
+        "Always 1. The label names the mechanism that enforces budgets on the host",
+        (((row.host, row.enforcement), 1) for row in rows),
         ("host", "enforcement"),
     )
     yield _gauge(
         "accel_host_isolation",
-        "1; the label says what keeps a host's executors from the files of others",
-        [((r["host"], r["isolation"]), 1) for r in rows],
+        "Always 1. The label names the mechanism that isolates executors on the host",
+        (((row.host, row.isolation), 1) for row in rows),
         ("host", "isolation"),
     )
-    for field, text in (
-        ("memory_bytes", "Memory that a host offers"),
-        ("shard_bytes", "Bytes of the shard files of a host"),
-        ("executor_bytes", "Resident bytes of a host's executors"),
-        ("shards", "READY replicas of a host"),
-        ("failed", "FAILED replicas of a host"),
-    ):
-        samples: list[Sample] = [((r["host"],), r[field]) for r in rows]
-        yield _gauge(f"accel_host_{field}", text, samples, ("host",))
+    yield gauge("memory_bytes", "Memory for shard files and executors", lambda r: r.memory_bytes)
+    yield gauge("shard_bytes", "Size of the host's shard files", lambda r: r.shard_bytes)
+    yield gauge("executor_bytes", "Resident memory of all executors", lambda r: r.executor_bytes)
+    yield gauge("shards", "Number of READY replicas on the host", lambda r: r.shards)
+    yield gauge("failed", "Number of FAILED replicas on the host", lambda r: r.failed)
 
 
-def _executors(state: Row) -> Iterator[Metric]:
-    counts: dict[tuple[str, ...], float] = {}
-    for row in state["executors"]:
-        key = (row["tenant"], row["host"], row["state"])
-        counts[key] = counts.get(key, 0) + 1
-    yield _gauge(
-        "accel_executors", "Executors by state", list(counts.items()), ("tenant", "host", "state")
-    )
+def _gateways(rows: Sequence[GatewayRow]) -> Iterator[Metric]:
+    def gauge(name: str, text: str, value: Callable[[GatewayRow], float]) -> Metric:
+        samples = (((row.gateway,), value(row)) for row in rows)
+        return _gauge(f"accel_gateway_{name}", text, samples, ("gateway",))
 
-
-def _gateways(state: Row) -> Iterator[Metric]:
-    rows = state["gateways"]
-    yield _gauge("accel_gateways", "Live gateways", [((), len(rows))])
-    for field, text in (
-        ("queries_per_second", "Queries per second of a gateway"),
-        ("p50_ms", "Median latency in ms of a gateway"),
-        ("p99_ms", "99th percentile of the latency in ms of a gateway"),
-    ):
-        samples: list[Sample] = [((r["gateway"],), r[field]) for r in rows]
-        yield _gauge(f"accel_gateway_{field}", text, samples, ("gateway",))
-    tenants: list[Sample] = [((t,), rate) for t, rate in state["queries_per_second"].items()]
-    yield _gauge("accel_tenant_queries_per_second", "Queries per second", tenants, ("tenant",))
+    yield _scalar("accel_gateways", "Number of live gateways", len(rows))
+    yield gauge("queries_per_second", "Queries per second", lambda r: r.queries_per_second)
+    yield gauge("p50_ms", "Median query latency in milliseconds", lambda r: r.p50_ms)
+    yield gauge("p99_ms", "99th percentile of query latency in milliseconds", lambda r: r.p99_ms)

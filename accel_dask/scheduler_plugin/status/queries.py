@@ -2,27 +2,43 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable
 from dataclasses import asdict
-from typing import Any
 
 from accel_dask.errors import AccelError, error_class
 from accel_dask.model.member import Gateway
 from accel_dask.model.serving.activity import QuerySample
-
-Row = dict[str, Any]
-
-
-def query_rows(gateways: Sequence[Gateway], now_ns: int) -> dict[str, list[Row]]:
-    """The summary's `running`, `slowest` and `failures`, the worst first."""
-    return {
-        "running": _by_time((one for g in gateways for one in g.activity.running), now_ns),
-        "slowest": _by_time((one for g in gateways for one in g.activity.slowest), now_ns),
-        "failures": _failures(gateways, now_ns),
-    }
+from accel_dask.scheduler_plugin.status.records import (
+    FailureRow,
+    QueryRow,
+)
 
 
-def tenant_figures(gateways: Iterable[Gateway]) -> dict[str, dict[str, float]]:
+def query_rows(samples: Iterable[QuerySample], now_ns: int) -> tuple[QueryRow, ...]:
+    """Return a row for each query, slowest first."""
+    return tuple(
+        QueryRow(**asdict(sample), age_seconds=_age(sample, now_ns))
+        for sample in sorted(samples, key=lambda sample: -sample.total_ms)
+    )
+
+
+def failure_rows(gateways: Iterable[Gateway], now_ns: int) -> tuple[FailureRow, ...]:
+    """Return the recent failures grouped by tenant and error code, most frequent first."""
+    rows: dict[tuple[str, str], FailureRow] = {}
+    reported = (failures for gateway in gateways for failures in gateway.activity.failures)
+    for failures in sorted(reported, key=lambda failures: failures.last.started_at_ms):
+        last = failures.last
+        key = (last.tenant, last.outcome)
+        rows[key] = FailureRow(
+            **asdict(last),
+            age_seconds=_age(last, now_ns),
+            count=failures.count + (rows[key].count if key in rows else 0),
+            reason=_meaning(last.outcome),
+        )
+    return tuple(sorted(rows.values(), key=lambda row: -row.count))
+
+
+def tenant_statistics(gateways: Iterable[Gateway]) -> dict[str, dict[str, float]]:
     """`queries_per_second`, `p50_ms` and `p99_ms`, each by tenant. Percentiles do not add up:
     they are those of the gateway where they are worst."""
     rates: dict[str, float] = {}
@@ -37,21 +53,6 @@ def tenant_figures(gateways: Iterable[Gateway]) -> dict[str, dict[str, float]]:
     return {"queries_per_second": dict(sorted(rates.items())), "p50_ms": p50, "p99_ms": p99}
 
 
-def _by_time(samples: Iterable[QuerySample], now_ns: int) -> list[Row]:
-    return [_row(one, now_ns) for one in sorted(samples, key=lambda one: -one.total_ms)]
-
-
-def _failures(gateways: Sequence[Gateway], now_ns: int) -> list[Row]:
-    rows: dict[tuple[str, str], Row] = {}
-    told = (failures for gateway in gateways for failures in gateway.activity.failures)
-    for failures in sorted(told, key=lambda failures: failures.last.started_at_ms):
-        last = failures.last
-        key = (last.tenant, last.outcome)
-        count = failures.count + (rows[key]["count"] if key in rows else 0)
-        rows[key] = {**_row(last, now_ns), "count": count, "reason": _meaning(last.outcome)}
-    return sorted(rows.values(), key=lambda row: -row["count"])
-
-
 def _meaning(code: str) -> str:
     """The first sentence of what the reference of errors says."""
     error = error_class(code)
@@ -60,6 +61,6 @@ def _meaning(code: str) -> str:
     return " ".join((error.__doc__ or "").split()).partition(". ")[0].rstrip(".")
 
 
-def _row(sample: QuerySample, now_ns: int) -> Row:
+def _age(sample: QuerySample, now_ns: int) -> float:
     ended_ms = sample.started_at_ms + sample.total_ms
-    return {**asdict(sample), "age_seconds": round(max(0.0, now_ns / 1e9 - ended_ms / 1e3), 1)}
+    return round(max(0.0, now_ns / 1e9 - ended_ms / 1e3), 1)

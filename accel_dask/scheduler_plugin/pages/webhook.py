@@ -1,0 +1,69 @@
+"""The webhook, `POST /accel/publish`, with which a writer announces a new snapshot."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+from typing import Any, Final
+
+from distributed.http.utils import RequestHandler
+
+from accel_dask.errors import AccelError, AuthError, ConfigError
+from accel_dask.scheduler_plugin.pages.web_guard import web_request, write_json
+from accel_dask.scheduler_plugin.plugin import plugin_of
+from accel_dask.system.access import comes_from_another_site, shows_token
+
+_MAX_BODY_BYTES: Final = 16 * 1024
+
+
+class PublishHandler(RequestHandler):
+    """POST accel/publish with {"tenant", "dataset"}: a hint that there is a new snapshot. The
+    source is asked for its newest; which one to serve is not for the sender to say."""
+
+    async def post(self) -> None:
+        try:
+            plugin = plugin_of(self.server)
+            refusal = why_not_publish(self.request, plugin.publish_token)
+            if refusal is not None:
+                status, reason = refusal
+                write_json(self, status, {"code": AuthError.code, "message": reason})
+                return
+            tenant, dataset = _parse_publish(self.request.body)
+            by = f"webhook {self.request.remote_ip}"
+            nonce = await plugin.request_publish(tenant, dataset, None, by)
+            write_json(self, 202, {"nonce": nonce})
+        except ConfigError as error:
+            write_json(self, 400, {"code": error.code, "message": str(error)})
+        except AccelError as error:
+            write_json(self, 503, {"code": error.code, "message": str(error)})
+
+
+def why_not_publish(request: Any, token: str) -> tuple[int, str] | None:
+    """Status and reason if the webhook does not take Tornado's `request`."""
+    sender = web_request(request)
+    if not token:
+        return 403, "there is no webhook: set [web] publish_token_file"
+    if comes_from_another_site(sender) or not shows_token(sender, token):
+        return 401, "show the webhook's token: 'Authorization: Bearer ...'"
+    if request.headers.get("Content-Type", "").partition(";")[0].strip() != "application/json":
+        return 415, "the body must be application/json"
+    return None
+
+
+def _parse_publish(body: bytes) -> tuple[str, str]:
+    if len(body) > _MAX_BODY_BYTES:
+        raise ConfigError(f"the body is larger than {_MAX_BODY_BYTES} bytes")
+    message: Any = None
+    with contextlib.suppress(ValueError):
+        message = json.loads(body)
+    if not isinstance(message, dict):
+        raise ConfigError('the body must be JSON: {"tenant": ..., "dataset": ...}')
+    tenant, dataset = message.get("tenant"), message.get("dataset")
+    if not (isinstance(tenant, str) and isinstance(dataset, str)):
+        raise ConfigError('"tenant" and "dataset" must be texts')
+    if "snapshot" in message:
+        raise ConfigError(
+            "the webhook publishes the newest snapshot only; for another one: "
+            f"accel-dask publish {tenant}.{dataset} --snapshot ID"
+        )
+    return tenant, dataset
