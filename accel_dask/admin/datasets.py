@@ -8,7 +8,8 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 
 from accel_dask.admin.changes import Decided, change, check_name
-from accel_dask.connectors.secret_options import check_no_plain_secret
+from accel_dask.connectors.declaration import check_source
+from accel_dask.connectors.registry import capabilities_of
 from accel_dask.errors import ConfigError
 from accel_dask.metastore.base import StateStore
 from accel_dask.metastore.records import delete_record, read_view
@@ -111,7 +112,7 @@ def check_dataset(view: ClusterView, dataset: Dataset) -> None:
     _check_times(dataset)
     was = view.dataset(dataset.dataset_id)
     if was is None or was.source != dataset.source:  # one from before must not be stuck in a hold
-        check_no_plain_secret(dataset)
+        check_source(dataset)
     _check_fallback(dataset)
     _check_retention(dataset)
     _check_set(view, dataset)
@@ -145,7 +146,7 @@ def _check_retention(dataset: Dataset) -> None:
             f"dataset {dataset.dataset_id}: retain_epochs must be 0 to {MAX_RETAINED} and "
             f"retain_for 0 or more, not {dataset.retain_epochs} and {dataset.retain_seconds:g}"
         )
-    if dataset.most_retained and dataset.cold is ColdPolicy.ALLOW:
+    if dataset.max_retained and dataset.cold is ColdPolicy.ALLOW:
         raise ConfigError(
             f"dataset {dataset.dataset_id}: only epochs that are in memory whole are retained; "
             "set cold=refuse, or retain_epochs=0 retain_for=0"
@@ -216,7 +217,8 @@ def _check_fallback(dataset: Dataset) -> None:
 
     engine_settings(spec, f"dataset {dataset.dataset_id}")
     writer = writer_of(spec, dataset.dataset_id)
-    is_pinned = travels(spec, dataset.dataset_id, dataset.source.connector, writer)
+    is_iceberg = capabilities_of(dataset.source.connector).has_iceberg_snapshots
+    is_pinned = travels(spec, dataset.dataset_id, writer, has_iceberg_snapshots=is_iceberg)
     ref = dataset.source.option("ref")
     if ref not in {None, "main"} and not is_pinned and not spec.option("table"):
         raise ConfigError(

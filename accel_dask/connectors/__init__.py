@@ -1,1 +1,4 @@
-"""Sources of snapshots, and OLAP engines. Entry: `registry`; what a source must do: `base`."""
+"""Connectors for data sources, and clients for fallback engines.
+
+`connector` and `base` define what a connector implements; `registry` finds the installed ones.
+"""

@@ -13,7 +13,7 @@ from accel_dask.model.datasets.snapshot import SourceSnapshot
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class KeptSnapshot:
+class SnapshotInfo:
     """A snapshot that can be published, now or again."""
 
     snapshot: str
@@ -25,17 +25,17 @@ class KeptSnapshot:
 
 
 @dataclass(frozen=True, slots=True)
-class Watch:
+class PlanMonitor:
     """Who waits for a plan that may take long."""
 
     is_wanted: Callable[[], bool] = lambda: True
     """Whether it still is. If not, the plan may end with any error."""
-    tell_rows: Callable[[int], None] = lambda _: None
+    report_rows: Callable[[int], None] = lambda _: None
     """Is told now and then how many rows were read."""
 
 
 @contextmanager
-def naming(dataset: Dataset) -> Iterator[None]:
+def errors_prefixed(dataset: Dataset) -> Iterator[None]:
     """Errors with the dataset's name: those of object stores do not know it."""
     try:
         yield
@@ -65,7 +65,7 @@ class SnapshotSource(Protocol):
             SchemaUnsupported: a column that the engine cannot hold, or that is not there.
         """
 
-    def watched_by(self, watch: Watch) -> None:  # noqa: ARG002
+    def set_monitor(self, watch: PlanMonitor) -> None:  # noqa: ARG002
         """Who to ask and to tell while `plan` reads much. What plans at once does neither."""
         return
 
@@ -73,7 +73,7 @@ class SnapshotSource(Protocol):
         """Make `plan` choose delete files without statistics, which are known to be wrong."""
         return
 
-    def look(self, snapshot: str | None) -> SourceSnapshot:
+    def preview(self, snapshot: str | None) -> SourceSnapshot:
         """The same for who only looks: without files, where finding them means reading all data.
 
         Raises:
@@ -81,7 +81,7 @@ class SnapshotSource(Protocol):
         """
         return self.plan(snapshot)
 
-    def history(self) -> tuple[KeptSnapshot, ...]:
+    def history(self) -> tuple[SnapshotInfo, ...]:
         """The snapshots that the source keeps, newest first; none if it has only its present."""
         return ()
 
@@ -98,7 +98,7 @@ class SnapshotSource(Protocol):
         """Labels that begin with `prefix` and keep something alive, whoever pinned it."""
         return ()
 
-    def tend_pins(self, held: Collection[str]) -> None:  # noqa: ARG002
+    def renew_pins(self, held: Collection[str]) -> None:  # noqa: ARG002
         """Prolong the pins under the labels `held`. A pin lasts for days: one that nobody prolongs
         is of a cluster that is gone, and is removed here, whose ever it was."""
         return

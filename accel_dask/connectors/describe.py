@@ -5,7 +5,7 @@ from __future__ import annotations
 from contextlib import closing
 from dataclasses import dataclass
 
-from accel_dask.connectors.base import KeptSnapshot
+from accel_dask.connectors.base import SnapshotInfo
 from accel_dask.connectors.registry import open_source
 from accel_dask.model.datasets.dataset import Dataset
 from accel_dask.model.datasets.snapshot import Column, SnapshotId
@@ -42,7 +42,7 @@ def describe_source(dataset: Dataset, snapshot: str | None = None) -> SourceDesc
         SchemaUnsupported: a column that the engine cannot hold, or that is not there.
     """
     with closing(open_source(dataset)) as source:
-        planned = source.look(snapshot)
+        planned = source.preview(snapshot)
     return SourceDescription(
         snapshot=planned.snapshot_id,
         columns=planned.columns,
@@ -57,7 +57,7 @@ def describe_source(dataset: Dataset, snapshot: str | None = None) -> SourceDesc
     )
 
 
-def snapshots_of(dataset: Dataset) -> tuple[KeptSnapshot, ...]:
+def snapshots_of(dataset: Dataset) -> tuple[SnapshotInfo, ...]:
     """The snapshots that the source of `dataset` keeps, newest first; none if it keeps no earlier
     ones.
 

@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Mapping, Sequence
 from typing import Final
 
-from accel_dask.errors import ConfigError, SchemaUnsupported
+from accel_dask.errors import SchemaUnsupported
 from accel_dask.model.datasets.dataset import Dataset
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.names import did_you_mean, folded
@@ -15,18 +15,7 @@ NAMELESS: Final = "has no name, and SQL cannot ask for it; give it one"
 """Why a column called '' is not held."""
 
 
-def check_options(dataset: Dataset, known: frozenset[str], prefixes: tuple[str, ...] = ()) -> None:
-    """Raise `ConfigError` for an option that the connector does not have."""
-    for name, _ in dataset.source.options:
-        if name not in known and not name.startswith(prefixes or ("\0",)):
-            listed = f"; known options: {', '.join(sorted(known))}"
-            raise ConfigError(
-                f"{dataset.dataset_id}: the {dataset.source.connector} connector has no option "
-                f"{name!r}{did_you_mean(name, known) or listed}"
-            )
-
-
-def held_columns(
+def select_columns(
     dataset: Dataset, available: Sequence[str], refused: Mapping[str, str], source: str
 ) -> tuple[str, ...]:
     """The dataset's columns, else all that can be held.

@@ -1,58 +1,114 @@
-"""From a dataset's declaration to the connector that reads its source."""
+"""Finds installed connectors by entry point, and loads each one on first use."""
 
 from __future__ import annotations
 
-import importlib
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
 from dataclasses import replace
-from types import MappingProxyType
-from typing import Final, cast
+from functools import cache
+from importlib import metadata
+from typing import Final
 
 from accel_dask.connectors.base import SnapshotSource
-from accel_dask.connectors.secret_options import with_secrets
-from accel_dask.errors import ConfigError, MissingPart
+from accel_dask.connectors.connector import EXTRACT_DIR, Capabilities, Connector
+from accel_dask.errors import ConfigError
 from accel_dask.model.datasets.dataset import Dataset
 
-# Connector: (module, class). Imported when first used.
-_CONNECTORS: Final[Mapping[str, tuple[str, str]]] = MappingProxyType(
-    {
-        "delta": ("accel_dask.connectors.delta.source", "DeltaSource"),
-        "engine": ("accel_dask.connectors.database.source", "EngineSource"),
-        "iceberg": ("accel_dask.connectors.iceberg.source", "IcebergSource"),
-        "parquet": ("accel_dask.connectors.parquet.source", "ParquetSource"),
-    }
-)
+ENTRY_POINT_GROUP: Final = "accel_dask.connectors"
 
-_EXTRAS: Final = MappingProxyType({"delta": "delta", "engine": "olap"})
-"""Extras of the package that connectors need besides `server`."""
+
+@cache
+def _entry_points() -> Mapping[str, frozenset[metadata.EntryPoint]]:
+    found = metadata.entry_points(group=ENTRY_POINT_GROUP)
+    return {name: frozenset(found.select(name=name)) for name in sorted(found.names)}
+
+
+def connector_names() -> tuple[str, ...]:
+    """Return the sorted names of the installed connectors, without loading them."""
+    return tuple(_entry_points())
+
+
+@cache
+def load_connector(name: str) -> Connector:
+    """Return the installed connector called `name`.
+
+    Raises:
+        ConfigError: If it is not installed, is registered twice, or fails to load.
+    """
+    installed = f"Installed connectors: {', '.join(connector_names()) or 'none'}."
+    if name not in _entry_points():
+        raise ConfigError(
+            f"Connector {name!r} is not installed. {installed} Correct the name, or install the "
+            "connector's package on every machine and restart the cluster."
+        )
+    entry_point, *others = candidates = _entry_points()[name]
+    if others:
+        values = " and ".join(sorted(candidate.value for candidate in candidates))
+        raise ConfigError(
+            f"Connector {name!r} is registered more than once, as {values}. Uninstall all but "
+            f"one of these packages. {installed}"
+        )
+    try:
+        connector = entry_point.load()(name)
+    except Exception as error:  # Third-party code can raise anything on import.
+        raise ConfigError(
+            f"Connector {name!r} failed to load from {entry_point.value} "
+            f"({type(error).__name__}: {error}). Reinstall its package. {installed}"
+        ) from error
+    if not isinstance(connector, Connector):
+        raise ConfigError(
+            f"Connector {name!r} is invalid: {entry_point.value} is not a subclass of "
+            f"{Connector.__module__}.Connector. {installed}"
+        )
+    return connector
+
+
+def working_connectors() -> Iterator[Connector]:
+    """Yield every connector that loads, so that a broken one does not affect the others."""
+    for name in connector_names():
+        with suppress(ConfigError):
+            yield load_connector(name)
+
+
+@cache
+def connector_or_default(name: str) -> Connector:
+    """Return the connector called `name`, or one with only defaults if it cannot be loaded.
+
+    This is for callers that must not fail, such as the master's loop. The load error is reported
+    when the source is opened.
+    """
+    try:
+        return load_connector(name)
+    except ConfigError:
+        return Connector(name)
+
+
+def capabilities_of(name: str) -> Capabilities:
+    """Return the capabilities of a connector; one that cannot be loaded has none."""
+    return connector_or_default(name).capabilities
+
+
+def connector_of(dataset: Dataset) -> Connector:
+    """Return the connector of `dataset`, as `load_connector` does."""
+    try:
+        return load_connector(dataset.source.connector)
+    except ConfigError as error:
+        raise ConfigError(f"{dataset.dataset_id}: {error}") from error
 
 
 def open_source(dataset: Dataset, extract_dir: str = "") -> SnapshotSource:
-    """The source of `dataset`, opened. Close it.
+    """Open the source of `dataset`. The caller must close it.
 
-    `extract_dir`: where data of databases is put, unless the dataset names a directory itself.
+    Args:
+        extract_dir: Where an extracting connector writes its files, unless the dataset sets its
+            own directory.
 
     Raises:
-        ConfigError: unknown connector, or wrong options.
-        MissingPart: a package is not installed.
-        SourceUnavailable: the source did not answer.
+        ConfigError: If the connector is unknown or an option is invalid.
+        MissingPart: If a required package is not installed.
+        SourceUnavailable: If the source does not respond.
     """
-    connector = dataset.source.connector
-    if connector not in _CONNECTORS:
-        raise ConfigError(
-            f"{dataset.dataset_id}: unknown connector {connector!r}; "
-            f"known connectors: {', '.join(sorted(_CONNECTORS))}"
-        )
-    module_name, class_name = _CONNECTORS[connector]
-    try:
-        module = importlib.import_module(module_name)
-    except ImportError as error:
-        raise MissingPart(
-            f"{dataset.dataset_id}: the {connector} connector needs {error.name}: "
-            f'pip install "accel-dask[{_EXTRAS.get(connector, "server")}]"'
-        ) from error
-    dataset = with_secrets(dataset)
-    if connector == "engine" and extract_dir and not dataset.source.option("extract_dir"):
-        source = dataset.source.with_options(extract_dir=extract_dir)
-        dataset = replace(dataset, source=source)
-    return cast("SnapshotSource", getattr(module, class_name)(dataset))
+    connector, source = connector_of(dataset), dataset.source
+    if connector.capabilities.extracts and extract_dir and not source.option(EXTRACT_DIR):
+        dataset = replace(dataset, source=source.with_options(**{EXTRACT_DIR: extract_dir}))
+    return connector.open_source(dataset)

@@ -12,8 +12,7 @@ from dataclasses import replace
 from typing import Final
 
 from accel_dask.config import text_in
-from accel_dask.connectors.olap.settings import kind_at
-from accel_dask.errors import AccessRefused, ConfigError
+from accel_dask.errors import AccessRefused
 from accel_dask.model.datasets.dataset import Dataset
 
 VARIABLE_PREFIX: Final = "ACCEL_SOURCE_"
@@ -27,40 +26,21 @@ _SECRET: Final = re.compile(
 )
 """Names of options that Iceberg catalogs and file systems take secrets by."""
 _LOGIN_IN_URI: Final = re.compile(r"://[^/@\s]*:[^/@\s]+@")
-_ENV, _FILE = "_env", "_file"
+ENV_SUFFIX: Final = "_env"
+FILE_SUFFIX: Final = "_file"
+_CA_FILE: Final = "tls_ca_file"
+"""An ordinary option despite its suffix: drivers need the path, not the content."""
 
 
-def check_no_plain_secret(dataset: Dataset) -> None:
-    """
-    Raises:
-        ConfigError: an option holds a secret itself, or names a variable that it may not.
-    """
-    for name, value in dataset.source.options:
-        if name.endswith(_ENV) and not value.startswith(VARIABLE_PREFIX):
-            raise ConfigError(f"{dataset.dataset_id}: {name} must begin with {VARIABLE_PREFIX}")
-    for name in plain_secrets(dataset):
-        if name == "uri":
-            kind_at(
-                dataset.source.option(name) or "", str(dataset.dataset_id)
-            )  # says where it goes
-        raise ConfigError(
-            f"{dataset.dataset_id}: {name} is a secret, and whoever reads the store would "
-            f"read it. Give the scheduler's process an environment variable that has it, and "
-            f"name that: {name}{_ENV}={VARIABLE_PREFIX}... (or a file of its host: "
-            f"{name}{_FILE}=/path)"
-        )
+def looks_secret(name: str, value: str) -> bool:
+    """Return whether an option appears to contain a secret, judging by its name and value."""
+    is_indirect = name.endswith((ENV_SUFFIX, FILE_SUFFIX))
+    return not is_indirect and bool(_SECRET.search(name) or _LOGIN_IN_URI.search(value))
 
 
-def plain_secrets(dataset: Dataset) -> tuple[str, ...]:
-    """The options that hold a secret themselves. Datasets declared before secrets were named may
-    have some."""
-    return tuple(
-        name
-        for name, value in dataset.source.options
-        if value
-        and not name.endswith((_ENV, _FILE))
-        and (_SECRET.search(name) or _LOGIN_IN_URI.search(value))
-    )
+def base_name(name: str) -> str:
+    """Return the name of the option that `name` sets, without `_env` or `_file`."""
+    return name.removesuffix(ENV_SUFFIX).removesuffix(FILE_SUFFIX)
 
 
 def with_secrets(dataset: Dataset, environ: Mapping[str, str] | None = None) -> Dataset:
@@ -84,16 +64,16 @@ def resolved(
     environ = os.environ if environ is None else environ
     values = dict(options)
     for name, place in tuple(values.items()):
-        if name.endswith(_ENV):
+        if name.endswith(ENV_SUFFIX):
             known = environ.get(place) if place.startswith(VARIABLE_PREFIX) else None
             if known is None:
                 raise AccessRefused(
                     f"{where}: the environment has no {place}, which {name} names; export it where "
                     "you run the command and where the cluster is started: accel-dask down, then up"
                 )
-            values[name.removesuffix(_ENV)] = known
-        elif name.endswith(_FILE):
-            values[name.removesuffix(_FILE)] = text_in(place, f"{name} of {where}")
+            values[name.removesuffix(ENV_SUFFIX)] = known
+        elif name.endswith(FILE_SUFFIX) and name != _CA_FILE:
+            values[name.removesuffix(FILE_SUFFIX)] = text_in(place, f"{name} of {where}")
         else:
             continue
         del values[name]

@@ -85,7 +85,7 @@ class DatasetRoute:
     served_until: int = 0
     """As in `Epoch`; 0 unless it is RETAINED."""
 
-    def answers_for(self, epoch: int) -> bool:
+    def has_rows_of(self, epoch: int) -> bool:
         """Whether it has the very rows of that epoch."""
         return epoch in {self.epoch, self.same_rows_as, *self.merges_between}
 
@@ -161,7 +161,7 @@ class RoutingTable:
         """Why the newest publish of each dataset that serves nothing failed."""
         self.fallbacks = ByDataset[FallbackRoute]().changed(fallbacks or {})
         """Fallbacks of the datasets that have an engine behind them."""
-        self.always_at_engines: frozenset[TenantId] = frozenset()
+        self.always_fallback_tenants: frozenset[TenantId] = frozenset()
         """Tenants with a dataset that is never answered from memory."""
         self.alike: Mapping[tuple[TenantId, str], tuple[str, ...]] = {}
         """Names that differ in their case only, by tenant and the name in lower case."""
@@ -185,7 +185,7 @@ class RoutingTable:
         return table
 
     def _sum_up(self, tenants: set[TenantId]) -> None:
-        self.always_at_engines = self.always_at_engines - tenants | {
+        self.always_fallback_tenants = self.always_fallback_tenants - tenants | {
             tenant
             for tenant in tenants
             for route in self.fallbacks.of(tenant).values()

@@ -100,7 +100,7 @@ def nested_type(like: str, parts: Sequence[tuple[str, str]]) -> str:
     return f"STRUCT({', '.join(f'{quoted(name)} {kind}' for name, kind in parts)})"
 
 
-def wrong_names(parts: Iterable[str]) -> str:
+def part_names_refusal(parts: Iterable[str]) -> str:
     """Why the names of a nested column's parts do not do; empty: they do."""
     names = [folded(part) for part in parts]
     if "" in names:

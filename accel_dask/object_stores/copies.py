@@ -39,7 +39,7 @@ Part = tuple[int, int]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Wanted:
+class ObjectRef:
     """An object to copy."""
 
     location: str
@@ -52,7 +52,7 @@ class Wanted:
 class Copy:
     """A sparse copy and what is in it."""
 
-    wanted: Wanted
+    wanted: ObjectRef
     path: str
     version: str
     """Of the object that it is a copy of."""
@@ -70,7 +70,7 @@ class Copies:
         self._only_footers = only_footers
         self._count = 0
 
-    def footers(self, wanted: Sequence[Wanted]) -> tuple[Copy, ...]:
+    def footers(self, wanted: Sequence[ObjectRef]) -> tuple[Copy, ...]:
         """Copies that have at least the footers of Parquet files.
 
         Raises:
@@ -81,7 +81,7 @@ class Copies:
         places = self._places(len(wanted))
         return self._each(lambda pair: self._footer(*pair), tuple(zip(wanted, places, strict=True)))
 
-    def whole(self, wanted: Sequence[Wanted]) -> Mapping[str, str]:
+    def whole(self, wanted: Sequence[ObjectRef]) -> Mapping[str, str]:
         """Paths of whole copies, by location, whatever the objects are.
 
         Raises:
@@ -115,7 +115,7 @@ class Copies:
         first, self._count = self._count, self._count + count
         return [str(self._directory / f"{number}.parquet") for number in range(first, self._count)]
 
-    def _footer(self, wanted: Wanted, path: str) -> Copy:
+    def _footer(self, wanted: ObjectRef, path: str) -> Copy:
         size = wanted.size_bytes
         is_whole = size <= _WHOLE_BYTES and not self._only_footers
         start = 0 if is_whole else max(0, size - _TAIL_BYTES)

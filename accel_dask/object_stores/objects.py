@@ -40,7 +40,7 @@ _STATUS: Final = re.compile(r"status code: (\d+[ \w]*)")
 _BODY_ATTEMPTS: Final = 4
 """For answers that end too early: the library repeats requests, and not what comes after them."""
 
-Tell = Callable[[int, str], None]
+ProgressCallback = Callable[[int, str], None]
 """Takes the bytes that were read, and what a reader waits for; empty: it gets on."""
 
 
@@ -62,7 +62,7 @@ class Objects:
         self,
         options: Mapping[str, str],
         renew: Callable[[], Mapping[str, str]] | None = None,
-        tell: Tell | None = None,
+        tell: ProgressCallback | None = None,
     ) -> None:
         """
         Args:

@@ -205,7 +205,7 @@ def target_epochs(view: ClusterView, tenant: TenantId, names: Iterable[str]) -> 
 def retained_behind(view: ClusterView, epoch: Epoch) -> list[Epoch]:
     """The earlier epochs that stay in memory while `epoch` serves, oldest first."""
     dataset = view.dataset(epoch.dataset_id)
-    if dataset is None or not dataset.most_retained:
+    if dataset is None or not dataset.max_retained:
         return []
     states = {EpochState.RETAINED}
     if epoch.same_rows_as is None:
@@ -217,7 +217,7 @@ def retained_behind(view: ClusterView, epoch: Epoch) -> list[Epoch]:
         and other.state in states
         and other.cold is ColdPolicy.REFUSE
         and not has_withheld(dataset, other, epoch)
-    ][-dataset.most_retained :]
+    ][-dataset.max_retained :]
 
 
 def has_withheld(dataset: Dataset, old: Epoch, new: Epoch) -> bool:

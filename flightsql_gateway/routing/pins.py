@@ -88,7 +88,7 @@ def _wanted(table: RoutingTable, tenant: TenantId, pins: Pins) -> Wanted:
         if key is None:
             continue
         kept = (*table.retained(key), serving[key])
-        route = next((one for one in kept if one.answers_for(number)), None)
+        route = next((one for one in kept if one.has_rows_of(number)), None)
         found = route.epoch if route else _gone(kept, number)
         if named.setdefault(key, found) != found:
             raise InvalidQuery(f"{key} is pinned to two epochs")

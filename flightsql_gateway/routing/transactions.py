@@ -52,7 +52,7 @@ class Transaction:
                 if (
                     pinned is not None
                     and pinned != epoch
-                    and not (route and route.epoch == epoch and route.answers_for(pinned))
+                    and not (route and route.epoch == epoch and route.has_rows_of(pinned))
                 ):
                     raise EpochRetired(
                         f"this transaction has read {dataset} at epoch {pinned}, which epoch "

@@ -15,11 +15,8 @@ from accel_dask.client.groups.groupby import DataFrameGroupBy, SeriesGroupBy
 from accel_dask.client.groups.moving import Moving, MovingFrame
 from accel_dask.client.options import Fallback
 from accel_dask.config import Settings
-from accel_dask.connectors import delta
-from accel_dask.connectors.database import source as database
-from accel_dask.connectors.iceberg import source as iceberg
 from accel_dask.connectors.olap.settings import OPTIONS as ENGINE_OPTIONS
-from accel_dask.connectors.parquet import source as parquet
+from accel_dask.connectors.registry import load_connector
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.datasets.dataset import ColdPolicy, Dataset, SourceSpec, Spread
 from accel_dask.model.datasets.fallback import FallbackPolicy

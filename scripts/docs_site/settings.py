@@ -58,10 +58,14 @@ def choices(kind: type[StrEnum]) -> str:
     return entries((f"`{one.value}`", texts[one.name]) for one in kind)
 
 
-def source_options(connector: Any) -> str:
-    """A connector says in its first lines which options it has."""
-    told = (inspect.getdoc(connector) or "").partition("\n\n")[2]
-    return told.replace("Options:\n\n", "")
+def source_options(name: str) -> str:
+    """Return the description and the options of a connector."""
+    connector = code.load_connector(name)
+    options = entries(
+        (", ".join(f"`{spelling}`" for spelling in option.spellings), option.help)
+        for option in connector.options
+    )
+    return f"{inspect.getdoc(connector)}\n\n{options}"
 
 
 def commands() -> str:

@@ -44,7 +44,7 @@ from accel_dask.cli.query_output import first_rows
 from accel_dask.client import connect
 from accel_dask.client.connection_file import Current
 from accel_dask.connectors import describe
-from accel_dask.connectors.base import KeptSnapshot
+from accel_dask.connectors.base import SnapshotInfo
 from accel_dask.connectors.registry import open_source
 from accel_dask.errors import (
     AccelError,
@@ -516,7 +516,7 @@ def test_a_delta_lake_table_is_declared_by_its_directory(
     done = run("dataset", "create", "acme.orders", "--delta", str(tmp_path))
     assert "3 rows in 1 file, " in done.output
     assert declared(store).source.connector == "delta"
-    assert "name one source" in refused(
+    assert "--parquet, --delta" in refused(
         run("dataset", "create", "acme.more", "--delta", "/a", "--parquet", "/b")
     )
 
@@ -737,7 +737,7 @@ def test_each_rollback_in_a_row_goes_a_step_further_back_until_there_is_none(
     message = refused(run(*back))
     assert "acme.flights is held at 5, the first one that it is known to have served" in message
     assert "accel-dask dataset release acme.flights" in message
-    kept = [KeptSnapshot(snapshot=f"{id_}", committed_at_ms=0) for id_ in (9, 7, 6, 5)]
+    kept = [SnapshotInfo(snapshot=f"{id_}", committed_at_ms=0) for id_ in (9, 7, 6, 5)]
     monkeypatch.setattr(describe, "snapshots_of", lambda _: kept)
     rows = run("dataset", "snapshots", "acme.flights").output.splitlines()
     cells = [[cell.strip() for cell in row.split("│")] for row in rows if "UTC" in row]

@@ -24,7 +24,7 @@ from pyiceberg.catalog import load_catalog
 from request_signer import authorization
 from source_loads import dataset, linked_tasks, load, plan, rows_of
 
-from accel_dask.connectors.connectivity import reach
+from accel_dask.connectors.connectivity import check_connectivity
 from accel_dask.connectors.discover import discover
 from accel_dask.connectors.registry import open_source
 from accel_dask.demo.servers.processes import ServerProcess
@@ -218,7 +218,9 @@ def test_a_rest_catalog_that_wants_requests_signed_as_aws_does(
         }
         declared = dataset("", "iceberg", table="signed.visits", **options)
         assert rows_of(load(declared, plan(declared), tmp_path)) == VISITS.to_pylist()
-        assert reach(declared).steps[1].told == "requests are signed with AWS credentials"
+        assert (
+            check_connectivity(declared).steps[1].told == "requests are signed with AWS credentials"
+        )
         monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "wrong")
         with pytest.raises(AccessRefused, match=r"refuses the configured credentials.*signature"):
             plan(declared)

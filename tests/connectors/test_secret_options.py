@@ -11,7 +11,8 @@ from simulated_world import make_dataset
 
 from accel_dask import admin
 from accel_dask.connectors import registry
-from accel_dask.connectors.secret_options import check_no_plain_secret, with_secrets
+from accel_dask.connectors.declaration import check_source
+from accel_dask.connectors.secret_options import with_secrets
 from accel_dask.errors import ConfigError
 from accel_dask.metastore.records import put_record
 from accel_dask.model.datasets.dataset import Dataset, SourceSpec
@@ -38,40 +39,40 @@ PLAIN = (
 )
 
 
-def with_options(*options: tuple[str, str]) -> Dataset:
-    source = SourceSpec(connector="iceberg", options=tuple(sorted(options)))
+def with_options(*options: tuple[str, str], connector: str = "iceberg") -> Dataset:
+    source = SourceSpec(connector=connector, options=tuple(sorted(options)))
     return replace(make_dataset(), source=source)
 
 
 @pytest.mark.parametrize("name", SECRETS)
 def test_a_secret_itself_is_refused_with_the_way_out(name: str) -> None:
     with pytest.raises(ConfigError) as refused:
-        check_no_plain_secret(with_options((name, "hunter2")))
+        check_source(with_options((name, "hunter2")))
     assert f"{name}_env=ACCEL_SOURCE_" in str(refused.value)
     assert "acme.flights" in str(refused.value)
     assert "hunter2" not in str(refused.value)
-    check_no_plain_secret(with_options((f"{name}_env", "ACCEL_SOURCE_KEY")))
-    check_no_plain_secret(with_options((f"{name}_file", "/run/secrets/key")))
+    check_source(with_options((f"{name}_env", "ACCEL_SOURCE_KEY")))
+    check_source(with_options((f"{name}_file", "/run/secrets/key")))
 
 
 def test_a_password_in_an_address_is_a_secret_too() -> None:
     with pytest.raises(ConfigError, match="catalog_uri_env=ACCEL_SOURCE_") as refused:
-        check_no_plain_secret(with_options(("catalog_uri", "postgresql://u:hunter2@host/db")))
+        check_source(with_options(("catalog_uri", "postgresql://u:hunter2@host/db")))
     assert "hunter2" not in str(refused.value)
     with pytest.raises(ConfigError, match="--option password_env=ACCEL_SOURCE_") as refused:
-        check_no_plain_secret(with_options(("uri", "postgresql://u:hunter2@host/db")))
+        check_source(with_options(("uri", "postgresql://u:hunter2@host/db"), connector="engine"))
     assert "hunter2" not in str(refused.value)
 
 
 def test_what_is_no_secret_is_left_alone() -> None:
-    check_no_plain_secret(with_options(*PLAIN, ("catalog.s3.access-key-id", "reader")))
+    check_source(with_options(*PLAIN, ("catalog.s3.access-key-id", "reader")))
     assert with_secrets(with_options(*PLAIN), {}) == with_options(*PLAIN)
 
 
 def test_only_variables_made_for_it_may_be_named() -> None:
     foreign = with_options(("catalog.token_env", "AWS_SECRET_ACCESS_KEY"))
     with pytest.raises(ConfigError, match="must begin with ACCEL_SOURCE_"):
-        check_no_plain_secret(foreign)
+        check_source(foreign)
     with pytest.raises(ConfigError, match="has no AWS_SECRET_ACCESS_KEY"):
         with_secrets(foreign, {"AWS_SECRET_ACCESS_KEY": "hunter2"})
 
@@ -117,5 +118,5 @@ def test_a_dataset_from_before_with_a_secret_can_be_held_and_released() -> None:
         released = admin.release_dataset(store, old.dataset_id)
         assert released is not None
         assert released.snapshot == "7"
-        with pytest.raises(ConfigError, match="is a secret"):
+        with pytest.raises(ConfigError, match="token_env"):
             admin.create_dataset(store, with_options(("catalog.token", "another")))

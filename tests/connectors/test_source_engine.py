@@ -24,8 +24,8 @@ from pyiceberg.table.metadata import TableMetadata
 from source_loads import load
 from waiting import wait_until
 
-from accel_dask.connectors.base import Watch
-from accel_dask.connectors.connectivity import reach
+from accel_dask.connectors.base import PlanMonitor
+from accel_dask.connectors.connectivity import check_connectivity
 from accel_dask.connectors.database.extract import INCOMING, extract
 from accel_dask.connectors.database.source import EngineSource, engine_settings
 from accel_dask.connectors.database.versions import partition_versions
@@ -124,7 +124,7 @@ def test_all_rows_are_those_that_the_engine_has(site: Site, worlds: Worlds) -> N
 
 
 def test_who_looks_reads_no_rows(site: Site) -> None:
-    described = site.source(table=".".join(site.world.names["fact"])).look(None)
+    described = site.source(table=".".join(site.world.names["fact"])).preview(None)
     assert [column.name for column in described.columns][:3] == ["id", "k", "n"]
     assert described.files == ()
     assert site.files == []
@@ -142,7 +142,7 @@ def test_who_looks_does_not_wait_long_for_a_table_that_is_locked(
         for statement in lock:
             cursor.execute(statement)
         with pytest.raises(SourceUnavailable, match="was not read in time"):
-            database.source(table="accounts").look(None)
+            database.source(table="accounts").preview(None)
 
 
 def test_each_snapshot_is_one_moment_of_a_table_that_is_written_to(database: Site) -> None:
@@ -484,7 +484,7 @@ def test_its_tables_can_be_discovered(database: Site) -> None:
     assert accounts.label in {"public.accounts", "accel.accounts"}
     declared = Dataset(tenant=TenantId("acme"), name="accounts", source=accounts.source)
     assert [column.name for column in describe_source(declared).columns] == ["id", "balance"]
-    steps = reach(Dataset(tenant=TenantId("acme"), name="tested", source=spec)).steps
+    steps = check_connectivity(Dataset(tenant=TenantId("acme"), name="tested", source=spec)).steps
     assert [step.what for step in steps] == ["database's server", "tables", "table"]
 
 
@@ -532,7 +532,7 @@ def test_pins_that_nobody_prolongs_go_with_their_files(tmp_path: Path) -> None:
     for name in ("being-planned", "left"):
         (tmp_path / "acme.t" / f"{name}.parquet").touch()
     os.utime(tmp_path / "acme.t" / "left.parquet", (0, 0))
-    source.tend_pins(["accel-x-acme-t-old"])
+    source.renew_pins(["accel-x-acme-t-old"])
     left = sorted(str(path.relative_to(tmp_path)) for path in tmp_path.rglob("*.parquet"))
     assert left == [
         "acme.t/being-planned.parquet",
@@ -723,7 +723,7 @@ def test_what_nobody_wants_any_more_ends_at_the_server_too(worlds: Worlds, tmp_p
             return bool(cursor.fetchone() != (0,))
 
     source = site.source(query="SELECT max(pg_sleep(0.001)::text) FROM generate_series(1, 20000)")
-    source.watched_by(Watch(is_wanted=lambda: not runs()))
+    source.set_monitor(PlanMonitor(is_wanted=lambda: not runs()))
     with pytest.raises(SourceUnavailable, match="not wanted any more"):
         source.plan(None)
     assert site.files == []

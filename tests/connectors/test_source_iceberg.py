@@ -473,7 +473,7 @@ def test_a_pin_lasts_while_its_cluster_prolongs_it_and_no_longer(
         monkeypatch.setattr(
             iceberg_source, "_now_ms", lambda: now_ms + int(days * 24 * 3600 * 1000)
         )
-        source.tend_pins(held)
+        source.renew_pins(held)
         return set(lake.catalog.load_table("ns.t").metadata.refs) - {"main"}
 
     assert tags_after(6.9, "accel-ours-1") == {"accel-ours-1", "accel-theirs-1", "release"}
@@ -727,9 +727,7 @@ def test_wrong_options_and_tables_are_config_errors(lake: Lake) -> None:
     with pytest.raises(ConfigError, match="needs 'catalog_uri'"):
         source(table="ns.t")
     spec = SourceSpec(connector="icebrg")
-    with pytest.raises(
-        ConfigError, match="unknown connector 'icebrg'; known connectors: delta, engine"
-    ):
+    with pytest.raises(ConfigError, match=r"'icebrg'.*delta, engine"):
         open_source(Dataset(tenant=TenantId("acme"), name="trips", source=spec))
 
 

@@ -180,7 +180,7 @@ def spec(engine: str = "flightsql", **options: str) -> FallbackSpec:
         (spec(uri="grpc://h:1", dialect="mariadb"), "a flightsql engine speaks spark"),
         (spec(uri="grpc://h:1", dialect="basic"), "unknown dialect"),
         (spec(uri="grpc://h:1", dialect="starrocks"), "unverified_dialect=accept"),
-        (spec("mysql", uri="mysql://h:1", time_travel="iceberg"), "dialect that reads Iceberg"),
+        (spec("mysql", uri="mysql://h:1", time_travel="iceberg"), "time_travel=iceberg requires"),
         (spec(uri="grpc://h:1", time_travel="delta"), "is iceberg or never"),
         (spec(uri="grpc://h:1"), "follows 'dev' .* would read the main branch"),
     ],

@@ -30,7 +30,7 @@ from accel_dask.model.commit import (
     apply_commit,
     holds,
 )
-from accel_dask.model.datasets.epoch import EPOCH_EDGES, Epoch, EpochState, StoryLine, advance
+from accel_dask.model.datasets.epoch import EPOCH_EDGES, Epoch, EpochEvent, EpochState, advance
 from accel_dask.model.ids import (
     DatasetId,
     EpochNumber,
@@ -104,7 +104,7 @@ def test_an_epoch_moves_along_its_edges_only(begin: EpochState, end: EpochState)
 
 
 def test_an_illegal_move_tells_the_epochs_story() -> None:
-    told = StoryLine(at_ns=1, state=EpochState.FAILED, because="the source was away")
+    told = EpochEvent(at_ns=1, state=EpochState.FAILED, because="the source was away")
     broken = replace(epoch(state=EpochState.FAILED), story=(told,))
     with pytest.raises(IllegalTransition, match="the source was away"):
         advance(broken, EpochState.READY, because="hope", at_ns=2)

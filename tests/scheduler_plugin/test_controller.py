@@ -18,7 +18,7 @@ from waiting import wait_until
 
 from accel_dask import admin
 from accel_dask.config import MasterSettings, Settings
-from accel_dask.connectors.base import SnapshotSource, Watch
+from accel_dask.connectors.base import PlanMonitor, SnapshotSource
 from accel_dask.errors import (
     CommitConflict,
     OutcomeUnknown,
@@ -64,9 +64,9 @@ class FakeSource(SnapshotSource):
     planned: list[str | None] = field(default_factory=list)
     pins: dict[str, int] = field(default_factory=dict)
     file_bytes: int = 64 * MIB
-    watch: Watch = field(default_factory=Watch)
+    watch: PlanMonitor = field(default_factory=PlanMonitor)
 
-    def watched_by(self, watch: Watch) -> None:
+    def set_monitor(self, watch: PlanMonitor) -> None:
         self.watch = watch
 
     def current_version(self) -> str:
@@ -101,7 +101,7 @@ class FakeSource(SnapshotSource):
     def pinned_labels(self, prefix: str) -> tuple[str, ...]:
         return tuple(label for label in self.pins if label.startswith(prefix))
 
-    def tend_pins(self, held: Collection[str]) -> None:
+    def renew_pins(self, held: Collection[str]) -> None:
         pass
 
     def close(self) -> None:
@@ -956,7 +956,7 @@ def test_a_budget_that_will_not_do_fails_at_once(bench: Bench, master: Controlle
     assert failed.reason.startswith("QUOTA_EXCEEDED: acme.flights needs 5000.0 MiB")
 
 
-@pytest.mark.parametrize("asked", ["current_version", "tend_pins", "unpin"])
+@pytest.mark.parametrize("asked", ["current_version", "renew_pins", "unpin"])
 def test_a_publish_waits_for_nothing_else_that_its_source_is_asked(
     bench: Bench, master: Controller, monkeypatch: pytest.MonkeyPatch, asked: str
 ) -> None:

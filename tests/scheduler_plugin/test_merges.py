@@ -271,7 +271,7 @@ def test_an_epoch_answers_for_all_that_had_its_rows_and_for_no_other(site: Site,
         for route in (*table.retained(key), table.datasets[key]):
             assert sum(shard.source_bytes for shard in route.shards) == 20 * MIB
             for number, days in days_of.items():
-                assert route.answers_for(number) == (str(days) == route.snapshot_id.snapshot)
+                assert route.has_rows_of(number) == (str(days) == route.snapshot_id.snapshot)
     site.refresh(201, 181)
     assert not build_routing(world.view).datasets[key].missing_because
 

@@ -28,7 +28,7 @@ from accel_dask.executor.tickets.server import TicketServer
 from accel_dask.metastore.records import delete_record, ensure_meta, put_record, read_view
 from accel_dask.model.codec import decode
 from accel_dask.model.datasets.dataset import Dataset, SourceSpec
-from accel_dask.model.datasets.epoch import Epoch, EpochState, ShardSummary, StoryLine
+from accel_dask.model.datasets.epoch import Epoch, EpochEvent, EpochState, ShardSummary
 from accel_dask.model.datasets.snapshot import Column, SnapshotId
 from accel_dask.model.ids import DatasetId, EpochNumber, ShardId, TenantId, WorkerId
 from accel_dask.model.member import Gateway, WireProtocol
@@ -199,7 +199,7 @@ class World:
     def fail(self, tenant: str, name: str, reason: str) -> None:
         """The first publish of a declared dataset fails."""
         epoch = _epoch(tenant, name, 1, [_shard_id(tenant, name, 1, 0)], [flights()])
-        story = (StoryLine(at_ns=0, state=EpochState.FAILED, because=reason),)
+        story = (EpochEvent(at_ns=0, state=EpochState.FAILED, because=reason),)
         put_record(self.store, replace(epoch, state=EpochState.FAILED, shards=(), story=story))
         self.wait_applied()
 
@@ -326,7 +326,7 @@ def _epoch(tenant: str, name: str, number: int, ids: list[ShardId], parts: list[
             ShardSummary(shard_id=shard, rows=part.num_rows, source_bytes=0)
             for shard, part in zip(ids, parts, strict=True)
         ),
-        story=(StoryLine(at_ns=0, state=EpochState.READY, because="test"),),
+        story=(EpochEvent(at_ns=0, state=EpochState.READY, because="test"),),
     )
 
 

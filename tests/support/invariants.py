@@ -46,7 +46,7 @@ def _contradictions(view: ClusterView) -> Iterable[str]:
     for plan in view.records(ExecutorPlan):
         for name, count in Counter(name for name, _ in plan.by_epoch).items():
             dataset = view.dataset(DatasetId(plan.tenant, name))
-            if dataset is not None and count > 1 + dataset.most_retained:
+            if dataset is not None and count > 1 + dataset.max_retained:
                 yield f"executor plan {plan.path} has {count} epochs of {name}"
 
 

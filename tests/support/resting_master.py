@@ -20,7 +20,7 @@ from accel_dask.scheduler_plugin.controller import Controller
 
 _SOURCE = SimpleNamespace(
     current_version=lambda: SOURCE_VERSION,
-    tend_pins=lambda _: None,
+    renew_pins=lambda _: None,
     pinned_labels=lambda _: (),
     close=lambda: None,
 )

@@ -12,6 +12,7 @@ from from_scratch import Followers
 from invariants import check_invariants
 
 from accel_dask.config import MasterSettings
+from accel_dask.connectors.registry import capabilities_of
 from accel_dask.errors import AdmissionError, CommitConflict, LoadError
 from accel_dask.model.cluster import ClusterView, Record
 from accel_dask.model.commit import Commit, Delete, Put, apply_commit, fencing_token
@@ -191,6 +192,7 @@ class World:
         number = next_number(self.view, dataset.dataset_id)
         plan, _ = load_plan(dataset, number, snapshot, tuple(tasks))
         return PlannedPublish(
+            is_extract=capabilities_of(dataset.source.connector).extracts,
             request=request,
             dataset=dataset,
             dataset_revision=declared.mod_revision,

@@ -27,9 +27,11 @@ from accel_dask.cli.dataset.settings import (
 )
 from accel_dask.cli.dataset.source_options import (
     CatalogOption,
+    ConnectorOption,
     DeltaOption,
     EngineOption,
     FurtherOption,
+    LocationOption,
     ParquetOption,
     PartitionOption,
     QueryOption,
@@ -90,6 +92,8 @@ def dataset_create(
     engine: EngineOption = None,
     query: QueryOption = None,
     partition_by: PartitionOption = None,
+    connector: ConnectorOption = None,
+    location: LocationOption = None,
     option: FurtherOption = None,
     columns: Annotated[str, typer.Option(help="Comma-separated; default: all.")] = "",
     row_filter: Annotated[str | None, typer.Option(help="SQL predicate on rows to hold.")] = None,
@@ -143,6 +147,8 @@ def dataset_create(
         tenant=dataset_id_of(dataset).tenant,
         name=dataset_id_of(dataset).name,
         source=source_of(
+            connector=connector,
+            location=location,
             table=table,
             catalog_uri=catalog_uri,
             warehouse=warehouse,

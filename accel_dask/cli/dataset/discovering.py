@@ -9,14 +9,14 @@ from rich.table import Table
 
 from accel_dask import admin
 from accel_dask.cli import connection
-from accel_dask.cli.dataset.settings import absolute
+from accel_dask.cli.dataset.source_options import ConnectorOption, LocationOption, source_of
 from accel_dask.cli.dataset.sources import look_at_source
-from accel_dask.cli.options import ConfigOption, key_value
+from accel_dask.cli.options import ConfigOption
 from accel_dask.cli.terminal import console
 from accel_dask.errors import ConfigError, LoadError
 from accel_dask.metastore.records import read_view
 from accel_dask.model.counted import counted
-from accel_dask.model.datasets.dataset import Dataset, SourceSpec
+from accel_dask.model.datasets.dataset import Dataset
 from accel_dask.model.ids import TenantId
 
 if TYPE_CHECKING:
@@ -36,6 +36,8 @@ def discover(
     engine: Annotated[
         str | None, typer.Option(help="List the tables of this database: postgresql://host/shop.")
     ] = None,
+    connector: ConnectorOption = None,
+    location: LocationOption = None,
     option: Annotated[
         list[str] | None,
         typer.Option(help="Further KEY=VALUE for the connector, such as s3.endpoint=https://..."),
@@ -50,24 +52,28 @@ def discover(
     from accel_dask.connectors.discover import discover as tables_at
     from accel_dask.connectors.discover import pick
 
-    if sum(map(bool, (catalog_uri, below, engine))) != 1:
+    if sum(map(bool, (catalog_uri, below, engine, connector or location))) != 1:
         raise ConfigError(
-            "say where to look: --catalog-uri ADDRESS, --below PATH, or --engine ADDRESS"
+            "Specify where to search with exactly one of --catalog-uri, --below, --engine, and "
+            "--connector with --location."
         )
-    options = dict(key_value(text) for text in option or [])
-    options |= {"path": absolute(below)} if below else {}
-    options |= {"catalog_uri": catalog_uri} if catalog_uri else {}
-    options |= {"warehouse": warehouse} if warehouse else {}
-    options |= {"uri": engine} if engine else {}
-    connector = "parquet" if below else "engine" if engine else "iceberg"
-    where = SourceSpec(connector=connector, options=tuple(sorted(options.items())))
+    where = source_of(
+        connector=connector,
+        location=location,
+        catalog_uri=catalog_uri,
+        warehouse=warehouse,
+        parquet=below,
+        engine=engine,
+        option=option,
+        needs_table=False,
+    )
     with console.status("looking at the source"):
         found = tables_at(
             Dataset(tenant=TenantId(tenant), name="discover", source=where),
             skipped=lambda reason: console.print(f"skipped: {reason}", style="yellow"),
         )
     if not found:
-        console.print(f"there are no tables at {below or engine or catalog_uri}")
+        console.print(f"there are no tables at {below or engine or catalog_uri or location}")
         return
     picked = found if declare_all else pick(found, declare or ())
     if not picked:

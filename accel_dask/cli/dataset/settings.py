@@ -6,13 +6,13 @@ import re
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import replace
 from enum import StrEnum
-from pathlib import Path
 from types import MappingProxyType
 from typing import Any, Final
 
 from accel_dask.cli.options import key_value, names_of, number_of, seconds_of, size_of
+from accel_dask.connectors.declaration import source_spec
 from accel_dask.errors import ConfigError
-from accel_dask.model.datasets.dataset import ColdPolicy, Dataset, SourceSpec, Spread
+from accel_dask.model.datasets.dataset import ColdPolicy, Dataset, Spread
 from accel_dask.model.names import did_you_mean
 
 _OPTION: Final = "option."
@@ -68,11 +68,6 @@ AT_ONCE: Final = frozenset(
 """Settings that need no publish to take effect."""
 
 
-def absolute(path: str) -> str:
-    """A path as the master finds it, whose working directory is another one. URLs stay."""
-    return path if "://" in path else str(Path(path).absolute())
-
-
 def is_of_source(name: str) -> bool:
     """Whether a setting can only be judged by what the source holds."""
     return name.startswith(_OPTION) or name in {"columns", "row_filter", "sort_by", "watermark"}
@@ -95,12 +90,7 @@ def change_settings(dataset: Dataset, changes: Iterable[str]) -> Dataset:
             fields[field] = read(name, text)
         else:
             raise ConfigError(_unknown(name))
-    if dataset.source.connector in {"delta", "parquet"} and "path" in options:
-        options["path"] = absolute(options["path"])
-    source = SourceSpec(
-        connector=dataset.source.connector,
-        options=tuple(sorted((key, text) for key, text in options.items() if text)),
-    )
+    source = source_spec(dataset.source.connector, {k: v for k, v in options.items() if v})
     return replace(dataset, source=source, **fields)
 
 

@@ -7,8 +7,10 @@ from typing import Annotated
 
 import typer
 
-from accel_dask.cli.dataset.settings import absolute
 from accel_dask.cli.options import key_value
+from accel_dask.connectors.declaration import detect_connector, source_spec
+from accel_dask.connectors.registry import load_connector
+from accel_dask.connectors.secret_options import base_name
 from accel_dask.errors import ConfigError
 from accel_dask.model.datasets.dataset import SourceSpec
 
@@ -47,6 +49,13 @@ PartitionOption = Annotated[
     str | None,
     typer.Option(help="Column of the database's table, such as its day: days that changed load."),
 ]
+ConnectorOption = Annotated[
+    str | None, typer.Option(help="Connector to use; see `accel-dask source connectors`.")
+]
+LocationOption = Annotated[
+    str | None,
+    typer.Option(help="Path or URI of the source. A URI's scheme can replace --connector."),
+]
 FurtherOption = Annotated[
     list[str] | None,
     typer.Option(help="Further KEY=VALUE for the connector, such as hive=false."),
@@ -55,43 +64,44 @@ FurtherOption = Annotated[
 
 def source_of(
     *,
-    table: str | None,
+    connector: str | None,
+    location: str | None,
     catalog_uri: str | None,
-    warehouse: str | None,
-    ref: str | None,
     parquet: str | None,
-    delta: str | None,
     engine: str | None,
-    query: str | None,
-    partition_by: str | None,
-    schema: str | None,
+    delta: str | None = None,
     option: Sequence[str] | None,
     needs_table: bool = True,
+    **option_flags: str | None,
 ) -> SourceSpec:
-    """
-    Raises ConfigError: no source is named, two are, or a database's address is none.
-    """
-    options = dict(key_value(text) for text in option or ())
-    options |= {"ref": ref} if ref else {}
-    options |= {"schema": schema} if schema else {}
-    ways = "--parquet DIRECTORY, --delta DIRECTORY, or --table with --catalog-uri or --engine"
-    if sum(map(bool, (parquet, delta, engine, catalog_uri or (table and not engine)))) > 1:
-        raise ConfigError(f"name one source: {ways}")
-    if engine:
-        from accel_dask.connectors.olap.settings import kind_at
+    """Return the source that a command's flags describe.
 
-        kind_at(engine, "--engine")
-        named = {"uri": engine, "table": table, "query": query, "partition_by": partition_by}
-        options |= {name: text for name, text in named.items() if text}
-        return SourceSpec(connector="engine", options=tuple(sorted(options.items())))
-    path = parquet or delta
-    if path:
-        options["path"] = absolute(path)
-    elif table or (catalog_uri and not needs_table):
-        options |= {"table": table} if table else {}
-        options |= {"catalog_uri": catalog_uri} if catalog_uri else {}
-        options |= {"warehouse": warehouse} if warehouse else {}
-    elif "metadata_location" not in options:
-        raise ConfigError(f"name the source: {ways}")
-    connector = "parquet" if parquet else "delta" if delta else "iceberg"
-    return SourceSpec(connector=connector, options=tuple(sorted(options.items())))
+    `--parquet`, `--delta`, `--engine` and `--catalog-uri` are short for `--connector` with
+    `--location`. Each of `option_flags`, such as `table`, sets the option of the same name.
+
+    Raises:
+        ConfigError: If the flags name no source or several, or do not apply to the connector.
+    """
+    shorthands = {"parquet": parquet, "delta": delta, "engine": engine, "iceberg": catalog_uri}
+    sources = [(name, value) for name, value in shorthands.items() if value]
+    if connector or location:
+        sources.append((connector or "", location or ""))
+    if len(sources) > 1:
+        raise ConfigError(
+            "More than one source was given. Use only one of --parquet, --delta, --catalog-uri, "
+            "--engine, and --connector with --location."
+        )
+    name, location = sources[0] if sources else ("", "")
+    flags = {flag: value for flag, value in option_flags.items() if value}
+    options = dict(key_value(text) for text in option or ()) | flags
+    selected = load_connector(name) if name else detect_connector(location, options)
+    selected.check_option_names(flags)
+    if location:
+        options[selected.location_option] = location
+    missing = selected.missing_options(options | {base_name(k): v for k, v in options.items()})
+    if needs_table and missing:
+        raise ConfigError(
+            f"The {selected.name} connector requires the option {missing[0]!r}. To list its "
+            f"options, run: accel-dask source connectors {selected.name}"
+        )
+    return source_spec(selected.name, options)

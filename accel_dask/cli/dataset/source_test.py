@@ -13,11 +13,14 @@ from rich.text import Text
 
 from accel_dask import admin
 from accel_dask.cli import connection
+from accel_dask.cli.dataset.connectors import connectors
 from accel_dask.cli.dataset.source_options import (
     CatalogOption,
+    ConnectorOption,
     DeltaOption,
     EngineOption,
     FurtherOption,
+    LocationOption,
     PartitionOption,
     QueryOption,
     RefOption,
@@ -29,6 +32,7 @@ from accel_dask.cli.dataset.source_options import (
 from accel_dask.cli.options import ConfigOption, JsonOption, dataset_id_of
 from accel_dask.cli.terminal import console, examples, print_json
 from accel_dask.client.connection_file import find_current
+from accel_dask.connectors.declaration import check_source
 from accel_dask.errors import AccelError, ConfigError
 from accel_dask.local.dask_security import connect_dask
 from accel_dask.metastore.records import read_view
@@ -36,7 +40,7 @@ from accel_dask.model.datasets.dataset import Dataset
 from accel_dask.model.ids import TenantId
 
 if TYPE_CHECKING:
-    from accel_dask.connectors.connectivity import Reached
+    from accel_dask.connectors.connectivity import ConnectivityResult
 
 sources = typer.Typer(help="Sources of datasets, before there are any.", no_args_is_help=True)
 
@@ -49,6 +53,9 @@ _HOSTS_SECONDS: Final = 30
 @sources.callback()
 def _sources() -> None:
     """Sources of datasets, before there are any."""
+
+
+sources.command("connectors")(connectors)
 
 
 @sources.command(
@@ -78,6 +85,8 @@ def source_test(
     query: QueryOption = None,
     partition_by: PartitionOption = None,
     schema: SchemaOption = None,
+    connector: ConnectorOption = None,
+    location: LocationOption = None,
     option: FurtherOption = None,
     as_json: JsonOption = False,
     config: ConfigOption = None,
@@ -87,13 +96,13 @@ def source_test(
 
     Exit code 0: everything was reached, 1: something was not.
     """
-    from accel_dask.connectors.secret_options import check_no_plain_secret
-
     if dataset:
         with connection.cluster_store(config) as store:
             declared = admin.find_dataset(read_view(store), dataset_id_of(dataset))
     else:
         spec = source_of(
+            connector=connector,
+            location=location,
             table=table,
             catalog_uri=catalog_uri,
             warehouse=warehouse,
@@ -108,7 +117,7 @@ def source_test(
             needs_table=False,
         )
         declared = Dataset(tenant=TenantId("source"), name="test", source=spec)
-        check_no_plain_secret(declared)
+        check_source(declared)
     with console.status("looking at the source"):
         found = dict(_reach_all(declared, config))
     is_ok = all(reached.is_ok for reached in found.values())
@@ -124,11 +133,16 @@ def _has_cluster(config: Path | None) -> bool:
     return connection.settings_file(config) is not None or find_current() is not None
 
 
-def _reach_all(dataset: Dataset, config: Path | None) -> Iterator[tuple[str, Reached]]:
+def _reach_all(dataset: Dataset, config: Path | None) -> Iterator[tuple[str, ConnectivityResult]]:
     """How far each process gets, by its place. Those of hosts that get equally far are one."""
-    from accel_dask.connectors.connectivity import Reached, Step, reach, reach_there
+    from accel_dask.connectors.connectivity import (
+        ConnectivityResult,
+        check_connectivity,
+        check_connectivity_async,
+    )
+    from accel_dask.connectors.probe import Step
 
-    here = reach(dataset)
+    here = check_connectivity(dataset)
     yield _HERE, here
     if not _has_cluster(config):
         return
@@ -142,7 +156,7 @@ def _reach_all(dataset: Dataset, config: Path | None) -> Iterator[tuple[str, Rea
         with connect_dask(
             leader.address, settings.dask, set_as_default=False, timeout=_CONNECT_SECONDS
         ) as client:
-            master: Reached = client.run_on_scheduler(reach_there, dataset)
+            master: ConnectivityResult = client.run_on_scheduler(check_connectivity_async, dataset)
             yield "the cluster's master", master
             file = master.file or here.file
             if file is not None:  # all that hosts read
@@ -151,24 +165,26 @@ def _reach_all(dataset: Dataset, config: Path | None) -> Iterator[tuple[str, Rea
                 workers = client.scheduler_info()["workers"]
                 if not workers:
                     raise ConfigError("no host is connected to its master; see `accel-dask status`")
-                hosts = client.run(reach_there, dataset, file, nanny=True, workers=list(workers))
+                hosts = client.run(
+                    check_connectivity_async, dataset, file, nanny=True, workers=list(workers)
+                )
                 yield from _grouped({workers[at]["name"]: r for at, r in hosts.items()})
     except (AccelError, OSError) as error:
         failed = Step(what="connection", told=f"it cannot be asked: {error}", is_ok=False)
-        yield "the cluster", Reached(steps=(failed,))
+        yield "the cluster", ConnectivityResult(steps=(failed,))
 
 
-def _grouped(hosts: dict[str, Reached]) -> Iterator[tuple[str, Reached]]:
+def _grouped(hosts: dict[str, ConnectivityResult]) -> Iterator[tuple[str, ConnectivityResult]]:
     for reached in dict.fromkeys(hosts.values()):
         names = sorted(name for name, found in hosts.items() if found == reached)
         yield f"host{'s' if len(names) > 1 else ''} {', '.join(names)}", reached
 
 
-def _plain(place: str, reached: Reached) -> dict[str, Any]:
+def _plain(place: str, reached: ConnectivityResult) -> dict[str, Any]:
     return {"place": place, "steps": [asdict(step) for step in reached.steps]}
 
 
-def _show(found: dict[str, Reached], *, has_cluster: bool) -> None:
+def _show(found: dict[str, ConnectivityResult], *, has_cluster: bool) -> None:
     width = max(len(step.what) for reached in found.values() for step in reached.steps)
     for place, reached in found.items():
         console.print(place, style="bold")
@@ -188,5 +204,5 @@ def _show(found: dict[str, Reached], *, has_cluster: bool) -> None:
         console.print("The cluster can load it. Declare it with --no-check: this machine cannot")
 
 
-def _all_ok(places: Iterable[Reached]) -> bool:
+def _all_ok(places: Iterable[ConnectivityResult]) -> bool:
     return all(reached.is_ok for reached in places)

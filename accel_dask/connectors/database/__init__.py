@@ -1,1 +1,1 @@
-"""Tables and queries of databases and OLAP engines as sources. Entry: `source`."""
+"""The connector for tables and queries of databases. Start with `connector`, then `source`."""

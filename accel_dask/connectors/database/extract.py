@@ -22,14 +22,14 @@ from typing import Final
 
 import pyarrow as pa
 
-from accel_dask.connectors.base import Watch
+from accel_dask.connectors.base import PlanMonitor
 from accel_dask.connectors.database.errors import translated
 from accel_dask.connectors.database.file_store import FileStore, file_store
 from accel_dask.connectors.database.tables import OpenTable, collation_notices, schema_of
 from accel_dask.connectors.database.write_files import Order, write_files
 from accel_dask.connectors.olap.registry import open_engine
 from accel_dask.connectors.olap.settings import EngineSettings
-from accel_dask.connectors.projection import held_columns, left_out_notices
+from accel_dask.connectors.projection import left_out_notices, select_columns
 from accel_dask.errors import (
     AccelError,
     ConfigError,
@@ -110,7 +110,7 @@ class _Answer:
         return self.ok is not None or bool(self.code)
 
 
-def extract(order: ExtractOrder, watch: Watch = Watch()) -> Extract:  # noqa: B008 - frozen
+def extract(order: ExtractOrder, watch: PlanMonitor = PlanMonitor()) -> Extract:  # noqa: B008 - frozen
     """Read it. Files that are there already stay as they are; on failure nothing new is left.
 
     Raises:
@@ -122,7 +122,7 @@ def extract(order: ExtractOrder, watch: Watch = Watch()) -> Extract:  # noqa: B0
     incoming = Path(tempfile.mkdtemp(prefix=f"{INCOMING}{os.getpid()}-", dir=store.workspace))
     try:
         with translated(f"{dataset.dataset_id} ({table})"), _opened(table, order) as opened:
-            names = held_columns(dataset, tuple(opened.held), opened.refused, str(table))
+            names = select_columns(dataset, tuple(opened.held), opened.refused, str(table))
             by = table.partition_by
             if by and by not in opened.held:
                 missing = f"{table} does not have{did_you_mean(by, opened.held)}"
@@ -166,12 +166,12 @@ def store_of(order: ExtractOrder) -> FileStore:
     return file_store(order.location, dict(storage_options(order.dataset.source.options)))
 
 
-def _counted(batches: Iterable[pa.RecordBatch], watch: Watch) -> Iterator[pa.RecordBatch]:
+def _counted(batches: Iterable[pa.RecordBatch], watch: PlanMonitor) -> Iterator[pa.RecordBatch]:
     rows = 0
     for batch in batches:
         yield batch
         rows += batch.num_rows
-        watch.tell_rows(rows)
+        watch.report_rows(rows)
 
 
 def _opened(table: EngineTable, order: ExtractOrder) -> AbstractContextManager[OpenTable]:
@@ -196,7 +196,7 @@ def _opened(table: EngineTable, order: ExtractOrder) -> AbstractContextManager[O
     return open_flight_sql(engine, table.table, table.query, seconds, quote)
 
 
-def run_extract(order: ExtractOrder, watch: Watch) -> Extract:
+def run_extract(order: ExtractOrder, watch: PlanMonitor) -> Extract:
     """`extract` in a process of its own, which ends with the calling thread, and when nobody wants
     it any more.
 
@@ -215,7 +215,7 @@ def run_extract(order: ExtractOrder, watch: Watch) -> Extract:
                 "it more time: option.seconds"
             )
         if line and not (progress := decode(line, _Answer)).is_last:
-            watch.tell_rows(progress.rows)
+            watch.report_rows(progress.rows)
             if not watch.is_wanted():
                 raise SourceUnavailable(f"{where} is not wanted any more")
 
@@ -281,7 +281,7 @@ def main() -> None:
     order = decode(sys.stdin.buffer.read(), ExtractOrder)
     teller.start()
     try:
-        teller.tell(_Answer(ok=extract(order, Watch(tell_rows=teller.count))))
+        teller.tell(_Answer(ok=extract(order, PlanMonitor(report_rows=teller.count))))
     except AccelError as error:
         teller.tell(_Answer(code=error.code, message=str(error)))
 

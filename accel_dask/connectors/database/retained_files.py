@@ -33,7 +33,7 @@ class Pin:
     """Name and type of each column that the files store as strings."""
 
 
-class KeptFiles:
+class RetainedFiles:
     """One dataset's."""
 
     def __init__(self, store: FileStore) -> None:

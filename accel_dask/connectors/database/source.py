@@ -1,23 +1,4 @@
-"""A table or query of a database or OLAP engine as a source.
-
-Options:
-
-- `uri`: the engine's address, such as `postgresql://host/database`, `mysql://host/database` or
-  `grpc://host:port` (Arrow Flight SQL); with `+tls` behind the scheme it is asked by TLS.
-- `table`: as SCHEMA.NAME, or `query`: a SELECT in the engine's own SQL.
-- `partition_by`: a column whose values tell old rows from new ones, such as the day. Times count by
-  their days. When rows of one day change, only that day is loaded again.
-- `user`, `password_env` or `password_file`, `tls_ca_file`.
-- `dialect`: for engines other than those of the scheme's name: `starrocks`, `doris`, `dremio`.
-- `seconds`: the longest that reading may take; 3600 by default.
-- `recheck_seconds`: a polled table is read at least this often, even if the database reports no
-  change; 600 by default.
-- `extract_dir`: where its data is put for hosts to load, in place of the master's setting; for an
-  object store also `s3.endpoint` and the like, see `storage.options`.
-
-A snapshot is what the engine held at one moment. Its rows are put into Parquet files, which the
-cluster keeps while it serves them.
-"""
+"""Plans snapshots of a database table or query by extracting it to Parquet files."""
 
 from __future__ import annotations
 
@@ -29,7 +10,7 @@ from dataclasses import replace
 from typing import Final
 from urllib.parse import urlsplit
 
-from accel_dask.connectors.base import SnapshotSource, Watch
+from accel_dask.connectors.base import PlanMonitor, SnapshotSource
 from accel_dask.connectors.database.errors import translated
 from accel_dask.connectors.database.extract import (
     EngineTable,
@@ -38,7 +19,7 @@ from accel_dask.connectors.database.extract import (
     run_extract,
     store_of,
 )
-from accel_dask.connectors.database.retained_files import KeptFiles, Pin
+from accel_dask.connectors.database.retained_files import Pin, RetainedFiles
 from accel_dask.connectors.database.versions import (
     VERSIONED,
     no_version,
@@ -49,18 +30,10 @@ from accel_dask.connectors.database.versions import (
 from accel_dask.connectors.olap.registry import open_engine
 from accel_dask.connectors.olap.settings import EngineSettings, kind_at
 from accel_dask.connectors.parquet.source import ParquetSource
-from accel_dask.connectors.projection import check_options
 from accel_dask.errors import ConfigError, SnapshotGone
 from accel_dask.model.datasets.dataset import Dataset, SourceSpec
 from accel_dask.model.datasets.snapshot import SourceSnapshot
-from accel_dask.object_stores.options import STORAGE_OPTIONS
 
-_OPTIONS: Final = frozenset(
-    {
-        "uri", "table", "query", "partition_by", "user", "password", "tls_ca_file", "dialect",
-        "seconds", "recheck_seconds", "extract_dir",
-    }
-) | STORAGE_OPTIONS  # fmt: skip
 _SECONDS: Final = 3600.0
 _RECHECK_SECONDS: Final = 600.0
 _LOOK_SECONDS: Final = 30.0
@@ -76,12 +49,11 @@ class EngineSource(SnapshotSource):
         Raises:
             ConfigError: they do not fit.
         """
-        check_options(dataset, _OPTIONS)
         self.dataset = dataset
         self._table = engine_table(dataset)
         self._seconds = _seconds(dataset, "seconds", _SECONDS)
         self._recheck_seconds = _seconds(dataset, "recheck_seconds", _RECHECK_SECONDS)
-        self._watch = Watch()
+        self._watch = PlanMonitor()
 
     def current_version(self) -> str:
         period = recheck_period(str(self.dataset.dataset_id), self._recheck_seconds, time.time())
@@ -101,7 +73,7 @@ class EngineSource(SnapshotSource):
             with engine.cursor() as cursor:
                 return partition_versions(cursor, table.table)
 
-    def watched_by(self, watch: Watch) -> None:
+    def set_monitor(self, watch: PlanMonitor) -> None:
         self._watch = watch
 
     def plan(self, snapshot: str | None) -> SourceSnapshot:
@@ -119,7 +91,7 @@ class EngineSource(SnapshotSource):
         pin = Pin(files=done.files, read_ns=read_ns, types=done.types)
         return self._planned(order, pin, done.notices)
 
-    def look(self, snapshot: str | None) -> SourceSnapshot:  # noqa: ARG002 - the master has them
+    def preview(self, snapshot: str | None) -> SourceSnapshot:  # noqa: ARG002 - the master has them
         with tempfile.TemporaryDirectory(prefix="accel-look-") as directory:
             seconds = min(self._seconds, _LOOK_SECONDS)
             order = replace(self._order(directory), is_empty=True, seconds=seconds)
@@ -144,7 +116,7 @@ class EngineSource(SnapshotSource):
     def pinned_labels(self, prefix: str) -> tuple[str, ...]:
         return tuple(label for label in self._kept().labels() if label.startswith(prefix))
 
-    def tend_pins(self, held: Collection[str]) -> None:
+    def renew_pins(self, held: Collection[str]) -> None:
         self._kept().tend(held)
         root = self._location().rpartition("/")[0]
         for dataset in self._kept(root).abandoned():
@@ -154,8 +126,8 @@ class EngineSource(SnapshotSource):
     def _where(self) -> str:
         return f"{self.dataset.dataset_id} ({self._table})"
 
-    def _kept(self, location: str = "") -> KeptFiles:
-        return KeptFiles(store_of(self._order(location or self._location())))
+    def _kept(self, location: str = "") -> RetainedFiles:
+        return RetainedFiles(store_of(self._order(location or self._location())))
 
     def _location(self) -> str:
         root = self.dataset.source.option("extract_dir")

@@ -11,7 +11,7 @@ import pyarrow as pa
 
 from accel_dask.errors import SchemaUnsupported
 
-MOST_DIGITS: Final = 38
+MAX_DECIMAL_DIGITS: Final = 38
 """Of a decimal."""
 _VALUE: Final = re.compile(r"string:? '(?:1970-01-01 )?(.*?)'")
 """In Arrow's words about a cast."""
@@ -66,7 +66,7 @@ def decimal_type(precision: int, scale: int) -> pa.DataType | None:
     """The type of numbers with so many digits, `scale` of them behind the point, in the engine's
     own count; None: there are too many."""
     scale, precision = max(scale, 0), max(precision - min(scale, 0), scale)
-    return pa.decimal128(precision, scale) if precision <= MOST_DIGITS else None
+    return pa.decimal128(precision, scale) if precision <= MAX_DECIMAL_DIGITS else None
 
 
 def collation_notices(columns: Sequence[ReadColumn]) -> Iterator[str]:

@@ -25,9 +25,9 @@ from accel_dask.connectors.delta.statistics import guaranteed_stats
 from accel_dask.connectors.partitions import ordered_text
 from accel_dask.connectors.projection import (
     NAMELESS,
-    held_columns,
     left_out_by_default,
     left_out_notices,
+    select_columns,
     stored_value_notices,
 )
 from accel_dask.connectors.type_text import printed_type
@@ -115,7 +115,7 @@ def plan_version(planned: Planned) -> SourceSnapshot:
         **_refused_columns(fields, metadata.partition_columns),
     }
     by_name = {field.name: field for field in fields if field.name not in refused}
-    names = held_columns(planned.dataset, tuple(by_name), refused, planned.root)
+    names = select_columns(planned.dataset, tuple(by_name), refused, planned.root)
     mode = _mapping_mode(planned)
     held = tuple(
         _Held(

@@ -1,4 +1,4 @@
-"""The connector of Delta Lake tables; see the package for its options."""
+"""Plans snapshots of a Delta Lake table."""
 
 from __future__ import annotations
 
@@ -18,10 +18,9 @@ from deltalake.exceptions import DeltaError, TableNotFoundError
 from deltalake.fs import DeltaStorageHandler
 from pyarrow.fs import FileSystem, FileType, PyFileSystem
 
-from accel_dask.connectors.base import KeptSnapshot, SnapshotSource, naming
+from accel_dask.connectors.base import SnapshotInfo, SnapshotSource, errors_prefixed
 from accel_dask.connectors.delta.log import DeltaLog
 from accel_dask.connectors.delta.plan import Planned, file_paths, plan_version
-from accel_dask.connectors.projection import check_options
 from accel_dask.errors import (
     AccelError,
     ConfigError,
@@ -33,14 +32,12 @@ from accel_dask.model.datasets.dataset import Dataset
 from accel_dask.model.datasets.snapshot import SourceSnapshot
 from accel_dask.object_stores.errors import store_error
 from accel_dask.object_stores.options import (
-    STORAGE_OPTIONS,
     connection,
     is_remote,
     profile_credentials,
     scheme_of,
 )
 
-_OPTIONS: Final = frozenset({"path"}) | STORAGE_OPTIONS
 _PATIENCE: Final = MappingProxyType(
     {"connect_timeout": "5s", "timeout": "30s", "max_retries": "8", "retry_timeout": "30s"}
 )
@@ -72,7 +69,6 @@ class DeltaSource(SnapshotSource):
             NotAcceleratable: the table has a feature that is not known.
             SourceUnavailable: the table's log cannot be read.
         """
-        check_options(dataset, _OPTIONS)
         path = dataset.source.option("path")
         if not path:
             raise ConfigError(f"{dataset.dataset_id}: the delta connector needs 'path'")
@@ -115,7 +111,7 @@ class DeltaSource(SnapshotSource):
                 return plan_version(replace(planned, table=self._open_copy(table.version())))
             return found
 
-    def history(self) -> tuple[KeptSnapshot, ...]:
+    def history(self) -> tuple[SnapshotInfo, ...]:
         """Versions whose log and files are there. VACUUM takes the oldest, so that from the first
         one that is whole all later ones are taken to be."""
         with self._operation():
@@ -131,7 +127,7 @@ class DeltaSource(SnapshotSource):
                     first_gone = middle
             kept = versions[:first_gone]
             return tuple(
-                KeptSnapshot(snapshot=str(version), committed_at_ms=time)
+                SnapshotInfo(snapshot=str(version), committed_at_ms=time)
                 for version, time in zip(kept, log.commit_times(kept), strict=True)
             )
 
@@ -142,7 +138,7 @@ class DeltaSource(SnapshotSource):
     @contextmanager
     def _operation(self) -> Iterator[None]:
         """Renew the credentials, translate errors, and remove copies of the log afterwards."""
-        with naming(self._dataset):
+        with errors_prefixed(self._dataset):
             self._storage = _storage(self._path, dict(self._dataset.source.options))
         with self._copies, self._reading():
             yield
@@ -215,7 +211,7 @@ class DeltaSource(SnapshotSource):
                     "write the table with other partition columns"
                 ) from error
             if is_remote(self._path):
-                with naming(self._dataset):
+                with errors_prefixed(self._dataset):
                     raise store_error(self._path, _CAUSE.sub(": ", str(error))) from error
             raise SourceUnavailable(f"{self._where}: its log cannot be read: {told}") from error
 

@@ -1,1 +1,1 @@
-"""Iceberg tables as sources. Entry: `source`."""
+"""The Iceberg connector. Start with `connector`, then `source`."""

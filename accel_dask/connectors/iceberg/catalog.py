@@ -26,7 +26,7 @@ from pyiceberg.utils.properties import get_header_properties
 from requests import Response, Session
 from sqlalchemy import select
 
-from accel_dask.connectors.base import naming
+from accel_dask.connectors.base import errors_prefixed
 from accel_dask.connectors.iceberg.catalog_errors import catalog_error, without_password
 from accel_dask.connectors.iceberg.catalog_types import (
     catalog_type,
@@ -115,7 +115,7 @@ def opening(dataset: Dataset) -> Iterator[None]:
     at = option("metadata_location") or f"catalog {without_password(option('catalog_uri') or '')}"
     where = f"{dataset.dataset_id}: {at}"
     try:
-        with naming(dataset):
+        with errors_prefixed(dataset):
             yield
     except AccelError:
         raise

@@ -41,7 +41,7 @@ from accel_dask.connectors.iceberg.values import (
     value_text,
 )
 from accel_dask.connectors.partitions import ordered_text
-from accel_dask.connectors.projection import held_columns, left_out_notices
+from accel_dask.connectors.projection import left_out_notices, select_columns
 from accel_dask.connectors.type_text import printed_type
 from accel_dask.errors import NotAcceleratable
 from accel_dask.model.datasets.bounds import above_prefix
@@ -106,7 +106,7 @@ def _names_in_snapshot(
 
 def _held_fields(planned: Planned, refused: Mapping[str, str]) -> tuple[NestedField, ...]:
     by_name = {field.name: field for field in planned.schema.fields if field.name not in refused}
-    names = held_columns(planned.dataset, tuple(by_name), refused, planned.table_name)
+    names = select_columns(planned.dataset, tuple(by_name), refused, planned.table_name)
     return tuple(by_name[name] for name in names)
 
 

@@ -1,13 +1,4 @@
-"""Iceberg tables as sources: a catalog (SQL, REST, ...) or a table's metadata file.
-
-Options: `table` ("namespace.name") in the catalog at `catalog_uri` (with `catalog_type`, by default
-as the address tells, see `catalog_types`, `warehouse`, and any `catalog.<property>` of pyiceberg),
-or `metadata_location` alone: a metadata file, or the directory of a table without a catalog, such
-as Spark's and Sail's, whose newest state is followed. `s3.endpoint` and the like: how its object
-store is reached, see `storage.options`.
-`ref` names a branch or tag of the table to follow instead of its main branch.
-`catalog_name` is only needed where one SQL catalog database holds the table under two names.
-"""
+"""Plans and pins snapshots of an Iceberg table."""
 
 from __future__ import annotations
 
@@ -26,7 +17,7 @@ from pyiceberg.table import StaticTable, Table
 from pyiceberg.table.refs import SnapshotRef
 from pyiceberg.table.snapshots import Snapshot, ancestors_of
 
-from accel_dask.connectors.base import KeptSnapshot, SnapshotSource, naming
+from accel_dask.connectors.base import SnapshotInfo, SnapshotSource, errors_prefixed
 from accel_dask.connectors.iceberg.catalog import (
     open_catalog,
     opening,
@@ -37,7 +28,6 @@ from accel_dask.connectors.iceberg.metadata import load_or_read, newest_metadata
 from accel_dask.connectors.iceberg.plan import plan_snapshot
 from accel_dask.connectors.iceberg.snapshots import TAG_PREFIX, choose_snapshot, newest_snapshot
 from accel_dask.connectors.iceberg.workarounds import work_around
-from accel_dask.connectors.projection import check_options
 from accel_dask.errors import (
     AccelError,
     ConfigError,
@@ -47,23 +37,12 @@ from accel_dask.errors import (
 )
 from accel_dask.model.datasets.dataset import Dataset
 from accel_dask.model.datasets.snapshot import SourceSnapshot
-from accel_dask.object_stores.options import OPTION_PREFIXES, storage_options
+from accel_dask.object_stores.options import storage_options
 
 logger = logging.getLogger(__name__)
 
 work_around()
 
-_OPTIONS = frozenset(
-    {
-        "catalog_uri",
-        "catalog_type",
-        "catalog_name",
-        "warehouse",
-        "table",
-        "metadata_location",
-        "ref",
-    }
-)
 _TAG_ATTEMPTS = 4
 _PIN_MS = 7 * 24 * 3600 * 1000
 """A tag of ours that nobody prolongs is over then, for whoever expires snapshots."""
@@ -79,7 +58,6 @@ class IcebergSource(SnapshotSource):
             ConfigError: options that do not fit, or a catalog or table that does not exist.
             SourceUnavailable: the catalog did not answer.
         """
-        check_options(dataset, _OPTIONS, ("catalog.", *OPTION_PREFIXES))
         self._dataset = dataset
         self._metadata_location = dataset.source.option("metadata_location")
         self._catalog: Catalog | None = None
@@ -110,12 +88,12 @@ class IcebergSource(SnapshotSource):
         with self._reading(planned.where):
             return plan_snapshot(planned, trusts_statistics=self._trusts_statistics)
 
-    def history(self) -> tuple[KeptSnapshot, ...]:
+    def history(self) -> tuple[SnapshotInfo, ...]:
         """The current one and those that it was made from: not those that were withdrawn."""
         table = self._load_table()
         newest = newest_snapshot(self._dataset, table)
         return tuple(
-            KeptSnapshot(
+            SnapshotInfo(
                 snapshot=str(ancestor.snapshot_id),
                 committed_at_ms=ancestor.timestamp_ms,
                 rows=_rows_of(ancestor),
@@ -155,7 +133,7 @@ class IcebergSource(SnapshotSource):
             name for name in self._load_table().metadata.refs if name.startswith(_tag_name(prefix))
         )
 
-    def tend_pins(self, held: Collection[str]) -> None:
+    def renew_pins(self, held: Collection[str]) -> None:
         if self._catalog is None:
             return
         ours = frozenset(map(_tag_name, held))
@@ -221,7 +199,7 @@ class IcebergSource(SnapshotSource):
     def _reading(self, where: str) -> Iterator[None]:
         """Errors while manifests and footers are read."""
         try:
-            with naming(self._dataset):
+            with errors_prefixed(self._dataset):
                 yield
         except AccelError:
             raise

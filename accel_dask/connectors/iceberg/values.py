@@ -35,7 +35,7 @@ from pyiceberg.types import (
 
 from accel_dask.connectors.projection import NAMELESS
 from accel_dask.model.datasets.snapshot import Column
-from accel_dask.model.type_names import nested_type, wrong_names
+from accel_dask.model.type_names import nested_type, part_names_refusal
 
 _TYPES: dict[type[IcebergType], str] = {
     BooleanType: "BOOLEAN",
@@ -107,7 +107,7 @@ def refusal(field: NestedField) -> str:
         return f"has the type {kind}, which is not held"
     if parts and field.initial_default is not None:
         return "has a default of a nested type, which is not read"
-    if wrong := wrong_names(part.name for part in parts):
+    if wrong := part_names_refusal(part.name for part in parts):
         return wrong
     for part in parts:
         if why := refusal(part):

@@ -22,6 +22,7 @@ _SCHEMES: Final = {
     "mysql": ("mysql", "mysql+tls"),
     "postgresql": ("postgresql", "postgresql+tls", "postgres"),
 }
+ALL_SCHEMES: Final = tuple(scheme for schemes in _SCHEMES.values() for scheme in schemes)
 _DEFAULT_PORTS: Final = {"flightsql": 0, "mysql": 3306, "postgresql": 5432}
 OPTIONS: Final = {
     "uri": "the engine's address, without credentials: " + ", ".join(
@@ -108,7 +109,7 @@ def kind_at(uri: str, whose: str) -> str:
             return kind
     raise ConfigError(
         f"{whose}: an engine's address begins with one of "
-        f"{', '.join(scheme + '://' for schemes in _SCHEMES.values() for scheme in schemes)}"
+        f"{', '.join(scheme + '://' for scheme in ALL_SCHEMES)}"
     )
 
 

@@ -1,1 +1,1 @@
-"""Directories of Parquet files as sources. Entry: `source`."""
+"""The Parquet connector. Start with `connector`, then `source`."""

@@ -6,7 +6,6 @@ import glob
 import struct
 import threading
 import time
-from collections import OrderedDict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
@@ -16,6 +15,7 @@ from types import MappingProxyType
 from typing import Any, Final, NamedTuple
 
 import duckdb
+from cachetools import LRUCache
 
 from accel_dask.connectors.parquet.categories import Categories, read_categories
 from accel_dask.connectors.parquet.listing import ListedFile
@@ -30,7 +30,7 @@ from accel_dask.model.datasets.parquet_columns import (
     FileColumn,
     top_level_columns,
 )
-from accel_dask.model.datasets.parquet_types import held_type
+from accel_dask.model.datasets.parquet_types import dataset_type
 from accel_dask.model.datasets.snapshot import ColumnStats
 from accel_dask.model.type_names import FLOATS
 
@@ -95,49 +95,49 @@ class _Kept(NamedTuple):
     facts: FileFacts
 
 
+class _Entries(LRUCache[str, _Kept]):
+    """Footers by path, with an index by source that follows evictions."""
+
+    def __init__(self) -> None:
+        super().__init__(_MOST_KEPT, getsizeof=lambda entry: 1 + len(entry.facts.stats))
+        self.paths_by_source: dict[str, set[str]] = {}
+
+    def add(self, entry: _Kept) -> None:
+        self.pop(entry.file.path, None)
+        self[entry.file.path] = entry
+        self.paths_by_source.setdefault(entry.source, set()).add(entry.file.path)
+
+    def __delitem__(self, path: str) -> None:
+        source = self[path].source
+        super().__delitem__(path)
+        self.paths_by_source[source].remove(path)
+        if not self.paths_by_source[source]:
+            del self.paths_by_source[source]
+
+
 class _KnownFooters:
-    """Footers by path and identity of the file; the ones used longest ago are forgotten."""
+    """A thread-safe LRU cache of footers. An entry is valid only while its file is unchanged."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
-        self._facts: OrderedDict[str, _Kept] = OrderedDict()
-        self._paths: dict[str, set[str]] = {}
-        """By source."""
-        self._size = 0
+        self._entries = _Entries()
 
     def find(self, files: Iterable[ListedFile]) -> dict[str, FileFacts]:
-        footers = {}
         with self._lock:
-            for file in files:
-                kept = self._facts.get(file.path)
-                if kept is not None and kept.file == file:
-                    self._facts.move_to_end(file.path)
-                    footers[file.path] = kept.facts
-        return footers
+            entries = [(file, self._entries.get(file.path)) for file in files]
+        return {file.path: entry.facts for file, entry in entries if entry and entry.file == file}
 
     def keep(
         self, source: str, files: Iterable[ListedFile], facts: Mapping[str, FileFacts]
     ) -> None:
         with self._lock:
             for file in files:
-                self._forget(self._facts.pop(file.path, None))
-                self._facts[file.path] = _Kept(source, file, facts[file.path])
-                self._paths.setdefault(source, set()).add(file.path)
-                self._size += 1 + len(facts[file.path].stats)
-            while self._size > _MOST_KEPT:
-                self._forget(self._facts.popitem(last=False)[1])
+                self._entries.add(_Kept(source, file, facts[file.path]))
 
     def forget_others(self, source: str, paths: Iterable[str]) -> None:
         with self._lock:
-            for path in self._paths.get(source, set()).difference(paths):
-                self._forget(self._facts.pop(path))
-
-    def _forget(self, kept: _Kept | None) -> None:
-        if kept is not None:
-            self._size -= 1 + len(kept.facts.stats)
-            self._paths[kept.source].remove(kept.file.path)
-            if not self._paths[kept.source]:
-                del self._paths[kept.source]
+            for path in self._entries.paths_by_source.get(source, set()).difference(paths):
+                del self._entries[path]
 
 
 _KNOWN: Final = _KnownFooters()
@@ -204,7 +204,7 @@ def _read(
                 {
                     column.name: _statistics(column, held, by_column.get((path, column.name), ()))
                     for column in columns[path]
-                    if not column.parts and (held := held_type(column)) is not None
+                    if not column.parts and (held := dataset_type(column)) is not None
                 }
             ),
             has_iceberg_schema=path in of_iceberg,

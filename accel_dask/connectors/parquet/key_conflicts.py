@@ -18,7 +18,7 @@ from accel_dask.connectors.partitions import KeyValues
 from accel_dask.errors import NotAcceleratable
 from accel_dask.model.datasets.bounds import bound_key
 from accel_dask.model.datasets.parquet_columns import FileColumn
-from accel_dask.model.datasets.parquet_types import held_type
+from accel_dask.model.datasets.parquet_types import dataset_type
 from accel_dask.model.datasets.text_values import value_text
 from accel_dask.model.names import folded
 
@@ -86,7 +86,7 @@ def _is_equal(column: FileColumn, text: str | None, stored: str | None) -> bool:
     """Compare two values in the column's type, so that `month=01` equals the integer 1."""
     if text == stored or text is None or stored is None:
         return text == stored
-    kind = held_type(column) or "VARCHAR"
+    kind = dataset_type(column) or "VARCHAR"
     # Writers omit the zone of a UTC timestamp in a directory name.
     first, second = (value_text(kind, t) or value_text(kind, f"{t}Z") for t in (text, stored))
     if first is None or second is None:

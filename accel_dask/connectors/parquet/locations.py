@@ -23,7 +23,7 @@ from accel_dask.connectors.parquet.listing import (
     list_files,
 )
 from accel_dask.errors import ConfigError, SourceUnavailable
-from accel_dask.object_stores.copies import Copies, Wanted
+from accel_dask.object_stores.copies import Copies, ObjectRef
 from accel_dask.object_stores.objects import ListedObject, Objects, split
 from accel_dask.object_stores.options import is_remote
 from accel_dask.object_stores.ranged import RangedFile
@@ -187,7 +187,10 @@ class ObjectPlace:
     def opened(self, files: Sequence[ListedFile]) -> Iterator[Mapping[str, str]]:
         with tempfile.TemporaryDirectory(prefix="accel-footers-") as directory:
             copies = Copies(self._objects, Path(directory), only_footers=True).footers(
-                [Wanted(location=f.path, size_bytes=f.size_bytes, version=f.version) for f in files]
+                [
+                    ObjectRef(location=f.path, size_bytes=f.size_bytes, version=f.version)
+                    for f in files
+                ]
             )
             yield {copy.path: copy.wanted.location for copy in copies}
 

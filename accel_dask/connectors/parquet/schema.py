@@ -18,8 +18,8 @@ from accel_dask.model.datasets.parquet_types import (
     LOSS,
     common_type,
     conversion,
+    dataset_type,
     digits_lost,
-    held_type,
     refusal,
 )
 from accel_dask.model.datasets.snapshot import ColumnStats
@@ -214,7 +214,7 @@ def _add(known: _Column, column: FileColumn, path: str, *, has_rows: bool) -> No
         known.zones.clear()
         known.nullable.clear()
         known.is_of_rows = True
-    kind = held_type(column)
+    kind = dataset_type(column)
     known.zones.add(column.zone)
     if column.has_na is not None:
         known.nullable.add(column.has_na)
@@ -314,7 +314,7 @@ def file_stats(facts: FileFacts, held: HeldInFile) -> tuple[ColumnStats, ...]:
             found.append(ColumnStats(name=name, null_count=facts.rows))
             continue
         stats = facts.stats.get(column.name, ColumnStats(name=name))
-        stored = None if column.parts else held_type(column)
+        stored = None if column.parts else dataset_type(column)
         if stored != kind or column.name != name:
             lower, upper = (_as(kind, stored, bound) for bound in (stats.lower, stats.upper))
             nulls = stats.null_count if kind not in FLOATS or stored != "VARCHAR" else None

@@ -1,24 +1,4 @@
-"""A directory or pattern of Parquet files as a source.
-
-Options:
-
-- `path`: a directory (searched through), a file or a glob, also in an object store: `s3://`,
-  `gs://`, `abfss://`.
-- `hive`: whether directory names such as `year=2025` are columns. By default they are where all
-  files lie under the same keys; `true` refuses a directory where they do not, `false` leaves them
-  out.
-- `hive_conflict`: which value is used where a file has a column with the name of a directory key.
-  By default the two must be equal in every row. `file` uses the column, and the directory only for
-  files without that column; `directory` always uses the directory, as Spark and DuckDB do.
-- `ignore_table_format`: `true` reads the files even if they belong to a table format such as Delta
-  Lake or DuckLake, or are not committed. The dataset then includes deleted and replaced rows.
-- `schema`: types of columns that the files, or the names of their directories, do not tell, as in
-  `zip VARCHAR, seen TIMESTAMP`. Texts become other values one to one, or the load is refused. By
-  default directories give BIGINT for whole numbers, DATE for ISO dates, and VARCHAR for all else.
-- `s3.endpoint` and the like: how the object store is reached, see `storage.options`.
-
-A snapshot is the list of files there are: path, size and modification time, or ETag.
-"""
+"""Plans snapshots of a directory or glob pattern of Parquet files."""
 
 from __future__ import annotations
 
@@ -33,7 +13,7 @@ from typing import Final
 
 import duckdb
 
-from accel_dask.connectors.base import SnapshotSource, naming
+from accel_dask.connectors.base import SnapshotSource, errors_prefixed
 from accel_dask.connectors.parquet.categories import order_remedy
 from accel_dask.connectors.parquet.commits import uncommitted_files
 from accel_dask.connectors.parquet.files import FileFacts, read_facts
@@ -62,10 +42,9 @@ from accel_dask.connectors.partitions import (
 )
 from accel_dask.connectors.projection import (
     NAMELESS,
-    check_options,
-    held_columns,
     left_out_by_default,
     left_out_notices,
+    select_columns,
     stored_value_notices,
 )
 from accel_dask.connectors.type_text import printed_type
@@ -90,11 +69,7 @@ from accel_dask.model.datasets.snapshot import (
 from accel_dask.model.datasets.text_values import value_text
 from accel_dask.model.names import did_you_mean, folded
 from accel_dask.model.type_names import FLOATS
-from accel_dask.object_stores.options import STORAGE_OPTIONS
 
-_OPTIONS: Final = (
-    frozenset({"path", "hive", "hive_conflict", "ignore_table_format", "schema"}) | STORAGE_OPTIONS
-)
 _ATTEMPTS: Final = 5
 """To read the footers of files that do not change meanwhile."""
 _MAY_BE_PARQUET: Final = re.compile(r"^[^.]*$|\.(parq|pq)", re.IGNORECASE)
@@ -123,7 +98,6 @@ class ParquetSource(SnapshotSource):
         Raises:
             ConfigError: they do not fit, or there is no such directory.
         """
-        check_options(dataset, _OPTIONS)
         path = dataset.source.option("path")
         if not path:
             raise ConfigError(f"{dataset.dataset_id}: the parquet connector needs 'path'")
@@ -133,7 +107,7 @@ class ParquetSource(SnapshotSource):
         self._checks_format = place is None and not ignores_format
         self._dataset = dataset
         self._path = path.removeprefix("file://")
-        with naming(self._dataset):
+        with errors_prefixed(self._dataset):
             self._place = place or place_of(path, dict(dataset.source.options))
         self._path = called or self._path
         self._types = types or declared_schema(
@@ -180,14 +154,14 @@ class ParquetSource(SnapshotSource):
         return f"{self._dataset.dataset_id} ({self._path})"
 
     def _list(self) -> Listing:
-        with naming(self._dataset):
+        with errors_prefixed(self._dataset):
             return self._place.list()
 
     def _refuse_other_formats(self, listing: Listing) -> None:
         """Raise `NotAcceleratable` if a file belongs to a table format or is not committed."""
         if not self._checks_format:
             return
-        with naming(self._dataset):
+        with errors_prefixed(self._dataset):
             tables = find_tables(self._place, listing)
             self._refuse_tables(t for t in tables.values() if t.format is not Format.SPARK_SINK)
             for path, reason in uncommitted_files(self._place, listing, tables):
@@ -211,7 +185,7 @@ class ParquetSource(SnapshotSource):
         """Raise `SchemaUnsupported` if a directory key would replace other values of a column."""
         if self._hive_conflict != "error":
             return
-        with naming(self._dataset):
+        with errors_prefixed(self._dataset):
             found = first_conflict(self._place, listing.files, facts, values, keys.types)
         if found is not None:
             in_file, in_directory = (
@@ -228,7 +202,7 @@ class ParquetSource(SnapshotSource):
     def _read(self, listing: Listing) -> Mapping[str, FileFacts] | SnapshotGone | NotAcceleratable:
         """The footers; or why they cannot be read, which counts if the files are still there."""
         try:
-            with naming(self._dataset):
+            with errors_prefixed(self._dataset):
                 return read_facts(listing.files, self._place, self._where)
         except (SnapshotGone, NotAcceleratable) as error:
             return error
@@ -280,7 +254,7 @@ class ParquetSource(SnapshotSource):
         refused |= left_out_by_default(self._dataset, caveats)
         stored = {name: kind for name, kind in stored.items() if name not in refused}
         types = stored | dict(keys.types)
-        names = held_columns(self._dataset, tuple(types), refused, self._path)
+        names = select_columns(self._dataset, tuple(types), refused, self._path)
         for name in names:
             if name in schema.conflicts and name in stored:
                 raise SchemaUnsupported(

@@ -17,7 +17,7 @@ class SourceSpec:
     """Which connector reads the source, and what it needs to find it."""
 
     connector: str
-    """`delta`, `engine`, `iceberg` or `parquet`."""
+    """The name of an installed connector, such as `iceberg` or `parquet`."""
     options: tuple[tuple[str, str], ...] = ()
     """Sorted key/value pairs; each connector documents its own."""
 
@@ -27,11 +27,6 @@ class SourceSpec:
     def with_options(self, **options: str) -> SourceSpec:
         """The same with these options, in place of its own of the same names."""
         return replace(self, options=tuple(sorted((dict(self.options) | options).items())))
-
-    @property
-    def is_engine(self) -> bool:
-        """Whether it is a database, of which the master makes files that the cluster keeps."""
-        return self.connector == "engine"
 
 
 class Spread(StrEnum):
@@ -143,7 +138,7 @@ class Dataset:
     """How long each of them stays; 0: until it is one too many. Set alone, it keeps up to 32."""
 
     @property
-    def most_retained(self) -> int:
+    def max_retained(self) -> int:
         return self.retain_epochs or (MAX_RETAINED if self.retain_seconds else 0)
 
     @property

@@ -53,7 +53,7 @@ HOLDING_STATES: Final = frozenset(EpochState) - {EpochState.FAILED}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class StoryLine:
+class EpochEvent:
     """One step of an epoch's life and why it was taken."""
 
     at_ns: int
@@ -152,7 +152,7 @@ class Epoch:
     """The revision that its switch was decided on: the same for all epochs of one switch."""
     served_until: int = 0
     """While RETAINED: the `served_from` of the epoch that replaced it."""
-    story: tuple[StoryLine, ...] = ()
+    story: tuple[EpochEvent, ...] = ()
 
     @property
     def dataset_id(self) -> DatasetId:
@@ -224,5 +224,5 @@ def advance(epoch: Epoch, to: EpochState, *, because: str, at_ns: int) -> Epoch:
             f"epoch {epoch} cannot go from {epoch.state} to {to} ({because}). "
             f"History: {message or 'none'}"
         )
-    line = StoryLine(at_ns=at_ns, state=to, because=because)
+    line = EpochEvent(at_ns=at_ns, state=to, because=because)
     return replace(epoch, state=to, story=(*epoch.story[-15:], line), busy_hosts=())

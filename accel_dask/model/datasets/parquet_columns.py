@@ -40,7 +40,7 @@ WRITERS_SQL: Final = (
 """The same: what writers say of their columns beside the schema."""
 NULL_TYPE: Final = '"NULL"'
 """The type of a column without a single value."""
-MOST_DIGITS: Final = 38
+MAX_DECIMAL_DIGITS: Final = 38
 """Of a decimal that is held."""
 _PLAIN: Final = Annotation()
 _TIMES: Final = frozenset({"US", "NS", "TZ"})
@@ -213,6 +213,6 @@ def _stored_type(
         return f"INT96_{arrow}" if arrow in _TIMES else "INT96"
     if arrow and arrow not in _TIMES:
         return arrow
-    if precision is not None and precision > MOST_DIGITS:
+    if precision is not None and precision > MAX_DECIMAL_DIGITS:
         return f"DECIMAL({precision},{scale or 0})"
     return kind

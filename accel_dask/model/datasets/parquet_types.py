@@ -13,11 +13,17 @@ from types import MappingProxyType
 from typing import Final
 
 from accel_dask.model.datasets.calendars import AMBIGUOUS
-from accel_dask.model.datasets.parquet_columns import MOST_DIGITS, NULL_TYPE, FileColumn
+from accel_dask.model.datasets.parquet_columns import MAX_DECIMAL_DIGITS, NULL_TYPE, FileColumn
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.datasets.text_values import pattern_of
 from accel_dask.model.names import folded, quoted_text
-from accel_dask.model.type_names import FLOATS, enum_labels, nested_type, parts_of, wrong_names
+from accel_dask.model.type_names import (
+    FLOATS,
+    enum_labels,
+    nested_type,
+    part_names_refusal,
+    parts_of,
+)
 
 _DECIMAL: Final = re.compile(r"DECIMAL\((\d+),\s*(\d+)\)")
 _SIGNED: Final = ("TINYINT", "SMALLINT", "INTEGER", "BIGINT", "HUGEINT")
@@ -69,32 +75,34 @@ _REFUSED: Final = MappingProxyType(
 """Types that are not held, and what to write instead."""
 INT96_AS: Final = "int96_as='struct'"
 """The argument of `read_parquet` with which the nanoseconds of INT96 times are not cut off."""
-HOLDS: Final = "of a Parquet file holds"
+CONVERSION_ERROR_MARKER: Final = "of a Parquet file holds"
 """Stands in the error of a value that a checked conversion would change."""
 _AMBIGUOUS: Final = "{ambiguous}"
 LOSS: Final = "values that would lose digits"
 
 
-def held_type(column: FileColumn) -> str | None:
+def dataset_type(column: FileColumn) -> str | None:
     """The type of ours that holds every value of `column`; None: there is none."""
     if column.parts:
         kinds = [_held_part(part) for part in column.parts]
         parts = [(p.name, kind) for p, kind in zip(column.parts, kinds, strict=True) if kind]
-        is_held = len(parts) == len(kinds) and not wrong_names(part.name for part in column.parts)
+        is_held = len(parts) == len(kinds) and not part_names_refusal(
+            part.name for part in column.parts
+        )
         return nested_type(column.type, parts) if is_held else None
     decimal = _DECIMAL.fullmatch(column.type)
     if decimal:
-        return column.type if int(decimal[1]) <= MOST_DIGITS else None
+        return column.type if int(decimal[1]) <= MAX_DECIMAL_DIGITS else None
     return column.type if column.type in _SAME else _NAMED.get(column.type)
 
 
 def _held_part(part: FileColumn) -> str | None:
-    return NULL_TYPE if part.type == NULL_TYPE else held_type(part)
+    return NULL_TYPE if part.type == NULL_TYPE else dataset_type(part)
 
 
 def refusal(column: FileColumn) -> str:
     """Why `column` is not held, and what its writer may do."""
-    if wrong := wrong_names(part.name for part in column.parts):
+    if wrong := part_names_refusal(part.name for part in column.parts):
         return wrong
     for part in column.parts:
         if _held_part(part) is None:
@@ -160,7 +168,7 @@ def _common_decimal(first: str, second: str) -> str | None:
         return None
     (whole, scale), (other_whole, other_scale) = sizes[0], sizes[1]
     scale, whole = max(scale, other_scale), max(whole, other_whole)
-    return f"DECIMAL({whole + scale},{scale})" if whole + scale <= MOST_DIGITS else None
+    return f"DECIMAL({whole + scale},{scale})" if whole + scale <= MAX_DECIMAL_DIGITS else None
 
 
 def _digits(kind: str) -> tuple[int, int] | None:
@@ -197,7 +205,7 @@ class Conversion:
         failures = {"{loss}": self.refuses, _AMBIGUOUS: AMBIGUOUS}
         sql = self.expression.replace("{0}", column)
         for placeholder, values in failures.items():
-            message = f"column {name!r} {HOLDS} {values}"
+            message = f"column {name!r} {CONVERSION_ERROR_MARKER} {values}"
             sql = sql.replace(placeholder, f"error({quoted_text(message)})")
         return sql
 

@@ -44,7 +44,9 @@ def writer_of(spec: FallbackSpec, dataset: DatasetId) -> type[Writer]:
     return writer
 
 
-def travels(spec: FallbackSpec, dataset: DatasetId, connector: str, writer: type[Writer]) -> bool:
+def travels(
+    spec: FallbackSpec, dataset: DatasetId, writer: type[Writer], *, has_iceberg_snapshots: bool
+) -> bool:
     """Whether the engine reads the dataset's own table, as of its snapshot.
 
     Raises:
@@ -53,10 +55,14 @@ def travels(spec: FallbackSpec, dataset: DatasetId, connector: str, writer: type
     travel = spec.option("time_travel", "never")
     if travel not in {"iceberg", "never"}:
         raise ConfigError(f"dataset {dataset}: time_travel is iceberg or never, not {travel!r}")
-    if travel == "iceberg" and not (writer.as_of and connector == "iceberg"):
+    if travel == "iceberg" and not (writer.as_of and has_iceberg_snapshots):
         raise ConfigError(
-            f"dataset {dataset}: time_travel=iceberg needs an iceberg source and a dialect that "
-            f"reads Iceberg snapshots; this is {connector} and {writer.name}"
+            f"Dataset {dataset}: time_travel=iceberg requires "
+            + (
+                f"a dialect that can read Iceberg snapshots, which {writer.name} cannot."
+                if has_iceberg_snapshots
+                else "an Iceberg source."
+            )
         )
     return travel == "iceberg"
 

@@ -32,11 +32,11 @@ from accel_dask.model.datasets.dataset import (
 )
 from accel_dask.model.datasets.epoch import (
     Epoch,
+    EpochEvent,
     EpochState,
     LastEpoch,
     ServedSnapshot,
     ShardSummary,
-    StoryLine,
     last_epoch_path,
 )
 from accel_dask.model.datasets.load_plan import LoadPlan, LoadTask
@@ -100,6 +100,8 @@ class PlannedPublish(TakenRequest):
     snapshot: SourceSnapshot
     plan: LoadPlan
     plan_digest: str
+    is_extract: bool = False
+    """Whether the connector extracted the rows from a database."""
     source_version: str = ""
     """As in `Epoch`."""
 
@@ -153,9 +155,9 @@ def _digest(dataset: Dataset) -> str:
     return digest(_Declaration(*(getattr(dataset, name) for name in _DECIDING), 0.0, None, None))
 
 
-def _source_query(dataset: Dataset) -> str:
-    source = dataset.source
-    return digest((source.option("table"), source.option("query"))) if source.is_engine else ""
+def _source_query(planned: PlannedPublish) -> str:
+    source = planned.dataset.source
+    return digest((source.option("table"), source.option("query"))) if planned.is_extract else ""
 
 
 def is_current(view: ClusterView, taken: TakenRequest) -> bool:
@@ -317,7 +319,7 @@ def refuse(
         names_in_snapshot=epoch.names_in_snapshot,
         row_filter=epoch.row_filter,
         publish_nonce=request.nonce,
-        story=(StoryLine(at_ns=round_.now_ns, state=EpochState.FAILED, because=because),),
+        story=(EpochEvent(at_ns=round_.now_ns, state=EpochState.FAILED, because=because),),
     )
     answer = round_.commit(
         f"{failed} failed: {because}",
@@ -358,7 +360,7 @@ def _new_epoch(round_: Round, planned: PlannedPublish) -> Epoch:
         hot_shards=planned.dataset.hot_shards,
         declaration=_digest(planned.dataset),
         row_filter=planned.dataset.row_filter,
-        source_query=_source_query(planned.dataset),
+        source_query=_source_query(planned),
         plan_digest=planned.plan_digest,
         notices=notices,
         idle_deletes=snapshot.idle_deletes,
@@ -370,7 +372,7 @@ def _new_epoch(round_: Round, planned: PlannedPublish) -> Epoch:
             round_.view.serving_epoch(planned.dataset.dataset_id), snapshot
         ),
         publish_nonce=request.nonce,
-        story=(StoryLine(at_ns=round_.now_ns, state=EpochState.LOADING, because=because),),
+        story=(EpochEvent(at_ns=round_.now_ns, state=EpochState.LOADING, because=because),),
     )
 
 

@@ -14,7 +14,8 @@ from functools import partial
 from typing import Final
 
 from accel_dask.config import MasterSettings
-from accel_dask.connectors.base import SnapshotSource, Watch
+from accel_dask.connectors.base import PlanMonitor, SnapshotSource
+from accel_dask.connectors.registry import capabilities_of
 from accel_dask.errors import (
     AccelError,
     CommitConflict,
@@ -151,7 +152,7 @@ class Publishing:
             seconds = limits.get(job.kind)
             if seconds is None or job.is_done or not isinstance(key, DatasetId):
                 continue
-            if isinstance(job.subject, TakenRequest) and job.subject.dataset.source.is_engine:
+            if isinstance(job.subject, TakenRequest) and _extracts(job.subject.dataset):
                 continue  # reading a whole table may take longer, and ends by itself
             if round_.ages.now - job.started > seconds:
                 self._jobs.give_up(
@@ -173,7 +174,7 @@ class Publishing:
             self._is_wanted(job.subject) or len(self._jobs.left_behind(key)) >= _MOST_LEFT
         ):
             return
-        if dataset.source.is_engine and job.kind != _POLL:
+        if _extracts(dataset) and job.kind != _POLL:
             return  # it removes files that no pin names any more: a plan may need them again
         self._jobs.give_up(key, None)
         self._jobs.forget(key)
@@ -216,10 +217,12 @@ class Publishing:
     ) -> PlannedPublish:
         """In the background: snapshot, shards, stored plan, pin. `left`: jobs that still run."""
         dataset = taken.dataset
-        source.watched_by(Watch(partial(self._is_wanted, taken), partial(self._note_rows, taken)))
+        source.set_monitor(
+            PlanMonitor(partial(self._is_wanted, taken), partial(self._note_rows, taken))
+        )
         assert self._view is not None
         snapshot = plan_source(self._view, source, dataset, taken.request)
-        if not dataset.source.is_engine and not self._is_wanted(taken):  # so it leaves no pin
+        if not _extracts(dataset) and not self._is_wanted(taken):  # so it leaves no pin
             raise LoadError(f"{dataset.dataset_id}: this plan is not wanted any more")
         cut = partial(cut_beside_served, self._store, self._view, dataset, snapshot)
         is_wanted = partial(self._is_wanted, taken)
@@ -235,6 +238,7 @@ class Publishing:
             except AccelError as error:
                 logger.warning("%s is loaded without a pin: %s", dataset.dataset_id, error)
         return PlannedPublish(
+            is_extract=_extracts(dataset),
             request=taken.request,
             dataset=dataset,
             dataset_revision=taken.dataset_revision,
@@ -346,7 +350,7 @@ class Publishing:
 
     def _pins_at(self, dataset: Dataset) -> bool:
         """Whether its source is told which snapshots to keep; files of our own always are."""
-        return self._settings.pin_snapshots or dataset.source.is_engine
+        return self._settings.pin_snapshots or _extracts(dataset)
 
     def _start(
         self, round_: Round, dataset: Dataset, kind: str, subject: object, ask: _Ask
@@ -418,7 +422,7 @@ class Publishing:
         held = held_labels(round_.view, dataset.dataset_id)
 
         def sweep(source: SnapshotSource) -> tuple[str, ...]:
-            source.tend_pins(held)
+            source.renew_pins(held)
             return source.pinned_labels(prefix)
 
         return sweep
@@ -445,3 +449,7 @@ def plan_source(
 
 def _unpin(label: str, source: SnapshotSource) -> None:
     source.unpin(label)
+
+
+def _extracts(dataset: Dataset) -> bool:
+    return capabilities_of(dataset.source.connector).extracts

@@ -51,7 +51,7 @@ def expiry(round_: Round, epoch: Epoch) -> Iterator[Commit]:
             round_, epoch, "the dataset has another row filter or query now, or fewer columns"
         )
     elif all(kept.number != epoch.number for kept in retained_behind(view, serving)):
-        yield let_go(round_, epoch, f"retain_epochs is {dataset.most_retained}")
+        yield let_go(round_, epoch, f"retain_epochs is {dataset.max_retained}")
     elif dataset.retain_seconds and round_.ages.exceeds(epoch.path, dataset.retain_seconds):
         yield let_go(round_, epoch, f"retain_for is {dataset.retain_seconds:g} s")
     elif not is_loaded(view, epoch):

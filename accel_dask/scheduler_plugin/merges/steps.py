@@ -10,7 +10,7 @@ from accel_dask.errors import QuotaExceeded
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.commit import Commit, Delete, Put
 from accel_dask.model.datasets.dataset import Dataset, Spread, dataset_path, publish_path
-from accel_dask.model.datasets.epoch import OPEN_STATES, Epoch, EpochState, ShardSummary, StoryLine
+from accel_dask.model.datasets.epoch import OPEN_STATES, Epoch, EpochEvent, EpochState, ShardSummary
 from accel_dask.model.datasets.load_plan import LoadPlan
 from accel_dask.model.guarantees import quotas_unchanged
 from accel_dask.model.ids import DatasetId, EpochNumber, ShardId, WorkerId
@@ -187,7 +187,7 @@ def _open_epoch(round_: Round, step: Switch, plan: LoadPlan, digest: str) -> Com
     before = view.placement(key, serving.number)
     assert before is not None
     because = f"{len(merge.parts)} shards of epoch {serving.number} were merged into one"
-    line = StoryLine(at_ns=round_.now_ns, state=EpochState.LOADING, because=because)
+    line = EpochEvent(at_ns=round_.now_ns, state=EpochState.LOADING, because=because)
     epoch = replace(
         serving,
         number=step.number,

@@ -10,7 +10,8 @@ import math
 from collections.abc import Iterator, Sequence
 from typing import Final
 
-from accel_dask.connectors.secret_options import VARIABLE_PREFIX, plain_secrets
+from accel_dask.connectors.declaration import plain_secrets
+from accel_dask.connectors.secret_options import VARIABLE_PREFIX
 from accel_dask.errors import (
     EngineDisagrees,
     EngineFailed,

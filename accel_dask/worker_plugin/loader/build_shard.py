@@ -34,7 +34,7 @@ from accel_dask.model.datasets.measurements import (
     distrusted_columns,
     one_per_column,
 )
-from accel_dask.model.datasets.parquet_types import HOLDS
+from accel_dask.model.datasets.parquet_types import CONVERSION_ERROR_MARKER
 from accel_dask.model.datasets.rollup import RollupTable, rollup_table
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.ids import DatasetId
@@ -383,7 +383,7 @@ def _translated(order: LoadOrder) -> Iterator[None]:
     except duckdb.IOException as error:
         _raise_io_error(order, where, error)
     except (duckdb.InvalidInputException, duckdb.SerializationException) as error:
-        if HOLDS in str(error):
+        if CONVERSION_ERROR_MARKER in str(error):
             raise SchemaUnsupported(
                 f"{where}: {error}; leave it out of the dataset's columns, declare another type "
                 "(--schema), or rewrite the file: times to microseconds, numbers to one type in "

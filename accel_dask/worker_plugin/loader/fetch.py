@@ -12,8 +12,8 @@ from accel_dask.connectors.source_stores import objects_of
 from accel_dask.model.datasets.dataset import Dataset
 from accel_dask.model.datasets.load_plan import LoadOrder
 from accel_dask.model.datasets.snapshot import DataFile
-from accel_dask.object_stores.copies import Copies, Part, Wanted
-from accel_dask.object_stores.objects import Tell
+from accel_dask.object_stores.copies import Copies, ObjectRef, Part
+from accel_dask.object_stores.objects import ProgressCallback
 from accel_dask.object_stores.options import is_remote
 from accel_dask.readers.source_files import (
     PathOf,
@@ -28,7 +28,7 @@ _CHUNKS_SQL: Final = (
 )
 
 
-def fetch(order: LoadOrder, directory: Path, tell: Tell | None = None) -> PathOf:
+def fetch(order: LoadOrder, directory: Path, tell: ProgressCallback | None = None) -> PathOf:
     """Where the engine finds each file of the ordered shard. Objects are copied to `directory`, as
     far as the shard needs them. `tell` is told how that gets on.
 
@@ -44,7 +44,7 @@ def fetch(order: LoadOrder, directory: Path, tell: Tell | None = None) -> PathOf
     source = Dataset(tenant=order.tenant, name=order.dataset, source=order.source)
     copies = Copies(objects_of(source, tell), directory)
     fetched = copies.footers(
-        [Wanted(location=f.path, size_bytes=f.size_bytes, version=f.version) for f in files]
+        [ObjectRef(location=f.path, size_bytes=f.size_bytes, version=f.version) for f in files]
     )
     paths = {copy.wanted.location: copy.path for copy in fetched}
     partial = [copy for copy in fetched if copy.filled_from]
@@ -53,13 +53,15 @@ def fetch(order: LoadOrder, directory: Path, tell: Tell | None = None) -> PathOf
         partial_files = [by_location[copy.wanted.location] for copy in partial]
         copies.fill(_unneeded(order, partial_files, paths), partial)
     paths |= copies.whole(
-        [Wanted(location=d.path, size_bytes=d.size_bytes) for d in deletes.values()]
+        [ObjectRef(location=d.path, size_bytes=d.size_bytes) for d in deletes.values()]
     )
     vectors: dict[str, int] = {}
     for vector in filter(None, (file.deletion_vector for file in files)):
         if vector.path:
             vectors[vector.path] = max(vectors.get(vector.path, 0), vector.end)
-    paths |= copies.whole([Wanted(location=path, size_bytes=end) for path, end in vectors.items()])
+    paths |= copies.whole(
+        [ObjectRef(location=path, size_bytes=end) for path, end in vectors.items()]
+    )
     return lambda location: paths.get(location) or local_path(location)
 
 

@@ -17,7 +17,7 @@ from typing import Final
 from accel_dask.errors import AccelError, ShardDamaged
 from accel_dask.model.codec import decode, encode
 from accel_dask.model.datasets.load_plan import SHARD_FORMAT, LoadOrder, ShardManifest
-from accel_dask.object_stores.objects import Tell
+from accel_dask.object_stores.objects import ProgressCallback
 from accel_dask.system.launch import die_with
 from accel_dask.system.ownership import make_own_directory
 from accel_dask.worker_plugin.loader.build_shard import (
@@ -33,7 +33,7 @@ from accel_dask.worker_plugin.loader.shard_dir import ShardDir, file_sha256
 _TELL_SECONDS: Final = 0.5
 
 
-def load_shard(order: LoadOrder, tell: Tell | None = None) -> ShardManifest:
+def load_shard(order: LoadOrder, tell: ProgressCallback | None = None) -> ShardManifest:
     """Build, validate and publish the ordered shard file; nothing is left behind on failure.
 
     A shard file that is already there and sound is returned as it is, its source unread. `tell` is

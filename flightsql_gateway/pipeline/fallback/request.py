@@ -45,7 +45,7 @@ def fallback_request(
     """
     tenant = query.principal.tenant
     if error is None:
-        reason = FallbackReason.POLICY if tenant in table.always_at_engines else None
+        reason = FallbackReason.POLICY if tenant in table.always_fallback_tenants else None
     else:
         reason = reason_of(error) if table.fallbacks else None
     # A fallback engine reads its own snapshot, not the epochs that a query is pinned to.

@@ -14,6 +14,7 @@ from typing import Any
 import pyarrow as pa
 
 from accel_dask.connectors.olap.settings import EngineSettings, engine_settings
+from accel_dask.connectors.registry import capabilities_of
 from accel_dask.errors import NotPortable
 from accel_dask.model.ids import TenantId
 from accel_dask.model.routing import FallbackRoute, RoutingTable
@@ -115,13 +116,14 @@ def _engine_of(route: FallbackRoute) -> tuple[EngineSettings, str]:
 
 
 def _table_of(route: FallbackRoute, writer: type[Writer]) -> EngineTable:
+    is_iceberg = capabilities_of(route.connector).has_iceberg_snapshots
     return engine_table(
         route.spec,
         route.dataset_id,
         route.source_table,
         route.snapshot_id.snapshot if route.snapshot_id else None,
         route.names_in_snapshot,
-        pins=travels(route.spec, route.dataset_id, route.connector, writer),
+        pins=travels(route.spec, route.dataset_id, writer, has_iceberg_snapshots=is_iceberg),
     )
 
 

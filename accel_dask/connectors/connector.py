@@ -1,0 +1,199 @@
+"""The `Connector` class, through which a kind of source describes itself.
+
+See docs/how-to/write-a-connector.md.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import closing, contextmanager
+from dataclasses import dataclass
+from typing import ClassVar, Final
+
+from accel_dask.connectors.base import SnapshotSource
+from accel_dask.connectors.probe import Probe, SourceFile
+from accel_dask.connectors.secret_options import ENV_SUFFIX, FILE_SUFFIX, with_secrets
+from accel_dask.errors import ConfigError, MissingPart
+from accel_dask.model.counted import counted
+from accel_dask.model.datasets.dataset import Dataset, SourceSpec
+from accel_dask.model.names import did_you_mean
+from accel_dask.object_stores.options import STORAGE_OPTIONS, scheme_of
+
+EXTRACT_DIR: Final = "extract_dir"
+"""The option that tells an extracting connector where to write its files."""
+
+CredentialProvider = Callable[[], Mapping[str, str]]
+"""Returns current object store options, including credentials."""
+
+
+@dataclass(frozen=True, slots=True)
+class Option:
+    """An option that users set with `--option NAME=VALUE`."""
+
+    name: str
+    help: str
+    is_required: bool = False
+    is_path: bool = False
+    """Whether the CLI makes a relative path absolute. URLs are left unchanged."""
+    is_secret: bool = False
+    """Whether the value must be given indirectly, as `NAME_env` or `NAME_file`."""
+
+    @property
+    def spellings(self) -> tuple[str, ...]:
+        """The names under which users can set the option."""
+        suffixes = (ENV_SUFFIX, FILE_SUFFIX) if self.is_secret else ("",)
+        return tuple(self.name + suffix for suffix in suffixes)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Capabilities:
+    """Properties of a connector that change how the cluster treats its datasets."""
+
+    extracts: bool = False
+    """Whether planning copies the source's rows to Parquet files under `extract_dir`. The master
+    then always pins snapshots, and leaves it to the connector to time out a plan."""
+    has_iceberg_snapshots: bool = False
+    """Whether snapshot IDs are Iceberg's, so that a fallback engine can read the same snapshot."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SourceTable:
+    """A table that a connector has discovered."""
+
+    label: str
+    """The table's name at the source."""
+    source: SourceSpec
+    files: int | None = None
+    """The number of data files, or None if unknown."""
+    size_bytes: int | None = None
+    """The total size of the data files, or None if unknown."""
+
+
+class Connector:
+    """A kind of source, registered as an entry point in the group `accel_dask.connectors`.
+
+    A subclass must implement `open`; everything else has a default. Its docstring is shown to users
+    as help. The CLI and the gateway also import its module, so import drivers inside the methods.
+    """
+
+    options: ClassVar[tuple[Option, ...]] = ()
+    """The connector's options. The object store options are always accepted as well."""
+    option_prefixes: ClassVar[tuple[str, ...]] = ()
+    """Prefixes of additional options that are accepted without being listed."""
+    location_option: ClassVar[str] = "path"
+    """The option that `--location` sets."""
+    schemes: ClassVar[tuple[str, ...]] = ()
+    """URI schemes that select this connector when `--connector` is omitted."""
+    requirement: ClassVar[str] = ""
+    """The pip requirement to suggest when a driver cannot be imported."""
+    capabilities: ClassVar[Capabilities] = Capabilities()
+
+    def __init__(self, name: str) -> None:
+        self.name = name
+        """The name of the entry point, which datasets store."""
+
+    def open(self, dataset: Dataset) -> SnapshotSource:
+        """Open the source of `dataset`, whose secrets are resolved and option names are valid.
+
+        Raises:
+            ConfigError: If an option has an invalid value.
+            SourceUnavailable: If the source does not respond.
+        """
+        raise NotImplementedError
+
+    def detects(self, location: str, options: Mapping[str, str]) -> bool:  # noqa: ARG002
+        """Return whether this connector reads a source for which the user named no connector."""
+        return scheme_of(location) in self.schemes
+
+    def claim_directory(
+        self,
+        table_format: str,  # noqa: ARG002
+        directory: str,  # noqa: ARG002
+    ) -> Mapping[str, str] | None:
+        """Return the options that read a table found in a directory, or None if unsupported.
+
+        Args:
+            table_format: The lower-case name of the detected format, such as `delta` or `hudi`.
+        """
+        return None
+
+    def missing_options(self, options: Mapping[str, str]) -> Sequence[str]:
+        """Return the names of the options that a dataset needs and `options` lacks."""
+        return [one.name for one in self.options if one.is_required and not options.get(one.name)]
+
+    def check_declaration(self, dataset: Dataset) -> None:  # noqa: ARG002
+        """Raise `ConfigError` for options that must not be stored. This must not perform I/O."""
+        return
+
+    def discover(
+        self,
+        dataset: Dataset,  # noqa: ARG002
+        on_skip: Callable[[str], None],  # noqa: ARG002
+    ) -> Iterable[SourceTable]:
+        """Return the tables at the location of `dataset`, sorted by label.
+
+        Secrets are not resolved, because the returned sources are stored. Use `with_secrets`.
+
+        Args:
+            on_skip: Called with the reason for each table that cannot be declared.
+        """
+        raise ConfigError(
+            f"The {self.name} connector cannot list tables. Use `accel-dask dataset create`."
+        )
+
+    def check_connectivity(self, probe: Probe) -> SourceFile | None:
+        """Run the steps of `accel-dask source test`, and return a data file for hosts to read."""
+        return self.check_files(probe, probe.dataset.source.option(self.location_option) or "")
+
+    def list_files(self, dataset: Dataset) -> Sequence[SourceFile]:
+        """Return the data files of the latest snapshot."""
+        with closing(self.open_source(dataset)) as source:
+            return source.preview(None).files
+
+    def credential_provider(self, dataset: Dataset) -> CredentialProvider | None:  # noqa: ARG002
+        """Return a provider of object store credentials that the source issues, or None."""
+        return None
+
+    # Subclasses call the methods below but do not override them.
+
+    def open_source(self, dataset: Dataset) -> SnapshotSource:
+        """Resolve secrets, validate the option names and call `open`."""
+        dataset = with_secrets(dataset)
+        self.check_option_names(dict(dataset.source.options), f"{dataset.dataset_id}: ")
+        with self.reporting_missing_packages(dataset):
+            return self.open(dataset)
+
+    def check_option_names(self, names: Iterable[str], prefix: str = "") -> None:
+        """Raise `ConfigError`, with a message that starts with `prefix`, for an unknown option."""
+        known = STORAGE_OPTIONS | {option.name for option in self.options}
+        for name in names:
+            if name not in known and not name.startswith(self.option_prefixes):
+                raise ConfigError(
+                    f"{prefix}The {self.name} connector has no option {name!r}"
+                    f"{did_you_mean(name, known) or '.'} To list its options, run: "
+                    f"accel-dask source connectors {self.name}"
+                )
+
+    def check_files(self, probe: Probe, location: str) -> SourceFile | None:
+        """Connect to the object store of `location`, list the files and return the first one."""
+        credentials = probe.connect_store(location)
+        files = probe.step(
+            "files",
+            lambda: self.list_files(probe.dataset),
+            lambda files: counted(len(files), "file"),
+            credentials,
+        )
+        return files[0] if files else None
+
+    @contextmanager
+    def reporting_missing_packages(self, dataset: Dataset) -> Iterator[None]:
+        """Convert an `ImportError` to `MissingPart`, which names the package to install."""
+        try:
+            yield
+        except MissingPart:
+            raise
+        except ImportError as error:
+            raise MissingPart(
+                f"{dataset.dataset_id}: The {self.name} connector cannot import {error.name}. "
+                f'Run: pip install "{self.requirement or error.name}"'
+            ) from error

@@ -1,0 +1,97 @@
+"""The entry point of the database connector, which is registered as `engine`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from contextlib import closing
+
+from accel_dask.connectors.base import SnapshotSource
+from accel_dask.connectors.connector import (
+    EXTRACT_DIR,
+    Capabilities,
+    Connector,
+    Option,
+    SourceTable,
+)
+from accel_dask.connectors.olap.settings import ALL_SCHEMES, kind_at
+from accel_dask.connectors.probe import Probe
+from accel_dask.connectors.secret_options import with_secrets
+from accel_dask.model.counted import counted
+from accel_dask.model.datasets.dataset import Dataset
+
+
+class DatabaseConnector(Connector):
+    """Reads a table or query from PostgreSQL, MySQL or a Flight SQL server.
+
+    A snapshot is the content of the table at one point in time. Its rows are extracted to Parquet
+    files, which the cluster retains while it serves the snapshot.
+    """
+
+    requirement = "accel-dask[olap]"
+    capabilities = Capabilities(extracts=True)
+    location_option = "uri"
+    schemes = ALL_SCHEMES
+    options = (
+        Option(
+            "uri",
+            "The database's address: `postgresql://host/database`, `mysql://host/database`, or "
+            "`grpc://host:port` for Arrow Flight SQL. Append `+tls` to the scheme to use TLS.",
+            is_required=True,
+        ),
+        Option("table", "The table's name, as SCHEMA.NAME."),
+        Option("query", "A SELECT statement in the database's own dialect, instead of `table`."),
+        Option(
+            "partition_by",
+            "A column that separates old rows from new ones, such as a date. Timestamps are "
+            "truncated to days. When rows change, only their partitions are reloaded.",
+        ),
+        Option("user", "The user name."),
+        Option("password", "The user's password.", is_secret=True),
+        Option("tls_ca_file", "A file with the CA certificates to trust."),
+        Option(
+            "dialect",
+            "The kind of server, if the scheme does not imply it: `starrocks`, `doris` or "
+            "`dremio`.",
+        ),
+        Option("seconds", "The timeout for reading the table, in seconds. The default is 3600."),
+        Option(
+            "recheck_seconds",
+            "The maximum time between reads of a polled table, even if the database reports no "
+            "change. The default is 600.",
+        ),
+        Option(
+            EXTRACT_DIR,
+            "The directory or object store location for the extracted files. It overrides the "
+            "master's setting of the same name.",
+        ),
+    )
+
+    def open(self, dataset: Dataset) -> SnapshotSource:
+        from accel_dask.connectors.database.source import EngineSource
+
+        return EngineSource(dataset)
+
+    def check_declaration(self, dataset: Dataset) -> None:
+        if uri := dataset.source.option("uri"):
+            kind_at(uri, str(dataset.dataset_id))
+
+    def discover(self, dataset: Dataset, on_skip: Callable[[str], None]) -> Iterable[SourceTable]:  # noqa: ARG002
+        from accel_dask.connectors.database.list_tables import list_tables
+
+        return [
+            SourceTable(label=name, source=dataset.source.with_options(table=name))
+            for name in list_tables(with_secrets(dataset))
+        ]
+
+    def check_connectivity(self, probe: Probe) -> None:
+        from accel_dask.connectors.database.list_tables import list_tables
+
+        probe.connect("database", probe.dataset.source.option("uri") or "")
+        if not any(map(probe.dataset.source.option, ("table", "query"))):
+            probe.select_first_table(list_tables)
+
+        def count_columns() -> int:
+            with closing(self.open_source(probe.dataset)) as source:
+                return len(source.preview(None).columns)
+
+        probe.step("table", count_columns, lambda count: f"{counted(count, 'column')} can be read")

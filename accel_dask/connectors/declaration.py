@@ -1,0 +1,87 @@
+"""Builds and validates the source of a dataset before it is stored, without contacting it."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from pathlib import Path
+
+from accel_dask.connectors.connector import Connector
+from accel_dask.connectors.registry import (
+    connector_names,
+    connector_of,
+    connector_or_default,
+    working_connectors,
+)
+from accel_dask.connectors.secret_options import (
+    ENV_SUFFIX,
+    FILE_SUFFIX,
+    VARIABLE_PREFIX,
+    looks_secret,
+)
+from accel_dask.errors import ConfigError
+from accel_dask.model.datasets.dataset import Dataset, SourceSpec
+
+
+def detect_connector(location: str, options: Mapping[str, str]) -> Connector:
+    """Return the only connector that recognizes the location or the options.
+
+    Raises:
+        ConfigError: If no connector or more than one does.
+    """
+    matches = [one for one in working_connectors() if one.detects(location, options)]
+    if len(matches) == 1:
+        return matches[0]
+    if matches:
+        raise ConfigError(
+            f"Several connectors can read this source: {', '.join(one.name for one in matches)}. "
+            "Choose one with --connector."
+        )
+    raise ConfigError(
+        "Cannot determine the kind of source. Use --parquet, --delta, --catalog-uri or --engine, "
+        f"or --connector with --location. Installed connectors: {', '.join(connector_names())}."
+    )
+
+
+def source_spec(connector: str, options: Mapping[str, str]) -> SourceSpec:
+    """Return a source with absolute paths, because the master has its own working directory."""
+    paths = {option.name for option in connector_or_default(connector).options if option.is_path}
+    absolute = {
+        name: str(Path(value).absolute())
+        for name, value in options.items()
+        if name in paths and value and "://" not in value
+    }
+    return SourceSpec(connector=connector, options=tuple(sorted({**options, **absolute}.items())))
+
+
+def check_source(dataset: Dataset) -> None:
+    """Check that the source of `dataset` is safe to store.
+
+    Raises:
+        ConfigError: If the connector is unknown or rejects the options, or if an option contains a
+            secret or names an environment variable that is not allowed.
+    """
+    connector = connector_of(dataset)
+    for name, value in dataset.source.options:
+        if name.endswith(ENV_SUFFIX) and not value.startswith(VARIABLE_PREFIX):
+            raise ConfigError(
+                f"{dataset.dataset_id}: The variable in {name} must begin with {VARIABLE_PREFIX}."
+            )
+    connector.check_declaration(dataset)
+    for name in plain_secrets(dataset):
+        raise ConfigError(
+            f"{dataset.dataset_id}: Option {name} contains a secret, which anyone with access to "
+            "the metastore could read. Put it in an environment variable of the scheduler and set "
+            f"{name}{ENV_SUFFIX}={VARIABLE_PREFIX}..., or put it in a file on the scheduler's "
+            f"machine and set {name}{FILE_SUFFIX}=/path."
+        )
+
+
+def plain_secrets(dataset: Dataset) -> tuple[str, ...]:
+    """Return the options that contain a secret, as datasets from earlier versions may."""
+    options = connector_or_default(dataset.source.connector).options
+    declared = {option.name for option in options if option.is_secret}
+    return tuple(
+        name
+        for name, value in dataset.source.options
+        if value and (name in declared or looks_secret(name, value))
+    )
