@@ -187,9 +187,9 @@ def test_a_copy_that_the_disk_takes_only_in_part_is_an_error(
     store.put_bytes("full/a", b"x" * 100_000)
     script = f"""
 import pathlib, resource
-from accel_dask.object_stores.copies import Copies, Objects, Wanted
+from accel_dask.object_stores.copies import Copies, Objects, ObjectRef
 resource.setrlimit(resource.RLIMIT_FSIZE, (60_000, 60_000))
-wanted = Wanted(location="s3://lake/full/a", size_bytes=100_000)
+wanted = ObjectRef(location="s3://lake/full/a", size_bytes=100_000)
 Copies(Objects({{}}), pathlib.Path({str(tmp_path)!r})).whole([wanted])
 """
     ended = subprocess.run([sys.executable, "-Bc", script], capture_output=True, check=False)
