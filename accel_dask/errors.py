@@ -1,4 +1,4 @@
-"""The one error tree; every part of accel-dask raises these and nothing else.
+"""The error hierarchy. Every part of accel-dask raises only these errors.
 
 AccelError
 ├─ ConfigError              MissingPart · AccessRefused
@@ -24,8 +24,8 @@ AccelError
                             UnknownColumn · UnknownLabel · ResultTooLarge ·
                             SchemaChanged · FallbackForbidden
 
-Three attributes say what a caller may do: `retryable` (the same request may succeed
-when it is sent again), `falls_back` (another engine may answer it) and `advice`, in words.
+Three attributes guide the caller. `retryable` means that the same request may succeed if it is sent
+again, `falls_back` means that a fallback engine may run it, and `advice` describes the remedy.
 `code` is the stable, machine-readable name that clients see.
 """
 
@@ -39,32 +39,31 @@ _SIGNED_QUERY: Final = re.compile(
     r"(?:\?[\w%&=+./:;~*-]*?)?\b(?:x-amz-[\w-]+=|x-goog-[\w-]+=|signature=|sig=)[\w%&=+./:;~*-]+",
     re.IGNORECASE,
 )
-"""Of S3, Google and Azure. What stands before it may be cut off."""
+"""Matches the query string of a signed S3, Google or Azure URL, even if the URL is truncated."""
 
 
 def without_signatures(text: str) -> str:
-    """`text` without the queries of signed links, which open an object for whoever has them."""
+    """Remove the query strings of signed URLs, which grant access to anyone who reads them."""
     return _SIGNED_QUERY.sub("?...", text)
 
 
 class AccelError(Exception):
-    """Base of everything that accel-dask raises on purpose."""
+    """Base class of all errors that accel-dask raises deliberately."""
 
     retryable: ClassVar[bool] = False
     falls_back: ClassVar[bool] = False
     quotes_query: ClassVar[bool] = False
-    """Whether the error's text may have parts of the query in it, and with them values that users
-    wrote."""
-    advice: ClassVar[str] = "Read the message; it says what to do."
-    """What to do about errors of this kind, for the reference of errors."""
+    """Whether the message may quote the query, and so contain values supplied by users."""
+    advice: ClassVar[str] = "Follow the instructions in the error message."
+    """The remedy for errors of this class, as shown in the error reference."""
     code: ClassVar[str] = "ACCEL_ERROR"
 
-    def __init__(self, *args: object, **of_base: Any) -> None:
-        told = (without_signatures(part) if isinstance(part, str) else part for part in args)
-        super().__init__(*told, **of_base)
+    def __init__(self, *args: object, **kwargs: Any) -> None:
+        redacted = (without_signatures(part) if isinstance(part, str) else part for part in args)
+        super().__init__(*redacted, **kwargs)
 
     def for_logs(self) -> str:
-        """The error and its cause for a log, without what users wrote."""
+        """Describe the error and its cause for a log, omitting any text supplied by users."""
         cause = self.__cause__
         if self.quotes_query:
             return f"{self.code} ({type(cause or self).__name__})"
@@ -72,20 +71,20 @@ class AccelError(Exception):
         return f"{self.code}: {self}{without_signatures(because)}"
 
     def _render_traceback_(self) -> list[str]:
-        """For IPython: the caller's own lines and the message, without those of libraries."""
+        """Return a short traceback for IPython, with only the user's frames and the message."""
         import sysconfig
         import traceback
         from pathlib import Path
 
         libraries = (str(Path(__file__).parent), sysconfig.get_path("stdlib"))
-        own = []
+        user_frames = []
         for frame in traceback.extract_tb(self.__traceback__):
             is_installed = "-packages" in frame.filename
             if not is_installed and not frame.filename.startswith(libraries):
                 is_cell = "ipykernel" in frame.filename or frame.filename.startswith("<ipython")
                 place = "cell" if is_cell else Path(frame.filename).name
-                own.append(f"{place}, line {frame.lineno}: {frame.line}")
-        return [*own, f"{type(self).__name__}: {self}"]
+                user_frames.append(f"{place}, line {frame.lineno}: {frame.line}")
+        return [*user_frames, f"{type(self).__name__}: {self}"]
 
     def __init_subclass__(cls) -> None:
         super().__init_subclass__()
@@ -93,54 +92,62 @@ class AccelError(Exception):
 
 
 class ConfigError(AccelError):
-    """A setting is missing, malformed or contradicts another."""
+    """A setting is missing, is malformed or conflicts with another setting."""
 
-    advice = "Correct the setting, option or argument that the message names."
+    advice = "Correct the setting, option or argument named in the message."
 
 
 class MissingPart(ConfigError, ImportError):
-    """A package is not installed. The message says what to install."""
+    """A required package is not installed. The message gives the command to install it."""
 
 
 class AccessRefused(ConfigError):
-    """A source does not take the credentials that it was shown, or there are none for it."""
+    """A source rejected the credentials, or no credentials are configured for it."""
 
     advice = (
-        "Give the process that reads the source the right credentials. `accel-dask source test` "
-        "shows which ones each machine has."
+        "Give valid credentials to the process that reads the source. `accel-dask source test` "
+        "shows which credentials each machine uses."
     )
 
 
 class StoreError(AccelError):
-    """The state store could not do what was asked."""
+    """A metastore operation failed."""
 
-    advice = "Look at the scheduler's log and at etcd. If it happens again, report it with the log."
+    advice = (
+        "Check the logs of the scheduler and of etcd. If the error recurs, report it and "
+        "include the logs."
+    )
 
 
 class StoreUnavailable(StoreError):
-    """No member of the store answered in time; nothing was changed."""
+    """No member of the metastore responded in time. Nothing was changed."""
 
-    advice = "Check that etcd runs and that `[store] endpoints` names it. Queries go on meanwhile."
+    advice = (
+        "Check that etcd is running and that `[store] endpoints` is correct. Queries continue "
+        "to work during the outage."
+    )
     retryable = True
 
 
 class OutcomeUnknown(StoreError):
-    """A write was sent but its answer was lost: it may or may not be in place."""
+    """A write was sent to the metastore, but the response was lost. The write may or may not have
+    been applied.
+    """
 
-    advice = "Look whether the change is there, then send it again if it is not."
+    advice = "Check whether the change was applied, and repeat it if it was not."
 
 
 class CommitConflict(StoreError):
-    """A requirement of the commit did not hold; nothing was changed."""
+    """A precondition of a metastore transaction failed. Nothing was changed."""
 
-    advice = "Somebody changed the same thing at the same time. Look at it and try again."
+    advice = "Another process changed the same record concurrently. Review the change and retry."
     retryable = True
 
 
 class WatchCompacted(StoreError):
-    """The revision asked for is no longer kept; read afresh and watch from there."""
+    """The requested metastore revision has been compacted."""
 
-    advice = "Nothing: the process reads everything again by itself."
+    advice = "No action is needed. The process reads the current records again automatically."
     retryable = True
 
     def __init__(self, message: str, compact_revision: int = 0) -> None:
@@ -149,347 +156,374 @@ class WatchCompacted(StoreError):
 
 
 class LeaseLost(StoreError):
-    """The lease expired or was revoked; what it guarded may belong to another process."""
+    """A lease expired or was revoked. Another process may have taken over its role."""
 
     advice = (
-        "Nothing, if it happens once: the process registers again. Else look at the machine's "
-        "load and at etcd."
+        "No action is needed if this happens once, because the process registers again. If it "
+        "recurs, check the load on the machine and the health of etcd."
     )
 
 
 class StoreMismatch(StoreError):
-    """The store that answered is another cluster, or one whose history went back."""
+    """The metastore belongs to a different cluster, or was rolled back to an earlier state."""
 
     advice = (
-        "Check `[store] endpoints` and `prefix`. After restoring a backup of etcd, restart "
-        "the process."
+        "Check `[store] endpoints` and `prefix`. After restoring an etcd backup, restart the "
+        "process."
     )
 
 
 class WaitTimedOut(StoreError):
-    """The cluster's records did not show the expected state in time."""
+    """The cluster did not reach the expected state within the timeout."""
 
-    advice = "What was asked for goes on. `accel-dask status` says what it waits for."
+    advice = (
+        "The operation continues in the background. `accel-dask status` shows what it is "
+        "waiting for."
+    )
 
 
 class IllegalTransition(AccelError):
-    """A record was asked to move to a state that its own does not lead to."""
+    """A record was moved to a state that cannot follow its current state."""
 
-    advice = "This is a bug. Report it with the log."
+    advice = "This is a bug. Report it and include the log."
 
 
 class InvariantViolated(AccelError):
-    """The cluster's records contradict each other: a bug, never a user's fault."""
+    """The cluster's records are inconsistent. This is always a bug, never a user error."""
 
-    advice = "This is a bug. Report it with the log."
+    advice = "This is a bug. Report it and include the log."
 
 
 class LoadError(AccelError):
-    """A snapshot could not become an epoch."""
+    """A snapshot could not be loaded."""
 
-    advice = "Correct what the reason names, then publish again. The epoch before keeps serving."
+    advice = (
+        "Correct the problem described in the message, then publish again. The previous epoch "
+        "keeps serving."
+    )
 
 
 class SourceUnavailable(LoadError):
-    """The source did not answer; it may later."""
+    """The source did not respond. The failure may be temporary."""
 
-    advice = "Check the catalog's address and the mount of the files, then publish again."
+    advice = "Check the catalog's address and that the files are accessible, then publish again."
     retryable = True
 
 
 class SnapshotGone(LoadError):
-    """The snapshot, or a file of it, is no longer at the source."""
+    """The snapshot, or one of its files, no longer exists at the source."""
 
     advice = (
-        "Publish the newest snapshot. Keep snapshots at the source for longer than a load takes."
+        "Publish the newest snapshot. Configure the source to retain snapshots for longer than "
+        "a load takes."
     )
 
 
 class NotAcceleratable(LoadError):
-    """The snapshot uses a feature that is not read right here, so it is refused."""
+    """The snapshot uses a feature that accel-dask cannot read correctly, so it is rejected."""
 
-    advice = "Rewrite the table as the message says, or leave the column out with `columns`."
+    advice = "Rewrite the table as described in the message, or exclude the column with `columns`."
 
 
 class SchemaUnsupported(LoadError):
-    """The engine cannot hold a column of this type, or the declared column is absent."""
+    """A column has an unsupported type, or a declared column does not exist."""
 
-    advice = "Leave the column out with `columns`, or write it as a type that the message names."
+    advice = "Exclude the column with `columns`, or convert it to a type named in the message."
 
 
 class ValidationFailed(LoadError):
-    """A file of the source cannot be read, or the loaded rows do not match its metadata."""
+    """A source file cannot be read, or the loaded rows do not match the file's metadata."""
 
-    advice = "Rewrite the files that the message names, then publish again."
+    advice = "Rewrite the files named in the message, then publish again."
 
 
 class ShardDamaged(LoadError):
-    """A shard file is not the one that its manifest describes."""
+    """A shard file does not match its manifest."""
 
     advice = (
-        "Nothing: the shard is removed and loaded again. If it recurs, check the host's memory."
+        "No action is needed, because the shard is reloaded automatically. If the error "
+        "recurs, check the host's memory."
     )
     retryable = True
 
 
 class LoaderCrashed(LoadError):
-    """The loader process ended without a result."""
+    """The loader process exited without a result."""
 
     advice = (
-        "It is tried again by itself. If it recurs, give loaders more memory (`[host] "
-        "loader_memory_bytes`)."
+        "The load is retried automatically. If the error recurs, raise `[host] "
+        "loader_memory_bytes`."
     )
     retryable = True
 
 
 class AdmissionError(AccelError):
-    """The tenant's quota does not admit the request."""
+    """The request would exceed the tenant's quota."""
 
-    advice = "Raise the quota that the message names."
+    advice = "Raise the quota named in the message."
 
 
 class QuotaExceeded(AdmissionError):
-    """More memory than the tenant's or the host's budget holds."""
+    """The data needs more memory than the tenant's or the host's budget allows."""
 
     advice = (
-        "Raise the quota that the message names, hold fewer columns or rows, or allow cold shards."
+        "Raise the quota named in the message, load fewer columns or rows, or allow cold shards."
     )
 
 
 class ResourceExhausted(AdmissionError):
-    """More queries came at once than there are slots; every overload is refused with this error."""
+    """There are more concurrent queries than slots. Every kind of overload is reported with this
+    error.
+    """
 
-    advice = "Come back after the time that the message names. If it recurs, raise `concurrency`."
+    advice = "Retry after the delay given in the message. If the error recurs, raise `concurrency`."
     retryable = True
     falls_back = True
 
     @property
     def retry_after_ms(self) -> int:
-        """When to come back, as its message says; 0: it does not."""
+        """The retry delay given in the message, or 0 if there is none."""
         match = _RETRY_AFTER.search(str(self))
         return int(match[1]) if match else 0
 
 
 class AuthError(AccelError):
-    """The caller is not known."""
+    """The client could not be authenticated."""
 
-    advice = "Check user and token."
+    advice = "Check the user name and the token."
 
 
 class Unauthenticated(AuthError):
-    """The token is missing, wrong or expired."""
+    """The token is missing, invalid or expired."""
 
     advice = (
-        "Check user and token. An operator makes a new token with `accel-dask user rotate-token`."
+        "Check the user name and the token. An operator can issue a new token with `accel-dask "
+        "user rotate-token`."
     )
 
 
 class QueryError(AccelError):
-    """The query itself cannot be answered as it stands."""
+    """The query cannot be run as written."""
 
-    advice = "Change the query as the message says."
+    advice = "Change the query as described in the message."
     quotes_query = True
 
 
 class InvalidQuery(QueryError):
-    """The text is not a SQL query that parses and binds."""
+    """The statement is not valid SQL, or its names or types cannot be resolved."""
 
-    advice = "Correct the SQL at the place that the message names."
+    advice = "Correct the SQL at the position given in the message."
 
 
 class UnknownTable(QueryError):
-    """The tenant has no dataset of that name. Another tenant's dataset gives the same answer."""
+    """The tenant has no dataset of that name. The same error is returned for another tenant's
+    dataset.
+    """
 
-    advice = "List the datasets (`accel-dask dataset list`). A new one must be published first."
+    advice = (
+        "List the datasets with `accel-dask dataset list`. A new dataset must be published "
+        "before it can be queried."
+    )
 
 
 class UnsupportedQuery(QueryError):
-    """The query uses a construct, function or statement that is not served here."""
+    """The query uses a statement, construct or function that is not supported."""
 
-    advice = "Write the query as the message says. The SQL reference lists what is served."
+    advice = (
+        "Rewrite the query as described in the message. The SQL reference lists what is supported."
+    )
 
 
 class ReadOnly(QueryError):
-    """The statement would change something; this is a read-only cache."""
+    """The statement would modify data, but accel-dask is read-only."""
 
-    advice = "Change the data at its source, then publish it."
+    advice = "Change the data at its source, then publish the dataset."
 
 
 class LimitExceeded(QueryError):
-    """A bound of the request or of the tenant was reached."""
+    """The query exceeded a limit of the request or of the tenant."""
 
-    advice = "Ask for less, or have the operator raise the limit that the message names."
+    advice = "Request less data, or ask an operator to raise the limit named in the message."
     falls_back = True
     quotes_query = False
 
 
 class TextLimit(LimitExceeded):
-    """The SQL text, its nesting or its lists are larger than the gate accepts."""
+    """The SQL text is too long, is nested too deeply, or contains too long a list."""
 
-    advice = "Send a shorter query: join with a dataset in place of a long list."
+    advice = "Send a shorter query. For example, join with a dataset instead of using a long list."
     falls_back = False
 
 
 class RowLimit(LimitExceeded):
-    """The answer has more rows than the tenant's limit."""
+    """The result exceeds the tenant's row limit."""
 
-    advice = "Aggregate, or add a LIMIT. An operator can raise `max_result_rows`."
+    advice = "Aggregate the rows or add a LIMIT clause. An operator can raise `max_result_rows`."
 
 
 class ByteLimit(LimitExceeded):
-    """The answer has more bytes than the limit."""
+    """The result exceeds the size limit."""
 
     advice = "Select fewer columns or rows. An operator can raise `max_result_bytes`."
 
 
 class CpuLimit(LimitExceeded):
-    """The query used more CPU time than the limit."""
+    """The query exceeded its CPU time limit."""
 
-    advice = "Filter more, or declare a rollup. An operator can raise `max_cpu_ms`."
+    advice = "Add a more selective filter, or declare a rollup. An operator can raise `max_cpu_ms`."
 
 
 class ScanLimit(LimitExceeded):
-    """The query would read, or move between executors, more than the tenant's limit."""
+    """The query would exceed the tenant's limit on data scanned or transferred between executors."""
 
     advice = (
-        "Filter by the column that the dataset is sorted by. An operator can raise the limit "
-        "that the message names."
+        "Filter on the dataset's sort column. An operator can raise the limit named in the message."
     )
     reads: tuple[Any, ...] = ()
-    """The query's `ShardReads`, where it is refused because too many of them are cold."""
+    """The query's `ShardReads`, if it was rejected for reading too many cold shards."""
 
 
 class MemoryLimit(LimitExceeded):
-    """The query needs more memory than the executor's budget."""
+    """The query needs more memory than the executor's budget allows."""
 
     advice = (
-        "Group by fewer values, or select fewer columns. An operator can raise "
+        "Reduce the number of groups, or select fewer columns. An operator can raise "
         "`executor_memory_bytes`."
     )
 
 
 class DeadlineExceeded(LimitExceeded):
-    """The total time allowed for the query has passed."""
+    """The query exceeded its time limit."""
 
-    advice = "Filter more, or declare a rollup. An operator can raise `deadline_ms`."
+    advice = (
+        "Add a more selective filter, or declare a rollup. An operator can raise `deadline_ms`."
+    )
 
 
 class RoutingError(AccelError):
-    """The plan could not be brought to an executor."""
+    """The query could not be routed to an executor."""
 
-    advice = "Try again. If it recurs, look at `accel-dask status`."
+    advice = "Retry the query. If the error recurs, check `accel-dask status`."
 
 
 class NotResident(RoutingError):
-    """The dataset has no epoch in memory (yet)."""
+    """The dataset has no epoch in memory."""
 
     advice = (
-        "Publish the dataset, or wait until it is loaded: `accel-dask status` says what it "
-        "waits for."
+        "Publish the dataset, or wait until it has loaded. `accel-dask status` shows the progress."
     )
     falls_back = True
 
 
 class StaleEpoch(RoutingError):
-    """The ticket names an epoch that this executor does not serve (any more)."""
+    """The ticket refers to an epoch that the executor does not serve."""
 
-    advice = "Nothing: the gateway asks again with its newest routing table."
+    advice = "No action is needed. The gateway retries with its latest routing table."
     retryable = True
 
 
 class EpochRetired(RoutingError):
-    """The query is pinned to an epoch that its dataset does not serve (any more)."""
+    """The query is pinned to an epoch that is no longer served."""
 
-    advice = "End the transaction, or take a new snapshot (`with session.snapshot():`); ask again."
+    advice = (
+        "End the transaction or take a new snapshot (`with session.snapshot():`), then run the "
+        "query again."
+    )
 
 
 class ExecutorUnavailable(RoutingError):
-    """The executor did not answer, or went away before the first batch."""
+    """The executor did not respond, or exited before it returned the first batch."""
 
-    advice = "Try again: an executor is back within a second. If not, look at `accel-dask status`."
+    advice = (
+        "Retry the query. An executor normally restarts within a second. If the error "
+        "persists, check `accel-dask status`."
+    )
     retryable = True
     falls_back = True
 
 
 class ColdReadFailed(RoutingError):
-    """A file of the snapshot is gone, was replaced or cannot be read; nothing was answered."""
+    """A file of the snapshot is missing, was replaced or cannot be read. No result was returned."""
 
-    advice = "Publish the dataset again: a file of its snapshot changed or is gone."
+    advice = "Publish the dataset again, so that it refers to the current files."
     retryable = True
     falls_back = True
 
 
 class ColdStoreUnavailable(ColdReadFailed):
-    """The object store of a dataset does not answer, so what is not in memory cannot be read."""
+    """The dataset's object store is not responding, so its cold shards cannot be read."""
 
     advice = (
-        "Start the store again, or look at the network between it and the hosts: `accel-dask "
-        "source test` says how far each gets. Queries work again by themselves."
+        "Restart the object store, or check the network between it and the hosts with "
+        "`accel-dask source test`. Queries recover automatically."
     )
 
 
 class FallbackError(AccelError):
-    """The engine behind memory could not answer in its place."""
+    """The fallback engine could not run the query."""
 
-    advice = "Look at the engine and its settings."
+    advice = "Check the fallback engine and its settings."
 
 
 class NotPortable(FallbackError):
-    """The engine might answer this query otherwise than DuckDB, so it is not asked."""
+    """The query was not sent to the fallback engine, because its result might differ from DuckDB's."""
 
-    advice = "Write the query more simply, or have memory answer it."
+    advice = "Simplify the query, or run it when the data is in memory."
 
 
 class EngineUnavailable(FallbackError):
-    """The engine did not answer, or has failed so often that its circuit breaker is open."""
+    """The fallback engine did not respond, or its circuit breaker is open after repeated failures."""
 
-    advice = "Check that the engine runs. It is tried again by itself."
+    advice = "Check that the fallback engine is running. The gateway reconnects automatically."
     retryable = True
 
 
 class EngineFailed(FallbackError):
-    """The engine refused the query, or failed on it."""
+    """The fallback engine rejected the query or failed while running it."""
 
-    advice = "Look at the engine's log."
+    advice = "Check the fallback engine's log."
 
 
 class EngineDisagrees(FallbackError):
-    """The engine's answer contradicts the query: other types, rows beyond a LIMIT, half an answer.
-    Such an answer is never shown."""
+    """The fallback engine's result is inconsistent with the query. It has the wrong types, exceeds
+    a LIMIT or is incomplete. Such a result is never returned to the client.
+    """
 
-    advice = "Give the engine's table the column types that the message names."
+    advice = "Change the columns of the fallback engine's table to the types named in the message."
 
 
 class QueryCancelled(AccelError):
-    """The client went away or cancelled."""
+    """The client canceled the query or disconnected."""
 
-    advice = "Nothing: somebody stopped the query."
+    advice = "No action is needed."
 
 
 class ClientError(AccelError):
-    """A frame of the notebook client cannot do what was asked; nothing was sent."""
+    """The notebook client cannot perform the operation. No query was sent."""
 
-    advice = "Change the code as the message says."
+    advice = "Change the code as described in the message."
 
 
 class UnsupportedOperation(ClientError, NotImplementedError):
-    """The operation has no bounded SQL. The message says what to write instead."""
+    """The client does not support the operation. The message suggests an alternative."""
 
-    advice = "Write what the message says. For the rest, `.compute()` first and go on in pandas."
+    advice = (
+        "Use the alternative given in the message, or call `.compute()` and continue in pandas."
+    )
 
 
 class UnsupportedAttribute(UnsupportedOperation, AttributeError):
-    """The attribute has no bounded SQL, so that `hasattr` says it is absent."""
+    """The client does not support the attribute. `hasattr` reports it as missing."""
 
 
 class OrderRequired(ClientError):
-    """The result depends on the order of rows, and the frame has none."""
+    """The result depends on row order, but the frame is not sorted."""
 
     advice = "Sort the frame first: `.sort_values(...)`."
 
 
 class AlignmentError(ClientError):
-    """Two series are not of the same rows."""
+    """Two series do not come from the same rows, so they cannot be aligned."""
 
     advice = "Merge the two frames, or compute one of them first."
 
@@ -497,47 +531,47 @@ class AlignmentError(ClientError):
 class UnknownColumn(ClientError, KeyError):
     """The frame has no column of that name."""
 
-    advice = "Look at `frame.columns`; the message names the nearest."
+    advice = "Check `frame.columns`. The message suggests the closest name."
 
-    __str__ = Exception.__str__  # KeyError's own is the repr
+    __str__ = Exception.__str__  # KeyError.__str__ would return the repr.
 
 
 class UnknownLabel(ClientError, KeyError):
-    """No row of the frame has that label in its index."""
+    """The frame's index does not contain that label."""
 
-    advice = "Look at the labels: `.reset_index()` makes a column of them."
+    advice = "Check the labels. `.reset_index()` turns them into a column."
 
     __str__ = Exception.__str__
 
 
 class ResultTooLarge(ClientError):
-    """The answer has more rows than the session fetches."""
+    """The result exceeds the session's row limit."""
 
     advice = "Aggregate or filter first, or raise `options.max_rows`."
 
 
 class SchemaChanged(ClientError):
-    """The dataset's columns are no longer those that the frame was made for."""
+    """The dataset's columns have changed since the frame was created."""
 
-    advice = "Make the frame again: `session.table(name)`."
+    advice = "Create the frame again with `session.table(name)`."
 
 
 class FallbackForbidden(ClientError):
-    """The answer came from the OLAP engine, which the session forbids."""
+    """The result came from the fallback engine, which the session does not allow."""
 
-    advice = "Wait until memory has the data, or set `options.fallback` to `warn`."
+    advice = "Wait until the data is in memory, or set `options.fallback` to `warn`."
 
 
 def integer_too_wide(column: str) -> UnsupportedQuery:
-    """What memory and fallback engines alike say of a sum that does not fit what is sent."""
+    """Return the error for an integer result, such as a sum, that does not fit in 64 bits."""
     return UnsupportedQuery(
-        f"column {column} has an integer of more than 64 bits, the most that is sent as one; "
-        "cast it to DECIMAL(38, 0) to have all its digits"
+        f"Column {column} contains an integer of more than 64 bits. Cast it to DECIMAL(38, 0) "
+        "to get all of its digits."
     )
 
 
 def error_class(code: str) -> type[AccelError]:
-    """The class of the tree whose `code` this is; `AccelError` for an unknown one."""
+    """Return the error class with this code, or `AccelError` if the code is unknown."""
     pending: list[type[AccelError]] = [AccelError]
     while pending:
         cls = pending.pop()

@@ -1,1 +1,1 @@
-"""The state store: etcd. Entry: `connect`; what a store must do: `base`."""
+"""The metastore, which is etcd. `connect` opens it, and `base` defines its interface."""

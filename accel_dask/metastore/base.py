@@ -1,7 +1,8 @@
-"""What a state store must do: etcd's, and its twin in memory for tests. One suite tests both.
+"""The metastore interface, implemented by etcd and by an in-memory store for tests.
 
-Stores speak bytes and string keys below the cluster's prefix. `records.py` puts typed records
-and commits on top, `mirror.py` a watch-fed view.
+One test suite covers both. The interface deals in bytes, and in string keys relative to the
+cluster's prefix. `records.py` adds typed records and commits, and `mirror.py` adds a view that a
+watch keeps up to date.
 """
 
 from __future__ import annotations
@@ -11,15 +12,17 @@ from dataclasses import dataclass
 from typing import Final, Protocol, Self
 
 MAX_TRANSACTION_OPS: Final = 512
-"""Compares, and operations, of one transaction. Our own etcd members are started with it;
-an external cluster needs `--max-txn-ops=512` (etcd's default is 128)."""
+"""The maximum number of comparisons, and of operations, in one transaction. Embedded etcd members
+are started with this limit. An external cluster needs `--max-txn-ops=512`, since the default is
+128.
+"""
 MAX_REQUEST_BYTES: Final = 1_500_000
-"""Keys and values of one transaction; etcd's own limit is 1.5 MiB."""
+"""The maximum size of the keys and values in one transaction. etcd's own limit is 1.5 MiB."""
 
 
 @dataclass(frozen=True, slots=True)
 class KeyValue:
-    """A key with its value and revisions. `key` has no cluster prefix."""
+    """A key with its value and revisions. `key` does not include the cluster's prefix."""
 
     key: str
     value: bytes
@@ -52,9 +55,9 @@ Event = PutEvent | DeleteEvent
 
 @dataclass(frozen=True, slots=True)
 class WatchBatch:
-    """All events of one or more whole revisions, in order. Never half a revision.
+    """All events of one or more revisions, in order. A revision is never split between batches.
 
-    Without events it is progress: nothing up to `revision` is still to come.
+    A batch without events reports progress: all events up to `revision` have been delivered.
     """
 
     revision: int
@@ -63,7 +66,7 @@ class WatchBatch:
 
 @dataclass(frozen=True, slots=True)
 class ModRevisionIs:
-    """The key was last written at `mod_revision`; 0: it does not exist."""
+    """Requires that the key was last written at `mod_revision`, or is absent if that is 0."""
 
     key: str
     mod_revision: int
@@ -71,7 +74,7 @@ class ModRevisionIs:
 
 @dataclass(frozen=True, slots=True)
 class CreateRevisionIs:
-    """The key was created at `create_revision`; 0: it does not exist."""
+    """Requires that the key was created at `create_revision`, or is absent if that is 0."""
 
     key: str
     create_revision: int
@@ -79,7 +82,7 @@ class CreateRevisionIs:
 
 @dataclass(frozen=True, slots=True)
 class NoneNewerUnder:
-    """No key under `prefix` has a mod revision above `revision` (blind to deletions)."""
+    """Requires that no key under `prefix` was written after `revision`. Deletions are not detected."""
 
     prefix: str
     revision: int
@@ -87,7 +90,7 @@ class NoneNewerUnder:
 
 @dataclass(frozen=True, slots=True)
 class NotNewer:
-    """The key has no mod revision above `revision`; it may be absent."""
+    """Requires that the key is absent or was not written after `revision`."""
 
     key: str
     revision: int
@@ -105,7 +108,7 @@ class PutOp:
 
 @dataclass(frozen=True, slots=True)
 class DeleteOp:
-    """Delete one key, or with `prefix` all keys that begin with it."""
+    """Deletes one key or, if `prefix` is set, all keys that begin with `key`."""
 
     key: str
     prefix: bool = False
@@ -116,81 +119,88 @@ Op = PutOp | DeleteOp
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Transaction:
-    """`ops` all at once if every compare holds, else nothing."""
+    """Operations that are applied atomically, and only if every comparison holds."""
 
     compares: tuple[Compare, ...] = ()
     ops: tuple[Op, ...]
     idempotent: bool = False
-    """The same transaction may be applied twice without harm, so that a lost answer may be
-    retried; otherwise a lost answer raises `OutcomeUnknown`."""
+    """Whether applying the transaction twice is harmless. If so, it is retried when the response is
+    lost. Otherwise a lost response raises `OutcomeUnknown`.
+    """
 
 
 class Lease(Protocol):
-    """A lease that renews itself until closed, on a thread of the store."""
+    """A lease that a background thread renews until it is closed."""
 
     @property
     def lease_id(self) -> int: ...
 
     def valid_until(self) -> float:
-        """Monotonic seconds until which the lease certainly lives: the send time of its last
-        successful renewal plus its time to live, less a margin."""
+        """Return the monotonic time until which the lease is certainly valid.
+
+        This is the send time of the last successful renewal, plus the time to live, minus a margin.
+        """
 
     def is_lost(self) -> bool:
-        """True once the store said that the lease is gone. Final."""
+        """Return whether the metastore has reported the lease as gone. This is permanent."""
 
     def is_unanswered(self) -> bool:
-        """True if the store has left two attempts in a row to renew it without an answer. One
-        could be this process's own fault: it may have been stopped meanwhile."""
+        """Return whether two consecutive renewals received no response.
+
+        One missed response is not enough, because this process may have been suspended meanwhile.
+        """
 
     def close(self) -> None:
-        """Stop renewing and revoke: keys on it vanish now, or when it has expired if the store does
-        not answer."""
+        """Stop renewing the lease and revoke it, which deletes its keys.
+
+        If the metastore is unavailable, the keys are deleted when the lease expires.
+        """
 
 
 class Watch(Protocol):
-    """A stream of batches without gap or duplicate, over reconnects and member losses."""
+    """A stream of event batches without gaps or duplicates, even across reconnects and failovers."""
 
     def next(self, timeout: float) -> WatchBatch | None:
-        """The next batch; None when there was none within `timeout` seconds.
+        """Return the next batch, or None if none arrives within `timeout` seconds.
 
         Raises:
-            WatchCompacted: revisions not yet delivered are no longer kept.
-            StoreMismatch: another cluster, or a history that went back, answered.
+            WatchCompacted: If undelivered revisions have been compacted.
+            StoreMismatch: If the response came from another cluster or a rolled-back one.
         """
 
     def last_contact(self) -> float:
-        """Monotonic seconds at which the store was last heard."""
+        """Return the monotonic time of the last response from the metastore."""
 
     def close(self) -> None: ...
 
 
 class StateStore(Protocol):
-    """Safe to use from several threads. Not to be used across a fork.
+    """A connection to the metastore. It is thread-safe, but must not be used across a fork.
 
-    Every method may raise `StoreUnavailable` (nothing was changed) and `StoreMismatch`.
+    Every method may raise `StoreMismatch`, or `StoreUnavailable` if nothing was changed.
     """
 
     def read(self, prefix: str = "", *, keys_only: bool = False) -> Listing:
-        """Everything under `prefix` at one (linearizable) revision; with `keys_only` the
-        values are empty."""
+        """Read all keys under `prefix` linearizably. With `keys_only`, the values are empty."""
 
     def get(self, key: str) -> KeyValue | None:
-        """One key, linearizable."""
+        """Read one key linearizably, or return None if it does not exist."""
 
     def commit(self, transaction: Transaction) -> int:
-        """Apply `transaction`; the revision at which it was applied.
+        """Apply `transaction` and return the revision at which it was applied.
 
         Raises:
-            CommitConflict: a compare did not hold; nothing was changed.
-            OutcomeUnknown: the answer was lost; the caller must read to find out.
-            LeaseLost: an operation names a lease that is gone; nothing was changed.
-            StoreError: it writes a key twice or exceeds a limit; nothing was changed.
+            CommitConflict: If a comparison failed. Nothing was changed.
+            OutcomeUnknown: If the response was lost. The caller must read to learn the outcome.
+            LeaseLost: If an operation refers to a lease that is gone. Nothing was changed.
+            StoreError: If the transaction writes a key twice or exceeds a limit. Nothing was
+                changed.
         """
 
     def watch(self, prefix: str, from_revision: int) -> Watch:
-        """Events under `prefix` from `from_revision` (>= 1) on, that revision included.
+        """Watch the keys under `prefix`, starting with `from_revision`, which must be at least 1.
 
-        A compaction at or above the next revision to deliver ends it with `WatchCompacted`.
+        A compaction at or above the next revision to deliver ends the watch with `WatchCompacted`.
         """
 
     def lease(
@@ -199,17 +209,20 @@ class StateStore(Protocol):
         may_renew: Callable[[], bool] | None = None,
         on_lost: Callable[[], None] | None = None,
     ) -> Lease:
-        """A new lease, renewed every third of its life for as long as `may_renew` says so
-        (a watchdog: it ties the lease to the progress of the work it guards)."""
+        """Grant a lease that is renewed three times per `ttl_seconds` while `may_renew` is true.
+
+        `may_renew` is a health check that ties the lease to the progress of the work that it
+        guards.
+        """
 
     def has_revision(self, revision: int) -> bool:
-        """Whether that revision of the past is not compacted yet."""
+        """Return whether a past revision is still available, that is, not yet compacted."""
 
     def compact(self, revision: int) -> None:
-        """Forget history before `revision`."""
+        """Discard the history before `revision`."""
 
     def close(self) -> None:
-        """End all watches, leases (revoked) and connections."""
+        """Close all watches and connections, and revoke all leases."""
 
     def __enter__(self) -> Self: ...
 

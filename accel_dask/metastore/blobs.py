@@ -1,4 +1,4 @@
-"""Content larger than a value of the store: compressed, in chunks, named by its hash."""
+"""Stores content that is too large for one value as compressed chunks, named by its hash."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ _MAX_BLOB_BYTES: Final = 1024 * 1024 * 1024
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BlobHeader:
-    """Chunk 0 of a blob; written last, so that a blob with a header is whole."""
+    """Chunk 0 of a blob. It is written last, so a blob that has a header is complete."""
 
     chunks: int
     size_bytes: int
@@ -30,7 +30,7 @@ def put_blob(store: StateStore, data: bytes, token: FencingToken | None = None) 
     """Store `data` and return its SHA-256 in hex, which identifies it.
 
     Raises:
-        CommitConflict: the term of `token` is over.
+        CommitConflict: If the term of `token` is over.
     """
     digest = hashlib.sha256(data).hexdigest()
     if store.get(blob_key(digest, 0)) is not None:
@@ -45,32 +45,32 @@ def put_blob(store: StateStore, data: bytes, token: FencingToken | None = None) 
 
 
 def get_blob(store: StateStore, digest: str) -> bytes:
-    """The content whose SHA-256 is `digest`.
+    """Return the content whose SHA-256 is `digest`.
 
     Raises:
-        StoreError: there is no such blob, or it is damaged.
+        StoreError: If the blob does not exist or is damaged.
     """
     first = store.get(blob_key(digest, 0))
     if first is None:
-        raise StoreError(f"there is no blob {digest} in the state store (any more)")
+        raise StoreError(f"The metastore has no blob {digest}.")
     try:
         header = decode(first.value, BlobHeader)
     except InvariantViolated as error:
-        raise StoreError(f"blob {digest} is damaged: {error}") from error
+        raise StoreError(f"Blob {digest} is damaged: {error}") from error
     packed = bytearray()
     for index in range(1, header.chunks + 1):
         piece = store.get(blob_key(digest, index))
         if piece is None:
-            raise StoreError(f"blob {digest} is damaged: chunk {index} is missing")
+            raise StoreError(f"Blob {digest} is damaged: chunk {index} is missing.")
         packed += piece.value
     data = _unpack(bytes(packed), digest, header.size_bytes)
     if hashlib.sha256(data).hexdigest() != digest:
-        raise StoreError(f"blob {digest} is damaged: its content has another hash")
+        raise StoreError(f"Blob {digest} is damaged: its content does not match its hash.")
     return data
 
 
 def list_blobs(store: StateStore) -> tuple[str, ...]:
-    """The digests of all blobs, also of those that were not stored to the end."""
+    """Return the digests of all blobs, including incompletely written ones."""
     keys = (item.key for item in store.read(BLOBS, keys_only=True).items)
     return tuple(dict.fromkeys(map(blob_of, keys)))
 
@@ -79,7 +79,7 @@ def delete_blob(store: StateStore, digest: str, token: FencingToken | None = Non
     """Remove a blob atomically, if it exists.
 
     Raises:
-        CommitConflict: the term of `token` is over.
+        CommitConflict: If the term of `token` is over.
     """
     _write(store, DeleteOp(blob_prefix(digest), prefix=True), token)
 
@@ -91,10 +91,12 @@ def _write(store: StateStore, op: Op, token: FencingToken | None) -> None:
 
 def _unpack(packed: bytes, digest: str, size_bytes: int) -> bytes:
     if not 0 <= size_bytes <= _MAX_BLOB_BYTES:
-        raise StoreError(f"blob {digest} is damaged: its header says {size_bytes} bytes")
+        raise StoreError(
+            f"Blob {digest} is damaged: its header gives an invalid size of {size_bytes} bytes."
+        )
     inflate = zlib.decompressobj()
     try:
         data = inflate.decompress(packed, size_bytes + 1)
     except zlib.error as error:
-        raise StoreError(f"blob {digest} is damaged: {error}") from error
+        raise StoreError(f"Blob {digest} is damaged: {error}") from error
     return data

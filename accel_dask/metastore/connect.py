@@ -1,4 +1,4 @@
-"""The state store that the settings name."""
+"""Opens the metastore that the settings specify."""
 
 from __future__ import annotations
 
@@ -9,9 +9,10 @@ from accel_dask.system import server_extra  # noqa: F401 - before what it looks 
 
 
 def open_store(settings: StoreSettings, *, renews_apart: bool = False) -> StateStore:
-    """Connected at its first use. Open it in the process that uses it, after any fork.
+    """Open the metastore, which connects on first use. Call this after any fork.
 
-    `renews_apart`: a process of its own renews the leases, at an ordinary weight. For processes
-    that others must not take for gone while they have much to do; open it before they step back.
+    With `renews_apart`, a helper process renews the leases at normal priority, so that a busy
+    process is not mistaken for a dead one. In that case, open the metastore before lowering the
+    process's priority.
     """
     return EtcdStore(settings, renews_apart=renews_apart)

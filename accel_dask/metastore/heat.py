@@ -1,5 +1,8 @@
-"""Heat reports and ledgers in the store. They lie outside of the records, so no mirror hears of
-them. There is at most one key for each live gateway, and one for each dataset."""
+"""Stores heat reports and residency ledgers in the metastore.
+
+They are outside the record key space, so mirrors do not receive them. There is at most one key per
+live gateway and one per dataset.
+"""
 
 from __future__ import annotations
 
@@ -35,32 +38,33 @@ T = TypeVar("T")
 def send_reports(
     store: StateStore, gateway: GatewayId, reports: Sequence[HeatReport], lease_id: int
 ) -> None:
-    """Leave `reports` for the master.
+    """Store `reports` for the master to collect.
 
     Raises:
-        CommitConflict: it has not taken the gateway's last ones yet.
+        CommitConflict: If the master has not yet collected the gateway's previous reports.
     """
     key = heat_key(gateway)
-    if store.read(key, keys_only=True).items:  # a refused transaction goes through etcd's log too
-        raise CommitConflict(f"the last heat report of {gateway} has not been taken")
+    # Check first, because even a rejected transaction is written to etcd's log.
+    if store.read(key, keys_only=True).items:
+        raise CommitConflict(f"The previous heat report of {gateway} has not been collected yet.")
     put = PutOp(key, zlib.compress(encode(reports), 1), lease_id)
     store.commit(Transaction(compares=(CreateRevisionIs(key, 0),), ops=(put,)))
 
 
 def take_reports(store: StateStore, token: FencingToken) -> list[HeatReport]:
-    """Remove and return what gateways have left, so that no read is counted twice."""
+    """Return the stored reports and delete them, so that no read is counted twice."""
     items = store.read(HEAT).items
     _as_leader(store, token, [DeleteOp(item.key) for item in items])
     return [report for reports in _decoded(items, list[HeatReport]) for report in reports]
 
 
 def read_ledgers(store: StateStore) -> list[DatasetLedger]:
-    """All ledgers, as the master last wrote them."""
+    """Return all ledgers as the master last wrote them."""
     return list(_decoded(store.read(LEDGERS).items, DatasetLedger))
 
 
 def write_ledger(store: StateStore, token: FencingToken, ledger: DatasetLedger) -> int:
-    """Keep `ledger` for operators and for the next master; the bytes that this took."""
+    """Store `ledger` for operators and for the next master, and return its size in bytes."""
     brief = replace(
         ledger,
         entries=tuple(replace(e, formerly=()) if e.formerly else e for e in ledger.entries),
@@ -86,4 +90,4 @@ def _decoded(items: Iterable[KeyValue], kind: type[T]) -> Iterator[T]:
         try:
             yield decode(zlib.decompress(item.value), kind)
         except (zlib.error, InvariantViolated) as error:
-            logger.error("%s is left out: %s", item.key, error)
+            logger.error("Skipping %s, which cannot be decoded: %s", item.key, error)

@@ -1,4 +1,4 @@
-"""How paths and blobs are spelled as keys of the store; the only file that knows."""
+"""Maps record paths and blobs to metastore keys. No other module knows the key layout."""
 
 from __future__ import annotations
 
@@ -8,27 +8,27 @@ from urllib.parse import quote, unquote
 from accel_dask.model.ids import DatasetId, GatewayId, Path
 
 RECORDS: Final = "record/"
-"""All records lie under it, so that listing and watching them does not touch the blobs."""
+"""The prefix of all records, which lets them be listed and watched without reading blobs."""
 BLOBS: Final = "blob/"
 HEAT: Final = "heat/"
 LEDGERS: Final = "ledger/"
 
 _EMPTY_SEGMENT: Final = "%"
-"""Stands for an empty segment; a percent sign alone is never the result of an escape."""
+"""Represents an empty segment. Escaping never produces a lone percent sign."""
 
 
 def key_of(path: Path) -> str:
-    """The key of the record at `path`. Segments are percent-escaped."""
+    """Return the key of the record at `path`, with each segment percent-escaped."""
     return RECORDS + "/".join(_escape(segment) for segment in path)
 
 
 def keys_under(path: Path) -> str:
-    """The prefix of the keys of all records whose path goes on after `path`."""
+    """Return the key prefix of all records below `path`."""
     return key_of(path) + "/" if path else RECORDS
 
 
 def path_of(key: str) -> Path | None:
-    """The path whose key is `key`; None if no path has it (a blob, or foreign)."""
+    """Return the record path of `key`, or None if it is not the key of a record."""
     if not key.startswith(RECORDS):
         return None
     try:
@@ -39,17 +39,17 @@ def path_of(key: str) -> Path | None:
 
 
 def blob_key(digest: str, index: int) -> str:
-    """The key of a blob's chunk. Chunk 0 is its header."""
+    """Return the key of one chunk of a blob. Chunk 0 is the header."""
     return f"{blob_prefix(digest)}{index}"
 
 
 def blob_prefix(digest: str) -> str:
-    """What the keys of a blob's chunks begin with."""
+    """Return the key prefix of a blob's chunks."""
     return f"{BLOBS}{digest}/"
 
 
 def blob_of(key: str) -> str:
-    """The digest of the blob that the chunk at `key` belongs to."""
+    """Return the digest of the blob that the chunk at `key` belongs to."""
     return key.removeprefix(BLOBS).partition("/")[0]
 
 

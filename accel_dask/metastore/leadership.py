@@ -1,4 +1,4 @@
-"""The campaign for leadership among masters, and the fencing token that its winner holds."""
+"""Leader election among masters, and the fencing token that the leader holds."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ from accel_dask.metastore.base import (
     Watch,
 )
 from accel_dask.metastore.keys import key_of
-from accel_dask.metastore.leases import allows, tell
+from accel_dask.metastore.leases import is_renewal_allowed, notify_listener
 from accel_dask.metastore.records import get_record
 from accel_dask.model.codec import encode
 from accel_dask.model.ids import Revision
@@ -44,10 +44,10 @@ def is_leader(token: FencingToken) -> CreateRevisionIs:
 
 
 class Campaign:
-    """Runs for leadership for ever: leads while its lease lives, else waits for its turn.
+    """Takes part in leader elections until closed, and leads for as long as its lease is alive.
 
-    Callbacks come from the campaign's thread. `may_renew` ties leadership to the progress of
-    the master's loop: once it says no for `ttl_seconds`, somebody else is elected.
+    Callbacks run on the campaign's thread. `may_renew` ties leadership to the progress of the
+    master's control loop: if it returns False for `ttl_seconds`, another master is elected.
     """
 
     def __init__(
@@ -76,7 +76,7 @@ class Campaign:
         return self
 
     def token(self) -> FencingToken | None:
-        """Ours, while we were elected and the lease certainly lives; else None."""
+        """Return the fencing token if this master leads and its lease is certainly valid, or None."""
         won = self._won
         if won is None:
             return None
@@ -86,7 +86,7 @@ class Campaign:
         return token
 
     def close(self) -> None:
-        """Stop running; leadership, if we have it, ends now."""
+        """Leave the election, and resign immediately if this master is the leader."""
         self._closing.set()
         if self._thread.is_alive() and self._thread is not threading.current_thread():
             self._thread.join(10)
@@ -102,38 +102,38 @@ class Campaign:
             try:
                 self._one_term()
             except AccelError as error:
-                logger.warning("the campaign for leadership begins again: %s", error)
+                logger.warning("Restarting the leader election: %s", error)
                 self._closing.wait(_RETRY_SECONDS)
-            except Exception:  # a cluster without a leader is worse than one more try
-                logger.exception("the campaign for leadership begins again")
+            except Exception:  # Keep trying, or the cluster could be left without a leader.
+                logger.exception("Restarting the leader election.")
                 self._closing.wait(_RETRY_SECONDS)
             finally:
                 self._end_term()
 
     def _one_term(self) -> None:
-        """Wait until nobody leads, run, and lead until it is over."""
+        """Wait for the current leader's term to end or, if there is none, try to lead a term."""
         if (leader := self._store.get(self._key)) is not None:
             self._follow(leader.create_revision)
             return
-        if not allows(self._may_renew):
+        if not is_renewal_allowed(self._may_renew):
             self._closing.wait(_RETRY_SECONDS)
             return
         meta = get_record(self._store, META_PATH)
         if meta is None or not isinstance(meta.record, ClusterMeta):
-            logger.info("no election yet: the cluster has no meta record")
+            logger.info("Postponing the election because the cluster has no meta record yet.")
             self._closing.wait(_RETRY_SECONDS)
             return
         self._lease = lease = self._store.lease(self._ttl, self._may_renew)
-        create_revision = self._run_for(lease)
+        create_revision = self._try_to_lead(lease)
         if create_revision:
             token = FencingToken(meta.record.incarnation, Revision(create_revision))
             self._won = (token, lease)
-            logger.info("elected, with fencing token %s", token)
-            tell(self._on_elected, token)
+            logger.info("Elected leader with fencing token %s.", token)
+            notify_listener(self._on_elected, token)
             self._follow(create_revision)
 
-    def _run_for(self, lease: Lease) -> int:
-        """The create revision of our leader record; 0 if somebody else was elected."""
+    def _try_to_lead(self, lease: Lease) -> int:
+        """Try to create the leader record. Return its revision, or 0 if another master won."""
         record = encode(self._make_leader())
         transaction = Transaction(
             compares=(CreateRevisionIs(self._key, 0),),
@@ -150,21 +150,21 @@ class Campaign:
     def _follow(self, create_revision: int) -> None:
         """Wait until the leader record created at `create_revision` is gone or our term is over.
 
-        Neither compaction nor an outage of the store ends a term; only the lease does.
+        Only the loss of the lease ends a term. A compaction or a metastore outage does not.
         """
         while self._keeps_following():
             try:
                 self._read_and_watch(create_revision)
             except WatchCompacted:
-                logger.debug("reading the leader record again: its watch was compacted")
+                logger.debug("Reading the leader record again because its watch was compacted.")
             except StoreUnavailable as error:
-                logger.warning("the leader record cannot be read, retrying: %s", error)
+                logger.warning("Cannot read the leader record; retrying: %s", error)
                 self._closing.wait(_RETRY_SECONDS)
             else:
                 return
 
     def _read_and_watch(self, create_revision: int) -> None:
-        # Watch from the revision of the read: the record's own may be compacted long since.
+        # Watch from the revision of the read, since the record's own revision may be compacted.
         listing = self._store.read(self._key)
         if all(item.create_revision != create_revision for item in listing.items):
             return
@@ -193,7 +193,7 @@ class Campaign:
         won, self._won = self._won, None
         lease, self._lease = self._lease, None
         if won is not None:
-            logger.warning("no longer leader (fencing token %s)", won[0])
-            tell(self._on_lost)
+            logger.warning("No longer the leader (fencing token %s).", won[0])
+            notify_listener(self._on_lost)
         if lease is not None:
             lease.close()

@@ -1,4 +1,4 @@
-"""What every store's leases have in common."""
+"""Lease helpers that all metastore implementations share."""
 
 from __future__ import annotations
 
@@ -9,22 +9,23 @@ from typing import Final
 logger = logging.getLogger(__name__)
 
 LEASE_MARGIN: Final = 0.1
-"""The part of a lease's life that its holder does not rely on: clocks run differently."""
+"""The fraction of a lease's time to live that its holder leaves unused, to allow for clock drift.
+"""
 
 
-def allows(may_renew: Callable[[], bool] | None) -> bool:
-    """The watchdog's word; one that fails does not vouch for anything."""
+def is_renewal_allowed(may_renew: Callable[[], bool] | None) -> bool:
+    """Return the result of the health check, or False if it raises an exception."""
     try:
         return may_renew is None or may_renew()
-    except Exception:  # foreign code on the keeper's thread
-        logger.exception("the watchdog of a lease failed; the lease is not renewed")
+    except Exception:  # The caller's code must not stop the renewal thread.
+        logger.exception("The health check of a lease failed, so the lease is not renewed.")
         return False
 
 
-def tell(listener: Callable[..., None] | None, *values: object) -> None:
-    """Call who wants to know; its failure must not end the thread that tells."""
+def notify_listener(listener: Callable[..., None] | None, *values: object) -> None:
+    """Call `listener` if it is set, and log any exception instead of propagating it."""
     try:
         if listener is not None:
             listener(*values)
-    except Exception:  # foreign code on a thread of the store
-        logger.exception("a listener to the store failed")
+    except Exception:  # The caller's code must not stop a metastore thread.
+        logger.exception("A metastore listener failed.")

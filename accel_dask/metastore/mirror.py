@@ -1,4 +1,4 @@
-"""A view of the cluster that a watch keeps fresh; every process that decides has one."""
+"""A local view of all cluster records, which a watch keeps up to date."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from typing import Final, Self
 from accel_dask.errors import AccelError, StoreUnavailable, WaitTimedOut, WatchCompacted
 from accel_dask.metastore.base import Event, KeyValue, PutEvent, StateStore, Watch
 from accel_dask.metastore.keys import RECORDS, path_of
-from accel_dask.metastore.leases import tell
+from accel_dask.metastore.leases import notify_listener
 from accel_dask.metastore.records import versioned_of
 from accel_dask.model.cluster import ClusterView, Record, Versioned
 from accel_dask.model.ids import Path
@@ -23,15 +23,17 @@ logger = logging.getLogger(__name__)
 
 _POLL_SECONDS: Final = 0.5
 _BURST_EVENTS: Final = 5000
-"""Events that one new view may take in before it is shown."""
+"""The number of events after which a new view is published even if more are queued."""
 _BACKOFF: Final = Backoff(0.1, 5.0)
 
 _Changes = dict[Path, Versioned[Record] | None]
 
 
 class Mirror:
-    """All records, as of the last revision heard of. Lists, then watches, on its own thread;
-    while the store is away the last view stays."""
+    """A copy of all records, maintained by a thread that lists them and then watches for changes.
+
+    During a metastore outage, the last view remains available.
+    """
 
     def __init__(
         self, store: StateStore, on_change: Callable[[ClusterView], None] | None = None
@@ -48,10 +50,10 @@ class Mirror:
         self._thread = threading.Thread(target=self._run, name="store-mirror", daemon=True)
 
     def start(self, timeout_seconds: float = 10.0) -> Self:
-        """Begin, and wait for the first listing; with 0 do not wait.
+        """Start the thread, and wait for the first listing unless `timeout_seconds` is 0.
 
         Raises:
-            StoreUnavailable: there was none in time. The mirror is closed then.
+            StoreUnavailable: If no listing arrived in time. The mirror is then closed.
         """
         self._thread.start()
         if timeout_seconds <= 0:
@@ -63,27 +65,28 @@ class Mirror:
         if self._view.revision == 0:
             self.close()
             raise StoreUnavailable(
-                f"the state store gave no listing within {timeout_seconds:g} s: {self._failure}"
+                f"Could not list the metastore's records within {timeout_seconds:g} s: "
+                f"{self._failure}"
             )
         return self
 
     @property
     def view(self) -> ClusterView:
-        """The newest view; of revision 0 and empty before the first listing."""
+        """The latest view. Before the first listing it is empty and has revision 0."""
         return self._view
 
     @property
     def last_contact(self) -> float:
-        """Monotonic seconds at which the store was last heard."""
+        """The monotonic time of the last response from the metastore."""
         return self._last_contact
 
     def wait_for(
         self, predicate: Callable[[ClusterView], bool], timeout_seconds: float, what: str = ""
     ) -> ClusterView:
-        """The first view for which `predicate` holds.
+        """Wait until `predicate` is true for the latest view, and return that view.
 
         Raises:
-            WaitTimedOut: there was none in time; the message names `what`.
+            WaitTimedOut: If that does not happen in time. The message includes `what`.
         """
         deadline = time.monotonic() + timeout_seconds
         with self._changed:
@@ -98,8 +101,8 @@ class Mirror:
         what = what or getattr(predicate, "__qualname__", repr(predicate))
         silence = time.monotonic() - self._last_contact
         raise WaitTimedOut(
-            f"waited {timeout_seconds:g} s for: {what} (the view is at revision "
-            f"{view.revision}, the store was last heard {silence:.1f} s ago)"
+            f"Timed out after {timeout_seconds:g} s waiting for: {what}. The view is at "
+            f"revision {view.revision}, and the metastore last responded {silence:.1f} s ago."
         )
 
     def close(self) -> None:
@@ -123,21 +126,21 @@ class Mirror:
             try:
                 self._list_and_watch()
             except WatchCompacted as error:
-                # Not a failure, so no growing delay: it happens at most once per compaction.
-                logger.info("listing all records again: %s", error)
+                # This happens at most once per compaction and is not a failure, so do not back off.
+                logger.info("Listing all records again: %s", error)
                 self._attempts = 1
             except AccelError as error:
                 self._failure = error
                 if self._closing.is_set():
                     return
                 logger.warning(
-                    "the view stays at revision %d, listing again in %.1f s: %s",
+                    "The view stays at revision %d; listing again in %.1f s: %s",
                     self._view.revision,
                     _BACKOFF.delay(self._attempts),
                     error,
                 )
-            except Exception:  # a fault of ours must not freeze the view for good
-                logger.exception("the mirror begins again after revision %d", self._view.revision)
+            except Exception:  # A bug must not freeze the view permanently.
+                logger.exception("Restarting the mirror after revision %d.", self._view.revision)
             self._closing.wait(_BACKOFF.delay(self._attempts))
             self._attempts += 1
 
@@ -145,7 +148,7 @@ class Mirror:
         listing = self._store.read(RECORDS)
         self._last_contact = time.monotonic()
         revision, items = listing.revision, deque(listing.items)
-        del listing  # half as large as the view
+        del listing  # The listing is half as large as the view.
         # Start the watch first: decoding a large listing can outlast the revision.
         self._watch = watch = self._store.watch(RECORDS, revision + 1)
         try:
@@ -167,11 +170,13 @@ class Mirror:
         while len(events) < _BURST_EVENTS and (more := watch.next(0)) is not None:
             events += more.events
             revision = more.revision
-        self._show(revision, _changes_of(events))
+        self._publish(revision, _changes_of(events))
 
     def _replace(self, revision: int, items: deque[KeyValue]) -> None:
-        """Take over a listing, decoding only what changed since the present entries. `items` is
-        emptied on the way, so that records take the memory of those before them."""
+        """Replace the view with a listing, decoding only the records that have changed.
+
+        `items` is consumed, so that the decoded records can reuse the memory of the raw ones.
+        """
         changes: _Changes = dict.fromkeys(self._view.entries)
         while items:
             item = items.popleft()
@@ -185,14 +190,14 @@ class Mirror:
                 and known.create_revision == item.create_revision
             )
             changes[path] = known if unchanged else versioned_of(item)
-        self._show(revision, changes)
+        self._publish(revision, changes)
 
-    def _show(self, revision: int, changes: _Changes) -> None:
+    def _publish(self, revision: int, changes: _Changes) -> None:
         view = self._view.changed(revision, changes)
         with self._changed:
             self._view = view
             self._changed.notify_all()
-        tell(self._on_change, view)
+        notify_listener(self._on_change, view)
 
 
 def _changes_of(events: Iterable[Event]) -> _Changes:

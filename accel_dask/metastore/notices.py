@@ -1,7 +1,7 @@
-"""Notices that a source has something new, written as publish requests.
+"""Turns notifications of new data at a source into publish requests.
 
-A notice carries no data: the master asks the source. However many come, a dataset has one request
-that is being answered and one that waits, so a storm costs the store reads and hardly a write.
+A notification carries no data, because the master reads the source itself. A dataset has at most
+one active request and one queued request, so a burst of notifications causes almost no writes.
 """
 
 from __future__ import annotations
@@ -19,39 +19,41 @@ from accel_dask.model.ids import DatasetId, Revision
 
 @dataclass(frozen=True, slots=True)
 class Requested:
-    """A publish request as it was written; what to wait for its end with."""
+    """Identifies a stored publish request, so that the caller can wait for its outcome."""
 
     dataset: DatasetId
     nonce: str
     revision: Revision
     turn: int = 0
-    """As in `PublishRequest`."""
+    """See `PublishRequest.turn`."""
 
 
 def notify(
     store: StateStore, dataset: DatasetId, by: str, snapshot: str | None = None
 ) -> Requested:
-    """Have the source asked for `snapshot`, or its newest one, at some time after this call began.
+    """Request a publish of `snapshot`, or of the newest snapshot if it is None.
+
+    The source is guaranteed to be read at some time after this call began.
 
     Raises:
-        StoreError: the request could not be written.
+        StoreError: If the request could not be written.
     """
     notice = new_publish_request(dataset, by, snapshot)
-    while True:  # a conflict means that another notice or the master got on
+    while True:  # A conflict means that another notification or the master made progress.
         item = store.get(key_of(notice.path))
         stored = versioned_of(item) if item else None
-        was = stored.record if stored else None
-        request = was.joined_by(notice) if isinstance(was, PublishRequest) else notice
+        existing = stored.record if stored else None
+        request = existing.joined_by(notice) if isinstance(existing, PublishRequest) else notice
         revision = Revision(item.mod_revision if item else 0)
-        if request != was:
+        if request != existing:
             commit = Commit(
                 requirements=(Unchanged(notice.path, revision),),
                 changes=(Put(request),),
-                because=f"{by} asks for a publish of {dataset}",
+                because=f"{by} requests a publish of {dataset}",
             )
             try:
                 revision = commit_records(store, commit, idempotent=True)
             except CommitConflict:
                 continue
-        ours = request.next or request
-        return Requested(dataset, ours.nonce, revision, ours.turn)
+        effective = request.next or request
+        return Requested(dataset, effective.nonce, revision, effective.turn)

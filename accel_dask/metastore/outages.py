@@ -1,4 +1,4 @@
-"""Retries of store operations during an outage of the store."""
+"""Retries metastore operations during an outage."""
 
 from __future__ import annotations
 
@@ -20,7 +20,8 @@ def despite_outage(operation: Callable[[], T], may_retry: Callable[[], bool]) ->
     """Return the result of `operation`, which must be safe to repeat.
 
     Raises:
-        StoreUnavailable, OutcomeUnknown: the store did not respond, and `may_retry` returned False.
+        StoreUnavailable, OutcomeUnknown: If the metastore did not respond and `may_retry` returned
+            False.
     """
 
     def should_retry(error: Exception) -> bool:

@@ -1,4 +1,4 @@
-"""Typed records and commits on top of a state store's bytes and keys."""
+"""Typed records and commits on top of the metastore's keys and bytes."""
 
 from __future__ import annotations
 
@@ -48,13 +48,13 @@ from accel_dask.model.member import META_PATH, ClusterMeta
 logger = logging.getLogger(__name__)
 
 FORMAT_VERSION: Final = 1
-"""Version of the records and of how their keys are spelled."""
+"""The version of the record format and of the key layout."""
 
 _TICKET_KEY_BYTES: Final = 32
 
 
 def new_publish_request(dataset: DatasetId, by: str, snapshot: str | None = None) -> PublishRequest:
-    """A request to publish `dataset`, for somebody to write."""
+    """Create a request to publish `dataset`. The caller must store it."""
     return PublishRequest(
         tenant=dataset.tenant,
         name=dataset.name,
@@ -66,8 +66,10 @@ def new_publish_request(dataset: DatasetId, by: str, snapshot: str | None = None
 
 
 def read_view(store: StateStore, *only: type[Record]) -> ClusterView:
-    """All records at one revision, read now. Or `only` those of some types, one type after the
-    other: the view then has the revision of the first."""
+    """Read all records at one revision, or only the records of the types in `only`.
+
+    Types are read one after another, and the view has the revision of the first read.
+    """
     prefixes = [keys_under((record_type.KIND,)) for record_type in only] or [RECORDS]
     listings = [store.read(prefix) for prefix in prefixes]
     entries: dict[Path, Versioned[Record]] = {}
@@ -80,8 +82,10 @@ def read_view(store: StateStore, *only: type[Record]) -> ClusterView:
 
 
 def versioned_of(item: KeyValue) -> Versioned[Record] | None:
-    """The record in `item`. None if its kind is not known here, or (logged) if it does not
-    decode: one bad record must not stop everything that reads the others."""
+    """Decode the record in `item`, or return None if its kind is unknown or it is malformed.
+
+    A malformed record is logged and skipped, so that it cannot block readers of other records.
+    """
     path = path_of(item.key)
     record_type = RECORD_TYPES.get(path[0]) if path else None
     if record_type is None:
@@ -89,20 +93,20 @@ def versioned_of(item: KeyValue) -> Versioned[Record] | None:
     try:
         record = decode(item.value, record_type)
         if record.path != path:
-            raise InvariantViolated(f"the record says it belongs at {record.path}")
+            raise InvariantViolated(f"The record's own path is {record.path}.")
     except (InvariantViolated, ValueError) as error:
-        logger.error("record %s is left out of the view: %s", item.key, error)
+        logger.error("Record %s is left out of the view: %s", item.key, error)
         return None
     return Versioned(record, Revision(item.create_revision), Revision(item.mod_revision))
 
 
 def commit_records(store: StateStore, commit: Commit, *, idempotent: bool = False) -> Revision:
-    """Apply `commit`; the revision at which it was applied.
+    """Apply `commit` and return the revision at which it was applied.
 
     Raises:
-        CommitConflict: a requirement did not hold; nothing was changed.
-        OutcomeUnknown: the answer was lost; read to find out.
-        StoreError: the commit is larger than a transaction can be; nothing was changed.
+        CommitConflict: If a requirement did not hold. Nothing was changed.
+        OutcomeUnknown: If the response was lost. The caller must read to learn the outcome.
+        StoreError: If the commit is too large for one transaction. Nothing was changed.
     """
     compares = tuple(c for r in commit.requirements for c in _compares_of(r))
     transaction = Transaction(
@@ -112,20 +116,22 @@ def commit_records(store: StateStore, commit: Commit, *, idempotent: bool = Fals
     )
     if max(len(compares), len(transaction.ops)) > MAX_TRANSACTION_OPS:
         raise StoreError(
-            f"the commit '{commit.because}' has {len(compares)} requirements and "
-            f"{len(transaction.ops)} changes; one transaction takes {MAX_TRANSACTION_OPS} of each"
+            f"Commit '{commit.because}' has {len(compares)} requirements and "
+            f"{len(transaction.ops)} changes, but a transaction allows at most "
+            f"{MAX_TRANSACTION_OPS} of each."
         )
     try:
         return Revision(store.commit(transaction))
     except CommitConflict as error:
-        raise CommitConflict(f"'{commit.because}' was refused: {error}") from error
+        raise CommitConflict(f"Commit '{commit.because}' was rejected. {error}") from error
     except OutcomeUnknown as error:
-        raise OutcomeUnknown(f"'{commit.because}' may or may not be in place: {error}") from error
+        raise OutcomeUnknown(
+            f"Commit '{commit.because}' may or may not have been applied. {error}"
+        ) from error
 
 
 def put_record(store: StateStore, record: Record, lease_id: int = 0) -> Revision:
-    """Write `record` whatever is there now. A lost answer is retried: writing the same record
-    again does no harm."""
+    """Write `record` unconditionally. The write is idempotent, so it is retried if necessary."""
     op = PutOp(key_of(record.path), encode(record), lease_id)
     return Revision(store.commit(Transaction(ops=(op,), idempotent=True)))
 
@@ -138,10 +144,10 @@ def delete_record(store: StateStore, path: Path) -> Revision:
 
 
 def create_record(store: StateStore, record: Record, lease_id: int = 0) -> Revision:
-    """Write `record` where there is none.
+    """Write `record` only if it does not exist yet.
 
     Raises:
-        CommitConflict: there is one already.
+        CommitConflict: If the record already exists.
     """
     key = key_of(record.path)
     transaction = Transaction(
@@ -151,21 +157,21 @@ def create_record(store: StateStore, record: Record, lease_id: int = 0) -> Revis
     try:
         return Revision(store.commit(transaction))
     except CommitConflict as error:
-        raise CommitConflict(f"there is already a record {'/'.join(record.path)}") from error
+        raise CommitConflict(f"Record {'/'.join(record.path)} already exists.") from error
 
 
 def get_record(store: StateStore, path: Path) -> Versioned[Record] | None:
-    """The record at `path`, read now."""
+    """Read the record at `path`, or return None if there is none."""
     item = store.get(key_of(path))
     return versioned_of(item) if item else None
 
 
 def ensure_meta(store: StateStore, cluster_id: str = "") -> ClusterMeta:
-    """The cluster's meta record; written now, with a new ticket key, if there is none.
+    """Return the cluster's meta record, creating it with a new ticket key if necessary.
 
     Raises:
-        StoreMismatch: this is another cluster than `cluster_id`, or its records are of a
-            format that this version does not know.
+        StoreMismatch: If the cluster's ID is not `cluster_id`, or its record format is not
+            supported by this version.
     """
     while True:
         item = store.get(key_of(META_PATH))
@@ -180,19 +186,19 @@ def ensure_meta(store: StateStore, cluster_id: str = "") -> ClusterMeta:
         try:
             create_record(store, meta)
         except (CommitConflict, OutcomeUnknown) as error:
-            logger.info("reading the cluster's meta record again: %s", error)
+            logger.info("Reading the cluster's meta record again: %s", error)
 
 
 def _checked_meta(meta: ClusterMeta, cluster_id: str) -> ClusterMeta:
     if meta.format_version != FORMAT_VERSION:
         raise StoreMismatch(
-            f"cluster {meta.cluster_id} keeps its records in format {meta.format_version}; "
-            f"this version of accel-dask knows format {FORMAT_VERSION}"
+            f"Cluster {meta.cluster_id} stores its records in format {meta.format_version}, but "
+            f"this version of accel-dask supports only format {FORMAT_VERSION}."
         )
     if cluster_id and meta.cluster_id != cluster_id:
         raise StoreMismatch(
-            f"the store belongs to cluster {meta.cluster_id}, not to {cluster_id}; "
-            "check the endpoints and the prefix"
+            f"The metastore belongs to cluster {meta.cluster_id}, not to {cluster_id}. Check "
+            "[store] endpoints and prefix."
         )
     return meta
 

@@ -1,1 +1,1 @@
-"""The master, in the Dask scheduler. Entry: `controller`; decisions: `reconcile`."""
+"""The master, which runs in the Dask scheduler. Start with `controller` and `reconcile`."""

@@ -1,8 +1,10 @@
-"""The master's control loop: leads if elected, takes up publish requests, carries out what
-`reconcile` decides, and says which loads are wanted. All of its state is in the store.
+"""The master's control loop.
 
-One thread decides. It never decides on a view older than its own last write, so that what it
-has just given away is not given away twice.
+While this master leads, the loop handles publish requests, applies the commits that `reconcile`
+returns, and tells the dispatcher which loads should run. All durable state is in the metastore.
+
+A single thread makes all decisions. It never uses a view that is older than its own last write, so
+it cannot allocate the same memory twice.
 """
 
 from __future__ import annotations
@@ -52,40 +54,41 @@ from accel_dask.scheduler_plugin.round import Round
 
 logger = logging.getLogger(__name__)
 
-_STORY_LINES: Final = 500
+_MAX_EVENTS: Final = 500
 _STUCK_SECONDS: Final = 30.0
-"""A round takes so long only if it is stuck; on a busy machine some take several seconds."""
+"""A round that takes this long is considered stuck. On a busy machine, several seconds are normal.
+"""
 _BLOBS: Final = "blobs"
 
 
 @dataclass(frozen=True, slots=True)
 class Load:
-    """A wanted load and its order."""
+    """A load that should run, and the order for its loader."""
 
     wanted: WantedLoad
     order: LoadOrder
 
 
 class Loads(Protocol):
-    """Runs the loads that are wanted; called by the control loop, from its thread."""
+    """Runs loads. The control loop calls these methods from its own thread."""
 
     def want(self, loads: tuple[Load, ...]) -> None:
-        """Have exactly these under way: start what is new, cancel what is not named."""
+        """Run exactly these loads: start any new ones and cancel all others."""
 
     def busy_hosts(self) -> frozenset[WorkerId]:
-        """Where other tasks have long kept the Dask worker from the loads that wait there."""
+        """Return the hosts where other Dask tasks have been blocking pending loads for a while."""
 
 
 @dataclass(frozen=True, slots=True)
 class MasterEvent:
-    """One sentence of the master, for operators."""
+    """One action of the master, described for operators."""
 
     at_ns: int
     sentence: str
 
 
 class Controller:
-    """Owns the mirror, the campaign and the loop's thread."""
+    """Owns the mirror, the leader election and the thread of the control loop."""
 
     def __init__(
         self,
@@ -103,16 +106,16 @@ class Controller:
         self._wake = threading.Event()
         self._closing = threading.Event()
         self._progress = time.monotonic()
-        self._floor = 0
+        self._min_revision = 0
         self._is_uncertain = False
         self._term: FencingToken | None = None
-        """The latest term that was begun. It is suspended while its lease is in doubt."""
+        """The most recent term. It is suspended while its lease may have expired."""
         self._is_suspended = True
         self._plans: dict[str, LoadPlan] = {}
         self._digests: frozenset[str] = frozenset()
         self._unreadable: set[str] = set()
-        self._events: deque[MasterEvent] = deque(maxlen=_STORY_LINES)
-        self._sightings = Sightings()
+        self._events: deque[MasterEvent] = deque(maxlen=_MAX_EVENTS)
+        self._change_times = Sightings()
         self._reconciler = Reconciler()
         self._wanted = WantedLoads()
         self._jobs = Jobs(self._wake.set)
@@ -127,7 +130,7 @@ class Controller:
             store,
             lambda: Leader(master=master, address=address, elected_at_ns=time.time_ns()),
             settings.master.lease_seconds,
-            may_renew=self._makes_progress,
+            may_renew=self._is_progressing,
             on_elected=lambda _: self._wake.set(),
             on_lost=self._wake.set,
         )
@@ -135,7 +138,7 @@ class Controller:
 
     @property
     def view(self) -> ClusterView:
-        """The newest view of the cluster, leader or not."""
+        """The latest view of the cluster, which is available whether or not this master leads."""
         return self._mirror.view
 
     @property
@@ -143,21 +146,21 @@ class Controller:
         return self._campaign.token() is not None
 
     def story(self) -> tuple[MasterEvent, ...]:
-        """What this master did and why, oldest first."""
+        """Return this master's recent actions and their reasons, oldest first."""
         return tuple(self._events)
 
     def start(self, timeout_seconds: float = 30.0) -> None:
-        """Begin.
+        """Start the mirror, the leader election and the control loop.
 
         Raises:
-            StoreUnavailable: the store gave no view in time.
+            StoreUnavailable: If the records could not be listed in time.
         """
         self._mirror.start(timeout_seconds)
         self._campaign.start()
         self._thread.start()
 
     def close(self) -> None:
-        """Stop deciding, give up leadership, stop watching."""
+        """Stop the control loop, resign from leadership and close the mirror."""
         self._closing.set()
         self._wake.set()
         if self._thread.is_alive():
@@ -166,10 +169,10 @@ class Controller:
         self._campaign.close()
         self._mirror.close()
 
-    def _makes_progress(self) -> bool:
-        """The lease's watchdog: leadership must not outlive a loop that is stuck."""
-        patience = max(_STUCK_SECONDS, 3 * self._settings.master.tick_seconds)
-        return time.monotonic() - self._progress < patience
+    def _is_progressing(self) -> bool:
+        """Check the loop's health for the lease, so that a stuck master loses its leadership."""
+        timeout = max(_STUCK_SECONDS, 3 * self._settings.master.tick_seconds)
+        return time.monotonic() - self._progress < timeout
 
     def _run(self) -> None:
         while not self._closing.is_set():
@@ -177,9 +180,11 @@ class Controller:
             try:
                 self._round()
             except StoreError as error:
-                logger.warning("this round ended early: %s", error)
-            except Exception:  # a fault in one decision must not end all others
-                logger.exception("this round failed; the next one begins at the next change")
+                logger.warning("This round of the control loop ended early: %s", error)
+            except Exception:  # A bug in one decision must not stop the control loop.
+                logger.exception(
+                    "This round of the control loop failed; retrying at the next change or tick."
+                )
             self._progress = time.monotonic()
             self._wake.wait(self._settings.master.tick_seconds)
 
@@ -188,17 +193,21 @@ class Controller:
         if token is None:
             self._suspend()
             return False
-        if token != self._term:  # also if one term ended and the next began between two rounds
+        if token != self._term:  # This includes a term that ended and restarted between two rounds.
             self._suspend()
-            self._floor = 0  # a view that shows the election includes all earlier terms
-        self._find_floor()
-        if view.revision < self._floor or fencing_token(view) != token:
+            self._min_revision = (
+                0  # A view that shows the election includes all writes of earlier terms.
+            )
+        self._resolve_unknown_outcome()
+        if view.revision < self._min_revision or fencing_token(view) != token:
             return False
         if token != self._term:
             self._begin_term(token)
         if self._is_suspended:
             self._is_suspended = False
-            self._tell(f"this master leads, with fencing token {token.create_revision}")
+            self._record_event(
+                f"this master is the leader, with fencing token {token.create_revision}"
+            )
         return True
 
     def _round(self) -> None:
@@ -207,23 +216,24 @@ class Controller:
         if not self._lead(token, view):
             return
         assert token is not None
-        ages = self._sightings.look(view, time.monotonic(), self._loads.busy_hosts())
+        ages = self._change_times.observe(view, time.monotonic(), self._loads.busy_hosts())
         round_ = Round(view, time.time_ns(), self._settings.master, token, ages)
-        written = [self._carry_out(commit) for commit in self._reconciler.commits(round_)]
+        written = [self._apply(commit) for commit in self._reconciler.commits(round_)]
         if not any(written):
-            for commit in self._publishing.answers(round_):
-                if self._carry_out(commit):
+            for commit in self._publishing.commits(round_):
+                if self._apply(commit):
                     return
             self._want_loads(round_)
-            self._publishing.look_after(round_)
-            # Either waits for the other: a merge may store the very load plan that is deleted.
+            self._publishing.run_maintenance(round_)
+            # Merging and blob deletion exclude each other, because a merge may store the same load
+            # plan that is being deleted.
             if not self._merging.is_storing:
                 self._collect_blobs(round_)
             self._merge(round_)
             if not self._is_behind(round_) and not self._is_uncertain:
-                any(map(self._carry_out, self.balancer.commits(round_)))
+                any(map(self._apply, self.balancer.commits(round_)))
             if note := self._history.commit(round_):
-                self._carry_out(note)
+                self._apply(note)
 
     def _makes_room(self, round_: Round, planned: PlannedPublish) -> bool:
         return self.balancer.makes_room(
@@ -238,10 +248,10 @@ class Controller:
     def _merge(self, round_: Round) -> None:
         deleting = self._jobs.get(_BLOBS)
         if deleting is None or deleting.is_done:
-            any(map(self._carry_out, self._merging.commits(round_)))
+            any(map(self._apply, self._merging.commits(round_)))
 
     def _begin_term(self, token: FencingToken) -> None:
-        logger.info("this master leads now, with fencing token %s", token)
+        logger.info("This master is now the leader, with fencing token %s.", token)
         self._publishing.begin_term()
         self._merging = Merging(self._store, self._jobs)
         self._history = HistoryCheck(self._store)
@@ -256,9 +266,9 @@ class Controller:
         if self._is_suspended:
             return
         self._is_suspended = True
-        logger.warning("this master leads no longer")
-        self._tell("this master leads no longer")
-        self._sightings = Sightings()
+        logger.warning("this master is no longer the leader")
+        self._record_event("this master is no longer the leader")
+        self._change_times = Sightings()
         self._reconciler = Reconciler()
         self._wanted = WantedLoads()
         self._publishing.end_term()
@@ -266,12 +276,12 @@ class Controller:
         self._plans.clear()
         self._loads.want(())
 
-    def _carry_out(self, commit: Commit) -> bool:
-        """Try `commit`; whether the view is out of date now."""
+    def _apply(self, commit: Commit) -> bool:
+        """Try to apply `commit`, and return whether the view is now out of date."""
         try:
-            self._floor = max(self._floor, commit_records(self._store, commit))
+            self._min_revision = max(self._min_revision, commit_records(self._store, commit))
         except CommitConflict as error:
-            logger.info("decided on a view that has moved on: %s", error)
+            logger.info("Discarding a decision that was made on an outdated view: %s", error)
             return False
         except OutcomeUnknown as error:
             logger.warning("%s", error)
@@ -279,25 +289,27 @@ class Controller:
             return True
         except (StoreUnavailable, StoreMismatch):
             raise
-        except StoreError as error:  # no store takes it; all other decisions must go on
-            logger.error("cannot be carried out: %s", error)
+        # This commit can never succeed, but it must not block other decisions.
+        except StoreError as error:
+            logger.error("Cannot apply a commit: %s", error)
             return False
         self._progress = time.monotonic()
-        self._tell(commit.because)
+        self._record_event(commit.because)
         logger.info("%s", commit.because)
         return True
 
-    def _find_floor(self) -> None:
-        """After a write whose outcome is not known: wait until the view shows all that was
-        written before now."""
+    def _resolve_unknown_outcome(self) -> None:
+        """After a write with an unknown outcome, require a view that includes all writes so far."""
         if self._is_uncertain:
-            self._floor = max(self._floor, self._store.read(key_of(META_PATH)).revision)
+            self._min_revision = max(
+                self._min_revision, self._store.read(key_of(META_PATH)).revision
+            )
             self._is_uncertain = False
 
-    def _tell(self, sentence: str) -> None:
+    def _record_event(self, sentence: str) -> None:
         self._events.append(MasterEvent(time.time_ns(), sentence))
 
-    # -- loads
+    # -- Loads
 
     def _want_loads(self, round_: Round) -> None:
         loads = []
@@ -307,7 +319,7 @@ class Controller:
             except StoreUnavailable:
                 raise
             except AccelError as error:
-                self._give_up(round_, wanted, error)
+                self._fail_unreadable(round_, wanted, error)
             else:
                 loads.append(Load(wanted, order))
         self._loads.want(tuple(loads))
@@ -315,7 +327,7 @@ class Controller:
     def _order(self, view: ClusterView, wanted: WantedLoad) -> LoadOrder:
         tenant = view.tenant(wanted.dataset_id.tenant)
         dataset = view.dataset(wanted.dataset_id)
-        assert tenant is not None, "loads are wanted of declared datasets only"
+        assert tenant is not None, "only declared datasets have loads"
         plan = self._plans.get(wanted.plan_digest)
         if plan is None:
             plan = decode(get_blob(self._store, wanted.plan_digest), LoadPlan)
@@ -330,19 +342,19 @@ class Controller:
             source=dataset.source if dataset is not None else None,
         )
 
-    def _give_up(self, round_: Round, wanted: WantedLoad, error: AccelError) -> None:
-        """Without its load plan an epoch cannot be loaded."""
+    def _fail_unreadable(self, round_: Round, wanted: WantedLoad, error: AccelError) -> None:
+        """Fail the epoch of a load whose load plan cannot be read."""
         if wanted.plan_digest not in self._unreadable:
             self._unreadable.add(wanted.plan_digest)
-            logger.error("the load plan of %s cannot be read: %s", wanted.name, error)
+            logger.error("Cannot read the load plan of %s: %s", wanted.name, error)
         epoch = round_.view.epoch(wanted.dataset_id, wanted.epoch)
         if epoch is not None and epoch.state is EpochState.LOADING and not self._is_behind(round_):
-            self._carry_out(fail_epoch(round_, epoch, f"its load plan cannot be read: {error}"))
+            self._apply(fail_epoch(round_, epoch, f"its load plan cannot be read: {error}"))
 
     def _is_behind(self, round_: Round) -> bool:
-        return round_.view.revision < self._floor
+        return round_.view.revision < self._min_revision
 
-    # -- load plans that no epoch needs
+    # -- Garbage collection of load plans
 
     def _collect_blobs(self, round_: Round) -> None:
         view = round_.view
@@ -351,7 +363,7 @@ class Controller:
             if not job.is_done:
                 return
             if isinstance(job.outcome, AccelError):
-                logger.warning("load plans were not removed: %s", job.outcome)
+                logger.warning("Could not delete unused load plans: %s", job.outcome)
             self._jobs.forget(_BLOBS)
         needed = needed_digests(view)
         gone = self._publishing.unused_plans(view) | (self._merging.take_digests() - needed)
@@ -367,8 +379,8 @@ class Controller:
     def _sweep_blobs(self, token: FencingToken) -> None:
         """Delete the load plans that earlier terms left unused, before this term plans anything.
 
-        Jobs of earlier terms may still run, here or in another master. The store refuses their
-        writes and deletions, which require their term's token.
+        Jobs of earlier terms may still be running, here or in another master. The metastore rejects
+        their writes and deletions, which require their own term's token.
         """
         stored = frozenset(list_blobs(self._store))
         self._digests = needed_digests(self._mirror.view)

@@ -1,6 +1,7 @@
-"""Finds out whether the store compacts, before its database is full.
+"""Detects an etcd that never compacts, before its database fills up.
 
-etcd's API does not tell its flags, and the master does not compact it: others may share it.
+etcd's API does not expose its flags. The master does not compact etcd itself, because other
+applications may share it.
 """
 
 from __future__ import annotations
@@ -15,28 +16,28 @@ from accel_dask.scheduler_plugin.round import Round
 
 LOOK_SECONDS: Final = 300.0
 MOST_HOURS: Final = 3
-"""Above what a retention of one hour keeps, which is up to two."""
+"""This is above the two hours of history that a retention of one hour can keep."""
 
 
 class HistoryCheck:
-    """Remembers a revision, and asks now and then whether the store still has it. For one term."""
+    """Remembers a revision, and periodically checks during one term whether it still exists."""
 
     def __init__(self, store: StateStore) -> None:
         self._store = store
-        self._looked_at = -math.inf
+        self._checked_at = -math.inf
         self._revision = 0
         self._revision_at = 0.0
 
     def commit(self, round_: Round) -> Commit | None:
-        """What writes or deletes the `LongHistory`, if that is due.
+        """Return the commit that writes or deletes the `LongHistory` record, or None.
 
         Raises:
-            StoreError: the store could not be asked.
+            StoreError: If the metastore could not be read.
         """
         now = round_.ages.now
-        if now - self._looked_at < LOOK_SECONDS:
+        if now - self._checked_at < LOOK_SECONDS:
             return None
-        self._looked_at = now
+        self._checked_at = now
         if (noted := round_.view.get(LONG_HISTORY_PATH)) is not None:
             if self._has_history_before(noted.mod_revision):
                 return None
@@ -45,9 +46,9 @@ class HistoryCheck:
             self._revision, self._revision_at = round_.view.revision, now
         if now - self._revision_at < MOST_HOURS * 3600:
             return None
-        because = f"etcd keeps more than {MOST_HOURS} hours of history"
+        because = f"etcd retains more than {MOST_HOURS} hours of history"
         return round_.commit(because, (), Put(LongHistory(hours=MOST_HOURS)))
 
     def _has_history_before(self, revision: int) -> bool:
-        """A store to which nobody writes keeps its newest revision, however it compacts."""
+        """Check the preceding revision, because an idle etcd never compacts its newest one."""
         return self._store.has_revision(revision - 1)

@@ -1,4 +1,4 @@
-"""Work that waits for something outside, one piece at a time for each key, on threads."""
+"""Runs blocking work on background threads, with at most one job per key."""
 
 from __future__ import annotations
 
@@ -12,34 +12,34 @@ from accel_dask.errors import AccelError, LoadError
 
 logger = logging.getLogger(__name__)
 
-_MOST: Final = 16
-"""Jobs at the same time."""
+_MAX_JOBS: Final = 16
+"""The maximum number of concurrent jobs."""
 
 
 @dataclass(slots=True)
 class Job:
-    """A piece of work; its `outcome` is there once `is_done`."""
+    """A unit of background work. Its `outcome` is valid once `is_done` is set."""
 
     kind: str
     subject: object
-    """What it is about, for whoever started it."""
+    """Context that the caller associates with the job."""
     started: float
-    """Seconds of the master's steady clock."""
+    """The start time on the master's monotonic clock, in seconds."""
     outcome: object = None
     is_done: bool = False
     is_wanted: bool = field(default=True)
-    """False: nobody will look at the outcome."""
+    """False if the outcome will be discarded."""
     returned: threading.Event = field(default_factory=threading.Event)
-    """Set once the job's thread has come back, also where it was given up before."""
+    """Set when the job's thread has finished, even if the job was abandoned earlier."""
 
 
 class Jobs:
-    """Runs functions on daemon threads. All methods are for one thread, the control loop's."""
+    """Runs functions on daemon threads. Only the control loop's thread may call its methods."""
 
     def __init__(self, on_done: Callable[[], None]) -> None:
         self._on_done = on_done
         self._running: dict[Hashable, Job] = {}
-        self._left: dict[Hashable, list[Job]] = {}
+        self._abandoned: dict[Hashable, list[Job]] = {}
 
     def get(self, key: Hashable) -> Job | None:
         return self._running.get(key)
@@ -51,8 +51,8 @@ class Jobs:
         return tuple(self._running.items())
 
     def is_full(self) -> bool:
-        """Whether all threads are busy."""
-        return sum(not job.is_done for job in self._running.values()) >= _MOST
+        """Return whether all threads are busy."""
+        return sum(not job.is_done for job in self._running.values()) >= _MAX_JOBS
 
     def start(
         self,
@@ -64,31 +64,33 @@ class Jobs:
         *,
         is_extra: bool = False,
     ) -> bool:
-        """Run `run` in the background; False if the key is busy or all threads are.
-        `is_extra`: it has a thread even then."""
+        """Start `run` in the background, or return False if the key or all threads are busy.
+
+        With `is_extra`, the job gets a thread even if the limit has been reached.
+        """
         if key in self._running or (self.is_full() and not is_extra):
             return False
         job = Job(kind, subject, now)
         self._running[key] = job
-        # Daemon threads: a source that never answers must not keep the process from ending.
+        # Use a daemon thread, so that a hung source cannot prevent the process from exiting.
         threading.Thread(
             target=self._run, args=(job, run), name=f"accel-{kind}", daemon=True
         ).start()
         return True
 
     def give_up(self, key: Hashable, outcome: object) -> None:
-        """End the job under `key` with `outcome`; its thread is left behind."""
+        """Complete the job under `key` with `outcome`, and leave its thread running."""
         job = self._running[key]
         job.outcome = outcome
         job.is_done = True
-        self._left.setdefault(key, []).append(job)
+        self._abandoned.setdefault(key, []).append(job)
 
     def left_behind(self, key: Hashable) -> tuple[Job, ...]:
-        """Jobs of `key` that were given up and whose threads still run."""
-        left = [job for job in self._left.pop(key, ()) if not job.returned.is_set()]
-        if left:
-            self._left[key] = left
-        return tuple(left)
+        """Return the abandoned jobs of `key` whose threads are still running."""
+        running = [job for job in self._abandoned.pop(key, ()) if not job.returned.is_set()]
+        if running:
+            self._abandoned[key] = running
+        return tuple(running)
 
     def forget(self, key: Hashable) -> None:
         self._running.pop(key, None)
@@ -98,13 +100,15 @@ class Jobs:
             outcome = run()
         except AccelError as error:
             outcome = error
-        except BaseException as error:  # also a panic of Rust: every job must end
-            logger.exception("a %s job for %s failed unexpectedly", job.kind, job.subject)
+        # Every job must end, even after a panic in a Rust extension.
+        except BaseException as error:
+            logger.exception("The %s job for %s failed unexpectedly.", job.kind, job.subject)
             outcome = LoadError(
-                f"internal error ({type(error).__name__}) in {job.kind}; see the master's log"
+                f"Internal error ({type(error).__name__}) in a {job.kind} job. See the master's "
+                "log."
             )
         job.returned.set()
-        if not job.is_done:  # else it was given up meanwhile
+        if not job.is_done:  # Otherwise the job has been abandoned.
             job.outcome = outcome
             job.is_done = True
         self._on_done()

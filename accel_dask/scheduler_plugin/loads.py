@@ -1,7 +1,7 @@
-"""Has wanted loads run as Dask tasks, each pinned to its host; in the scheduler's process.
+"""Runs loads as Dask tasks, each pinned to its host. This runs in the scheduler's process.
 
-Dask only carries them: what a load led to is in its `Replica` record, and a task that is lost
-changes nothing but the time until the next try.
+Dask only delivers the loads. Each load's outcome is stored in its `Replica` record, so a lost task
+merely delays the next attempt.
 """
 
 from __future__ import annotations
@@ -26,52 +26,55 @@ from accel_dask.system.retry import Backoff
 logger = logging.getLogger(__name__)
 
 TASK_PREFIX: Final = "accel-load"
-"""One prefix for all loads: Dask never forgets a prefix. It is their name in the task stream."""
+"""All loads share one prefix, because Dask never forgets a prefix. It appears in the task stream.
+"""
 
 _RUNS_PER_HOST: Final = 4
-"""Loads handed to one host at once; the rest wait here, where they cost nothing."""
+"""The maximum number of loads submitted to one host. The others wait here, where they cost nothing.
+"""
 _BACKOFF: Final = Backoff(1.0, 30.0)
 _SETTLE_SECONDS: Final = 2.0
-"""A load's end is seen twice: as its task's end and as its replica. This much may lie between,
-whichever comes first, before a load is tried again or cancelled."""
-_UNHEARD_SECONDS: Final = 120.0
-"""The load that was handed to a host first must be under way there by then, or Dask has lost it."""
+"""The end of a load is reported twice, by its task and by its replica, in either order. A load is
+not retried or canceled until the second report has had this long to arrive.
+"""
+_START_TIMEOUT_SECONDS: Final = 120.0
+"""A host's oldest submitted load is considered lost if it has not started within this time."""
 _BUSY_SECONDS: Final = 10.0
-"""Loads wait for other tasks of their Dask worker for at least so long before that is told."""
+"""A host is reported as busy once other tasks have blocked its loads for this long."""
 _STEP_SECONDS: Final = 60.0
-"""Dask, which is in this process, answers at once."""
+"""The timeout for Dask, which runs in this process and normally responds immediately."""
 _TICK_SECONDS: Final = 0.5
-_KEPT_NOTES: Final = 100
+_MAX_SPAN_ENTRIES: Final = 100
 
 Slot = tuple[WorkerId, ShardId]
 
 
 @dataclass(slots=True)
 class _Run:
-    """A load that was handed to Dask."""
+    """A load that has been submitted to Dask."""
 
     load: WantedLoad
     address: str
     future: Any
     first_since: float | None = None
-    """Since when no other load was handed to its host before it."""
+    """The time since which this has been its host's oldest submitted load."""
     unwanted_since: float | None = None
 
 
 @dataclass(slots=True)
-class _Tried:
-    """How the last tries of a slot went, for one epoch."""
+class _Attempts:
+    """The outcome of recent attempts to load one shard of one epoch on one host."""
 
     epoch: EpochNumber
     failures: int = 0
     lost: int = 0
-    """How often Dask has lost it: its next task must not be taken for that one."""
+    """How often Dask has lost the load. Each new task needs a key that differs from the lost one.
+    """
     not_before: float = 0.0
 
 
 class LoadDispatcher:
-    """Implements `Loads`. Lives on the scheduler's event loop; `want` may be called from any
-    thread."""
+    """Implements `Loads` on the scheduler's event loop. Any thread may call `want`."""
 
     def __init__(self, scheduler: Any, run_load: Callable[[bytes], Any]) -> None:
         self._scheduler = scheduler
@@ -80,23 +83,23 @@ class LoadDispatcher:
         self._changed = asyncio.Event()
         self._wanted: tuple[Load, ...] = ()
         self._runs: dict[Slot, _Run] = {}
-        self._tried: dict[Slot, _Tried] = {}
+        self._tried: dict[Slot, _Attempts] = {}
         self._full_since: dict[WorkerId, float] = {}
-        """Hosts where tasks of others have all there is and a load waits."""
+        """The hosts on which other tasks are blocking a load, and since when."""
         self._busy_hosts: frozenset[WorkerId] = frozenset()
         self._client: Any = None
         self._anchor: Any = None
-        self._left: asyncio.Future[None] | None = None
+        self._closing_client: asyncio.Future[None] | None = None
         self._task: asyncio.Task[None] | None = None
         self._is_closing = False
 
     def start(self) -> None:
-        """Begin, in the background: the scheduler answers no client before it has started."""
+        """Start in the background, because the scheduler accepts no clients until it has started."""
         self._loop = asyncio.get_running_loop()
         self._task = self._loop.create_task(self._run())
 
     async def close(self) -> None:
-        """Stop. Loads under way end by themselves, and are found by the next master."""
+        """Stop dispatching. Running loads finish on their own, and the next master finds them."""
         self._is_closing = True
         if self._task is not None:
             self._task.cancel()
@@ -105,22 +108,22 @@ class LoadDispatcher:
             await self._client.close()
 
     def want(self, loads: tuple[Load, ...]) -> None:
-        """Have exactly these under way."""
+        """Run exactly these loads: start any new ones and cancel all others."""
         if self._loop is not None and not self._loop.is_closed():
-            self._loop.call_soon_threadsafe(self._take, loads)
+            self._loop.call_soon_threadsafe(self._set_wanted, loads)
 
     def _wake(self) -> None:
         if self._loop is not None and not self._loop.is_closed():
             self._loop.call_soon_threadsafe(self._changed.set)
 
     def running(self) -> tuple[WantedLoad, ...]:
-        """Loads that Dask has now."""
+        """Return the loads that are currently submitted to Dask."""
         return tuple(run.load for run in self._runs.values())
 
     def busy_hosts(self) -> frozenset[WorkerId]:
         return self._busy_hosts
 
-    def _take(self, loads: tuple[Load, ...]) -> None:
+    def _set_wanted(self, loads: tuple[Load, ...]) -> None:
         if loads != self._wanted:
             self._wanted = loads
             self._changed.set()
@@ -132,16 +135,18 @@ class LoadDispatcher:
                     await self._changed.wait()
             self._changed.clear()
             try:
-                self._look_for_busy_hosts(time.monotonic())
+                self._update_busy_hosts(time.monotonic())
                 if (self._wanted or self._runs) and await self._is_connected():
                     async with asyncio.timeout(_STEP_SECONDS):
                         await self._step()
             except TimeoutError:
-                logger.error("Dask does not answer; all loads are handed to it anew")
-                self._left = asyncio.ensure_future(self._client.close())  # may hang as well
+                logger.error("Dask is not responding; resubmitting all loads with a new client.")
+                self._closing_client = asyncio.ensure_future(
+                    self._client.close()
+                )  # Closing may also hang.
                 self._client = None
-            except Exception:  # a fault with one load must not end all loading
-                logger.exception("handing loads to Dask failed; it is tried again")
+            except Exception:  # A bug that affects one load must not stop all loading.
+                logger.exception("Could not submit loads to Dask; retrying.")
 
     async def _is_connected(self) -> bool:
         if self._client is None or self._client.status != "running":
@@ -154,8 +159,8 @@ class LoadDispatcher:
                 set_as_default=False,
                 name="accel-dask-master",
             )
-            # Dask keeps statistics of a group of tasks for ever and begins a new group when
-            # the last one has no task left; one that never ends keeps it to a single group.
+            # Dask retains the statistics of every task group, and starts a new group whenever the
+            # last one becomes empty. A task that is never released keeps all loads in one group.
             self._anchor = self._client.submit(
                 _anchor, key=(TASK_PREFIX, "anchor"), pure=False, priority=-1
             )
@@ -170,35 +175,36 @@ class LoadDispatcher:
             if run.future.done():
                 await self._end(slot, run, now)
             elif self._scheduler.aliases.get(run.load.worker) != run.address:
-                await self._cancel(slot, run, "its worker is gone or has another address")
+                await self._cancel(slot, run, "its worker is gone or has a new address")
             elif self._is_lost(run, wanted.get(slot), now):
-                self._tried_of(slot, run).lost += 1
-                await self._cancel(slot, run, "its host does not load it; Dask has lost it")
+                self._attempts_of(slot, run).lost += 1
+                await self._cancel(slot, run, "Dask lost it before its host started it")
             elif slot in wanted:
                 run.unwanted_since = None
             elif run.unwanted_since is None:
                 run.unwanted_since = now
             elif now - run.unwanted_since > _SETTLE_SECONDS:
-                await self._cancel(slot, run, "it is not wanted any more")
+                await self._cancel(slot, run, "it is no longer needed")
         for slot, load in wanted.items():
             if slot not in self._runs and self._may_start(slot, load.wanted, now):
                 self._submit(slot, load)
 
-    def _look_for_busy_hosts(self, now: float) -> None:
+    def _update_busy_hosts(self, now: float) -> None:
         waiting = {run.load.worker: run.address for run in self._runs.values()}
-        full = {host for host, address in waiting.items() if self._is_kept_busy(address)}
+        full = {host for host, address in waiting.items() if self._is_saturated(address)}
         self._full_since = {host: self._full_since.get(host, now) for host in full}
         busy = (host for host, since in self._full_since.items() if now - since >= _BUSY_SECONDS)
         self._busy_hosts = frozenset(busy)
 
-    def _is_kept_busy(self, address: str) -> bool:
-        """Whether tasks that are no loads have all threads of a Dask worker, or its memory."""
+    def _is_saturated(self, address: str) -> bool:
+        """Return whether other tasks occupy all threads of a Dask worker, or all of its memory."""
         worker = self._scheduler.workers.get(address)
         if worker is None:
             return False
         if worker.status == Status.paused:
             return True
-        running = worker.executing.keys() - worker.long_running  # these have left their threads
+        # Long-running tasks have given up their threads.
+        running = worker.executing.keys() - worker.long_running
         is_loading = any(task.group_key == TASK_PREFIX for task in running)
         return len(running) >= worker.nthreads and not is_loading
 
@@ -211,62 +217,64 @@ class LoadDispatcher:
             return False
         if run.first_since is None:
             run.first_since = now
-        return now - run.first_since > _UNHEARD_SECONDS
+        return now - run.first_since > _START_TIMEOUT_SECONDS
 
-    def _tried_of(self, slot: Slot, run: _Run) -> _Tried:
-        tried = self._tried.get(slot)
-        if tried is None or tried.epoch != run.load.epoch:
-            tried = self._tried[slot] = _Tried(run.load.epoch)
-        return tried
+    def _attempts_of(self, slot: Slot, run: _Run) -> _Attempts:
+        attempts = self._tried.get(slot)
+        if attempts is None or attempts.epoch != run.load.epoch:
+            attempts = self._tried[slot] = _Attempts(run.load.epoch)
+        return attempts
 
     def _may_start(self, slot: Slot, wanted: WantedLoad, now: float) -> bool:
         if self._scheduler.aliases.get(wanted.worker) is None:
             return False
         if sum(run.load.worker == wanted.worker for run in self._runs.values()) >= _RUNS_PER_HOST:
             return False
-        tried = self._tried.get(slot)
-        return tried is None or tried.epoch != wanted.epoch or now >= tried.not_before
+        attempts = self._tried.get(slot)
+        return attempts is None or attempts.epoch != wanted.epoch or now >= attempts.not_before
 
     def _submit(self, slot: Slot, load: Load) -> None:
         wanted = load.wanted
         address = self._scheduler.aliases[wanted.worker]
-        tried = self._tried.get(slot)
-        again = f" ({tried.lost + 1})" if tried and tried.lost else ""
+        attempts = self._tried.get(slot)
+        again = f" ({attempts.lost + 1})" if attempts and attempts.lost else ""
         future = self._client.submit(
             self._run_load,
-            # Dask keeps what it was given of the last thousand tasks, several times over.
+            # Compressed, because Dask retains several copies of the last thousand tasks' arguments.
             zlib.compress(encode(load.order)),
             key=(TASK_PREFIX, wanted.name + again),
             workers=[address],
             allow_other_workers=False,
             pure=False,
             retries=0,
-            priority=1,  # before tasks of users that wait: it does little more than wait itself
+            priority=1,  # Run before users' queued tasks, since this task mostly just waits.
         )
-        future.add_done_callback(lambda _: self._wake())  # Dask calls it on another thread
+        future.add_done_callback(lambda _: self._wake())  # Dask calls this on another thread.
         self._runs[slot] = _Run(wanted, address, future)
         self._trim_span()
-        logger.info("load %s (shard %s) goes to %s", wanted.name, wanted.shard_id, address)
+        logger.info("Submitted load %s (shard %s) to %s.", wanted.name, wanted.shard_id, address)
 
     def _trim_span(self) -> None:
-        """Dask notes each submission in the span of its group, and never forgets one."""
+        """Trim the metadata that Dask appends to the group's span for every submission."""
         group = self._scheduler.task_groups.get(TASK_PREFIX)
         if group is not None and group.span_id is not None:
             notes = self._scheduler.extensions["spans"].spans[group.span_id].metadata
             if notes is not None:
-                del notes["collections"][:-_KEPT_NOTES]
+                del notes["collections"][:-_MAX_SPAN_ENTRIES]
 
     async def _end(self, slot: Slot, run: _Run, now: float) -> None:
-        """Note how the load went, and let Dask forget it."""
-        tried = self._tried_of(slot, run)
+        """Record the outcome of a load and release its task."""
+        attempts = self._attempts_of(slot, run)
         if run.future.status == "finished":
-            tried.failures = 0
-            tried.not_before = now + _SETTLE_SECONDS
+            attempts.failures = 0
+            attempts.not_before = now + _SETTLE_SECONDS
         else:
             error = await self._reason(run)
-            tried.failures += 1
-            tried.not_before = now + _BACKOFF.delay(tried.failures)
-            logger.warning("load %s failed (try %d): %s", run.load.name, tried.failures, error)
+            attempts.failures += 1
+            attempts.not_before = now + _BACKOFF.delay(attempts.failures)
+            logger.warning(
+                "Load %s failed (attempt %d): %s", run.load.name, attempts.failures, error
+            )
         run.future.release()
         del self._runs[slot]
 
@@ -277,11 +285,11 @@ class LoadDispatcher:
         return f"{type(error).__name__}: {error}"
 
     async def _cancel(self, slot: Slot, run: _Run, why: str) -> None:
-        logger.info("load %s is cancelled: %s", run.load.name, why)
+        logger.info("Canceling load %s: %s", run.load.name, why)
         await self._client.cancel([run.future], force=True)
         run.future.release()
         del self._runs[slot]
 
 
 def _anchor() -> None:
-    """Does nothing, and is done."""
+    """Do nothing. This task exists only to keep the task group alive."""

@@ -1,7 +1,7 @@
-"""The master inside the Dask scheduler: puts its parts together and ties them to Dask.
+"""The Dask scheduler plugin, which assembles the master's components and connects them to Dask.
 
-Nothing that matters lives here. A scheduler that cannot become a master ends, with one line that
-says why: Dask itself would go on without us.
+This module contains no decision logic. If the master cannot start, the scheduler exits with a
+one-line reason, because Dask would otherwise continue without it.
 """
 
 from __future__ import annotations
@@ -51,38 +51,41 @@ logger = logging.getLogger(__name__)
 
 NAME: Final = "accel-dask"
 
-# By name, not by import: master and host share no code but the model. Workers look it up too.
+# Referenced by name, because the master must not import host code. Workers resolve it the same way.
 _RUN_LOAD: Final = ("accel_dask.worker_plugin.preload_worker", "run_load")
 _SAMPLES: Final = 300
-_STORY_LINES: Final = 50
+_MAX_EVENTS: Final = 50
 
 
 class AccelSchedulerPlugin(SchedulerPlugin):
-    """Runs the master. Found again as `scheduler.plugins["accel-dask"]`."""
+    """Runs the master. It is registered as `scheduler.plugins["accel-dask"]`."""
 
     name = NAME
     idempotent = True
 
     def __init__(self, on_opened: Callable[[], None] = lambda: None) -> None:
-        """`on_opened` is called once the store is open, and with it the process that renews the
-        leases: from then on this one may step back."""
+        """Initialize the plugin.
+
+        `on_opened` is called once the metastore is open and the lease renewal process has started.
+        From then on, this process may lower its priority.
+        """
         self._on_opened = on_opened
         self._store: StateStore | None = None
         self._collector: AccelCollector | None = None
         self._loads: LoadDispatcher | None = None
         self._places = ShardPlaces()
         self.publish_token = ""
-        """What the webhook asks for; empty: there is no webhook."""
+        """The token that the webhook requires, or empty if the webhook is disabled."""
         self.controller: Controller | None = None
         self.samples: deque[tuple[float, dict[str, dict[str, float]]]] = deque(maxlen=_SAMPLES)
-        """(wall clock seconds, `tenant_statistics`), one sample a second."""
+        """One sample per second: the wall-clock time and the result of `tenant_statistics`."""
 
     async def start(self, scheduler: Any) -> None:
         try:
             await self._start(scheduler)
         except Exception as error:
             if not isinstance(error, AccelError):
-                logger.exception("the master did not start")
+                logger.exception("The master failed to start.")
             end_scheduler(error)
 
     async def _start(self, scheduler: Any) -> None:
@@ -105,10 +108,14 @@ class AccelSchedulerPlugin(SchedulerPlugin):
         await asyncio.to_thread(self.controller.start)
         self._loads = loads
         loads.start()
-        self._tie_to(scheduler)
-        logger.info("master %s runs for %s", master, ", ".join(settings.store.endpoints))
+        self._register_with(scheduler)
+        logger.info(
+            "Master %s is running with the metastore at %s.",
+            master,
+            ", ".join(settings.store.endpoints),
+        )
 
-    def _tie_to(self, scheduler: Any) -> None:
+    def _register_with(self, scheduler: Any) -> None:
         scheduler.handlers["accel_status"] = self._handle_status
         scheduler.handlers["accel_publish"] = self._handle_publish
         for name, repeated in {
@@ -133,26 +140,25 @@ class AccelSchedulerPlugin(SchedulerPlugin):
             await asyncio.to_thread(self._store.close)
 
     def valid_workers_downscaling(self, scheduler: Any, workers: list[Any]) -> list[Any]:
-        """Workers that may be taken away: not those whose host holds shards or runs executors.
-        They look idle to Dask."""
+        """Return the workers that Dask may remove. Hosts with shards only appear to be idle."""
         del scheduler
         if self.controller is None:
             return []
         view = self.controller.view
-        held = {worker for worker, shards in view.wanted_shards.items() if shards}
-        return [worker for worker in workers if worker.name not in held]
+        in_use = {worker for worker, shards in view.wanted_shards.items() if shards}
+        return [worker for worker in workers if worker.name not in in_use]
 
     def update_graph(self, scheduler: Any, *, tasks: list[Any], **_: Any) -> None:
-        """Tasks of users that read shards run where the shards are, if they can."""
+        """Schedule users' tasks on the hosts of the shards that they read, where possible."""
         if self.controller is None:
             return
         try:
             self._places.prefer(scheduler, tasks, self.controller.view)
-        except Exception:  # they run elsewhere then, and are right there too
-            logger.exception("tasks were not placed beside their shards")
+        except Exception:  # The tasks still give correct results on other hosts.
+            logger.exception("Could not schedule tasks on the hosts of their shards.")
 
     def state(self) -> Summary:
-        """What the page, the JSON route and the metrics show."""
+        """Return the status summary for the dashboard, the JSON route and the metrics."""
         assert self.controller is not None, "the plugin has started"
         now_ns = time.time_ns()
         master = MasterStatus(
@@ -162,7 +168,7 @@ class AccelSchedulerPlugin(SchedulerPlugin):
                 MasterEvent(
                     seconds_ago=round((now_ns - event.at_ns) / 1e9, 1), sentence=event.sentence
                 )
-                for event in self.controller.story()[-_STORY_LINES:]
+                for event in self.controller.story()[-_MAX_EVENTS:]
             ),
         )
         residency = self.controller.balancer.report(now_ns)
@@ -171,17 +177,17 @@ class AccelSchedulerPlugin(SchedulerPlugin):
     async def request_publish(
         self, tenant: str, dataset: str, snapshot: str | None, requested_by: str
     ) -> str:
-        """Write a publish request; its nonce.
+        """Write a publish request and return its nonce.
 
         Raises:
-            ConfigError: there is no such dataset.
-            StoreError: it could not be written.
+            ConfigError: If the dataset does not exist.
+            StoreError: If the request could not be written.
         """
         assert self.controller is not None
         assert self._store is not None
         key = DatasetId(TenantId(tenant), dataset)
         if self.controller.view.dataset(key) is None:
-            raise ConfigError(f"there is no dataset {key}; create it first")
+            raise ConfigError(f"There is no dataset {key}. Create it first.")
         requested = await asyncio.to_thread(notify, self._store, key, requested_by, snapshot)
         return requested.nonce
 
@@ -190,7 +196,7 @@ class AccelSchedulerPlugin(SchedulerPlugin):
             gateways = self.controller.view.records(Gateway)
             self.samples.append((time.time(), tenant_statistics(gateways)))
 
-    # RPC: plain values in and out, an exception reaches the caller.
+    # RPC handlers. They take and return plain values, and their exceptions reach the caller.
 
     async def _handle_status(self) -> dict[str, Any]:
         return to_json(self.state())
@@ -202,19 +208,19 @@ class AccelSchedulerPlugin(SchedulerPlugin):
 
 
 def end_scheduler(error: Exception) -> NoReturn:
-    """End this process, with one line that says why."""
+    """Print a one-line reason and exit the process."""
     sys.stderr.write(f"accel-dask: this scheduler cannot be a master: {error}\n")
     sys.stderr.flush()
     os._exit(1)
 
 
 def plugin_of(scheduler: Any) -> AccelSchedulerPlugin:
-    """Ours, in `scheduler`.
+    """Return the scheduler's accel-dask plugin.
 
     Raises:
-        ConfigError: it is not a master (yet).
+        ConfigError: If the master has not started.
     """
     plugin = scheduler.plugins.get(NAME)
     if not isinstance(plugin, AccelSchedulerPlugin) or plugin.controller is None:
-        raise ConfigError("this scheduler is not a master (yet)")
+        raise ConfigError("This scheduler is not a master, or is still starting.")
     return plugin

@@ -1,4 +1,4 @@
-"""`dask scheduler --preload accel_dask.scheduler_plugin.preload`: makes the scheduler a master."""
+"""Makes a scheduler a master: `dask scheduler --preload accel_dask.scheduler_plugin.preload`."""
 
 from __future__ import annotations
 
@@ -31,13 +31,14 @@ def _set_up_pages() -> None:
     dashboard.register_pages()
 
 
-# Dask builds its logs and web pages right after it has imported its preloads: the only moment.
+# This must run at import time, because Dask builds its logs and web pages right after importing its
+# preloads.
 shorten_history()
 _set_up_pages()
 
 
 def dask_setup(scheduler: Any) -> None:
-    """Called by Dask once the scheduler listens; it then starts the plugin."""
+    """Install the plugin. Dask calls this once the scheduler is listening."""
     log_beside_dask()
     share_one_arena()
     try:
@@ -47,5 +48,5 @@ def dask_setup(scheduler: Any) -> None:
     warn_if_open(scheduler.listen_address, logger)
     dashboard.add_tab(scheduler)
     end_quickly()
-    # No query waits for the master.
+    # The master runs at low priority, because no query waits for it.
     scheduler.add_plugin(AccelSchedulerPlugin(on_opened=stay_behind_queries))

@@ -1,12 +1,12 @@
-"""What the master changes next: a pure function of the cluster's view and the time.
+"""Computes the master's next commits as a pure function of the cluster view and the time.
 
-The controller calls it at every change and every tick. Each commit stands alone, so that one
-that conflicts does not hold up the others; what conflicts is decided afresh on the next view.
-A second call on the view that the first one's commits led to finds nothing left to do, until
-a host, a gateway or the clock moves on.
+The controller calls this at every change and every tick. Commits are independent, so a conflict in
+one does not block the others, and a conflicting decision is made again on the next view. Once all
+commits have been applied, a second call returns nothing until a host, a gateway or the clock
+changes.
 
-A decision is made again only when something that it read has changed, or at a deadline that it
-asked `Ages.exceeds` about. So it must rest on nothing but its round.
+A decision is repeated only when something that it read has changed, or at a deadline that it passed
+to `Ages.exceeds`. It must therefore depend on nothing but its round.
 """
 
 from __future__ import annotations
@@ -90,21 +90,24 @@ from accel_dask.scheduler_plugin.shard_stats import found_contradictions
 from accel_dask.scheduler_plugin.status.waiting import waiting_for
 
 _PLANNED: Final = ("planned view",)
-_MAX_PLACINGS: Final = 2
-"""Datasets that one round places anew. A lost rack concerns hundreds, and switches of others must
-not wait until all of those are decided."""
+_MAX_PLACEMENTS: Final = 2
+"""The maximum number of datasets that are placed again in one round. A lost rack affects hundreds
+of datasets, and other datasets' switches must not wait for all of them.
+"""
 
 _Commits = tuple[Commit, ...]
 
 
 def reconcile(round_: Round) -> _Commits:
-    """The commits that the round's view calls for now, decided from scratch. May be none."""
+    """Return the commits that the round's view requires, computed from scratch."""
     return Reconciler().commits(round_)
 
 
 class Reconciler:
-    """Gives what `reconcile` gives, for the rounds of one `Sightings` with the same settings, at
-    the cost of what has changed since the last one."""
+    """An incremental `reconcile`, whose cost is proportional to the changes between rounds.
+
+    All rounds must use the same `ChangeTimes` and the same settings.
+    """
 
     def __init__(self) -> None:
         self._datasets = Incremental[_Commits](
@@ -117,7 +120,7 @@ class Reconciler:
 
     @property
     def decided(self) -> int:
-        """Decisions made so far, with or without a commit."""
+        """The number of decisions made so far, whether or not they produced a commit."""
         return sum(decisions.decided for decisions in self._all)
 
     def commits(self, round_: Round) -> _Commits:
@@ -132,7 +135,9 @@ class Reconciler:
         busy = {tenant for tenant, _ in self._datasets.results}
 
         def is_busy(view: ClusterView, tenant: TenantId) -> bool:
-            """Executors of a tenant whose datasets change in this round are left for the next."""
+            """Return whether the tenant's datasets change in this round, which defers its
+            executors.
+            """
             if tenant in busy:
                 view.expire()
             return tenant in busy
@@ -157,30 +162,29 @@ class Reconciler:
 
 
 class _NextRound(Exception):
-    """This round has placed enough."""
+    """Raised when a round has reached its limit of placements."""
 
 
 class _Planned:
-    """The view as this round's commits so far will leave it, so that no two of them give away
-    the same room."""
+    """The view with this round's commits so far applied, so that no memory is allocated twice."""
 
     def __init__(self, view: ClusterView) -> None:
         self._first = self._view = self._deciding = view
-        self._asked: set[DatasetId] = set()
-        self._placings = 0
+        self._placed: set[DatasetId] = set()
+        self._placements = 0
 
     @property
     def view(self) -> ClusterView:
         if self._view is self._first:
             self._deciding.read(_PLANNED)
             return self._deciding
-        self._deciding.expire()  # the earlier commits may not go through
+        self._deciding.expire()  # The earlier commits may still fail.
         return self._view
 
     def decide(
         self, round_: Round, view: ClusterView, tenant: TenantId, name: str
     ) -> _Commits | None:
-        """The commits of one dataset, decided on the tracked `view`."""
+        """Return the commits for one dataset, decided on the tracked `view`."""
         self._deciding = view
         dataset, taken = DatasetId(tenant, name), list[Commit]()
         try:
@@ -188,11 +192,11 @@ class _Planned:
                 taken += [commit] if self.take(commit) else []
         except _NextRound:
             view.expire()
-        self._placings += bool(taken) and dataset in self._asked
+        self._placements += bool(taken) and dataset in self._placed
         return tuple(taken) or None
 
     def take(self, commit: Commit) -> bool:
-        """False: it touches what an earlier commit changes, and is left for the next round."""
+        """Apply `commit`, or return False if it conflicts with an earlier commit of this round."""
         try:
             self._view = apply_commit(self._view, commit)
         except CommitConflict:
@@ -200,14 +204,14 @@ class _Planned:
         return True
 
     def place_again(self, epoch: Epoch, placement: Placement) -> Hosts:
-        """Hosts for the epoch's shards as things are now.
+        """Choose hosts for the epoch's shards in the current cluster.
 
         Raises:
-            QuotaExceeded: there is no room for what lost hosts held.
+            QuotaExceeded: If the shards of lost hosts do not fit on the remaining hosts.
         """
-        if self._placings >= _MAX_PLACINGS:
+        if self._placements >= _MAX_PLACEMENTS:
             raise _NextRound
-        self._asked.add(epoch.dataset_id)
+        self._placed.add(epoch.dataset_id)
         dataset = self.view.dataset(epoch.dataset_id)
         if dataset is None:
             return placement.hosts
@@ -225,7 +229,7 @@ def _dataset_commits(round_: Round, dataset: DatasetId, planned: _Planned) -> It
             yield from expiry(round_, epoch)
         elif epoch.state is not EpochState.FAILED and is_declared(view, dataset):
             yield from _advance(round_, epoch, planned)
-    yield from _forget_failed(round_, dataset)
+    yield from _delete_old_failures(round_, dataset)
     yield from set_commits(round_, dataset)
     yield from end_merge(round_, dataset)
 
@@ -257,7 +261,7 @@ def _advance(round_: Round, epoch: Epoch, planned: _Planned) -> Iterator[Commit]
 def _load(
     round_: Round, epoch: Epoch, placement: Versioned[Placement], planned: _Planned
 ) -> Iterator[Commit]:
-    """VALIDATING, once every shard has its replicas; FAILED, if a shard cannot be loaded."""
+    """Advance a LOADING epoch: to VALIDATING when all replicas are ready, or to FAILED."""
     view, record = round_.view, placement.record
     failed = replica_failure(view, placement, round_.settings.load_attempts)
     if failed is not None and _may_stay_cold(epoch, failed):
@@ -267,26 +271,26 @@ def _load(
         return
     if failed is not None:
         yield fail_epoch(round_, epoch, _describe_failure(failed), (failed.path, record.path))
-        yield from _free_for_the_next(round_, epoch, failed)
+        yield from _free_retained(round_, epoch, failed)
         return
     idle = _idle_host(round_, epoch, record)
     if idle is not None:
         seconds = round_.settings.idle_host_seconds
-        because = f"host {idle} has begun no load for {seconds:g} s; see its log"
+        because = f"host {idle} has not started a load for {seconds:g} s; check its log"
         yield fail_epoch(round_, epoch, because, (record.path,))
         return
     if lost_hosts(view, record):
         try:
             hosts = planned.place_again(epoch, record)
         except QuotaExceeded as error:
-            homeless = _homeless(view, record)
-            if view.workers and homeless:
-                because = f"host {', '.join(lost_hosts(view, record))} was lost and {error}"
+            orphaned = _orphaned_shards(view, record)
+            if view.workers and orphaned:
+                because = f"host {', '.join(lost_hosts(view, record))} was lost. {error}"
                 if epoch.cold is ColdPolicy.ALLOW:
-                    moved = left_cold(record, homeless, because)
+                    moved = left_cold(record, orphaned, because)
                     yield _leave_cold(round_, epoch, record, moved, because)
                     return
-                yield fail_epoch(round_, epoch, because, _hosts_same(round_, record))
+                yield fail_epoch(round_, epoch, because, _hosts_unchanged(round_, record))
                 return
             hosts = record.hosts
         if hosts != record.hosts:
@@ -295,11 +299,11 @@ def _load(
     if not missing_pairs(view, record) and not uncovered_shards(view, record):
         yield from _loaded(round_, epoch, record)
         return
-    yield from _tell_who_waits(round_, epoch, record)
+    yield from _record_busy_hosts(round_, epoch, record)
 
 
 def _loaded(round_: Round, epoch: Epoch, record: Placement) -> Iterator[Commit]:
-    """VALIDATING, unless it waits for others to share a generation with."""
+    """Move a loaded epoch to VALIDATING, unless it must wait for its set or its batch."""
     view = round_.view
     differing = _differing_replicas(view, record)
     if differing:
@@ -314,48 +318,50 @@ def _loaded(round_: Round, epoch: Epoch, record: Placement) -> Iterator[Commit]:
         return
     because = f"{counted(len(epoch.shards), 'shard')} loaded"
     if record.cold_shards:
-        held = len(epoch.shards) - len(record.cold_shards)
-        because = f"{counted(held, 'shard')} loaded, {describe_placement(record)}"
+        hot_count = len(epoch.shards) - len(record.cold_shards)
+        because = f"{counted(hot_count, 'shard')} loaded, {describe_placement(record)}"
     yield round_.commit(
-        because_of(epoch, f"validates: {because}"),
+        _describe(epoch, f"is validating: {because}"),
         (epoch.path, record.path, *replicas_unchanged(view, live_pairs(view, record))),
         Put(advance(epoch, EpochState.VALIDATING, because=because, at_ns=round_.now_ns)),
     )
 
 
-def _free_for_the_next(round_: Round, epoch: Epoch, failed: Replica) -> Iterator[Commit]:
-    """Where a shard came out larger than the room for it, the next publish must find more."""
+def _free_retained(round_: Round, epoch: Epoch, failed: Replica) -> Iterator[Commit]:
+    """Retire retained epochs after a shard outgrew its memory, so the next publish has more."""
     if failed.error_code == QuotaExceeded.code:
         for retained in retained_of(round_.view, epoch.tenant):
-            yield let_go(round_, retained, f"{epoch} found no memory")
+            yield let_go(round_, retained, f"{epoch} ran out of memory")
 
 
-def _tell_who_waits(round_: Round, epoch: Epoch, placement: Placement) -> Iterator[Commit]:
-    """Notes for operators which loads wait for other tasks of their Dask worker."""
+def _record_busy_hosts(round_: Round, epoch: Epoch, placement: Placement) -> Iterator[Commit]:
+    """Record for operators the hosts on which other Dask tasks are blocking the epoch's loads."""
     waited_for = {worker for worker, _ in missing_pairs(round_.view, placement)}
     busy = tuple(sorted(waited_for & round_.ages.busy_hosts))
     if busy != epoch.busy_hosts:
-        what = f"waits for other tasks on {', '.join(busy)}" if busy else "waits no longer"
+        action = (
+            f"is waiting for other tasks on {', '.join(busy)}" if busy else "is no longer waiting"
+        )
         noted = replace(epoch, busy_hosts=busy)
-        yield round_.commit(because_of(epoch, what), (epoch.path,), Put(noted))
+        yield round_.commit(_describe(epoch, action), (epoch.path,), Put(noted))
 
 
 def _idle_host(round_: Round, epoch: Epoch, placement: Placement) -> WorkerId | None:
-    """A live host that has long done nothing although it is to load something of the epoch."""
-    view, patience = round_.view, round_.settings.idle_host_seconds
-    if not round_.ages.exceeds(epoch.path, patience):
+    """Return a live host that has been idle too long despite pending loads of the epoch, or None."""
+    view, timeout = round_.view, round_.settings.idle_host_seconds
+    if not round_.ages.exceeds(epoch.path, timeout):
         return None
     idle = (
         worker
         for worker in {worker for worker, _ in missing_pairs(view, placement)}
         if all(r.state is not ReplicaState.LOADING for r in view.records(Replica, worker))
-        and round_.ages.of_host(worker) > patience
+        and round_.ages.of_host(worker) > timeout
     )
     return min(idle, default=None)
 
 
 def _differing_replicas(view: ClusterView, placement: Placement) -> str:
-    """Why two hosts would answer differently; empty if they do not."""
+    """Describe a shard whose replicas contain different rows, or return an empty string."""
     for shard_id, workers in placement.hosts:
         by_checksum = {
             r.row_checksum: r for r in view.ready_replicas(shard_id) if r.worker in workers
@@ -364,19 +370,19 @@ def _differing_replicas(view: ClusterView, placement: Placement) -> str:
             rows = ", ".join(f"{r.rows:,} on {r.worker}" for r in by_checksum.values())
             return (
                 f"hosts loaded different rows of shard {shard_id} ({rows}): the dataset's row "
-                "filter must give the same rows each time, without random() or the time"
+                "filter must be deterministic, without random() or the current time"
             )
     return ""
 
 
-def _homeless(view: ClusterView, placement: Placement) -> tuple[ShardId, ...]:
-    """Shards whose hosts are all gone."""
+def _orphaned_shards(view: ClusterView, placement: Placement) -> tuple[ShardId, ...]:
+    """Return the shards whose hosts have all been lost."""
     live = view.workers.keys()
     return tuple(s for s, workers in placement.hosts if workers and not set(workers) & live)
 
 
 def _may_stay_cold(epoch: Epoch, failed: Replica) -> bool:
-    """Whether a shard that memory did not hold, against expectation, is read cold instead."""
+    """Return whether a shard that unexpectedly did not fit in memory may be read cold instead."""
     return epoch.cold is ColdPolicy.ALLOW and failed.error_code == QuotaExceeded.code
 
 
@@ -384,14 +390,14 @@ def _leave_cold(
     round_: Round, epoch: Epoch, placement: Placement, moved: Placement, because: str, *read: Path
 ) -> Commit:
     return round_.commit(
-        because_of(epoch, f"goes on with {describe_placement(moved)}; {because}"),
-        (epoch.path, placement.path, *read, *_hosts_same(round_, placement)),
+        _describe(epoch, f"continues, and {describe_placement(moved)}; {because}"),
+        (epoch.path, placement.path, *read, *_hosts_unchanged(round_, placement)),
         Put(moved),
     )
 
 
 def _describe_failure(replica: Replica) -> str:
-    attempts = f"attempt {replica.attempt}" if replica.retryable else "not to be tried again"
+    attempts = f"attempt {replica.attempt}" if replica.retryable else "not retryable"
     return (
         f"shard {replica.shard_id} could not be loaded on {replica.worker} ({attempts}): "
         f"{replica.error_code}: {replica.reason}"
@@ -404,8 +410,10 @@ def _describe_failure(replica: Replica) -> str:
 def _validate(
     round_: Round, epoch: Epoch, placement: Versioned[Placement], planned: _Planned
 ) -> Iterator[Commit]:
-    """READY, once executors have all of the epoch's shards attached; FAILED, if one of them cannot
-    or all of them take too long."""
+    """Advance a VALIDATING epoch: to READY when executors have attached all of its shards.
+
+    The epoch fails if an executor fails, or if the executors take too long to start.
+    """
     view, record = round_.view, placement.record
     lost = _lost_since_loading(round_, epoch, record, planned)
     if lost is not None:
@@ -428,7 +436,7 @@ def _validate(
 def _lost_since_loading(
     round_: Round, epoch: Epoch, placement: Placement, planned: _Planned
 ) -> Commit | None:
-    """Back to LOADING if a replica or a host that is needed has gone."""
+    """Return the commit that moves the epoch back to LOADING if it lost a replica or a host."""
     view = round_.view
     hosts = placement.hosts
     if lost_hosts(view, placement):
@@ -446,13 +454,13 @@ def _lost_since_loading(
     if moved != placement:
         changes.append(Put(moved))
     return round_.commit(
-        because_of(epoch, f"back to loading, {because}"),
+        _describe(epoch, f"is loading again: {because}"),
         (
             epoch.path,
             placement.path,
             quotas_unchanged(view),
-            *_hosts_same(round_, moved),
-            *_hosts_same(round_, placement),
+            *_hosts_unchanged(round_, moved),
+            *_hosts_unchanged(round_, placement),
         ),
         *changes,
     )
@@ -461,7 +469,10 @@ def _lost_since_loading(
 def _executor_failure(
     view: ClusterView, epoch: Epoch, placement: Placement
 ) -> tuple[ExecutorPlan, str] | None:
-    """The newest generation of some host, if it is to attach the epoch and came up FAILED."""
+    """Return a failed executor that the epoch needs and its reason, or None.
+
+    Only the newest generation on each host that attaches the epoch is considered.
+    """
     for worker in sorted({worker for worker, _ in live_pairs(view, placement)}):
         needed = attachments_of(epoch, shards_on(placement, worker))
         for plan in reversed(view.plans_on(worker, epoch.tenant)):
@@ -479,7 +490,7 @@ def _executor_failure(
 def _cold_failure(
     view: ClusterView, epoch: Epoch, placement: Placement
 ) -> tuple[ExecutorPlan, str] | None:
-    """The last cold executor that is to read the epoch, if all of them came up FAILED."""
+    """Return the last of the epoch's cold executors and its reason, if all of them failed."""
     needed = attachments_of(epoch, placement.cold_shards)
     failure = None
     for plan in cold_plans_of(view, epoch.tenant):
@@ -488,26 +499,27 @@ def _cold_failure(
             if executor is None or executor.state is not ExecutorState.FAILED:
                 return None
             if str(epoch) not in executor.reason and _is_shared(view, plan, epoch):
-                return None  # it is another one's fault, and without that one it may come up
+                # Another epoch caused the failure, and the executor may start without it.
+                return None
             failure = plan, executor.reason
     return failure
 
 
 def _is_shared(view: ClusterView, plan: ExecutorPlan, epoch: Epoch) -> bool:
-    """Whether another epoch in validation is to be read by the plan's executor."""
+    """Return whether the plan also attaches another VALIDATING epoch."""
     named = {(a.dataset, a.epoch) for a in plan.attachments} - {(epoch.dataset, epoch.number)}
     others = (view.epoch(DatasetId(plan.tenant, name), number) for name, number in named)
     return any(other is not None and other.state is EpochState.VALIDATING for other in others)
 
 
 def _serve(round_: Round, epoch: Epoch) -> Iterator[Commit]:
-    """The switch, when all that switch with `epoch` can; the first of them makes it."""
+    """Yield the switch once all epochs of the set are ready. The first member commits it."""
     before = round_.view.serving(epoch.dataset_id)
     together = switching_with(round_.view, epoch)
     skipping = (one for one in together if one.idle_deletes is IdleDeletes.SKIPPED)
     wrong = {one.dataset: found_contradictions(round_.view, one) for one in skipping}
     if before is not None and before.epoch > epoch.number:
-        yield fail_epoch(round_, epoch, f"epoch {before.epoch} is served already", (before.path,))
+        yield fail_epoch(round_, epoch, f"epoch {before.epoch} is already serving", (before.path,))
     elif any(wrong.values()):
         if found := wrong.get(epoch.dataset):
             because = (
@@ -527,8 +539,7 @@ def _serve(round_: Round, epoch: Epoch) -> Iterator[Commit]:
 def _keep_replicated(
     round_: Round, epoch: Epoch, placement: Placement, planned: _Planned
 ) -> Iterator[Commit]:
-    """Places what lost hosts held elsewhere. Without room anywhere the placement stays as it
-    is, for the hosts' return."""
+    """Reassign the replicas of lost hosts. If no host has room, wait for the hosts to return."""
     live = round_.view.workers
     alive = (sum(worker in live for worker in workers) for workers in placement.groups if workers)
     fewest = min(alive, default=epoch.replicas)
@@ -561,42 +572,44 @@ def _move(
     before = dict(placement.hosts)
     new = sum(len(set(workers) - set(before[shard_id])) for shard_id, workers in hosts)
     lost = lost_hosts(round_.view, placement)
-    why = f"host {', '.join(lost)} is gone" if lost else "there are hosts for more replicas"
+    why = f"host {', '.join(lost)} was lost" if lost else "hosts are available for more replicas"
     return round_.commit(
-        because_of(epoch, f"gets {counted(new, 'replica')} placed anew because {why}"),
+        _describe(epoch, f"gets {counted(new, 'new replica')} because {why}"),
         (
             epoch.path,
             placement.path,
             dataset_path(epoch.dataset_id),
             quotas_unchanged(round_.view),
-            *_hosts_same(round_, placement),
-            *_hosts_same(round_, moved),
+            *_hosts_unchanged(round_, placement),
+            *_hosts_unchanged(round_, moved),
         ),
         Put(moved),
     )
 
 
-# -- RETIRING, FAILED and datasets that are gone
+# -- RETIRING, FAILED and deleted datasets
 
 
 def _retire(round_: Round, epoch: Epoch) -> Iterator[Commit]:
-    """Delete an epoch once every live gateway routes by a revision past the switch. A gateway that
-    joins later starts past it."""
+    """Delete an epoch once every live gateway has applied the switch that replaced it.
+
+    A gateway that joins later starts from a revision after the switch.
+    """
     behind, _ = gateways_behind(round_.view, epoch)
     grace = max(round_.settings.retire_grace_seconds, held_seconds(round_.view, epoch))
     if behind or not round_.ages.exceeds(epoch.path, grace):
         return
     placement = placement_path(epoch.dataset_id, epoch.number)
     yield round_.commit(
-        because_of(epoch, "ends: no gateway routes to it any more"),
+        _describe(epoch, "is deleted: no gateway routes to it any more"),
         (epoch.path, placement),
-        *_forgotten(round_.view, epoch),
+        *_deletion_changes(round_.view, epoch),
         Delete(placement),
     )
 
 
-def _forgotten(view: ClusterView, epoch: Epoch) -> tuple[Change, ...]:
-    """The epoch's record deleted; its number is kept where no other record tells of it."""
+def _deletion_changes(view: ClusterView, epoch: Epoch) -> tuple[Change, ...]:
+    """Return the changes that delete the epoch, preserving its number if it is the highest."""
     delete = Delete(epoch.path)
     if any(other.number > epoch.number for other in view.epochs_of(epoch.dataset_id)):
         return (delete,)
@@ -610,42 +623,44 @@ def _forgotten(view: ClusterView, epoch: Epoch) -> tuple[Change, ...]:
 def fail_epoch(
     round_: Round, epoch: Epoch, because: str, requires: tuple[Requirement | Path, ...] = ()
 ) -> Commit:
-    """The commit that makes `epoch` FAILED, returns its memory, and ends a hold at its snapshot.
+    """Return the commit that fails `epoch`, frees its memory and removes a hold on its snapshot.
 
-    The round after deletes the executor plans that nothing needs any more."""
+    The next round deletes the executor plans that are no longer needed.
+    """
     placement = placement_path(epoch.dataset_id, epoch.number)
     snapshot = epoch.snapshot_id.snapshot if epoch.snapshot_id else None
-    released, and_so = without_failed_hold(round_.view, epoch.dataset_id, snapshot)
+    released, hold_note = without_failed_hold(round_.view, epoch.dataset_id, snapshot)
     changes: list[Change] = [
-        Put(advance(epoch, EpochState.FAILED, because=because + and_so, at_ns=round_.now_ns)),
+        Put(advance(epoch, EpochState.FAILED, because=because + hold_note, at_ns=round_.now_ns)),
         Delete(placement),
     ]
     if released is not None:
         changes.append(Put(released))
         requires = (*requires, released.path, serving_path(epoch.dataset_id))
     return round_.commit(
-        because_of(epoch, f"failed: {because}{and_so}"),
+        _describe(epoch, f"failed: {because}{hold_note}"),
         (epoch.path, placement, *requires),
         *changes,
     )
 
 
-def _forget_failed(round_: Round, dataset: DatasetId) -> Iterator[Commit]:
-    """Keeps the newest FAILED epochs, and always the dataset's highest number, from which the
-    next one is counted."""
+def _delete_old_failures(round_: Round, dataset: DatasetId) -> Iterator[Commit]:
+    """Delete old FAILED epochs, but never the highest, from which the next number is derived."""
     view = round_.view
     epochs = view.epochs_of(dataset)
     failed = [epoch for epoch in epochs if epoch.state is EpochState.FAILED]
     if is_declared(view, dataset):
-        kept = round_.settings.keep_failed
-        old = [e for e in failed[: max(0, len(failed) - kept)] if e.number != epochs[-1].number]
+        keep_count = round_.settings.keep_failed
+        old = [
+            e for e in failed[: max(0, len(failed) - keep_count)] if e.number != epochs[-1].number
+        ]
     else:
         old = failed if len(failed) == len(epochs) and not _is_attached(view, dataset) else []
     for epoch in old:
         yield round_.commit(
-            because_of(epoch, "its failure is old enough to be forgotten"),
+            _describe(epoch, "is deleted: its failure is no longer recent"),
             (epoch.path,),
-            *_forgotten(view, epoch),
+            *_deletion_changes(view, epoch),
         )
 
 
@@ -655,7 +670,7 @@ def _is_attached(view: ClusterView, dataset: DatasetId) -> bool:
 
 
 def _remove_dataset(round_: Round, dataset: DatasetId) -> Iterator[Commit]:
-    """The operator took the dataset or its tenant away: nothing of it is to be served."""
+    """Stop serving a dataset that has been deleted, or whose tenant has been deleted."""
     view = round_.view
     gone: tuple[Path, ...] = (dataset_path(dataset), tenant_path(dataset.tenant))
     if view.publish_request(dataset) is not None:
@@ -679,14 +694,14 @@ def _remove_dataset(round_: Round, dataset: DatasetId) -> Iterator[Commit]:
         retiring = advance(served, EpochState.RETIRING, because=because, at_ns=round_.now_ns)
         changes.append(Put(retiring))
         requires.append(served.path)
-    yield round_.commit(f"{dataset} was deleted and is not served any more", requires, *changes)
+    yield round_.commit(f"{dataset} was deleted and is no longer served", requires, *changes)
 
 
-def _hosts_same(round_: Round, placement: Placement) -> tuple[Requirement, ...]:
+def _hosts_unchanged(round_: Round, placement: Placement) -> tuple[Requirement, ...]:
     workers = sorted({worker for _, workers in placement.hosts for worker in workers})
     return tuple(host_is_same(round_.view, worker) for worker in workers)
 
 
-def because_of(epoch: Epoch, what: str) -> str:
-    """A commit's sentence: the epoch, and what becomes of it."""
-    return f"{epoch} {what}"
+def _describe(epoch: Epoch, action: str) -> str:
+    """Return a commit's description: the epoch's name followed by `action`."""
+    return f"{epoch} {action}"

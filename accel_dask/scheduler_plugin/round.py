@@ -1,4 +1,7 @@
-"""What all decisions of one round of the control loop share, and facts that several ask. Pure."""
+"""The context of one round of the control loop, and queries that several decisions share.
+
+Everything here is pure.
+"""
 
 from __future__ import annotations
 
@@ -35,20 +38,23 @@ from accel_dask.model.views.indexes import COLD_PLANS_BY_TENANT, EXECUTORS_BY_TE
 from accel_dask.scheduler_plugin.ages import Ages
 
 ShardsByEpoch = dict[tuple[str, EpochNumber], frozenset[ShardId]]
-"""Attachments, without an object for each."""
+"""A compact form of a set of attachments: the shard IDs by dataset and epoch."""
 
 _MAX_REPLICA_REQUIREMENTS: Final = 64
-"""More replicas than this are required by host, in one range comparison each: a transaction
-takes a limited number of comparisons."""
+"""Above this many replicas, a commit uses one range comparison per host, because a transaction
+allows a limited number of comparisons.
+"""
 _MAX_REQUIREMENTS: Final = 256
-"""A transaction takes 512 comparisons, and a requirement is one or two."""
-_OF_HOSTS: Final = frozenset({Worker.KIND, Replica.KIND, Executor.KIND, ExecutorPlan.KIND})
+"""A transaction allows 512 comparisons, and each requirement needs one or two."""
+_HOST_KINDS: Final = frozenset({Worker.KIND, Replica.KIND, Executor.KIND, ExecutorPlan.KIND})
 
 
 @dataclass(frozen=True, slots=True)
 class Round:
-    """A view, the time, and the token that every commit is fenced by. `now_ns` is for records and
-    people; what takes too long is for `ages` to say."""
+    """A view, the current time, and the token that fences every commit.
+
+    Use `now_ns` only for timestamps in records. Use `ages` for timeouts.
+    """
 
     view: ClusterView
     _now_ns: int
@@ -62,45 +68,51 @@ class Round:
         return self._now_ns
 
     def on(self, view: ClusterView) -> Round:
-        """This round on a tracked `view`, which also hears what is read of the clocks."""
+        """Return this round on a tracked `view`, which also records reads of the clocks."""
         return Round(view, self._now_ns, self.settings, self.token, self.ages.on(view))
 
     def commit(
         self, because: str, requires: Iterable[Requirement | Path], *changes: Change
     ) -> Commit:
-        """A fenced commit; a path among `requires` must be unchanged since the view."""
-        self.view.expire()  # it is decided again until it has gone through
+        """Return a fenced commit. Each path in `requires` must be unchanged since the view."""
+        self.view.expire()  # Repeat the decision until the commit has been applied.
         required = dict.fromkeys(fence_by(self.view, self.token))
         for item in requires:
             required[unchanged(self.view, item) if isinstance(item, tuple) else item] = None
-        return Commit(requirements=_fitted(tuple(required)), changes=changes, because=because)
+        return Commit(requirements=_within_limit(tuple(required)), changes=changes, because=because)
 
 
-def _fitted(requirements: tuple[Requirement, ...]) -> tuple[Requirement, ...]:
-    """Without the last facts of hosts, where a commit concerns more hosts than a transaction can
-    name. No answer rests on those: a host may as well fail just after the commit as just before."""
+def _within_limit(requirements: tuple[Requirement, ...]) -> tuple[Requirement, ...]:
+    """Drop the last host-related requirements if there are too many for one transaction.
+
+    Correctness does not depend on them, because a host can fail just after a commit as easily as
+    just before it.
+    """
     excess = len(requirements) - _MAX_REQUIREMENTS
     if excess <= 0:
         return requirements
-    of_hosts = [
-        fact
-        for fact in requirements
-        if (fact.prefix if isinstance(fact, UnchangedUnder) else fact.path)[0] in _OF_HOSTS
+    host_requirements = [
+        requirement
+        for requirement in requirements
+        if (requirement.prefix if isinstance(requirement, UnchangedUnder) else requirement.path)[0]
+        in _HOST_KINDS
     ]
-    dropped = set(of_hosts[-excess:])
-    return tuple(fact for fact in requirements if fact not in dropped)
+    dropped = set(host_requirements[-excess:])
+    return tuple(requirement for requirement in requirements if requirement not in dropped)
 
 
 def gateways_behind(view: ClusterView, epoch: Epoch) -> tuple[list[Gateway], int]:
-    """Gateways that may still route to a RETIRING epoch, and the revision that they wait for: of
-    the switch, which wrote the epoch's record last."""
+    """Return the gateways that may still route to a RETIRING epoch, and the switch's revision.
+
+    The switch is the last commit that wrote the epoch's record.
+    """
     versioned = view.get(epoch.path)
     switch = versioned.mod_revision if versioned else 0
     return [g for g in view.records(Gateway) if g.applied_revision < switch], switch
 
 
 def held_seconds(view: ClusterView, epoch: Epoch) -> float:
-    """How long after the switch a RETIRING epoch is kept for transactions; 0: none reads it."""
+    """Return how long a RETIRING epoch is retained for transactions, or 0 if none reads it."""
     tenant, pin = view.tenant(epoch.tenant), (epoch.dataset_id, epoch.number)
     if tenant is None or not any(pin in g.held_epochs for g in view.records(Gateway)):
         return 0.0
@@ -108,12 +120,12 @@ def held_seconds(view: ClusterView, epoch: Epoch) -> float:
 
 
 def is_declared(view: ClusterView, dataset: DatasetId) -> bool:
-    """Whether the operator wants the dataset: it and its tenant have records."""
+    """Return whether both the dataset and its tenant exist."""
     return view.dataset(dataset) is not None and view.tenant(dataset.tenant) is not None
 
 
 def host_is_same(view: ClusterView, worker: WorkerId) -> Incarnation:
-    """The requirement that the host is still of the incarnation that the view shows."""
+    """Return the requirement that the host is still the incarnation that the view shows."""
     host = view.workers.get(worker)
     return Incarnation(worker_path(worker), host.create_revision if host else Revision(0))
 
@@ -121,7 +133,7 @@ def host_is_same(view: ClusterView, worker: WorkerId) -> Incarnation:
 def replicas_unchanged(
     view: ClusterView, pairs: Iterable[tuple[WorkerId, ShardId]]
 ) -> Iterator[Requirement]:
-    """The requirement that these replicas, and their hosts, are as the view has them."""
+    """Yield the requirements that these replicas and their hosts are unchanged since the view."""
     wanted = tuple(pairs)
     for worker in sorted({worker for worker, _ in wanted}):
         yield host_is_same(view, worker)
@@ -129,19 +141,19 @@ def replicas_unchanged(
         for worker, shard_id in wanted:
             yield unchanged(view, replica_path(worker, shard_id))
         return
-    # Blind to deletions, but a host only deletes replicas that no placement wants.
+    # Range comparisons miss deletions, but a host deletes only replicas that no placement needs.
     for worker in sorted({worker for worker, _ in wanted}):
         yield UnchangedUnder((Replica.KIND, worker), view.revision)
 
 
 def is_ready_on(view: ClusterView, worker: WorkerId, shard_id: ShardId) -> bool:
-    """Whether a live host vouches for a READY replica of the shard."""
+    """Return whether a live host has a READY replica of the shard."""
     replica = view.find(Replica, replica_path(worker, shard_id))
     return replica is not None and view.is_ready(replica)
 
 
 def live_pairs(view: ClusterView, placement: Placement) -> Iterator[tuple[WorkerId, ShardId]]:
-    """(host, shard) of the placement where the host is alive."""
+    """Yield the placement's (host, shard) pairs whose host is alive."""
     lost = lost_hosts(view, placement)
     for shard_id, workers in placement.hosts:
         for worker in workers:
@@ -150,7 +162,7 @@ def live_pairs(view: ClusterView, placement: Placement) -> Iterator[tuple[Worker
 
 
 def missing_pairs(view: ClusterView, placement: Placement) -> tuple[tuple[WorkerId, ShardId], ...]:
-    """(live host, shard) of the placement without a READY replica: what is still to load."""
+    """Return the placement's (live host, shard) pairs that have no READY replica yet."""
     ready = {worker: view.ready_shards(worker) for worker in placement.by_host}
     if all(ready[worker].issuperset(shards) for worker, shards in placement.by_host.items()):
         return ()
@@ -158,7 +170,7 @@ def missing_pairs(view: ClusterView, placement: Placement) -> tuple[tuple[Worker
 
 
 def uncovered_shards(view: ClusterView, placement: Placement) -> tuple[ShardId, ...]:
-    """Shards to be in memory that no live host of the placement has READY."""
+    """Return the hot shards that are not READY on any live host of the placement."""
     ready = {worker: view.ready_shards(worker) for worker in placement.by_host}
     return tuple(
         s for s, hosts in placement.hosts if hosts and all(s not in ready[w] for w in hosts)
@@ -166,7 +178,7 @@ def uncovered_shards(view: ClusterView, placement: Placement) -> tuple[ShardId, 
 
 
 def is_loaded(view: ClusterView, epoch: Epoch) -> bool:
-    """Whether live hosts have all that the epoch's placement asks for."""
+    """Return whether live hosts have loaded everything in the epoch's placement."""
     placement = view.placement(epoch.dataset_id, epoch.number)
     return not (
         placement is None or missing_pairs(view, placement) or uncovered_shards(view, placement)
@@ -174,7 +186,7 @@ def is_loaded(view: ClusterView, epoch: Epoch) -> bool:
 
 
 def lost_hosts(view: ClusterView, placement: Placement) -> tuple[WorkerId, ...]:
-    """Hosts that the placement names and that are not alive."""
+    """Return the placement's hosts that are not alive."""
     live = view.workers
     return tuple(sorted(worker for worker in placement.by_host if worker not in live))
 
@@ -188,22 +200,25 @@ def attachments_of(epoch: Epoch, shards: Iterable[ShardId]) -> frozenset[Attachm
 
 
 def target_epochs(view: ClusterView, tenant: TenantId, names: Iterable[str]) -> Iterator[Epoch]:
-    """What executors are to have of the tenant's datasets `names`: the epoch in validation, else
-    the one served, and those retained behind it."""
+    """Yield the epochs that executors should attach for the tenant's datasets `names`.
+
+    For each dataset, these are the VALIDATING epoch (or else the serving one) and the earlier
+    epochs retained with it.
+    """
     for name in names:
         dataset = DatasetId(tenant, name)
         if not is_declared(view, dataset):
             continue
         epochs = view.epochs_of(dataset)
-        coming = [epoch for epoch in epochs if epoch.state is EpochState.VALIDATING]
+        validating = [epoch for epoch in epochs if epoch.state is EpochState.VALIDATING]
         ready = [epoch for epoch in epochs if epoch.state is EpochState.READY]
-        for epoch in (coming or ready)[-1:]:
+        for epoch in (validating or ready)[-1:]:
             yield from retained_behind(view, epoch)
             yield epoch
 
 
 def retained_behind(view: ClusterView, epoch: Epoch) -> list[Epoch]:
-    """The earlier epochs that stay in memory while `epoch` serves, oldest first."""
+    """Return the earlier epochs that stay in memory while `epoch` serves, oldest first."""
     dataset = view.dataset(epoch.dataset_id)
     if dataset is None or not dataset.max_retained:
         return []
@@ -221,7 +236,7 @@ def retained_behind(view: ClusterView, epoch: Epoch) -> list[Epoch]:
 
 
 def has_withheld(dataset: Dataset, old: Epoch, new: Epoch) -> bool:
-    """Whether `old` may have rows or columns that the operator keeps from the tenant in `new`."""
+    """Return whether `old` may contain rows or columns that `new` hides from the tenant."""
     if new.row_filter not in {None, old.row_filter}:
         return True
     if new.source_query not in {"", old.source_query}:
@@ -230,7 +245,7 @@ def has_withheld(dataset: Dataset, old: Epoch, new: Epoch) -> bool:
 
 
 def executor_of(view: ClusterView, plan: ExecutorPlan) -> Executor | None:
-    """The executor that runs for `plan` on the host as it lives now."""
+    """Return the executor of `plan` on the host's current incarnation, or None."""
     path = executor_path(plan.worker, plan.tenant, plan.generation)
     executor = view.find(Executor, path)
     host = view.workers.get(plan.worker)
@@ -251,7 +266,7 @@ def is_up(view: ClusterView, plan: ExecutorPlan) -> bool:
 def plan_serving(
     view: ClusterView, epoch: Epoch, placement: Placement, worker: WorkerId
 ) -> ExecutorPlan | None:
-    """The newest generation on `worker` that is READY with all shards of `epoch` placed there."""
+    """Return the newest READY generation on `worker` with all of the epoch's shards there."""
     needed = attachments_of(epoch, shards_on(placement, worker))
     for plan in reversed(view.plans_on(worker, epoch.tenant)):
         if needed <= plan.attached and is_up(view, plan):
@@ -262,8 +277,10 @@ def plan_serving(
 def serving_plans(
     view: ClusterView, epoch: Epoch, placement: Placement
 ) -> tuple[ExecutorPlan, ...] | None:
-    """One READY generation on every live host of the placement; None if one has none, or if
-    some shard that is not cold is on no live host."""
+    """Return one READY generation for each live host of the placement.
+
+    Return None if a live host has none, or if a hot shard has no live host.
+    """
     plans = []
     workers = sorted({worker for worker, _ in live_pairs(view, placement)})
     for worker in workers:
@@ -277,7 +294,7 @@ def serving_plans(
 
 
 def cold_plans_of(view: ClusterView, tenant: TenantId) -> tuple[ExecutorPlan, ...]:
-    """Plans of the tenant's cold executors on live hosts, oldest generation first."""
+    """Return the plans of the tenant's cold executors on live hosts, oldest generation first."""
     plans = view.indexed(COLD_PLANS_BY_TENANT, tenant)
     return tuple(plan for plan in plans if plan.worker in view.workers)
 
@@ -285,8 +302,10 @@ def cold_plans_of(view: ClusterView, tenant: TenantId) -> tuple[ExecutorPlan, ..
 def cold_serving_plans(
     view: ClusterView, epoch: Epoch, placement: Placement
 ) -> tuple[ExecutorPlan, ...] | None:
-    """READY cold executors that read all cold shards of `epoch`; None if there is none and it
-    has such shards."""
+    """Return the READY cold executors that attach all cold shards of `epoch`.
+
+    Return None if the epoch has cold shards and there is no such executor.
+    """
     if not placement.cold_shards:
         return ()
     needed = attachments_of(epoch, placement.cold_shards)
@@ -299,7 +318,7 @@ def cold_serving_plans(
 
 
 def executors_of(view: ClusterView, epoch: Epoch) -> tuple[ExecutorPlan, ...] | None:
-    """The READY generations that have all of a VALIDATING epoch between them; None: not yet."""
+    """Return READY generations that together cover a VALIDATING epoch, or None if they do not."""
     placement = view.placement(epoch.dataset_id, epoch.number)
     if placement is None or epoch.state is not EpochState.VALIDATING:
         return None
@@ -323,10 +342,10 @@ def inspection_results(view: ClusterView, epoch: Epoch) -> tuple[InspectionResul
 def replica_failure(
     view: ClusterView, placement: Versioned[Placement], load_attempts: int
 ) -> Replica | None:
-    """A replica of the placement whose load will not be tried again.
+    """Return a replica of the placement that failed and will not be retried, or None.
 
-    A FAILED record from before the placement, or of an earlier life of the host, tells of
-    another load and does not count.
+    A FAILED record that predates the placement or the host's current incarnation belongs to an
+    earlier load and is ignored.
     """
     for worker, shard_id in missing_pairs(view, placement.record):
         versioned = view.get(replica_path(worker, shard_id))

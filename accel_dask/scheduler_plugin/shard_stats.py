@@ -1,11 +1,11 @@
-"""Which statistics of its shards an epoch's record carries for pruning. Pure.
+"""Selects the shard statistics that an epoch's record stores for pruning. This is pure.
 
-An epoch opens with the source's statistics. When it begins to serve, and when shards are admitted
-to memory later, measured statistics replace them in every shard that was loaded.
+An epoch opens with the source's statistics. When it begins serving, and when shards are admitted
+later, measured statistics replace them in every loaded shard.
 
-The record is written whole at each of its steps, so all shards together have a fixed share of
-what one transaction may hold. Columns that the shards are sorted by come first, then those whose
-bounds differ most from shard to shard.
+The whole record is rewritten at each state change, so the statistics of all shards share a fixed
+part of one transaction. Sort columns have priority, followed by the columns whose bounds vary most
+between shards.
 """
 
 from __future__ import annotations
@@ -32,23 +32,24 @@ from accel_dask.model.serving.replica import Replica
 from accel_dask.scheduler_plugin.round import inspection_results
 
 MAX_EPOCH_BYTES: Final = 600_000
-"""The most bytes of an epoch with its placement. The switch writes two epochs in one transaction,
-which holds 1,500,000 bytes."""
+"""The maximum size of an epoch with its placement. A switch writes two epochs in one transaction,
+which is limited to 1,500,000 bytes.
+"""
 MAX_STATS_BYTES: Final = 300_000
-"""The most bytes of statistics of all shards of an epoch."""
+"""The maximum size of the column statistics of all shards of an epoch."""
 MAX_FIELDS_BYTES: Final = 100_000
-"""As `MAX_STATS_BYTES`, of fields of structs, which are known once the shards are loaded."""
+"""The same limit for struct fields, whose statistics are known only after loading."""
 _SHARD_BYTES: Final = 200
-"""Bytes of a shard in the epoch and in its placement, without statistics."""
+"""The size of one shard in the epoch and its placement, excluding statistics."""
 ROLLUP_BYTES: Final = 12
-"""Bytes of one rollup's rows in one shard."""
+"""The size of one rollup's row count for one shard."""
 MAX_BOUND_CHARACTERS: Final = 48
 _FIXED_BYTES: Final = 75
-"""Bytes of one column of one shard, apart from its name and bounds."""
+"""The size of one column's statistics for one shard, excluding its name and bounds."""
 
 
 def summary_stats(tasks: Sequence[LoadTask]) -> tuple[tuple[ColumnStats, ...], ...]:
-    """For each of `tasks` the statistics to keep, the same columns for all."""
+    """Return the statistics to store for each of `tasks`, with the same columns for all."""
     left = min(MAX_STATS_BYTES, MAX_EPOCH_BYTES - fixed_bytes(tasks))
     return _fitting([task.stats for task in tasks], left, tasks[0].sort_by if tasks else ())
 
@@ -127,9 +128,9 @@ def _fitting(
     sort_by: Sequence[str] = (),
     preferred: Container[str] = (),
 ) -> tuple[tuple[ColumnStats, ...], ...]:
-    """What of each shard's statistics goes into `left` bytes, the same columns for all."""
+    """Return the statistics of each shard that fit in `left` bytes, with the same columns for all."""
     by_task = [
-        {one.name: shortened(one, MAX_BOUND_CHARACTERS) for one in stats if _says_anything(one)}
+        {one.name: shortened(one, MAX_BOUND_CHARACTERS) for one in stats if _is_informative(one)}
         for stats in by_shard
     ]
     names = dict.fromkeys(name for stats in by_task for name in stats)
@@ -145,12 +146,12 @@ def _fitting(
 
 
 def fixed_bytes(tasks: Sequence[LoadTask]) -> int:
-    """Bytes of the shards in the records once their rollups are counted, without statistics."""
+    """Return the size of the shards and their rollup counts in the records, without statistics."""
     rollups = len(tasks[0].rollups) if tasks else 0
     return (_SHARD_BYTES + ROLLUP_BYTES * rollups) * len(tasks)
 
 
-def _says_anything(stats: ColumnStats) -> bool:
+def _is_informative(stats: ColumnStats) -> bool:
     return (stats.lower, stats.upper, stats.null_count) != (None, None, None)
 
 

@@ -1,1 +1,1 @@
-"""What the operating system is asked for: priorities, child processes, directories of one's own."""
+"""Operating system services: child processes, priorities, file ownership, logging, retries."""

@@ -1,4 +1,4 @@
-"""Who may reach the operators' pages and metrics, of scheduler and gateways, and Dask's ports."""
+"""Access control for the web pages and metrics of schedulers and gateways, and for Dask's ports."""
 
 from __future__ import annotations
 
@@ -15,51 +15,55 @@ from accel_dask.errors import ConfigError
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class WebRequest:
-    """What an HTTP request says of who sent it."""
+    """The parts of an HTTP request that identify its sender."""
 
     peer: str
-    """Address that the connection comes from."""
+    """The remote address of the connection."""
     host: str = ""
     """The request's Host header."""
     origin: str = ""
-    """The request's Origin header: the site whose page sent it, if a browser did."""
+    """The request's Origin header, which browsers set to the site that made the request."""
     authorization: str = ""
     """The request's Authorization header."""
     cookie: str = ""
-    """What `cookie_of` gave to a browser that had shown the token."""
+    """The session cookie, which `cookie_of` issues to a browser that has presented the token."""
 
 
 def why_not_read(request: WebRequest, token: str) -> str:
-    """Why `request` may not read; empty if it may. With a `token` (not empty) whoever shows it
-    may, without one whoever is on this machine."""
+    """Return the reason for rejecting `request`, or an empty string if it is allowed.
+
+    If `token` is set, the request must present it. Otherwise only local requests are allowed.
+    """
     if comes_from_another_site(request):
-        return "requests from pages of other sites are refused"
+        return "Cross-site requests are not allowed."
     if token:
         if shows_token(request, token) or _is_equal(request.cookie, cookie_of(token)):
             return ""
-        return "show the token of [web] token_file: 'Authorization: Bearer ...' or ?token=..."
+        return (
+            "Send the token from [web] token_file, as 'Authorization: Bearer ...' or as ?token=..."
+        )
     if not _is_loopback(request.peer):
-        return "set [web] token_file to open this to other machines"
-    # A name that somebody else's DNS points to this machine would make their page ours.
+        return "Set [web] token_file to allow requests from other machines."
+    # Prevent DNS rebinding, in which another site points its own name at this machine.
     if not _is_this_machine(request.host):
-        return f"ask by address or as localhost, not as {request.host[:100]!r}"
+        return f"Use a loopback address or localhost as the host name, not {request.host[:100]!r}."
     return ""
 
 
 def warn_if_open(listen_address: str, log: logging.Logger) -> None:
-    """Warn if a process of Dask, which runs the code that it is sent, takes anybody's."""
+    """Warn if a Dask process, which runs any code that it is sent, is open to the network."""
     parts = urlsplit(listen_address)
     if parts.scheme != "tls" and not _is_this_machine(parts.netloc):
         log.warning(
-            "whoever reaches %s can run code in this process: give Dask certificates, or listen "
-            "on 127.0.0.1 alone (--host); see SECURITY.md",
+            "Anyone who can reach %s can run code in this process. Configure TLS for Dask, or "
+            "listen only on 127.0.0.1 (--host). See SECURITY.md.",
             listen_address,
         )
 
 
 def shows_token(request: WebRequest, token: str) -> bool:
-    scheme, _, shown = request.authorization.partition(" ")
-    return scheme.lower() == "bearer" and _is_equal(shown.strip(), token)
+    scheme, _, presented = request.authorization.partition(" ")
+    return scheme.lower() == "bearer" and _is_equal(presented.strip(), token)
 
 
 def comes_from_another_site(request: WebRequest) -> bool:
@@ -67,26 +71,26 @@ def comes_from_another_site(request: WebRequest) -> bool:
 
 
 def cookie_of(token: str) -> str:
-    """What a browser keeps in place of the token itself."""
+    """Return the cookie value that a browser stores instead of the token."""
     return hashlib.sha256(b"accel-dask pages " + token.encode()).hexdigest()
 
 
 def read_token(file: str) -> str:
-    """The token in `file`; empty if no file is named.
+    """Return the token in `file`, or an empty string if `file` is empty.
 
     Raises:
-        ConfigError: the file cannot be read, or holds no token.
+        ConfigError: If the file cannot be read or contains no token.
     """
     if not file:
         return ""
     token = text_in(file, "the token")
     if not token:
-        raise ConfigError(f"{file} holds no token")
+        raise ConfigError(f"Token file {file} is empty.")
     return token
 
 
-def _is_equal(shown: str, wanted: str) -> bool:
-    return bool(wanted) and hmac.compare_digest(shown.encode(), wanted.encode())
+def _is_equal(presented: str, expected: str) -> bool:
+    return bool(expected) and hmac.compare_digest(presented.encode(), expected.encode())
 
 
 def _is_loopback(address: str) -> bool:

@@ -1,4 +1,4 @@
-"""Keeps the heap of a process near what it uses."""
+"""Keeps the heap of a long-running process close to the memory that it actually uses."""
 
 from __future__ import annotations
 
@@ -7,18 +7,21 @@ from contextlib import suppress
 from typing import Final
 
 TRIM_MS: Final = 30_000
-"""How often a process that lives for months should call `trim_heap`."""
+"""How often a long-running process should call `trim_heap`."""
 _M_ARENA_MAX: Final = -8
 
 
 def trim_heap() -> None:
-    """Return what the C library keeps of freed memory. Only glibc can."""
+    """Return freed heap memory to the operating system. This has an effect only with glibc."""
     with suppress(AttributeError, OSError):
         ctypes.CDLL(None).malloc_trim(0)
 
 
 def share_one_arena() -> None:
-    """For the start of a process whose threads take turns at the GIL anyway. glibc would give them
-    eight arenas for each core, and in time each grows to the most that a thread ever needed."""
+    """Make all threads share one malloc arena. Call this when the process starts.
+
+    By default glibc creates up to eight arenas per core, and each eventually grows to the peak
+    usage of any thread. Threads that are serialized by the GIL gain nothing from this.
+    """
     with suppress(AttributeError, OSError):
         ctypes.CDLL(None).mallopt(_M_ARENA_MAX, 1)

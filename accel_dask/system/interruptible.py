@@ -1,8 +1,8 @@
-"""Calls on threads of their own: what waits for them can be interrupted, they cannot.
+"""Runs calls on separate threads, so that Ctrl-C interrupts the wait but not the call.
 
-Python raises `KeyboardInterrupt` wherever the main thread is, also between taking a lock of a
-library written in Python and the `with` that would release it. gRPC 1.86 shares such locks between
-all calls of a channel: one that is never released stops them all, the process's own end included.
+Python can raise `KeyboardInterrupt` anywhere in the main thread, even after a library has acquired
+a lock and before it enters the `with` block that would release it. gRPC 1.86 shares such locks
+between all calls on a channel, so a leaked lock blocks every call and the process's exit.
 """
 
 from __future__ import annotations
@@ -17,41 +17,43 @@ from typing import TypeVar
 T = TypeVar("T")
 
 
-def begin(call: Callable[[], T], name: str, answer: Future[T]) -> None:
-    """Make `call` on a thread called `name`, which does not keep the process alive; `answer` gets
-    what it returns or raises."""
+def begin(call: Callable[[], T], name: str, future: Future[T]) -> None:
+    """Run `call` on a daemon thread called `name`, and store its outcome in `future`."""
 
-    answer.set_running_or_notify_cancel()  # who waits for it may go, it is made all the same
+    future.set_running_or_notify_cancel()  # The call runs even if the waiter gives up.
 
-    def make_it() -> None:
+    def run() -> None:
         try:
-            answer.set_result(call())
-        except BaseException as error:  # noqa: BLE001 - raised again where it is waited for
-            answer.set_exception(error)
+            future.set_result(call())
+        except BaseException as error:  # noqa: BLE001 - re-raised in the waiting thread
+            future.set_exception(error)
 
-    threading.Thread(target=make_it, name=name, daemon=True).start()
+    threading.Thread(target=run, name=name, daemon=True).start()
 
 
 def off_main_thread(call: Callable[[], T]) -> T:
-    """What `call` returns or raises. On the main thread, which signals interrupt, another one makes
-    the call and goes on with it should this one be interrupted."""
+    """Run `call` and return its result, protecting it from signals.
+
+    If called on the main thread, this runs `call` on another thread, where it continues even if the
+    main thread is interrupted.
+    """
     if threading.current_thread() is not threading.main_thread():
         return call()
-    answer: Future[T] = Future()
-    answers: SimpleQueue[Future[T]] = SimpleQueue()  # waits in C, without a lock of Python's
-    answer.add_done_callback(answers.put)
+    future: Future[T] = Future()
+    finished: SimpleQueue[Future[T]] = SimpleQueue()  # Waits in C, without a Python-level lock.
+    future.add_done_callback(finished.put)
     try:
-        begin(call, "uninterrupted", answer)
-    except RuntimeError:  # the interpreter ends, and starts no more threads
+        begin(call, "uninterrupted", future)
+    except RuntimeError:  # The interpreter is shutting down and cannot start threads.
         return call()
-    return answers.get().result()
+    return finished.get().result()
 
 
 def wait_for_signal(signalled: threading.Event) -> None:
-    """Wait on the main thread until a signal's handler has set `signalled`, or raises.
+    """Wait on the main thread until a signal handler sets `signalled` or raises an exception.
 
-    Linux gives a signal to any thread of the process. Python runs the handler on the main one, and
-    only when that wakes: a wait without an end would sleep through the signal.
+    Linux may deliver a signal to any thread, but Python runs the handler only when the main thread
+    wakes up. An indefinite wait could therefore sleep through the signal.
     """
     while not signalled.is_set():
-        time.sleep(0.1)  # not the event's own wait: the handler would need the lock that it holds
+        time.sleep(0.1)  # Event.wait would hold a lock that the signal handler needs.

@@ -1,9 +1,8 @@
-"""Whether another process lives, for those that share its machine: a name that it holds until its
-end, however that comes.
+"""Detects whether another process on the same machine is still alive.
 
-The name is that of an abstract UNIX socket (unix(7)). The kernel frees it when the process has
-ended, and gives it to nobody else before. It is known within one network namespace, so a container
-that starts again where its pod goes on learns that its earlier life is over, too.
+The process binds an abstract UNIX socket name (see unix(7)), which the kernel releases exactly when
+the process exits, for whatever reason. Names are visible throughout a network namespace, so a
+container that restarts within the same pod can also detect that its predecessor has exited.
 """
 
 from __future__ import annotations
@@ -18,8 +17,10 @@ _NAMESPACE: Final = Path("/proc/self/ns/net")
 
 
 def neighbourhood() -> str:
-    """Equal for all processes that can look for each other's life signs, and for no others. Empty:
-    this system does not tell."""
+    """Return an ID shared by exactly the processes that can see each other's markers.
+
+    The ID is empty if the system does not provide one.
+    """
     try:
         return f"{_BOOT_ID.read_text(encoding='ascii').strip()}/{_NAMESPACE.stat().st_ino}"
     except OSError:
@@ -27,14 +28,14 @@ def neighbourhood() -> str:
 
 
 class LifeSign:
-    """Held until it is closed or this process ends."""
+    """A name that this process holds until it closes the marker or exits."""
 
     def __init__(self, name: str) -> None:
-        """`name` is no secret: every user of the machine can read it."""
+        """Bind `name`, which must not be secret, because every user of the machine can read it."""
         self.seen_in = ""
-        """The neighbourhood; empty: nobody can look for it."""
+        """The scope in which the marker is visible, or empty if no other process can check it."""
         self.is_taken = False
-        """Another process holds the name, so this one does not."""
+        """Whether another process already holds the name."""
         self._socket = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
         try:
             self._socket.bind(_address(name))
@@ -47,7 +48,7 @@ class LifeSign:
 
 
 def has_ended(name: str, seen_in: str) -> bool:
-    """Whether the process that held `name` has certainly ended."""
+    """Return True only if the process that held `name` has certainly exited."""
     if not seen_in or seen_in != neighbourhood():
         return False
     with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as probe:

@@ -1,4 +1,4 @@
-"""Log lines: no signed link is in them, whoever writes them. And those in Dask's processes."""
+"""Removes URL signatures from all log records, and configures logging in Dask's processes."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from accel_dask.errors import without_signatures
 
 
 class _Record(logging.LogRecord):
-    """Cut here, and not by a formatter, since libraries and Dask bring handlers of their own."""
+    """A record that redacts itself. A formatter would miss the handlers that libraries install."""
 
     _traceback: str | None = None
 
@@ -17,7 +17,7 @@ class _Record(logging.LogRecord):
 
     @property
     def exc_text(self) -> str | None:
-        """The traceback, once a formatter has written it."""
+        """The traceback, once a formatter has rendered it."""
         return self._traceback
 
     @exc_text.setter
@@ -26,17 +26,17 @@ class _Record(logging.LogRecord):
 
 
 def log_no_signatures() -> None:
-    """For the start of a process: what any of its loggers writes from now on has none."""
+    """Remove URL signatures from everything that this process logs from now on."""
     logging.setLogRecordFactory(_Record)
 
 
 def log_beside_dask() -> None:
-    """Dask sets up its own loggers only; leave ours alone where somebody has set them up."""
+    """Give the `accel_dask` logger a handler if it has none. Dask configures only its own."""
     log_no_signatures()
-    ours = logging.getLogger("accel_dask")
-    if ours.hasHandlers():
+    logger = logging.getLogger("accel_dask")
+    if logger.hasHandlers():
         return
     handler = logging.StreamHandler()
     handler.setFormatter(logging.Formatter("%(asctime)s - %(name)s - %(levelname)s - %(message)s"))
-    ours.addHandler(handler)
-    ours.setLevel(logging.INFO)
+    logger.addHandler(handler)
+    logger.setLevel(logging.INFO)

@@ -1,4 +1,4 @@
-"""Directories that are this user's: what others could have made or changed is not trusted."""
+"""Creates private directories, and rejects any that another user could have tampered with."""
 
 from __future__ import annotations
 
@@ -11,25 +11,27 @@ from accel_dask.errors import ConfigError
 
 
 def make_own_directory(directory: Path) -> None:
-    """Make `directory`, and what is missing above it, for this user alone. One that is there
-    already must be this user's. Those above it that stand where all users may write, as in `/tmp`,
-    must be this user's or root's: whoever owns one can put another in its place.
+    """Create `directory` and any missing parents, accessible only to the current user.
+
+    An existing directory must belong to the current user. Parents below a world-writable directory,
+    such as `/tmp`, must belong to the current user or to root, because their owner could replace
+    them.
 
     Raises:
-        ConfigError: another user made it, it is a link, or all may write into it.
-        OSError: it cannot be made.
+        ConfigError: If the directory belongs to another user, is a link or is world-writable.
+        OSError: If the directory cannot be created.
     """
     directory = Path(os.path.abspath(directory))  # noqa: PTH100 - links are not followed
-    is_among_others = False
-    for above in reversed(directory.parents):
-        _make(above)
-        status = above.lstat()
-        if is_among_others and not (stat.S_ISDIR(status.st_mode) and _is_trusted(status)):
-            raise _not_ours(above)
-        is_among_others = is_among_others or bool(above.stat().st_mode & stat.S_IWOTH)
+    is_below_shared = False
+    for parent in reversed(directory.parents):
+        _make(parent)
+        status = parent.lstat()
+        if is_below_shared and not (stat.S_ISDIR(status.st_mode) and _is_trusted(status)):
+            raise _untrusted_error(parent)
+        is_below_shared = is_below_shared or bool(parent.stat().st_mode & stat.S_IWOTH)
     _make(directory)
     if not is_own_directory(directory):
-        raise _not_ours(directory)
+        raise _untrusted_error(directory)
     if directory.stat().st_mode & (stat.S_IRWXG | stat.S_IRWXO):
         directory.chmod(0o700)
 
@@ -44,16 +46,16 @@ def _is_trusted(status: os.stat_result) -> bool:
     return status.st_uid in {0, os.geteuid()}
 
 
-def _not_ours(directory: Path) -> ConfigError:
+def _untrusted_error(directory: Path) -> ConfigError:
     return ConfigError(
-        f"{directory} belongs to another user, is a link, or all users may write into it: they "
-        "could read and change what the cluster keeps there; name another directory, or one that "
-        "does not exist yet, such as one below a mount point"
+        f"{directory} belongs to another user, is a symbolic link or is world-writable, so "
+        "other users could read or change the cluster's files. Choose a different directory or "
+        "one that does not exist yet, for example a subdirectory of the mount point."
     )
 
 
 def is_own_directory(directory: Path) -> bool:
-    """Whether it is this user's, and no link, and not for all to write into."""
+    """Return whether `directory` belongs to this user and is not a link or world-writable."""
     status = directory.lstat()
-    is_ours = stat.S_ISDIR(status.st_mode) and status.st_uid == os.geteuid()
-    return is_ours and not status.st_mode & stat.S_IWOTH
+    is_owned = stat.S_ISDIR(status.st_mode) and status.st_uid == os.geteuid()
+    return is_owned and not status.st_mode & stat.S_IWOTH

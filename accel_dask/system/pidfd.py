@@ -22,7 +22,7 @@ def open_pidfd(pid: int) -> int:
     The caller must close it. It is not inherited by programs that the caller executes.
 
     Raises:
-        ProcessLookupError: the process does not exist.
+        ProcessLookupError: If the process does not exist.
     """
     return system_call(_PIDFD_OPEN, pid, 0)
 
@@ -31,6 +31,6 @@ def kill_pidfd(descriptor: int) -> None:
     """Send SIGKILL to the process of a descriptor; see pidfd_send_signal(2).
 
     Raises:
-        ProcessLookupError: the process has exited and has been reaped.
+        ProcessLookupError: If the process has exited and has been reaped.
     """
     system_call(_PIDFD_SEND_SIGNAL, descriptor, signal.SIGKILL, 0, 0)

@@ -1,8 +1,8 @@
-"""CPU weights without control groups: nice values, which anybody may raise.
+"""Sets CPU weights without control groups, using nice values, which any user may raise.
 
-Every executor is a session of its own. Where the kernel has autogroups, sessions compete by the
-nice value of their autogroup and that of a thread counts only against threads of the same session;
-where it has none, the nice values of threads count. Both are set.
+Every executor runs in its own session. If the kernel has autogroups, sessions compete by the nice
+value of their autogroup, and a thread's nice value matters only within its session. Without
+autogroups, only the nice values of threads matter. This module sets both.
 """
 
 from __future__ import annotations
@@ -21,29 +21,31 @@ from typing import Final
 
 LOWEST: Final = 19
 BEHIND_QUERIES: Final = 10
-"""Nice value of processes that no query waits for: a ninth of the weight. What they do comes in
-bursts and may take longer. Never the idle class: a host full of queries must not keep them from
-it."""
+"""The nice value of background processes, which gives them a ninth of the normal weight.
+
+Their work comes in bursts and no query waits for it. The idle scheduling class is not used, because
+a host that is saturated with queries must still make progress.
+"""
 BEHIND_FOR_GOOD: Final = 3
-"""In its place, for threads that have no right to come back: half of the weight."""
+"""The milder nice value (half the normal weight) for threads that may not lower it again."""
 PROC: Final = Path("/proc")
 _STEP: Final = 1.25
-"""One nice value more is so many times less weight."""
-_LOOK_SECONDS: Final = 0.1
+"""The factor by which each step of the nice value reduces the weight."""
+_POLL_SECONDS: Final = 0.1
 _STARVED_SECONDS: Final = 0.03
-"""A thread that wakes up so much too late has waited for many time slices of others."""
-_COMPETE_SECONDS: Final = 5.0
+"""A thread that wakes up this late has waited through many time slices of other processes."""
+_BOOST_SECONDS: Final = 5.0
 
 
 def nice_of(weight: int, full_weight: int) -> int:
-    """The nice value whose weight against that of nice 0 is as `weight` to `full_weight`."""
+    """Return the nice value that gives `weight / full_weight` times the weight of nice 0."""
     if weight >= full_weight:
         return 0
     return min(LOWEST, round(math.log(full_weight / max(weight, 1)) / math.log(_STEP)))
 
 
 def has_autogroups(proc: Path = PROC) -> bool:
-    """Whether sessions, not threads, compete for the CPU."""
+    """Return whether sessions, rather than threads, compete for the CPU."""
     try:
         return (proc / "sys/kernel/sched_autogroup_enabled").read_text().strip() == "1"
     except OSError:
@@ -52,8 +54,10 @@ def has_autogroups(proc: Path = PROC) -> bool:
 
 @cache
 def may_lower() -> bool:
-    """Whether this process may take a thread's nice value back to 0. A thread tries it: root in a
-    container often may not."""
+    """Return whether this process may lower a thread's nice value back to 0.
+
+    This is tested on a temporary thread, because even root often lacks the right in a container.
+    """
     done = threading.Event()
 
     def attempt() -> None:
@@ -69,19 +73,21 @@ def may_lower() -> bool:
 
 
 def nice_behind() -> int:
-    """The nice value of threads that step back."""
+    """Return the nice value for background threads."""
     return BEHIND_QUERIES if may_lower() else BEHIND_FOR_GOOD
 
 
 def set_nice(pid: int, nice: int, *, autogroup: bool, threads: bool) -> bool:
-    """Set the nice value of a process, of its session if `autogroup`, of each thread if
-    `threads`. Whether it was done; not so if the process has ended."""
+    """Set the nice value of a process's session (`autogroup`) or of its threads (`threads`).
+
+    Return False if that fails, for example because the process has exited.
+    """
     try:
         if autogroup:
             (PROC / str(pid) / "autogroup").write_text(str(nice), encoding="ascii")
         if threads:
             for task in (PROC / str(pid) / "task").iterdir():
-                with contextlib.suppress(ProcessLookupError):  # the thread has just ended
+                with contextlib.suppress(ProcessLookupError):  # The thread has just exited.
                     os.setpriority(os.PRIO_PROCESS, int(task.name), nice)
     except OSError:
         return False
@@ -89,14 +95,19 @@ def set_nice(pid: int, nice: int, *, autogroup: bool, threads: bool) -> bool:
 
 
 def end_quickly() -> None:
-    """Spare this process the last look for garbage when it ends: with Dask in it that is nearly
-    half a second of CPU, for which one of a low weight waits many seconds on a busy machine."""
+    """Skip the garbage collection at interpreter exit.
+
+    With Dask loaded it takes nearly half a second of CPU time, which can take a low-priority
+    process many seconds on a busy machine.
+    """
     atexit.register(gc.freeze)
 
 
 def lower_priority(spared: Collection[int] = (), proc: Path = PROC) -> None:
-    """Lower the weight of this process; threads that start later have that of the one that starts
-    them. `spared`: threads, by their kernel's number, that keep theirs."""
+    """Lower the CPU weight of this process, except for the kernel thread IDs in `spared`.
+
+    Threads that start later inherit the weight of the thread that starts them.
+    """
     usual = os.getpriority(os.PRIO_PROCESS, 0)
     _set_own_nice(BEHIND_QUERIES, max(usual, nice_behind()), spared, proc)
 
@@ -104,8 +115,11 @@ def lower_priority(spared: Collection[int] = (), proc: Path = PROC) -> None:
 def stay_behind_queries(
     spared: Collection[int] = (), on_change: Callable[[bool], None] = lambda _: None
 ) -> None:
-    """As `lower_priority`, but whenever other work starves this process, it has its usual weight
-    for some seconds: new data waits for it. `on_change` hears whether it is behind now."""
+    """Lower this process's priority, but restore it for a few seconds whenever it is starved.
+
+    The process must not starve, because new data waits for it. `on_change` is called with True when
+    the priority is lowered again, and with False when it is restored.
+    """
     usual = os.getpriority(os.PRIO_PROCESS, 0)
 
     def watch() -> None:
@@ -113,7 +127,7 @@ def stay_behind_queries(
             _wait_until_starved()
             on_change(False)
             _set_own_nice(0, usual, spared, PROC)
-            time.sleep(_COMPETE_SECONDS)
+            time.sleep(_BOOST_SECONDS)
             lower_priority(spared)
             on_change(True)
 
@@ -124,18 +138,19 @@ def stay_behind_queries(
 def _wait_until_starved() -> None:
     while True:
         at, used = time.monotonic(), time.process_time()
-        time.sleep(_LOOK_SECONDS)
-        late = time.monotonic() - at - _LOOK_SECONDS
-        # Our own threads delay this one too, for as long as they compute.
+        time.sleep(_POLL_SECONDS)
+        late = time.monotonic() - at - _POLL_SECONDS
+        # Subtract our own CPU time, because this process's other threads also delay this one.
         if late - (time.process_time() - used) > _STARVED_SECONDS:
             return
 
 
-def _set_own_nice(of_session: int, of_threads: int, spared: Collection[int], proc: Path) -> None:
-    if os.getsid(0) == os.getpid():  # else it is others' session too
+def _set_own_nice(session_nice: int, thread_nice: int, spared: Collection[int], proc: Path) -> None:
+    if os.getsid(0) == os.getpid():  # Otherwise the session is shared with other processes.
         with contextlib.suppress(OSError):
-            (proc / "self/autogroup").write_text(str(of_session), encoding="ascii")
-    with contextlib.suppress(OSError):  # no file descriptor is left
+            (proc / "self/autogroup").write_text(str(session_nice), encoding="ascii")
+    with contextlib.suppress(OSError):  # The process may be out of file descriptors.
         for thread in {int(task.name) for task in (proc / "self/task").iterdir()} - set(spared):
-            with contextlib.suppress(OSError):  # it has just ended, or may not come back
-                os.setpriority(os.PRIO_PROCESS, thread, of_threads)
+            # The thread has exited, or may not lower its nice value.
+            with contextlib.suppress(OSError):
+                os.setpriority(os.PRIO_PROCESS, thread, thread_nice)

@@ -1,8 +1,8 @@
-"""A port of 127.0.0.1 that is kept for a server which another process is about to be.
+"""Reserves a port on 127.0.0.1 for a server that another process is about to start.
 
-A socket that is bound and does not listen keeps its port from all who want any, and lets others
-listen there (SO_REUSEADDR, socket(7)), as servers commonly do. Who wants that very port finds a
-name taken.
+A socket that is bound but not listening stops the kernel from assigning its port automatically, yet
+lets a server listen on it with SO_REUSEADDR (see socket(7)). A liveness marker stops other
+accel-dask processes from reserving the same port explicitly.
 """
 
 from __future__ import annotations
@@ -13,13 +13,13 @@ from accel_dask.system.liveness import LifeSign
 
 
 class HeldPort:
-    """Kept until `close`, also while the server starts again."""
+    """A port that stays reserved until `close`, even while its server restarts."""
 
     def __init__(self, port: int = 0) -> None:
-        """0: any that is free.
+        """Reserve `port`, or any free port if it is 0.
 
         Raises:
-            OSError: somebody listens there, or keeps it.
+            OSError: If another process listens on the port or has reserved it.
         """
         self._socket = socket.socket(socket.AF_INET, socket.SOCK_STREAM)
         try:
@@ -29,7 +29,7 @@ class HeldPort:
             self._name = LifeSign(f"port-{self.port}")
             if self._name.is_taken:
                 self._name.close()
-                raise OSError(f"port {self.port} is kept by another process")
+                raise OSError(f"Port {self.port} is reserved by another process.")
         except OSError:
             self._socket.close()
             raise

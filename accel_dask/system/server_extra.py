@@ -1,6 +1,7 @@
-"""What runs or operates a cluster imports this first, to say what to install where it is missing.
+"""Checks on import that the `server` extra is installed, and says how to install it if not.
 
-`accel-dask` without extras is for machines that only ask a cluster.
+Modules that run or administer a cluster import this first. Client-only installations do not need
+the extra.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ PACKAGES: Final = (
     "fsspec",
     "urllib3",
     "grpc",
-    "google",  # whose parts can only be looked for if it is there
+    "google",  # `find_spec` needs the parent package before it can find a subpackage.
     "google.protobuf",
     "adbc_driver_flightsql",
     "adbc_driver_manager",
@@ -28,12 +29,12 @@ PACKAGES: Final = (
     "cryptography",
     "psutil",
 )
-"""Packages of the extra `server`, by the names that they are imported by."""
+"""The import names of the packages in the `server` extra."""
 
 for _name in PACKAGES:
     if find_spec(_name) is None:
         raise MissingPart(
-            f"this needs the server part of accel-dask, and {_name} is not installed: "
-            'pip install "accel-dask[server]"',
+            f"This feature needs the server extra of accel-dask, but {_name} is not installed. "
+            'Run: pip install "accel-dask[server]"',
             name=_name,
         )

@@ -1,7 +1,7 @@
-"""Speed-ups that can be switched off one by one, to measure what each saves.
+"""Optimizations that can be disabled individually, to measure what each one saves.
 
-`scripts/compare_gateways.py --without all` does so; docs/explanation/benchmarks.md has its table.
-Nothing but time depends on them.
+`scripts/compare_gateways.py --without all` does so, and docs/explanation/benchmarks.md has the
+results. The optimizations affect only speed, never results.
 """
 
 from __future__ import annotations
@@ -11,22 +11,22 @@ from enum import StrEnum
 from typing import Final
 
 OFF_VARIABLE: Final = "ACCEL_SPEEDUPS_OFF"
-"""In the environment: names of speed-ups that are off, with commas between them."""
+"""The environment variable with a comma-separated list of optimizations to disable."""
 
 
 class Speedup(StrEnum):
-    """The members' docstrings say what runs when it is off."""
+    """An optimization. Each member's docstring describes the behavior when it is disabled."""
 
     THREAD_STATES = "thread-states"
-    """The interpreter makes a new state for Flight's threads each time they call into Python."""
+    """The interpreter creates a new thread state each time a Flight thread calls into Python."""
     CALLING_THREADS = "calling-threads"
-    """gRPC reads and writes sockets on a pool of threads of its own."""
+    """gRPC reads and writes sockets on its own thread pool."""
     SHORT_SWITCHES = "short-switches"
-    """Threads keep the interpreter for 5 ms while others wait for it."""
+    """A thread holds the GIL for up to 5 ms while other threads wait."""
     FROZEN_OBJECTS = "frozen-objects"
-    """The gateway's collections look through all that has been there since its start."""
+    """The gateway's garbage collector also scans the objects created during startup."""
     PARKED_THREADS = "parked-threads"
-    """Each ticket is handed from its connection's thread to one of the engine, and back."""
+    """Each ticket is handed from its connection's thread to a DuckDB thread and back."""
 
 
 def is_on(speedup: Speedup) -> bool:

@@ -1,4 +1,4 @@
-"""Keeps child processes alive: of a cluster on one machine, of an embedded etcd, of a demo."""
+"""Restarts the child processes of a local cluster, an embedded etcd or a demo when they exit."""
 
 from __future__ import annotations
 
@@ -19,28 +19,29 @@ from accel_dask.system.launch import dying_with_parent
 from accel_dask.system.retry import Backoff
 
 _LOG = logging.getLogger(__name__)
-_LOOK_SECONDS: Final = 0.1
+_POLL_SECONDS: Final = 0.1
 _BACKOFF: Final = Backoff(0.1, 5.0)
 _WINDOW_SECONDS: Final = 60.0
-"""Ends longer ago than this do not count."""
+"""Only exits within this window count towards the backoff and the restart limit."""
 _MAX_LOG_BYTES: Final = 16 * 1024 * 1024
 _TAIL_LINES: Final = 15
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ProcessSpec:
-    """One process to keep alive."""
+    """A process to supervise."""
 
     name: str
     argv: tuple[str, ...]
     environ: Mapping[str, str] | None = None
-    """None: this process's."""
+    """The environment, or None to inherit it."""
     directory: Path | None = None
-    """Directory that the process runs in; None: this process's."""
+    """The working directory, or None to inherit it."""
     stop_seconds: float = 10.0
-    """From SIGTERM to SIGKILL."""
+    """The time between SIGTERM and SIGKILL."""
     most_restarts: int | None = None
-    """Within a minute; then it is given up. None: never."""
+    """The number of restarts per minute after which the supervisor gives up, or None for no limit.
+    """
 
 
 @dataclass(slots=True)
@@ -48,25 +49,28 @@ class _Child:
     spec: ProcessSpec
     process: subprocess.Popen[bytes] | None = None
     start_at: float | None = 0.0
-    """None: it runs, as far as we know; infinite: it is given up."""
-    ends: list[float] = field(default_factory=list)
+    """When to start the process: None if it is running, or infinity if the supervisor gave up."""
+    exit_times: list[float] = field(default_factory=list)
     restarts: int = 0
     exit_code: int | None = None
     error: Exception | None = None
 
 
 class Supervisor:
-    """Keeps processes alive until closed. Their output goes to `<log_dir>/<name>.log`, which
-    only this user can read, like all files that they make.
+    """Keeps processes running until it is closed.
 
-    One thread starts them all and lives as long as they do: the kernel kills them when it
-    ends (PR_SET_PDEATHSIG follows the thread), so no process outlives this one.
+    Each process writes its output to `<log_dir>/<name>.log`. Only the current user can read that
+    file, or any other file that the process creates.
+
+    A single thread starts all processes. The kernel kills them when that thread exits
+    (PR_SET_PDEATHSIG), so none of them outlives this process.
     """
 
     def __init__(self, log_dir: Path) -> None:
         self._log_dir = log_dir
         log_dir.mkdir(parents=True, exist_ok=True, mode=0o700)
-        self._lock = threading.RLock()  # taken itself: Ctrl-C may come while Python takes others
+        # Acquire this lock directly: Ctrl-C could interrupt the Condition's Python wrapper.
+        self._lock = threading.RLock()
         self._changed = threading.Condition(self._lock)
         self._children: dict[str, _Child] = {}
         self._log_starts: dict[str, int] = {}
@@ -75,10 +79,10 @@ class Supervisor:
         self._thread.start()
 
     def start(self, spec: ProcessSpec) -> None:
-        """Start a process and keep it alive.
+        """Start a process and keep it running.
 
         Raises:
-            ConfigError: its program cannot be started.
+            ConfigError: If the program cannot be started.
         """
         child = _Child(spec)
         log = self.log_file(spec.name)
@@ -92,8 +96,10 @@ class Supervisor:
                 raise child.error
 
     def stop(self, name: str, seconds: float | None = None) -> None:
-        """End a process for good, a frozen one as well: SIGTERM, then SIGKILL after `seconds`
-        (None: its own)."""
+        """Stop a process permanently, even if it is suspended.
+
+        Send SIGTERM, then SIGKILL after `seconds`, which defaults to the spec's `stop_seconds`.
+        """
         with self._lock:
             child = self._children.pop(name, None)
         if child is None or child.process is None:
@@ -105,18 +111,18 @@ class Supervisor:
             child.process.wait(child.spec.stop_seconds if seconds is None else seconds)
         except subprocess.TimeoutExpired:
             if seconds is None:
-                _LOG.warning("process %s did not end on SIGTERM; killing it", name)
+                _LOG.warning("Process %s did not exit on SIGTERM; killing it.", name)
             child.process.kill()
             child.process.wait()
 
     def send(self, name: str, number: signal.Signals) -> None:
-        """Signal a process, if it runs."""
+        """Send a signal to a process if it is running."""
         child = self._children.get(name)
         if child is not None and child.process is not None:
             child.process.send_signal(number)
 
     def kill(self, name: str, down_seconds: float) -> None:
-        """SIGKILL a process; it is started again after `down_seconds`. For tests."""
+        """Kill a process and restart it after `down_seconds`. This is meant for tests."""
         with self._lock:
             child = self._children[name]
             assert child.process is not None
@@ -125,7 +131,7 @@ class Supervisor:
             child.process.wait()
 
     def pids(self) -> dict[str, int]:
-        """The processes that run now."""
+        """Return the IDs of the running processes by name."""
         with self._lock:
             return {
                 name: child.process.pid
@@ -134,22 +140,22 @@ class Supervisor:
             }
 
     def restarts(self, name: str) -> int:
-        """How often a process was started again."""
+        """Return the number of times that a process has been restarted."""
         return self._children[name].restarts if name in self._children else 0
 
     def exit_code(self, name: str) -> int | None:
-        """With what a process ended last; None: it has not."""
+        """Return a process's last exit code, or None if it has never exited."""
         return self._children[name].exit_code
 
     def has_given_up(self, name: str) -> bool:
-        """Whether a process ended too often and is not started again."""
+        """Return whether a process exited too often and will not be restarted."""
         return self._children[name].start_at == math.inf
 
     def log_file(self, name: str) -> Path:
         return self._log_dir / f"{name}.log"
 
     def log_tail(self, name: str) -> str:
-        """The last lines that a process wrote since `start`."""
+        """Return the last lines that a process has written since `start`."""
         try:
             with self.log_file(name).open("rb") as log:
                 log.seek(self._log_starts.get(name, 0))
@@ -159,7 +165,7 @@ class Supervisor:
         return "\n".join(text.splitlines()[-_TAIL_LINES:])
 
     def close(self) -> None:
-        """End everything, youngest first."""
+        """Stop all processes, in reverse order of starting."""
         for name in reversed(list(self._children)):
             self.stop(name)
         with self._lock:
@@ -171,11 +177,11 @@ class Supervisor:
         with self._lock:
             while not self._is_closed:
                 for child in self._children.values():
-                    self._look_after(child)
+                    self._supervise(child)
                 self._changed.notify_all()
-                self._changed.wait(_LOOK_SECONDS)
+                self._changed.wait(_POLL_SECONDS)
 
-    def _look_after(self, child: _Child) -> None:
+    def _supervise(self, child: _Child) -> None:
         now = time.monotonic()
         if child.process is not None and child.start_at is None:
             code = child.process.poll()
@@ -185,32 +191,33 @@ class Supervisor:
         if child.start_at is not None and now >= child.start_at:
             try:
                 self._spawn(child)
-            except (ConfigError, OSError) as error:  # this thread's end would be every process's
-                _LOG.exception("process %s could not be started; trying again", child.spec.name)
+            # If this thread exited, the kernel would kill every child.
+            except (ConfigError, OSError) as error:
+                _LOG.exception("Process %s could not be started; retrying.", child.spec.name)
                 child.error = error
                 child.start_at = now + _BACKOFF.max_seconds
 
     def _plan_restart(self, child: _Child, now: float) -> None:
-        """Soon the first time, and later and later if it ends again and again."""
-        child.ends = [*(at for at in child.ends if now - at < _WINDOW_SECONDS), now]
-        count, most = len(child.ends), child.spec.most_restarts
+        """Schedule a restart, with a delay that grows with the number of recent exits."""
+        child.exit_times = [*(at for at in child.exit_times if now - at < _WINDOW_SECONDS), now]
+        count, limit = len(child.exit_times), child.spec.most_restarts
         delay = _BACKOFF.delay(count)
-        if most is not None and count > most:
+        if limit is not None and count > limit:
             delay = math.inf
         child.start_at = now + delay
         _LOG.warning(
-            "process %s ended with %s, %d times in a minute; it is %s; see %s",
+            "Process %s exited with code %s (%d times in the last minute) and is %s. See %s.",
             child.spec.name,
             child.exit_code,
             count,
-            "given up" if delay == math.inf else f"started again in {delay:g} s",
+            "not restarted" if delay == math.inf else f"restarted in {delay:g} s",
             self.log_file(child.spec.name),
         )
 
     def _spawn(self, child: _Child) -> None:
         spec, log_file = child.spec, self.log_file(child.spec.name)
         if shutil.which(spec.argv[0]) is None:
-            raise ConfigError(f"cannot start {spec.name}: there is no program {spec.argv[0]}")
+            raise ConfigError(f"Cannot start {spec.name}: program {spec.argv[0]} was not found.")
         log_file.touch(mode=0o600)
         if log_file.stat().st_size > _MAX_LOG_BYTES:
             log_file.replace(log_file.with_suffix(".log.old"))
@@ -225,10 +232,11 @@ class Supervisor:
                     stderr=log,
                     cwd=spec.directory,
                     env=spec.environ,
-                    start_new_session=True,  # a terminal's ^C is for us; we stop them in order
+                    # Only the parent receives Ctrl-C, and then stops its children in order.
+                    start_new_session=True,
                     umask=0o077,
                 )
             except OSError as error:
-                raise ConfigError(f"cannot start {spec.name} ({spec.argv[0]}): {error}") from error
+                raise ConfigError(f"Cannot start {spec.name} ({spec.argv[0]}): {error}") from error
         child.restarts += child.process is not None
         child.process, child.start_at = process, None

@@ -36,7 +36,7 @@ from accel_dask.metastore.base import (
     Transaction,
     WatchBatch,
 )
-from accel_dask.metastore.leases import LEASE_MARGIN, allows, tell
+from accel_dask.metastore.leases import LEASE_MARGIN, is_renewal_allowed, notify_listener
 from accel_dask.metastore.transactions import check_transaction, covers
 
 _MAX_BATCH_REVISIONS: Final = 1000
@@ -327,7 +327,7 @@ class MemoryLease:
 
     def wants_renewal(self) -> bool:
         """Whether the watchdog lets the lease live; asked again soon if not."""
-        if allows(self._may_renew):
+        if is_renewal_allowed(self._may_renew):
             return True
         self.renew_at = self._store.now() + self._ttl / 10
         return False
@@ -340,7 +340,7 @@ class MemoryLease:
             return
         self._lost = True
         if not self._closed:
-            tell(self._on_lost)
+            notify_listener(self._on_lost)
 
 
 def _revision_of(entry: tuple[int, tuple[Event, ...]]) -> int:

@@ -1,1 +1,1 @@
-"""The state store on etcd, and embedded members of it. Entry: `store`."""
+"""The etcd implementation of the metastore, and an embedded etcd server. Start with `store`."""

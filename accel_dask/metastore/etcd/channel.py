@@ -1,4 +1,4 @@
-"""Calls to an etcd cluster over gRPC: one channel per member, failover, authentication."""
+"""gRPC calls to an etcd cluster, with one channel per member, failover and authentication."""
 
 from __future__ import annotations
 
@@ -37,14 +37,14 @@ _METHODS: Final = {
 _STREAMS: Final = ("LeaseKeepAlive", "Watch")
 
 _CHANNEL_OPTIONS: Final = (
-    ("grpc.enable_retries", 0),  # a write must not be sent twice behind our back
+    ("grpc.enable_retries", 0),  # gRPC must never resend a write on its own.
     ("grpc.enable_http_proxy", 0),
     ("grpc.use_local_subchannel_pool", 1),
     ("grpc.max_receive_message_length", -1),
     ("grpc.initial_reconnect_backoff_ms", 100),
     ("grpc.min_reconnect_backoff_ms", 500),
     ("grpc.max_reconnect_backoff_ms", 1000),
-    # Finds dead connections; etcd tolerates a ping every 5 s while a call is open.
+    # Detects dead connections. etcd tolerates a ping every 5 s while a call is open.
     ("grpc.keepalive_time_ms", 6000),
     ("grpc.keepalive_timeout_ms", 3000),
 )
@@ -52,26 +52,27 @@ _CHANNEL_OPTIONS: Final = (
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Deadlines:
-    """Seconds allowed for one attempt at one member, and for a whole operation."""
+    """Timeouts in seconds, for one attempt on one member and for a whole operation."""
 
     read_attempt: float = 1.0
     read: float = 6.0
     write_attempt: float = 4.0
     write: float = 9.0
-    """Seconds for a write that may be repeated, or that has not been sent yet."""
+    """The total time for a write that is idempotent or has not been sent yet."""
     bar: float = 1.0
-    """How long a member that failed is asked last."""
+    """How long a member that has failed is tried last."""
 
 
 class Member:
-    """One endpoint with its own channel."""
+    """One etcd endpoint and its channel."""
 
     def __init__(self, address: str, credentials: Any) -> None:
         self.address = address
         self.verified = False
-        """Whether the member has answered for the right cluster and the present, and not failed
-        since."""
-        self.barred_until = 0.0
+        """Whether the member has shown that it is up to date and in the right cluster, and has not
+        failed since.
+        """
+        self.penalized_until = 0.0
         self.channel = (
             grpc.secure_channel(address, credentials, _CHANNEL_OPTIONS)
             if credentials
@@ -87,21 +88,24 @@ class Member:
         }
 
     def call(self, method: str, request: Any, timeout: float | None, metadata: Any) -> Any:
-        """The answer; of a stream, whose `request` is an iterator, an iterator with `cancel()`.
-        Both raise `grpc.RpcError`."""
+        """Make one call and return its response, or raise `grpc.RpcError`.
+
+        For a streaming method, `request` is an iterator and the result is an iterator that has
+        `cancel()` and may also raise `grpc.RpcError`.
+        """
         try:
             call = self._calls[method]
             return off_main_thread(lambda: call(request, timeout=timeout, metadata=metadata))
         except ValueError as error:
-            raise StoreUnavailable(f"{method}: the channel is closed") from error
+            raise StoreUnavailable(f"{method} failed: the channel is closed.") from error
 
 
 class EtcdChannel:
-    """The cluster as one thing to call. Thread-safe."""
+    """A thread-safe connection to a whole etcd cluster."""
 
     def __init__(self, settings: StoreSettings, deadlines: Deadlines | None = None) -> None:
         if not settings.endpoints:
-            raise ConfigError("no endpoints of the state store are set: [store] endpoints")
+            raise ConfigError("No metastore endpoints are configured. Set [store] endpoints.")
         self.deadlines = deadlines or Deadlines()
         self.guard = HeaderGuard()
         self._settings = settings
@@ -110,27 +114,27 @@ class EtcdChannel:
         self._preferred = 0
         self._token = ""
         self._anonymous = False
-        """A user is set, but etcd has no authentication enabled."""
+        """True if a user is configured but etcd does not have authentication enabled."""
         self._token_lock = threading.Lock()
         self._closed = False
 
     def read(self, method: str, request: Any) -> Any:
-        """The answer to a linearizable read, from whichever member gives one.
+        """Perform a linearizable read on any member that responds, and return the response.
 
         Raises:
-            StoreUnavailable: none did in time.
-            StoreMismatch: those that did are of another cluster or of the past.
+            StoreUnavailable: If no member responded in time.
+            StoreMismatch: If the members that responded are out of date or in another cluster.
         """
         return self._repeat(method, request, self.deadlines.read, self._read_once)
 
     def write(
         self, method: str, request: Any, *, idempotent: bool, seconds: float | None = None
     ) -> tuple[Any, bool]:
-        """The answer to a write, and whether an earlier attempt may have been applied too.
+        """Perform a write. Return the response and whether an earlier attempt may have applied.
 
         Raises:
-            StoreUnavailable: no member took it; nothing was changed.
-            OutcomeUnknown: it was sent, and the answer was lost.
+            StoreUnavailable: If no member accepted the write. Nothing was changed.
+            OutcomeUnknown: If the write was sent and the response was lost.
         """
         unknown: list[str] = []
 
@@ -145,23 +149,25 @@ class EtcdChannel:
                     if not idempotent:
                         self.report_failure(member)
                         raise OutcomeUnknown(
-                            f"{name} was sent but its answer was lost ({unknown[-1]})"
+                            f"{name} was sent, but its response was lost ({unknown[-1]})."
                         ) from error
                 raise
 
         try:
-            answer = self._repeat(method, request, seconds or self.deadlines.write, once)
-            return answer, bool(unknown)
+            response = self._repeat(method, request, seconds or self.deadlines.write, once)
+            return response, bool(unknown)
         except (StoreUnavailable, StoreMismatch) as error:
             if unknown:
-                raise OutcomeUnknown(f"{method}: {'; '.join(unknown[-3:])}") from error
+                raise OutcomeUnknown(
+                    f"The outcome of {method} is unknown ({'; '.join(unknown[-3:])})."
+                ) from error
             raise
 
     def verified_member(self, avoid: Member | None = None) -> Member:
-        """A member that answers for the present; `avoid` only if it is the only one.
+        """Return an up-to-date member, choosing `avoid` only if no other is available.
 
         Raises:
-            StoreUnavailable, StoreMismatch: there is none now.
+            StoreUnavailable, StoreMismatch: If there is no such member.
         """
         failures: list[Exception] = []
         for member in sorted(self._in_order(), key=lambda m: m is avoid):
@@ -174,10 +180,10 @@ class EtcdChannel:
                 failures.append(error)
             else:
                 return member
-        raise self._no_answer("a member to watch", failures)
+        raise self._unavailable_error("Watch", failures)
 
     def metadata(self) -> tuple[tuple[str, str], ...]:
-        """What every call but `Authenticate` carries."""
+        """Return the gRPC metadata for every call except `Authenticate`."""
         if self._settings.user and not self._token and not self._anonymous:
             self.renew_token("")
         return (("token", self._token),) if self._token else ()
@@ -187,23 +193,23 @@ class EtcdChannel:
         return self._token
 
     def renew_token(self, rejected: str) -> None:
-        """Log in again, unless another thread has since `rejected` was in use.
+        """Log in again, unless another thread has already replaced the `rejected` token.
 
         Raises:
-            ConfigError: no user is set but etcd wants one, or it does not accept ours.
-            StoreUnavailable: no member answered.
+            ConfigError: If etcd requires a user and none is set, or if it rejects the user.
+            StoreUnavailable: If no member responded.
         """
         if not self._settings.user:
-            raise ConfigError("etcd demands a user; set [store] user and password_file")
+            raise ConfigError("etcd requires authentication. Set [store] user and password_file.")
         with self._token_lock:
             if self._token != rejected:
                 return
             self._token = self._authenticate()
 
     def report_failure(self, member: Member) -> None:
-        """`member` failed a call: verify it before the next write, ask others first."""
+        """Record a failed call, so that `member` is tried last and verified before a write."""
         member.verified = False
-        member.barred_until = time.monotonic() + self.deadlines.bar
+        member.penalized_until = time.monotonic() + self.deadlines.bar
 
     def close(self) -> None:
         self._closed = True
@@ -217,16 +223,16 @@ class EtcdChannel:
         seconds: float,
         once: Callable[[Member, str, Any], Any],
     ) -> Any:
-        """`once` with one member after the other until one answers or time is up."""
+        """Call `once` on each member in turn until one responds or the time is up."""
         deadline = time.monotonic() + seconds
         rounds = 0
         while True:
             failures: list[Exception] = []
             for member in self._in_order():
                 if self._closed:
-                    raise StoreUnavailable(f"{method}: this store is closed")
+                    raise StoreUnavailable(f"{method} failed: the metastore connection is closed.")
                 try:
-                    answer = once(member, method, request)
+                    response = once(member, method, request)
                 except grpc.RpcError as error:
                     failures.append(self._failure(member, method, error))
                 except (StoreMismatch, StoreUnavailable) as error:
@@ -234,95 +240,102 @@ class EtcdChannel:
                     failures.append(error)
                 else:
                     self._preferred = self.members.index(member)
-                    return answer
+                    return response
                 if time.monotonic() >= deadline:
                     break
             rounds += 1
             pause = _BACKOFF.delay(rounds)
             if time.monotonic() + pause >= deadline:
-                raise self._no_answer(method, failures)
+                raise self._unavailable_error(method, failures)
             time.sleep(pause)
 
     def _failure(self, member: Member, method: str, error: grpc.RpcError) -> Exception:
         if self._closed:
-            raise StoreUnavailable(f"{method}: this store is closed") from error
+            raise StoreUnavailable(
+                f"{method} failed: the metastore connection is closed."
+            ) from error
         if meaning_of(error) is Meaning.REFUSED:
             raise refusal(error, method) from error
         self.report_failure(member)
         return StoreUnavailable(f"{member.address}: {describe(error)}")
 
-    def _no_answer(self, what: str, failures: list[Exception]) -> StoreUnavailable | StoreMismatch:
+    def _unavailable_error(
+        self, operation: str, failures: list[Exception]
+    ) -> StoreUnavailable | StoreMismatch:
         for failure in failures:
             if isinstance(failure, StoreMismatch):
                 return failure
         return StoreUnavailable(
-            f"{what}: no member of etcd answered in time; nothing was changed "
-            f"({'; '.join(str(failure) for failure in failures)})"
+            f"{operation} failed: no etcd member responded in time "
+            f"({'; '.join(str(failure) for failure in failures)}). Nothing was changed."
         )
 
     def _in_order(self) -> list[Member]:
-        """The members to try, the one that answered last first, those that failed last."""
+        """Return the members in the order to try: the last to respond first, failed ones last."""
         first = self._preferred
         ring = self.members[first:] + self.members[:first]
         now = time.monotonic()
-        return sorted(ring, key=lambda member: member.barred_until > now)
+        return sorted(ring, key=lambda member: member.penalized_until > now)
 
     def _read_once(self, member: Member, method: str, request: Any) -> Any:
-        answer = self._send(member, method, request, self.read_attempt_seconds())
+        response = self._send(member, method, request, self.read_attempt_seconds())
         member.verified = True
-        return answer
+        return response
 
     def read_attempt_seconds(self) -> float:
-        """A lone member gets more time: there is no other to turn to."""
+        """Return the timeout of one read attempt, which is longer if there is only one member."""
         return self.deadlines.read_attempt * (1 if len(self.members) > 1 else 3)
 
     def _verify(self, member: Member) -> None:
         if not member.verified:
-            # Under our prefix, since the user may not be allowed to read anything else.
+            # Probe under the cluster's prefix, because the user may not be allowed to read
+            # elsewhere.
             probe = pb.RangeRequest(key=prefix_bytes(self._settings.prefix), count_only=True)
             self._read_once(member, "Range", probe)
-            logger.debug("etcd member %s answers", member.address)
+            logger.debug("etcd member %s is responding.", member.address)
 
     def _send(self, member: Member, method: str, request: Any, timeout: float) -> Any:
-        """One call; once more if the token had expired. Checks the answer's header."""
+        """Make one call, repeat it if the token has expired, and check the response header."""
         floor = self.guard.floor()
         metadata = self.metadata()
         try:
-            answer = member.call(method, request, timeout, metadata)
+            response = member.call(method, request, timeout, metadata)
         except grpc.RpcError as error:
             if meaning_of(error) is not Meaning.STALE_LOGIN:
                 raise
             self.renew_token(metadata[0][1] if metadata else "")
-            answer = member.call(method, request, timeout, self.metadata())
+            response = member.call(method, request, timeout, self.metadata())
         if method in ("Range", "Txn"):
-            self.guard.check(answer.header, floor, member.address)
+            self.guard.check(response.header, floor, member.address)
         else:
-            self.guard.check_cluster(answer.header, member.address)
-        return answer
+            self.guard.check_cluster(response.header, member.address)
+        return response
 
     def _authenticate(self) -> str:
-        """A new token. Sent without the old one, which the server would reject first."""
+        """Obtain a new token. The old one is not sent, because the server would reject it."""
         request = pb.AuthenticateRequest(
             name=self._settings.user, password=_password(self._settings)
         )
         failures: list[Exception] = []
         for member in self._in_order():
             try:
-                # Its password hash takes the server a while.
-                answer = member.call("Authenticate", request, self.deadlines.write_attempt, ())
+                # Use the longer timeout, because the server needs time to hash the password.
+                response = member.call("Authenticate", request, self.deadlines.write_attempt, ())
             except grpc.RpcError as error:
                 if "authentication is not enabled" in details_of(error):
-                    logger.warning("etcd has no authentication enabled; the user is not needed")
+                    logger.warning(
+                        "Authentication is disabled in etcd; ignoring the configured user."
+                    )
                     self._anonymous = True
                     return ""
                 failures.append(self._failure(member, "Authenticate", error))
             else:
-                return str(answer.token)
-        raise self._no_answer("Authenticate", failures)
+                return str(response.token)
+        raise self._unavailable_error("Authenticate", failures)
 
 
 def prefix_bytes(prefix: str) -> bytes:
-    """What all of the cluster's keys in etcd begin with."""
+    """Return the prefix of all of the cluster's keys in etcd."""
     return prefix.rstrip("/").encode() + b"/"
 
 
@@ -335,7 +348,7 @@ def _credentials(settings: StoreSettings) -> Any:
     if not (settings.ca_file or settings.cert_file or secure):
         return None
     if bool(settings.cert_file) != bool(settings.key_file):
-        raise ConfigError("[store] cert_file and key_file must be set together")
+        raise ConfigError("[store] cert_file and key_file must be set together.")
     return grpc.ssl_channel_credentials(
         root_certificates=_content(settings.ca_file),
         private_key=_content(settings.key_file),
@@ -346,8 +359,8 @@ def _credentials(settings: StoreSettings) -> Any:
 def _password(settings: StoreSettings) -> str:
     if not settings.password_file:
         return settings.password
-    return text_in(settings.password_file, "the password for the state store")
+    return text_in(settings.password_file, "the metastore password")
 
 
 def _content(file: str) -> bytes | None:
-    return content_of(file, "a certificate or key for the state store") if file else None
+    return content_of(file, "a certificate or key for the metastore") if file else None

@@ -1,6 +1,6 @@
-"""What an embedded etcd cluster is, kept beside its data: identity, members and ports.
+"""The identity, members and ports of an embedded etcd cluster, stored next to its data.
 
-etcd starts happily on another cluster's data directory; this file is how we notice.
+etcd starts without complaint on another cluster's data directory. This file detects that mistake.
 """
 
 from __future__ import annotations
@@ -21,8 +21,9 @@ HOST: Final = "127.0.0.1"
 FILE_NAME: Final = "cluster.json"
 
 _PORTS: Final = range(12_000, 32_000)
-"""Below the ports that the kernel gives to outgoing connections: one of those could take the
-fixed port of a member while it is down."""
+"""These are below the kernel's ephemeral range, so an outgoing connection cannot take a member's
+fixed port while the member is down.
+"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -39,14 +40,15 @@ class EtcdMember:
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ClusterFile:
     token: str
-    """Ours, random; goes into etcd's own cluster id."""
+    """A random value from which etcd derives its cluster ID."""
     etcd_cluster_id: str = ""
-    """Hex; empty until the first start succeeded."""
+    """The cluster ID in hex, or empty until the first successful start."""
     etcd_version: str
     members: tuple[EtcdMember, ...]
     has_tls: bool = False
-    """Members and clients show each other certificates. The members' addresses, which etcd keeps
-    with its data, say so."""
+    """Whether members and clients use mutual TLS. etcd stores the members' URLs, including their
+    scheme, with its data.
+    """
 
     @property
     def scheme(self) -> str:
@@ -57,7 +59,7 @@ class ClusterFile:
 
 
 def new_cluster(members: int, binary: EtcdBinary) -> ClusterFile:
-    """A cluster that is not yet on disk, on ports that are free now."""
+    """Describe a new cluster on ports that are currently free. Nothing is written to disk."""
     ports = _free_ports(2 * members)
     return ClusterFile(
         token=uuid.uuid4().hex,
@@ -70,17 +72,17 @@ def new_cluster(members: int, binary: EtcdBinary) -> ClusterFile:
 
 
 def load_cluster(data_dir: Path, members: int, binary: EtcdBinary) -> ClusterFile | None:
-    """The cluster of `data_dir`; None if the directory is fresh.
+    """Return the cluster stored in `data_dir`, or None if the directory is unused.
 
     Raises:
-        StoreMismatch: the directory holds something else than a cluster of `members` that
-            `binary` can go on with.
+        StoreMismatch: If the directory contains anything but a cluster of `members` members that
+            `binary` can run.
     """
     file = data_dir / FILE_NAME
     if not file.exists():
         foreign = [d.name for d in data_dir.iterdir() if (d / "member").exists()]
         if (data_dir / "member").exists() or foreign:
-            raise StoreMismatch(f"{data_dir} holds data of another etcd: there is no {file}")
+            raise StoreMismatch(f"{data_dir} contains data of another etcd: {file} is missing.")
         return None
     try:
         cluster = decode(file.read_bytes(), ClusterFile)
@@ -88,43 +90,43 @@ def load_cluster(data_dir: Path, members: int, binary: EtcdBinary) -> ClusterFil
         raise StoreMismatch(f"{file} is damaged: {error}") from error
     if len(cluster.members) != members:
         raise StoreMismatch(
-            f"{data_dir} holds an etcd cluster of {len(cluster.members)}, not of {members}; start "
-            "it with as many, or use another directory"
+            f"{data_dir} contains an etcd cluster of {len(cluster.members)}, not of {members}. "
+            "Start it with the same number of members, or use another directory."
         )
     written_by = tuple(map(int, cluster.etcd_version.split(".")))
     if written_by[:2] > binary.version[:2]:
         raise StoreMismatch(
-            f"{data_dir} was written by etcd {cluster.etcd_version}; {binary.path} is "
-            f"{binary.version_text}, and etcd cannot go back"
+            f"{data_dir} was written by etcd {cluster.etcd_version}, but {binary.path} is "
+            f"version {binary.version_text}. etcd cannot be downgraded."
         )
     if cluster.etcd_cluster_id:
         lost = [m.name for m in cluster.members if not (data_dir / m.name / "member").exists()]
         if lost:
             raise StoreMismatch(
-                f"the data of etcd member {', '.join(lost)} is gone from {data_dir}; restore it, "
-                "or begin with an empty directory and publish again"
+                f"The data of etcd member {', '.join(lost)} is missing from {data_dir}. Restore "
+                "it, or start with an empty directory and publish again."
             )
     return cluster
 
 
 def with_tls(cluster: ClusterFile, *, has_tls: bool) -> ClusterFile:
-    """`cluster` with encrypted members, or plain ones.
+    """Return `cluster` with TLS enabled or disabled.
 
     Raises:
-        StoreMismatch: its members know each other by addresses of the other kind.
+        StoreMismatch: If its members already know each other by URLs of the other scheme.
     """
     if cluster.has_tls != has_tls and cluster.etcd_cluster_id and len(cluster.members) > 1:
         raise StoreMismatch(
-            f"the {len(cluster.members)} members of this etcd were made "
-            f"{'with' if cluster.has_tls else 'without'} certificates and cannot go on "
-            f"{'without' if cluster.has_tls else 'with'} them; begin with an empty directory and "
-            "publish again"
+            f"The {len(cluster.members)} members of this etcd were created "
+            f"{'with' if cluster.has_tls else 'without'} certificates and cannot run "
+            f"{'without' if cluster.has_tls else 'with'} them. Start with an empty directory "
+            "and publish again."
         )
     return replace(cluster, has_tls=has_tls)
 
 
 def save_cluster(data_dir: Path, cluster: ClusterFile) -> None:
-    """Write it so that a crash leaves the old file or the new one."""
+    """Write the cluster file atomically."""
     temporary = data_dir / (FILE_NAME + ".new")
     with temporary.open("wb") as file:
         file.write(encode(cluster))
@@ -134,16 +136,17 @@ def save_cluster(data_dir: Path, cluster: ClusterFile) -> None:
 
 
 def confirm_identity(cluster: ClusterFile, etcd_cluster_id: int, binary: EtcdBinary) -> ClusterFile:
-    """`cluster` as it is after a successful start.
+    """Return `cluster` updated with the ID and version seen after a successful start.
 
     Raises:
-        StoreMismatch: etcd says that it is another cluster.
+        StoreMismatch: If etcd reports a different cluster ID.
     """
     identity = f"{etcd_cluster_id:x}"
     if cluster.etcd_cluster_id not in ("", identity):
         raise StoreMismatch(
-            f"the data directories hold etcd cluster {identity}, but {FILE_NAME} is of cluster "
-            f"{cluster.etcd_cluster_id}; were they moved or restored from a backup?"
+            f"The data directories contain etcd cluster {identity}, but {FILE_NAME} describes "
+            f"cluster {cluster.etcd_cluster_id}. Check whether they were moved or restored from "
+            "a backup."
         )
     return replace(cluster, etcd_cluster_id=identity, etcd_version=binary.version_text)
 
@@ -159,4 +162,4 @@ def _free_ports(count: int) -> list[int]:
         free.append(port)
         if len(free) == count:
             return free
-    raise ConfigError(f"no {count} free ports in {_PORTS.start}-{_PORTS.stop} on {HOST}")
+    raise ConfigError(f"Cannot find {count} free ports in {_PORTS.start}-{_PORTS.stop} on {HOST}.")

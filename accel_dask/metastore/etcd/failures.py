@@ -1,4 +1,4 @@
-"""What a failed gRPC call to etcd means: was anything changed, may it be sent again?"""
+"""Classifies failed etcd calls by whether they may have taken effect and can be retried."""
 
 from __future__ import annotations
 
@@ -12,13 +12,13 @@ from accel_dask.errors import ConfigError, LeaseLost, StoreError, StoreUnavailab
 
 class Meaning(StrEnum):
     NOT_DONE = "not done"
-    """The member did not take it; another one may."""
+    """The member did not accept the call. Another member may."""
     UNKNOWN = "unknown"
-    """The call was sent and may be in place, or may yet come to be."""
+    """The call was sent, and may have been applied or may still be applied."""
     STALE_LOGIN = "stale login"
-    """The member did not take it for want of a valid token."""
+    """The member rejected the call because the token is not valid."""
     REFUSED = "refused"
-    """The cluster said no, and would again."""
+    """The cluster rejected the call and would reject it again."""
 
 
 _NOT_DONE_DETAILS = (
@@ -36,13 +36,13 @@ _TOKEN_DETAILS = (
 
 
 def meaning_of(error: grpc.RpcError) -> Meaning:
-    """Classify a failed call. What is not known to be harmless is `UNKNOWN`."""
+    """Classify a failed call. Any failure not known to be harmless is `UNKNOWN`."""
     code, details = code_of(error), details_of(error)
     if any(text in details for text in _TOKEN_DETAILS) or code is grpc.StatusCode.UNAUTHENTICATED:
         return Meaning.STALE_LOGIN
     if any(text in details for text in _NOT_DONE_DETAILS):
         return Meaning.NOT_DONE
-    # The same codes without etcd's own words come from the transport: no word on the outcome.
+    # Without etcd's own message, these codes come from the transport and the outcome is unknown.
     if "etcdserver: " in details and code in (
         grpc.StatusCode.INVALID_ARGUMENT,
         grpc.StatusCode.NOT_FOUND,
@@ -54,23 +54,28 @@ def meaning_of(error: grpc.RpcError) -> Meaning:
     return Meaning.UNKNOWN
 
 
-def refusal(error: grpc.RpcError, what: str) -> StoreError | ConfigError:
-    """The error to raise for a `REFUSED` call."""
+def refusal(error: grpc.RpcError, operation: str) -> StoreError | ConfigError:
+    """Return the error to raise for a `REFUSED` call."""
     details = details_of(error)
     if "lease not found" in details:
-        return LeaseLost(f"{what}: the lease is gone; nothing was changed")
+        return LeaseLost(f"{operation} failed: the lease no longer exists. Nothing was changed.")
     if "compacted" in details:
-        return WatchCompacted(f"{what}: the revision is compacted")
+        return WatchCompacted(f"{operation} failed: the revision has been compacted.")
     if "database space exceeded" in details:
         return StoreUnavailable(
-            f"{what}: etcd's database is full (alarm NOSPACE); compact, defragment and disarm, "
-            "and start its members with --auto-compaction-retention=10m; nothing was changed"
+            f"{operation} failed: etcd's database is full (alarm NOSPACE). Nothing was changed. "
+            "Compact and defragment the database, disarm the alarm, and start the members with "
+            "--auto-compaction-retention=10m."
         )
     if "too many operations" in details:
-        return StoreError(f"{what}: start the members of etcd with --max-txn-ops=512 ({details})")
+        return StoreError(
+            f"{operation} failed ({details}). Start the etcd members with --max-txn-ops=512."
+        )
     if code_of(error) is grpc.StatusCode.PERMISSION_DENIED or "authentication failed" in details:
-        return ConfigError(f"{what}: etcd refuses the configured user: {details}")
-    return StoreError(f"{what}: etcd refused it: {details}")
+        return ConfigError(
+            f"{operation} failed because etcd rejected the configured user: {details}"
+        )
+    return StoreError(f"etcd rejected {operation}: {details}")
 
 
 def code_of(error: grpc.RpcError) -> Any:
@@ -82,6 +87,6 @@ def details_of(error: grpc.RpcError) -> str:
 
 
 def describe(error: grpc.RpcError) -> str:
-    """One line for a log or an error's text."""
+    """Describe the error in one line, for a log or an error message."""
     code = code_of(error)
     return f"{code.name if code else type(error).__name__}: {details_of(error)[:300]}"

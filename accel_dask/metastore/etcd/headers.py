@@ -1,4 +1,4 @@
-"""Guards against an etcd member that answers for another cluster or from the past."""
+"""Detects etcd members that belong to another cluster or return outdated data."""
 
 from __future__ import annotations
 
@@ -11,14 +11,14 @@ from accel_dask.errors import StoreMismatch
 
 @dataclass(frozen=True, slots=True)
 class Floor:
-    """What an answer to a request sent now must reach."""
+    """The minimum revision and Raft term of the response to a request sent now."""
 
     revision: int = 0
     raft_term: int = 0
 
 
 class HeaderGuard:
-    """Knows the cluster's id and the newest revision and raft term any answer showed."""
+    """Tracks the cluster ID and the highest revision and Raft term seen in any response."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
@@ -27,39 +27,43 @@ class HeaderGuard:
 
     @property
     def cluster_id(self) -> int:
-        """0 before the first answer."""
+        """The cluster ID, or 0 before the first response."""
         return self._cluster_id
 
     def floor(self) -> Floor:
-        """Take it before sending: answers may overtake each other, but none to a linearizable
-        request may be older than what was known when it was sent."""
+        """Return the current floor. Call this before sending a request.
+
+        Responses may overtake each other, but a linearizable response is never older than what was
+        known when its request was sent.
+        """
         return self._floor
 
     def check_cluster(self, header: Any, address: str) -> None:
-        """Raise `StoreMismatch` unless `header` is of the cluster first heard of."""
+        """Raise `StoreMismatch` unless `header` has the same cluster ID as the first response."""
         with self._lock:
             if not self._cluster_id:
                 self._cluster_id = header.cluster_id
         if header.cluster_id != self._cluster_id:
             raise StoreMismatch(
-                f"{address} is a member of etcd cluster {header.cluster_id:x}, but the others of "
-                f"{self._cluster_id:x}; correct the endpoints or that member's data directory"
+                f"{address} belongs to etcd cluster {header.cluster_id:x}, but the other "
+                f"members belong to {self._cluster_id:x}. Correct the endpoints or that "
+                "member's data directory."
             )
 
     def check(self, header: Any, floor: Floor, address: str) -> None:
-        """Check the cluster as `check_cluster`, and that a linearizable answer is not from before
-        `floor`."""
+        """Check the cluster ID, and that a linearizable response is not older than `floor`."""
         self.check_cluster(header, address)
         if header.revision < floor.revision:
             raise StoreMismatch(
-                f"{address} answers at revision {header.revision} although {floor.revision} was "
-                "seen before: its history went back (a restored backup?); restart this process "
-                "if that was on purpose"
+                f"{address} is at revision {header.revision}, but revision {floor.revision} was "
+                "seen earlier, so its history was rolled back. If you restored a backup, "
+                "restart this process."
             )
         if header.raft_term < floor.raft_term:
             raise StoreMismatch(
-                f"{address} answers from raft term {header.raft_term}, {floor.raft_term} was seen "
-                "before: it is cut off from its cluster or its history went back"
+                f"{address} is in raft term {header.raft_term}, but term {floor.raft_term} was "
+                "seen earlier. The member is cut off from its cluster, or its history was "
+                "rolled back."
             )
         with self._lock:
             self._floor = Floor(

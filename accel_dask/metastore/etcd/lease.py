@@ -1,4 +1,4 @@
-"""Leases on etcd, each with a thread that renews it, or has another process do so."""
+"""etcd leases. Each has a thread that renews it or delegates renewal to a helper process."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from accel_dask.metastore.etcd import messages as pb
 from accel_dask.metastore.etcd.channel import EtcdChannel
 from accel_dask.metastore.etcd.renewal import RENEWALS, Renewals
 from accel_dask.metastore.etcd.renewal_client import LeaseProcess
-from accel_dask.metastore.leases import LEASE_MARGIN, allows, tell
+from accel_dask.metastore.leases import LEASE_MARGIN, is_renewal_allowed, notify_listener
 
 logger = logging.getLogger(__name__)
 
@@ -32,7 +32,7 @@ class EtcdLease:
         on_lost: Callable[[], None] | None = None,
         process: LeaseProcess | None = None,
     ) -> None:
-        """`process` renews it while this one has more to do than it can."""
+        """Grant the lease. If `process` is given, it renews the lease even while we are busy."""
         self._channel = channel
         self._renewals = Renewals(channel)
         self._ttl = ttl_seconds
@@ -42,14 +42,14 @@ class EtcdLease:
         self._lost = False
         self._unanswered = 0
         self._renewed_at = time.monotonic()
-        # A grant whose answer is lost leaves a lease that nobody renews; it ends by itself.
-        answer, _ = channel.write(
+        # If the response to a grant is lost, the orphaned lease is not renewed and expires.
+        response, _ = channel.write(
             "LeaseGrant", pb.LeaseGrantRequest(TTL=math.ceil(ttl_seconds)), idempotent=True
         )
-        if answer.error:
-            raise StoreUnavailable(f"etcd granted no lease: {answer.error}")
-        self._id = int(answer.ID)
-        self._kept = process.keep(self._id, ttl_seconds) if process is not None else None
+        if response.error:
+            raise StoreUnavailable(f"etcd did not grant a lease: {response.error}")
+        self._id = int(response.ID)
+        self._delegated = process.keep(self._id, ttl_seconds) if process is not None else None
         self._thread = threading.Thread(
             target=self._run, name=f"etcd-lease-{self._id:x}", daemon=True
         )
@@ -63,12 +63,14 @@ class EtcdLease:
         return self._last_renewal() + self._ttl * (1 - LEASE_MARGIN)
 
     def is_lost(self) -> bool:
-        kept = self._kept  # looked at once, here and below: `stop_renewing` may take it away
-        return self._lost or (kept is not None and kept.is_lost())
+        delegated = (
+            self._delegated
+        )  # Read it once, here and below, because `stop_renewing` may clear it.
+        return self._lost or (delegated is not None and delegated.is_lost())
 
     def is_unanswered(self) -> bool:
-        kept = self._kept
-        return max(self._unanswered, kept.unanswered if kept is not None else 0) > 1
+        delegated = self._delegated
+        return max(self._unanswered, delegated.unanswered if delegated is not None else 0) > 1
 
     def close(self) -> None:
         self.stop_renewing()
@@ -78,18 +80,20 @@ class EtcdLease:
         self._closing.set()
         if self._thread is not threading.current_thread():
             self._thread.join(5)
-        self._let_go()
+        self._end_delegation()
 
-    def _let_go(self) -> None:
-        """The other process looks at the lease no more."""
-        kept, self._kept = self._kept, None
-        if kept is not None:
-            self._renewed_at = max(self._renewed_at, kept.renewed_at)
-            kept.end()
+    def _end_delegation(self) -> None:
+        """Withdraw the lease from the renewal process."""
+        delegated, self._delegated = self._delegated, None
+        if delegated is not None:
+            self._renewed_at = max(self._renewed_at, delegated.renewed_at)
+            delegated.end()
 
     def revoke(self, *, send: bool = True) -> bool:
-        """End the lease, if it lives; without `send` let it expire. False if the store could
-        not be reached, or was not asked."""
+        """Revoke the lease if it is still alive or, without `send`, leave it to expire.
+
+        Return False if the metastore could not be reached or was not contacted.
+        """
         if self._lost:
             return send
         self._lost = True
@@ -99,20 +103,22 @@ class EtcdLease:
             request = pb.LeaseRevokeRequest(ID=self._id)
             self._channel.write("LeaseRevoke", request, idempotent=True, seconds=_REVOKE_SECONDS)
         except LeaseLost:
-            logger.debug("lease %x had ended before", self._id)
+            logger.debug("Lease %x had already ended.", self._id)
         except AccelError as error:
-            logger.warning("lease %x not revoked, it will expire: %s", self._id, error)
+            logger.warning("Lease %x could not be revoked and will expire: %s", self._id, error)
             return False
         return True
 
     def _run(self) -> None:
         pause = self._renewed_at + self._ttl / RENEWALS - time.monotonic()
         while not self._closing.wait(max(0.0, pause)):
-            if not allows(self._may_renew):
-                if (kept := self._kept) is not None:
-                    kept.withhold()
+            if not is_renewal_allowed(self._may_renew):
+                if (delegated := self._delegated) is not None:
+                    delegated.withhold()
                 if time.monotonic() >= self._last_renewal() + self._ttl:
-                    logger.warning("lease %x ends: its holder makes no progress", self._id)
+                    logger.warning(
+                        "Revoking lease %x because its holder is making no progress.", self._id
+                    )
                     self.revoke()
                     self._report_loss()
                     return
@@ -126,22 +132,22 @@ class EtcdLease:
             pause = self._ttl / RENEWALS if renewed else min(0.1, self._ttl / 30)
 
     def _last_renewal(self) -> float:
-        kept = self._kept
-        return max(self._renewed_at, kept.renewed_at if kept is not None else 0.0)
+        delegated = self._delegated
+        return max(self._renewed_at, delegated.renewed_at if delegated is not None else 0.0)
 
     def _renew(self) -> bool:
-        """Whether the lease is renewed, here or by the other process.
+        """Return whether the lease has been renewed, here or by the renewal process.
 
         Raises:
-            LeaseLost: it has expired.
+            LeaseLost: If the lease has expired.
         """
-        if (kept := self._kept) is not None:
-            is_kept = kept.vouch()
-            if kept.is_lost():
-                raise LeaseLost(f"lease {self._id:x} has expired")
-            if is_kept and time.monotonic() < self._last_renewal() + self._ttl / 2:
+        if (delegated := self._delegated) is not None:
+            is_helper_running = delegated.vouch()
+            if delegated.is_lost():
+                raise LeaseLost(f"Lease {self._id:x} has expired.")
+            if is_helper_running and time.monotonic() < self._last_renewal() + self._ttl / 2:
                 return True
-            # The other process has ended, or has just begun: this one does it meanwhile.
+            # The renewal process has exited or is still starting, so renew the lease here.
         sent_at = self._renewals.renew(self._id, is_quiet=self._closing.is_set())
         if sent_at is None:
             self._unanswered += 1
@@ -152,7 +158,7 @@ class EtcdLease:
 
     def _report_loss(self) -> None:
         self._lost = True
-        self._let_go()  # not every holder closes what it has lost
-        logger.warning("lease %x is lost", self._id)
+        self._end_delegation()  # Not every holder closes a lost lease.
+        logger.warning("Lease %x was lost.", self._id)
         if not self._closing.is_set():
-            tell(self._on_lost)
+            notify_listener(self._on_lost)

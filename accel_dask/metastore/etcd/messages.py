@@ -1,6 +1,6 @@
-"""The messages of etcd's v3 gRPC API that we use, made from the table below.
+"""The messages of etcd's v3 gRPC API that the client uses, generated from the table below.
 
-Field numbers: etcd `api/etcdserverpb/rpc.proto` and `api/mvccpb/kv.proto`.
+The field numbers are from etcd's `api/etcdserverpb/rpc.proto` and `api/mvccpb/kv.proto`.
 """
 
 from __future__ import annotations
@@ -58,9 +58,9 @@ _CLASSES: Final = message_classes("accel_dask.metastore.etcd", _TABLE)
 
 
 def __getattr__(name: str) -> Any:
-    """The class of the message called `name`."""
+    """Return the message class called `name`."""
     if name not in _CLASSES:
-        raise AttributeError(f"no message {name} is in the table")
+        raise AttributeError(f"There is no etcd message named {name}.")
     return _CLASSES[name]
 
 

@@ -1,4 +1,4 @@
-"""How one member of an embedded etcd is run: its flags, its environment."""
+"""The command line and environment of one embedded etcd member."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from accel_dask.metastore.etcd.binary import EtcdBinary, clean_environment
 from accel_dask.metastore.etcd.cluster_file import HOST, ClusterFile, EtcdMember
 from accel_dask.system.supervisor import ProcessSpec
 
-_MOST_RESTARTS = 5
+_MAX_RESTARTS = 5
 RETENTION_VARIABLE = "ACCEL_ETCD_RETENTION"
 """Environment variable that overrides how long members keep history, such as `1s` in tests."""
 
@@ -22,12 +22,15 @@ def member_process(
     member: EtcdMember,
     tls: TlsFiles | None = None,
 ) -> ProcessSpec:
-    """One that ends again and again is given up: it cannot read its data, or the disk is full."""
+    """Return the process spec of a member.
+
+    Restarts are limited, because a member that keeps exiting has unreadable data or a full disk.
+    """
     return ProcessSpec(
         name=member.name,
         argv=(str(binary.path), *_flags(binary, data_dir, cluster, member, tls)),
         environ=clean_environment(os.environ),
-        most_restarts=_MOST_RESTARTS,
+        most_restarts=_MAX_RESTARTS,
     )
 
 
@@ -50,11 +53,11 @@ def _flags(
         "initial-cluster-token": cluster.token,
         "initial-cluster-state": "new",
         "strict-reconfig-check": "true",
-        # A member that comes back must not depose a healthy leader.
+        # A returning member must not depose a healthy leader.
         "pre-vote": "true",
-        # etcd's defaults. Members on one host answer in well under 100 ms, so that a lost
-        # leader is replaced in 1 to 2 s. More would only lengthen that, and the shortest lease
-        # (one and a half election timeouts) with it.
+        # These are etcd's defaults, with which a lost leader is replaced in 1 to 2 s. Members on
+        # one host respond in well under 100 ms, so larger values would only slow down failover and
+        # raise the minimum lease time (1.5 election timeouts).
         "heartbeat-interval": "100",
         "election-timeout": "1000",
         "logger": "zap",

@@ -1,4 +1,4 @@
-"""Renews leases on etcd, and turns to another member when one fails."""
+"""Renews etcd leases, switching to another member when one fails."""
 
 from __future__ import annotations
 
@@ -16,41 +16,43 @@ from accel_dask.metastore.etcd.failures import Meaning, describe, meaning_of
 logger = logging.getLogger(__name__)
 
 RENEWALS: Final = 3
-"""How often a lease is renewed within its life."""
+"""The number of renewals within a lease's time to live."""
 
 
 class Renewals:
-    """For one thread."""
+    """Sends lease renewals. It is not thread-safe."""
 
     def __init__(self, channel: EtcdChannel) -> None:
         self._channel = channel
         self._member = 0
 
     def renew(self, lease_id: int, *, is_quiet: bool = False) -> float | None:
-        """Monotonic seconds at which the renewal was sent. None: the member whose turn it is did
-        not answer; the next one is asked next, and `is_quiet` says that this one is not to blame.
+        """Renew a lease and return the monotonic time at which the renewal was sent.
+
+        Return None if the current member does not respond, and use the next member next time. With
+        `is_quiet`, the failure is not counted against the member.
 
         Raises:
-            LeaseLost: the lease has expired.
+            LeaseLost: If the lease has expired.
         """
         members = self._channel.members
         member = members[self._member % len(members)]
         sent_at = time.monotonic()
         try:
             ttl = self._keep_alive(member, lease_id)
-        except Exception as error:  # noqa: BLE001  whatever it is, the next member may do it
+        except Exception as error:  # noqa: BLE001 - another member may succeed
             text = describe(error) if isinstance(error, grpc.RpcError) else error
-            logger.info("lease %x not renewed by %s: %s", lease_id, member.address, text)
+            logger.info("Lease %x was not renewed by %s: %s", lease_id, member.address, text)
             if not is_quiet:
                 self._channel.report_failure(member)
             self._member += 1
             return None
         if ttl <= 0:
-            raise LeaseLost(f"lease {lease_id:x} has expired")
+            raise LeaseLost(f"Lease {lease_id:x} has expired.")
         return sent_at
 
     def _keep_alive(self, member: Member, lease_id: int) -> int:
-        """Seconds that the store gives the lease; 0: it is gone."""
+        """Return the lease's new time to live in seconds, or 0 if it no longer exists."""
         token = self._channel.token
         call = member.call(
             "LeaseKeepAlive",
@@ -59,12 +61,12 @@ class Renewals:
             self._channel.metadata(),
         )
         try:
-            answer = next(call)
+            response = next(call)
         except grpc.RpcError as error:
             if meaning_of(error) is Meaning.STALE_LOGIN:
                 self._channel.renew_token(token)
             raise
         finally:
             call.cancel()
-        self._channel.guard.check_cluster(answer.header, member.address)
-        return int(answer.TTL)
+        self._channel.guard.check_cluster(response.header, member.address)
+        return int(response.TTL)

@@ -1,4 +1,4 @@
-"""Has the leases of this process renewed by another one; see `renewal_process`."""
+"""Delegates the renewal of this process's leases to a helper; see `renewal_process`."""
 
 from __future__ import annotations
 
@@ -18,15 +18,17 @@ from accel_dask.system.launch import start_helper
 logger = logging.getLogger(__name__)
 
 _MODULE: Final = "accel_dask.metastore.etcd.renewal_process"
-_PATIENCE_SECONDS: Final = 30.0
-"""A holder that gives no sign for so long is taken for hung. Long, for on a busy machine one with a
-low weight may have no turn for ten seconds; one that was stopped is seen at once."""
+_HEARTBEAT_TIMEOUT_SECONDS: Final = 30.0
+"""A holder that sends no heartbeat for this long is considered hung. The limit is generous, because
+a low-priority process on a busy machine may not run for ten seconds. A holder that was stopped by a
+signal is detected immediately.
+"""
 _RESTART_SECONDS: Final = 5.0
-_END_SECONDS: Final = 2.0
+_EXIT_SECONDS: Final = 2.0
 
 
 class KeptLease:
-    """One lease that the other process renews."""
+    """A lease that the helper process renews."""
 
     def __init__(
         self, process: LeaseProcess, slot: LeaseSlot, index: int, lease_id: int, ttl_seconds: float
@@ -35,7 +37,7 @@ class KeptLease:
         self._slot = slot
         self._index = index
         self._lease_id = lease_id
-        slot.fill(lease_id, ttl_seconds, time.monotonic() + _PATIENCE_SECONDS)
+        slot.fill(lease_id, ttl_seconds, time.monotonic() + _HEARTBEAT_TIMEOUT_SECONDS)
 
     @property
     def renewed_at(self) -> float:
@@ -49,12 +51,12 @@ class KeptLease:
         return self._slot.is_lost(self._lease_id)
 
     def vouch(self) -> bool:
-        """The holder gets on; whether the other process is there to renew its lease."""
-        self._slot.vouch(time.monotonic() + _PATIENCE_SECONDS)
+        """Report that the holder is healthy, and return whether the helper process is running."""
+        self._slot.vouch(time.monotonic() + _HEARTBEAT_TIMEOUT_SECONDS)
         return self._process.is_running()
 
     def withhold(self) -> None:
-        """The holder does not get on: no renewals from now on."""
+        """Report that the holder is not making progress, which stops the renewals."""
         self._slot.vouch(0.0)
 
     def end(self) -> None:
@@ -63,7 +65,7 @@ class KeptLease:
 
 
 class LeaseProcess:
-    """Starts the other process, and again if it ends. Safe to use from several threads."""
+    """Starts the helper process and restarts it if it exits. It is thread-safe."""
 
     def __init__(self, settings: StoreSettings) -> None:
         self._settings = settings
@@ -79,11 +81,11 @@ class LeaseProcess:
 
     @property
     def pid(self) -> int:
-        """Id of the process that renews the leases; 0: there is none."""
+        """The ID of the helper process, or 0 if there is none."""
         return self._process.pid if self._process else 0
 
     def keep(self, lease_id: int, ttl_seconds: float) -> KeptLease | None:
-        """Have a lease renewed; None: there are too many."""
+        """Delegate the renewal of a lease, or return None if all slots are in use."""
         with self._lock:
             index = self._free.take()
         if index is None:
@@ -99,7 +101,7 @@ class LeaseProcess:
             self._free.give_back(index)
 
     def is_running(self) -> bool:
-        """Whether it is; starts it if need be."""
+        """Return whether the helper process is running, starting it if necessary."""
         with self._lock:
             if self._process is not None and self._process.poll() is None:
                 return True
@@ -109,20 +111,23 @@ class LeaseProcess:
             try:
                 self._start()
             except OSError as error:
-                logger.error("no process renews the leases, so this one does: %s", error)
+                logger.error(
+                    "Cannot start the lease renewal process; renewing leases in this process: %s",
+                    error,
+                )
                 return False
             return True
 
     def _start(self) -> None:
         if self._process is not None:
-            logger.warning("the process that renews the leases ended; starting it again")
+            logger.warning("The lease renewal process exited; restarting it.")
         if self._socket is not None:
             self._socket.close()
-        ours, theirs = socket.socketpair()
-        with theirs:
-            self._process = start_helper(_MODULE, (theirs.fileno(), self._memory))
-        self._socket = ours
-        ours.sendall(encode(self._settings) + b"\n")
+        parent_end, child_end = socket.socketpair()
+        with child_end:
+            self._process = start_helper(_MODULE, (child_end.fileno(), self._memory))
+        self._socket = parent_end
+        parent_end.sendall(encode(self._settings) + b"\n")
 
     def _wake(self) -> None:
         with self._lock:
@@ -130,10 +135,10 @@ class LeaseProcess:
                 try:
                     self._socket.send(b"w", socket.MSG_DONTWAIT)
                 except OSError as error:
-                    logger.debug("the process that renews the leases is busy or gone: %s", error)
+                    logger.debug("The lease renewal process is busy or has exited: %s", error)
 
     def close(self) -> None:
-        """End it; nothing is renewed any more."""
+        """Stop the helper process, which ends all renewals."""
         with self._lock:
             if self._is_closed:
                 return
@@ -142,7 +147,7 @@ class LeaseProcess:
                 self._socket.close()
             if self._process is not None:
                 try:
-                    self._process.wait(_END_SECONDS)
+                    self._process.wait(_EXIT_SECONDS)
                 except subprocess.TimeoutExpired:
                     self._process.kill()
                     self._process.wait()

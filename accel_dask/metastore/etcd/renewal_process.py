@@ -1,10 +1,10 @@
-"""A small process that renews the leases of another one, for as long as that one lives.
+"""A small helper process that renews its parent's leases for as long as the parent is alive.
 
-A master and a host agent do heavy work at a low weight, and Python runs one thread at a time: a
-renewal in the same process could come too late while all is well. The holder vouches for its
-leases in shared memory (`renewal_slots`); what it has not vouched for lately is not renewed.
+Masters and host agents do heavy work at low priority, and Python runs one thread at a time, so an
+in-process renewal could be late even in a healthy process. The holder writes heartbeats for its
+leases to shared memory (`renewal_slots`). A lease without a recent heartbeat is not renewed.
 
-    python -m accel_dask.metastore.etcd.renewal_process <socket> <memory>
+Usage: python -m accel_dask.metastore.etcd.renewal_process <socket> <memory>
 """
 
 from __future__ import annotations
@@ -24,33 +24,35 @@ from accel_dask.config import StoreSettings
 from accel_dask.errors import LeaseLost
 from accel_dask.metastore.etcd.channel import EtcdChannel
 from accel_dask.metastore.etcd.renewal import RENEWALS, Renewals
-from accel_dask.metastore.etcd.renewal_slots import MOST, LeaseSlots
+from accel_dask.metastore.etcd.renewal_slots import MAX_SLOTS, LeaseSlots
 from accel_dask.model.codec import decode
 
-_LONGEST_PAUSE: Final = 0.5
-_RETRY: Final = 30
-"""An unanswered renewal is repeated after this part of the lease's life."""
+_MAX_PAUSE_SECONDS: Final = 0.5
+_RETRY_DIVISOR: Final = 30
+"""A renewal without a response is retried after the time to live divided by this number."""
 _BYTES: Final = 65536
 
 
 class _Keeper:
-    """Renews whatever is in the slots, one after the other."""
+    """Renews the leases in the shared slots, one after another."""
 
     def __init__(
         self, slots: LeaseSlots, renewals: Renewals, is_held: Callable[[], bool] = lambda: True
     ) -> None:
-        """`is_held`: whether the holder lives. It is asked before each renewal, as one may take
-        seconds where the store is slow."""
+        """Initialize with `is_held`, which returns whether the holder is alive.
+
+        It is checked before each renewal, because a renewal may take seconds if etcd is slow.
+        """
         self._is_held = is_held
         self._memory = slots
-        self._slots = [slots.slot(index) for index in range(MOST)]
+        self._slots = [slots.slot(index) for index in range(MAX_SLOTS)]
         self._renewals = renewals
         self._due: dict[int, float] = {}
-        """By lease."""
+        """The time of the next renewal, by lease ID."""
 
     def turn(self) -> float:
-        """Renew what is due; seconds until the next is."""
-        kept: dict[int, float] = {}
+        """Renew the leases that are due, and return the seconds until the next check."""
+        next_due: dict[int, float] = {}
         for slot in self._slots[: self._memory.used]:
             lease_id, ttl = slot.lease_id, slot.ttl_seconds
             if not lease_id or slot.is_lost(lease_id):
@@ -66,17 +68,17 @@ class _Keeper:
                     continue
                 if sent_at is None:
                     slot.left_unanswered()
-                    due = time.monotonic() + min(0.1, ttl / _RETRY)
+                    due = time.monotonic() + min(0.1, ttl / _RETRY_DIVISOR)
                 else:
                     slot.renewed(sent_at)
-            kept[lease_id] = due
-        self._due = kept
-        pause = min(kept.values(), default=float("inf")) - time.monotonic()
-        return min(max(pause, 0.02), _LONGEST_PAUSE)
+            next_due[lease_id] = due
+        self._due = next_due
+        pause = min(next_due.values(), default=float("inf")) - time.monotonic()
+        return min(max(pause, 0.02), _MAX_PAUSE_SECONDS)
 
 
 def _is_stopped(pid: int) -> bool:
-    """By a signal, as a debugger or an operator does: it will not answer for what it holds."""
+    """Return whether the process was stopped by a signal or a debugger, and so cannot work."""
     try:
         stat = Path(f"/proc/{pid}/stat").read_text(encoding="utf-8", errors="replace")
     except OSError:
@@ -86,15 +88,15 @@ def _is_stopped(pid: int) -> bool:
 
 def main() -> int:
     logging.basicConfig(format="%(asctime)s %(levelname)s %(name)s: %(message)s")
-    with suppress(OSError):  # whoever started it may have stepped back
+    with suppress(OSError):  # The parent may have lowered its priority.
         os.setpriority(os.PRIO_PROCESS, 0, 0)
     holder = socket.socket(fileno=int(sys.argv[1]))
-    told = b""
-    while b"\n" not in told:
+    received = b""
+    while b"\n" not in received:
         if not (more := holder.recv(_BYTES)):
             return 0
-        told += more
-    settings = decode(told.split(b"\n", 1)[0], StoreSettings)
+        received += more
+    settings = decode(received.split(b"\n", 1)[0], StoreSettings)
     holder_pid = os.getppid()
     keeper = _Keeper(
         LeaseSlots(int(sys.argv[2])),
@@ -102,9 +104,9 @@ def main() -> int:
         is_held=lambda: os.getppid() == holder_pid,
     )
     while True:
-        pause = _LONGEST_PAUSE if _is_stopped(holder_pid) else keeper.turn()
+        pause = _MAX_PAUSE_SECONDS if _is_stopped(holder_pid) else keeper.turn()
         if select.select([holder], [], [], pause)[0] and not holder.recv(_BYTES):
-            return 0  # the holder has ended: its leases run out
+            return 0  # The holder has exited, so let its leases expire.
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""Embedded etcd: one or three members as supervised children of this process."""
+"""An embedded etcd, whose one or three members are supervised children of this process."""
 
 from __future__ import annotations
 
@@ -37,10 +37,10 @@ _LEADER_STOP_SECONDS: Final = 0.5
 
 
 class EmbeddedEtcd:
-    """A cluster of 1 or 3 members whose data lies in `data_dir`, on fixed local ports.
+    """A cluster of 1 or 3 members on fixed local ports, with its data in `data_dir`.
 
-    The members end with this process, however it ends. With `tls` they take clients and each
-    other by certificate only.
+    The members exit when this process does, for whatever reason. With `tls`, they require
+    certificates from clients and from each other.
     """
 
     def __init__(
@@ -54,7 +54,7 @@ class EmbeddedEtcd:
         start_seconds: float = 30.0,
     ) -> None:
         if members not in (1, 3):
-            raise ConfigError(f"an embedded etcd has 1 or 3 members, not {members}")
+            raise ConfigError(f"An embedded etcd must have 1 or 3 members, not {members}.")
         self._data_dir = data_dir
         self._count = members
         self._binary = binary or find_etcd(allow_faulty=allow_faulty)
@@ -67,7 +67,7 @@ class EmbeddedEtcd:
 
     @property
     def endpoints(self) -> tuple[str, ...]:
-        """`host:port` of every member."""
+        """The `host:port` of every member."""
         assert self._cluster is not None, "start() first"
         return tuple(member.client_address for member in self._cluster.members)
 
@@ -76,48 +76,48 @@ class EmbeddedEtcd:
         return self._binary
 
     def start(self) -> Self:
-        """Start all members and wait until each answers.
+        """Start all members and wait until each one responds.
 
         Raises:
-            ConfigError: the directory is in use, or a fixed port is.
-            StoreMismatch: the directory holds another cluster's data.
-            StoreUnavailable: a member did not come up; the message ends with its last words.
+            ConfigError: If the directory or one of the fixed ports is in use.
+            StoreMismatch: If the directory contains another cluster's data.
+            StoreUnavailable: If a member did not start. The message ends with the tail of its log.
         """
-        self._take_directory()
+        self._lock_directory()
         self._supervisor = Supervisor(self._data_dir)
         try:
             self._start_members()
         except BaseException:
-            self._end(grace=0.0)
+            self._shut_down(grace=0.0)
             raise
         return self
 
     def stop(self) -> None:
-        """Followers first, then the leader, one by one; what does not end is killed."""
+        """Stop the followers and then the leader, killing any member that does not exit."""
         if self._supervisor is not None:
-            self._end(grace=_STOP_SECONDS)
+            self._shut_down(grace=_STOP_SECONDS)
 
     def pids(self) -> tuple[int, ...]:
-        """Process id of every member; 0: it does not run now."""
+        """Return the process ID of every member, with 0 for a member that is not running."""
         if self._supervisor is None:
             return ()
         running = self._supervisor.pids()
         return tuple(running.get(name, 0) for name in self._names())
 
     def leader_index(self) -> int:
-        """Raises `StoreUnavailable` if no member knows a leader."""
+        """Return the index of the leader, or raise `StoreUnavailable` if there is none."""
         for index in range(self._count):
-            status = self._ask(index, "Status", pb.StatusRequest())
+            status = self._call_member(index, "Status", pb.StatusRequest())
             if status is not None and status.leader == status.header.member_id:
                 return index
-        raise StoreUnavailable("etcd has no leader now")
+        raise StoreUnavailable("etcd currently has no leader.")
 
     def kill(self, index: int, down_seconds: float = 0.0) -> None:
-        """SIGKILL a member; it is restarted after `down_seconds`. For tests."""
+        """Kill a member and restart it after `down_seconds`. This is meant for tests."""
         self.supervisor.kill(self._names()[index], down_seconds)
 
     def pause(self, index: int) -> None:
-        """SIGSTOP a member. For tests."""
+        """Suspend a member with SIGSTOP. This is meant for tests."""
         self.supervisor.send(self._names()[index], signal.SIGSTOP)
 
     def resume(self, index: int) -> None:
@@ -125,7 +125,7 @@ class EmbeddedEtcd:
 
     @property
     def supervisor(self) -> Supervisor:
-        """The members' supervisor, by their names."""
+        """The supervisor of the members, which knows them by name."""
         assert self._supervisor is not None, "start() first"
         return self._supervisor
 
@@ -138,8 +138,8 @@ class EmbeddedEtcd:
     def __exit__(self, *_: object) -> None:
         self.stop()
 
-    def _take_directory(self) -> None:
-        """A second etcd on the same data would hang on its lock without a word."""
+    def _lock_directory(self) -> None:
+        """Lock the data directory. A second etcd on the same data would hang without a message."""
         self._data_dir.mkdir(parents=True, exist_ok=True, mode=0o700)
         lock_file = (self._data_dir / "lock").open("a+b")
         try:
@@ -149,8 +149,8 @@ class EmbeddedEtcd:
             pid = lock_file.read(20).decode(errors="replace") or "unknown"
             lock_file.close()
             raise ConfigError(
-                f"{self._data_dir} is in use by an etcd of process {pid}; use another directory "
-                "or stop that one"
+                f"{self._data_dir} is in use by the etcd of process {pid}. Stop that process or "
+                "use another directory."
             ) from error
         lock_file.truncate(0)
         lock_file.write(str(os.getpid()).encode())
@@ -170,14 +170,14 @@ class EmbeddedEtcd:
             try:
                 self._start_cluster(cluster)
             except _PortTaken as error:
-                self._end_members(grace=0.0)
+                self._stop_members(grace=0.0)
                 if not fresh or attempt == _START_ATTEMPTS:
                     raise ConfigError(
-                        f"another program uses a port of this etcd: {error}; stop it, or remove "
-                        f"{self._data_dir} if what it holds is not needed"
+                        f"Another program is using a port of this etcd ({error}). Stop that "
+                        f"program, or remove {self._data_dir} if its data is not needed."
                     ) from error
-                logger.info("etcd starts again on other ports: %s", error)
-                self._forget_fresh_data(cluster)
+                logger.info("Restarting etcd on other ports: %s", error)
+                self._delete_fresh_data(cluster)
                 cluster = None
             else:
                 return
@@ -199,56 +199,59 @@ class EmbeddedEtcd:
         )
         deadline = time.monotonic() + self._start_seconds
         for index in range(self._count):
-            while not self._answers(index):
+            while not self._is_responding(index):
                 self._check_start(deadline)
         confirmed = confirm_identity(cluster, self._channel.guard.cluster_id, self._binary)
         save_cluster(self._data_dir, confirmed)
         self._cluster = confirmed
-        logger.info("etcd %s runs at %s", self._binary.version_text, ", ".join(self.endpoints))
+        logger.info(
+            "etcd %s is running at %s.", self._binary.version_text, ", ".join(self.endpoints)
+        )
 
     def _check_start(self, deadline: float) -> None:
         for name in self._names():
-            code, words = self.supervisor.exit_code(name), self.supervisor.log_tail(name)
-            if code is not None and "address already in use" in words:
-                raise _PortTaken(words[-200:])
+            code, log_tail = self.supervisor.exit_code(name), self.supervisor.log_tail(name)
+            if code is not None and "address already in use" in log_tail:
+                raise _PortTaken(log_tail[-200:])
             if code is not None:
                 raise StoreUnavailable(
-                    f"etcd member {name} ended with code {code} "
-                    f"(log: {self.supervisor.log_file(name)}): {words[-600:]}"
+                    f"etcd member {name} exited with code {code} (log: "
+                    f"{self.supervisor.log_file(name)}): {log_tail[-600:]}"
                 )
         if time.monotonic() >= deadline:
-            words = "; ".join(self.supervisor.log_tail(name)[-200:] for name in self._names())
+            log_tail = "; ".join(self.supervisor.log_tail(name)[-200:] for name in self._names())
             raise StoreUnavailable(
-                f"etcd in {self._data_dir} did not come up in {self._start_seconds:g} s: {words}"
+                f"etcd in {self._data_dir} did not start within {self._start_seconds:g} s: "
+                f"{log_tail}"
             )
         time.sleep(0.05)
 
-    def _forget_fresh_data(self, cluster: ClusterFile) -> None:
-        """Only of a cluster that never came up: nothing was ever stored in it."""
+    def _delete_fresh_data(self, cluster: ClusterFile) -> None:
+        """Delete the data of a cluster that has never started, and so has never stored anything."""
         for member in cluster.members:
             shutil.rmtree(self._data_dir / member.name, ignore_errors=True)
 
-    def _end(self, grace: float) -> None:
-        self._end_members(grace)
+    def _shut_down(self, grace: float) -> None:
+        self._stop_members(grace)
         self.supervisor.close()
         self._supervisor = None
         if self._lock_file is not None:
             self._lock_file.close()
             self._lock_file = None
 
-    def _end_members(self, grace: float) -> None:
+    def _stop_members(self, grace: float) -> None:
         deadline = time.monotonic() + grace
         names = self._names()
-        for name in names:  # a frozen one would keep the others from ending
+        for name in names:  # A suspended member would prevent the others from exiting.
             self.supervisor.send(name, signal.SIGCONT)
         leader = self._leader_or_none() if grace else None
         followers = [name for index, name in enumerate(names) if index != leader]
         for name in followers:
             self.supervisor.stop(name, max(0.0, deadline - time.monotonic()))
         if leader is not None:
-            # Alone it can commit nothing more, but would wait 7 s for a successor.
-            alone = _LEADER_STOP_SECONDS if followers else _STOP_SECONDS
-            self.supervisor.stop(names[leader], alone)
+            # A lone leader cannot commit anything, but would wait 7 s for a successor.
+            timeout = _LEADER_STOP_SECONDS if followers else _STOP_SECONDS
+            self.supervisor.stop(names[leader], timeout)
         if self._channel is not None:
             self._channel.close()
             self._channel = None
@@ -259,23 +262,27 @@ class EmbeddedEtcd:
         except StoreError:
             return None
 
-    def _answers(self, index: int) -> bool:
+    def _is_responding(self, index: int) -> bool:
         request = pb.RangeRequest(key=b"\0", count_only=True)
-        answer = self._ask(index, "Range", request)
-        return answer is not None
+        response = self._call_member(index, "Range", request)
+        return response is not None
 
-    def _ask(self, index: int, method: str, request: Any) -> Any:
-        """The member's own answer, or None. Raises `StoreMismatch` for a foreign cluster's."""
+    def _call_member(self, index: int, method: str, request: Any) -> Any:
+        """Call one member and return its response, or None if the call fails.
+
+        Raises:
+            StoreMismatch: If the member belongs to another cluster.
+        """
         channel = self._channel
         if channel is None:
             return None
         member = channel.members[index]
         try:
-            answer = member.call(method, request, 1.0, ())
+            response = member.call(method, request, 1.0, ())
         except (grpc.RpcError, StoreUnavailable):
             return None
-        channel.guard.check_cluster(answer.header, member.address)
-        return answer
+        channel.guard.check_cluster(response.header, member.address)
+        return response
 
 
 class _PortTaken(Exception):

@@ -1,4 +1,4 @@
-"""The state store on etcd, by its v3 gRPC API."""
+"""The metastore on etcd, using its v3 gRPC API."""
 
 from __future__ import annotations
 
@@ -32,12 +32,12 @@ from accel_dask.metastore.transactions import check_transaction
 logger = logging.getLogger(__name__)
 
 _PAGE_KEYS: Final = (500, 5000)
-"""Keys per page in the first attempts at a listing."""
+"""The page sizes of the first attempts at a listing."""
 _UNPAGED: Final = 0
 
 
 class EtcdStore:
-    """Implements `StateStore`. Connects at the first use."""
+    """Implements `StateStore`. It connects on first use."""
 
     def __init__(
         self,
@@ -46,7 +46,7 @@ class EtcdStore:
         *,
         renews_apart: bool = False,
     ) -> None:
-        """`renews_apart`: have a process of its own renew the leases."""
+        """Initialize the client. With `renews_apart`, a helper process renews the leases."""
         self._channel = EtcdChannel(settings, deadlines)
         self._keys = KeySpace(settings.prefix)
         self._lock = threading.Lock()
@@ -60,13 +60,15 @@ class EtcdStore:
             try:
                 return self._read_pages(prefix, keys_only, page_keys)
             except WatchCompacted:
-                logger.info("listing %r again: its revision was compacted between pages", prefix)
+                logger.info(
+                    "Listing %r again because its revision was compacted between pages.", prefix
+                )
         # A single request reads the current revision, which no compaction can remove.
         return self._read_pages(prefix, keys_only, _UNPAGED)
 
     def get(self, key: str) -> KeyValue | None:
-        answer = self._channel.read("Range", pb.RangeRequest(key=self._keys.key(key)))
-        return self._keys.key_value(answer.kvs[0]) if answer.kvs else None
+        response = self._channel.read("Range", pb.RangeRequest(key=self._keys.key(key)))
+        return self._keys.key_value(response.kvs[0]) if response.kvs else None
 
     def commit(self, transaction: Transaction) -> int:
         check_transaction(transaction)
@@ -74,16 +76,19 @@ class EtcdStore:
             compare=[self._compare(compare) for compare in transaction.compares],
             success=[self._op(op) for op in transaction.ops],
         )
-        answer, repeated = self._channel.write("Txn", request, idempotent=transaction.idempotent)
-        if answer.succeeded:
-            return int(answer.header.revision)
+        response, repeated = self._channel.write("Txn", request, idempotent=transaction.idempotent)
+        if response.succeeded:
+            return int(response.header.revision)
         compares = ", ".join(map(str, transaction.compares[:5]))
         if repeated:
-            # The first attempt may be what made the compare fail.
+            # The first attempt may have been applied, and so made the comparison fail.
             raise OutcomeUnknown(
-                f"a repeated transaction found that one of these fails: {compares}"
+                "A retried transaction may already have been applied. One of its conditions no "
+                f"longer holds: {compares}"
             )
-        raise CommitConflict(f"one of these does not hold, nothing was changed: {compares}")
+        raise CommitConflict(
+            f"Nothing was changed because one of these conditions does not hold: {compares}"
+        )
 
     def watch(self, prefix: str, from_revision: int) -> EtcdWatch:
         with self._lock:
@@ -115,7 +120,7 @@ class EtcdStore:
         try:
             self._channel.write("Compact", pb.CompactionRequest(revision=revision), idempotent=True)
         except WatchCompacted:
-            logger.debug("revision %d was compacted before", revision)
+            logger.debug("Revision %d was already compacted.", revision)
 
     def close(self) -> None:
         with self._lock:
@@ -140,7 +145,7 @@ class EtcdStore:
 
     def _check_open(self) -> None:
         if self._closed:
-            raise StoreUnavailable("this store is closed")
+            raise StoreUnavailable("The metastore connection is closed.")
 
     def _read_pages(self, prefix: str, keys_only: bool, page_keys: int) -> Listing:
         first, end = self._keys.span(prefix)
@@ -155,12 +160,12 @@ class EtcdStore:
                 revision=revision,
                 keys_only=keys_only,
             )
-            answer = self._channel.read("Range", request)
-            items += map(self._keys.key_value, answer.kvs)
-            revision = revision or answer.header.revision
-            more = answer.more
+            response = self._channel.read("Range", request)
+            items += map(self._keys.key_value, response.kvs)
+            revision = revision or response.header.revision
+            more = response.more
             if more:
-                first = answer.kvs[-1].key + b"\0"
+                first = response.kvs[-1].key + b"\0"
         return Listing(revision, tuple(items))
 
     def _compare(self, compare: Compare) -> Any:

@@ -1,4 +1,4 @@
-"""Watches on etcd that survive the loss of members without gap or duplicate."""
+"""etcd watches that survive the loss of members without missing or repeating events."""
 
 from __future__ import annotations
 
@@ -29,10 +29,10 @@ from accel_dask.system.retry import Backoff
 logger = logging.getLogger(__name__)
 
 _SILENCE_SECONDS: Final = 1.0
-"""After this much silence the member is pinged."""
-_PATIENCE_SECONDS: Final = 1.5
-"""How long it may take to give one; doubled each time that a new stream stays silent too."""
-_MAX_PATIENCE_SECONDS: Final = 12.0
+"""A member that has been silent for this long is pinged."""
+_PING_TIMEOUT_SECONDS: Final = 1.5
+"""The timeout for a ping. It doubles each time that a new stream is also silent."""
+_MAX_PING_TIMEOUT_SECONDS: Final = 12.0
 _BACKOFF: Final = Backoff(0.05, 1.0)
 _QUEUED_BATCHES: Final = 256
 _QUEUED_RESPONSES: Final = 64
@@ -41,7 +41,7 @@ _Response = Any
 
 
 class KeySpace:
-    """The cluster's keys in etcd: all begin with its prefix, which callers never see."""
+    """Maps keys to and from etcd by adding and removing the cluster's prefix."""
 
     def __init__(self, prefix: str) -> None:
         self._root = prefix_bytes(prefix)
@@ -50,7 +50,7 @@ class KeySpace:
         return self._root + key.encode(errors="surrogateescape")
 
     def span(self, prefix: str) -> tuple[bytes, bytes]:
-        """First key and the one after the last that begin with `prefix`."""
+        """Return the half-open range of etcd keys that begin with `prefix`."""
         first = self.key(prefix)
         return first, first[:-1] + bytes((first[-1] + 1,))
 
@@ -62,7 +62,7 @@ class KeySpace:
 
 
 class WatchStream:
-    """One watch on one member, for as long as the connection lasts."""
+    """A watch on one member, which lasts as long as the connection."""
 
     def __init__(self, channel: EtcdChannel, member: Member, create: Any) -> None:
         self.member = member
@@ -71,13 +71,14 @@ class WatchStream:
         self._requests.put(pb.WatchRequest(create_request=create))
         self._responses: queue.Queue[_Response] = queue.Queue(_QUEUED_RESPONSES)
         self._closed = threading.Event()
-        # A member that lost its leader ends the stream instead of staying silent.
+        # With this header, a member that loses its leader closes the stream instead of going
+        # silent.
         metadata = (*channel.metadata(), ("hasleader", "true"))
         self._call = member.call("Watch", iter(self._requests.get, None), None, metadata)
         threading.Thread(target=self._pump, name="etcd-watch-stream", daemon=True).start()
 
     def receive(self, timeout: float) -> _Response | BaseException | None:
-        """The next response, the error that ended the stream, or None after `timeout`."""
+        """Return the next response, the error that ended the stream, or None after `timeout`."""
         try:
             return self._responses.get(timeout=max(timeout, 0.001))
         except queue.Empty:
@@ -91,19 +92,19 @@ class WatchStream:
         self._requests.put(None)
         off_main_thread(self._call.cancel)
         with contextlib.suppress(queue.Full):
-            self._responses.put_nowait(StoreUnavailable("the stream is closed"))
+            self._responses.put_nowait(StoreUnavailable("The watch stream is closed."))
 
     def _pump(self) -> None:
         try:
             for response in self._call:
-                self._hand_over(response)
-            ended: BaseException = StoreUnavailable("the member ended the stream")
-        except (grpc.RpcError, ValueError) as error:  # ValueError: the channel was closed
+                self._enqueue(response)
+            ended: BaseException = StoreUnavailable("The etcd member closed the watch stream.")
+        except (grpc.RpcError, ValueError) as error:  # ValueError means a closed channel.
             ended = error
-        self._hand_over(ended)
+        self._enqueue(ended)
         self._requests.put(None)
 
-    def _hand_over(self, response: _Response) -> None:
+    def _enqueue(self, response: _Response) -> None:
         while not self._closed.is_set():
             try:
                 self._responses.put(response, timeout=0.2)
@@ -113,7 +114,7 @@ class WatchStream:
 
 
 class EtcdWatch:
-    """Implements `Watch`. Its thread keeps a stream open and puts batches into a queue."""
+    """Implements `Watch`. A thread keeps a stream open and queues the batches."""
 
     def __init__(
         self, channel: EtcdChannel, keys: KeySpace, prefix: str, from_revision: int
@@ -126,7 +127,7 @@ class EtcdWatch:
         self._closing = threading.Event()
         self._last_contact = time.monotonic()
         self._final: AccelError | None = None
-        self._patience = _PATIENCE_SECONDS
+        self._ping_timeout = _PING_TIMEOUT_SECONDS
         self._attempts = 0
         self._fragments: list[Any] = []
         self._stream: WatchStream | None = None
@@ -176,17 +177,17 @@ class EtcdWatch:
                 return
             except (StoreUnavailable, grpc.RpcError, ValueError) as error:
                 text = describe(error) if isinstance(error, grpc.RpcError) else error
-                logger.info("watch on %r: %s", self._prefix, text)
-            except Exception as error:  # else who waits for the next batch would wait for ever
-                logger.exception("the watch on %r failed", self._prefix)
-                self._deliver(StoreError(f"the watch on {self._prefix!r} failed: {error!r}"))
+                logger.info("Reconnecting the watch on %r: %s", self._prefix, text)
+            except Exception as error:  # Deliver the error, or the consumer would wait forever.
+                logger.exception("The watch on %r failed.", self._prefix)
+                self._deliver(StoreError(f"The watch on {self._prefix!r} failed: {error!r}"))
                 return
 
     def _open(self, avoid: Member | None) -> WatchStream:
         member = self._channel.verified_member(avoid)
         first, end = self._keys.span(self._prefix)
-        # One revision early, since servers before 3.4.34 and 3.5.17 let a watch begin at the
-        # compacted revision itself and then miss deletions made in it.
+        # Start one revision early. Servers before 3.4.34 and 3.5.17 let a watch start at the
+        # compacted revision itself, and then miss the deletions made in that revision.
         create = pb.WatchCreateRequest(
             key=first,
             range_end=end,
@@ -197,26 +198,26 @@ class EtcdWatch:
         return WatchStream(self._channel, member, create)
 
     def _consume(self, stream: WatchStream) -> None:
-        """Deliver what `stream` brings until it breaks or falls silent."""
-        asked = False
+        """Deliver the stream's events until it fails or goes silent."""
+        has_pinged = False
         while not self._closing.is_set():
-            wait = self._patience if asked else _SILENCE_SECONDS
+            wait = self._ping_timeout if has_pinged else _SILENCE_SECONDS
             response = stream.receive(wait)
             if self._closing.is_set():
                 return
             if response is None:
-                if asked:
+                if has_pinged:
                     self._channel.report_failure(stream.member)
-                    self._patience = min(2 * self._patience, _MAX_PATIENCE_SECONDS)
-                    raise StoreUnavailable(f"{stream.member.address} does not respond")
+                    self._ping_timeout = min(2 * self._ping_timeout, _MAX_PING_TIMEOUT_SECONDS)
+                    raise StoreUnavailable(f"{stream.member.address} is not responding.")
                 stream.ping()
-                asked = True
+                has_pinged = True
             elif isinstance(response, BaseException):
                 self._stream_ended(stream, response)
                 return
             else:
-                asked = False
-                self._take(stream, response)
+                has_pinged = False
+                self._handle_response(stream, response)
 
     def _stream_ended(self, stream: WatchStream, error: BaseException) -> None:
         self._channel.report_failure(stream.member)
@@ -224,14 +225,14 @@ class EtcdWatch:
             self._channel.renew_token(stream.token)
         raise error
 
-    def _take(self, stream: WatchStream, response: _Response) -> None:
+    def _handle_response(self, stream: WatchStream, response: _Response) -> None:
         self._channel.guard.check_cluster(response.header, stream.member.address)
         self._last_contact = time.monotonic()
         if response.canceled:
             self._canceled(stream, response)
         if response.created:
             return
-        self._patience = _PATIENCE_SECONDS
+        self._ping_timeout = _PING_TIMEOUT_SECONDS
         self._attempts = 0
         self._fragments += response.events
         if response.fragment:
@@ -251,12 +252,13 @@ class EtcdWatch:
     def _canceled(self, stream: WatchStream, response: _Response) -> None:
         if response.compact_revision:
             raise WatchCompacted(
-                f"revision {self._next_revision} is compacted (up to {response.compact_revision})",
+                f"Revision {self._next_revision} has been compacted (up to "
+                f"{response.compact_revision}).",
                 response.compact_revision,
             )
         reason = response.cancel_reason
         if "permission denied" in reason:
-            raise ConfigError(f"etcd does not let this user watch {self._prefix!r}: {reason}")
+            raise ConfigError(f"etcd does not allow this user to watch {self._prefix!r}: {reason}")
         if self._channel.token and ("token" in reason or "auth" in reason):
             self._channel.renew_token(stream.token)
         raise StoreUnavailable(

@@ -1,1 +1,1 @@
-"""Memory for the shards that earn it: heat, benefit, the policy, its moves. Entry: `balancer`."""
+"""Keeps the most beneficial shards in memory and evicts the others. Start with `balancer`."""

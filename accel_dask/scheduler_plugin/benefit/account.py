@@ -1,4 +1,4 @@
-"""One tenant's ledgers, and the moves that are under way for it. No I/O and no clock."""
+"""One tenant's ledgers and its shard moves in progress. This module uses no I/O and no clock."""
 
 from __future__ import annotations
 
@@ -20,13 +20,13 @@ from accel_dask.scheduler_plugin.benefit.policy import Move, Shard, Turnover
 from accel_dask.scheduler_plugin.benefit.worth import with_reports
 from accel_dask.scheduler_plugin.round import Round
 
-_MOST_SECONDS: Final = 120.0
-"""Moves that are not through by then are decided anew."""
+_BATCH_TIMEOUT_SECONDS: Final = 120.0
+"""Moves that have not completed within this time are abandoned and decided again."""
 
 
 @dataclass(slots=True)
 class Batch:
-    """The moves of one decision."""
+    """The moves that result from one decision."""
 
     started: float
     is_for_publish: bool
@@ -34,19 +34,23 @@ class Batch:
     admitted: dict[DatasetId, list[Shard]] = field(default_factory=dict)
     decided_on: dict[DatasetId, Served] = field(default_factory=dict)
     is_checked: bool = False
-    """Whether the source was found to have the files of all these shards."""
+    """Whether the source has been verified to still have the files of all these shards."""
 
     def shards(self, dataset: DatasetId) -> frozenset[ShardId]:
         both = (*self.evicted.get(dataset, ()), *self.admitted.get(dataset, ()))
         return frozenset(shard.shard_id for shard in both)
 
 
-def _facts(ledger: DatasetLedger | None) -> DatasetLedger | None:
+def _without_time(ledger: DatasetLedger | None) -> DatasetLedger | None:
     return ledger and replace(ledger, at_ns=0, observed_seconds=0.0, heat=())
 
 
 class Account:
-    """`follow`, then `decide` or `make_room`; for a `batch`, `checked` and then `step`."""
+    """The residency state of one tenant.
+
+    Call `follow`, and then `decide` or `make_room`. If that starts a `batch`, call `checked` once
+    and then `step` until the batch ends.
+    """
 
     def __init__(self, tenant: TenantId) -> None:
         self.tenant: Final = tenant
@@ -54,16 +58,20 @@ class Account:
         self.batch: Batch | None = None
         self._reports: dict[DatasetId, list[HeatReport]] = {}
         self._reasons: dict[DatasetId, dict[ShardId, str]] = {}
-        self._faults: dict[DatasetId, tuple[str, float, str]] = {}
-        """The load plan whose files could not be found, when, and why."""
+        self._source_failures: dict[DatasetId, tuple[str, float, str]] = {}
+        """For each dataset whose source check failed: the load plan's digest, the time and the
+        reason.
+        """
         self._turnover = Turnover()
 
-    def hear(self, report: HeatReport) -> None:
+    def add_report(self, report: HeatReport) -> None:
         self._reports.setdefault(report.dataset_id, []).append(report)
 
     def follow(self, round_: Round) -> list[DatasetId]:
-        """Bring the ledgers in step with the round's view and time, and with what was heard;
-        those that have changed by more than time, or are gone."""
+        """Update the ledgers from the round's view, its time and the queued heat reports.
+
+        Return the datasets whose ledgers were removed or changed by more than the passage of time.
+        """
         view, ledgers = round_.view, {}
         for dataset in view.records(Dataset, self.tenant):
             name = dataset.dataset_id
@@ -71,22 +79,25 @@ class Account:
                 reasons = self._reasons.get(name, {})
                 ledger = followed(view, self.ledgers.get(name), now, reasons, round_.now_ns)
                 ledger = with_reports(ledger, self._reports.get(name, ()), round_.now_ns)
-                why = ledger.held_up or self._held_up(round_, now)
+                why = ledger.held_up or self._pause_reason(round_, now)
                 ledgers[name] = replace(ledger, held_up=why)
         changed = [
             name
             for name in self.ledgers | ledgers
-            if name in self._reports or _facts(self.ledgers.get(name)) != _facts(ledgers.get(name))
+            if name in self._reports
+            or _without_time(self.ledgers.get(name)) != _without_time(ledgers.get(name))
         ]
         self.ledgers = ledgers
         self._reports.clear()
-        self._faults = {name: fault for name, fault in self._faults.items() if name in ledgers}
+        self._source_failures = {
+            name: failure for name, failure in self._source_failures.items() if name in ledgers
+        }
         if self.batch is None:
             self._reasons.clear()
         return changed
 
     def decide(self, round_: Round) -> None:
-        """Begin the moves that are worth making, if any."""
+        """Start the moves that are worthwhile, if there are any."""
         chosen, self._turnover = policy.decide(
             survey.shards_of(round_.view, self.tenant, self.ledgers.values()),
             survey.room_of(round_.view, self.tenant),
@@ -99,36 +110,36 @@ class Account:
             self._begin(round_, chosen, None)
 
     def make_room(self, round_: Round, dataset: Dataset, needed: Sequence[ShardSummary]) -> None:
-        """Begin the evictions without which a publish cannot hold `needed`, if any do that."""
+        """Start the evictions that a publish needs to load `needed`, if evictions can make it fit."""
         if move := self.evictions(round_.view, dataset, needed):
             self._begin(round_, [move], dataset.dataset_id)
 
     def evictions(
         self, view: ClusterView, dataset: Dataset, needed: Sequence[ShardSummary]
     ) -> Move | None:
-        """What `make_room` would begin in `view`; None: no eviction is needed, or none helps."""
-        kept = {shard.shard_id for shard in needed}
+        """Return the evictions that `make_room` would start, or None if none are needed or help."""
+        needed_ids = {shard.shard_id for shard in needed}
         room = survey.room_of(view, self.tenant)
         shards = [
-            shard._replace(is_pinned=True) if shard.shard_id in kept else shard
+            shard._replace(is_pinned=True) if shard.shard_id in needed_ids else shard
             for shard in survey.shards_of(view, self.tenant, self.ledgers.values())
         ]
-        for coming in survey.coming_shards(view, dataset, needed):
-            move = policy.make_room(shards, room, self._guarantees(), coming)
+        for incoming in survey.coming_shards(view, dataset, needed):
+            move = policy.make_room(shards, room, self._guarantees(), incoming)
             if move is not None:
                 return move if move.evicted else None
         return None
 
-    def checked(self, round_: Round, faults: Mapping[DatasetId, str]) -> None:
-        """Go on with the batch, unless sources have `faults` with the files of its shards."""
+    def checked(self, round_: Round, failures: Mapping[DatasetId, str]) -> None:
+        """Record the outcome of the source check, and abandon the batch if there are `failures`."""
         assert self.batch is not None
-        for name, fault in faults.items():
+        for name, failure in failures.items():
             digest = self.batch.decided_on[name].epoch.plan_digest
-            self._faults[name] = (digest, round_.ages.now, fault)
-        self.batch = None if faults else replace(self.batch, is_checked=True)
+            self._source_failures[name] = (digest, round_.ages.now, failure)
+        self.batch = None if failures else replace(self.batch, is_checked=True)
 
     def step(self, round_: Round) -> Commit | None:
-        """The batch's next commit; None: it waits, or has ended."""
+        """Return the batch's next commit, or None if the batch is waiting or has ended."""
         view, batch = round_.view, self.batch
         assert batch is not None
         assert batch.is_checked
@@ -150,32 +161,32 @@ class Account:
         return None
 
     def _as_decided(self, round_: Round, batch: Batch) -> dict[DatasetId, Served] | None:
-        """The batch's datasets now; None: what it was decided on holds no longer."""
+        """Return the current state of the batch's datasets, or None if the decision is outdated."""
         datasets = {}
-        for name, was in batch.decided_on.items():
+        for name, previous in batch.decided_on.items():
             now = served(round_.view, name)
             if (
                 now is None
-                or (now.dataset, now.epoch.number) != (was.dataset, was.epoch.number)
-                or now.placement.failed_admission != was.placement.failed_admission
-                or self._held_up(round_, now)
+                or (now.dataset, now.epoch.number) != (previous.dataset, previous.epoch.number)
+                or now.placement.failed_admission != previous.placement.failed_admission
+                or self._pause_reason(round_, now)
             ):
                 return None
             datasets[name] = now
-        return datasets if round_.ages.now - batch.started < _MOST_SECONDS else None
+        return datasets if round_.ages.now - batch.started < _BATCH_TIMEOUT_SECONDS else None
 
     def _loads_may_grow(self, round_: Round) -> bool:
-        """Whether loads are under way that would fail if the room around them were taken."""
+        """Return whether any running load could fail if the free memory were given away."""
         view = round_.view
         return any(placement.warming for placement in view.records(Placement, self.tenant)) or any(
             epoch.state is EpochState.LOADING and epoch.cold is ColdPolicy.REFUSE
             for epoch in view.records(Epoch, self.tenant)
         )
 
-    def _held_up(self, round_: Round, now: Served) -> str:
-        digest, since, fault = self._faults.get(now.dataset.dataset_id, ("", 0.0, ""))
+    def _pause_reason(self, round_: Round, now: Served) -> str:
+        digest, since, failure = self._source_failures.get(now.dataset.dataset_id, ("", 0.0, ""))
         if digest == now.epoch.plan_digest and round_.ages.now - since < survey.PAUSE_SECONDS:
-            return fault
+            return failure
         return survey.held_up(round_.view, now, round_.now_ns)
 
     def _guarantees(self) -> dict[str, int]:

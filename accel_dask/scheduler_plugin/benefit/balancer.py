@@ -1,7 +1,7 @@
-"""The part of the master that collects heat, keeps the ledgers, and has shards moved.
+"""The part of the master that collects heat, maintains the ledgers and moves shards.
 
-It looks at a tenant when its shards were read or its records changed. A master that takes over
-goes on from the stored ledgers. Only the control loop calls in, but for `rows`.
+A tenant is evaluated when its shards have been read or its records have changed. A new leader
+continues from the stored ledgers. Apart from `report`, only the control loop may call this module.
 """
 
 from __future__ import annotations
@@ -38,19 +38,21 @@ from accel_dask.scheduler_plugin.status.records import (
 CheckSource = Callable[[StateStore, Served, Collection[ShardId]], None]
 
 _SLICE_SECONDS: Final = 0.02
-"""Further tenants wait for the next round, so that publishes are not held up."""
-_REST_SECONDS: Final = 1.0
-"""Between two looks at one tenant."""
+"""The time budget per round. Remaining tenants wait for the next round, so as not to delay
+publishes.
+"""
+_MIN_INTERVAL_SECONDS: Final = 1.0
+"""The minimum time between two evaluations of one tenant."""
 _IDLE_INTERVALS: Final = 20
-"""A tenant without reads and changes is looked at once in so many intervals."""
+"""A tenant without reads or changes is evaluated once in this many intervals."""
 _CHECK_SECONDS: Final = 60.0
 _WRITES_PER_SECOND: Final = 5
 _BYTES_PER_SECOND: Final = 64 * 1024
-"""Of ledgers: etcd keeps every version until it compacts."""
+"""Limits the rate of ledger writes, because etcd retains every version until it compacts."""
 
 
 class Balancer:
-    """For one term of a master."""
+    """Balances the residency of all tenants during one term of a master."""
 
     def __init__(self, store: StateStore, jobs: Jobs, check: CheckSource = check_source) -> None:
         self._store = store
@@ -60,8 +62,8 @@ class Balancer:
         self._accounts: dict[TenantId, Account] = {}
         self._explanations: dict[TenantId, tuple[int, ResidencyReport]] = {}
         self._due: dict[TenantId, float] = {}
-        """Tenants that wait for a decision, and since when."""
-        self._looked_at: dict[TenantId, float] = {}
+        """The tenants that are waiting for a decision, and since when."""
+        self._evaluated_at: dict[TenantId, float] = {}
         self._moving: set[TenantId] = set()
         self._unwritten: dict[DatasetId, None] = {}
         self._collected_at = self._written_at = float("-inf")
@@ -79,10 +81,10 @@ class Balancer:
         )
 
     def commits(self, round_: Round) -> Iterator[Commit]:
-        """Moves to try; once one is made, the others are out of date."""
+        """Yield candidate commits for shard moves. Once one is applied, the others are outdated."""
         if round_.settings.residency_seconds <= 0:
             return
-        self._notice(round_)
+        self._track_changes(round_)
         self._collect(round_)
         self._decide(round_)
         self._write(round_)
@@ -103,10 +105,10 @@ class Balancer:
         columns: tuple[Column, ...],
         shards: tuple[ShardSummary, ...],
     ) -> bool:
-        """Whether a publish should wait, because shards are evicted for what it must hold."""
+        """Return whether a publish should wait while shards are evicted to make room for it."""
         if round_.settings.residency_seconds <= 0:
             return False
-        self._notice(round_)
+        self._track_changes(round_)
         account = self._accounts.get(dataset.tenant)
         if account is None:
             return False
@@ -126,13 +128,16 @@ class Balancer:
     def could_make_room(
         self, view: ClusterView, dataset: Dataset, shards: tuple[ShardSummary, ...]
     ) -> bool:
-        """After `makes_room` said no: whether it would in `view`, which has more memory free."""
+        """Return whether evictions would make room in `view`, which has more free memory.
+
+        Call this only after `makes_room` has returned False for the actual view.
+        """
         account = self._accounts.get(dataset.tenant)
         if account is None or dataset.cold is ColdPolicy.ALLOW:
             return False
         return account.evictions(view, dataset, shards) is not None
 
-    def _notice(self, round_: Round) -> None:
+    def _track_changes(self, round_: Round) -> None:
         view, now = round_.view, round_.ages.now
         if self._view is None:
             for ledger in heat.read_ledgers(self._store):
@@ -147,7 +152,7 @@ class Balancer:
                     self._account(tenant, now)
 
     def _account(self, tenant: TenantId, now: float) -> Account:
-        """The tenant's account, which is due from now on."""
+        """Return the tenant's account, creating it if necessary, and mark it for evaluation."""
         self._due.setdefault(tenant, now)
         if tenant not in self._accounts:
             self._accounts[tenant] = Account(tenant)
@@ -160,26 +165,27 @@ class Balancer:
         self._collected_at = now
         for report in heat.take_reports(self._store, round_.token):
             if served(round_.view, report.dataset_id):
-                self._account(report.dataset_id.tenant, now).hear(report)
-        for tenant, looked_at in self._looked_at.items():
-            is_held_up = any(one.held_up for one in self._accounts[tenant].ledgers.values())
-            if is_held_up or now - looked_at >= _IDLE_INTERVALS * interval:
+                self._account(report.dataset_id.tenant, now).add_report(report)
+        for tenant, evaluated_at in self._evaluated_at.items():
+            is_paused = any(one.held_up for one in self._accounts[tenant].ledgers.values())
+            if is_paused or now - evaluated_at >= _IDLE_INTERVALS * interval:
                 self._due.setdefault(tenant, now)
 
     def _decide(self, round_: Round) -> None:
         now, until = round_.ages.now, time.monotonic() + _SLICE_SECONDS
         for tenant, since in tuple(self._due.items()):
-            if now - self._looked_at.get(tenant, float("-inf")) < _REST_SECONDS:
+            if now - self._evaluated_at.get(tenant, float("-inf")) < _MIN_INTERVAL_SECONDS:
                 continue
             account = self._accounts[tenant]
-            del self._due[tenant]  # first: a fault with one tenant must not stop the others
+            # Do this first, so that an exception for one tenant cannot block the others.
+            del self._due[tenant]
             self._follow(round_, account)
-            is_patient = now - since < round_.settings.residency_seconds
+            may_defer = now - since < round_.settings.residency_seconds
             if tenant in self._moving:
                 pass
             elif not account.ledgers:
-                del self._accounts[tenant], self._looked_at[tenant], self._explanations[tenant]
-            elif is_patient and is_changing(round_.view, tenant):
+                del self._accounts[tenant], self._evaluated_at[tenant], self._explanations[tenant]
+            elif may_defer and is_changing(round_.view, tenant):
                 self._due[tenant] = since
             else:
                 account.decide(round_)
@@ -189,7 +195,7 @@ class Balancer:
 
     def _follow(self, round_: Round, account: Account) -> None:
         self._unwritten |= dict.fromkeys(account.follow(round_))
-        self._looked_at[account.tenant] = round_.ages.now
+        self._evaluated_at[account.tenant] = round_.ages.now
         report = explain(account.ledgers.values(), round_.now_ns)
         self._explanations[account.tenant] = (round_.now_ns, replace(report, shards=()))
 
@@ -210,22 +216,24 @@ class Balancer:
         key, now = account.tenant, round_.ages.now
         job = self._jobs.get(key)
         if job is None:
-            self._jobs.start(key, "check", batch, now, partial(self._faults, batch))
+            self._jobs.start(key, "check", batch, now, partial(self._check_sources, batch))
             return
         if not job.is_done and now - job.started > _CHECK_SECONDS:
-            self._jobs.give_up(key, f"its source did not answer within {_CHECK_SECONDS:g} s")
+            self._jobs.give_up(key, f"its source did not respond within {_CHECK_SECONDS:g} s")
         if job.is_done:
             self._jobs.forget(key)
             if job.subject is batch:
-                of_all = dict.fromkeys(batch.decided_on, str(job.outcome))
-                account.checked(round_, job.outcome if isinstance(job.outcome, dict) else of_all)
+                all_failed = dict.fromkeys(batch.decided_on, str(job.outcome))
+                account.checked(
+                    round_, job.outcome if isinstance(job.outcome, dict) else all_failed
+                )
 
-    def _faults(self, batch: Batch) -> dict[DatasetId, str]:
-        """In the background."""
-        faults = {}
+    def _check_sources(self, batch: Batch) -> dict[DatasetId, str]:
+        """Check the batch's files at their sources and return the failures. Runs in a job."""
+        failures = {}
         for name, now in batch.decided_on.items():
             try:
                 self._check_source(self._store, now, batch.shards(name))
             except AccelError as error:
-                faults[name] = f"its files cannot be read: {error}"
-        return faults
+                failures[name] = f"its files cannot be read: {error}"
+        return failures

@@ -1,6 +1,6 @@
-"""Ledgers for people: why a shard is in memory, why it left, and what more memory would buy.
+"""Explains to operators why each shard is hot or cold, and what more memory would save.
 
-Rows are plain values, as those of the summary. Pure.
+Everything here is pure.
 """
 
 from __future__ import annotations
@@ -25,21 +25,25 @@ from accel_dask.scheduler_plugin.status.records import (
 
 GIB: Final = 1024 * MIB
 SHORT_ID: Final = 8
-"""Characters of a shard's name that people are shown."""
+"""The number of characters of a shard ID that are displayed."""
 _RECENT_MOVES: Final = 10
-"""For each tenant."""
+"""The number of recent moves reported per tenant."""
 
 
 def format_number(value: float) -> str:
-    """A rate or a benefit for people."""
+    """Format a rate or a benefit for display."""
     return f"{value:,.0f}" if value >= 100 else f"{round(value, 3):.3g}"
 
 
 def reasons_of(move: Move, published: DatasetId | None) -> Iterator[tuple[Shard, str]]:
-    """Each shard of `move`, and why it moves."""
+    """Yield each shard of `move` with the reason that it moves."""
     new = move.admitted
     if new is None:
-        why = f"for a publish of {published}" if published else "as its tenant was above its quota"
+        why = (
+            f"for a publish of {published}"
+            if published
+            else "because its tenant exceeded its quota"
+        )
     else:
         kind = {Cause.PIN: "pinned", Cause.GUARANTEE: "guaranteed"}.get(move.cause)
         benefit = f"benefit {format_number(new.worth.benefit)}"
@@ -96,14 +100,14 @@ def _rank(row: ShardRow) -> tuple[bool, float]:
 
 
 def _shard_rows(ledgers: Sequence[DatasetLedger], now_ns: int) -> list[ShardRow]:
-    figures = [list(_with_guarantee(ledger)) for ledger in ledgers]
+    by_ledger = [list(_with_guarantee(ledger)) for ledger in ledgers]
     evictable = (
         worth.benefit
-        for shards in figures
+        for shards in by_ledger
         for entry, worth, is_guaranteed in shards
         if entry.is_hot and not entry.is_pinned and not is_guaranteed
     )
-    least = min(evictable, default=None)
+    min_benefit = min(evictable, default=None)
     return [
         ShardRow(
             tenant=ledger.dataset_id.tenant,
@@ -121,23 +125,23 @@ def _shard_rows(ledgers: Sequence[DatasetLedger], now_ns: int) -> list[ShardRow]
             why=(
                 _why_hot(entry, worth, is_guaranteed=is_guaranteed)
                 if entry.is_hot
-                else _why_cold(ledger, entry, worth, least)
+                else _why_cold(ledger, entry, worth, min_benefit)
             ),
             moved=entry.because,
             since_seconds=max(0.0, (now_ns - entry.since_ns) / 1e9),
         )
-        for ledger, shards in zip(ledgers, figures, strict=True)
+        for ledger, shards in zip(ledgers, by_ledger, strict=True)
         for entry, worth, is_guaranteed in shards
     ]
 
 
 def _with_guarantee(ledger: DatasetLedger) -> Iterator[tuple[LedgerEntry, Worth, bool]]:
-    """The shards, best first, and whether the dataset would be short of its guarantee without."""
-    held = 0
+    """Yield the shards, best first, each with whether the dataset's guarantee needs it."""
+    hot_total = 0
     shards = zip(ledger.entries, worths(ledger), strict=True)
     for entry, worth in sorted(shards, key=lambda one: (not one[0].is_pinned, -one[1].benefit)):
-        yield entry, worth, held < ledger.guaranteed_bytes
-        held += worth.size_bytes if entry.is_hot else 0
+        yield entry, worth, hot_total < ledger.guaranteed_bytes
+        hot_total += worth.size_bytes if entry.is_hot else 0
 
 
 def _why_hot(entry: LedgerEntry, worth: Worth, *, is_guaranteed: bool) -> str:
@@ -146,23 +150,29 @@ def _why_hot(entry: LedgerEntry, worth: Worth, *, is_guaranteed: bool) -> str:
     if is_guaranteed:
         return "guaranteed"
     if worth.reads_per_hour < policy.LEAST_READS_PER_HOUR:
-        return "not read: among the first to go"
-    return f"saves {format_number(worth.saved_ms_per_hour / 1000)} s an hour"
+        return "not read: among the first to be evicted"
+    return f"saves {format_number(worth.saved_ms_per_hour / 1000)} s per hour"
 
 
-def _why_cold(ledger: DatasetLedger, entry: LedgerEntry, worth: Worth, least: float | None) -> str:
+def _why_cold(
+    ledger: DatasetLedger, entry: LedgerEntry, worth: Worth, min_benefit: float | None
+) -> str:
     if not entry.is_pinned and worth.reads_per_hour < policy.LEAST_READS_PER_HOUR:
         return "not read"
     if ledger.held_up:
-        return "its dataset's moves wait"
-    if entry.is_pinned or least is None:
-        return "pinned, but there is no room" if entry.is_pinned else "nothing can make room for it"
-    if worth.benefit <= policy.MARGIN * least:
-        return f"needs a benefit above {format_number(policy.MARGIN * least)}"
-    gain = worth.saved_ms_per_hour * (1 - least / worth.benefit)
+        return "its dataset's moves are paused"
+    if entry.is_pinned or min_benefit is None:
+        return (
+            "pinned, but there is not enough memory"
+            if entry.is_pinned
+            else "no shard can be evicted for it"
+        )
+    if worth.benefit <= policy.MARGIN * min_benefit:
+        return f"needs a benefit above {format_number(policy.MARGIN * min_benefit)}"
+    gain = worth.saved_ms_per_hour * (1 - min_benefit / worth.benefit)
     if gain * policy.PAYBACK_HOURS <= worth.load_ms:
-        return f"would not pay for its load in {policy.PAYBACK_HOURS:g} h"
-    return "waits for enough shards of less benefit on its hosts, or for turnover_per_hour"
+        return f"would not repay its load time within {policy.PAYBACK_HOURS:g} h"
+    return "waiting for enough shards of lower benefit on its hosts, or for turnover_per_hour"
 
 
 def _dataset_row(ledger: DatasetLedger, shards: Sequence[ShardRow]) -> ResidencyRow:

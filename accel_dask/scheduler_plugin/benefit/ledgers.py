@@ -1,4 +1,4 @@
-"""Keeps a dataset's ledger in step with the epoch that it serves. Pure."""
+"""Keeps a dataset's ledger consistent with its serving epoch. Everything here is pure."""
 
 from __future__ import annotations
 
@@ -21,11 +21,11 @@ from accel_dask.scheduler_plugin.round import is_declared
 
 _FORMER_NAMES: Final = 16
 _UNDERESTIMATED: Final = 1.5
-"""A shard that outgrew its room is taken to be so many times larger than was thought."""
+"""The factor by which a shard's size estimate is raised after the shard did not fit."""
 
 
 class Served(NamedTuple):
-    """A dataset whose shards move by their benefit."""
+    """A serving dataset whose shards are admitted and evicted by benefit."""
 
     dataset: Dataset
     epoch: Epoch
@@ -33,7 +33,7 @@ class Served(NamedTuple):
 
 
 def served(view: ClusterView, name: DatasetId) -> Served | None:
-    """None: the dataset serves nothing, or its owner has said which shards are in memory."""
+    """Return the dataset's state, or None if it is not serving or its residency is fixed."""
     dataset, epoch = view.dataset(name), view.serving_epoch(name)
     if dataset is None or epoch is None or not is_declared(view, name):
         return None
@@ -48,10 +48,10 @@ def served(view: ClusterView, name: DatasetId) -> Served | None:
 def pins_of(
     dataset: Dataset, columns: tuple[Column, ...], shards: tuple[ShardSummary, ...]
 ) -> tuple[frozenset[ShardId], str]:
-    """The pinned ones of `shards`; or none, and what is wrong with the dataset's `pin_where`."""
+    """Return the IDs of the pinned shards, and an error message if `pin_where` is invalid."""
     if not dataset.pin_where:
         return frozenset(), ""
-    # With it comes the SQL parser, which few masters need.
+    # Imported late because it loads the SQL parser, which few masters need.
     from accel_dask.query_planner.prune.pins import pinned_shards
 
     try:
@@ -63,21 +63,21 @@ def pins_of(
 def followed(
     view: ClusterView,
     ledger: DatasetLedger | None,
-    now: Served,
+    current: Served,
     reasons: Mapping[ShardId, str],
     now_ns: int,
 ) -> DatasetLedger:
-    """`ledger` for the shards that are served, as they are placed. `reasons`: why some moved."""
-    dataset, epoch, placement = now
+    """Update `ledger` to the serving shards and their placement. `reasons` explains any moves."""
+    dataset, epoch, placement = current
     created = view.entries[dataset.path].create_revision
     if ledger is None or ledger.created != created:
         ledger = DatasetLedger(dataset_id=dataset.dataset_id, created=created, at_ns=now_ns)
     if [entry.shard_id for entry in ledger.entries] != [shard.shard_id for shard in epoch.shards]:
         ledger = inherited(ledger, epoch, now_ns)
-    pinned, fault = pins_of(dataset, epoch.columns, epoch.shards)
+    pinned, pin_error = pins_of(dataset, epoch.columns, epoch.shards)
     cold, entries, loaded = placement.cold_shards, [], Scanned()
-    for was in ledger.entries:
-        entry, name = was, was.shard_id
+    for previous in ledger.entries:
+        entry, name = previous, previous.shard_id
         if entry.is_hot == (name in cold):
             because = reasons.get(name, "")
             entry = replace(entry, is_hot=name not in cold, since_ns=now_ns, because=because)
@@ -94,14 +94,14 @@ def followed(
         loaded=loaded if loaded.ms else ledger.loaded,
         replicas=max(1, min(epoch.replicas, len(view.workers))),
         guaranteed_bytes=dataset.guaranteed_bytes,
-        held_up=fault,
+        held_up=pin_error,
     )
     return _with_failure(ledger, placement)
 
 
 def inherited(ledger: DatasetLedger, epoch: Epoch, now_ns: int) -> DatasetLedger:
-    """`ledger` for the shards of `epoch`: each new one is as hot as its hottest predecessor."""
-    places = {entry.shard_id: index for index, entry in enumerate(ledger.entries)}
+    """Map `ledger` to the shards of `epoch`. A new shard gets its hottest predecessor's heat."""
+    positions = {entry.shard_id: index for index, entry in enumerate(ledger.entries)}
     staying = {shard.shard_id for shard in epoch.shards}
     old_key = next((column for column in epoch.columns if column.name == ledger.key_column), None)
     key = key_column(epoch.columns, epoch.shards)
@@ -113,7 +113,7 @@ def inherited(ledger: DatasetLedger, epoch: Epoch, now_ns: int) -> DatasetLedger
     rates = [worth.reads_per_hour for worth in worths(ledger)]
     entries, heat = [], []
     for shard, indexes in zip(epoch.shards, before, strict=True):
-        index = places.get(shard.shard_id, max(indexes, key=rates.__getitem__, default=None))
+        index = positions.get(shard.shard_id, max(indexes, key=rates.__getitem__, default=None))
         entry = LedgerEntry(
             shard_id=shard.shard_id, source_bytes=shard.source_bytes, since_ns=now_ns
         )

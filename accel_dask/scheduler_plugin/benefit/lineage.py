@@ -1,7 +1,7 @@
-"""Which shards of an earlier epoch a new shard takes the place of. Pure.
+"""Finds the shards of an earlier epoch that a new shard replaces. Everything here is pure.
 
-A shard's name changes with any of its files. But queries choose shards by their bounds, so a new
-shard will be read by the queries that read the old ones within its bounds.
+A shard's ID changes whenever one of its files does. Queries select shards by their bounds, however,
+so a new shard will be read by the queries that read the old shards within its bounds.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from accel_dask.model.datasets.snapshot import Column
 
 Bounds = tuple[str | None, str | None]
 
-_MOST_PREDECESSORS: Final = 64
+_MAX_PREDECESSORS: Final = 64
 
 
 def bounds_of(shard: ShardSummary, column: Column | None) -> Bounds:
@@ -26,41 +26,47 @@ def bounds_of(shard: ShardSummary, column: Column | None) -> Bounds:
 
 
 def key_column(columns: Iterable[Column], shards: Sequence[ShardSummary]) -> Column | None:
-    """The column in which most shards begin where all before them have ended."""
+    """Return the column that separates the most shards from all shards before them."""
     bounds: dict[str, set[Bounds]] = {}
     for shard in shards:
         for stats in shard.stats:
             bounds.setdefault(stats.name, set()).add((stats.lower, stats.upper))
 
-    def apart(column: Column) -> int:
+    def count_separated(column: Column) -> int:
         spans = sorted(filter(None, (_span(column, one) for one in bounds[column.name])))
         reached = accumulate((upper for _, upper in spans), max)
         return sum(end <= lower for end, (lower, _) in zip(reached, spans[1:], strict=False))
 
-    return max((column for column in columns if column.name in bounds), key=apart, default=None)
+    return max(
+        (column for column in columns if column.name in bounds), key=count_separated, default=None
+    )
 
 
 def predecessors(
     column: Column | None, old: Sequence[Bounds], new: Sequence[Bounds]
 ) -> list[Sequence[int]]:
-    """For each of `new`, indexes into `old`: those of the same bounds, else those that overlap it,
-    else the one before it, as yesterday for today. Without bounds, the one at its place."""
+    """Return, for each of `new`, the indexes of its predecessors in `old`.
+
+    The predecessors are the shards with the same bounds, else the overlapping shards, else the
+    preceding shard (such as yesterday's for today's). A shard without bounds is matched by
+    position.
+    """
     spans = [_span(column, bounds) for bounds in old]
     ordered = sorted((*span, index) for index, span in enumerate(spans) if span)
     lowers = [lower for lower, _, _ in ordered]
     reached = list(accumulate((upper for _, upper, _ in ordered), max))
     found: list[Sequence[int]] = []
-    for place, bounds in enumerate(new):
+    for position, bounds in enumerate(new):
         span = _span(column, bounds)
         if span is None or not ordered:
-            found.append([place * len(old) // len(new)] if old else [])
+            found.append([position * len(old) // len(new)] if old else [])
             continue
         lower, upper = span
         end = bisect_right(lowers, upper)
-        near = ordered[max(bisect_left(reached, lower), end - _MOST_PREDECESSORS) : end]
+        near = ordered[max(bisect_left(reached, lower), end - _MAX_PREDECESSORS) : end]
         found.append(
             [index for low, high, index in near if (low, high) == span]
-            # Neighbours often share the value at which one ends and the next begins.
+            # Adjacent shards often share a boundary value, which does not count as overlap.
             or [index for low, high, index in near if _overlap((low, high), span)]
             or [index for _, _, index in ordered[end - 1 : end]]
         )

@@ -1,7 +1,8 @@
-"""The commits that move shards of a served epoch, whose placement alone changes. Pure.
+"""The commits that admit and evict shards of a serving epoch. Everything here is pure.
 
-Cold executors read all shards of the epoch, so each has somebody to answer for it throughout.
-Victims leave first, and others come when their files are gone: no budget is exceeded on the way.
+Only the epoch's placement changes. Cold executors can read every shard of the epoch, so all shards
+stay queryable throughout. Victims are evicted first, and new shards are admitted only after the
+victims' files are gone, so no budget is ever exceeded.
 """
 
 from __future__ import annotations
@@ -25,22 +26,24 @@ from accel_dask.scheduler_plugin.placement.budget import Ledger
 from accel_dask.scheduler_plugin.round import Round, host_is_same, replica_failure, serving_plans
 from accel_dask.scheduler_plugin.shard_stats import with_measurements
 
-_COLD_BECAUSE: Final = "memory goes to the shards that save most (accel-dask residency)"
+_COLD_BECAUSE: Final = "memory goes to the shards that save the most time (accel-dask residency)"
 _REASON_CHARACTERS: Final = 300
 
 
-def evict(round_: Round, now: Served, shards: Iterable[Shard]) -> Commit | None:
-    """None: all of `shards` are cold already."""
-    placed = dict(now.placement.hosts)
+def evict(round_: Round, current: Served, shards: Iterable[Shard]) -> Commit | None:
+    """Return the commit that evicts `shards`, or None if they are all cold already."""
+    placed = dict(current.placement.hosts)
     leaving = [shard.shard_id for shard in shards if placed.get(shard.shard_id)]
     if not leaving:
         return None
-    what = f"evicts {counted(len(leaving), 'shard')}"
-    return _commit(round_, now, _with_hosts(now.placement, dict.fromkeys(leaving, ())), what)
+    action = f"evicts {counted(len(leaving), 'shard')}"
+    return _commit(
+        round_, current, _with_hosts(current.placement, dict.fromkeys(leaving, ())), action
+    )
 
 
 def are_released(view: ClusterView, evicted: Iterable[Shard]) -> bool:
-    """Whether hosts have removed the files of `evicted`, unless others want them."""
+    """Return whether hosts have removed the files of `evicted` that nothing else needs."""
     return not any(
         replica.worker in shard.hosts
         and shard.shard_id not in view.wanted_shards.get(replica.worker, ())
@@ -49,16 +52,16 @@ def are_released(view: ClusterView, evicted: Iterable[Shard]) -> bool:
     )
 
 
-def admit(round_: Round, now: Served, shards: Sequence[Shard]) -> Commit | None:
-    """Hosts for as many of `shards` as can be loaded side by side; None: for none."""
-    view, cold = round_.view, now.placement.cold_shards
-    budget, eligible = Ledger(view, now.epoch.tenant), frozenset(eligible_hosts(view, now))
-    coming: dict[ShardId, tuple[WorkerId, ...]] = {}
+def admit(round_: Round, current: Served, shards: Sequence[Shard]) -> Commit | None:
+    """Return a commit that admits as many of `shards` as can load concurrently, or None."""
+    view, cold = round_.view, current.placement.cold_shards
+    budget, eligible = Ledger(view, current.epoch.tenant), frozenset(eligible_hosts(view, current))
+    incoming: dict[ShardId, tuple[WorkerId, ...]] = {}
     excess: dict[WorkerId, list[int]] = {}
     for shard in shards:
         if shard.shard_id not in cold or not eligible.issuperset(shard.hosts):
             continue
-        # A load may grow beyond what is counted for it by an equal share of what is left.
+        # Each load may exceed its estimated size by an equal share of the remaining memory.
         counted_bytes = budget.sizes[shard.shard_id]
         more = max(0, shard.worth.size_bytes - counted_bytes)
         growing = {host: [*excess.get(host, ()), more] for host in shard.hosts}
@@ -66,28 +69,33 @@ def admit(round_: Round, now: Served, shards: Sequence[Shard]) -> Commit | None:
             counted_bytes + max(loads) * len(loads) <= budget.room(host)
             for host, loads in growing.items()
         ):
-            coming[shard.shard_id] = shard.hosts
+            incoming[shard.shard_id] = shard.hosts
             excess |= growing
             for host in shard.hosts:
                 budget.add(host, (shard.shard_id,))
-    if not coming:
+    if not incoming:
         return None
-    what = f"admits {counted(len(coming), 'shard')} to memory"
+    action = f"admits {counted(len(incoming), 'shard')} to memory"
     hosts = (host_is_same(view, host) for host in sorted(excess))
-    moved = _with_hosts(now.placement, coming)
-    return _commit(round_, now, moved, what, quotas_unchanged(view), *hosts)
+    moved = _with_hosts(current.placement, incoming)
+    return _commit(round_, current, moved, action, quotas_unchanged(view), *hosts)
 
 
 def end_warming(
     round_: Round, complete: Epoch, placement: Versioned[Placement]
 ) -> Iterator[Commit]:
-    """Ends admissions: executors have the shards, or one cannot be loaded and is cold again.
-    `complete`: the served epoch with what its replicas know."""
+    """Yield the commit that ends an admission, if it has succeeded or failed.
+
+    An admission succeeds when executors have attached the shards. A shard that cannot be loaded
+    becomes cold again. `complete` is the serving epoch with the row counts of its replicas.
+    """
     view, record = round_.view, placement.record
     warming = frozenset(record.warming)
-    coming = replace(record, hosts=tuple(pair for pair in record.hosts if pair[0] in warming))
-    failed = replica_failure(view, replace(placement, record=coming), round_.settings.load_attempts)
-    rests_on = (complete.path, record.path)
+    incoming = replace(record, hosts=tuple(pair for pair in record.hosts if pair[0] in warming))
+    failed = replica_failure(
+        view, replace(placement, record=incoming), round_.settings.load_attempts
+    )
+    requirements = (complete.path, record.path)
     if failed is not None:
         failure = FailedAdmission(
             shard_id=failed.shard_id,
@@ -97,17 +105,19 @@ def end_warming(
         )
         moved = replace(_with_hosts(record, {failed.shard_id: ()}), failed_admission=failure)
         because = f"{complete} leaves shard {failed.shard_id} cold: {failure.reason}"
-        yield round_.commit(because, (*rests_on, failed.path), Put(moved))
-    elif homeless := [s for s, hosts in coming.hosts if not any(h in view.workers for h in hosts)]:
-        because = f"{complete} leaves {counted(len(homeless), 'shard')} cold: their host is gone"
+        yield round_.commit(because, (*requirements, failed.path), Put(moved))
+    elif orphaned := [
+        s for s, hosts in incoming.hosts if not any(h in view.workers for h in hosts)
+    ]:
+        because = f"{complete} leaves {counted(len(orphaned), 'shard')} cold: their host was lost"
         yield round_.commit(
-            because, rests_on, Put(_with_hosts(record, dict.fromkeys(homeless, ())))
+            because, requirements, Put(_with_hosts(record, dict.fromkeys(orphaned, ())))
         )
-    elif serving_plans(view, complete, coming) is not None:
+    elif serving_plans(view, complete, incoming) is not None:
         measured = with_measurements(view, complete, record)
         yield round_.commit(
             f"{complete} serves {counted(len(warming), 'more shard')} from memory",
-            rests_on,
+            requirements,
             Put(replace(record, warming=())),
             *([Put(measured)] if complete.rollups or measured != complete else []),
         )
@@ -125,10 +135,10 @@ def _with_hosts(placement: Placement, changed: dict[ShardId, tuple[WorkerId, ...
 
 
 def _commit(
-    round_: Round, now: Served, moved: Placement, what: str, *requires: Requirement
+    round_: Round, current: Served, moved: Placement, action: str, *requires: Requirement
 ) -> Commit:
     return round_.commit(
-        f"{now.epoch} {what}; `accel-dask residency {now.dataset.dataset_id}` says why",
-        (now.dataset.path, now.epoch.path, moved.path, *requires),
+        f"{current.epoch} {action}; see `accel-dask residency {current.dataset.dataset_id}`",
+        (current.dataset.path, current.epoch.path, moved.path, *requires),
         Put(moved),
     )

@@ -1,8 +1,9 @@
-"""Which of a tenant's shards come into memory, and which leave for them. Pure.
+"""Decides which of a tenant's shards to admit to memory and which to evict. This is pure.
 
-Pinned shards come first, then those within their dataset's guarantee, then all others by benefit.
-Free memory goes to whatever is read. To displace others, a shard must save clearly more than they
-do together, the difference must soon pay for its load, and the tenant's turnover must allow it.
+Pinned shards come first, then shards within their dataset's guarantee, then all others by benefit.
+Free memory goes to any shard that is being read. To displace other shards, a shard must save
+clearly more than they do together, the difference must soon repay its load time, and the tenant's
+turnover limit must allow it.
 """
 
 from __future__ import annotations
@@ -17,32 +18,33 @@ from accel_dask.model.ids import ShardId, WorkerId
 from accel_dask.scheduler_plugin.benefit.worth import Worth
 
 MARGIN: Final = 1.25
-"""The hysteresis: a shard must save so many times what those save that it displaces."""
+"""The hysteresis: a shard must save this many times as much as the shards that it displaces."""
 PAYBACK_HOURS: Final = 2.0
 LEAST_READS_PER_HOUR: Final = 0.01
-"""Below this a shard counts as not read."""
-_MOST_TRIES: Final = 50
-"""Searches for victims that may come to nothing in one decision; each may look at all shards."""
+"""A shard with a lower read rate counts as unread."""
+_MAX_SEARCHES: Final = 50
+"""The maximum number of failed searches for victims per decision. Each may scan all shards."""
 
 
 class Shard(NamedTuple):
-    """A shard as the policy sees it."""
+    """The properties of a shard that the policy uses."""
 
     dataset: str
     shard_id: ShardId
     worth: Worth
     is_hot: bool
     hosts: tuple[WorkerId, ...]
-    """Where it is or, if it is cold, where it may go; none: it cannot move now."""
+    """The shard's hosts or, if it is cold, its candidate hosts. Empty if it cannot move at present.
+    """
     replicas: int = 1
     reserved_bytes: int = 0
-    """What a host must have free for its load to begin, if that is more than its size."""
+    """The free memory that a host needs to start the load, if that exceeds the shard's size."""
     is_pinned: bool = False
 
 
 @dataclass(frozen=True, slots=True)
 class Room:
-    """Bytes that a tenant may still take; negative: it holds more than it may."""
+    """The bytes that a tenant may still use. A negative value means that it exceeds its quota."""
 
     by_host: Mapping[WorkerId, int]
     in_all: int
@@ -58,7 +60,7 @@ class Cause(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Move:
-    """Shards that leave memory, and the one that they leave for, with its hosts."""
+    """Shards to evict, and the shard to admit in their place, with its hosts."""
 
     cause: Cause
     evicted: tuple[Shard, ...]
@@ -67,11 +69,11 @@ class Move:
 
 @dataclass(frozen=True, slots=True)
 class Turnover:
-    """A token bucket for evictions by benefit, so that no workload can keep hosts loading."""
+    """A token bucket that limits evictions by benefit, so that no workload can cause thrashing."""
 
     spent_bytes: float = 0.0
     at: float = 0.0
-    """Seconds of a steady clock."""
+    """The monotonic time of the last update, in seconds."""
 
 
 def decide(
@@ -83,13 +85,16 @@ def decide(
     per_hour: float,
     now: float,
 ) -> tuple[list[Move], Turnover]:
-    """The moves that are worth making, and the turnover after them. `per_hour`: the part of the
-    bytes in memory that may be displaced in an hour, and at once."""
+    """Return the worthwhile moves and the updated turnover.
+
+    `per_hour` is the fraction of the loaded bytes that may be displaced per hour, and also the
+    largest fraction that may be displaced at once.
+    """
     memory = _Memory(shards, room, guarantees)
     allowed = per_hour * _bytes_of(shard for shard in shards if shard.is_hot)
     spent = max(0.0, turnover.spent_bytes - allowed * (now - turnover.at) / 3600)
     moves = memory.shed()
-    # Among equals the last in sort order comes first, as at a publish.
+    # Ties go to the shard that is last in sort order, as in a publish.
     cold = [shard for shard in reversed(shards) if not shard.is_hot and shard.hosts]
     cold.sort(key=lambda shard: (not shard.is_pinned, -shard.worth.benefit))
     others = []
@@ -101,7 +106,7 @@ def decide(
         elif shard.worth.reads_per_hour >= LEAST_READS_PER_HOUR:
             others.append(shard)
     for shard in others:
-        victims = memory.victims(shard, Cause.BENEFIT, most_bytes=allowed - spent)
+        victims = memory.victims(shard, Cause.BENEFIT, max_bytes=allowed - spent)
         if victims is not None:
             spent += _bytes_of(victims)
             moves.append(memory.admit(shard, victims, Cause.BENEFIT))
@@ -109,12 +114,12 @@ def decide(
 
 
 def make_room(
-    shards: Sequence[Shard], room: Room, guarantees: Mapping[str, int], coming: Iterable[Shard]
+    shards: Sequence[Shard], room: Room, guarantees: Mapping[str, int], incoming: Iterable[Shard]
 ) -> Move | None:
-    """The evictions after which all of `coming` fit, which may be none; None: they never do."""
+    """Return the evictions (possibly none) that make `incoming` fit, or None if it cannot fit."""
     memory = _Memory(shards, room, guarantees)
     evicted: list[Shard] = []
-    for shard in coming:
+    for shard in incoming:
         victims = memory.victims(shard, Cause.PUBLISH)
         if victims is None:
             return None
@@ -126,33 +131,33 @@ def _bytes_of(shards: Iterable[Shard]) -> int:
     return sum(shard.worth.size_bytes * shard.replicas for shard in shards)
 
 
-def _pays(shard: Shard, victims: Iterable[Shard]) -> bool:
+def _is_worthwhile(shard: Shard, victims: Iterable[Shard]) -> bool:
     saved = shard.worth.saved_ms_per_hour
     lost = sum(victim.worth.saved_ms_per_hour for victim in victims)
     return saved > MARGIN * lost and (saved - lost) * PAYBACK_HOURS > shard.worth.load_ms
 
 
 class _Memory:
-    """A tenant's memory as the moves so far leave it."""
+    """A tenant's memory after the moves decided so far."""
 
     def __init__(self, shards: Sequence[Shard], room: Room, guarantees: Mapping[str, int]) -> None:
         self._free = dict(room.by_host)
         self._free_in_all = room.in_all
         self._guarantees = guarantees
         self._tries: Counter[Cause] = Counter()
-        self._held: Counter[str] = Counter()
+        self._hot_bytes: Counter[str] = Counter()
         hot = [shard for shard in shards if shard.is_hot]
         for shard in hot:
-            self._held[shard.dataset] += shard.worth.size_bytes
+            self._hot_bytes[shard.dataset] += shard.worth.size_bytes
         movable = (shard for shard in hot if shard.hosts and not shard.is_pinned)
         self._evictable = sorted(movable, key=lambda shard: shard.worth.benefit)
 
     def is_guaranteed(self, cold: Shard) -> bool:
-        held = self._held[cold.dataset] + cold.worth.size_bytes
-        return held <= self._guarantees.get(cold.dataset, 0)
+        total = self._hot_bytes[cold.dataset] + cold.worth.size_bytes
+        return total <= self._guarantees.get(cold.dataset, 0)
 
     def shed(self) -> list[Move]:
-        """Evict where the tenant holds more than it may, as after its quota was lowered."""
+        """Evict shards wherever the tenant exceeds its quota, for example after it was lowered."""
         evicted = []
         for shard in tuple(self._evictable):
             is_above = self._free_in_all < 0 or any(self._free[host] < 0 for host in shard.hosts)
@@ -161,17 +166,20 @@ class _Memory:
                 evicted.append(shard)
         return [Move(Cause.QUOTA, tuple(evicted))] if evicted else []
 
-    def victims(self, cold: Shard, cause: Cause, most_bytes: float = 0) -> list[Shard] | None:
-        """The shards of least benefit without which `cold` fits; None: it stays cold.
-        `most_bytes` bounds them where the cause is benefit."""
+    def victims(self, cold: Shard, cause: Cause, max_bytes: float = 0) -> list[Shard] | None:
+        """Return the least beneficial shards to evict so that `cold` fits, or None to leave it
+        cold.
+
+        If the cause is benefit, the victims may not exceed `max_bytes` in total.
+        """
         if self._fits(cold):
             return []
         by_benefit = cause is Cause.BENEFIT
-        if self._tries[cause] >= _MOST_TRIES or (by_benefit and not _pays(cold, ())):
+        if self._tries[cause] >= _MAX_SEARCHES or (by_benefit and not _is_worthwhile(cold, ())):
             return None
         victims = self._search(cold, cause)
         if victims and (
-            not by_benefit or (_pays(cold, victims) and _bytes_of(victims) <= most_bytes)
+            not by_benefit or (_is_worthwhile(cold, victims) and _bytes_of(victims) <= max_bytes)
         ):
             return victims
         self._tries[cause] += 1
@@ -196,7 +204,8 @@ class _Memory:
                 taken.append(shard)
                 if self._fits(cold):
                     break
-        # Those on other hosts, and small ones before a large one, may stay after all.
+        # Spare the victims that were not needed: those on other hosts, and small ones before a
+        # large one.
         has_room, needed = self._fits(cold), []
         for shard in reversed(taken):
             self._count(shard, 1)
@@ -208,8 +217,8 @@ class _Memory:
         return needed
 
     def _is_spare(self, hot: Shard) -> bool:
-        """Whether its dataset has its guarantee without it."""
-        left = self._held[hot.dataset] - hot.worth.size_bytes
+        """Return whether the shard's dataset would still meet its guarantee without the shard."""
+        left = self._hot_bytes[hot.dataset] - hot.worth.size_bytes
         return left >= self._guarantees.get(hot.dataset, 0)
 
     def _fits(self, cold: Shard) -> bool:
@@ -225,7 +234,7 @@ class _Memory:
 
     def _count(self, shard: Shard, times: int) -> None:
         size = times * shard.worth.size_bytes
-        self._held[shard.dataset] += size
+        self._hot_bytes[shard.dataset] += size
         for host in shard.hosts:
             self._free[host] -= size
             self._free_in_all -= size

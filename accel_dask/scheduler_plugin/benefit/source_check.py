@@ -1,4 +1,4 @@
-"""Whether a shard's files are still at its source. If not, memory has the only copy of its rows."""
+"""Checks that a shard's files still exist at the source. If not, memory has the only copy."""
 
 from __future__ import annotations
 
@@ -16,22 +16,22 @@ from accel_dask.object_stores.options import is_remote
 from accel_dask.scheduler_plugin.benefit.ledgers import Served
 
 
-def check_source(store: StateStore, now: Served, shards: Collection[ShardId]) -> None:
-    """Look at each file of `shards`; this may take long.
+def check_source(store: StateStore, current: Served, shards: Collection[ShardId]) -> None:
+    """Check every file of `shards` at the source, which may be slow.
 
     Raises:
-        AccelError: one is gone or is another one by now, or the source does not answer.
+        AccelError: If a file is missing or was replaced, or the source does not respond.
     """
-    # With it comes the engine, which a master that moves nothing does not need.
+    # Imported late because it loads DuckDB, which a master that moves no shards does not need.
     from accel_dask.readers.source_files import check_files
 
-    plan = decode(get_blob(store, now.epoch.plan_digest), LoadPlan)
+    plan = decode(get_blob(store, current.epoch.plan_digest), LoadPlan)
     files = [file for task in plan.tasks if task.shard_id in shards for file in task.files]
     check_files(files)
-    objects = cache(partial(objects_of, now.dataset))
+    objects = cache(partial(objects_of, current.dataset))
     versions = {path: "" for file in files for path in file.paths}
     versions |= {file.path: file.version for file in files}
     for path in filter(is_remote, versions):
         found = objects().head(path)
         if found is None or versions[path] not in {"", found.version}:
-            raise SnapshotGone(f"{path} is gone or was replaced; publish the newest snapshot")
+            raise SnapshotGone(f"{path} is missing or was replaced. Publish the newest snapshot.")

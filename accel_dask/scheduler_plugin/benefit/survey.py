@@ -1,4 +1,4 @@
-"""A tenant's shards and memory in the policy's terms: what can move, and where to. Pure."""
+"""Builds the residency policy's input from a cluster view. Everything here is pure."""
 
 from __future__ import annotations
 
@@ -22,17 +22,17 @@ from accel_dask.scheduler_plugin.placement.hosts import place
 from accel_dask.scheduler_plugin.round import cold_plans_of, is_up
 
 PAUSE_SECONDS: Final = 600.0
-"""A dataset whose source has failed a move is left as it is for so long."""
+"""How long a dataset's moves are paused after a move failed at its source."""
 _PROBE: Final = ShardSummary(shard_id=ShardId("probe"), rows=0, source_bytes=0)
 _FILE_OVERHEAD_BYTES: Final = 512 * 1024
 _SAFETY: Final = 1.25
 
 
-def held_up(view: ClusterView, now: Served, now_ns: int) -> str:
-    """Why no shard of the dataset may move at the moment; empty: they may."""
-    dataset, epoch, placement = now
+def held_up(view: ClusterView, current: Served, now_ns: int) -> str:
+    """Return why the dataset's shards may not move at present, or an empty string if they may."""
+    dataset, epoch, placement = current
     if view.open_epoch(dataset.dataset_id) is not None:
-        return "a new epoch is on its way"
+        return "a new epoch is being published"
     failed = placement.failed_admission
     if failed and not failed.is_too_large and abs(now_ns - failed.at_ns) < PAUSE_SECONDS * 1e9:
         return f"shard {failed.shard_id} could not be loaded: {failed.reason}"
@@ -41,14 +41,14 @@ def held_up(view: ClusterView, now: Served, now_ns: int) -> str:
         and any((a.dataset, a.epoch) == (epoch.dataset, epoch.number) for a in plan.attachments)
         for plan in cold_plans_of(view, dataset.tenant)
     ):
-        return "no cold executor reads it (cold_memory_bytes)"
+        return "no cold executor can read it (cold_memory_bytes)"
     return ""
 
 
 def is_changing(view: ClusterView, tenant: TenantId) -> bool:
-    """Whether loads and switches are under way, so that the tenant's room will soon be another."""
-    passing = {EpochState.LOADING, EpochState.VALIDATING, EpochState.RETIRING}
-    return any(epoch.state in passing for epoch in view.records(Epoch, tenant)) or any(
+    """Return whether loads or switches are about to change the tenant's free memory."""
+    transient = {EpochState.LOADING, EpochState.VALIDATING, EpochState.RETIRING}
+    return any(epoch.state in transient for epoch in view.records(Epoch, tenant)) or any(
         placement.warming for placement in view.records(Placement, tenant)
     )
 
@@ -59,8 +59,8 @@ def room_of(view: ClusterView, tenant: TenantId) -> Room:
 
 
 def shards_of(view: ClusterView, tenant: TenantId, ledgers: Iterable[DatasetLedger]) -> list[Shard]:
-    """The shards of `ledgers`, which are in step with `view`."""
-    # To evict a shard that another epoch holds too would free nothing.
+    """Return the shards of `ledgers`, which must be consistent with `view`."""
+    # Evicting a shard that another epoch also uses would free no memory.
     holders = Counter(
         shard_id
         for placement in view.records(Placement, tenant)
@@ -69,17 +69,17 @@ def shards_of(view: ClusterView, tenant: TenantId, ledgers: Iterable[DatasetLedg
     )
     shards = []
     for ledger in ledgers:
-        now = served(view, ledger.dataset_id)
-        assert now is not None
-        placed, warming = dict(now.placement.hosts), frozenset(now.placement.warming)
-        eligible = eligible_hosts(view, now) if now.placement.cold_shards else ()
+        current = served(view, ledger.dataset_id)
+        assert current is not None
+        placed, warming = dict(current.placement.hosts), frozenset(current.placement.warming)
+        eligible = eligible_hosts(view, current) if current.placement.cold_shards else ()
         for entry, worth in zip(ledger.entries, worths(ledger), strict=True):
             name = entry.shard_id
             live = tuple(host for host in placed[name] if host in view.workers)
             stays = ledger.held_up or holders[name] > 1 or name in warming
             shards.append(
                 Shard(
-                    dataset=now.dataset.name,
+                    dataset=current.dataset.name,
                     shard_id=name,
                     worth=worth,
                     is_hot=entry.is_hot,
@@ -92,13 +92,13 @@ def shards_of(view: ClusterView, tenant: TenantId, ledgers: Iterable[DatasetLedg
     return shards
 
 
-def eligible_hosts(view: ClusterView, now: Served) -> tuple[WorkerId, ...]:
-    """Where a shard of the served epoch may come into memory."""
-    if now.dataset.spread is Spread.TOGETHER:
-        named = {host for _, hosts in now.placement.hosts for host in hosts}
+def eligible_hosts(view: ClusterView, current: Served) -> tuple[WorkerId, ...]:
+    """Return the hosts on which a shard of the serving epoch may be admitted."""
+    if current.dataset.spread is Spread.TOGETHER:
+        named = {host for _, hosts in current.placement.hosts for host in hosts}
         if named:
             return tuple(sorted(named & view.workers.keys()))
-    return _new_hosts(view, replace(now.dataset, replicas=now.epoch.replicas))
+    return _new_hosts(view, replace(current.dataset, replicas=current.epoch.replicas))
 
 
 def _new_hosts(view: ClusterView, dataset: Dataset) -> tuple[WorkerId, ...]:
@@ -113,15 +113,18 @@ def _new_hosts(view: ClusterView, dataset: Dataset) -> tuple[WorkerId, ...]:
 def coming_shards(
     view: ClusterView, dataset: Dataset, shards: Sequence[ShardSummary]
 ) -> Iterator[list[Shard]]:
-    """What a publish must add to memory for `shards`: first with a margin, since a shard file's
-    size is only known once it is built, then the least with which the publish begins."""
-    held = {
+    """Yield the shards that a publish must add to memory, with decreasing size estimates.
+
+    The first estimate includes a margin, because a shard file's size is unknown until it is built.
+    The last is the minimum with which the publish can start.
+    """
+    loaded = {
         shard_id
         for placement in view.records(Placement, dataset.tenant)
         for shard_id, workers in placement.hosts
         if workers
     }
-    new = sorted((s for s in shards if s.shard_id not in held), key=lambda s: -s.source_bytes)
+    new = sorted((s for s in shards if s.shard_id not in loaded), key=lambda s: -s.source_bytes)
     if not new:
         return
     hosts, replicas = _new_hosts(view, dataset), min(dataset.wanted_replicas, len(view.workers))

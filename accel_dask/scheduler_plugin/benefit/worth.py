@@ -1,4 +1,4 @@
-"""What a shard in memory is worth: saved time per read x reads per hour / bytes. Pure."""
+"""Computes a shard's benefit: time saved per read × reads per hour / bytes. This is pure."""
 
 from __future__ import annotations
 
@@ -13,32 +13,34 @@ from accel_dask.model.tenant import MIB
 from accel_dask.scheduler_plugin.benefit.heat import decayed, heated, reads_per_hour
 
 _GUESSED_COLD_FACTOR: Final = 3.0
-"""A dataset that was never read cold is taken to be so many times slower that way."""
+"""The assumed slowdown of cold reads for a dataset that has never been read cold."""
 _GUESSED_COLD_MS_PER_BYTE: Final = 2.0 / MIB
 _GUESSED_LOAD_MS_PER_BYTE: Final = 30.0 / MIB
-_LEAST_SAVED: Final = 0.25
-"""Part of a cold read that memory is taken to save even where other, heavier queries ran on it."""
-_KEPT_OF_OLDER: Final = 0.9
-"""Weight of earlier timings when new ones come."""
+_MIN_SAVED_FRACTION: Final = 0.25
+"""The minimum fraction of a cold read's time that memory is assumed to save. It applies when the
+timings in memory come from heavier queries.
+"""
+_OLDER_WEIGHT: Final = 0.9
+"""The weight of earlier timings when new ones arrive."""
 
 
 class Worth(NamedTuple):
-    """The figures of one shard."""
+    """The costs and benefits of keeping one shard in memory."""
 
     reads_per_hour: float
     saved_ms_per_hour: float
     size_bytes: int
-    """Bytes of one replica: measured, or else estimated from the dataset's other shards."""
+    """The size of one replica, either measured or estimated from the dataset's other shards."""
     load_ms: float
     """Time to load all replicas."""
     benefit: float
-    """Saved seconds per hour and GiB of memory, with all replicas."""
+    """Seconds saved per hour and per GiB of memory, counting all replicas."""
 
 
 def with_reports(
     ledger: DatasetLedger, reports: Sequence[HeatReport], now_ns: int
 ) -> DatasetLedger:
-    """`ledger` decayed to `now_ns`, and with the reads and timings of `reports`."""
+    """Return `ledger` decayed to `now_ns`, with the reads and timings of `reports` added."""
     seconds = max(0.0, (now_ns - ledger.at_ns) / 1e9)
     reads: Counter[ShardId] = Counter()
     for report in reports:
@@ -59,14 +61,14 @@ def with_reports(
 
 
 def _blended(older: Scanned, newer: Scanned) -> Scanned:
-    """Timings fade by newer ones, not by time: what is in memory is not read cold any more."""
+    """Combine timings. They do not decay with time, as a hot shard gets no new cold timings."""
     if not newer.source_bytes:
         return older
-    return Scanned(older.ms * _KEPT_OF_OLDER, older.source_bytes * _KEPT_OF_OLDER) + newer
+    return Scanned(older.ms * _OLDER_WEIGHT, older.source_bytes * _OLDER_WEIGHT) + newer
 
 
 def growth_of(ledger: DatasetLedger) -> float:
-    """Bytes of the dataset's shard files for a byte of its source."""
+    """Return the ratio of the dataset's shard file sizes to its source file sizes."""
     built = [entry for entry in ledger.entries if entry.file_bytes and entry.source_bytes]
     if not built:
         return ledger.growth
@@ -74,17 +76,17 @@ def growth_of(ledger: DatasetLedger) -> float:
 
 
 def worths(ledger: DatasetLedger) -> list[Worth]:
-    """The figures of each of the ledger's entries."""
+    """Return the worth of each of the ledger's entries."""
     hot = ledger.hot.ms_per_byte
     cold = ledger.cold.ms_per_byte or max(_GUESSED_COLD_FACTOR * hot, _GUESSED_COLD_MS_PER_BYTE)
-    saved = max(cold - hot, _LEAST_SAVED * cold)
+    saved = max(cold - hot, _MIN_SAVED_FRACTION * cold)
     load = (ledger.loaded.ms_per_byte or _GUESSED_LOAD_MS_PER_BYTE) * ledger.replicas
     growth = growth_of(ledger)
     rates = reads_per_hour(ledger.heat, ledger.observed_seconds)
-    figures = []
+    results = []
     for entry, rate in zip(ledger.entries, rates, strict=True):
         size = entry.file_bytes or max(1, round(entry.source_bytes * growth))
         saved_ms = rate * saved * entry.source_bytes
         benefit = saved_ms / 1000 / (size * ledger.replicas / 1024 / MIB)
-        figures.append(Worth(rate, saved_ms, size, load * entry.source_bytes, benefit))
-    return figures
+        results.append(Worth(rate, saved_ms, size, load * entry.source_bytes, benefit))
+    return results

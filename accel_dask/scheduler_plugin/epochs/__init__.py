@@ -1,1 +1,1 @@
-"""From a publish request to an open epoch, which `reconcile` moves on. Entry: `requests`."""
+"""Turns publish requests into open epochs, which `reconcile` advances. Start with `requests`."""

@@ -1,7 +1,7 @@
-"""When many datasets of a tenant are published at once, they share generations. Pure.
+"""Lets datasets that a tenant publishes together share executor generations. This is pure.
 
-Each generation attaches all that the tenant has on its host, so one for every dataset would cost
-the square of their number.
+Each generation attaches all of the tenant's shards on its host, so one generation per dataset would
+take time quadratic in the number of datasets.
 """
 
 from __future__ import annotations
@@ -14,16 +14,20 @@ from accel_dask.model.datasets.epoch import Epoch, EpochState
 from accel_dask.model.views.indexes import PLANS_BY_TENANT
 from accel_dask.scheduler_plugin.round import Round, is_loaded
 
-_MANY: Final = 4
-"""Fewer are not waited for: a small refresh should not stand behind a large one."""
+_MIN_BATCH: Final = 4
+"""With fewer pending datasets there is no batching, so a small refresh never waits for a large one.
+"""
 _SECONDS_EACH: Final = 1.0
-_MOST: Final = 30
+_MAX_BATCH: Final = 30
 _SHARE_OF_STALENESS: Final = 0.1
 
 
 def waits_for_batch(round_: Round, epoch: Epoch) -> bool:
-    """Whether the loaded `epoch` lets others catch up: until its tenant's newest generation is a
-    second old for each of them, and no longer than its `max_staleness` can spare."""
+    """Return whether the loaded `epoch` should wait for its tenant's other pending datasets.
+
+    It waits until the tenant's newest generation is one second old per pending dataset, but never
+    longer than its own `max_staleness` allows.
+    """
     view, tenant = round_.view, epoch.tenant
     dataset = view.dataset(epoch.dataset_id)
     plans = tuple(view.indexed(PLANS_BY_TENANT, tenant))
@@ -34,14 +38,17 @@ def waits_for_batch(round_: Round, epoch: Epoch) -> bool:
     )
     opened = (e for e in view.records(Epoch, tenant) if e.state is EpochState.LOADING)
     loading = (other for other in opened if not is_loaded(view, other))
-    others = sum(1 for _ in islice(chain(requested, loading), _MOST))
-    if others < _MANY:
+    others = sum(1 for _ in islice(chain(requested, loading), _MAX_BATCH))
+    if others < _MIN_BATCH:
         return False
     validating = (e for e in view.records(Epoch, tenant) if e.state is EpochState.VALIDATING)
     if any(all((e.dataset, e.number) not in p.by_epoch for p in plans) for e in validating):
-        return False  # a generation is about to be planned anyway
-    promise, newest = dataset.max_staleness_seconds, max(plans, key=lambda plan: plan.generation)
-    seconds = min(others * _SECONDS_EACH, promise * _SHARE_OF_STALENESS)
+        return False  # A new generation is about to be planned anyway.
+    max_staleness, newest = (
+        dataset.max_staleness_seconds,
+        max(plans, key=lambda plan: plan.generation),
+    )
+    seconds = min(others * _SECONDS_EACH, max_staleness * _SHARE_OF_STALENESS)
     return not round_.ages.exceeds(newest.path, seconds) and not round_.ages.exceeds(
-        epoch.path, promise
+        epoch.path, max_staleness
     )

@@ -1,6 +1,6 @@
-"""What epochs that are over leave outside the records: pinned snapshots and load plan blobs.
+"""Tracks what finished epochs leave outside the records: pinned snapshots and load plan blobs.
 
-Both are found from a view alone, so that a new leader finishes what the last one began.
+Both can be derived from a view alone, so a new leader can finish the previous leader's cleanup.
 """
 
 from __future__ import annotations
@@ -21,32 +21,32 @@ from accel_dask.model.views.view import Index, derived
 
 _SWEEP_SECONDS: Final = 24 * 3600.0
 _SWEEPS_AT_ONCE: Final = 32
-"""A round looks at so many of the thousands that are due when a term begins."""
+"""The maximum number of sweeps per round. Thousands may be due when a term begins."""
 _NEEDS_SOURCE: Final = frozenset(
     {EpochState.LOADING, EpochState.VALIDATING, EpochState.READY, EpochState.RETAINED}
 )
-"""An epoch in these states may have to be loaded again: a host may be lost."""
+"""An epoch in one of these states may have to be reloaded if a host is lost."""
 
 
 class Pin(NamedTuple):
-    """A snapshot that is kept alive at its source, under a label of ours."""
+    """A label that stops the source from expiring a snapshot."""
 
     dataset: DatasetId
     label: str
 
 
 def pin_label(cluster_id: str, dataset: DatasetId, snapshot: str) -> str:
-    """One label for all epochs of one snapshot of one dataset."""
+    """Return the label that all epochs of one snapshot of a dataset share."""
     return pin_prefix(cluster_id, dataset) + snapshot
 
 
 def pin_prefix(cluster_id: str, dataset: DatasetId) -> str:
-    """What all labels of one dataset begin with, and no other's: names have no hyphens."""
+    """Return the prefix of a dataset's labels. It is unique because names contain no hyphens."""
     return f"accel-{cluster_id[:8]}-{dataset.tenant}-{dataset.name}-"
 
 
 def held_labels(view: ClusterView, dataset: DatasetId) -> frozenset[str]:
-    """Pin labels of the dataset's snapshots that may have to be read again."""
+    """Return the pin labels of the dataset's snapshots that may have to be read again."""
     if view.meta is None:
         return frozenset()
     return frozenset(
@@ -61,38 +61,40 @@ _DIGESTS: Final = Index(Epoch, lambda e: {e.path[1:]: e.plan_digest} if _needs_s
 
 @derived()
 def needed_digests(view: ClusterView) -> frozenset[str]:
-    """Load plans that may still be read."""
+    """Return the digests of the load plans that may still be read."""
     return frozenset((*view.indexed(_DIGESTS), *(m.plan_digest for m in view.records(Merge))))
 
 
 def _needs_source(epoch: Epoch) -> bool:
-    """Whether it may be loaded again, or read cold."""
+    """Return whether the epoch may be reloaded or read cold."""
     if epoch.state is EpochState.RETIRING:
         return epoch.cold is ColdPolicy.ALLOW
     return epoch.state in _NEEDS_SOURCE
 
 
 @dataclass(slots=True)
-class _Known:
-    """What this master knows of one dataset's pins."""
+class _PinState:
+    """This master's knowledge of one dataset's pins."""
 
     dataset: Dataset | None = None
-    """As it was last declared."""
+    """The dataset as it was last declared."""
     pinned: set[str] = field(default_factory=set)
     released: set[str] = field(default_factory=set)
 
 
 class Pins:
-    """Which pins are to be released. Retiring epochs need none, unless they may be read cold:
-    they are not loaded again."""
+    """Tracks which pins should be released.
+
+    A retiring epoch is never reloaded, so it needs a pin only if it may be read cold.
+    """
 
     def __init__(self) -> None:
         self._view = ClusterView(0, {})
-        self._known: defaultdict[DatasetId, _Known] = defaultdict(_Known)
+        self._known: defaultdict[DatasetId, _PinState] = defaultdict(_PinState)
         self._unsettled: set[DatasetId] = set()
-        """Datasets that have changed, or have pins to release."""
+        """The datasets that have changed or have pins to release."""
         self._sweep_at: OrderedDict[DatasetId, float] = OrderedDict()
-        """The earliest first."""
+        """The time of each dataset's next sweep, earliest first."""
 
     def _follow(self, view: ClusterView) -> None:
         changes = (
@@ -111,9 +113,12 @@ class Pins:
     def unswept(
         self, view: ClusterView, is_busy: Callable[[DatasetId], bool], now: float
     ) -> Iterator[Dataset]:
-        """Datasets whose pins are to be looked at: once a day, for pins do not last for ever, and
-        when a term begins, since an earlier master may have died between pinning a snapshot and
-        opening an epoch. One without epochs has none. `now` is in seconds of a steady clock."""
+        """Yield the datasets whose pins are due for a sweep at the monotonic time `now`.
+
+        Pins are swept once a day, because they expire. They are also swept when a term begins,
+        because an earlier master may have died between pinning a snapshot and opening its epoch. A
+        dataset without epochs has no pins.
+        """
         self._follow(view)
         due = takewhile(lambda key: self._sweep_at[key] <= now, self._sweep_at)
         for key in tuple(islice(filterfalse(is_busy, due), _SWEEPS_AT_ONCE)):
@@ -125,25 +130,29 @@ class Pins:
             self._sweep_at[dataset] = now + _SWEEP_SECONDS
 
     def releasable(
-        self, view: ClusterView, coming: Iterable[DatasetId]
+        self, view: ClusterView, planning: Iterable[DatasetId]
     ) -> Iterator[tuple[Dataset, Pin]]:
-        """Pins that no epoch needs any more, with the dataset (perhaps as it was declared
-        before it was deleted). Datasets in `coming` are being planned and left alone."""
+        """Yield each pin that no epoch needs, with its dataset's last declaration.
+
+        The datasets in `planning` are skipped, because a snapshot of them is being planned.
+        """
         meta = view.meta
         if meta is None:
             return
         self._follow(view)
-        busy = set(coming)
+        busy = set(planning)
         for key in sorted(self._unsettled):
-            known, held, epochs = self._known[key], held_labels(view, key), view.epochs_of(key)
+            known, needed, epochs = self._known[key], held_labels(view, key), view.epochs_of(key)
             snapshots = (epoch.snapshot_id.snapshot for epoch in epochs if epoch.snapshot_id)
-            known.pinned |= held
-            over = (known.pinned | {pin_label(meta.cluster_id, key, s) for s in snapshots}) - held
-            known.released &= over
+            known.pinned |= needed
+            unneeded = (
+                known.pinned | {pin_label(meta.cluster_id, key, s) for s in snapshots}
+            ) - needed
+            known.released &= unneeded
             if key in busy:
                 continue
-            if known.dataset is not None and over != known.released:
-                for label in sorted(over - known.released):
+            if known.dataset is not None and unneeded != known.released:
+                for label in sorted(unneeded - known.released):
                     yield known.dataset, Pin(key, label)
                 continue
             self._unsettled.remove(key)
@@ -156,7 +165,7 @@ class Pins:
         self._unsettled.add(pin.dataset)
 
     def pinned(self, pin: Pin) -> None:
-        """Note that a snapshot was pinned (again), perhaps for an epoch that never came to be."""
+        """Record that a snapshot was pinned, possibly for an epoch that was never opened."""
         self._known[pin.dataset].pinned.add(pin.label)
         self._known[pin.dataset].released.discard(pin.label)
         self._unsettled.add(pin.dataset)

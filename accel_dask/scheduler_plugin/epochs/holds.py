@@ -1,4 +1,4 @@
-"""What becomes of a hold whose snapshot could not be loaded. Pure."""
+"""Removes a hold whose snapshot could not be loaded. Everything here is pure."""
 
 from __future__ import annotations
 
@@ -12,11 +12,12 @@ from accel_dask.model.ids import DatasetId
 def without_failed_hold(
     view: ClusterView, dataset: DatasetId, failed: str | None
 ) -> tuple[Dataset | None, str]:
-    """The declaration of `dataset` after its snapshot `failed` could not be loaded, as if it had
-    never been held there, and what to tell of it. None: it was not, or it serves that snapshot.
+    """Return the dataset without its hold on the `failed` snapshot, and a note for operators.
 
-    Whoever asked for the hold may have stopped waiting for it: a dataset would stay where it is for
-    good, and nobody would look for new snapshots.
+    The dataset is None if it has no such hold or already serves that snapshot.
+
+    The operator who placed the hold may no longer be waiting for it. If the hold remained, the
+    dataset would stop following its source permanently and unnoticed.
     """
     declared = view.dataset(dataset)
     serving = view.serving_epoch(dataset)
@@ -26,21 +27,23 @@ def without_failed_hold(
     hold = _without(declared.hold, failed)
     if hold == declared.hold:
         return None, ""
-    where = f"at snapshot {hold.snapshot}" if hold else "no longer"
-    return replace(declared, hold=hold), f"; {dataset} is held {where}"
+    where = f"still held at snapshot {hold.snapshot}" if hold else "no longer held"
+    return replace(declared, hold=hold), f" ({dataset} is {where})"
 
 
 def describe_stay(view: ClusterView, dataset: DatasetId, gone: str | None) -> str:
-    """What to tell of a dataset that is held at the snapshot that it serves, when that was to be
-    loaded again, by changed settings, and its source has not got it any more. Empty: it is not held
-    so."""
+    """Return a note for a dataset that is held at a served snapshot that its source has lost.
+
+    This is noticed when changed settings require the snapshot to be reloaded. The note is empty if
+    the dataset is not held at the snapshot `gone`.
+    """
     declared, serving = view.dataset(dataset), view.serving_epoch(dataset)
     served = serving.snapshot_id.snapshot if serving and serving.snapshot_id else None
     if declared is None or declared.hold is None or not gone == served == declared.hold.snapshot:
         return ""
     return (
-        f"; {serving} serves that snapshot on as it was loaded; settings that have changed since "
-        f"take effect with the newest one: accel-dask dataset release {dataset}"
+        f" {serving} keeps serving that snapshot as it was loaded. To apply the changed "
+        f"settings to the newest snapshot, run: accel-dask dataset release {dataset}"
     )
 
 

@@ -1,13 +1,12 @@
-"""From a publish request to an open epoch, or to a FAILED one that says why not. Pure.
+"""Resolves a publish request into an open epoch, or a FAILED one with a reason. This is pure.
 
-The commit that answers a request removes it (`answered`). Whoever waits for a request's nonce looks
-for the request to be gone, and then for the epoch with that `publish_nonce`: it was opened (or
-FAILED) for it. If no epoch has the nonce, there was nothing new: the dataset serves that
-snapshot already, or a later request took this one's place.
+The commit that resolves a request also removes it (`complete_request`). To wait for a request, wait
+until it is gone and then look for the epoch whose `publish_nonce` is the request's nonce. If there
+is no such epoch, the dataset already serves that snapshot or a later request replaced this one.
 
-An epoch's number is one above the highest that any record of its dataset names. The highest
-epoch's record is never forgotten while the dataset is declared, and a `LastEpoch` keeps its number
-when the dataset has been deleted, so no number is used twice.
+An epoch's number is one more than the highest number in any record of its dataset. The highest
+epoch's record is retained while the dataset is declared, and `LastEpoch` preserves the number after
+the dataset is deleted, so numbers are never reused.
 """
 
 from __future__ import annotations
@@ -65,37 +64,37 @@ from accel_dask.scheduler_plugin.shard_stats import (
 )
 
 CouldEvict = Callable[[ClusterView, Dataset, tuple[ShardSummary, ...]], bool]
-"""Whether evictions would make room in a view for these shards of a dataset."""
+"""Returns whether evictions would make room for a dataset's shards in a view."""
 
-_MOST_NOTICES: Final = 5
-"""The most notices of a source that an epoch has."""
-_MOST_SERVED: Final = 20
-"""Snapshots served before it that an epoch remembers."""
-_DECIDING: Final = (
+_MAX_NOTICES: Final = 5
+"""The maximum number of source notices stored in an epoch."""
+_MAX_SERVED_BEFORE: Final = 20
+"""The maximum number of previously served snapshots stored in an epoch."""
+_HASHED_FIELDS: Final = (
     "tenant", "name", "source", "columns", "row_filter", "sort_by", "replicas", "spread",
     "shard_target_bytes", "rollups", "cold", "hot_shards",
 )  # fmt: skip
 _Declaration: Final = make_dataclass(
-    "_Declaration", (*_DECIDING, "poll_seconds", "fallback", "hold")
+    "_Declaration", (*_HASHED_FIELDS, "poll_seconds", "fallback", "hold")
 )
-"""The fields that `Dataset` had when the first declarations were hashed."""
+"""The fields that `Dataset` had when declarations were first hashed, which keeps hashes stable."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TakenRequest:
-    """A request as it was taken up."""
+    """A publish request, with the state of its dataset when planning began."""
 
     request: PublishRequest
     dataset: Dataset
     dataset_revision: Revision
-    """Revision of the dataset's declaration."""
+    """The revision of the dataset's declaration."""
     number: EpochNumber
-    """Of the epoch to come."""
+    """The number of the epoch to open."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PlannedPublish(TakenRequest):
-    """A request whose snapshot was planned and cut, and whose load plan is stored."""
+    """A request whose snapshot has been planned and sharded, and whose load plan is stored."""
 
     snapshot: SourceSnapshot
     plan: LoadPlan
@@ -103,7 +102,7 @@ class PlannedPublish(TakenRequest):
     is_extract: bool = False
     """Whether the connector extracted the rows from a database."""
     source_version: str = ""
-    """As in `Epoch`."""
+    """See `Epoch.source_version`."""
 
     @property
     def shards(self) -> tuple[ShardSummary, ...]:
@@ -111,7 +110,7 @@ class PlannedPublish(TakenRequest):
 
 
 def next_number(view: ClusterView, dataset: DatasetId) -> EpochNumber:
-    """The number of the dataset's next epoch; never one that was used before."""
+    """Return the number of the dataset's next epoch, which has never been used before."""
     used = [epoch.number for epoch in view.epochs_of(dataset)]
     serving = view.serving(dataset)
     if serving is not None:
@@ -125,8 +124,7 @@ def next_number(view: ClusterView, dataset: DatasetId) -> EpochNumber:
 
 
 def can_take_up(view: ClusterView, request: PublishRequest) -> bool:
-    """Whether the request's turn has come: its dataset has no epoch on its way, and there is
-    a host to load on."""
+    """Return whether the request can start: its dataset has no open epoch and a host is alive."""
     return (
         is_declared(view, request.dataset_id)
         and view.open_epoch(request.dataset_id) is None
@@ -136,9 +134,11 @@ def can_take_up(view: ClusterView, request: PublishRequest) -> bool:
 
 
 def answer_served(round_: Round, request: PublishRequest) -> Commit | None:
-    """The request's answer where it names the snapshot that is served, or the dataset is held
-    there, and nothing else would be loaded than is in memory: its source may not have that snapshot
-    any more. None: the source must be asked."""
+    """Resolve a request for the serving snapshot without contacting the source, if possible.
+
+    This applies if the request or a hold names the serving snapshot and a reload would change
+    nothing. The source may no longer have that snapshot. Return None if the source must be read.
+    """
     view = round_.view
     dataset, serving = view.dataset(request.dataset_id), view.serving_epoch(request.dataset_id)
     if dataset is None or serving is None or serving.snapshot_id is None:
@@ -150,9 +150,14 @@ def answer_served(round_: Round, request: PublishRequest) -> Commit | None:
 
 
 def _digest(dataset: Dataset) -> str:
-    """A hash of what decides what an epoch holds, and where. A new setting must not change it:
-    after an upgrade a held dataset would ask its source for a snapshot that may be gone."""
-    return digest(_Declaration(*(getattr(dataset, name) for name in _DECIDING), 0.0, None, None))
+    """Hash the settings that determine an epoch's contents and placement.
+
+    Adding a setting must not change the hash. Otherwise, after an upgrade, a held dataset would
+    reload a snapshot that its source may no longer have.
+    """
+    return digest(
+        _Declaration(*(getattr(dataset, name) for name in _HASHED_FIELDS), 0.0, None, None)
+    )
 
 
 def _source_query(planned: PlannedPublish) -> str:
@@ -161,7 +166,7 @@ def _source_query(planned: PlannedPublish) -> str:
 
 
 def is_current(view: ClusterView, taken: TakenRequest) -> bool:
-    """Whether what was taken up is still what is asked for; else it must be planned again."""
+    """Return whether the request and its dataset are unchanged since planning began."""
     declared = view.get(dataset_path(taken.dataset.dataset_id))
     return (
         taken.request.is_same(view.publish_request(taken.dataset.dataset_id))
@@ -171,8 +176,8 @@ def is_current(view: ClusterView, taken: TakenRequest) -> bool:
     )
 
 
-def held_columns(snapshot: SourceSnapshot, tasks: Sequence[LoadTask]) -> tuple[Column, ...]:
-    """The columns of the epoch: those that its shards hold."""
+def epoch_columns(snapshot: SourceSnapshot, tasks: Sequence[LoadTask]) -> tuple[Column, ...]:
+    """Return the epoch's columns, which are the columns of its shards."""
     return tasks[0].columns if tasks else snapshot.columns
 
 
@@ -182,26 +187,25 @@ def load_plan(
     snapshot: SourceSnapshot,
     tasks: tuple[LoadTask, ...],
 ) -> tuple[LoadPlan, bytes]:
-    """The load plan of epoch `number`, and its bytes.
+    """Return the load plan of epoch `number` and its encoded form.
 
     Raises:
-        NotAcceleratable: there is not a single shard to load, or each load of one would hold
-            other rows.
+        NotAcceleratable: If there are no shards, or the row filter is not deterministic.
     """
     why_not = row_filter.refusal(str(dataset.dataset_id), dataset.row_filter)
     if why_not is not None:
         raise NotAcceleratable(why_not)
     if not tasks:
         raise NotAcceleratable(
-            f"snapshot {snapshot.snapshot_id} of {dataset.dataset_id} was cut into no shards; "
-            "publish one with data"
+            f"Snapshot {snapshot.snapshot_id} of {dataset.dataset_id} produced no shards. "
+            "Publish a snapshot that contains data."
         )
     plan = LoadPlan(
         tenant=dataset.tenant,
         dataset=dataset.name,
         epoch=number,
         snapshot_id=snapshot.snapshot_id,
-        columns=held_columns(snapshot, tasks),
+        columns=epoch_columns(snapshot, tasks),
         tasks=tasks,
         cut=cut_digest(dataset, tasks[0]),
     )
@@ -209,57 +213,63 @@ def load_plan(
 
 
 def open_epoch(round_: Round, planned: PlannedPublish) -> Commit:
-    """The commit that answers the request: `Epoch(LOADING)` with its placement, or only the
-    request's deletion if the dataset serves that very snapshot.
+    """Return the commit that resolves the request by opening a LOADING epoch and its placement.
+
+    If the dataset already serves the same snapshot, the commit opens no epoch.
 
     Raises:
-        QuotaExceeded: the tenant's or the hosts' memory does not hold it.
-        NotAcceleratable: it has more shards than a record takes.
+        QuotaExceeded: If the epoch does not fit in the tenant's or the hosts' memory.
+        NotAcceleratable: If the epoch has too many shards for one record.
     """
     view, dataset = round_.view, planned.dataset
     epoch = _new_epoch(round_, planned)
     serving = view.serving_epoch(dataset.dataset_id)
     if serving is not None and _is_same(serving, epoch) and _can_stay(view, serving, dataset):
         version = epoch.source_version or serving.source_version
-        looked_at = replace(
+        updated = replace(
             serving,
             notices=(*epoch.notices, *contradiction_notices(serving.contradictions)),
             incomplete=epoch.incomplete,
             source_version=version,
         )
-        return _nothing_new(round_, planned.request, looked_at)
-    if serving is not None and epoch.is_older_than(serving):  # its table was rolled back
-        epoch = _because(epoch, f"it is older than {serving.snapshot_id}, served until now")
-    held = residency(view, dataset, epoch.shards, epoch.columns)
+        return _nothing_new(round_, planned.request, updated)
+    if serving is not None and epoch.is_older_than(serving):  # The table was rolled back.
+        epoch = _with_reason(epoch, f"it is older than the previously served {serving.snapshot_id}")
+    placed = residency(view, dataset, epoch.shards, epoch.columns)
     placement = Placement(
         tenant=epoch.tenant,
         dataset=epoch.dataset,
         epoch=epoch.number,
-        hosts=held.hosts,
-        cold_because=held.cold_because,
+        hosts=placed.hosts,
+        cold_because=placed.cold_because,
     )
     if placement.cold_shards:
-        epoch = _because(epoch, describe_placement(placement))
+        epoch = _with_reason(epoch, describe_placement(placement))
     _check_size(epoch, placement)
-    answer = round_.commit(
+    commit = round_.commit(
         f"{epoch} opens: {epoch.reason}",
-        (*_answers(planned.request), epoch.path, placement.path, quotas_unchanged(view)),
+        (
+            *_request_requirements(planned.request),
+            epoch.path,
+            placement.path,
+            quotas_unchanged(view),
+        ),
         Put(epoch),
         Put(placement),
-        answered(round_, planned.request),
+        complete_request(round_, planned.request),
     )
-    return noted_in_set(view, epoch.dataset_id, epoch, answer)
+    return noted_in_set(view, epoch.dataset_id, epoch, commit)
 
 
-def _because(epoch: Epoch, more: str) -> Epoch:
-    """`epoch` with `more` in the reason of its state."""
+def _with_reason(epoch: Epoch, more: str) -> Epoch:
+    """Return `epoch` with `more` appended to the reason for its current state."""
     line = epoch.story[-1]
     line = replace(line, because=f"{line.because}; {more}")
     return replace(epoch, story=(*epoch.story[:-1], line))
 
 
 def is_short_of_memory(view: ClusterView, planned: PlannedPublish) -> bool:
-    """Whether more of the snapshot would be cold than its dataset's owner wants."""
+    """Return whether a lack of memory would leave more shards cold than the settings intend."""
     dataset = planned.dataset
     if dataset.cold is ColdPolicy.REFUSE:
         return False
@@ -270,8 +280,10 @@ def is_short_of_memory(view: ClusterView, planned: PlannedPublish) -> bool:
 
 
 def make_room(round_: Round, planned: PlannedPublish, could_evict: CouldEvict) -> Commit | None:
-    """Ends a retained epoch that is in the way of the snapshot; None: that would not help, not even
-    with evictions."""
+    """Return a commit that retires a retained epoch to make room for the snapshot.
+
+    Return None if that would not help, even together with evictions.
+    """
     dataset, shards = planned.dataset, planned.shards
 
     def place(view: ClusterView) -> None:
@@ -284,14 +296,14 @@ def make_room(round_: Round, planned: PlannedPublish, could_evict: CouldEvict) -
 def refuse(
     round_: Round, request: PublishRequest, error: AccelError, planned: PlannedPublish | None = None
 ) -> Commit:
-    """The commit that answers the request with a FAILED epoch and its reason."""
+    """Return the commit that resolves the request with a FAILED epoch and its reason."""
     dataset = request.dataset_id
     declared = round_.view.dataset(dataset)
     failed_snapshot = snapshot_to_publish(declared, request) if declared else None
-    released, and_so = without_failed_hold(round_.view, dataset, failed_snapshot)
+    released, hold_note = without_failed_hold(round_.view, dataset, failed_snapshot)
     if isinstance(error, SnapshotGone):
-        and_so += describe_stay(round_.view, dataset, failed_snapshot)
-    because = f"{error.code}: {error}{and_so}"
+        hold_note += describe_stay(round_.view, dataset, failed_snapshot)
+    because = f"{error.code}: {error}{hold_note}"
     if planned is not None:
         epoch = _new_epoch(round_, planned)
     else:
@@ -315,20 +327,20 @@ def refuse(
         replicas=epoch.replicas,
         source_version=epoch.source_version,
         noticed_ns=_noticed_ns(round_, request),
-        columns=epoch.columns,  # its fallback engine may answer for it
+        columns=epoch.columns,  # The dataset's fallback engine may still serve queries.
         names_in_snapshot=epoch.names_in_snapshot,
         row_filter=epoch.row_filter,
         publish_nonce=request.nonce,
         story=(EpochEvent(at_ns=round_.now_ns, state=EpochState.FAILED, because=because),),
     )
-    answer = round_.commit(
+    commit = round_.commit(
         f"{failed} failed: {because}",
-        (*_answers(request), failed.path),
+        (*_request_requirements(request), failed.path),
         Put(failed),
-        answered(round_, request),
+        complete_request(round_, request),
         *((Put(released),) if released else ()),
     )
-    return noted_in_set(round_.view, dataset, failed, answer)
+    return noted_in_set(round_.view, dataset, failed, commit)
 
 
 def _new_epoch(round_: Round, planned: PlannedPublish) -> Epoch:
@@ -337,11 +349,11 @@ def _new_epoch(round_: Round, planned: PlannedPublish) -> Epoch:
     rows = sum(task.rows for task in tasks if task.rows is not None)
     because = (
         f"{request.requested_by} published snapshot {snapshot.snapshot_id}: "
-        f"{counted(len(tasks), 'shard')}, {counted(rows, 'row')} promised"
+        f"{counted(len(tasks), 'shard')}, {counted(rows, 'row')} expected"
     )
-    notices = snapshot.notices[:_MOST_NOTICES]
-    if len(snapshot.notices) > _MOST_NOTICES:
-        notices += (f"and {len(snapshot.notices) - _MOST_NOTICES} more",)
+    notices = snapshot.notices[:_MAX_NOTICES]
+    if len(snapshot.notices) > _MAX_NOTICES:
+        notices += (f"and {len(snapshot.notices) - _MAX_NOTICES} more",)
     because = "; ".join((because, *notices))
     return Epoch(
         tenant=planned.dataset.tenant,
@@ -379,7 +391,7 @@ def _new_epoch(round_: Round, planned: PlannedPublish) -> Epoch:
 def _inherited(
     view: ClusterView, dataset: DatasetId, snapshot: SourceSnapshot
 ) -> tuple[Contradiction, ...]:
-    """Return the known contradictions of the table: the rows that showed them may now be cold."""
+    """Return the table's known contradictions, because the rows that showed them may now be cold."""
     table = snapshot.snapshot_id.table_uuid
     return one_per_column(
         contradiction
@@ -390,14 +402,14 @@ def _inherited(
 
 
 def _noticed_ns(round_: Round, request: PublishRequest) -> int:
-    """Trying again does not make data less stale."""
+    """Return when new data was first noticed. Retrying a failed publish does not reset this."""
     failed = round_.view.last_failure(request.dataset_id)
     before = failed.noticed_ns if failed else 0
     return min(before or request.requested_at_ns, round_.now_ns)
 
 
 def _served_before(serving: Epoch | None, snapshot: SourceSnapshot) -> tuple[ServedSnapshot, ...]:
-    """The other snapshots of the table of `snapshot` that were served until now."""
+    """Return the other snapshots of the same table that have been served so far."""
     if serving is None or serving.snapshot_id is None:
         return ()
     served = ServedSnapshot(snapshot_id=serving.snapshot_id, sequence=serving.sequence)
@@ -406,13 +418,14 @@ def _served_before(serving: Epoch | None, snapshot: SourceSnapshot) -> tuple[Ser
         one
         for one in (served, *serving.served_before)
         if one.snapshot_id.table_uuid == now.table_uuid
-        and one.snapshot_id.snapshot != now.snapshot  # which may have another schema by now
+        # The same snapshot may have a different schema by now.
+        and one.snapshot_id.snapshot != now.snapshot
     )
-    return tuple(others)[:_MOST_SERVED]
+    return tuple(others)[:_MAX_SERVED_BEFORE]
 
 
 def shard_summaries(tasks: Sequence[LoadTask]) -> tuple[ShardSummary, ...]:
-    """What an epoch's record says of its shards."""
+    """Return the summary of each shard for the epoch's record."""
     return tuple(
         ShardSummary(
             shard_id=task.shard_id,
@@ -426,19 +439,19 @@ def shard_summaries(tasks: Sequence[LoadTask]) -> tuple[ShardSummary, ...]:
 
 
 def _check_size(epoch: Epoch, *others: Placement) -> None:
-    """Raise `NotAcceleratable` if the records are larger than the store takes."""
+    """Raise `NotAcceleratable` if the records exceed the metastore's size limit."""
     size = sum(len(encode(record)) for record in (epoch, *others))
     size += ROLLUP_BYTES * len(epoch.rollups) * len(epoch.shards)
     if size > MAX_EPOCH_BYTES:
         raise NotAcceleratable(
-            f"{epoch.dataset_id}: {len(epoch.shards):,} shards and {len(epoch.columns):,} columns "
-            f"take {size:,} bytes of records, and the state store takes {MAX_EPOCH_BYTES:,}; "
-            "raise shard_target_bytes, or hold fewer columns"
+            f"The records of {epoch.dataset_id} need {size:,} bytes for {len(epoch.shards):,} "
+            f"shards and {len(epoch.columns):,} columns, which exceeds the metastore's limit of "
+            f"{MAX_EPOCH_BYTES:,}. Raise shard_target_bytes or load fewer columns."
         )
 
 
 def _is_same(serving: Epoch, epoch: Epoch) -> bool:
-    """The same snapshot, held in the same way: a changed declaration makes other shards."""
+    """Return whether both epochs have the same snapshot, shards and residency settings."""
     return (
         serving.snapshot_id == epoch.snapshot_id
         and serving.columns == epoch.columns
@@ -450,11 +463,13 @@ def _is_same(serving: Epoch, epoch: Epoch) -> bool:
 
 def _can_stay(view: ClusterView, serving: Epoch, dataset: Dataset) -> bool:
     """Return whether a new epoch of the served snapshot would gain nothing."""
-    return not _warms_up(view, serving, dataset) and not lacks_watermark(view, dataset, serving)
+    return not _would_load_more(view, serving, dataset) and not lacks_watermark(
+        view, dataset, serving
+    )
 
 
-def _warms_up(view: ClusterView, serving: Epoch, dataset: Dataset) -> bool:
-    """Whether memory holds more of the served snapshot by now than it did."""
+def _would_load_more(view: ClusterView, serving: Epoch, dataset: Dataset) -> bool:
+    """Return whether more shards of the serving snapshot would fit in memory now."""
     placement = view.placement(serving.dataset_id, serving.number)
     if placement is None or not placement.cold_shards:
         return False
@@ -466,29 +481,31 @@ def _warms_up(view: ClusterView, serving: Epoch, dataset: Dataset) -> bool:
 
 
 def _nothing_new(round_: Round, request: PublishRequest, serving: Epoch) -> Commit:
-    """The request's deletion, and `serving` as it is to be. What failed since the snapshot was
-    opened is made good by it."""
+    """Return the commit that resolves a request without a new epoch.
+
+    It stores any changes to `serving`, and marks the dataset's last failure as resolved.
+    """
     failed = round_.view.last_failure(request.dataset_id)
     changed = [] if failed is None else [replace(failed, is_made_good=True)]
     if serving != round_.view.serving_epoch(request.dataset_id):
         changed.append(serving)
-    answer = round_.commit(
-        f"{serving} serves snapshot {serving.snapshot_id} already: nothing new to publish",
-        (*_answers(request), serving.path, *(epoch.path for epoch in changed)),
-        answered(round_, request),
+    commit = round_.commit(
+        f"{serving} already serves snapshot {serving.snapshot_id}: nothing new to publish",
+        (*_request_requirements(request), serving.path, *(epoch.path for epoch in changed)),
+        complete_request(round_, request),
         *map(Put, changed),
     )
-    return noted_in_set(round_.view, request.dataset_id, None, answer)
+    return noted_in_set(round_.view, request.dataset_id, None, commit)
 
 
-def answered(round_: Round, request: PublishRequest) -> Put | Delete:
-    """The end of `request`: what waits behind it by now takes its place."""
+def complete_request(round_: Round, request: PublishRequest) -> Put | Delete:
+    """Return the change that removes `request`, or replaces it with the one queued behind it."""
     stored = round_.view.publish_request(request.dataset_id)
     return Put(stored.next) if stored and stored.next else Delete(request.path)
 
 
-def _answers(request: PublishRequest) -> tuple[tuple[str, ...], ...]:
-    """What every answer to a request rests on."""
+def _request_requirements(request: PublishRequest) -> tuple[tuple[str, ...], ...]:
+    """Return the paths that must be unchanged for any commit that resolves `request`."""
     dataset = request.dataset_id
     return (
         publish_path(dataset),

@@ -1,4 +1,4 @@
-"""Takes back the pins of a cluster that ends for good."""
+"""Releases the pins of a cluster that is being shut down permanently."""
 
 from __future__ import annotations
 
@@ -17,16 +17,18 @@ from accel_dask.scheduler_plugin.epochs.cleanup import pin_prefix
 
 logger = logging.getLogger(__name__)
 
-_MOST_SECONDS: Final = 10.0
+_TIMEOUT_SECONDS: Final = 10.0
 
 
 def release_pins(
     view: ClusterView,
     open_source: Callable[[Dataset], SnapshotSource],
-    seconds: float = _MOST_SECONDS,
+    seconds: float = _TIMEOUT_SECONDS,
 ) -> None:
-    """Remove what the cluster of `view` has pinned at its datasets' sources, once its masters have
-    ended. What does not answer within `seconds` is left: a pin does not last for ever."""
+    """Remove the cluster's pins from the sources of its datasets, after its masters have exited.
+
+    A source that does not respond within `seconds` is skipped, and its pins eventually expire.
+    """
     meta = view.meta
     if meta is None:
         return
@@ -51,4 +53,8 @@ def _release(
             for label in source.pinned_labels(prefix):
                 source.unpin(label)
     except AccelError as error:
-        logger.info("what %s has pinned stays for some days: %s", dataset.dataset_id, error)
+        logger.info(
+            "The pins of %s could not be released and will expire in a few days: %s",
+            dataset.dataset_id,
+            error,
+        )

@@ -1,5 +1,7 @@
-"""Which datasets are to be looked at for a new snapshot, and what was seen of them. Pure state:
-the controller asks the sources."""
+"""Tracks which datasets are due to be polled for a new snapshot, and what each poll found.
+
+This module does no I/O. The controller contacts the sources.
+"""
 
 from __future__ import annotations
 
@@ -16,20 +18,22 @@ from accel_dask.model.views.incremental import Incremental
 from accel_dask.scheduler_plugin.round import is_declared
 
 _REPORT_SECONDS: Final = 15.0
-"""Between two reports, at least; more where they are long."""
+"""The minimum interval between reports. It grows with the size of the report."""
 _REPORTED_PER_SECOND: Final = 20
 _MAX_REPORTED: Final = 2000
-"""Polls in a report, the failing ones first: it is one record, which every process decodes."""
+"""The maximum number of polls per report, failing ones first. A report is a single record that
+every process decodes.
+"""
 _ERROR_LENGTH: Final = 300
 _WAITS_SECONDS: Final = 2.0
-"""In their place, when what a publish waits for has changed."""
+"""The shorter interval that applies when the reason that a publish is waiting has changed."""
 _MIN_RETRY_SECONDS: Final = 2.0
 _MAX_RETRY_SECONDS: Final = 60.0
-"""Or ten polls, if that is longer."""
+"""The maximum delay before a failed publish is retried, unless ten poll intervals are longer."""
 
 
 @dataclass(slots=True)
-class _Seen:
+class _PollState:
     checked_ns: int = 0
     version: str | None = None
     failures: int = 0
@@ -38,25 +42,24 @@ class _Seen:
 
 
 class Poller:
-    """Remembers the version that each polled dataset was last published at."""
+    """Remembers the source version at which each polled dataset was last published."""
 
     def __init__(self) -> None:
-        self._seen: dict[DatasetId, _Seen] = {}
+        self._seen: dict[DatasetId, _PollState] = {}
         self._reported: Polls | None = None
         self._reported_ns = 0
-        self._has_news = False
+        self._has_changes = False
         self._due = Incremental[Dataset]((Dataset,), depth=2)
         self._view = ClusterView(0, {})
         self._now_ns = 0
 
     def due(self, view: ClusterView, now_ns: int) -> Iterator[Dataset]:
-        """Datasets whose source is to be asked now: their time has come and nothing of them
-        is on its way. The one that has waited longest comes first."""
-        if now_ns < self._now_ns:  # a clock that was set back must not end the polling
+        """Return the datasets that are due for a poll and not being published, longest due first."""
+        if now_ns < self._now_ns:  # Polling must continue if the clock is set back.
             self._due = Incremental((Dataset,), depth=2)
-        for _, was, declared in view.changes_since(self._view, Dataset):
-            if was is not None and declared is None:
-                self._forget(was.record.dataset_id)
+        for _, previous, declared in view.changes_since(self._view, Dataset):
+            if previous is not None and declared is None:
+                self._forget(previous.record.dataset_id)
         self._view, self._now_ns = view, now_ns
         self._due.update(view, self._if_due, now_ns / 1e9)
         return iter(self._due.results.values())
@@ -76,57 +79,57 @@ class Poller:
         return dataset if is_idle else None
 
     def _forget(self, dataset: DatasetId) -> None:
-        self._has_news |= self._seen.pop(dataset, None) is not None
+        self._has_changes |= self._seen.pop(dataset, None) is not None
 
-    def _to_change(self, dataset: Dataset) -> _Seen:
+    def _mutable_state(self, dataset: Dataset) -> _PollState:
         if self._view.revision and self._view.get(dataset.path) is None:
-            return _Seen()  # deleted while its source was asked
-        self._has_news = True
+            return _PollState()  # The dataset was deleted during the poll.
+        self._has_changes = True
         self._due.touch(dataset.path)
-        return self._seen.setdefault(dataset.dataset_id, _Seen())
+        return self._seen.setdefault(dataset.dataset_id, _PollState())
 
     def is_new(self, view: ClusterView, dataset: Dataset, version: str, now_ns: int) -> bool:
-        """Take note of `version`; whether to publish it."""
-        seen = self._to_change(dataset)
+        """Record `version`, and return whether it should be published."""
+        seen = self._mutable_state(dataset)
         seen.checked_ns, seen.failures, seen.error = now_ns, 0, ""
         known, seen.version = seen.version or _published(view, dataset), version
         if version != known:
             return True
         failed = view.last_failure(dataset.dataset_id)
-        if failed is None:  # what is known may be of a dataset of this name that was deleted
+        if failed is None:  # The known version may belong to a deleted dataset of the same name.
             return view.serving(dataset.dataset_id) is None
-        # As long again as it has been failing: a short fault is soon made good.
+        # Wait as long as the publish has been failing, so that a brief failure is retried soon.
         failing = max(_MIN_RETRY_SECONDS, (failed.since_ns - failed.noticed_ns) / 1e9)
-        patience = min(failing, max(_MAX_RETRY_SECONDS, 10 * dataset.poll_seconds))
-        return abs(now_ns - failed.since_ns) > patience * 1e9
+        delay = min(failing, max(_MAX_RETRY_SECONDS, 10 * dataset.poll_seconds))
+        return abs(now_ns - failed.since_ns) > delay * 1e9
 
     def seen_version(self, dataset: Dataset) -> str:
-        """What was last taken note of; empty: nothing in this term."""
+        """Return the last recorded version, or an empty string if there is none in this term."""
         seen = self._seen.get(dataset.dataset_id)
         return (seen.version if seen else None) or ""
 
     def not_requested(self, dataset: Dataset) -> None:
-        """The version just taken note of could not be published: it is still new."""
-        self._to_change(dataset).version = None
+        """Forget the last recorded version, because the request to publish it was not written."""
+        self._mutable_state(dataset).version = None
 
     def could_not_ask(self, dataset: Dataset, now_ns: int, error: str) -> None:
-        """The source did not answer: ask again at the next poll."""
-        seen = self._to_change(dataset)
+        """Record a failed poll. The source is polled again at the next interval."""
+        seen = self._mutable_state(dataset)
         if not seen.failures:
             seen.failing_since_ns = now_ns
         seen.checked_ns, seen.failures, seen.error = now_ns, seen.failures + 1, error
 
     def report(self, now_ns: int, readings: tuple[Reading, ...] = ()) -> Polls | None:
-        """What operators should know by now; None: nothing new, or it is too early."""
+        """Return a report for operators, or None if nothing has changed or it is too early."""
         last = self._reported or Polls()
-        patience = max(_REPORT_SECONDS, min(len(self._seen), _MAX_REPORTED) / _REPORTED_PER_SECOND)
+        delay = max(_REPORT_SECONDS, min(len(self._seen), _MAX_REPORTED) / _REPORTED_PER_SECOND)
         if _waits(readings) != _waits(last.readings):
-            patience = _WAITS_SECONDS
-        is_early = 0 <= now_ns - self._reported_ns < patience * 1e9
-        if is_early or not (self._has_news or readings != last.readings):
+            delay = _WAITS_SECONDS
+        is_early = 0 <= now_ns - self._reported_ns < delay * 1e9
+        if is_early or not (self._has_changes or readings != last.readings):
             return None
-        self._has_news = False
-        told = sorted(self._seen.items(), key=lambda item: (not item[1].failures, item[0]))
+        self._has_changes = False
+        by_priority = sorted(self._seen.items(), key=lambda item: (not item[1].failures, item[0]))
         polls = tuple(
             Poll(
                 tenant=dataset.tenant,
@@ -136,7 +139,7 @@ class Poller:
                 error=seen.error[:_ERROR_LENGTH],
                 failing_since_ns=seen.failing_since_ns if seen.failures else 0,
             )
-            for dataset, seen in sorted(told[:_MAX_REPORTED])
+            for dataset, seen in sorted(by_priority[:_MAX_REPORTED])
             if seen.checked_ns
         )
         report = Polls(polls=polls, readings=readings)
@@ -151,9 +154,12 @@ def _waits(readings: tuple[Reading, ...]) -> set[tuple[str, str, str]]:
 
 
 def _published(view: ClusterView, dataset: Dataset) -> str | None:
-    """The version that the newest epoch was planned at. An operator who went back to an older
-    snapshot did so knowing it: a new leader must not undo that. What a rollback or a hold has
-    dropped is news again after the release."""
+    """Return the source version at which the newest epoch was planned.
+
+    An operator who published an older snapshot knew about that version, so a new leader must not
+    publish it again. However, a version that a rollback or a hold dropped counts as new once the
+    hold is released.
+    """
     versions = (
         epoch.source_version
         for epoch in reversed(view.epochs_of(dataset.dataset_id))

@@ -1,7 +1,7 @@
-"""Cut a snapshot so that a refresh loads little more than what has changed. Pure.
+"""Shards a snapshot so that a refresh loads little more than what changed. This is pure.
 
-Served shards whose files are all still there stay as they are, those that lost a few are trimmed,
-and the remaining files become new shards. `merges/` joins these as they age.
+Serving shards whose files all still exist are reused, shards that lost a few files are trimmed, and
+the remaining files become new shards. `merges/` combines these as they age.
 """
 
 from __future__ import annotations
@@ -21,57 +21,59 @@ from accel_dask.scheduler_plugin.epochs.trim import trim
 
 _TINY_BYTES: Final = MIB // 2
 _TINY_FILES: Final = 16
-"""A shard below both is loaded again in less time than a loader takes to start."""
+"""A shard below both limits reloads in less time than a loader takes to start."""
 MOST_SMALL_SHARDS: Final = 32
-"""With more, merges do not keep up, for lack of CPU or memory."""
+"""More small shards than this mean that merging is not keeping up, for lack of CPU or memory."""
 
 
 def cut_refresh(
     dataset: Dataset, snapshot: SourceSnapshot, served: LoadPlan, merged: LoadTask | None = None
 ) -> tuple[LoadTask, ...]:
-    """The load tasks of `snapshot`, every file in exactly one, with as much of `served` as can
-    stay. `merged` takes the place of its parts, if these stay and anything else has changed.
+    """Return the load tasks of `snapshot`, reusing as many shards of `served` as possible.
+
+    Every file is in exactly one task. `merged` replaces its parts if they are all reused and
+    something else has changed.
 
     Raises:
-        SchemaUnsupported: as `cut_shards`.
+        SchemaUnsupported: In the same cases as `cut_shards`.
     """
     (empty,) = cut_shards(dataset, replace(snapshot, files=()))
     files = {file.path: file for file in snapshot.files}
     before = [file for shard in served.tasks for file in shard.files]
-    has_twins = len(files) < len(snapshot.files) or len({f.path for f in before}) < len(before)
-    if not dataset.merges_shards or served.cut != cut_digest(dataset, empty) or has_twins:
+    has_duplicates = len(files) < len(snapshot.files) or len({f.path for f in before}) < len(before)
+    if not dataset.merges_shards or served.cut != cut_digest(dataset, empty) or has_duplicates:
         return cut_shards(dataset, snapshot)
     unchanged = {file.path for file in before if files.get(file.path) == file}
     if len(unchanged) == len(files) == len(before):
         return served.tasks
-    kept, trimmed = [], []
+    reused, trimmed = [], []
     for shard in served.tasks:
         if shard.files and all(file.path in unchanged for file in shard.files):
-            kept.append(replace(shard, age=shard.age + 1, made_of=(), without=()))
+            reused.append(replace(shard, age=shard.age + 1, made_of=(), without=()))
         elif dataset.spread is not Spread.SPREAD and (rest := trim(shard, unchanged)):
             trimmed.append(rest)
     if dataset.spread is Spread.SPREAD:
-        kept = _apart_from_new_files(kept, snapshot, dataset.shard_target_bytes)
-    kept = [*(with_merged(kept, merged) if merged else kept), *trimmed]
-    if _remaining(snapshot, kept):
-        again = {shard.shard_id for shard in _loaded_again(kept, dataset)}
-        kept = [shard for shard in kept if shard.shard_id not in again]
-    remaining = _remaining(snapshot, kept)
+        reused = _apart_from_new_files(reused, snapshot, dataset.shard_target_bytes)
+    reused = [*(with_merged(reused, merged) if merged else reused), *trimmed]
+    if _remaining(snapshot, reused):
+        reloaded = {shard.shard_id for shard in _shards_to_reload(reused, dataset)}
+        reused = [shard for shard in reused if shard.shard_id not in reloaded]
+    remaining = _remaining(snapshot, reused)
     new = cut_shards(dataset, replace(snapshot, files=remaining)) if remaining else ()
-    return in_order([*kept, *new]) or (empty,)
+    return in_order([*reused, *new]) or (empty,)
 
 
 def merged_task(served: LoadPlan, parts: Sequence[ShardId]) -> LoadTask:
-    """The shard with all files of `parts`. Its id is that of these files, however it is built."""
+    """Return the shard with all files of `parts`. Its ID does not depend on how it is built."""
     files = (file for shard in served.tasks if shard.shard_id in parts for file in shard.files)
     return replace(with_files(served.tasks[0], files), made_of=tuple(parts), age=1)
 
 
 def with_merged(shards: Sequence[LoadTask], merged: LoadTask) -> tuple[LoadTask, ...]:
-    """`shards` with `merged` in place of its parts; as they are, if a part is missing."""
+    """Return `shards` with `merged` in place of its parts, or unchanged if a part is missing."""
     others = [shard for shard in shards if shard.shard_id not in merged.made_of]
     parts = [shard for shard in shards if shard.shard_id in merged.made_of]
-    # Ids leave out what is only known about files and columns, which may have changed.
+    # Shard IDs omit metadata about files and columns, which may have changed.
     is_same = {file for part in parts for file in part.files} == set(merged.files) and all(
         part.columns == merged.columns for part in parts
     )
@@ -79,15 +81,18 @@ def with_merged(shards: Sequence[LoadTask], merged: LoadTask) -> tuple[LoadTask,
 
 
 def _remaining(snapshot: SourceSnapshot, shards: Iterable[LoadTask]) -> tuple[DataFile, ...]:
-    held = {file.path for shard in shards for file in shard.files}
-    return tuple(file for file in snapshot.files if file.path not in held)
+    covered = {file.path for shard in shards for file in shard.files}
+    return tuple(file for file in snapshot.files if file.path not in covered)
 
 
 def _apart_from_new_files(
     shards: Sequence[LoadTask], snapshot: SourceSnapshot, target_bytes: int
 ) -> list[LoadTask]:
-    """The shards among whose partitions no new file falls. Queries over several hosts are cheaper
-    where each partition is on one of them; large partitions are in several shards anyway."""
+    """Return the shards whose range of partitions contains no new file.
+
+    Distributed queries are cheaper if each partition is on a single host. Large partitions are
+    ignored, because they span several shards anyway.
+    """
     sizes: Counter[str] = Counter()
     for file in snapshot.files:
         sizes[file.partition] += file.size_bytes
@@ -100,15 +105,15 @@ def _apart_from_new_files(
     ]
 
 
-def _loaded_again(shards: Sequence[LoadTask], dataset: Dataset) -> list[LoadTask]:
-    """Small shards whose files are loaded with the new ones: at most the dataset's target."""
+def _shards_to_reload(shards: Sequence[LoadTask], dataset: Dataset) -> list[LoadTask]:
+    """Return the small shards to reload together with the new files, up to the target size."""
     left = dataset.shard_target_bytes
     small = sorted((s for s in shards if s.source_bytes < left // 4), key=lambda s: s.source_bytes)
     if len(small) <= MOST_SMALL_SHARDS:
         return [s for s in small if s.source_bytes < _TINY_BYTES and len(s.files) < _TINY_FILES][:1]
-    again = []
+    reloaded = []
     for shard in small:
         left -= shard.source_bytes
         if left >= 0:
-            again.append(shard)
-    return again
+            reloaded.append(shard)
+    return reloaded

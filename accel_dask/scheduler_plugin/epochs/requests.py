@@ -1,7 +1,7 @@
-"""Publish requests on their way: asks the sources in the background, answers with commits.
+"""Handles publish requests: plans snapshots in background jobs and returns the commits.
 
-A publish waits for nothing else that is asked of its dataset's source: polls and the care for pins
-give way to it. Only the control loop calls in.
+A publish takes precedence over polls and pin maintenance for the same source. Only the control loop
+may call this module.
 """
 
 from __future__ import annotations
@@ -72,22 +72,22 @@ from accel_dask.scheduler_plugin.round import Round, is_declared
 logger = logging.getLogger(__name__)
 
 OpenSource = Callable[[Dataset], SnapshotSource]
-_Ask = Callable[[SnapshotSource], object]
+_SourceAction = Callable[[SnapshotSource], object]
 
 _PLAN: Final = "plan"
 _POLL: Final = "poll"
 _UNPIN: Final = "unpin"
 _SWEEP: Final = "sweep"
-_MOST_SECONDS: Final = {_POLL: 60.0, _UNPIN: 60.0, _SWEEP: 60.0}
-"""A source that takes longer is given up; its thread is left behind."""
-_MOST_LEFT: Final = 3
-"""Threads of one dataset that are left behind for plans that nobody wants any more."""
-_TELL_SECONDS: Final = 2.0
-"""What a request waits for is told after so long."""
+_TIMEOUT_SECONDS: Final = {_POLL: 60.0, _UNPIN: 60.0, _SWEEP: 60.0}
+"""A job that exceeds its timeout is abandoned, and its thread is left running."""
+_MAX_ABANDONED: Final = 3
+"""The maximum number of abandoned planning threads per dataset."""
+_REPORT_AFTER_SECONDS: Final = 2.0
+"""The reason that a request is waiting is reported after this delay."""
 
 
 class Publishing:
-    """The part of the master that talks to sources."""
+    """The part of the master that communicates with sources."""
 
     def __init__(
         self,
@@ -98,7 +98,7 @@ class Publishing:
         makes_room: Callable[[Round, PlannedPublish], bool],
         could_evict: CouldEvict,
     ) -> None:
-        """`makes_room`: whether a publish should wait, because shards are evicted for it."""
+        """Initialize. `makes_room` returns whether a publish should wait for evictions."""
         self._makes_room = makes_room
         self._could_evict = could_evict
         self._store = store
@@ -111,7 +111,7 @@ class Publishing:
         self._view: ClusterView | None = None
         self._rows_read: dict[DatasetId, int] = {}
         self._taken_at: dict[DatasetId, float] = {}
-        """Of requests that were taken up within the last tick, by the steady clock."""
+        """The monotonic start times of the requests that were started within the last tick."""
 
     def begin_term(self) -> None:
         self._stored.clear()
@@ -119,19 +119,19 @@ class Publishing:
         self._pins = Pins()
 
     def end_term(self) -> None:
-        """Give up what is under way: a master that leads no longer began it."""
+        """Discard the results of all running jobs, because this master no longer leads."""
         for job in self._jobs.values():
             job.is_wanted = False
 
-    def answers(self, round_: Round) -> Iterator[Commit]:
-        """Starts planning what can be taken up; commits for what was planned."""
+    def commits(self, round_: Round) -> Iterator[Commit]:
+        """Start planning the requests that are ready, and yield commits for planned requests."""
         view = self._view = round_.view
-        self._give_up_overdue(round_)
-        rested = round_.ages.now - self._settings.tick_seconds
-        self._taken_at = {key: at for key, at in self._taken_at.items() if at > rested}
+        self._abandon_overdue(round_)
+        cutoff = round_.ages.now - self._settings.tick_seconds
+        self._taken_at = {key: at for key, at in self._taken_at.items() if at > cutoff}
         for request in view.records(PublishRequest):
             if can_take_up(view, request):
-                self._make_way(view, request.dataset_id)
+                self._preempt(view, request.dataset_id)
             job = self._jobs.get(request.dataset_id)
             if job is None:
                 if can_take_up(view, request):
@@ -139,50 +139,53 @@ class Publishing:
                     if served is not None:
                         yield served
                     else:
-                        self._take_up(round_, request)
+                        self._start_planning(round_, request)
             elif job.kind == _PLAN and can_take_up(view, request):
-                commit = self._answer(round_, request, job) if job.is_done else None
+                commit = self._resolve(round_, request, job) if job.is_done else None
                 if commit is not None:
                     yield commit
 
-    def _give_up_overdue(self, round_: Round) -> None:
-        """A source that hangs must not keep its dataset, or all threads, from being published."""
-        limits = _MOST_SECONDS | {_PLAN: round_.settings.plan_seconds}
+    def _abandon_overdue(self, round_: Round) -> None:
+        """Abandon overdue jobs, so that a hung source cannot block its dataset or all threads."""
+        limits = _TIMEOUT_SECONDS | {_PLAN: round_.settings.plan_seconds}
         for key, job in self._jobs.items():
             seconds = limits.get(job.kind)
             if seconds is None or job.is_done or not isinstance(key, DatasetId):
                 continue
             if isinstance(job.subject, TakenRequest) and _extracts(job.subject.dataset):
-                continue  # reading a whole table may take longer, and ends by itself
+                continue  # Reading a whole table may take longer, and has its own timeout.
             if round_.ages.now - job.started > seconds:
                 self._jobs.give_up(
                     key,
                     SourceUnavailable(
-                        f"{key}: the source did not answer within {seconds:g} s; look at it, "
-                        "then publish again"
+                        f"The source of {key} did not respond within {seconds:g} s. Check the "
+                        "source, then publish again."
                     ),
                 )
 
-    def _make_way(self, view: ClusterView, key: DatasetId) -> None:
-        """Leave behind what else is being asked of the dataset's source: it is asked again later,
-        and a slow source, or a busy machine, would hold up the publish by a minute. So also a plan
-        of what is asked for no longer, as at an address that hangs and was corrected."""
+    def _preempt(self, view: ClusterView, key: DatasetId) -> None:
+        """Abandon the dataset's running job, so that a publish can start immediately.
+
+        A poll or pin job is repeated later, and could otherwise delay the publish by a minute. An
+        outdated planning job is abandoned too, for example if it hangs on an address that has since
+        been corrected.
+        """
         job, dataset = self._jobs.get(key), view.dataset(key)
         if job is None or job.is_done or dataset is None:
             return
         if isinstance(job.subject, TakenRequest) and (
-            self._is_wanted(job.subject) or len(self._jobs.left_behind(key)) >= _MOST_LEFT
+            self._is_wanted(job.subject) or len(self._jobs.left_behind(key)) >= _MAX_ABANDONED
         ):
             return
         if _extracts(dataset) and job.kind != _POLL:
-            return  # it removes files that no pin names any more: a plan may need them again
+            return  # The job deletes unpinned files, which a concurrent plan might need again.
         self._jobs.give_up(key, None)
         self._jobs.forget(key)
 
-    def _take_up(self, round_: Round, request: PublishRequest) -> None:
+    def _start_planning(self, round_: Round, request: PublishRequest) -> None:
         view, key = round_.view, request.dataset_id
         if request.turn and key in self._taken_at:
-            return  # a storm has the source asked once a tick
+            return  # A burst of requests reads the source only once per tick.
         declared = view.get(dataset_path(key))
         dataset = view.dataset(key)
         assert declared is not None
@@ -194,9 +197,10 @@ class Publishing:
             dataset_revision=declared.mod_revision,
             number=next_number(view, key),
         )
-        left = self._jobs.left_behind(key)
-        plan = partial(self._plan, taken, view.meta.cluster_id, round_.token, left)
-        # Sources of others that hang may have all threads.
+        abandoned = self._jobs.left_behind(key)
+        plan = partial(self._plan, taken, view.meta.cluster_id, round_.token, abandoned)
+        # A tenant's first plan always gets a thread, even if other tenants' hung sources occupy all
+        # of them.
         is_first = not any(
             isinstance(job.subject, TakenRequest)
             and job.subject.dataset.tenant == key.tenant
@@ -204,7 +208,9 @@ class Publishing:
             for job in self._jobs.values()
         )
         now = round_.ages.now
-        if self._jobs.start(key, _PLAN, taken, now, self._asked(dataset, plan), is_extra=is_first):
+        if self._jobs.start(
+            key, _PLAN, taken, now, self._with_source(dataset, plan), is_extra=is_first
+        ):
             self._taken_at[key] = now
 
     def _plan(
@@ -212,31 +218,36 @@ class Publishing:
         taken: TakenRequest,
         cluster: str,
         token: FencingToken,
-        left: tuple[Job, ...],
+        abandoned: tuple[Job, ...],
         source: SnapshotSource,
     ) -> PlannedPublish:
-        """In the background: snapshot, shards, stored plan, pin. `left`: jobs that still run."""
+        """Plan the snapshot, shard it, pin it and store its load plan. Runs in a job.
+
+        `abandoned` contains the dataset's abandoned jobs that are still running.
+        """
         dataset = taken.dataset
         source.set_monitor(
             PlanMonitor(partial(self._is_wanted, taken), partial(self._note_rows, taken))
         )
         assert self._view is not None
         snapshot = plan_source(self._view, source, dataset, taken.request)
-        if not _extracts(dataset) and not self._is_wanted(taken):  # so it leaves no pin
-            raise LoadError(f"{dataset.dataset_id}: this plan is not wanted any more")
+        # Stop before creating a pin.
+        if not _extracts(dataset) and not self._is_wanted(taken):
+            raise LoadError(f"The plan of {dataset.dataset_id} is no longer needed.")
         cut = partial(cut_beside_served, self._store, self._view, dataset, snapshot)
         is_wanted = partial(self._is_wanted, taken)
         tasks = despite_outage(cut, is_wanted)
         plan, data = load_plan(dataset, taken.number, snapshot, tasks)
-        if self._pins_at(dataset):
+        if self._uses_pins(dataset):
             label = pin_label(cluster, dataset.dataset_id, snapshot.snapshot_id.snapshot)
-            for job in left:
-                if job.subject == Pin(dataset.dataset_id, label):  # it would take back the new one
-                    job.returned.wait(_MOST_SECONDS[_UNPIN])
+            for job in abandoned:
+                # That job would remove the new pin.
+                if job.subject == Pin(dataset.dataset_id, label):
+                    job.returned.wait(_TIMEOUT_SECONDS[_UNPIN])
             try:
                 source.pin(snapshot, label)
             except AccelError as error:
-                logger.warning("%s is loaded without a pin: %s", dataset.dataset_id, error)
+                logger.warning("Loading %s without a pin: %s", dataset.dataset_id, error)
         return PlannedPublish(
             is_extract=_extracts(dataset),
             request=taken.request,
@@ -249,24 +260,27 @@ class Publishing:
         )
 
     def _is_wanted(self, taken: TakenRequest) -> bool:
-        """From any thread."""
+        """Return whether the request's planning job is still needed. Any thread may call this."""
         job = self._jobs.get(taken.dataset.dataset_id)
-        is_ours = job is not None and job.is_wanted and job.subject is taken
-        return is_ours and self._view is not None and is_current(self._view, taken)
+        is_same_job = job is not None and job.is_wanted and job.subject is taken
+        return is_same_job and self._view is not None and is_current(self._view, taken)
 
     def _note_rows(self, taken: TakenRequest, rows: int) -> None:
         self._rows_read[taken.dataset.dataset_id] = rows
 
-    def _answer(self, round_: Round, request: PublishRequest, job: Job) -> Commit | None:
+    def _resolve(self, round_: Round, request: PublishRequest, job: Job) -> Commit | None:
         taken, outcome = job.subject, job.outcome
         assert isinstance(taken, TakenRequest)
         is_held_up = isinstance(outcome, PlannedPublish) and is_held_up_by_merge(
             round_.view, taken.dataset, outcome.plan.tasks
         )
         if is_held_up or not job.is_wanted or not is_current(round_.view, taken):
-            logger.info("%s is planned again: what was asked has changed", request.dataset_id)
+            logger.info(
+                "Planning %s again because its request or settings have changed.",
+                request.dataset_id,
+            )
             if isinstance(outcome, PlannedPublish):
-                self._note_left(round_, outcome)
+                self._record_leftovers(round_, outcome)
             self._forget(request.dataset_id)
             return None
         if not isinstance(outcome, PlannedPublish):
@@ -298,25 +312,25 @@ class Publishing:
         self._jobs.forget(key)
 
     def _may_wait(self, round_: Round, planned: PlannedPublish, job: Job) -> bool:
-        """Whether to wait for memory that is being returned, rather than to refuse."""
+        """Return whether to wait for memory that is being freed instead of rejecting the request."""
         waited = round_.ages.now - job.started
         return waited < self._settings.validate_seconds and memory_is_coming_back(
             round_.view, planned.dataset
         )
 
-    def look_after(self, round_: Round) -> None:
-        """Ends jobs that are over, releases pins, polls."""
+    def run_maintenance(self, round_: Round) -> None:
+        """Collect finished jobs, release pins and poll sources."""
         for key, job in self._jobs.items():
             if isinstance(key, DatasetId) and job.is_done:
                 self._end(round_, key, job)
         planning = [k for k, job in self._jobs.items() if isinstance(k, DatasetId)]
         for dataset, pin in self._pins.releasable(round_.view, planning):
-            if self._pins_at(dataset):
+            if self._uses_pins(dataset):
                 self._start(round_, dataset, _UNPIN, pin, partial(_unpin, pin.label))
             else:
                 self._pins.released(pin)
-        for dataset in self._pins.unswept(round_.view, self._is_asked, round_.ages.now):
-            if self._pins_at(dataset):
+        for dataset in self._pins.unswept(round_.view, self._has_job, round_.ages.now):
+            if self._uses_pins(dataset):
                 self._start(round_, dataset, _SWEEP, dataset, self._sweeping(round_, dataset))
             else:
                 self._pins.swept(dataset.dataset_id, round_.ages.now)
@@ -329,42 +343,46 @@ class Publishing:
             put_record(self._store, report)
 
     def _readings(self, round_: Round) -> Iterator[Reading]:
-        """What requests wait for, where nobody but this master can know."""
+        """Yield the reasons for waiting requests that only this master knows."""
         for request in round_.view.records(PublishRequest):
             key, job = request.dataset_id, self._jobs.get(request.dataset_id)
             if job is None:
                 if key in self._taken_at or not can_take_up(round_.view, request):
                     continue
                 why = "the master is busy with the sources of other datasets"
-            elif round_.ages.now - job.started < _TELL_SECONDS and not self._rows_read.get(key):
+            elif round_.ages.now - job.started < _REPORT_AFTER_SECONDS and not self._rows_read.get(
+                key
+            ):
                 continue
             elif job.is_done:
                 why = "memory is being freed for it"
             else:
-                why = f"its source is slow or does not answer (accel-dask source test {key})"
+                why = f"its source is slow or not responding (accel-dask source test {key})"
             rows = 0 if job is None or job.is_done else self._rows_read.get(key, 0)
             yield Reading(tenant=key.tenant, dataset=key.name, rows=rows, waits_for=why)
 
-    def _is_asked(self, key: DatasetId) -> bool:
+    def _has_job(self, key: DatasetId) -> bool:
         return bool(self._jobs.get(key) or self._jobs.left_behind(key))
 
-    def _pins_at(self, dataset: Dataset) -> bool:
-        """Whether its source is told which snapshots to keep; files of our own always are."""
+    def _uses_pins(self, dataset: Dataset) -> bool:
+        """Return whether the dataset's snapshots are pinned. Database extracts always are."""
         return self._settings.pin_snapshots or _extracts(dataset)
 
     def _start(
-        self, round_: Round, dataset: Dataset, kind: str, subject: object, ask: _Ask
+        self, round_: Round, dataset: Dataset, kind: str, subject: object, action: _SourceAction
     ) -> None:
         key = dataset.dataset_id
-        if not self._jobs.left_behind(key):  # one thread left behind is enough
-            self._jobs.start(key, kind, subject, round_.ages.now, self._asked(dataset, ask))
+        if not self._jobs.left_behind(key):  # Do not accumulate abandoned threads.
+            self._jobs.start(
+                key, kind, subject, round_.ages.now, self._with_source(dataset, action)
+            )
 
-    def _asked(self, dataset: Dataset, ask: _Ask) -> Callable[[], object]:
-        """What asks the dataset's source, which it opens and closes."""
+    def _with_source(self, dataset: Dataset, action: _SourceAction) -> Callable[[], object]:
+        """Return a function that opens the dataset's source, calls `action` on it and closes it."""
 
         def run() -> object:
             with closing(self._open_source(dataset)) as source:
-                return ask(source)
+                return action(source)
 
         return run
 
@@ -372,13 +390,13 @@ class Publishing:
         match job.kind, job.subject, job.outcome:
             case "plan", TakenRequest() as taken, outcome:
                 if isinstance(outcome, PlannedPublish):
-                    self._note_left(round_, outcome)
+                    self._record_leftovers(round_, outcome)
                 request = round_.view.publish_request(key)
                 if taken.request.is_same(request) and job.is_wanted:
-                    return  # not answered yet
+                    return  # The request has not been resolved yet.
             case "unpin", Pin() as pin, outcome:
                 if isinstance(outcome, AccelError):
-                    logger.warning("%s of %s was not released: %s", pin.label, key, outcome)
+                    logger.warning("Could not release pin %s of %s: %s", pin.label, key, outcome)
                 self._pins.released(pin)
             case "sweep", Dataset(), outcome:
                 self._pins.swept(key, round_.ages.now)
@@ -386,19 +404,19 @@ class Publishing:
                     for label in outcome:
                         self._pins.pinned(Pin(key, label))
                 else:
-                    logger.warning("pins that were left behind at %s stay: %s", key, outcome)
+                    logger.warning("Could not clean up leftover pins of %s: %s", key, outcome)
             case "poll", Dataset() as dataset, str() as version:
                 if self._poller.is_new(round_.view, dataset, version, round_.now_ns):
                     self._request(dataset)
             case "poll", Dataset() as dataset, outcome:
-                logger.warning("%s could not be polled: %s", key, outcome)
+                logger.warning("Could not poll %s: %s", key, outcome)
                 self._poller.could_not_ask(dataset, round_.now_ns, str(outcome))
             case _:
-                logger.error("a job of unknown kind ended: %s", job)
+                logger.error("A job of unknown kind finished: %s", job)
         self._forget(key)
 
-    def _note_left(self, round_: Round, planned: PlannedPublish) -> None:
-        """What planning left at the source and in the store, for an epoch that may never come."""
+    def _record_leftovers(self, round_: Round, planned: PlannedPublish) -> None:
+        """Record the pin and load plan that planning created, in case the epoch is never opened."""
         key = planned.dataset.dataset_id
         assert round_.view.meta is not None
         label = pin_label(round_.view.meta.cluster_id, key, planned.snapshot.snapshot_id.snapshot)
@@ -406,17 +424,17 @@ class Publishing:
         self._stored[planned.plan_digest] = (key, planned.plan.epoch)
 
     def unused_plans(self, view: ClusterView) -> frozenset[str]:
-        """Stored load plans whose epoch numbers have passed, or whose dataset is gone."""
+        """Return the stored load plans whose epoch number has passed or whose dataset is gone."""
         needed = needed_digests(view)
         passed = set()
         for digest, (dataset, number) in tuple(self._stored.items()):
             epochs = view.epochs_of(dataset)
             if (epochs and epochs[-1].number >= number) or not is_declared(view, dataset):
-                del self._stored[digest]  # or the epoch took it over
+                del self._stored[digest]  # If an epoch uses the plan, it is in `needed`.
                 passed.add(digest)
         return frozenset(passed - needed)
 
-    def _sweeping(self, round_: Round, dataset: Dataset) -> _Ask:
+    def _sweeping(self, round_: Round, dataset: Dataset) -> _SourceAction:
         assert round_.view.meta is not None
         prefix = pin_prefix(round_.view.meta.cluster_id, dataset.dataset_id)
         held = held_labels(round_.view, dataset.dataset_id)
@@ -431,7 +449,7 @@ class Publishing:
         try:
             create_record(self._store, new_publish_request(dataset.dataset_id, "poller"))
         except CommitConflict:
-            logger.info("%s: somebody asked for a publish already", dataset.dataset_id)
+            logger.info("A publish of %s has already been requested.", dataset.dataset_id)
         except StoreError:
             self._poller.not_requested(dataset)
             raise
@@ -440,7 +458,7 @@ class Publishing:
 def plan_source(
     view: ClusterView, source: SnapshotSource, dataset: Dataset, request: PublishRequest
 ) -> SourceSnapshot:
-    """Plan the requested snapshot, with caution if the source's statistics were found wrong."""
+    """Plan the requested snapshot, distrusting the source's statistics if they were wrong before."""
     epochs = (view.serving_epoch(dataset.dataset_id), view.last_failure(dataset.dataset_id))
     if any(epoch and epoch.contradictions for epoch in epochs):
         source.distrust_statistics()

@@ -1,4 +1,4 @@
-"""Which shards of a new epoch begin in memory; `benefit` moves them from then on. Pure."""
+"""Chooses the initially hot shards of a new epoch; `benefit` moves them later. This is pure."""
 
 from __future__ import annotations
 
@@ -21,12 +21,12 @@ from accel_dask.scheduler_plugin.placement.tenant_budget import admit
 
 @dataclass(frozen=True, slots=True)
 class Residency:
-    """Where each shard of an epoch is held; nowhere: it is cold."""
+    """The hosts of each shard of an epoch. A shard without hosts is cold."""
 
     hosts: Hosts
     cold_because: str = ""
     is_short: bool = False
-    """Memory does not hold as much as it should."""
+    """Whether fewer shards fit in memory than the settings ask for."""
 
     @property
     def hot_count(self) -> int:
@@ -39,15 +39,17 @@ def residency(
     shards: Sequence[ShardSummary],
     columns: tuple[Column, ...] = (),
 ) -> Residency:
-    """Hosts for the shards of a new epoch. Where its dataset may be read cold, for as many as
-    `hot_shards` says and memory holds.
+    """Choose hosts for the shards of a new epoch.
+
+    If the dataset allows cold reads, only as many shards are placed as `hot_shards` and the
+    available memory permit.
 
     Raises:
-        QuotaExceeded: memory does not hold them and the dataset may not be read cold, or no host
-            has room for a cold executor.
+        QuotaExceeded: If the shards do not fit and cold reads are not allowed, or if no host has
+            enough memory for a cold executor.
     """
     if dataset.cold is ColdPolicy.REFUSE:
-        return Residency(_hot(view, dataset, shards))
+        return Residency(_place_all(view, dataset, shards))
     wanted = len(shards)
     because = ""
     is_short = False
@@ -55,11 +57,13 @@ def residency(
         wanted = dataset.hot_shards
         because = f"hot_shards is {wanted}"
     try:
-        hosts = _newest(view, dataset, shards, wanted)
+        hosts = _place_last(view, dataset, shards, wanted)
     except QuotaExceeded as error:
         is_short = True
-        because = f"memory does not hold more: {error}"
-        placed = dict(_most(view, dataset, _best_last(view, dataset, shards, columns), wanted))
+        because = f"no more fit in memory: {error}"
+        placed = dict(
+            _place_most_that_fit(view, dataset, _best_last(view, dataset, shards, columns), wanted)
+        )
         hosts = tuple((shard.shard_id, placed[shard.shard_id]) for shard in shards)
     if not because:
         return Residency(hosts)
@@ -70,8 +74,11 @@ def residency(
 def _best_last(
     view: ClusterView, dataset: Dataset, shards: Sequence[ShardSummary], columns: tuple[Column, ...]
 ) -> Sequence[ShardSummary]:
-    """Best are the shards that are in memory, then pinned ones, then those that take the place of
-    shards in memory, then the last in sort order: a refresh keeps what heat has chosen."""
+    """Sort the shards by ascending priority, so that a refresh preserves the choices made by heat.
+
+    Shards that are already in memory rank highest, then pinned shards, then the successors of
+    shards in memory, then the last shards in sort order.
+    """
     if dataset.hot_shards is not None:
         return shards
     pinned, _ = pins_of(dataset, columns, tuple(shards))
@@ -81,24 +88,26 @@ def _best_last(
     old = serving.shards if serving else ()
     key = key_column(columns, old)
     before = predecessors(key, *([bounds_of(s, key) for s in some] for some in (old, shards)))
-    heirs = {
+    successors = {
         shard.shard_id
         for shard, indexes in zip(shards, before, strict=True)
         if any(old[index].shard_id in hot for index in indexes)
     }
-    return sorted(shards, key=lambda s: [s.shard_id in group for group in (hot, pinned, heirs)])
+    return sorted(
+        shards, key=lambda s: [s.shard_id in group for group in (hot, pinned, successors)]
+    )
 
 
-def _most(
+def _place_most_that_fit(
     view: ClusterView, dataset: Dataset, shards: Sequence[ShardSummary], too_many: int
 ) -> Hosts:
-    """For as many of the last shards as there is room for, by bisection."""
-    best = _newest(view, dataset, shards, 0)
+    """Place as many of the last shards as fit, using binary search."""
+    best = _place_last(view, dataset, shards, 0)
     fits = 0
     while too_many - fits > 1:
         count = (fits + too_many) // 2
         try:
-            best = _newest(view, dataset, shards, count)
+            best = _place_last(view, dataset, shards, count)
         except QuotaExceeded:
             too_many = count
         else:
@@ -106,15 +115,15 @@ def _most(
     return best
 
 
-def _newest(
+def _place_last(
     view: ClusterView, dataset: Dataset, shards: Sequence[ShardSummary], count: int
 ) -> Hosts:
-    """For the last `count` of `shards`; nowhere for the others."""
-    hot = _hot(view, dataset, shards[len(shards) - count :]) if count else ()
+    """Place the last `count` of `shards`, and leave the others cold."""
+    hot = _place_all(view, dataset, shards[len(shards) - count :]) if count else ()
     return (*((shard.shard_id, ()) for shard in shards[: len(shards) - count]), *hot)
 
 
-def _hot(view: ClusterView, dataset: Dataset, shards: Sequence[ShardSummary]) -> Hosts:
+def _place_all(view: ClusterView, dataset: Dataset, shards: Sequence[ShardSummary]) -> Hosts:
     admit(view, dataset, shards)
     return place(view, dataset, shards)
 
@@ -124,17 +133,18 @@ def _check_cold_host(view: ClusterView, dataset: Dataset, because: str) -> None:
     if ledger.cold_hosts:
         return
     raise QuotaExceeded(
-        f"shards of {dataset.dataset_id} would stay at the source, because {because}; and no host "
-        f"has {mib(ledger.quota.cold_memory_bytes)} left for a cold executor of tenant "
-        f"{dataset.tenant} (cold_memory_bytes). Add a host or memory, or lower cold_memory_bytes"
+        f"No host has {mib(ledger.quota.cold_memory_bytes)} free for a cold executor of tenant "
+        f"{dataset.tenant} (cold_memory_bytes). Add a host or memory, or lower "
+        f"cold_memory_bytes. Shards of {dataset.dataset_id} would be cold because "
+        f"{because.rstrip('.')}."
     )
 
 
 def place_again(view: ClusterView, dataset: Dataset, epoch: Epoch, placement: Placement) -> Hosts:
-    """Hosts for the shards of an epoch as things are now. What is cold stays cold.
+    """Choose hosts for an existing epoch in the current cluster. Cold shards stay cold.
 
     Raises:
-        QuotaExceeded: there is no room for what lost hosts held.
+        QuotaExceeded: If the shards of lost hosts do not fit on the remaining hosts.
     """
     cold = placement.cold_shards
     hot = [shard for shard in epoch.shards if shard.shard_id not in cold]
@@ -144,14 +154,14 @@ def place_again(view: ClusterView, dataset: Dataset, epoch: Epoch, placement: Pl
 
 
 def left_cold(placement: Placement, shards: Iterable[ShardId], because: str) -> Placement:
-    """`placement` without hosts for `shards`."""
+    """Return `placement` with `shards` made cold."""
     gone = set(shards)
     hosts = tuple((shard, () if shard in gone else workers) for shard, workers in placement.hosts)
     return replace(placement, hosts=hosts, cold_because=placement.cold_because or because)
 
 
 def describe_placement(placement: Placement) -> str:
-    """How much of an epoch is held in memory; empty: all of it."""
+    """Describe how many shards are cold and why, or return an empty string if none are."""
     cold = len(placement.cold_shards)
     if not cold:
         return ""

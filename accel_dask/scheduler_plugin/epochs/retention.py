@@ -1,6 +1,6 @@
-"""Replaced epochs that stay in memory, for `AS OF` and rollbacks, and when they go. Pure.
+"""Retains replaced epochs in memory for `AS OF` queries and rollbacks. This is pure.
 
-They are never loaded again, and give way to whatever is to be served.
+A retained epoch is never reloaded, and is retired as soon as a serving epoch needs its memory.
 """
 
 from __future__ import annotations
@@ -26,49 +26,52 @@ from accel_dask.scheduler_plugin.round import (
 )
 
 _MAX_PLAN_BYTES: Final = 1_000_000
-"""Of a generation's attachments. They are one record, and a transaction holds 1,500,000 bytes."""
+"""The limit on a generation's attachments, which are one record in a 1,500,000-byte transaction."""
 _ATTACHMENT_BYTES: Final = 16
-"""Beside the names of its dataset and shard."""
+"""The size of one attachment, excluding the names of its dataset and shard."""
 
 
 def replaced(round_: Round, old: Epoch, new: Epoch) -> Epoch:
-    """What becomes of the serving epoch when `new` takes its place."""
+    """Return the serving epoch `old` as RETAINED or RETIRING, now that `new` replaces it."""
     because = f"epoch {new.number} serves now"
-    if all(kept.number != old.number for kept in retained_behind(round_.view, new)):
+    if all(other.number != old.number for other in retained_behind(round_.view, new)):
         return advance(old, EpochState.RETIRING, because=because, at_ns=round_.now_ns)
     old = replace(old, served_until=round_.view.revision)
     return advance(old, EpochState.RETAINED, because=because, at_ns=round_.now_ns)
 
 
 def expiry(round_: Round, epoch: Epoch) -> Iterator[Commit]:
-    """The end of a RETAINED epoch, if it is due."""
+    """Yield the commit that retires a RETAINED epoch, if it should no longer be retained."""
     view, key = round_.view, epoch.dataset_id
     dataset, serving = view.dataset(key), view.serving_epoch(key)
     if dataset is None or serving is None or not is_declared(view, key):
         yield let_go(round_, epoch, "its dataset was deleted")
     elif has_withheld(dataset, epoch, serving):
         yield let_go(
-            round_, epoch, "the dataset has another row filter or query now, or fewer columns"
+            round_, epoch, "the dataset now has a different row filter or query, or fewer columns"
         )
-    elif all(kept.number != epoch.number for kept in retained_behind(view, serving)):
+    elif all(other.number != epoch.number for other in retained_behind(view, serving)):
         yield let_go(round_, epoch, f"retain_epochs is {dataset.max_retained}")
     elif dataset.retain_seconds and round_.ages.exceeds(epoch.path, dataset.retain_seconds):
         yield let_go(round_, epoch, f"retain_for is {dataset.retain_seconds:g} s")
     elif not is_loaded(view, epoch):
-        yield let_go(round_, epoch, "a host has lost shards of it")
+        yield let_go(round_, epoch, "a host has lost some of its shards")
 
 
 def retained_of(view: ClusterView, tenant: TenantId) -> list[Epoch]:
-    """The tenant's RETAINED epochs, the one replaced first at the front."""
+    """Return the tenant's RETAINED epochs in the order in which they were replaced."""
     found = (e for e in view.records(Epoch, tenant) if e.state is EpochState.RETAINED)
     return sorted(found, key=lambda epoch: epoch.served_until)
 
 
 def give_way(
-    round_: Round, tenant: TenantId, to: str, place: Callable[[ClusterView], object]
+    round_: Round, tenant: TenantId, beneficiary: str, place: Callable[[ClusterView], object]
 ) -> Commit | None:
-    """Ends the tenant's oldest RETAINED epoch, if `place`, which raises `QuotaExceeded` now, needs
-    more than what is retiring, and would find room without any of them."""
+    """Return a commit that retires the tenant's oldest RETAINED epoch, if that helps `place`.
+
+    `place` currently raises `QuotaExceeded`. Retiring helps if `place` would still fail without the
+    RETIRING epochs, but would succeed without the RETAINED ones as well.
+    """
     view = round_.view
     retained = retained_of(view, tenant)
 
@@ -81,17 +84,20 @@ def give_way(
 
     if not retained:
         return None
-    view.expire()  # what `place` reads of the other views is not tracked
+    view.expire()  # The reads that `place` makes on the derived views are not tracked.
     if fits_without(EpochState.RETIRING) or not fits_without(
         EpochState.RETIRING, EpochState.RETAINED
     ):
         return None
-    return let_go(round_, retained[0], f"{to} needs its memory")
+    return let_go(round_, retained[0], f"{beneficiary} needs its memory")
 
 
 def shrink_generation(round_: Round, tenant: TenantId) -> Commit | None:
-    """Ends the oldest RETAINED epoch on a host where the tenant's next generation would attach more
-    than the store takes: none of its datasets could switch again."""
+    """Retire the oldest RETAINED epoch on a host where the next generation would be too large.
+
+    If a generation's record exceeded the metastore's limit, none of the tenant's datasets could
+    switch again.
+    """
     view = round_.view
     retained = retained_of(view, tenant)
     if not retained:
@@ -115,7 +121,7 @@ def _attachment_bytes(view: ClusterView, epoch: Epoch) -> dict[WorkerId, int]:
 
 
 def _without(view: ClusterView, tenant: TenantId, states: Container[EpochState]) -> ClusterView:
-    """`view` once the tenant's epochs in `states` are gone, and the files that nobody wants."""
+    """Return `view` without the tenant's epochs in `states` and without unneeded shard files."""
     epochs = (epoch for epoch in view.records(Epoch, tenant) if epoch.state in states)
     hosts = {host for placement in view.records(Placement, tenant) for host in placement.by_host}
     view = _deleted(view, (placement_path(epoch.dataset_id, epoch.number) for epoch in epochs))
@@ -131,6 +137,6 @@ def _deleted(view: ClusterView, paths: Iterable[Path]) -> ClusterView:
 
 
 def let_go(round_: Round, epoch: Epoch, because: str) -> Commit:
-    """The commit that has a RETAINED epoch retire."""
+    """Return the commit that retires a RETAINED epoch."""
     retiring = advance(epoch, EpochState.RETIRING, because=because, at_ns=round_.now_ns)
-    return round_.commit(f"{epoch} is retained no longer: {because}", (epoch.path,), Put(retiring))
+    return round_.commit(f"{epoch} is no longer retained: {because}", (epoch.path,), Put(retiring))

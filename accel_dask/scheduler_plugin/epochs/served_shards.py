@@ -1,4 +1,4 @@
-"""What a refresh takes over: the shards that are served, and a merged one that waits."""
+"""Finds the shards that a refresh can reuse: the serving shards and a pending merged shard."""
 
 from __future__ import annotations
 
@@ -25,29 +25,29 @@ from accel_dask.scheduler_plugin.round import is_ready_on
 logger = logging.getLogger(__name__)
 
 _SHARDS_IN_MEMORY: Final = 8
-_MOST_SHARDS: Final = 256
-"""Shards are not made smaller beyond about so many: a query pays for each."""
+_MAX_SHARDS: Final = 256
+"""Shards are not shrunk past roughly this count, because each shard adds to a query's cost."""
 
 
 def cut_beside_served(
     store: StateStore, view: ClusterView, dataset: Dataset, snapshot: SourceSnapshot
 ) -> tuple[LoadTask, ...]:
-    """The load tasks of `snapshot`.
+    """Return the load tasks of `snapshot`, reusing serving shards where possible.
 
     Raises:
-        SchemaUnsupported: as `cut_shards`.
-        StoreUnavailable: the store does not answer.
+        SchemaUnsupported: In the same cases as `cut_shards`.
+        StoreUnavailable: If the metastore does not respond.
     """
     dataset = with_shards_that_fit(view, dataset, snapshot)
     serving = view.serving_epoch(dataset.dataset_id)
-    served = _stored(store, serving.plan_digest) if serving and dataset.merges_shards else None
+    served = _read_plan(store, serving.plan_digest) if serving and dataset.merges_shards else None
     if served is None:
         return cut_shards(dataset, snapshot)
     merge = view.find(Merge, merge_path(dataset.dataset_id))
     if (
         merge
         and view.ready_replicas(merge.shard_id)
-        and (plan := _stored(store, merge.plan_digest))
+        and (plan := _read_plan(store, merge.plan_digest))
     ):
         tasks = cut_refresh(dataset, snapshot, served, plan.tasks[0])
         if not is_held_up_by_merge(view, dataset, tasks):
@@ -56,20 +56,21 @@ def cut_beside_served(
 
 
 def with_shards_that_fit(view: ClusterView, dataset: Dataset, snapshot: SourceSnapshot) -> Dataset:
-    """`dataset` with smaller shards than the default, if they come and go in a memory that holds
-    only a few of that size, or none."""
+    """Return `dataset` with a smaller shard size if few default-sized shards fit in its quota.
+
+    This applies only to datasets whose shards are admitted and evicted by benefit.
+    """
     tenant = view.tenant(dataset.tenant)
     is_chosen = dataset.shard_target_bytes != SHARD_TARGET_BYTES or dataset.hot_shards is not None
     if tenant is None or is_chosen or dataset.cold is ColdPolicy.REFUSE:
         return dataset
-    least = sum(file.size_bytes for file in snapshot.files) // _MOST_SHARDS
-    fitting = max(least, tenant.quota.shard_bytes_per_host // _SHARDS_IN_MEMORY)
+    min_bytes = sum(file.size_bytes for file in snapshot.files) // _MAX_SHARDS
+    fitting = max(min_bytes, tenant.quota.shard_bytes_per_host // _SHARDS_IN_MEMORY)
     return replace(dataset, shard_target_bytes=min(fitting, SHARD_TARGET_BYTES))
 
 
 def is_held_up_by_merge(view: ClusterView, dataset: Dataset, tasks: Sequence[LoadTask]) -> bool:
-    """Whether an epoch of `tasks` takes over a merged shard that it would wait for, or lack the
-    memory for."""
+    """Return whether `tasks` include a merged shard that is not ready or would not fit."""
     serving = view.serving_epoch(dataset.dataset_id)
     merged = {task.shard_id for task in tasks if len(task.made_of) > 1}
     merged -= {shard.shard_id for shard in serving.shards} if serving else set()
@@ -86,11 +87,11 @@ def is_held_up_by_merge(view: ClusterView, dataset: Dataset, tasks: Sequence[Loa
     return not all(is_ready_on(view, worker, shard) for shard in merged for worker in hosts[shard])
 
 
-def _stored(store: StateStore, digest: str) -> LoadPlan | None:
+def _read_plan(store: StateStore, digest: str) -> LoadPlan | None:
     try:
         return decode(get_blob(store, digest), LoadPlan)
     except StoreUnavailable:
         raise
     except StoreError as error:
-        logger.warning("a refresh goes on without an earlier load plan: %s", error)
+        logger.warning("Refreshing without the previous load plan, which cannot be read: %s", error)
         return None

@@ -1,7 +1,8 @@
-"""Epoch sets: a publish of one member is a publish of all, and all switch or none. Pure.
+"""Epoch sets: publishing one member publishes all, and they switch atomically. This is pure.
 
-The first request begins a `SetSwitch`, which asks for the other members too. Their epochs load side
-by side, validate when all are loaded, and serve by one commit. Later requests wait for the next.
+The first request creates a `SetSwitch`, which adds requests for the other members. Their epochs
+load concurrently, validate once all are loaded, and begin serving in a single commit. Later
+requests wait for the next switch.
 """
 
 from __future__ import annotations
@@ -21,14 +22,14 @@ from accel_dask.scheduler_plugin.round import Round, is_declared, is_loaded
 
 
 def set_commits(round_: Round, dataset: DatasetId) -> Iterator[Commit]:
-    """Begins the switch that a request of `dataset` calls for; ends the one filed under it."""
+    """Yield the commit that starts a switch for a request of `dataset`, or ends its switch."""
     view = round_.view
     switch = view.find(SetSwitch, (SetSwitch.KIND, *dataset))
     if switch is not None:
         is_open = any(epoch.state in OPEN_STATES for epoch in _epochs(view, switch))
-        if not is_open and not _asked(view, switch):
+        if not is_open and not _requested_members(view, switch):
             yield round_.commit(
-                f"the publish of {switch} is over", (switch.path,), Delete(switch.path)
+                f"the publish of {switch} has ended", (switch.path,), Delete(switch.path)
             )
         return
     request = view.publish_request(dataset)
@@ -58,7 +59,7 @@ def _begin(round_: Round, first: PublishRequest, members: tuple[Dataset, ...]) -
         if round_.view.publish_request(member.dataset_id) is None
     ]
     return round_.commit(
-        f"{switch} is published, because {first.name} is: {', '.join(names)}",
+        f"{switch} is being published because of {first.name}: {', '.join(names)}",
         (switch.path, *(r.path for r in requests), *(member.path for member in members)),
         Put(switch),
         *map(Put, requests),
@@ -66,7 +67,7 @@ def _begin(round_: Round, first: PublishRequest, members: tuple[Dataset, ...]) -
 
 
 def has_turn(view: ClusterView, dataset: DatasetId) -> bool:
-    """Whether a request of `dataset` may be answered now, as far as sets go."""
+    """Return whether the dataset's epoch set, if any, allows its request to be resolved now."""
     switch, declared = switch_of(view, dataset), view.dataset(dataset)
     if switch is not None:
         return dataset.name in switch.unanswered
@@ -74,80 +75,87 @@ def has_turn(view: ClusterView, dataset: DatasetId) -> bool:
 
 
 def placed_before(view: ClusterView, dataset: Dataset) -> list[str]:
-    """The members that must fit into memory whole and are not loaded yet, if `dataset` may be cold:
-    it takes all the memory that it finds, and evicts nothing while its epoch is on its way."""
+    """Return the members of the set that must finish loading before `dataset` is placed.
+
+    A dataset that allows cold shards takes all available memory and evicts nothing while its epoch
+    is open. It therefore waits for the members that must fit in memory entirely.
+    """
     switch = switch_of(view, dataset.dataset_id)
     if switch is None or dataset.cold is ColdPolicy.REFUSE:
         return []
-    coming = (epoch for epoch in _epochs(view, switch) if epoch.state in OPEN_STATES)
-    late = {*_asked(view, switch), *(e.dataset for e in coming if not is_loaded(view, e))}
+    pending = (epoch for epoch in _epochs(view, switch) if epoch.state in OPEN_STATES)
+    late = {
+        *_requested_members(view, switch),
+        *(e.dataset for e in pending if not is_loaded(view, e)),
+    }
     members = members_of(view, dataset.dataset_id)
     return [m.name for m in members if m.cold is ColdPolicy.REFUSE and m.name in late]
 
 
 def noted_in_set(
-    view: ClusterView, dataset: DatasetId, made: Epoch | None, answer: Commit
+    view: ClusterView, dataset: DatasetId, made: Epoch | None, commit: Commit
 ) -> Commit:
-    """`answer` to a request of `dataset`, also telling its set which epoch it `made`."""
+    """Extend the commit that resolves a request, so that it records `made` in the set's switch."""
     switch = switch_of(view, dataset)
     if switch is None:
-        return answer
+        return commit
     noted = replace(
         switch,
         unanswered=tuple(name for name in switch.unanswered if name != dataset.name),
         epochs=(*switch.epochs, (made.dataset, made.number)) if made else switch.epochs,
     )
     return replace(
-        answer,
-        requirements=(*answer.requirements, unchanged(view, switch.path)),
-        changes=(*answer.changes, Put(noted)),
+        commit,
+        requirements=(*commit.requirements, unchanged(view, switch.path)),
+        changes=(*commit.changes, Put(noted)),
     )
 
 
 def switching_with(view: ClusterView, epoch: Epoch) -> tuple[Epoch, ...]:
-    """The epochs that serve by the same commit as the open `epoch`, itself among them."""
+    """Return the epochs that switch in the same commit as the open `epoch`, including itself."""
     switch = _switch_with(view, epoch)
     return _epochs(view, switch) if switch else (epoch,)
 
 
 def set_waits_for(view: ClusterView, epoch: Epoch) -> str:
-    """Which other members keep the open `epoch` from being validated; empty: none."""
+    """Describe which other members the open `epoch` is waiting for, or return an empty string."""
     switch = _switch_with(view, epoch)
     if switch is None:
         return ""
     others = (other for other in _epochs(view, switch) if other.dataset != epoch.dataset)
     late = [*switch.unanswered, *(other.dataset for other in others if not is_loaded(view, other))]
-    return f"{switch} waits for {', '.join(late)}" if late else ""
+    return f"{switch} is waiting for {', '.join(late)}" if late else ""
 
 
 def why_set_fails(view: ClusterView, epoch: Epoch) -> str:
-    """Why the open `epoch` can never switch with its set; empty: it can, or has none."""
+    """Return why the open `epoch` can never switch with its set, or an empty string."""
     switch = _switch_with(view, epoch)
     if switch is None:
         return ""
     why = _obstacle(view, switch, members_of(view, epoch.dataset_id))
-    return why and f"{switch} switches as one, and {why}"
+    return why and f"{switch} must switch together, but {why}"
 
 
 def _obstacle(view: ClusterView, switch: SetSwitch, members: tuple[Dataset, ...]) -> str:
-    coming = {epoch.dataset: epoch for epoch in _epochs(view, switch)}
+    pending = {epoch.dataset: epoch for epoch in _epochs(view, switch)}
     if (
         tuple(member.name for member in members) != switch.members
-        or _asked(view, switch) != switch.unanswered
-        or len(coming) != len(switch.epochs)
+        or _requested_members(view, switch) != switch.unanswered
+        or len(pending) != len(switch.epochs)
     ):
-        return "its members have changed meanwhile; publish again"
-    failed = [epoch for epoch in coming.values() if epoch.state not in OPEN_STATES]
+        return "its members have changed during the publish; publish again"
+    failed = [epoch for epoch in pending.values() if epoch.state not in OPEN_STATES]
     if failed:
-        first = min(failed, key=lambda epoch: len(epoch.reason))  # the others quote it
+        # The other reasons quote the original failure.
+        first = min(failed, key=lambda epoch: len(epoch.reason))
         return f"{first} failed: {first.reason}"
     held = [member.dataset_id for member in members if member.hold]
-    if held and any(member.hold is None and member.name in coming for member in members):
-        return f"{held[0]} is held until: accel-dask dataset release {held[0]}"
+    if held and any(member.hold is None and member.name in pending for member in members):
+        return f"{held[0]} is held; to release it, run: accel-dask dataset release {held[0]}"
     if switch.unanswered:
         return ""
     marked = (
-        (member.watermark, coming.get(member.name) or view.serving_epoch(member.dataset_id))
+        (member.watermark, pending.get(member.name) or view.serving_epoch(member.dataset_id))
         for member in members
     )
     return why_watermarks_differ(view, [(name, epoch) for name, epoch in marked if name and epoch])
@@ -163,6 +171,6 @@ def _epochs(view: ClusterView, switch: SetSwitch) -> tuple[Epoch, ...]:
     return tuple(filter(None, found))
 
 
-def _asked(view: ClusterView, switch: SetSwitch) -> tuple[str, ...]:
-    """Members that will still be answered: a deleted one has lost its request."""
+def _requested_members(view: ClusterView, switch: SetSwitch) -> tuple[str, ...]:
+    """Return the unresolved members that still have a request, which a deleted one does not."""
     return tuple(n for n in switch.unanswered if view.publish_request(DatasetId(switch.tenant, n)))

@@ -1,9 +1,10 @@
-"""Cut a snapshot into shards: pure, so that one snapshot always gives the same shards.
+"""Divides a snapshot into shards deterministically. Everything here is pure.
 
-Partitions are cut at the places where a hash of their text is least, again and again, until each
-piece is small enough. The places depend on the partitions' names alone, never on running sums:
-when one partition changes, only the shard that held it does, and all others are shared with the
-epochs before. `refresh.py` shares more, where a dataset merges its shards.
+The sorted partitions are split recursively, each time before the partition whose name has the
+lowest hash, until every piece is small enough. The split points depend only on the partition names
+and never on cumulative sizes. When a partition changes, only its shard changes, and all other
+shards are shared with earlier epochs. `refresh.py` shares even more for datasets that merge their
+shards.
 """
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ from accel_dask.query_planner.enum_order import filter_with_enum_order
 
 @dataclass(frozen=True, slots=True)
 class _Unit:
-    """What stays together: the files of a partition, or one file of a large partition."""
+    """Files that are never separated: a whole partition, or one file of a large partition."""
 
     label: str
     files: tuple[DataFile, ...]
@@ -36,14 +37,16 @@ class _Unit:
 
     @property
     def cut_rank(self) -> bytes:
-        """The piece is cut before the unit of least rank."""
+        """The hash that determines split points. A piece is split before its lowest-ranked unit."""
         return hashlib.sha256(self.label.encode()).digest()
 
 
 @dataclass(frozen=True, slots=True)
 class _LoadedColumn:
-    """What of a column decides how it is loaded: the same fields as those of `Column` had when the
-    first shards were named, in their order."""
+    """The properties of a column that determine how it is loaded.
+
+    To keep shard IDs stable, these are the fields that `Column` originally had, in the same order.
+    """
 
     name: str
     type: str
@@ -55,7 +58,7 @@ class _LoadedColumn:
 
 @dataclass(frozen=True, slots=True)
 class _PositionDeletes:
-    """As `_LoadedColumn`."""
+    """The original fields of a position delete file, which keep shard IDs stable."""
 
     path: str
     size_bytes: int
@@ -63,13 +66,12 @@ class _PositionDeletes:
 
 
 def cut_shards(dataset: Dataset, snapshot: SourceSnapshot) -> tuple[LoadTask, ...]:
-    """The load tasks of `snapshot`: every file in exactly one, in partition order.
+    """Return the load tasks of `snapshot` in partition order, with every file in exactly one.
 
-    A snapshot without files gives one empty shard, so that its dataset can be queried.
+    A snapshot without files produces one empty shard, so that its dataset can be queried.
 
     Raises:
-        SchemaUnsupported: the dataset sorts by, or has a rollup over, a column that it does not
-            hold or that is of a type that does not do.
+        SchemaUnsupported: If a sort or rollup column is missing or has an unsuitable type.
     """
     sort_by = effective_sort(dataset, snapshot.columns, snapshot.sort_by)
     like = LoadTask(
@@ -85,21 +87,21 @@ def cut_shards(dataset: Dataset, snapshot: SourceSnapshot) -> tuple[LoadTask, ..
 
 
 def effective_sort(
-    dataset: Dataset, columns: Sequence[Column], of_source: Sequence[str] = ()
+    dataset: Dataset, columns: Sequence[Column], source_sort: Sequence[str] = ()
 ) -> tuple[str, ...]:
-    """The declared sort columns, else those of the source that are held.
+    """Return the declared sort columns or, if there are none, the source's that are loaded.
 
     Raises:
-        SchemaUnsupported: a declared one is not held.
+        SchemaUnsupported: If a declared sort column is not loaded.
     """
-    held = {column.name for column in columns}
+    included = {column.name for column in columns}
     for name in dataset.sort_by:
-        if name not in held:
+        if name not in included:
             raise SchemaUnsupported(
-                f"{dataset.dataset_id}: sort_by names {name!r}, which the dataset does not hold"
-                + did_you_mean(name, held)
+                f"{dataset.dataset_id}: sort_by names {name!r}, which is not a column of the "
+                "dataset" + did_you_mean(name, included)
             )
-    return dataset.sort_by or tuple(name for name in of_source if name in held)
+    return dataset.sort_by or tuple(name for name in source_sort if name in included)
 
 
 def shard_id_of(
@@ -110,9 +112,9 @@ def shard_id_of(
     sort_by: tuple[str, ...],
     rollups: tuple[Rollup, ...],
 ) -> ShardId:
-    """The name of a shard: a hash of everything that decides its rows and their order.
+    """Return a shard's ID, which is a hash of everything that determines its rows and their order.
 
-    What is only known about the files (statistics, partition, pandas' types) is not part of it.
+    Metadata about the files, such as statistics, partitions and pandas types, is not included.
     """
     loaded = tuple(
         _LoadedColumn(c.name, c.type, c.nullable, c.source_name, c.field_id, c.zone)
@@ -146,7 +148,7 @@ def shard_id_of(
 
 
 def _deletes(file: DataFile) -> tuple[object, ...]:
-    """As they were when the first shards were named; what is newer only where it says something."""
+    """Return the file's deletes for hashing. Newer fields appear only if set, to keep IDs stable."""
     deletes = tuple(
         _PositionDeletes(delete.path, delete.size_bytes, delete.record_count)
         if delete.equality is None
@@ -158,31 +160,31 @@ def _deletes(file: DataFile) -> tuple[object, ...]:
 
 
 def with_files(like: LoadTask, files: Iterable[DataFile]) -> LoadTask:
-    """The task that loads `files` as `like` loads its own."""
-    held = tuple(sorted(files, key=_file_order(like.columns, like.sort_by)))
-    # Not even where it is known how many are deleted: statistics count the NULLs among them.
-    is_exact = like.row_filter is None and all(file.is_whole for file in held)
+    """Return a task that loads `files` with the same settings as `like`."""
+    included = tuple(sorted(files, key=_file_order(like.columns, like.sort_by)))
+    # Even a known number of deleted rows is not enough, because statistics include their NULLs.
+    is_exact = like.row_filter is None and all(file.is_whole for file in included)
     return LoadTask(
         shard_id=shard_id_of(
-            files=held,
+            files=included,
             columns=like.columns,
             row_filter=like.row_filter,
             sort_by=like.sort_by,
             rollups=like.rollups,
         ),
         columns=like.columns,
-        files=held,
+        files=included,
         row_filter=like.row_filter,
         sort_by=like.sort_by,
         rollups=like.rollups,
-        rows=sum(file.record_count for file in held) if is_exact else None,
-        source_bytes=sum(file.size_bytes for file in held),
-        stats=_merge(like.columns, held),
+        rows=sum(file.record_count for file in included) if is_exact else None,
+        source_bytes=sum(file.size_bytes for file in included),
+        stats=_merge(like.columns, included),
     )
 
 
 def in_order(tasks: Sequence[LoadTask]) -> tuple[LoadTask, ...]:
-    """Tasks of one epoch, each with files, in the order of their first files."""
+    """Sort the tasks of one epoch by their first files. Every task must have files."""
     if not tasks:
         return ()
     order = _file_order(tasks[0].columns, tasks[0].sort_by)
@@ -190,7 +192,7 @@ def in_order(tasks: Sequence[LoadTask]) -> tuple[LoadTask, ...]:
 
 
 def cut_digest(dataset: Dataset, task: LoadTask) -> str:
-    """A hash of all that decides, apart from its files, what a shard like `task` is."""
+    """Hash everything except the files that determines the contents of shards like `task`."""
     sizes = (dataset.shard_target_bytes, dataset.merged_shard_bytes)
     return digest((with_files(task, ()), sizes, dataset.spread, dataset.cold))
 
@@ -212,8 +214,8 @@ def _pieces(
 ) -> list[tuple[DataFile, ...]]:
     files = sorted(snapshot.files, key=_file_order(snapshot.columns, sort_by))
     partitions = [
-        _unit(partition, tuple(held))
-        for partition, held in groupby(files, key=lambda file: file.partition)
+        _unit(partition, tuple(included))
+        for partition, included in groupby(files, key=lambda file: file.partition)
     ]
     shards: list[tuple[DataFile, ...]] = []
     for piece in _cut(partitions, target_bytes):
@@ -237,7 +239,7 @@ def _files(units: Iterable[_Unit]) -> tuple[DataFile, ...]:
 def _file_order(
     columns: Iterable[Column], sort_by: tuple[str, ...]
 ) -> Callable[[DataFile], tuple[object, ...]]:
-    """Files by partition, then by where they begin in the first sort column, then by path."""
+    """Return a sort key for files: partition, lower bound of the first sort column, then path."""
     types = {column.name: column.type for column in columns}
 
     def order(file: DataFile) -> tuple[object, ...]:
@@ -252,11 +254,11 @@ def _file_order(
 
 
 def _cut(units: Sequence[_Unit], target_bytes: int) -> list[list[_Unit]]:
-    """Pieces of at most twice the target, or one unit.
+    """Split `units` into pieces that are at most twice the target size or a single unit.
 
-    The cuts form a tree that the units' labels alone decide; sizes only decide how deep it is
-    followed. A piece far below the target joins its nearest neighbour inside the same node, so
-    that this, too, depends on nothing outside; a unit above twice the target stays alone.
+    The splits form a tree that depends only on the units' labels, and sizes only determine how deep
+    it is followed. A piece far below the target joins its nearest neighbor within the same node, so
+    that this also depends on nothing outside the node. A unit above twice the target stays alone.
     """
     if not units:
         return []
@@ -275,7 +277,7 @@ def _cut(units: Sequence[_Unit], target_bytes: int) -> list[list[_Unit]]:
 
 
 def _leaves(units: Sequence[_Unit], target_bytes: int) -> list[tuple[Sequence[_Unit], bool]]:
-    """The leaves in order, each with whether its sibling in the tree is to its right."""
+    """Return the tree's leaves in order, each with whether its sibling is to its right."""
     leaves: list[tuple[Sequence[_Unit], bool]] = []
     pending: list[tuple[Sequence[_Unit], bool]] = [(units, False)]
     while pending:
@@ -300,4 +302,6 @@ def _row_filter(dataset: Dataset, snapshot: SourceSnapshot) -> str | None:
     try:
         return filter_with_enum_order(dataset.dataset_id, dataset.row_filter, snapshot.columns)
     except QueryError as error:
-        raise SchemaUnsupported(f"{dataset.dataset_id}: in its row_filter, {error}") from error
+        raise SchemaUnsupported(
+            f"The row_filter of {dataset.dataset_id} is invalid: {error}"
+        ) from error

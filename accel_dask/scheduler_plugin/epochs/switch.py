@@ -1,4 +1,4 @@
-"""The switch: one commit from which on validated epochs answer for their datasets. Pure."""
+"""The switch: the single commit with which validated epochs begin serving. This is pure."""
 
 from __future__ import annotations
 
@@ -31,16 +31,16 @@ from accel_dask.scheduler_plugin.shard_stats import with_measurements
 
 _MAX_BYTES: Final = 1_400_000
 _MAX_REQUIREMENTS: Final = 500
-"""A little less than one transaction of the store takes."""
+"""These are slightly below the metastore's limits for one transaction."""
 
 
 def switch_commit(round_: Round, epochs: Sequence[Epoch]) -> Commit | None:
-    """The commit that has all of `epochs` serve; None: one of them cannot yet."""
+    """Return the commit that makes all of `epochs` serve, or None if one is not ready yet."""
     view = round_.view
     changes: list[Put] = []
     requires: list[Requirement | Path] = [tenant_path(epochs[0].tenant)]
     pairs: list[tuple[WorkerId, ShardId]] = []
-    told = []
+    descriptions = []
     for epoch in epochs:
         plans, placement = executors_of(view, epoch), view.placement(epoch.dataset_id, epoch.number)
         if plans is None or placement is None or not is_loaded(view, epoch):
@@ -55,9 +55,9 @@ def switch_commit(round_: Round, epochs: Sequence[Epoch]) -> Commit | None:
         for plan in plans:
             requires += [plan.path, executor_path(plan.worker, plan.tenant, plan.generation)]
         pairs += live_pairs(view, placement)
-        told.append(f"{epoch} serves now, {because}")
+        descriptions.append(f"{epoch} serves now, {because}")
     requires += [*(change.record.path for change in changes), *replicas_unchanged(view, pairs)]
-    return round_.commit("; ".join(told), requires, *changes)
+    return round_.commit("; ".join(descriptions), requires, *changes)
 
 
 def _changes(round_: Round, epoch: Epoch, placement: Placement, because: str) -> Iterator[Put]:
@@ -78,20 +78,20 @@ def _changes(round_: Round, epoch: Epoch, placement: Placement, because: str) ->
 
 
 def why_too_large(commit: Commit) -> str:
-    """Why no store would take the switch of a set; empty: it fits."""
+    """Return why a set's switch does not fit in one transaction, or an empty string if it fits."""
     size = sum(len(encode(change.record)) for change in commit.changes if isinstance(change, Put))
     count = len(commit.requirements)
     if size <= _MAX_BYTES and count <= _MAX_REQUIREMENTS:
         return ""
     return (
-        f"the switch of its set has {size:,} bytes and {count} conditions, and one transaction "
-        f"takes {_MAX_BYTES:,} and {_MAX_REQUIREMENTS}; raise shard_target_bytes, or take a "
-        "dataset out of the set"
+        f"the switch of its epoch set needs {size:,} bytes and {count} conditions, but one "
+        f"transaction allows {_MAX_BYTES:,} and {_MAX_REQUIREMENTS}; raise shard_target_bytes, "
+        "or remove a dataset from the set"
     )
 
 
 def with_rollup_rows(view: ClusterView, epoch: Epoch) -> Epoch:
-    """`epoch` with the rows of its shards' rollups, as its replicas count them."""
+    """Return `epoch` with the row counts of its shards' rollups, as reported by its replicas."""
     if not epoch.rollups:
         return epoch
     rows = {

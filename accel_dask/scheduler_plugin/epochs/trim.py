@@ -1,8 +1,8 @@
-"""Find the rows of removed files in a shard, by the files' statistics. Pure.
+"""Uses file statistics to find the rows of removed files in a shard. Everything here is pure.
 
-A shard does not know which file a row came from. But where the values of some column tell the
-removed files from the others, a host can copy the shard and delete by those values, which is
-several times faster than loading and sorting the other files again.
+A shard does not record which file each row came from. However, if the values of some column
+distinguish the removed files from the others, a host can copy the shard and delete by those values.
+This is several times faster than loading and sorting the remaining files again.
 """
 
 from __future__ import annotations
@@ -18,14 +18,14 @@ from accel_dask.model.datasets.snapshot import Column, DataFile
 from accel_dask.model.type_names import FLOATS
 from accel_dask.scheduler_plugin.epochs.sharding import with_files
 
-_MOST_RANGES: Final = 64
-_LEAST_LIVE_SHARE: Final = 0.75
-"""Deleted rows keep their room in the file, so a shard that has lost more is loaded anew."""
+_MAX_RANGES: Final = 64
+_MIN_LIVE_SHARE: Final = 0.75
+"""Deleted rows still occupy space in the file, so a shard with a smaller live share is reloaded."""
 
 
 @dataclass(slots=True)
 class _Overlapping:
-    """Files that overlap each other in one column, and no other file."""
+    """A group of files whose ranges in one column overlap each other but no other file."""
 
     values: ValueRange
     upper_key: Any
@@ -33,12 +33,14 @@ class _Overlapping:
 
 
 def trim(shard: LoadTask, unchanged: Container[str]) -> LoadTask | None:
-    """`shard` with only files whose paths are in `unchanged`, and without those that cannot be told
-    from the others. None: too little would be left, or the result could not be checked."""
+    """Return `shard` reduced to the `unchanged` files that can be separated from the others.
+
+    Return None if too little would remain, or if the result could not be verified.
+    """
     if shard.rows is None:
         return None
-    least_bytes = _LEAST_LIVE_SHARE * (shard.source_bytes + shard.trimmed_bytes)
-    if sum(file.size_bytes for file in shard.files if file.path in unchanged) < least_bytes:
+    min_bytes = _MIN_LIVE_SHARE * (shard.source_bytes + shard.trimmed_bytes)
+    if sum(file.size_bytes for file in shard.files if file.path in unchanged) < min_bytes:
         return None
     for column in sorted(shard.columns, key=lambda column: column.name not in shard.sort_by):
         removed = [
@@ -48,7 +50,7 @@ def trim(shard: LoadTask, unchanged: Container[str]) -> LoadTask | None:
         ]
         gone = {file.path: file.size_bytes for group in removed for file in group.files}
         gone_bytes = sum(gone.values())
-        if 0 < len(removed) <= _MOST_RANGES and shard.source_bytes - gone_bytes >= least_bytes:
+        if 0 < len(removed) <= _MAX_RANGES and shard.source_bytes - gone_bytes >= min_bytes:
             return replace(
                 with_files(shard, [file for file in shard.files if file.path not in gone]),
                 made_of=(shard.shard_id,),
@@ -59,8 +61,8 @@ def trim(shard: LoadTask, unchanged: Container[str]) -> LoadTask | None:
 
 
 def _overlapping(column: Column, files: Sequence[DataFile]) -> list[_Overlapping]:
-    """All of `files` in groups; none, if one may have a row outside of its bounds."""
-    if column.type in FLOATS:  # NaN is in no bounds
+    """Group `files` by overlap, or return no groups if any row may lie outside its file's bounds."""
+    if column.type in FLOATS:  # Bounds do not cover NaN.
         return []
     spans: list[tuple[Any, _Overlapping]] = []
     for file in files:

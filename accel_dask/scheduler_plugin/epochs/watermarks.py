@@ -1,4 +1,4 @@
-"""The watermarks of an epoch set. They are measured in rows, never taken from statistics. Pure."""
+"""The watermarks of an epoch set, measured from rows and never from statistics. This is pure."""
 
 from __future__ import annotations
 
@@ -18,7 +18,8 @@ from accel_dask.scheduler_plugin.round import executors_of, inspection_results, 
 def watermark_of(view: ClusterView, epoch: Epoch, name: str) -> Watermark | None:
     """Return the greatest value of the column `name`, or None if not all shards are measured."""
     recorded = epoch.watermark
-    if recorded and recorded.column == name and not recorded.problem:  # which may be temporary
+    # A recorded problem may be temporary.
+    if recorded and recorded.column == name and not recorded.problem:
         return recorded
     column, placement = _column(epoch, name), view.placement(epoch.dataset_id, epoch.number)
     if column is None or placement is None:
@@ -65,7 +66,7 @@ def why_watermarks_differ(view: ClusterView, members: Sequence[tuple[str, Epoch]
     for name, epoch in members:
         column = _column(epoch, name)
         if column is None:
-            return f"{epoch.dataset} has no column {name!r}, which is to be its watermark"
+            return f"{epoch.dataset} has no column {name!r} to use as its watermark"
         mark, subject = watermark_of(view, epoch, name), f"the watermark {epoch.dataset}.{name}"
         if mark is None:
             if not _is_being_measured(view, epoch):
@@ -78,7 +79,7 @@ def why_watermarks_differ(view: ClusterView, members: Sequence[tuple[str, Epoch]
     if len(distinct) <= 1 or len({_comparable(column, value) for _, column, value in found}) == 1:
         return ""
     listed = (f"{epoch.dataset}.{column.name} is at {value}" for epoch, column, value in found)
-    return f"the watermarks differ: {', '.join(listed)}; publish when all are written"
+    return f"the watermarks differ: {', '.join(listed)}; publish again when all tables are written"
 
 
 def _is_being_measured(view: ClusterView, epoch: Epoch) -> bool:

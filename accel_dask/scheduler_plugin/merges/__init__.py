@@ -1,1 +1,1 @@
-"""Small shards become larger ones in the background. `merging.py` drives it."""
+"""Merges small shards into larger ones in the background. Start with `merging`."""

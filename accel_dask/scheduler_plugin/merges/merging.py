@@ -1,4 +1,4 @@
-"""Takes the steps of merges that need a load plan: one at a time, stored in the background."""
+"""Runs the merge steps that need a load plan, storing one plan at a time in the background."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ logger = logging.getLogger(__name__)
 
 _JOB: Final = "merge"
 _RETRY_TICKS: Final = 5
-_MOST_DOUBLINGS: Final = 8
+_MAX_DOUBLINGS: Final = 8
 _TRIES_PER_ROUND: Final = 8
 
 
@@ -42,8 +42,8 @@ class _Stored:
 
 
 @dataclass(frozen=True, slots=True)
-class _Tried:
-    """A step that comes up again has failed, or found no room: it waits longer each time."""
+class _Attempt:
+    """The last attempt at a step. A repeated step has failed or lacked memory, so it backs off."""
 
     step: Step
     count: int
@@ -51,22 +51,22 @@ class _Tried:
 
 
 class Merging:
-    """The part of the master that begins merges, and serves those of datasets at rest."""
+    """The part of the master that starts merges, and opens merged epochs for idle datasets."""
 
     def __init__(self, store: StateStore, jobs: Jobs) -> None:
         self._store = store
         self._jobs = jobs
         self._steps = Incremental[Step]((Serving,), depth=2)
-        self._tried: dict[DatasetId, _Tried] = {}
+        self._tried: dict[DatasetId, _Attempt] = {}
         self._digests: set[str] = set()
 
     @property
     def is_storing(self) -> bool:
-        """Whether a load plan is on its way that no record names yet."""
+        """Whether a load plan is being stored that no record refers to yet."""
         return self._jobs.get(_JOB) is not None
 
     def commits(self, round_: Round) -> Iterator[Commit]:
-        """The commit for a load plan that was stored; else the next one is begun."""
+        """Yield the commit for a load plan that has been stored, or start storing the next one."""
         job = self._jobs.get(_JOB)
         if job is not None:
             if not job.is_done:
@@ -74,7 +74,7 @@ class Merging:
             self._jobs.forget(_JOB)
             stored = job.outcome
             if isinstance(stored, AccelError):
-                logger.info("a merge is put off: %s", stored)
+                logger.info("Postponing a merge: %s", stored)
             elif isinstance(stored, _Stored):
                 self._digests.add(stored.digest)
                 commit = commit_step(round_, stored.step, stored.plan, stored.digest)
@@ -82,14 +82,14 @@ class Merging:
                     yield commit
             return
         for step in self._due(round_):
-            self._note(round_, step)
+            self._record_attempt(round_, step)
             if not isinstance(step, Begin) or propose(round_.view, step) is not None:
                 store_plan = partial(self._store_plan, step, round_.token)
                 self._jobs.start(_JOB, _JOB, step, round_.ages.now, store_plan)
                 return
 
     def take_digests(self) -> frozenset[str]:
-        """Load plans stored since the last call; those that no record names are of no use."""
+        """Return the load plans stored since the last call, so that unused ones can be deleted."""
         digests, self._digests = frozenset(self._digests), set()
         return digests
 
@@ -106,19 +106,22 @@ class Merging:
         self._steps.update(round_.view, decide, now)
         return list(islice(self._steps.results.values(), _TRIES_PER_ROUND))
 
-    def _note(self, round_: Round, step: Step) -> None:
+    def _record_attempt(self, round_: Round, step: Step) -> None:
         key, now = step.dataset.dataset_id, round_.ages.now
         before = self._tried.pop(key, None)
-        count = min(before.count + 1, _MOST_DOUBLINGS) if before and before.step == step else 0
+        count = min(before.count + 1, _MAX_DOUBLINGS) if before and before.step == step else 0
         pause = _RETRY_TICKS * round_.settings.tick_seconds
-        long_ago = now - pause * 2**_MOST_DOUBLINGS
+        long_ago = now - pause * 2**_MAX_DOUBLINGS
         for old in list(takewhile(lambda k: self._tried[k].not_before <= long_ago, self._tried)):
             del self._tried[old]
         self._steps.touch(serving_path(key))
-        self._tried[key] = _Tried(step, count, now + pause * 2**count)
+        self._tried[key] = _Attempt(step, count, now + pause * 2**count)
 
     def _store_plan(self, step: Step, token: FencingToken) -> _Stored | None:
-        """In the background. None: the dataset's settings have changed since its last publish."""
+        """Store the step's load plan. Runs in a job.
+
+        Return None if the dataset's settings have changed since its last publish.
+        """
         served = decode(get_blob(self._store, step.served_digest), LoadPlan)
         if served.cut != cut_digest(step.dataset, served.tasks[0]):
             return None

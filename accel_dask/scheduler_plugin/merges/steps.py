@@ -1,4 +1,4 @@
-"""The life of a merge: when it begins, gives way, or gets an epoch of its own. Pure."""
+"""Decides when a merge starts, is abandoned, or gets its own epoch. Everything here is pure."""
 
 from __future__ import annotations
 
@@ -34,12 +34,13 @@ from accel_dask.scheduler_plugin.round import (
 
 _UNNAMED: Final = ShardId("merged")
 _MARGIN: Final = 2
-"""So many times the memory of merges must be spare: loads may turn out larger than expected."""
+"""Merges need this multiple of their memory to be free, because loads may exceed their estimates.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class Begin:
-    """These shards of the served load plan are worth merging."""
+    """The step that starts merging these shards of the serving load plan."""
 
     dataset: Dataset
     served_digest: str
@@ -48,7 +49,7 @@ class Begin:
 
 @dataclass(frozen=True, slots=True)
 class Switch:
-    """The merged shard is built, and no refresh comes to take it over."""
+    """The step that opens an epoch for a merged shard that no refresh has picked up."""
 
     dataset: Dataset
     served_digest: str
@@ -60,7 +61,7 @@ Step = Begin | Switch
 
 
 def next_step(round_: Round, key: DatasetId) -> Step | None:
-    """What the dataset's merging needs a load plan for now; None: nothing."""
+    """Return the dataset's next merge step that needs a load plan, or None."""
     view = round_.view
     dataset, serving, tenant = view.dataset(key), view.serving_epoch(key), view.tenant(key.tenant)
     if not (dataset and serving and tenant and dataset.merges_shards) or len(serving.shards) < 2:
@@ -74,14 +75,14 @@ def next_step(round_: Round, key: DatasetId) -> Step | None:
         ids = tuple(part.shard_id for part in parts)
         return Begin(dataset, serving.plan_digest, ids) if ids else None
     is_built = all(is_ready_on(view, worker, merge.shard_id) for worker in merge.workers)
-    if is_at_rest and is_built and _is_whole(view, serving):
+    if is_at_rest and is_built and _is_fully_replicated(view, serving):
         return Switch(dataset, serving.plan_digest, merge, next_number(view, key))
     return None
 
 
 def _is_at_rest(round_: Round, serving: Epoch) -> bool:
     view, key = round_.view, serving.dataset_id
-    # An epoch behind a FAILED one would hide that failure.
+    # A new epoch after a FAILED one would hide that failure.
     if _is_requested(view, key) or view.open_epoch(key) or view.last_failure(key):
         return False
     newest = view.epochs_of(key)[-1]
@@ -91,22 +92,22 @@ def _is_at_rest(round_: Round, serving: Epoch) -> bool:
 
 
 def _is_requested(view: ClusterView, key: DatasetId) -> bool:
-    """Whether a publish of the dataset is asked for, or of its set."""
+    """Return whether a publish of the dataset or of its epoch set is pending."""
     requests = (view.publish_request(member.dataset_id) for member in members_of(view, key))
     return any(requests) or switch_of(view, key) is not None
 
 
-def _is_whole(view: ClusterView, epoch: Epoch) -> bool:
-    """Whether all hosts of the epoch live, and have their shards."""
+def _is_fully_replicated(view: ClusterView, epoch: Epoch) -> bool:
+    """Return whether all hosts of the epoch are alive and have loaded their shards."""
     placement = view.placement(epoch.dataset_id, epoch.number)
     return not (placement is None or lost_hosts(view, placement) or missing_pairs(view, placement))
 
 
 def propose(view: ClusterView, step: Begin) -> Merge | None:
-    """The merge of `step`, still without its shard's id and load plan; None: there is no room."""
+    """Return the step's merge, without a shard ID or load plan, or None if it does not fit."""
     dataset = step.dataset
     serving = view.serving_epoch(dataset.dataset_id)
-    if serving is None or not _is_whole(view, serving):
+    if serving is None or not _is_fully_replicated(view, serving):
         return None
     others = [shard for shard in serving.shards if shard.shard_id not in step.parts]
     ledger = Ledger(view, dataset.tenant)
@@ -122,10 +123,12 @@ def propose(view: ClusterView, step: Begin) -> Merge | None:
         shard_id=_UNNAMED,
         parts=step.parts,
         workers=workers,
-        max_file_bytes=size + size // 4 + 2 * MIB,  # sorted anew, rows may compress less
+        # The rows may compress less well once they are sorted together.
+        max_file_bytes=size + size // 4 + 2 * MIB,
         plan_digest="",
     )
-    # Shards grow beyond the size that loads give them only while one refresh could change them all.
+    # Shards may grow past their usual size only if a single refresh could still replace all such
+    # shards.
     usual = 2 * dataset.shard_target_bytes
     large = [
         shard.shard_id
@@ -140,7 +143,7 @@ def _unnamed(size_bytes: int) -> ShardSummary:
 
 
 def _has_room(view: ClusterView, merge: Merge, more_bytes: int = 0) -> bool:
-    """Whether its tenant and hosts can spare the memory of all their merges, and more."""
+    """Return whether the tenant and hosts have memory for all their merges plus `more_bytes`."""
 
     def needed(worker: WorkerId, among: Iterable[Merge]) -> int:
         return more_bytes + _MARGIN * sum(m.max_file_bytes for m in among if worker in m.workers)
@@ -164,7 +167,7 @@ def _has_room(view: ClusterView, merge: Merge, more_bytes: int = 0) -> bool:
 
 
 def commit_step(round_: Round, step: Step, plan: LoadPlan, digest: str) -> Commit | None:
-    """The commit of `step`, whose load plan is stored under `digest`; None: its time has passed."""
+    """Return the commit of `step`, whose load plan has `digest`, or None if it is outdated."""
     view, key = round_.view, step.dataset.dataset_id
     if next_step(round_, key) != step:
         return None
@@ -199,8 +202,8 @@ def _open_epoch(round_: Round, step: Switch, plan: LoadPlan, digest: str) -> Com
         noticed_ns=0,
         same_rows_as=serving.same_rows_as or serving.number,
         merges_between=(*serving.merges_between, serving.number) if serving.same_rows_as else (),
-        is_made_good=True,  # should it fail, all that was published is served all the same
-        story=(*serving.story[:1], line),  # the first line tells the age of the data
+        is_made_good=True,  # If this epoch fails, all published data is still served.
+        story=(*serving.story[:1], line),  # The first line records the age of the data.
     )
     hosts = dict(before.hosts) | {merge.shard_id: merge.workers}
     placement = Placement(
@@ -220,37 +223,39 @@ def _open_epoch(round_: Round, step: Switch, plan: LoadPlan, digest: str) -> Com
 
 
 def why_merged_epoch_fails(view: ClusterView, epoch: Epoch) -> str:
-    """Why an epoch that was opened for a merge gives way; empty: it is none, or may go on."""
+    """Return why an epoch opened for a merge must be abandoned, or an empty string."""
     if epoch.same_rows_as is None or epoch.state not in OPEN_STATES:
         return ""
     if _is_requested(view, epoch.dataset_id):
-        return "it has only merged shards, and a publish goes first"
-    return "" if _is_whole(view, epoch) else "it has only merged shards, and lost a replica"
+        return "it only merges shards, and a publish takes precedence"
+    return (
+        "" if _is_fully_replicated(view, epoch) else "it only merges shards, and it lost a replica"
+    )
 
 
 def end_merge(round_: Round, key: DatasetId) -> Iterator[Commit]:
-    """Deletes the dataset's merge once it is of no more use, or in anybody's way."""
+    """Yield the commit that deletes the dataset's merge if it is obsolete or its memory is needed."""
     merge = round_.view.find(Merge, merge_path(key))
-    if merge is not None and (because := _why_over(round_.view, merge)):
+    if merge is not None and (because := _why_obsolete(round_.view, merge)):
         yield round_.commit(f"{merge} ends: {because}", (merge.path,), Delete(merge.path))
 
 
-def _why_over(view: ClusterView, merge: Merge) -> str:
+def _why_obsolete(view: ClusterView, merge: Merge) -> str:
     key = merge.dataset_id
     dataset, serving = view.dataset(key), view.serving_epoch(key)
     if not (dataset and serving and is_declared(view, key) and dataset.merges_shards):
-        return "its dataset wants none"
+        return "its dataset no longer needs merging"
     served = {shard.shard_id for shard in serving.shards}
     if not served.issuperset(merge.parts):
-        return f"{serving} {'serves it' if merge.shard_id in served else 'has other shards'}"
+        return f"{serving} {'serves it' if merge.shard_id in served else 'has different shards'}"
     for worker in merge.workers:
         if worker not in view.workers:
-            return f"host {worker} is gone"
+            return f"host {worker} was lost"
         replica = view.find(Replica, replica_path(worker, merge.shard_id))
         if replica is not None and replica.state is ReplicaState.FAILED:
             return f"it failed on {worker}: {replica.error_code}: {replica.reason}"
     if len(merge.workers) != min(serving.replicas, len(view.workers)):
-        return f"{serving} has another number of replicas"
+        return f"{serving} has a different number of replicas"
     if len({replica.row_checksum for replica in view.ready_replicas(merge.shard_id)}) > 1:
         return "its hosts have different rows"
     return "" if _has_room(view, merge) else "its memory is needed"

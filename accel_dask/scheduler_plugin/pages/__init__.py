@@ -1,1 +1,1 @@
-"""The operators' pages on the Dask dashboard. Entry: `dashboard`."""
+"""The operator pages on the Dask dashboard, and the webhook. Start with `dashboard`."""

@@ -1,7 +1,7 @@
-"""The operators' page /accel on the Dask dashboard, its plot for notebooks, and its HTTP routes.
+"""The /accel page of the Dask dashboard, its plot for notebooks, and its HTTP routes.
 
-`register_pages` must run before the scheduler builds its web application; this is the one file
-that touches what Dask's dashboard does not document as its API.
+`register_pages` must run before the scheduler builds its web application. All use of undocumented
+parts of Dask's dashboard is confined to this module.
 """
 
 from __future__ import annotations
@@ -44,11 +44,11 @@ body { padding-top: 0 !important; }
 body .navbar { position: relative; margin: 0 -10px 6px; }
 @media (max-width: 1250px) { body .navbar li a { padding: 11px 7px; font-size: 14px; } }
 """
-"""Dask's menu lies above the page, and covers its top once it takes two lines."""
+"""Stops Dask's floating menu from covering the top of the page when it wraps onto two lines."""
 
 
 def register_pages() -> None:
-    """Add the page, its plot and the routes to those of the scheduler being built."""
+    """Register the page, its plot and its routes with the scheduler that is being built."""
     applications[f"/{PAGE}"] = accel_doc
     applications["/individual-accel-queries"] = individual_doc(QueryRates, _UPDATE_MS)
     routes_config = list(dask.config.get("distributed.scheduler.http.routes"))
@@ -57,14 +57,14 @@ def register_pages() -> None:
 
 
 def add_tab(scheduler: Any) -> None:
-    """Show the page in the navigation bar of all pages."""
+    """Add the page to the dashboard's navigation bar."""
     pages = template_variables(scheduler)["pages"]
     if PAGE not in pages:
         pages.insert(0, PAGE)
 
 
 class QueryRates:
-    """Queries per second of each tenant over the last minutes."""
+    """A plot of each tenant's queries per second over the last few minutes."""
 
     def __init__(self, scheduler: Any, **options: Any) -> None:
         self._scheduler = scheduler
@@ -72,19 +72,19 @@ class QueryRates:
         self.root = self._plot.root
 
     def update(self) -> None:
-        """Take over what was sampled since."""
+        """Redraw the plot with the latest samples."""
         with contextlib.suppress(ConfigError):
             samples = list(plugin_of(self._scheduler).samples)
             self._plot.show(samples, tenant_colors(samples, None))
 
 
 class AccelPage:
-    """All of the page."""
+    """The Bokeh layout of the /accel page."""
 
     def __init__(self, scheduler: Any) -> None:
         self._scheduler = scheduler
         style = InlineStyleSheet(css=STYLE)
-        # One for each table: only those that changed are sent and drawn anew.
+        # Each table has its own Div, so that only changed tables are sent and redrawn.
         self._overview, self._legend, *self._sections = (
             Div(sizing_mode="stretch_width", stylesheets=[style], margin=0, disable_math=True)
             for _ in ("overview", "legend", *TABLES, "story")
@@ -105,7 +105,7 @@ class AccelPage:
         )
 
     def update(self) -> None:
-        """Show the present state, unless the visitor has paused the page to copy from it."""
+        """Show the current state, unless the user has paused the page."""
         self._filter.disabled = self._pause.active
         if self._pause.active:
             return
@@ -114,18 +114,18 @@ class AccelPage:
         except ConfigError as error:
             self._overview.text = str(error)
             return
-        state, samples, wanted = plugin.state(), list(plugin.samples), self._filter.value_input
+        state, samples, search = plugin.state(), list(plugin.samples), self._filter.value_input
         self._overview.text = render_overview(state)
-        for section, html in zip(self._sections, render_sections(state, wanted), strict=True):
+        for section, html in zip(self._sections, render_sections(state, search), strict=True):
             section.update(text=html, visible=bool(html))
-        colors = tenant_colors(samples, matching_tenants(state, wanted))
+        colors = tenant_colors(samples, matching_tenants(state, search))
         self._legend.text = render_legend(colors)
         for plot in self._plots:
             plot.show(samples, colors)
 
 
 def accel_doc(scheduler: Any, extra: Mapping[str, Any], doc: Any) -> None:
-    """Build the page for one visitor."""
+    """Build the page for one browser session."""
     page = AccelPage(scheduler)
     page.update()
     add_periodic_callback(doc, page, _UPDATE_MS)
@@ -136,7 +136,7 @@ def accel_doc(scheduler: Any, extra: Mapping[str, Any], doc: Any) -> None:
 
 
 class StateHandler(RequestHandler):
-    """GET accel/state.json: what the page shows."""
+    """Handles `GET /accel/state.json`, which returns the status summary."""
 
     def get(self) -> None:
         try:

@@ -1,4 +1,4 @@
-"""Figures of tenants over the last minutes, a line for each tenant."""
+"""Line plots of each tenant's query rate and latency over the last few minutes."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from bokeh.palettes import Category10
 from bokeh.plotting import figure
 
 Sample = tuple[float, Mapping[str, Mapping[str, float]]]
-"""Wall clock seconds, and `tenant_statistics` then."""
+"""A wall-clock time in seconds, and the result of `tenant_statistics` at that time."""
 
 RATE: Final = "queries_per_second"
 TITLES: Final = {
@@ -30,27 +30,30 @@ TITLES: Final = {
 
 
 def tenant_colors(samples: Sequence[Sample], among: Collection[str] | None) -> dict[str, str]:
-    """The busiest tenants `among` these (None: all), as many as there are colors."""
+    """Assign the available colors to the busiest tenants, limited to `among` unless it is None."""
     totals: Counter[str] = Counter()
-    for _, figures in samples:
-        totals.update(figures[RATE])
+    for _, statistics in samples:
+        totals.update(statistics[RATE])
     busiest = [tenant for tenant, _ in totals.most_common() if among is None or tenant in among]
     colors = Category10[10]
     return dict(zip(sorted(busiest[: len(colors)]), colors, strict=False))
 
 
 def render_legend(colors: Mapping[str, str]) -> str:
-    """One legend for all plots."""
+    """Render the legend that all plots share."""
     entries = "".join(
         f'<span><i style="background:{color}"></i>{escape(tenant)}</span>'
         for tenant, color in colors.items()
     )
-    return f'<div class="accel legend">{entries or "no queries in the last minutes"}</div>'
+    return f'<div class="accel legend">{entries or "No recent queries."}</div>'
 
 
 class TenantPlot:
-    """One figure of `TITLES`; times are in UTC. Latencies have a logarithmic axis, so that a slow
-    tenant does not flatten the others, and gaps where nothing was asked."""
+    """A plot of one statistic in `TITLES`, with times in UTC.
+
+    Latencies use a logarithmic axis, so that a slow tenant does not flatten the other lines. A
+    latency line has gaps where the tenant ran no queries.
+    """
 
     def __init__(self, name: str, *, has_legend: bool = False, **options: Any) -> None:
         self._name = name
@@ -81,7 +84,9 @@ class TenantPlot:
             return
         self.root.x_range.update(start=samples[0][0] * 1000, end=samples[-1][0] * 1000)
         idle = 0.0 if self._name == RATE else math.nan
-        lines = [[one[self._name].get(tenant, idle) for _, one in samples] for tenant in colors]
+        lines = [
+            [sample[self._name].get(tenant, idle) for _, sample in samples] for tenant in colors
+        ]
         self.source.data = {
             "x": [[at * 1000 for at, _ in samples]] * len(colors),
             "y": lines,

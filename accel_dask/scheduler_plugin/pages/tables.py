@@ -1,4 +1,4 @@
-"""The summary as HTML, for the /accel page. Every value is escaped."""
+"""Renders the status summary as HTML for the /accel page. Every value is escaped."""
 
 from __future__ import annotations
 
@@ -70,12 +70,12 @@ li span { display: inline-block; min-width: 72px; color: #8a93a0; text-align: ri
 """
 
 _MAX_ROWS: Final = 25
-"""Of one table. The filter finds the others."""
+"""The maximum number of rows shown per table. The filter searches all rows."""
 _CLASSES: Final = {tables.WARNING: "wait", tables.ERROR: "ill"}
 
 
 def render_overview(state: Summary) -> str:
-    """Whether all is well, and the tiles below that."""
+    """Render the health headline and the tiles below it."""
     master = state.master or MasterStatus()
     executors = state.executors
     running = sum(row.state == "READY" for row in executors)
@@ -110,21 +110,25 @@ def render_overview(state: Summary) -> str:
     return f'<div class="accel">{headline}<div class="tiles">{body}</div></div>'
 
 
-def render_sections(state: Summary, wanted: str = "") -> list[str]:
-    """Each table of the summary with the rows that match the filter `wanted`, and what the master
-    said last. Always as many texts; some may be empty."""
-    sections = [(table.title, _section(table, state, wanted)) for table in tables.TABLES]
-    sections.append(("What this master did", _story(state.master.story if state.master else ())))
+def render_sections(state: Summary, search: str = "") -> list[str]:
+    """Render each table, filtered by `search`, followed by the master's recent events.
+
+    The list always has the same length. A section that is hidden is an empty string.
+    """
+    sections = [(table.title, _section(table, state, search)) for table in tables.TABLES]
+    sections.append(
+        ("Recent actions of this master", _events(state.master.story if state.master else ()))
+    )
     return [
         f'<div class="accel"><h2>{escape(title)}</h2>{html}</div>' if html else ""
         for title, html in sections
     ]
 
 
-def _section(table: StatusTable[Any], state: Summary, wanted: str) -> str:
-    rows = matching(table.rows(state), wanted)
+def _section(table: StatusTable[Any], state: Summary, search: str) -> str:
+    rows = matching(table.rows(state), search)
     if table.rows(state) and not rows:
-        return _note("nothing matches the filter")
+        return _note("No rows match the filter.")
     if table is tables.EPOCHS:
         return _epochs(rows, state.datasets)
     if table is tables.DATASETS:
@@ -141,13 +145,12 @@ def _urgency(row: DatasetRow) -> tuple[bool, bool, float]:
 
 def _role(state: Summary) -> str:
     if state.master and state.master.is_leader:
-        return "leads"
-    return "stands by" if state.leader else "no leader"
+        return "leader"
+    return "standby" if state.leader else "no leader"
 
 
 def _epochs(epochs: Sequence[EpochRow], datasets: Sequence[DatasetRow]) -> str:
-    """The table of epochs that are held or on their way, and of the failures that are still told
-    of."""
+    """Render the epochs, omitting FAILED ones unless they are a dataset's current failure."""
     failures = {(row.tenant, row.dataset, row.failure.epoch) for row in datasets if row.failure}
     shown = [
         row
@@ -156,7 +159,7 @@ def _epochs(epochs: Sequence[EpochRow], datasets: Sequence[DatasetRow]) -> str:
     ]
     older = len(epochs) - len(shown)
     message = (
-        f"older epochs that FAILED: {older}; accel-dask status --all shows them" if older else ""
+        f"Older FAILED epochs: {older}. List them with accel-dask status --all." if older else ""
     )
     return (_table(tables.EPOCHS, shown) if shown or not older else "") + _note(message)
 
@@ -170,7 +173,7 @@ def _table(table: StatusTable[R], rows: Sequence[R]) -> str:
         return _note(table.empty)
     more = ""
     if len(rows) > _MAX_ROWS and isinstance(rows[0], TenantScoped):
-        more = f"{len(rows) - _MAX_ROWS:,} more; the filter finds them"
+        more = f"{len(rows) - _MAX_ROWS:,} more. Use the filter to find them."
         rows = sorted(
             rows, key=lambda row: isinstance(row, EpochRow | ExecutorRow) and row.state == "READY"
         )[:_MAX_ROWS]
@@ -193,8 +196,8 @@ def _note(text: str) -> str:
 
 
 def _cell(column: Column[R], row: R) -> str:
-    told = column.cell(row)
-    cell = Cell(told) if isinstance(told, str) else told
+    content = column.cell(row)
+    cell = Cell(content) if isinstance(content, str) else content
     text = escape(cell.text)
     if cell.tone:
         text = f'<span class="{_CLASSES.get(cell.tone) or f"chip {text}"}">{text}</span>'
@@ -210,9 +213,9 @@ def _bar(shares: Sequence[float]) -> str:
     return f'<span class="bar{" full" if left > 1 else ""}">{bars}</span>' if shares else ""
 
 
-def _story(lines: Iterable[MasterEvent]) -> str:
+def _events(lines: Iterable[MasterEvent]) -> str:
     items = "".join(
         f"<li><span>{age(line.seconds_ago)} ago</span>{escape(line.sentence)}</li>"
         for line in reversed(list(lines))
     )
-    return f"<ul>{items}</ul>" if items else _note("nothing yet")
+    return f"<ul>{items}</ul>" if items else _note("None.")

@@ -1,7 +1,7 @@
-"""Asks whoever opens a page of the scheduler, of Dask's or ours, who they are.
+"""Authenticates requests for the scheduler's web pages, including Dask's own.
 
-`guard_pages` must run before the scheduler builds its web application. It takes the place of a
-class of Dask's; `check_guarded` says whether that worked.
+`guard_pages` replaces one of Dask's classes, so it must run before the scheduler builds its web
+application. `check_guarded` verifies that the replacement took effect.
 """
 
 from __future__ import annotations
@@ -21,47 +21,49 @@ from accel_dask.system.access import WebRequest, cookie_of, read_token, shows_to
 
 
 class GuardedApplication(RoutingApplication):
-    """Dask's web application for those who may read it."""
+    """Dask's web application with access control."""
 
     web_token = ""
-    """Empty: whoever is on this machine may read."""
+    """The token that requests must present. If it is empty, only local requests are allowed."""
     open_handlers: frozenset[type] = frozenset()
-    """What answers anybody, or asks by itself."""
+    """Handlers that are public or do their own authentication."""
 
     def find_handler(self, request: Any, **kwargs: Any) -> Any:
         handler = super().find_handler(request, **kwargs)
         if getattr(handler, "handler_class", None) in self.open_handlers:
             return handler
         if self.web_token and request.method == "GET":
-            shown = dict(parse_qsl(request.query)).get("token", "")
-            if shows_token(WebRequest(peer="", authorization=f"Bearer {shown}"), self.web_token):
-                return self.get_handler_delegate(request, _Welcome)
+            presented = dict(parse_qsl(request.query)).get("token", "")
+            if shows_token(
+                WebRequest(peer="", authorization=f"Bearer {presented}"), self.web_token
+            ):
+                return self.get_handler_delegate(request, _LoginHandler)
         reason = why_not_read(web_request(request), self.web_token)
         if reason:
-            return self.get_handler_delegate(request, _Refusal, {"reason": reason})
+            return self.get_handler_delegate(request, _ForbiddenHandler, {"reason": reason})
         return handler
 
 
-class _Quiet(RequestHandler):
-    """What is logged of a request is its path: its query may hold a token."""
+class _RedactingHandler(RequestHandler):
+    """A handler that logs only the request's path, because the query string may contain a token."""
 
     def prepare(self) -> None:
         self.request.uri = self.request.path
 
 
-class _Refusal(_Quiet):
+class _ForbiddenHandler(_RedactingHandler):
     def initialize(self, reason: str) -> None:
-        self._why = reason
+        self._forbidden_reason = reason
 
     def prepare(self) -> None:
         super().prepare()
         self.set_status(403)
         self.set_header("Content-Type", "text/plain; charset=utf-8")
-        self.finish(f"{self._why}\n")
+        self.finish(f"{self._forbidden_reason}\n")
 
 
-class _Welcome(_Quiet):
-    """Keeps the token out of the address bar, and of what is linked and logged."""
+class _LoginHandler(_RedactingHandler):
+    """Exchanges the token for a cookie, which keeps it out of the address bar, links and logs."""
 
     def get(self, *_: str) -> None:
         application = self.application
@@ -73,16 +75,16 @@ class _Welcome(_Quiet):
             samesite="Lax",
         )
         rest = [(name, value) for name, value in parse_qsl(self.request.query) if name != "token"]
-        # Relative: a proxy may show the pages below a path of its own.
+        # The redirect is relative because a proxy may serve the pages under a path prefix.
         page = "./" + self.request.path.rpartition("/")[2]
         self.redirect(page + (f"?{urlencode(rest)}" if rest else ""))
 
 
 def guard_pages(web: WebSettings, open_handlers: Iterable[type]) -> None:
-    """Have all pages but those of `open_handlers` ask.
+    """Require authentication for all pages except those of `open_handlers`.
 
     Raises:
-        ConfigError: there is no token where the settings say.
+        ConfigError: If the configured token file is unreadable or empty.
     """
     GuardedApplication.web_token = read_token(web.token_file)
     GuardedApplication.open_handlers = frozenset(open_handlers)
@@ -91,19 +93,20 @@ def guard_pages(web: WebSettings, open_handlers: Iterable[type]) -> None:
 
 
 def check_guarded(scheduler: Any) -> None:
-    """
+    """Verify that the scheduler's web application requires authentication.
+
     Raises:
-        ConfigError: this version of Dask answers without asking us.
+        ConfigError: If this version of Dask bypasses `GuardedApplication`.
     """
     if not isinstance(scheduler.http_application, GuardedApplication):
         raise ConfigError(
-            "the web pages of this version of Dask cannot be guarded; use the version that "
-            "accel-dask was released with"
+            "The web pages of this version of Dask cannot be protected. Install the version of "
+            "Dask that accel-dask was released with."
         )
 
 
 def web_request(request: Any) -> WebRequest:
-    """What Tornado's `request` says of its sender."""
+    """Extract the sender's address and credentials from a Tornado request."""
     cookie = request.cookies.get(_cookie_name(request))
     return WebRequest(
         peer=request.remote_ip or "",
@@ -115,7 +118,7 @@ def web_request(request: Any) -> WebRequest:
 
 
 def _cookie_name(request: Any) -> str:
-    """Browsers give all ports of a machine the same cookies."""
+    """Return a name that includes the port, because browsers share cookies between ports."""
     return f"accel-dask-{urlsplit(f'//{request.host}').port or 80}"
 
 

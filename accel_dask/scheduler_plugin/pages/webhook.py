@@ -17,8 +17,11 @@ _MAX_BODY_BYTES: Final = 16 * 1024
 
 
 class PublishHandler(RequestHandler):
-    """POST accel/publish with {"tenant", "dataset"}: a hint that there is a new snapshot. The
-    source is asked for its newest; which one to serve is not for the sender to say."""
+    """Handles `POST /accel/publish`, whose JSON body names a `tenant` and a `dataset`.
+
+    The request only signals that there is a new snapshot. The master always publishes the source's
+    newest snapshot, so the sender cannot choose which one is served.
+    """
 
     async def post(self) -> None:
         try:
@@ -39,31 +42,33 @@ class PublishHandler(RequestHandler):
 
 
 def why_not_publish(request: Any, token: str) -> tuple[int, str] | None:
-    """Status and reason if the webhook does not take Tornado's `request`."""
+    """Return the HTTP status and reason for rejecting a Tornado request, or None to accept it."""
     sender = web_request(request)
     if not token:
-        return 403, "there is no webhook: set [web] publish_token_file"
+        return 403, "The webhook is disabled. Set [web] publish_token_file to enable it."
     if comes_from_another_site(sender) or not shows_token(sender, token):
-        return 401, "show the webhook's token: 'Authorization: Bearer ...'"
+        return 401, "Send the webhook's token in the header 'Authorization: Bearer ...'."
     if request.headers.get("Content-Type", "").partition(";")[0].strip() != "application/json":
-        return 415, "the body must be application/json"
+        return 415, "The Content-Type must be application/json."
     return None
 
 
 def _parse_publish(body: bytes) -> tuple[str, str]:
     if len(body) > _MAX_BODY_BYTES:
-        raise ConfigError(f"the body is larger than {_MAX_BODY_BYTES} bytes")
+        raise ConfigError(f"The request body exceeds {_MAX_BODY_BYTES} bytes.")
     message: Any = None
     with contextlib.suppress(ValueError):
         message = json.loads(body)
     if not isinstance(message, dict):
-        raise ConfigError('the body must be JSON: {"tenant": ..., "dataset": ...}')
+        raise ConfigError(
+            'The request body must be a JSON object with the keys "tenant" and "dataset".'
+        )
     tenant, dataset = message.get("tenant"), message.get("dataset")
     if not (isinstance(tenant, str) and isinstance(dataset, str)):
-        raise ConfigError('"tenant" and "dataset" must be texts')
+        raise ConfigError('"tenant" and "dataset" must be strings.')
     if "snapshot" in message:
         raise ConfigError(
-            "the webhook publishes the newest snapshot only; for another one: "
-            f"accel-dask publish {tenant}.{dataset} --snapshot ID"
+            "The webhook can only publish the newest snapshot. To publish a different one, "
+            f"run: accel-dask publish {tenant}.{dataset} --snapshot ID"
         )
     return tenant, dataset

@@ -1,1 +1,1 @@
-"""Which host holds which shard and runs which executor. Pure. Entry: `hosts`."""
+"""Pure functions that assign shards and executors to hosts. Start with `hosts`."""

@@ -1,6 +1,6 @@
-"""What every host holds and may still take, as the master accounts for it. Pure.
+"""The master's accounting of each host's used and free memory. Everything here is pure.
 
-Placement, admission and the limits of single loads all count with this ledger.
+Placement, admission and the size limits of individual loads all use this ledger.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ from accel_dask.model.views.indexes import COLD_PLANS_BY_TENANT
 from accel_dask.model.views.view import Index, derived
 
 COLD_HOSTS: Final = 2
-"""On so many hosts a tenant has a cold executor, if there are."""
+"""The number of hosts on which a tenant has a cold executor, if there are enough hosts."""
 COLD_EPOCHS: Final = Index(
     Epoch,
     lambda e: (
@@ -42,49 +42,52 @@ COLD_EPOCHS: Final = Index(
 
 
 def mib(size_bytes: int) -> str:
-    """`size_bytes` for people."""
+    """Format a size in MiB."""
     return f"{size_bytes / MIB:.1f} MiB"
 
 
 def ways_to_hold_less(dataset: Dataset) -> str:
-    """The end of the sentence for who has no room."""
-    less = "hold fewer columns or rows"
+    """Return the remedies that end the message of an out-of-memory error."""
+    less = "load fewer columns or rows"
     if dataset.cold is ColdPolicy.ALLOW:
-        return f"or {less}"
+        return f"or {less}."
     return (
-        f"{less}, or let what does not fit be read from the source's files: "
-        f"accel-dask dataset set {dataset.dataset_id} cold=allow"
+        f"{less}, or allow the rest to be read from the source's files: accel-dask dataset set "
+        f"{dataset.dataset_id} cold=allow"
     )
 
 
 @dataclass(frozen=True, slots=True)
-class _Holdings:
-    """What one tenant's epochs hold, by their placements."""
+class _TenantUsage:
+    """The shards that the placements of one tenant's epochs assign to each host."""
 
     shards: Mapping[WorkerId, frozenset[ShardId]]
     bytes_on: Mapping[WorkerId, int]
     sizes: dict[ShardId, int]
-    """Bytes of all their shards, the cold ones too."""
+    """The size of every shard, including cold shards."""
 
 
 @derived(Tenant)
-def _holdings(view: ClusterView, tenant: TenantId, /) -> _Holdings:
-    held: dict[WorkerId, set[ShardId]] = {}
+def _tenant_usage(view: ClusterView, tenant: TenantId, /) -> _TenantUsage:
+    used: dict[WorkerId, set[ShardId]] = {}
     for placement in view.records(Placement, tenant):
-        add_placement(held, placement)
+        add_placement(used, placement)
     sizes = {s.shard_id: s.source_bytes for e in view.records(Epoch, tenant) for s in e.shards}
     bytes_on = {}
-    for worker, shards in held.items():
+    for worker, shards in used.items():
         files = promises_of(view, worker).files
         here = {shard: files[shard] for shard in shards}
         sizes |= here
         bytes_on[worker] = sum(here.values())
-    return _Holdings({w: frozenset(shards) for w, shards in held.items()}, bytes_on, sizes)
+    return _TenantUsage({w: frozenset(shards) for w, shards in used.items()}, bytes_on, sizes)
 
 
 class Ledger:
-    """The live hosts' memory against one tenant's budget and their own, as `add` goes on.
-    It reads only the hosts that it is asked about."""
+    """Tracks the memory of live hosts against their own limits and one tenant's quota.
+
+    `add` records tentative placements. Hosts are read lazily, so a decision depends only on the
+    hosts that it considers.
+    """
 
     def __init__(
         self,
@@ -94,23 +97,23 @@ class Ledger:
         *,
         wants_cold: bool = False,
     ) -> None:
-        """`shards`: of an epoch that is to come; `wants_cold`: it is read cold too."""
+        """Initialize for a new epoch with `shards`, which needs cold executors if `wants_cold`."""
         found = view.tenant(tenant)
         self.tenant = tenant
         self.quota = found.quota if found else Quota()
         self._view = view
         self.hosts: tuple[WorkerId, ...] = tuple(view.workers)
-        held = _holdings(view, tenant)
-        self.sizes: Mapping[ShardId, int] = held.sizes | {
+        used = _tenant_usage(view, tenant)
+        self.sizes: Mapping[ShardId, int] = used.sizes | {
             shard.shard_id: expected_bytes(view, shard) for shard in shards
         }
-        """Bytes of the tenant's shards, and of `shards`."""
-        self.of_tenant = {worker: set(shards) for worker, shards in held.shards.items()}
-        self._tenant_bytes = Counter(held.bytes_on)
-        self._everywhere = self._tenant_bytes.total()
+        """The sizes of the tenant's existing shards and of `shards`."""
+        self.of_tenant = {worker: set(shards) for worker, shards in used.shards.items()}
+        self._tenant_bytes = Counter(used.bytes_on)
+        self._total_bytes = self._tenant_bytes.total()
         self._promises: dict[WorkerId, HostPromises] = {}
         self.cold_hosts: tuple[WorkerId, ...] = ()
-        """Hosts that run the tenant's cold executors, or shall."""
+        """The hosts that run, or will run, the tenant's cold executors."""
         is_cold = wants_cold or (found is not None and view.indexed(COLD_EPOCHS, tenant))
         for one in sorted(_short_of_cold_hosts(view) | ({tenant} if is_cold else set())):
             self._reserve_cold(view, one)
@@ -126,19 +129,21 @@ class Ledger:
     def _promise(
         self, host: WorkerId, tenant: TenantId, kind: ExecutorKind, percent: int, more_bytes: int
     ) -> None:
-        """Count an executor on `host`, unless it is counted."""
-        was = self._promised(host)
-        if (tenant, kind) not in was.executors:
+        """Reserve resources for an executor on `host`, unless they are already reserved."""
+        previous = self._promised(host)
+        if (tenant, kind) not in previous.executors:
             self._promises[host] = replace(
-                was,
-                executors={**was.executors, (tenant, kind): more_bytes},
-                cpu={tenant: percent, **was.cpu},
-                memory_bytes=was.memory_bytes + more_bytes,
+                previous,
+                executors={**previous.executors, (tenant, kind): more_bytes},
+                cpu={tenant: percent, **previous.cpu},
+                memory_bytes=previous.memory_bytes + more_bytes,
             )
 
     def _reserve_cold(self, view: ClusterView, tenant: TenantId) -> None:
-        """Choose the hosts of a tenant's cold executors: where one is planned already, then any
-        with room, in an order of the tenant's own."""
+        """Choose the hosts of a tenant's cold executors.
+
+        Hosts with a planned cold executor come first, then any host with room, in `ranked` order.
+        """
         declared = view.tenant(tenant)
         quota = declared.quota if declared else Quota()
         size = quota.cold_memory_bytes
@@ -165,15 +170,17 @@ class Ledger:
         return sum(self.sizes.get(shard, 0) for shard in shards)
 
     def tenant_bytes(self, host: WorkerId) -> int:
-        """Shard bytes of the tenant on `host`."""
+        """Return the size of the tenant's shards on `host`."""
         return self._tenant_bytes[host]
 
     def host_free_bytes(self, host: WorkerId) -> int:
-        """What `host` still offers, to all tenants together."""
+        """Return the memory on `host` that is not reserved for any tenant."""
         return self._host(host).memory_bytes - self._promised(host).memory_bytes
 
     def room(self, host: WorkerId) -> int:
-        """Shard bytes that the tenant may add on `host`; negative: it is above its quota there."""
+        """Return the shard bytes that the tenant may add on `host`, negative if it exceeds its
+        quota.
+        """
         offered = self.host_free_bytes(host) if self._has_cpu(host, self.tenant, self.quota) else 0
         if (self.tenant, ExecutorKind.HOT) not in self._promised(host).executors:
             offered -= self.quota.executor_memory_bytes
@@ -181,30 +188,32 @@ class Ledger:
 
     @property
     def room_in_all(self) -> int:
-        """As `room`, on all hosts together."""
-        return self.quota.memory_bytes_on_all_hosts - self._everywhere
+        """The shard bytes that the tenant may add across all hosts, negative if it exceeds its
+        quota.
+        """
+        return self.quota.memory_bytes_on_all_hosts - self._total_bytes
 
     def shortage(self, host: WorkerId, shards: Iterable[ShardId]) -> str:
-        """Why `host` cannot take `shards` beside what it holds; empty: it can.
+        """Return why `shards` do not fit on `host`, or an empty string if they fit.
 
-        What it holds already costs nothing, so a budget that was lowered moves nothing.
+        Shards that are already on the host always fit, so lowering a budget moves nothing.
         """
         wanted = set(shards)
         added = wanted - self.of_tenant.get(host, set())
         if not added:
             return ""
-        held, more = self.tenant_bytes(host), self.bytes_of(added)
-        if held + more > self.quota.shard_bytes_per_host:
+        used, more = self.tenant_bytes(host), self.bytes_of(added)
+        if used + more > self.quota.shard_bytes_per_host:
             return (
-                f"on host {host} tenant {self.tenant} would hold {mib(held + more)} of shards "
-                f"({mib(held)} now), above its {mib(self.quota.shard_bytes_per_host)} "
-                "(memory_bytes_per_host less executor_memory_bytes)"
+                f"on host {host}, tenant {self.tenant} would have {mib(used + more)} of shards "
+                f"({mib(used)} now), above its limit of {mib(self.quota.shard_bytes_per_host)} "
+                "(memory_bytes_per_host minus executor_memory_bytes)"
             )
-        limit, held = self.quota.memory_bytes_on_all_hosts, self._everywhere
-        if held + more > limit:
+        limit, used = self.quota.memory_bytes_on_all_hosts, self._total_bytes
+        if used + more > limit:
             return (
-                f"tenant {self.tenant} would hold {mib(held + more)} of shards on all hosts "
-                f"together ({mib(held)} now), above its {mib(limit)} (memory_bytes_on_all_hosts)"
+                f"tenant {self.tenant} would have {mib(used + more)} of shards across all hosts "
+                f"({mib(used)} now), above its limit of {mib(limit)} (memory_bytes_on_all_hosts)"
             )
         needs = self.bytes_of(added.difference(self._promised(host).files))
         if (self.tenant, ExecutorKind.HOT) not in self._promised(host).executors:
@@ -212,36 +221,36 @@ class Ledger:
         if needs > self.host_free_bytes(host):
             return (
                 f"host {host} has {mib(max(0, self.host_free_bytes(host)))} of its "
-                f"{mib(self._host(host).memory_bytes)} left, {mib(needs)} are needed"
+                f"{mib(self._host(host).memory_bytes)} left, but {mib(needs)} are needed"
             )
         if not self._has_cpu(host, self.tenant, self.quota):
             others = sum(p for t, p in self._promised(host).cpu.items() if t != self.tenant)
             return (
-                f"host {host} has promised {others} % of its "
-                f"{counted(self._host(host).cores, 'core')} to other "
-                f"tenants, and tenant {self.tenant} is to have {self.quota.cpu_guarantee_percent} "
-                "% (cpu_guarantee_percent)"
+                f"host {host} has guaranteed {others} % of its "
+                f"{counted(self._host(host).cores, 'core')} to other tenants, and tenant "
+                f"{self.tenant} needs {self.quota.cpu_guarantee_percent} % "
+                "(cpu_guarantee_percent)"
             )
         return ""
 
     def add(self, host: WorkerId, shards: Iterable[ShardId]) -> None:
-        """Count `shards` of the tenant as held by `host`."""
+        """Record that the tenant's `shards` are placed on `host`."""
         added = set(shards) - self.of_tenant.get(host, set())
         if not added:
             return
         self.of_tenant.setdefault(host, set()).update(added)
         self._tenant_bytes[host] += self.bytes_of(added)
-        self._everywhere += self.bytes_of(added)
-        was = self._promised(host)
-        new_bytes = self.bytes_of(added.difference(was.files))
-        self._promises[host] = replace(was, memory_bytes=was.memory_bytes + new_bytes)
+        self._total_bytes += self.bytes_of(added)
+        previous = self._promised(host)
+        new_bytes = self.bytes_of(added.difference(previous.files))
+        self._promises[host] = replace(previous, memory_bytes=previous.memory_bytes + new_bytes)
         percent, size = self.quota.cpu_guarantee_percent, self.quota.executor_memory_bytes
         self._promise(host, self.tenant, ExecutorKind.HOT, percent, size)
 
 
 @derived()
 def _short_of_cold_hosts(view: ClusterView) -> frozenset[TenantId]:
-    """Tenants that may be read cold and have fewer cold executors planned than they should."""
+    """Return the tenants that allow cold reads but have too few cold executors planned."""
     live = set(view.workers)
     planned = {(p.tenant, p.worker) for p in view.indexed(COLD_PLANS_BY_TENANT) if p.worker in live}
     counts = Counter(tenant for tenant, _ in planned)
@@ -250,5 +259,5 @@ def _short_of_cold_hosts(view: ClusterView) -> frozenset[TenantId]:
 
 
 def ranked(tenant: TenantId, workers: Iterable[WorkerId]) -> list[WorkerId]:
-    """`workers` in an order of the tenant's own."""
+    """Return `workers` in a stable pseudo-random order that is specific to the tenant."""
     return sorted(workers, key=lambda w: hashlib.sha256(f"{tenant}|{w}".encode()).digest())

@@ -1,5 +1,8 @@
-"""What cold executors a tenant should have: on few hosts, with all shards of what may be read
-cold, so that they can stand in for any that is not in memory. Pure."""
+"""Decides which cold executors a tenant should have. Everything here is pure.
+
+They run on a few hosts and attach every shard of the epochs that may be read cold, so that they can
+serve any shard that is not in memory.
+"""
 
 from __future__ import annotations
 
@@ -20,18 +23,21 @@ from accel_dask.scheduler_plugin.round import (
 
 @derived(Tenant)
 def cold_hosts(view: ClusterView, tenant: TenantId, /) -> tuple[WorkerId, ...]:
-    """The hosts of the tenant's cold executors."""
+    """Return the hosts of the tenant's cold executors."""
     if not view.indexed(COLD_EPOCHS, tenant) or view.tenant(tenant) is None:
         return ()
     planned = {plan.worker for plan in cold_plans_of(view, tenant)}
     if len(planned) >= COLD_HOSTS or len(planned) == len(view.workers):
-        return tuple(ranked(tenant, planned)[:COLD_HOSTS])  # whatever other hosts have left
+        # The free memory of other hosts is irrelevant here.
+        return tuple(ranked(tenant, planned)[:COLD_HOSTS])
     return Ledger(view, tenant).cold_hosts
 
 
 def cold_attachments(view: ClusterView, tenant: TenantId) -> ShardsByEpoch:
-    """What a cold executor of the tenant should read: of each dataset with the policy one epoch,
-    the one in validation, else the one served."""
+    """Return the shards that the tenant's cold executors should attach.
+
+    For each dataset that allows cold reads, this is the VALIDATING epoch, or else the serving one.
+    """
     return {
         (epoch.dataset, epoch.number): frozenset(shard.shard_id for shard in epoch.shards)
         for epoch in target_epochs(view, tenant, view.names(COLD_EPOCHS, tenant))
@@ -42,8 +48,10 @@ def cold_attachments(view: ClusterView, tenant: TenantId) -> ShardsByEpoch:
 def is_spare_cold(
     view: ClusterView, plan: ExecutorPlan, attachment: Attachment, *, is_replaced: bool
 ) -> bool:
-    """Whether queries can do without this attachment of a cold executor. `is_replaced`: other
-    hosts take its place."""
+    """Return whether queries no longer need this attachment of a cold executor.
+
+    `is_replaced` means that cold executors on other hosts take over from this one.
+    """
     epoch = view.epoch(DatasetId(plan.tenant, attachment.dataset), attachment.epoch)
     if epoch is None or epoch.cold is ColdPolicy.REFUSE:
         return True

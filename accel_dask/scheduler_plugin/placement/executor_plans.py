@@ -1,8 +1,8 @@
-"""Which executors each host should run: one new generation at a time per tenant, host and kind.
-Pure.
+"""Decides which executors each host should run. Everything here is pure.
 
-A generation is never changed. Its number is the revision of the view that it was decided on:
-revisions only grow, so numbers are never used twice, even after all plans were deleted.
+One new generation starts at a time for each tenant, host and kind. A generation is immutable, and
+its number is the revision of the view on which it was decided. Revisions only increase, so numbers
+are never reused, even after all plans have been deleted.
 """
 
 from __future__ import annotations
@@ -47,16 +47,17 @@ from accel_dask.scheduler_plugin.round import (
     target_epochs,
 )
 
-_TO: Final = {ExecutorKind.HOT: "attach", ExecutorKind.COLD: "read cold"}
-_CHECKED_AGAIN: Final = ("max_result_rows", "max_result_bytes", "max_cpu_ms", "queue_length")
-"""Limits of gateways that an executor has too, as they were at its start."""
-_MAX_SINGLE_FACTS: Final = 32
-"""More epochs than this are required unchanged by tenant, not one by one: a transaction takes a
-limited number of comparisons."""
+_PURPOSE: Final = {ExecutorKind.HOT: "attach", ExecutorKind.COLD: "read cold"}
+_EXECUTOR_LIMITS: Final = ("max_result_rows", "max_result_bytes", "max_cpu_ms", "queue_length")
+"""Gateway limits that an executor also enforces, with the values that they had when it started."""
+_MAX_INDIVIDUAL_EPOCHS: Final = 32
+"""Above this many epochs, a commit requires the tenant's records to be unchanged as a range rather
+than individually, because a transaction allows a limited number of comparisons.
+"""
 
 
 def executor_commit(round_: Round, worker: WorkerId, tenant: TenantId) -> Commit | None:
-    """The commit that brings a tenant's executor plans on a host in line with its epochs."""
+    """Return the commit that aligns a tenant's executor plans on a host with its epochs, or None."""
     for kind in ExecutorKind:
         if worker in round_.view.workers:
             wants_cold = kind is ExecutorKind.COLD and worker in cold_hosts(round_.view, tenant)
@@ -64,12 +65,13 @@ def executor_commit(round_: Round, worker: WorkerId, tenant: TenantId) -> Commit
         else:
             commit = _on_lost_host(round_, worker, tenant, kind)
         if commit is not None:
-            return commit  # one at a time: both kinds take the next number
+            # One commit at a time, because both kinds would use the same generation number.
+            return commit
     return None
 
 
 def first_cold_commits(round_: Round, tenant: TenantId) -> Iterator[Commit]:
-    """Commits for the tenant's cold executors on hosts where it has neither plans nor shards."""
+    """Yield commits for the tenant's cold executors on hosts where it has no plans or shards."""
     view = round_.view
     for worker in cold_hosts(view, tenant):
         if view.names(ExecutorPlan, worker, tenant) or view.names(
@@ -82,12 +84,13 @@ def first_cold_commits(round_: Round, tenant: TenantId) -> Iterator[Commit]:
 
 
 def desired_attachments(view: ClusterView, worker: WorkerId, tenant: TenantId) -> ShardsByEpoch:
-    """What the tenant's executor on `worker` should have attached.
+    """Return the shards that the tenant's executor on `worker` should attach.
 
-    Of each dataset the epoch in validation or served, and those retained. Each is attached when
-    all of its shards here are READY; until then what a running generation had of it stays, less
-    what was found damaged. After a restart of the host a dataset is there again as a whole or not
-    at all: one whose files are lost does not keep the others from being answered.
+    For each dataset, these are the VALIDATING or serving epoch and the retained epochs. An epoch is
+    attached once all of its shards on this host are READY. Until then, the shards that a running
+    generation already attached stay attached, except for damaged ones. After a host restart, each
+    dataset returns completely or not at all, so a dataset whose files are lost does not block the
+    others.
     """
     desired: ShardsByEpoch = {}
     placed = {placement.dataset for placement in view.indexed(PLACEMENTS_BY_HOST, worker, tenant)}
@@ -110,9 +113,9 @@ def _attached_before(
     for plan in reversed(view.plans_on(worker, epoch.tenant)):
         attached = placed & plan.attached
         if attached:
-            kept = frozenset(a for a in attached if not _is_damaged(view, worker, a.shard_id))
-            # Files that a restarted host has still to check are only waited for.
-            return kept if is_up(view, plan) or kept == attached else frozenset()
+            intact = frozenset(a for a in attached if not _is_damaged(view, worker, a.shard_id))
+            # After a restart, wait for the files that the host has not verified yet.
+            return intact if is_up(view, plan) or intact == attached else frozenset()
     return frozenset()
 
 
@@ -133,19 +136,19 @@ def _on_live_host(
     elif declared and wants_cold:
         shards = cold_attachments(view, tenant)
     quota = declared.quota if declared else Quota()
-    keeper = _keeper(view, plans, shards, quota)
-    if plans == (keeper,):
+    target = _matching_plan(view, plans, shards, quota)
+    if plans == (target,):
         return None
     desired = {Attachment(*epoch, shard_id) for epoch, ids in shards.items() for shard_id in ids}
     changes: list[Put | Delete] = []
-    if keeper is None and desired:
+    if target is None and desired:
         newest = plans[-1] if plans else None
-        if newest is not None and _is_coming_up(round_, newest, desired):
-            keeper = newest
+        if newest is not None and _should_finish_starting(round_, newest, desired):
+            target = newest
         else:
-            keeper = _next_plan(view, worker, tenant, desired, quota, kind)
-            changes.append(Put(keeper))
-    removed = _removable(view, plans, keeper)
+            target = _next_plan(view, worker, tenant, desired, quota, kind)
+            changes.append(Put(target))
+    removed = _removable(view, plans, target)
     changes += [Delete(plan.path) for plan in removed]
     if not changes:
         return None
@@ -154,21 +157,21 @@ def _on_live_host(
         host_is_same(view, worker),
         quotas_unchanged(view),
         *(plan.path for plan in plans),
-        *_facts_of(view, worker, tenant, plans, desired, kind),
+        *_requirements(view, worker, tenant, plans, desired, kind),
     ]
-    return round_.commit(_because(worker, tenant, kind, changes, removed), requires, *changes)
+    return round_.commit(_describe(worker, tenant, kind, changes, removed), requires, *changes)
 
 
-def _keeper(
+def _matching_plan(
     view: ClusterView, plans: tuple[ExecutorPlan, ...], desired: ShardsByEpoch, quota: Quota
 ) -> ExecutorPlan | None:
-    """The generation that is as desired: the newest that runs, else the newest there is."""
+    """Return the plan that matches `desired`, preferring the newest running one, or None."""
     matching = [
         plan
         for plan in plans
         if {epoch: set(shards) for epoch, shards in plan.by_epoch.items()} == desired
-        and _born_with(plan.quota, plan.kind) == _born_with(quota, plan.kind)
-        and not _is_raised(plan, quota)
+        and _fixed_limits(plan.quota, plan.kind) == _fixed_limits(quota, plan.kind)
+        and not _has_outdated_limits(plan, quota)
     ]
     running = [plan for plan in matching if is_up(view, plan)]
     if running:
@@ -176,25 +179,25 @@ def _keeper(
     return matching[-1] if matching else None
 
 
-def _born_with(quota: Quota, kind: ExecutorKind) -> tuple[int, ...]:
-    """The limits that an executor gets at its start and that cannot be changed later."""
+def _fixed_limits(quota: Quota, kind: ExecutorKind) -> tuple[int, ...]:
+    """Return the limits that are fixed when an executor starts."""
     if kind is ExecutorKind.COLD:
         quota = quota.for_cold()
     return (quota.executor_memory_bytes, quota.threads, quota.concurrency)
 
 
-def _is_raised(plan: ExecutorPlan, quota: Quota) -> bool:
-    """Whether its executor would refuse what `quota` allows. Gateways see to lower limits."""
+def _has_outdated_limits(plan: ExecutorPlan, quota: Quota) -> bool:
+    """Return whether the executor would reject what `quota` allows. Gateways apply lower limits."""
     if plan.kind is ExecutorKind.COLD and quota.deadline_ms > plan.quota.deadline_ms:
-        return True  # so long does it wait for an object store
-    return any(getattr(quota, name) > getattr(plan.quota, name) for name in _CHECKED_AGAIN)
+        return True  # The deadline is also the executor's timeout for object stores.
+    return any(getattr(quota, name) > getattr(plan.quota, name) for name in _EXECUTOR_LIMITS)
 
 
-def _is_coming_up(round_: Round, plan: ExecutorPlan, desired: set[Attachment]) -> bool:
-    """Whether to let `plan`, which is not what is desired any more, come up first.
+def _should_finish_starting(round_: Round, plan: ExecutorPlan, desired: set[Attachment]) -> bool:
+    """Return whether to let the outdated `plan` finish starting before it is replaced.
 
-    Otherwise datasets that are published in turn would replace each other's generations
-    before any is up. Not for long: a quarter of the time that validation is given.
+    Otherwise, datasets that are published in succession would keep replacing each other's
+    generations before any of them starts. The wait is limited to a quarter of `validate_seconds`.
     """
     view = round_.view
     executor = executor_of(view, plan)
@@ -202,12 +205,12 @@ def _is_coming_up(round_: Round, plan: ExecutorPlan, desired: set[Attachment]) -
         return False
     if executor is not None and executor.state is ExecutorState.READY:
         return False
-    patience = round_.settings.validate_seconds / 4
+    max_wait = round_.settings.validate_seconds / 4
     for dataset, number in {(a.dataset, a.epoch) for a in desired - plan.attached}:
         dataset_id = DatasetId(plan.tenant, dataset)
         epoch = view.epoch(dataset_id, number)
         is_waiting = epoch is not None and epoch.state is EpochState.VALIDATING
-        if is_waiting and round_.ages.exceeds(epoch_path(dataset_id, number), patience):
+        if is_waiting and round_.ages.exceeds(epoch_path(dataset_id, number), max_wait):
             return False
     return all(_may_attach(view, plan, attachment) for attachment in plan.attachments)
 
@@ -235,26 +238,26 @@ def _next_plan(
     return ExecutorPlan(
         worker=worker,
         tenant=tenant,
-        # Above all numbers in use as well: after a restore from a backup revisions go back.
+        # Also stay above all numbers in use, because restoring a backup resets the revision.
         generation=max([view.revision, *(number + 1 for number in used)]),
         attachments=attachments,
         quota=quota,
         kind=kind,
-        because=f"to {_TO[kind]} {_datasets(attachments)}",
+        because=f"to {_PURPOSE[kind]} {_datasets(attachments)}",
     )
 
 
 def _removable(
-    view: ClusterView, plans: tuple[ExecutorPlan, ...], keeper: ExecutorPlan | None
+    view: ClusterView, plans: tuple[ExecutorPlan, ...], target: ExecutorPlan | None
 ) -> list[ExecutorPlan]:
-    """Plans besides `keeper` that no epoch in use needs, oldest first."""
+    """Return the plans other than `target` that no epoch in use needs, oldest first."""
     retained = list(plans)
     removable = []
     for plan in plans:
-        if plan is keeper:
+        if plan is target:
             continue
         others = [other for other in retained if other is not plan and is_up(view, other)]
-        if all(_is_spare(view, plan, a, others, keeper) for a in plan.attachments):
+        if all(_is_spare(view, plan, a, others, target) for a in plan.attachments):
             removable.append(plan)
             retained.remove(plan)
     return removable
@@ -265,9 +268,9 @@ def _is_spare(
     plan: ExecutorPlan,
     attachment: Attachment,
     others: Iterable[ExecutorPlan],
-    keeper: ExecutorPlan | None,
+    target: ExecutorPlan | None,
 ) -> bool:
-    """Whether queries can do without this attachment of `plan`."""
+    """Return whether queries no longer need this attachment of `plan`."""
     dataset = DatasetId(plan.tenant, attachment.dataset)
     epoch = view.epoch(dataset, attachment.epoch)
     if epoch is None or epoch.state not in (
@@ -279,7 +282,7 @@ def _is_spare(
     if any(attachment in other.attached for other in others):
         return True
     if plan.kind is ExecutorKind.COLD:
-        return is_spare_cold(view, plan, attachment, is_replaced=keeper is None)
+        return is_spare_cold(view, plan, attachment, is_replaced=target is None)
     placement = view.placement(dataset, attachment.epoch)
     if placement is None:
         return True
@@ -288,7 +291,7 @@ def _is_spare(
     return serving_plans(view, epoch, placement) is not None
 
 
-def _facts_of(
+def _requirements(
     view: ClusterView,
     worker: WorkerId,
     tenant: TenantId,
@@ -296,13 +299,17 @@ def _facts_of(
     desired: set[Attachment],
     kind: ExecutorKind,
 ) -> Iterator[Requirement | Path]:
-    """What the decision rests on: the epochs and pointers of every dataset concerned, the
-    executors here, and the replicas to be attached."""
+    """Yield the decision's requirements.
+
+    These are the epochs and serving pointers of all affected datasets, the executors on this host,
+    and the replicas to attach.
+    """
     attached = {(a.dataset, a.epoch) for plan in plans for a in plan.attachments}
     attached |= {(a.dataset, a.epoch) for a in desired}
-    if len(attached) > _MAX_SINGLE_FACTS:
-        # Blind to deletions, but epochs, placements and pointers are the fenced leader's alone,
-        # and a dataset that is deleted at this moment is looked at again in the next round.
+    if len(attached) > _MAX_INDIVIDUAL_EPOCHS:
+        # Range comparisons do not detect deletions. That is safe, because only the fenced leader
+        # deletes epochs, placements and pointers, and a dataset deleted concurrently is handled in
+        # the next round.
         for record in (Epoch.KIND, Placement.KIND, Dataset.KIND, Serving.KIND):
             yield UnchangedUnder((record, tenant), view.revision)
         attached = set()
@@ -319,7 +326,7 @@ def _facts_of(
         yield from replicas_unchanged(view, ((worker, a.shard_id) for a in sorted(desired)))
 
 
-def _because(
+def _describe(
     worker: WorkerId,
     tenant: TenantId,
     kind: ExecutorKind,
@@ -334,21 +341,25 @@ def _because(
     ]
     if removed:
         numbers = ", ".join(str(plan.generation) for plan in removed)
-        parts.append(f"ends {cold}generation {numbers}, which no epoch in use needs")
+        parts.append(f"stops {cold}generation {numbers}, which no epoch in use needs")
     return f"tenant {tenant} on {worker} {' and '.join(parts)}"
 
 
 def _on_lost_host(
     round_: Round, worker: WorkerId, tenant: TenantId, kind: ExecutorKind
 ) -> Commit | None:
-    """Plans of a host that is gone stay for its return while anything is placed there, and
-    while its executors still answer and nobody else does."""
+    """Return the commit that deletes the obsolete plans of a lost host, or None.
+
+    A plan is kept for the host's return while shards are still placed there, or while its executor
+    still responds and no other executor has taken over.
+    """
     view = round_.view
     removed = []
     for plan in view.plans_on(worker, tenant, kind):
-        answers = executor_path(worker, tenant, plan.generation) in view.entries
+        is_responding = executor_path(worker, tenant, plan.generation) in view.entries
         if all(
-            _is_obsolete(view, plan, attachment, answers=answers) for attachment in plan.attachments
+            _is_obsolete(view, plan, attachment, is_responding=is_responding)
+            for attachment in plan.attachments
         ):
             removed.append(plan)
     if not removed:
@@ -356,17 +367,17 @@ def _on_lost_host(
     requires: list[Requirement | Path] = [
         host_is_same(view, worker),
         *(plan.path for plan in removed),
-        *_facts_of(view, worker, tenant, tuple(removed), set(), kind),
+        *_requirements(view, worker, tenant, tuple(removed), set(), kind),
     ]
     return round_.commit(
-        f"host {worker} is gone and nothing of tenant {tenant} is placed there any more",
+        f"host {worker} was lost and no longer has any shards of tenant {tenant}",
         requires,
         *(Delete(plan.path) for plan in removed),
     )
 
 
 def _is_obsolete(
-    view: ClusterView, plan: ExecutorPlan, attachment: Attachment, *, answers: bool
+    view: ClusterView, plan: ExecutorPlan, attachment: Attachment, *, is_responding: bool
 ) -> bool:
     dataset = DatasetId(plan.tenant, attachment.dataset)
     epoch = view.epoch(dataset, attachment.epoch)
@@ -377,7 +388,7 @@ def _is_obsolete(
         return is_spare_cold(view, plan, attachment, is_replaced=True)
     if plan.worker in placement.workers_of(attachment.shard_id):
         return False
-    return not answers or serving_plans(view, epoch, placement) is not None
+    return not is_responding or serving_plans(view, epoch, placement) is not None
 
 
 def _datasets(attachments: tuple[Attachment, ...]) -> str:

@@ -1,7 +1,7 @@
-"""Which hosts hold each shard of an epoch: for a new one, and when hosts come and go. Pure.
+"""Chooses the hosts of each shard, for a new epoch or when hosts join or leave. This is pure.
 
-Nothing moves that need not: what a live host holds stays there. A slot of a host that is gone
-is given to another one, or, where no host has room, kept for its return.
+Shards never move unnecessarily: a shard on a live host stays there. A lost host's replicas are
+assigned to other hosts or, if none has room, remain assigned to it until it returns.
 """
 
 from __future__ import annotations
@@ -25,9 +25,9 @@ Hosts = tuple[tuple[ShardId, tuple[WorkerId, ...]], ...]
 """The hosts of each shard, as in `Placement.hosts`."""
 
 SAMPLE_HOSTS: Final = 64
-"""Hosts whose free memory is compared at once."""
-_MAX_TOLD: Final = 8
-"""Hosts whose shortage an error tells."""
+"""The number of hosts whose free memory is compared at a time."""
+_MAX_LISTED_HOSTS: Final = 8
+"""The maximum number of hosts whose shortage an error message lists."""
 
 
 def place(
@@ -36,18 +36,18 @@ def place(
     shards: Sequence[ShardSummary],
     current: Placement | None = None,
 ) -> Hosts:
-    """Hosts for `shards`: `dataset.replicas` of each, fewer where fewer hosts live.
+    """Choose `dataset.replicas` hosts for each of `shards`, or fewer if fewer hosts are alive.
 
-    With `current`, the epoch's placement so far, its live hosts stay.
+    If the epoch already has a placement, pass it as `current`, and its live hosts are preserved.
 
     Raises:
-        QuotaExceeded: no host is alive, or the tenant's or the hosts' memory does not hold it.
+        QuotaExceeded: If no host is alive, or the shards do not fit in the tenant's or the hosts'
+            memory.
     """
     ledger = Ledger(view, dataset.tenant, shards, wants_cold=dataset.cold is ColdPolicy.ALLOW)
     if not ledger.hosts:
         raise QuotaExceeded(
-            f"{dataset.dataset_id}: no host is alive, so there is no memory to load it into; "
-            "start a worker host"
+            f"Cannot load {dataset.dataset_id} because no host is alive. Start a worker host."
         )
     before = dict(current.hosts) if current else {}
     if dataset.spread is Spread.TOGETHER:
@@ -64,7 +64,7 @@ def _together(
     shards: Sequence[ShardSummary],
     before: dict[ShardId, tuple[WorkerId, ...]],
 ) -> dict[ShardId, tuple[WorkerId, ...]]:
-    """All shards on the same hosts: those that hold the tenant's other such datasets."""
+    """Place all shards on the same hosts as the tenant's other TOGETHER datasets."""
     shard_ids = [shard.shard_id for shard in shards]
     named = tuple(
         worker
@@ -82,7 +82,9 @@ def _together(
         if not shortage:
             chosen.append(worker)
         elif is_fixed:
-            raise _no_room(dataset, f"{shortage}; the tenant's other datasets are there")
+            raise _no_room(
+                dataset, f"{shortage}; it must share that host with the tenant's other datasets"
+            )
     if len(chosen) < wanted:
         raise _no_room(dataset, _shortages(ledger, shard_ids, chosen))
     hosts = _with_absent(chosen, named, dataset.replicas)
@@ -92,10 +94,11 @@ def _together(
 def _together_candidates(
     view: ClusterView, ledger: Ledger, dataset: Dataset
 ) -> Iterator[tuple[WorkerId, bool]]:
-    """Live hosts, best first, and whether the choice is forced by another dataset.
+    """Yield the live hosts, best first, each with whether another dataset forces that choice.
 
-    The order is the same for every dataset of the group, so that they meet: most datasets of
-    the group first, then most of its bytes, then the emptiest host of a sample.
+    The order is the same for every dataset of the group, so that they end up together: hosts with
+    the most datasets of the group, then with the most of its bytes, then the emptiest host of a
+    sample.
     """
     datasets: dict[WorkerId, set[DatasetId]] = {}
     members: dict[WorkerId, set[ShardId]] = {}
@@ -130,15 +133,18 @@ def _together_candidates(
 
 
 def _samples(ledger: Ledger) -> list[list[WorkerId]]:
-    """All live hosts, in groups of the tenant's own. The emptiest of a few dozen hosts is nearly
-    as empty as the emptiest of a thousand, and a placement that reads few hosts is made again
-    less often. Later groups are for when the first has no room."""
+    """Divide the live hosts into samples, in an order that is specific to the tenant.
+
+    The emptiest of a few dozen hosts is nearly as empty as the emptiest of a thousand, and a
+    decision that reads fewer hosts is invalidated less often. Later samples are used only if the
+    first has no room.
+    """
     hosts = ranked(ledger.tenant, ledger.hosts)
     return [hosts[first : first + SAMPLE_HOSTS] for first in range(0, len(hosts), SAMPLE_HOSTS)]
 
 
 def _group(view: ClusterView, tenant: TenantId) -> Iterable[Placement]:
-    """Placements of the tenant's TOGETHER datasets that stay: not those of retiring epochs."""
+    """Yield the placements of the tenant's TOGETHER datasets, except for replaced epochs."""
     for placement in view.records(Placement, tenant):
         dataset = view.dataset(placement.dataset_id)
         epoch = view.epoch(placement.dataset_id, placement.epoch)
@@ -158,23 +164,24 @@ def _spread(
     shards: Sequence[ShardSummary],
     before: dict[ShardId, tuple[WorkerId, ...]],
 ) -> dict[ShardId, tuple[WorkerId, ...]]:
-    """Each shard on its own hosts, largest first, each to the host with the fewest bytes of
-    this epoch."""
+    """Place the shards individually, largest first, on the hosts with the least of this epoch."""
     wanted = min(dataset.wanted_replicas, len(ledger.hosts))
-    laid = dict.fromkeys(ledger.hosts, 0)
+    placed_bytes = dict.fromkeys(ledger.hosts, 0)
     order = sorted(shards, key=lambda s: (-ledger.sizes[s.shard_id], s.shard_id))
     chosen: dict[ShardId, list[WorkerId]] = {}
     for shard in order:
-        chosen[shard.shard_id] = _kept(view, ledger, shard.shard_id, before, wanted, laid)
+        chosen[shard.shard_id] = _existing_hosts(
+            view, ledger, shard.shard_id, before, wanted, placed_bytes
+        )
         for worker in chosen[shard.shard_id]:
-            laid[worker] += ledger.sizes[shard.shard_id]
-    _add_replicas(ledger, dataset, chosen, wanted, laid)
-    # A host that is gone keeps its name in the placement, except where every host counts: then
-    # it is placed on again when it is back.
+            placed_bytes[worker] += ledger.sizes[shard.shard_id]
+    _add_replicas(ledger, dataset, chosen, wanted, placed_bytes)
+    # A lost host stays in the placement, except with EVERYWHERE, which places shards on it again
+    # when it returns.
     at_most = 0 if dataset.spread is Spread.EVERYWHERE else dataset.replicas
     return {
-        shard_id: _with_absent(kept, before.get(shard_id, ()), at_most)
-        for shard_id, kept in chosen.items()
+        shard_id: _with_absent(assigned, before.get(shard_id, ()), at_most)
+        for shard_id, assigned in chosen.items()
     }
 
 
@@ -183,56 +190,61 @@ def _add_replicas(
     dataset: Dataset,
     chosen: dict[ShardId, list[WorkerId]],
     wanted: int,
-    laid: dict[WorkerId, int],
+    placed_bytes: dict[WorkerId, int],
 ) -> None:
     """Add hosts to `chosen` until each shard has `wanted`."""
     sample_of = {w: number for number, sample in enumerate(_samples(ledger)) for w in sample}
 
     def rank(worker: WorkerId) -> tuple[int, int, float, WorkerId]:
-        return laid[worker], sample_of[worker], -ledger.host_free_bytes(worker), worker
+        return placed_bytes[worker], sample_of[worker], -ledger.host_free_bytes(worker), worker
 
-    # A host's free memory is read when its sample's turn has come.
-    heap = sorted((laid[w], number, -math.inf, w) for w, number in sample_of.items())
-    for shard_id, kept in chosen.items():
-        asked = []
-        while len(kept) < wanted:
+    # A host's free memory is read only when its sample is reached.
+    heap = sorted((placed_bytes[w], number, -math.inf, w) for w, number in sample_of.items())
+    for shard_id, assigned in chosen.items():
+        popped = []
+        while len(assigned) < wanted:
             if not heap:
-                raise _no_room(dataset, _shortages(ledger, (shard_id,), kept))
+                raise _no_room(dataset, _shortages(ledger, (shard_id,), assigned))
             while heap[0][2] == -math.inf:
                 heapq.heapreplace(heap, rank(heap[0][-1]))
             worker = heapq.heappop(heap)[-1]
-            asked.append(worker)
-            if worker not in kept and not ledger.shortage(worker, (shard_id,)):
+            popped.append(worker)
+            if worker not in assigned and not ledger.shortage(worker, (shard_id,)):
                 ledger.add(worker, (shard_id,))
-                laid[worker] += ledger.sizes[shard_id]
-                kept.append(worker)
-        for worker in asked:
+                placed_bytes[worker] += ledger.sizes[shard_id]
+                assigned.append(worker)
+        for worker in popped:
             heapq.heappush(heap, rank(worker))
 
 
-def _kept(
+def _existing_hosts(
     view: ClusterView,
     ledger: Ledger,
     shard_id: ShardId,
     before: dict[ShardId, tuple[WorkerId, ...]],
     wanted: int,
-    laid: dict[WorkerId, int],
+    placed_bytes: dict[WorkerId, int],
 ) -> list[WorkerId]:
-    """Live hosts that keep the shard: all of its placement so far, else up to `wanted` that
-    hold it for the tenant already."""
+    """Return the live hosts that should keep the shard.
+
+    These are the hosts of its current placement or, if there are none, up to `wanted` hosts that
+    already have it for this tenant.
+    """
     stay = [worker for worker in before.get(shard_id, ()) if worker in view.workers]
     if stay:
         return stay
     ready = {replica.worker for replica in view.ready_replicas(shard_id)}
-    holding = [w for w, held in ledger.of_tenant.items() if shard_id in held and w in laid]
-    holding.sort(key=lambda w: (w not in ready, laid[w], w))
+    holding = [
+        w for w, on_host in ledger.of_tenant.items() if shard_id in on_host and w in placed_bytes
+    ]
+    holding.sort(key=lambda w: (w not in ready, placed_bytes[w], w))
     return holding[:wanted]
 
 
 def _with_absent(
     chosen: Sequence[WorkerId], named: Sequence[WorkerId], replicas: int
 ) -> tuple[WorkerId, ...]:
-    """`chosen`, and while there are fewer than `replicas`, hosts named before that are gone."""
+    """Return `chosen`, padded up to `replicas` with the previously assigned hosts that are lost."""
     absent = [worker for worker in named if worker not in chosen]
     return (*chosen, *absent[: max(0, replicas - len(chosen))])
 
@@ -243,16 +255,16 @@ def _in_order(workers: Iterable[WorkerId]) -> tuple[WorkerId, ...]:
 
 def _shortages(ledger: Ledger, shards: Iterable[ShardId], taken: Sequence[WorkerId]) -> str:
     shard_ids = tuple(shards)
-    told = (ledger.shortage(w, shard_ids) for w in ledger.hosts if w not in taken)
-    first = list(islice(filter(None, told), _MAX_TOLD + 1))
-    if len(first) > _MAX_TOLD:
-        first[-1] = "other hosts have no room either"
+    shortages = (ledger.shortage(w, shard_ids) for w in ledger.hosts if w not in taken)
+    first = list(islice(filter(None, shortages), _MAX_LISTED_HOSTS + 1))
+    if len(first) > _MAX_LISTED_HOSTS:
+        first[-1] = "the other hosts have no room either"
     return "; ".join(first)
 
 
 def _no_room(dataset: Dataset, shortages: str) -> QuotaExceeded:
     return QuotaExceeded(
-        f"no room for {_count(dataset)} of every shard of {dataset.dataset_id}: "
+        f"There is no room for {_count(dataset)} of every shard of {dataset.dataset_id}: "
         f"{shortages}. Raise the tenant's memory_bytes_per_host, add a host, "
         f"{ways_to_hold_less(dataset)}"
     )

@@ -1,7 +1,7 @@
-"""Where tasks of users that read shards should run: on a host that has the shard in memory.
+"""Schedules users' Dask tasks on hosts that have the shards they read in memory.
 
-It is decided when a graph comes in, not when it was built: shards may have moved meanwhile. A
-preference only; without such a host the task runs anywhere and reads through a gateway.
+The choice is made when a graph is submitted, because shards may have moved since it was built. It
+is only a preference: without such a host, the task runs anywhere and reads through a gateway.
 """
 
 from __future__ import annotations
@@ -16,18 +16,18 @@ from accel_dask.model.serving.shard_ref import ShardRef
 
 _MAX_DEPTH: Final = 8
 _MAX_ITEMS: Final = 1000
-"""How many items of one list or dict are looked at: a task that reads a shard names it early."""
+"""The number of items searched per list or dict. A task that reads a shard refers to it early."""
 
 
 class ShardPlaces:
-    """Which hosts have a shard in memory, as the newest view says."""
+    """The hosts that have each shard in memory, cached for the latest view."""
 
     def __init__(self) -> None:
         self._revision: Revision | None = None
         self._hosts: Mapping[ShardRef, tuple[WorkerId, ...]] = {}
 
     def prefer(self, scheduler: Any, tasks: Iterable[Any], view: ClusterView) -> int:
-        """Have those of `tasks` that read a shard run where it is, if they may; how many."""
+        """Give each task that reads a shard a preference for its hosts. Return how many got one."""
         preferred = 0
         for key in tasks:
             state = scheduler.tasks.get(key)
@@ -51,19 +51,21 @@ class ShardPlaces:
 
 
 def shard_hosts(view: ClusterView) -> Mapping[ShardRef, tuple[WorkerId, ...]]:
-    """The hosts whose READY executors have each shard in memory."""
+    """Return, for each shard, the hosts whose READY executors have it in memory."""
     hosts: dict[ShardRef, dict[WorkerId, None]] = {}
     for executor in executor_routes(view):
         if executor.is_cold or executor.worker not in view.workers:
             continue
-        for held in executor.attachments:
-            ref = ShardRef(executor.tenant, held.dataset, held.epoch, held.shard_id)
+        for attachment in executor.attachments:
+            ref = ShardRef(
+                executor.tenant, attachment.dataset, attachment.epoch, attachment.shard_id
+            )
             hosts.setdefault(ref, {})[executor.worker] = None
     return {ref: tuple(workers) for ref, workers in hosts.items()}
 
 
 def shard_of(task: Any, depth: int = 0) -> ShardRef | None:
-    """The shard that a Dask task reads, also if it was fused with others; None: none."""
+    """Return the shard that a possibly fused Dask task reads, or None."""
     if isinstance(task, ShardRef):
         return task
     if depth >= _MAX_DEPTH:
@@ -80,7 +82,7 @@ def _inside(task: Any) -> Iterable[Any]:
         return list(task.values())[:_MAX_ITEMS]
     if isinstance(task, list | tuple):
         return task[:_MAX_ITEMS]
-    # Dask's tasks, and its lists and dicts of them, keep what they are given here.
+    # Dask's task objects, including its list and dict wrappers, store their arguments here.
     args, kwargs = getattr(task, "args", ()), getattr(task, "kwargs", None)
     inside = list(args[:_MAX_ITEMS]) if isinstance(args, list | tuple) else []
     return [*inside, *(kwargs.values() if isinstance(kwargs, dict) else ())]

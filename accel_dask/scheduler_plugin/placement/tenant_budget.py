@@ -1,4 +1,4 @@
-"""Whether a new epoch fits its tenant's budget at all, before hosts are compared. Pure."""
+"""Checks that a new epoch fits in its tenant's budget before hosts are chosen. This is pure."""
 
 from __future__ import annotations
 
@@ -18,49 +18,50 @@ from accel_dask.scheduler_plugin.placement.budget import Ledger, mib, ways_to_ho
 
 
 def admit(view: ClusterView, dataset: Dataset, shards: Sequence[ShardSummary]) -> None:
-    """Check that `shards` fit beside all that the tenant holds, the serving epoch included:
-    both are held while the dataset is refreshed. A shard that both share counts once.
+    """Check that `shards` fit alongside the tenant's existing shards.
+
+    The serving epoch counts too, because both epochs are in memory during a refresh. A shard that
+    they share counts once.
 
     Raises:
-        QuotaExceeded: they do not; the message has the figures and the ways out.
+        QuotaExceeded: If the shards do not fit. The message gives the sizes and the remedies.
     """
     tenant = view.tenant(dataset.tenant)
     if tenant is None:
         raise QuotaExceeded(
-            f"{dataset.dataset_id}: tenant {dataset.tenant} is not declared, so it has no budget; "
-            "declare it first"
+            f"Cannot load {dataset.dataset_id} because tenant {dataset.tenant} is not declared. "
+            "Create the tenant first."
         )
     ledger = Ledger(view, dataset.tenant, shards)
     new = {shard.shard_id for shard in shards}
     if dataset.spread is Spread.TOGETHER:
-        held = _held_together(view, dataset)
-        held_bytes = ledger.bytes_of(held)
-        new_bytes = ledger.bytes_of(new - held)
+        used = _colocated_shards(view, dataset)
+        used_bytes = ledger.bytes_of(used)
+        new_bytes = ledger.bytes_of(new - used)
         hosts, scope = 1, "on one host"
     else:
         anywhere = set().union(*ledger.of_tenant.values())
-        held_bytes = sum(ledger.tenant_bytes(host) for host in ledger.hosts)
+        used_bytes = sum(ledger.tenant_bytes(host) for host in ledger.hosts)
         new_bytes = ledger.bytes_of(new - anywhere) * min(
             dataset.wanted_replicas, len(ledger.hosts)
         )
         hosts = len(ledger.hosts)
         scope = f"on {counted(hosts, 'host')}"
     budget = tenant.quota.shard_bytes_per_host * hosts
-    if held_bytes + new_bytes <= budget or not new_bytes:
+    if used_bytes + new_bytes <= budget or not new_bytes:
         return
     raise QuotaExceeded(
-        f"{dataset.dataset_id} needs {mib(held_bytes + new_bytes)} for shards {scope}: "
-        f"{mib(new_bytes)} new and {mib(held_bytes)} that tenant {dataset.tenant} holds (the "
-        f"epoch served now too, until the new one is READY). The budget is {mib(budget)}: per "
-        f"host, memory_bytes_per_host {mib(tenant.quota.memory_bytes_per_host)} less "
-        f"executor_memory_bytes {mib(tenant.quota.executor_memory_bytes)}. "
-        f"Raise memory_bytes_per_host, {ways_to_hold_less(dataset)}"
+        f"{dataset.dataset_id} needs {mib(used_bytes + new_bytes)} for shards {scope}: "
+        f"{mib(new_bytes)} new and {mib(used_bytes)} that tenant {dataset.tenant} already uses, "
+        f"including the serving epoch until the new one is READY. The budget is {mib(budget)} "
+        f"(on each host, memory_bytes_per_host {mib(tenant.quota.memory_bytes_per_host)} minus "
+        f"executor_memory_bytes {mib(tenant.quota.executor_memory_bytes)}). Raise "
+        f"memory_bytes_per_host, {ways_to_hold_less(dataset)}"
     )
 
 
 def memory_is_coming_back(view: ClusterView, dataset: Dataset) -> bool:
-    """Whether memory will be free soon by itself: an epoch of the tenant retires, or shard
-    files that nothing wants are still being removed."""
+    """Return whether a retiring epoch or the removal of unused files will soon free memory."""
     if any(epoch.state is EpochState.RETIRING for epoch in view.records(Epoch, dataset.tenant)):
         return True
     return any(_has_unwanted_files(view, worker) for worker in view.workers)
@@ -72,11 +73,11 @@ def _has_unwanted_files(view: ClusterView, worker: WorkerId, /) -> bool:
     return any(r.file_bytes > 0 and r.shard_id not in wanted for r in view.records(Replica, worker))
 
 
-def _held_together(view: ClusterView, dataset: Dataset) -> set[ShardId]:
-    """Shards of the tenant's TOGETHER datasets: they are on the same hosts."""
-    held: set[ShardId] = set()
+def _colocated_shards(view: ClusterView, dataset: Dataset) -> set[ShardId]:
+    """Return the hot shards of the tenant's TOGETHER datasets, which share the same hosts."""
+    used: set[ShardId] = set()
     for placement in view.records(Placement, dataset.tenant):
         other = view.dataset(placement.dataset_id)
         if other and other.spread is Spread.TOGETHER:
-            held.update(shard_id for shard_id, workers in placement.hosts if workers)
-    return held
+            used.update(shard_id for shard_id, workers in placement.hosts if workers)
+    return used

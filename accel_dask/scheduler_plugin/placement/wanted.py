@@ -1,4 +1,4 @@
-"""Which loads should be under way: every placed shard that is not READY on its live host. Pure."""
+"""Derives the loads to run: every placed shard that is not READY on a live host. This is pure."""
 
 from __future__ import annotations
 
@@ -20,50 +20,50 @@ _LOADED_STATES = frozenset({EpochState.LOADING, EpochState.VALIDATING, EpochStat
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class WantedLoad:
-    """One shard to be built on one host."""
+    """One shard to build on one host."""
 
     worker: WorkerId
     shard_id: ShardId
     dataset_id: DatasetId
     epoch: EpochNumber
     index: int
-    """The shard's place in the epoch, from 0."""
+    """The shard's zero-based position in the epoch."""
     plan_digest: str
     max_file_bytes: int
-    """What the tenant's budget leaves for this file."""
+    """The largest file that fits in the tenant's remaining budget."""
     is_loading: bool = False
-    """Whether the host says that a load of the shard has begun and not ended."""
+    """Whether the host reports that it is loading the shard."""
 
     @property
     def name(self) -> str:
-        """For people and for the Dask task's key."""
+        """The load's display name, which is also part of its Dask task key."""
         return f"{self.dataset_id}@{self.epoch}#{self.index}/{self.worker}"
 
 
 def wanted_loads(view: ClusterView) -> tuple[WantedLoad, ...]:
-    """All loads that `view` calls for, tenants in turn so that none waits behind another's
-    many; one for each (host, shard), whatever number of epochs share it.
+    """Return all loads that `view` requires, one per host and shard.
 
-    Where tenants share a shard it may take what the one with the most room has left: the least
-    one's budget must not fail the others' epochs.
+    Tenants are interleaved, so that none waits behind another tenant's many loads. A shard that
+    several tenants share gets the largest of their size limits, so that one tenant's small budget
+    cannot fail the others' epochs.
     """
     return WantedLoads().of(view)
 
 
 class WantedLoads:
-    """Gives what `wanted_loads` gives, at the cost of what has changed since the last view."""
+    """An incremental `wanted_loads`, whose cost is proportional to the changes between views."""
 
     def __init__(self) -> None:
         self._datasets = Incremental[list[WantedLoad]]((Epoch,), depth=2)
         self._loads: tuple[WantedLoad, ...] = ()
 
     def of(self, view: ClusterView) -> tuple[WantedLoad, ...]:
-        if self._datasets.update(view, _of_dataset):
-            self._loads = _each_once(chain.from_iterable(self._datasets.in_order()))
+        if self._datasets.update(view, _dataset_loads):
+            self._loads = _deduplicate(chain.from_iterable(self._datasets.in_order()))
         return self._loads
 
 
-def _of_dataset(view: ClusterView, tenant: TenantId, name: str) -> list[WantedLoad] | None:
+def _dataset_loads(view: ClusterView, tenant: TenantId, name: str) -> list[WantedLoad] | None:
     dataset = DatasetId(tenant, name)
     loads: list[WantedLoad] = []
     for epoch in view.epochs_of(dataset) if is_declared(view, dataset) else ():
@@ -73,7 +73,7 @@ def _of_dataset(view: ClusterView, tenant: TenantId, name: str) -> list[WantedLo
     return loads or None
 
 
-def _each_once(loads: Iterable[WantedLoad]) -> tuple[WantedLoad, ...]:
+def _deduplicate(loads: Iterable[WantedLoad]) -> tuple[WantedLoad, ...]:
     by_tenant: dict[TenantId, list[WantedLoad]] = {}
     wanted: dict[tuple[WorkerId, ShardId], tuple[TenantId, int]] = {}
     for load in loads:
@@ -88,7 +88,7 @@ def _each_once(loads: Iterable[WantedLoad]) -> tuple[WantedLoad, ...]:
         known = by_tenant[owner][index]
         if owner != tenant and load.max_file_bytes > known.max_file_bytes:
             by_tenant[owner][index] = replace(known, max_file_bytes=load.max_file_bytes)
-    return tuple(_in_turn(list(by_tenant.values())))
+    return tuple(_interleave(list(by_tenant.values())))
 
 
 def _loads_of(view: ClusterView, epoch: Epoch, placement: Placement) -> Iterator[WantedLoad]:
@@ -102,8 +102,8 @@ def _loads_of(view: ClusterView, epoch: Epoch, placement: Placement) -> Iterator
         loading[worker] = loading.get(worker, 0) + 1
     for worker, shard_id in missing:
         replica = view.find(Replica, replica_path(worker, shard_id))
-        # Loads go on side by side: each may grow into its share of what is left, so that all
-        # of them together stay within the budget.
+        # Loads run concurrently. Each may grow by its share of the remaining memory, so that
+        # together they stay within the budget.
         left = ledger.quota.shard_bytes_per_host - ledger.tenant_bytes(worker)
         left = min(left, ledger.host_free_bytes(worker))
         yield WantedLoad(
@@ -118,7 +118,7 @@ def _loads_of(view: ClusterView, epoch: Epoch, placement: Placement) -> Iterator
         )
 
 
-def _in_turn(queues: list[list[WantedLoad]]) -> Iterator[WantedLoad]:
+def _interleave(queues: list[list[WantedLoad]]) -> Iterator[WantedLoad]:
     longest = max((len(queue) for queue in queues), default=0)
     for position in range(longest):
         for queue in queues:

@@ -1,1 +1,1 @@
-"""What the master tells of the cluster: summary, health, metrics. Entry: `summary`."""
+"""Cluster status for operators: the summary, health checks and metrics. Start with `summary`."""

@@ -1,7 +1,8 @@
-"""What is wrong in a cluster, and what to do about it. Pure.
+"""Health checks: pure functions that find a cluster's problems and suggest remedies.
 
-An error: something is not answered. A warning: all is answered, and somebody should look. What is
-on its way, or was wrong before a later publish succeeded, is neither.
+An error means that some queries cannot be served. A warning means that queries are served, but an
+operator should investigate. A publish in progress, or a failure that a later publish has fixed, is
+not a problem.
 """
 
 from __future__ import annotations
@@ -46,35 +47,42 @@ from accel_dask.scheduler_plugin.status.waiting import (
     waiting_for,
 )
 
-_PATIENCE_NS: Final = 60 * 10**9
-"""A publish request that waits for longer is told."""
+_SLOW_REQUEST_NS: Final = 60 * 10**9
+"""A publish request that has waited longer than this is reported."""
 _REMEDIES: Final = {
     **dict.fromkeys(
         (ExecutorUnavailable.code, NotResident.code, StaleEpoch.code),
-        "check that the gateway can reach the hosts, and see the hosts' logs for executors "
-        "that exit (accel-dask status --all lists them)",
+        "check that the gateway can reach the hosts, and check the hosts' logs for exiting "
+        "executors (accel-dask status --all lists them)",
     ),
-    EngineUnavailable.code: "check that its fallback engine runs and accepts the login",
-    EngineFailed.code: "see the log of its fallback engine",
-    EngineDisagrees.code: "give the fallback engine's table the column types of the dataset",
+    EngineUnavailable.code: "check that its fallback engine is running and accepts the login",
+    EngineFailed.code: "check the log of its fallback engine",
+    EngineDisagrees.code: "change the column types of the fallback engine's table to match the "
+    "dataset",
 }
 """Advice by the error code of failing queries."""
 
 
 def problems(view: ClusterView, now_ns: int) -> tuple[Problem, ...]:
-    """All of them, errors first, then in order of their subjects."""
-    listed = [*_of_cluster(view), *above_budget(view)]
+    """Return all problems of the cluster, errors first."""
+    findings = [*_check_cluster(view), *above_budget(view)]
     routes = build_routing(view).datasets
     for dataset in view.records(Dataset):
         key = dataset.dataset_id
-        listed += _of_dataset(view, dataset, routes.get(key), now_ns)
-    listed += [*_of_cold_reads(view), *_of_failed_queries(view), *_of_engines(view)]
-    return tuple(sorted(listed, key=lambda problem: problem.severity is not Severity.ERROR))
+        findings += _check_dataset(view, dataset, routes.get(key), now_ns)
+    findings += [
+        *_check_cold_reads(view),
+        *_check_failed_queries(view),
+        *_check_fallback_engines(view),
+    ]
+    return tuple(sorted(findings, key=lambda problem: problem.severity is not Severity.ERROR))
 
 
 def missing_replicas(view: ClusterView, epoch: Epoch) -> int:
-    """Shard files that `epoch` should have on live hosts and has not. A host that is gone counts:
-    its part is missing until it is back or another host has it."""
+    """Return the number of replicas that `epoch` should have on live hosts but does not.
+
+    The replicas of a lost host count as missing until it returns or another host loads them.
+    """
     placement = view.placement(epoch.dataset_id, epoch.number)
     if placement is None:
         return 0
@@ -85,45 +93,47 @@ def missing_replicas(view: ClusterView, epoch: Epoch) -> int:
 
 
 def above_budget(view: ClusterView) -> Iterator[Problem]:
-    """Tenants that hold more shards than their quotas allow, as after these were lowered: what is
-    held is served on, and nothing is added to it."""
+    """Yield a warning for each tenant whose shards exceed its quota.
+
+    This happens when a quota is lowered. Loaded data is still served, but no more can be added.
+    """
     sizes = shard_sizes(view)
-    held: dict[TenantId, dict[WorkerId, set[ShardId]]] = {}
+    usage: dict[TenantId, dict[WorkerId, set[ShardId]]] = {}
     for placement in view.records(Placement):
-        add_placement(held.setdefault(placement.tenant, {}), placement)
+        add_placement(usage.setdefault(placement.tenant, {}), placement)
     for tenant in view.records(Tenant):
         quota = tenant.quota
         by_host = [
             (sum(sizes.get(shard, 0) for shard in shards), worker)
-            for worker, shards in held.get(tenant.tenant, {}).items()
+            for worker, shards in usage.get(tenant.tenant, {}).items()
         ]
-        most, host = max(by_host, default=(0, ""))
-        if most > quota.shard_bytes_per_host:
+        largest, host = max(by_host, default=(0, ""))
+        if largest > quota.shard_bytes_per_host:
             yield _above_budget(
                 tenant,
-                f"{mib(most)} of shards on host {host}, above its "
-                f"{mib(quota.shard_bytes_per_host)} (memory_bytes_per_host less "
+                f"{mib(largest)} of shards on host {host}, above its limit of "
+                f"{mib(quota.shard_bytes_per_host)} (memory_bytes_per_host minus "
                 "executor_memory_bytes)",
                 "memory_bytes_per_host",
-                most + quota.executor_memory_bytes,
+                largest + quota.executor_memory_bytes,
             )
-        everywhere = sum(size for size, _ in by_host)
-        if everywhere > quota.memory_bytes_on_all_hosts:
+        total = sum(size for size, _ in by_host)
+        if total > quota.memory_bytes_on_all_hosts:
             yield _above_budget(
                 tenant,
-                f"{mib(everywhere)} of shards on all hosts together, above its "
+                f"{mib(total)} of shards across all hosts, above its limit of "
                 f"{mib(quota.memory_bytes_on_all_hosts)} (memory_bytes_on_all_hosts)",
                 "memory_bytes_on_all_hosts",
-                everywhere,
+                total,
             )
 
 
-def _above_budget(tenant: Tenant, held: str, field: str, needed_bytes: int) -> Problem:
+def _above_budget(tenant: Tenant, usage: str, field: str, needed_bytes: int) -> Problem:
     return _warning(
         f"tenant {tenant.tenant}",
-        f"holds {held}: that is served on, and new data is refused",
-        "hold less, or allow as much at least: accel-dask tenant quota "
-        f"{tenant.tenant} {field}={math.ceil(needed_bytes / MIB)}MiB",
+        f"has {usage}: loaded data is still served, but new data is rejected",
+        f"load less data, or raise the quota: accel-dask tenant quota {tenant.tenant} "
+        f"{field}={math.ceil(needed_bytes / MIB)}MiB",
     )
 
 
@@ -135,37 +145,43 @@ def _warning(subject: object, problem: str, advice: str) -> Problem:
     return Problem(severity=Severity.WARNING, subject=str(subject), problem=problem, advice=advice)
 
 
-def _of_cluster(view: ClusterView) -> Iterator[Problem]:
+def _check_cluster(view: ClusterView) -> Iterator[Problem]:
     if not list(view.records(Gateway)):
-        yield _error("the cluster", "has no gateway, so no query is answered", "start a gateway")
+        yield _error(
+            "the cluster", "has no gateway, so clients cannot run queries", "start a gateway"
+        )
     if not view.workers:
-        yield _error("the cluster", "has no worker host, so no data is held", "start a worker host")
+        yield _error(
+            "the cluster", "has no worker host, so no data is loaded", "start a worker host"
+        )
     if view.leader is None:
         yield _warning(
             "the cluster",
-            "has no leading master: queries are answered, nothing is published",
-            "start a Dask scheduler, or look at its log",
+            "has no leading master: queries still run, but nothing can be published",
+            "start a Dask scheduler, or check its log",
         )
     if history := view.find(LongHistory, LONG_HISTORY_PATH):
         yield _warning(
             "etcd",
-            f"keeps more than {history.hours} hours of history: once its database is full, nothing "
-            "is published",
+            f"retains more than {history.hours} hours of history: publishing will stop when its "
+            "database is full",
             "start its members with --auto-compaction-retention=10m",
         )
 
 
-def _of_dataset(
+def _check_dataset(
     view: ClusterView, dataset: Dataset, route: DatasetRoute | None, now_ns: int
 ) -> Iterator[Problem]:
     key = dataset.dataset_id
     failed = view.last_failure(key)
-    is_coming = view.open_epoch(key) is not None or view.publish_request(key) is not None
+    is_publishing = view.open_epoch(key) is not None or view.publish_request(key) is not None
     publish = f"accel-dask publish {key}"
     if route is None:
         if failed is not None:
-            yield _error(key, f"is not served: {failed.reason}", f"fix that, then: {publish}")
-        elif not is_coming:
+            yield _error(
+                key, f"is not served: {failed.reason}", f"fix the cause, then run: {publish}"
+            )
+        elif not is_publishing:
             yield _warning(key, "was never published", publish)
     else:
         served = route.snapshot_id.snapshot if route.snapshot_id else None
@@ -173,76 +189,74 @@ def _of_dataset(
             is_held = dataset.hold is not None and dataset.hold.snapshot == served
             yield _warning(
                 key,
-                f"stays at epoch {route.epoch}, since the newest publish failed: {failed.reason}",
-                "it is held at what it serves; to load what is new: "
-                f"accel-dask dataset release {key}"
+                f"stays at epoch {route.epoch} because the newest publish failed: {failed.reason}",
+                "it is held at its current snapshot; to load newer data, run: accel-dask "
+                f"dataset release {key}"
                 if is_held
-                else f"fix that, then: {publish}",
+                else f"fix the cause, then run: {publish}",
             )
-        yield from _of_serving(view, route)
-        yield from _of_staleness(view, dataset, now_ns)
+        yield from _check_serving(view, route)
+        yield from _check_staleness(view, dataset, now_ns)
         epoch = view.serving_epoch(key)
         if epoch is not None and epoch.incomplete:
             yield _warning(
                 key,
-                f"may lack data: {epoch.incomplete}",
-                f"write it again, or remove it, then: {publish}",
+                f"may be missing data: {epoch.incomplete}",
+                f"rewrite or remove the affected data, then run: {publish}",
             )
-        if dataset.hold is not None and dataset.hold.snapshot != served and not is_coming:
+        if dataset.hold is not None and dataset.hold.snapshot != served and not is_publishing:
             yield _warning(
                 key,
-                f"is held at {dataset.hold.snapshot} and serves {served}",
-                f"{publish}; or follow the source again: accel-dask dataset release {key}",
+                f"is held at {dataset.hold.snapshot} but serves {served}",
+                f"{publish}; or, to follow the source again: accel-dask dataset release {key}",
             )
     for name in plain_secrets(dataset):
         yield _warning(
             key,
-            f"has a secret in the store, for whoever reads that: option.{name}",
-            f"give the scheduler's process an environment variable {VARIABLE_PREFIX}... with a new "
-            f"one, then: accel-dask dataset set {key} option.{name}= "
+            f"has a secret stored in plain text in the metastore: option.{name}",
+            f"put a new secret in an environment variable {VARIABLE_PREFIX}... of the "
+            f"scheduler, then run: accel-dask dataset set {key} option.{name}= "
             f"option.{name}_env={VARIABLE_PREFIX}...",
         )
     request = view.publish_request(key)
-    if request is not None and now_ns - request.requested_at_ns > _PATIENCE_NS:
+    if request is not None and now_ns - request.requested_at_ns > _SLOW_REQUEST_NS:
         waits_for = request_waits_for(view, request)
-        yield _warning(
-            key, f"waits to be published: {waits_for}", "look at the log of the scheduler"
-        )
+        yield _warning(key, f"is waiting to be published: {waits_for}", "check the scheduler's log")
     poll = view.polls.get(key)
     if dataset.poll_seconds > 0 and dataset.hold is None and poll is not None and poll.failures:
         times = "time" if poll.failures == 1 else "times"
         yield _warning(
             key,
             f"could not be polled, {poll.failures} {times} in a row: {poll.error}",
-            "look at its source; it is asked again by itself",
+            "check its source; polling continues automatically",
         )
 
 
-def _of_staleness(view: ClusterView, dataset: Dataset, now_ns: int) -> Iterator[Problem]:
-    """Of what is on its way: failed publishes and polls are problems of their own."""
+def _check_staleness(view: ClusterView, dataset: Dataset, now_ns: int) -> Iterator[Problem]:
+    """Report a publish in progress that is late. Failed publishes and polls are separate."""
     key = dataset.dataset_id
     stale = stale_seconds(view, key, now_ns)
-    if stale > dataset.max_staleness_seconds and (coming := describe_coming(view, key)):
+    if stale > dataset.max_staleness_seconds and (publishing := describe_coming(view, key)):
         yield _warning(
             key,
             f"is late, {age(stale)} behind its source with a max_staleness of "
-            f"{age(dataset.max_staleness_seconds)}: {coming}",
-            "it goes on by itself; if it needs this long, allow more: "
+            f"{age(dataset.max_staleness_seconds)}: {publishing}",
+            "the publish is still running; if it normally takes this long, raise the limit: "
             f"accel-dask dataset set {key} max_staleness={math.ceil(2 * stale / 60)}m",
         )
 
 
-def _of_serving(view: ClusterView, route: DatasetRoute) -> Iterator[Problem]:
+def _check_serving(view: ClusterView, route: DatasetRoute) -> Iterator[Problem]:
     key = route.dataset_id
     epoch = view.serving_epoch(key)
-    assert epoch is not None, "routes are of serving epochs"
+    assert epoch is not None, "only serving epochs have routes"
     waits_for = waiting_for(view, epoch)
     if route.missing_because:
         yield _error(
             key,
-            f"is not answered: {route.missing_because}" + (f"; {waits_for}" if waits_for else ""),
-            "what can be loaded again comes back by itself; otherwise fix its source, or publish a "
-            f"snapshot that is there: accel-dask publish {key}",
+            f"cannot be queried: {route.missing_because}" + (f"; {waits_for}" if waits_for else ""),
+            "missing shards reload automatically if possible; otherwise fix the source, or "
+            f"publish a snapshot that still exists: accel-dask publish {key}",
         )
         return
     missing = missing_replicas(view, epoch)
@@ -250,17 +264,17 @@ def _of_serving(view: ClusterView, route: DatasetRoute) -> Iterator[Problem]:
         message = f"{missing} replicas of its shards are missing" if missing else ""
         yield _warning(
             key,
-            "is served, and " + "; ".join(text for text in (message, waits_for) if text),
-            "wait, or give it room: what hosts have room for comes by itself",
+            "is served, but " + "; ".join(text for text in (message, waits_for) if text),
+            "wait, or add memory: missing replicas reload automatically when memory is free",
         )
 
 
-def _of_cold_reads(view: ClusterView) -> Iterator[Problem]:
+def _check_cold_reads(view: ClusterView) -> Iterator[Problem]:
     """Yield one problem for each served dataset whose files an executor cannot read."""
     failures: dict[DatasetId, tuple[Epoch, set[str], str]] = {}
     for executor in view.records(Executor):
         for subject, because in executor.unread:
-            name, _, number = subject.partition("@")  # older hosts send no epoch
+            name, _, number = subject.partition("@")  # Older hosts do not send the epoch.
             epoch = view.serving_epoch(DatasetId(executor.tenant, name))
             if epoch is not None and number in {"", str(epoch.number)}:
                 _, hosts, _ = failures.setdefault(epoch.dataset_id, (epoch, set(), because))
@@ -276,7 +290,7 @@ def _of_cold_reads(view: ClusterView) -> Iterator[Problem]:
         )
 
 
-def _of_failed_queries(view: ClusterView) -> Iterator[Problem]:
+def _check_failed_queries(view: ClusterView) -> Iterator[Problem]:
     """Yield a warning for each dataset whose queries fail because of the cluster."""
     failures: dict[tuple[str, str], list[tuple[Gateway, DatasetFailure]]] = {}
     for gateway in view.records(Gateway):
@@ -287,7 +301,7 @@ def _of_failed_queries(view: ClusterView) -> Iterator[Problem]:
                 subject = f"tenant {key.tenant}"
             elif view.dataset(key) and (serving is None or serving.epoch == failure.epoch):
                 subject = str(key)
-            else:  # deleted or published again since
+            else:  # The dataset has since been deleted or published again.
                 continue
             failures.setdefault((subject, failure.code), []).append((gateway, failure))
     for (subject, code), reports in sorted(failures.items()):
@@ -297,29 +311,31 @@ def _of_failed_queries(view: ClusterView) -> Iterator[Problem]:
             f"has failing queries: {sum(failure.count for _, failure in reports)} ended with "
             f"{code}, such as query {example.query_id} at {gateway.address}",
             _REMEDIES.get(
-                code, "see the logs of the gateway and the hosts, and report it as a bug"
+                code, "check the logs of the gateway and the hosts, and report this as a bug"
             ),
         )
 
 
-def _of_engines(view: ClusterView) -> Iterator[Problem]:
+def _check_fallback_engines(view: ClusterView) -> Iterator[Problem]:
     for gateway in view.records(Gateway):
         for load in gateway.engines:
             if load.breaker == "open":
                 yield _warning(
                     load.engine,
-                    f"is not asked by {gateway.gateway} for tenant {load.tenant}, its circuit "
-                    "breaker being "
-                    f"open: {load.because}",
-                    "look at the engine; it is tried again by itself",
+                    f"receives no queries from {gateway.gateway} for tenant {load.tenant}, "
+                    f"because its circuit breaker is open: {load.because}",
+                    "check the fallback engine; the gateway retries it automatically",
                 )
 
 
-def headline(found: Sequence[Problem], served: int, coming: int) -> str:
-    """Whether all is well, in one line; if not, the worst of it and what to do. `served` and
-    `coming` are numbers of datasets."""
-    if found:
-        more = f" (and {len(found) - 1} more)" if len(found) > 1 else ""
-        return f"{found[0]}{more} -> {found[0].advice}"  # what is to be copied ends the line
+def headline(findings: Sequence[Problem], served: int, publishing: int) -> str:
+    """Summarize the cluster's health in one line, with the worst problem and its remedy.
+
+    `served` and `publishing` are numbers of datasets.
+    """
+    if findings:
+        more = f" (and {len(findings) - 1} more)" if len(findings) > 1 else ""
+        # The advice comes last because it may end with a command to copy.
+        return f"{findings[0]}{more} -> {findings[0].advice}"
     message = f"all is well: {counted(served, 'dataset')} served"
-    return f"{message}, {coming} on the way" if coming else message
+    return f"{message}, {publishing} being published" if publishing else message

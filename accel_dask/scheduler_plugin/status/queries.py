@@ -1,4 +1,4 @@
-"""What all gateways tell of their queries, as rows of the summary. Pure."""
+"""Combines the query activity that all gateways report into rows of the summary."""
 
 from __future__ import annotations
 
@@ -39,8 +39,10 @@ def failure_rows(gateways: Iterable[Gateway], now_ns: int) -> tuple[FailureRow, 
 
 
 def tenant_statistics(gateways: Iterable[Gateway]) -> dict[str, dict[str, float]]:
-    """`queries_per_second`, `p50_ms` and `p99_ms`, each by tenant. Percentiles do not add up:
-    they are those of the gateway where they are worst."""
+    """Return `queries_per_second`, `p50_ms` and `p99_ms`, each as a mapping by tenant.
+
+    Percentiles cannot be combined, so each is the highest that any gateway reports.
+    """
     rates: dict[str, float] = {}
     p50: dict[str, float] = {}
     p99: dict[str, float] = {}
@@ -54,10 +56,10 @@ def tenant_statistics(gateways: Iterable[Gateway]) -> dict[str, dict[str, float]
 
 
 def _meaning(code: str) -> str:
-    """The first sentence of what the reference of errors says."""
+    """Return the first sentence of the error code's entry in the error reference."""
     error = error_class(code)
     if error is AccelError:
-        return "An internal error: see the gateway's log"
+        return "Internal error; see the gateway's log"
     return " ".join((error.__doc__ or "").split()).partition(". ")[0].rstrip(".")
 
 

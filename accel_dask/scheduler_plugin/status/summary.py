@@ -151,7 +151,7 @@ def _dataset(
 
 
 def _data_seconds(epoch: Epoch, now_ns: int) -> float | None:
-    """Since the source wrote the snapshot or, if it does not say, since it was taken up."""
+    """Return the time since the snapshot was committed or, if that is unknown, was published."""
     since_ns = epoch.committed_ns or (epoch.story[0].at_ns if epoch.story else 0)
     return _age(since_ns, now_ns) if since_ns else None
 
@@ -175,9 +175,9 @@ def _hold(dataset: Dataset, now_ns: int) -> HoldStatus | None:
     )
 
 
-def _rows_of(view: ClusterView, shard_id: ShardId, promised: int | None) -> int:
+def _rows_of(view: ClusterView, shard_id: ShardId, declared_rows: int | None) -> int:
     ready = view.ready_replicas(shard_id)
-    return ready[0].rows if ready else promised or 0
+    return ready[0].rows if ready else declared_rows or 0
 
 
 def _bytes_of(view: ClusterView, shard_id: ShardId) -> int:
@@ -295,7 +295,7 @@ def _gateway(gateway: Gateway, now_ns: int) -> GatewayRow:
 
 
 def _shares(view: ClusterView, gateway: Gateway) -> Iterator[SlotShareRow]:
-    """One gateway's places for each tenant that has asked it something."""
+    """Yield the gateway's share of slots for each tenant that has sent it a query."""
     for load in gateway.admission:
         yield SlotShareRow(
             tenant=load.tenant,

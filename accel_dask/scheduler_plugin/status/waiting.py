@@ -1,4 +1,7 @@
-"""What an epoch, or a publish request, is waiting for: one sentence for operators. Pure."""
+"""Describes for operators what an epoch or a publish request is waiting for.
+
+The descriptions are clauses without a capital or a full stop, for use in tables and messages.
+"""
 
 from __future__ import annotations
 
@@ -37,45 +40,47 @@ _SHOWN_WAITS: Final = 3
 
 
 def waiting_for(view: ClusterView, epoch: Epoch) -> str:
-    """Why `epoch` is not further than it is; empty if it waits for nothing."""
+    """Describe what `epoch` is waiting for, or return an empty string if it is not waiting."""
     if epoch.state is EpochState.RETIRING:
         return _for_gateways(view, epoch)
     placement = view.placement(epoch.dataset_id, epoch.number)
     if placement is None or epoch.state in {EpochState.FAILED, EpochState.RETAINED}:
         return ""
-    told = []
+    reasons = []
     if epoch.state is EpochState.VALIDATING:
-        told.append(_for_executors(view, epoch, placement))
+        reasons.append(_for_executors(view, epoch, placement))
     elif epoch.state is EpochState.LOADING and is_loaded(view, epoch):
-        others = set_waits_for(view, epoch) or "it switches with the next batch of its tenant"
-        told.append(f"loaded; {others}")
+        others = set_waits_for(view, epoch) or "it will switch with its tenant's next batch"
+        reasons.append(f"loaded; {others}")
     else:
-        told.append(_for_loads(view, epoch, placement))
-        told.append(_for_threads(epoch))
+        reasons.append(_for_loads(view, epoch, placement))
+        reasons.append(_for_threads(epoch))
     if epoch.state is EpochState.READY and epoch.cold is ColdPolicy.ALLOW:
-        told.append(_for_stand_ins(view, epoch))
+        reasons.append(_for_standby(view, epoch))
     lost = lost_hosts(view, placement)
     if lost:
-        told.append(f"host {', '.join(lost)} is gone and no other one can take its shards")
-    return "; ".join(text for text in told if text)
+        reasons.append(f"host {', '.join(lost)} is lost and no other host can take its shards")
+    return "; ".join(text for text in reasons if text)
 
 
 def request_waits_for(view: ClusterView, request: PublishRequest) -> str:
-    """Why `request` is not answered yet."""
+    """Describe why `request` is still pending."""
     dataset = request.dataset_id
     if not is_declared(view, dataset):
         return f"{dataset} is not declared"
     open_epoch = view.open_epoch(dataset)
     if open_epoch is not None:
-        return f"epoch {open_epoch.number} is on its way"
+        return f"epoch {open_epoch.number} is still being published"
     if not has_turn(view, dataset):
-        return "an earlier publish of its set is on its way"
+        return "an earlier publish of its epoch set is still running"
     if not view.workers:
         return "no host is alive"
     if view.leader is None:
-        return "no master leads"
+        return "there is no leading master"
     if (declared := view.dataset(dataset)) and (first := placed_before(view, declared)):
-        return f"it gets the memory that {', '.join(first)} of its set will leave"
+        return (
+            f"{', '.join(first)} in its epoch set must load first, and it gets the remaining memory"
+        )
     if rows := view.rows_read(dataset):
         return f"its table is being read: {rows:,} rows"
     readings = (view.find(Polls, POLLS_PATH) or Polls()).readings
@@ -84,7 +89,7 @@ def request_waits_for(view: ClusterView, request: PublishRequest) -> str:
 
 
 def describe_coming(view: ClusterView, dataset: DatasetId) -> str:
-    """What is on its way, and what it waits for; empty: nothing."""
+    """Describe the dataset's publish in progress, or return an empty string if there is none."""
     epoch = view.open_epoch(dataset)
     if epoch is not None:
         return f"epoch {epoch.number} {epoch.state}: {waiting_for(view, epoch)}"
@@ -107,7 +112,7 @@ def _for_loads(view: ClusterView, epoch: Epoch, placement: Placement) -> str:
     left -= sum(min(r.fetched_bytes, sizes.get(r.shard_id, 0)) for r in loading)
     loaded = [r for pair, r in records.items() if pair not in missing and r is not None]
     seconds = _seconds_left(left, loaded, sizes, len(loading))
-    waits = sorted({f"{r.worker} waits: {r.waits_for}" for r in loading if r.waits_for})
+    waits = sorted({f"{r.worker} is waiting: {r.waits_for}" for r in loading if r.waits_for})
     return "; ".join(
         (
             f"{len(pairs) - len(missing)} of {len(pairs)} replicas are READY "
@@ -120,41 +125,41 @@ def _for_loads(view: ClusterView, epoch: Epoch, placement: Placement) -> str:
 
 
 def _seconds_left(
-    left_bytes: int, loaded: Sequence[Replica], sizes: Mapping[ShardId, int], at_once: int
+    left_bytes: int, loaded: Sequence[Replica], sizes: Mapping[ShardId, int], concurrency: int
 ) -> float:
-    """By how long the shards took that are there; 0: nobody knows."""
+    """Estimate the remaining load time from the shards loaded so far, or return 0 if unknown."""
     done_bytes = sum(sizes.get(replica.shard_id, 0) for replica in loaded)
     if not done_bytes:
         return 0.0
     seconds = sum(replica.load_ms for replica in loaded) / 1000
-    return seconds * left_bytes / done_bytes / max(1, at_once)
+    return seconds * left_bytes / done_bytes / max(1, concurrency)
 
 
 def _for_threads(epoch: Epoch) -> str:
     if not epoch.busy_hosts:
         return ""
     return (
-        f"other tasks have all threads, or the memory, of the Dask worker on "
-        f"{', '.join(epoch.busy_hosts)}: it goes on when one ends; cancel them if that is too late"
+        "other tasks are using all threads or memory of the Dask worker on "
+        f"{', '.join(epoch.busy_hosts)}: loading resumes when a task ends or is canceled"
     )
 
 
 def _for_executors(view: ClusterView, epoch: Epoch, placement: Placement) -> str:
-    told = []
+    reasons = []
     for worker in sorted({worker for worker, _ in live_pairs(view, placement)}):
         needed = attachments_of(epoch, shards_on(placement, worker))
         plans = [p for p in view.plans_on(worker, epoch.tenant) if needed <= set(p.attachments)]
         if not plans:
-            told.append(f"{worker}: an executor before it is still starting")
+            reasons.append(f"{worker}: an earlier executor is still starting")
             continue
         executor = executor_of(view, plans[-1])
         if executor is None:
-            told.append(f"{worker}: generation {plans[-1].generation} is starting")
+            reasons.append(f"{worker}: generation {plans[-1].generation} is starting")
         elif executor.state is not ExecutorState.READY:
-            told.append(f"{worker}: generation {plans[-1].generation} {executor.state}")
+            reasons.append(f"{worker}: generation {plans[-1].generation} {executor.state}")
     if cold_serving_plans(view, epoch, placement) is None:
-        told.append(_for_cold(view, epoch, placement))
-    return "; ".join(told)
+        reasons.append(_for_cold(view, epoch, placement))
+    return "; ".join(reasons)
 
 
 def _for_cold(view: ClusterView, epoch: Epoch, placement: Placement) -> str:
@@ -162,26 +167,26 @@ def _for_cold(view: ClusterView, epoch: Epoch, placement: Placement) -> str:
         return f"a cold executor for its {len(placement.cold_shards)} cold shards is starting"
     quota = Ledger(view, epoch.tenant).quota
     return (
-        "no host has room for the cold executor that its cold shards need "
+        "no host has enough memory for the cold executor that its cold shards need "
         f"(cold_memory_bytes, {mib(quota.cold_memory_bytes)})"
     )
 
 
-def _for_stand_ins(view: ClusterView, epoch: Epoch) -> str:
+def _for_standby(view: ClusterView, epoch: Epoch) -> str:
     ledger = Ledger(view, epoch.tenant)
     if ledger.cold_hosts:
         return ""
     return (
-        "no host has room for a cold executor to stand in for hot ones "
-        f"(cold_memory_bytes, {mib(ledger.quota.cold_memory_bytes)})"
+        "no host has enough memory for a standby cold executor (cold_memory_bytes, "
+        f"{mib(ledger.quota.cold_memory_bytes)})"
     )
 
 
 def _for_gateways(view: ClusterView, epoch: Epoch) -> str:
     behind, switch = gateways_behind(view, epoch)
     if not behind and (seconds := held_seconds(view, epoch)):
-        return f"a transaction reads it, for up to {seconds:g} s (transaction_hold_ms)"
+        return f"a transaction is still reading it, for up to {seconds:g} s (transaction_hold_ms)"
     return "; ".join(
-        f"gateway {g.gateway} is at revision {g.applied_revision}, the switch was {switch}"
+        f"gateway {g.gateway} is at revision {g.applied_revision}, but the switch was at {switch}"
         for g in behind
     )
