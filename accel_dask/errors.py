@@ -374,7 +374,7 @@ class CpuLimit(LimitExceeded):
 
 
 class ScanLimit(LimitExceeded):
-    """The query would exceed the tenant's limit on data scanned or transferred between executors."""
+    """The query would exceed the tenant's limit on data scanned or moved between executors."""
 
     advice = (
         "Filter on the dataset's sort column. An operator can raise the limit named in the message."
@@ -466,13 +466,13 @@ class FallbackError(AccelError):
 
 
 class NotPortable(FallbackError):
-    """The query was not sent to the fallback engine, because its result might differ from DuckDB's."""
+    """The query was not sent to the fallback engine, whose result might differ from DuckDB's."""
 
     advice = "Simplify the query, or run it when the data is in memory."
 
 
 class EngineUnavailable(FallbackError):
-    """The fallback engine did not respond, or its circuit breaker is open after repeated failures."""
+    """The fallback engine did not respond, or its circuit breaker opened after failures."""
 
     advice = "Check that the fallback engine is running. The gateway reconnects automatically."
     retryable = True

@@ -20,7 +20,7 @@ from accel_dask.config import load_settings
 from accel_dask.errors import AccelError
 from accel_dask.metastore.connect import open_store
 from accel_dask.system.interruptible import wait_for_signal
-from accel_dask.system.logs import log_no_signatures
+from accel_dask.system.logs import redact_logs
 from accel_dask.system.speedups import Speedup, is_on
 from flightsql_gateway.app import DRAIN_SECONDS, GatewayApp
 from flightsql_gateway.protocols.flight_sql import thread_state
@@ -61,7 +61,7 @@ def _parser() -> argparse.ArgumentParser:
 def main(arguments: list[str] | None = None) -> int:
     """Run a gateway until it receives a signal. Return 1 if it cannot start."""
     options = _parser().parse_args(arguments)
-    log_no_signatures()
+    redact_logs()
     logging.basicConfig(
         level=options.log_level.upper(),
         format="%(asctime)s %(levelname)s %(name)s: %(message)s",
@@ -102,7 +102,7 @@ def _serve(options: argparse.Namespace, stop: threading.Event) -> int:
     for protocol in ("postgres", "mysql"):
         if f"{protocol}_port" in overrides:
             overrides.setdefault(protocol, True)
-    store = open_store(settings.store, renews_apart=True)
+    store = open_store(settings.store, renew_in_subprocess=True)
     if is_on(Speedup.CALLING_THREADS):
         _use_calling_threads()
     if is_on(Speedup.THREAD_STATES):

@@ -11,7 +11,7 @@ from accel_dask.errors import LoadError
 from accel_dask.metastore.base import StateStore
 from accel_dask.metastore.mirror import Mirror
 from accel_dask.metastore.notices import Requested, notify
-from accel_dask.metastore.outages import despite_outage
+from accel_dask.metastore.outages import retry_during_outage
 from accel_dask.metastore.records import read_view
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.datasets.epoch import OPEN_STATES, Epoch, EpochState
@@ -43,7 +43,7 @@ def publish(
         find_dataset(read_view(store), dataset)
         return notify(store, dataset, by, snapshot)
 
-    return despite_outage(request, lambda: time.monotonic() < deadline)
+    return retry_during_outage(request, lambda: time.monotonic() < deadline)
 
 
 def publish_result(view: ClusterView, requested: Requested) -> Published | None:

@@ -46,7 +46,7 @@ from accel_dask.local.start_options import (
 )
 from accel_dask.metastore.records import read_view
 from accel_dask.scheduler_plugin.status.health import problems
-from accel_dask.scheduler_plugin.status.records import Problem, Severity
+from accel_dask.scheduler_plugin.status_records import Problem, Severity
 from accel_dask.system.interruptible import wait_for_signal
 from accel_dask.system.process_start import start_ticks
 

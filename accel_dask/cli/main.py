@@ -30,7 +30,7 @@ from accel_dask.cli.status import STATUS_EXAMPLES, status
 from accel_dask.cli.tenants import tenants, users
 from accel_dask.cli.terminal import examples
 from accel_dask.errors import AccelError
-from accel_dask.system.logs import log_no_signatures
+from accel_dask.system.logs import redact_logs
 
 app = typer.Typer(
     name="accel-dask",
@@ -101,7 +101,7 @@ def _hide_token(arguments: list[str]) -> None:
 def main() -> None:
     """Entry point: errors of ours are one line, not a traceback."""
     _hide_token(sys.argv[1:])
-    log_no_signatures()
+    redact_logs()
     logging.basicConfig(level=os.environ.get("ACCEL_LOG", "WARNING"))
     try:
         app()

@@ -12,7 +12,7 @@ from accel_dask.cli.options import ConfigOption, JsonOption, size_of
 from accel_dask.cli.terminal import console, examples, print_json
 from accel_dask.errors import ConfigError
 from accel_dask.model.ids import DatasetId, TenantId
-from accel_dask.scheduler_plugin.status.records import (
+from accel_dask.scheduler_plugin.status_records import (
     ResidencyReport,
     to_json,
 )

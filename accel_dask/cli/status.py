@@ -15,7 +15,7 @@ from accel_dask.cli.options import ConfigOption, JsonOption
 from accel_dask.cli.terminal import console, errors, examples, print_json
 from accel_dask.client.connection_file import find_current
 from accel_dask.errors import AccelError
-from accel_dask.scheduler_plugin.status.records import (
+from accel_dask.scheduler_plugin.status_records import (
     DatasetRow,
     Severity,
     Summary,

@@ -10,11 +10,11 @@ from rich.table import Table
 from rich.text import Text
 
 from accel_dask.scheduler_plugin.status import tables
-from accel_dask.scheduler_plugin.status.records import (
+from accel_dask.scheduler_plugin.status.tables import Cell, StatusTable
+from accel_dask.scheduler_plugin.status_records import (
     DatasetRow,
     Summary,
 )
-from accel_dask.scheduler_plugin.status.tables import Cell, StatusTable
 
 R = TypeVar("R")
 

@@ -6,7 +6,7 @@ import logging
 import traceback
 from types import TracebackType
 
-from accel_dask.system.logs import log_no_signatures
+from accel_dask.system.logs import redact_logs
 
 _FRAMES = 50
 
@@ -24,7 +24,7 @@ class _Formatter(logging.Formatter):
 
 def log_as(name: str) -> None:
     """Log to stderr as `name`, in place of whatever was set up before."""
-    log_no_signatures()
+    redact_logs()
     handler = logging.StreamHandler()
     handler.setFormatter(_Formatter(f"%(asctime)s {name} %(levelname)s %(message)s"))
     logging.basicConfig(level=logging.INFO, handlers=[handler], force=True)

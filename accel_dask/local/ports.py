@@ -13,7 +13,7 @@ from urllib.parse import urlsplit
 
 from accel_dask.errors import ConfigError, InvariantViolated
 from accel_dask.model.codec import decode, encode
-from accel_dask.system.reserved_port import HeldPort
+from accel_dask.system.reserved_port import ReservedPort
 
 GATEWAY_PORT: Final = 31337
 DASHBOARD_PORT: Final = 8787
@@ -86,7 +86,7 @@ class ReservedPorts:
     `close`."""
 
     def __init__(self) -> None:
-        self._held: list[HeldPort] = []
+        self._held: list[ReservedPort] = []
 
     def reserve_all(self, asked: AskedPorts, last: Ports, gateways: int) -> Ports:
         """Ports for a cluster with so many gateways: those that are asked for, else those of its
@@ -160,7 +160,7 @@ class ReservedPorts:
     def _take(self, port: int) -> int:
         """The port that is ours now; 0: `port` is not free."""
         try:
-            held = HeldPort(port)
+            held = ReservedPort(port)
         except OSError:
             return 0
         self._held.append(held)

@@ -82,7 +82,7 @@ class CreateRevisionIs:
 
 @dataclass(frozen=True, slots=True)
 class NoneNewerUnder:
-    """Requires that no key under `prefix` was written after `revision`. Deletions are not detected."""
+    """Requires that no key under `prefix` was written after `revision`. Deletions are ignored."""
 
     prefix: str
     revision: int
@@ -158,7 +158,7 @@ class Lease(Protocol):
 
 
 class Watch(Protocol):
-    """A stream of event batches without gaps or duplicates, even across reconnects and failovers."""
+    """A stream of event batches without gaps or duplicates, across reconnects and failovers."""
 
     def next(self, timeout: float) -> WatchBatch | None:
         """Return the next batch, or None if none arrives within `timeout` seconds.

@@ -8,11 +8,11 @@ from accel_dask.metastore.etcd.store import EtcdStore
 from accel_dask.system import server_extra  # noqa: F401 - before what it looks for
 
 
-def open_store(settings: StoreSettings, *, renews_apart: bool = False) -> StateStore:
+def open_store(settings: StoreSettings, *, renew_in_subprocess: bool = False) -> StateStore:
     """Open the metastore, which connects on first use. Call this after any fork.
 
-    With `renews_apart`, a helper process renews the leases at normal priority, so that a busy
-    process is not mistaken for a dead one. In that case, open the metastore before lowering the
-    process's priority.
+    With `renew_in_subprocess`, a helper process renews the leases at normal priority, so that a
+    busy process is not mistaken for a dead one. In that case, open the metastore before lowering
+    the process's priority.
     """
-    return EtcdStore(settings, renews_apart=renews_apart)
+    return EtcdStore(settings, renew_in_subprocess=renew_in_subprocess)

@@ -76,7 +76,7 @@ class Campaign:
         return self
 
     def token(self) -> FencingToken | None:
-        """Return the fencing token if this master leads and its lease is certainly valid, or None."""
+        """Return the fencing token if this master leads with a certainly valid lease, or None."""
         won = self._won
         if won is None:
             return None

@@ -16,7 +16,7 @@ T = TypeVar("T")
 _BACKOFF: Final = Backoff(0.2, 0.2)
 
 
-def despite_outage(operation: Callable[[], T], may_retry: Callable[[], bool]) -> T:
+def retry_during_outage(operation: Callable[[], T], may_retry: Callable[[], bool]) -> T:
     """Return the result of `operation`, which must be safe to repeat.
 
     Raises:

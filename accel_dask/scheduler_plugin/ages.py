@@ -64,7 +64,7 @@ class Ages:
         return self.now - self._seen(path) if self._view.get(path) else 0.0
 
     def of_host(self, worker: WorkerId) -> float:
-        """Return the seconds since the host joined, wrote a replica or was busy with other tasks."""
+        """Return the seconds since the host joined, wrote a replica or ran other Dask tasks."""
         return self.now - max(self._seen(_replicas_of(worker)), self._seen((Worker.KIND, worker)))
 
     def _seen(self, path: Path) -> float:
@@ -75,7 +75,7 @@ def _replicas_of(worker: str) -> Path:
     return (Replica.KIND, worker)
 
 
-class Sightings:
+class ChangeTimes:
     """The times at which this master saw each record change. Replicas are tracked per host."""
 
     def __init__(self) -> None:

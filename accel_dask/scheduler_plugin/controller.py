@@ -40,7 +40,7 @@ from accel_dask.model.datasets.epoch import EpochState, ShardSummary
 from accel_dask.model.datasets.load_plan import LoadOrder, LoadPlan
 from accel_dask.model.ids import WorkerId
 from accel_dask.model.member import META_PATH, FencingToken, Leader
-from accel_dask.scheduler_plugin.ages import Sightings
+from accel_dask.scheduler_plugin.ages import ChangeTimes
 from accel_dask.scheduler_plugin.benefit.balancer import Balancer
 from accel_dask.scheduler_plugin.epochs.cleanup import needed_digests
 from accel_dask.scheduler_plugin.epochs.opening import PlannedPublish
@@ -115,7 +115,7 @@ class Controller:
         self._digests: frozenset[str] = frozenset()
         self._unreadable: set[str] = set()
         self._events: deque[MasterEvent] = deque(maxlen=_MAX_EVENTS)
-        self._change_times = Sightings()
+        self._change_times = ChangeTimes()
         self._reconciler = Reconciler()
         self._wanted = WantedLoads()
         self._jobs = Jobs(self._wake.set)
@@ -268,7 +268,7 @@ class Controller:
         self._is_suspended = True
         logger.warning("this master is no longer the leader")
         self._record_event("this master is no longer the leader")
-        self._change_times = Sightings()
+        self._change_times = ChangeTimes()
         self._reconciler = Reconciler()
         self._wanted = WantedLoads()
         self._publishing.end_term()

@@ -14,8 +14,8 @@ from accel_dask.model.commit import Commit, Delete, Put
 from accel_dask.model.history import LONG_HISTORY_PATH, LongHistory
 from accel_dask.scheduler_plugin.round import Round
 
-LOOK_SECONDS: Final = 300.0
-MOST_HOURS: Final = 3
+CHECK_SECONDS: Final = 300.0
+MAX_HOURS: Final = 3
 """This is above the two hours of history that a retention of one hour can keep."""
 
 
@@ -35,7 +35,7 @@ class HistoryCheck:
             StoreError: If the metastore could not be read.
         """
         now = round_.ages.now
-        if now - self._checked_at < LOOK_SECONDS:
+        if now - self._checked_at < CHECK_SECONDS:
             return None
         self._checked_at = now
         if (noted := round_.view.get(LONG_HISTORY_PATH)) is not None:
@@ -44,10 +44,10 @@ class HistoryCheck:
             return round_.commit("etcd has compacted", (), Delete(LONG_HISTORY_PATH))
         if not self._revision or not self._has_history_before(self._revision):
             self._revision, self._revision_at = round_.view.revision, now
-        if now - self._revision_at < MOST_HOURS * 3600:
+        if now - self._revision_at < MAX_HOURS * 3600:
             return None
-        because = f"etcd retains more than {MOST_HOURS} hours of history"
-        return round_.commit(because, (), Put(LongHistory(hours=MOST_HOURS)))
+        because = f"etcd retains more than {MAX_HOURS} hours of history"
+        return round_.commit(because, (), Put(LongHistory(hours=MAX_HOURS)))
 
     def _has_history_before(self, revision: int) -> bool:
         """Check the preceding revision, because an idle etcd never compacts its newest one."""

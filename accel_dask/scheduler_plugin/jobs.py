@@ -78,14 +78,14 @@ class Jobs:
         ).start()
         return True
 
-    def give_up(self, key: Hashable, outcome: object) -> None:
+    def abandon(self, key: Hashable, outcome: object) -> None:
         """Complete the job under `key` with `outcome`, and leave its thread running."""
         job = self._running[key]
         job.outcome = outcome
         job.is_done = True
         self._abandoned.setdefault(key, []).append(job)
 
-    def left_behind(self, key: Hashable) -> tuple[Job, ...]:
+    def abandoned(self, key: Hashable) -> tuple[Job, ...]:
         """Return the abandoned jobs of `key` whose threads are still running."""
         running = [job for job in self._abandoned.pop(key, ()) if not job.returned.is_set()]
         if running:

@@ -94,7 +94,7 @@ class LoadDispatcher:
         self._is_closing = False
 
     def start(self) -> None:
-        """Start in the background, because the scheduler accepts no clients until it has started."""
+        """Start in the background, since the scheduler accepts no clients until it has started."""
         self._loop = asyncio.get_running_loop()
         self._task = self._loop.create_task(self._run())
 

@@ -36,13 +36,13 @@ from accel_dask.scheduler_plugin.loads import LoadDispatcher
 from accel_dask.scheduler_plugin.placement.locality import ShardPlaces
 from accel_dask.scheduler_plugin.status.metrics import AccelCollector
 from accel_dask.scheduler_plugin.status.queries import tenant_statistics
-from accel_dask.scheduler_plugin.status.records import (
+from accel_dask.scheduler_plugin.status.summary import summarize
+from accel_dask.scheduler_plugin.status_records import (
     MasterEvent,
     MasterStatus,
     Summary,
     to_json,
 )
-from accel_dask.scheduler_plugin.status.summary import summarize
 from accel_dask.system.access import read_token
 from accel_dask.system.dask_history import FORGET_MS, forget_task_keys
 from accel_dask.system.heap import TRIM_MS, trim_heap
@@ -93,7 +93,7 @@ class AccelSchedulerPlugin(SchedulerPlugin):
         self.publish_token = read_token(settings.web.publish_token_file)
         module, function = _RUN_LOAD
         loads = LoadDispatcher(scheduler, getattr(importlib.import_module(module), function))
-        self._store = store = open_store(settings.store, renews_apart=True)
+        self._store = store = open_store(settings.store, renew_in_subprocess=True)
         self._on_opened()
         await asyncio.to_thread(ensure_meta, store)
         master = f"{socket.gethostname()}-{os.getpid()}"

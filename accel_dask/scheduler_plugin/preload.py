@@ -17,8 +17,8 @@ from accel_dask.system import server_extra  # noqa: F401 - before what it looks 
 from accel_dask.system.access import warn_if_open
 from accel_dask.system.dask_history import shorten_history
 from accel_dask.system.heap import share_one_arena
-from accel_dask.system.logs import log_beside_dask
-from accel_dask.system.priority import end_quickly, stay_behind_queries
+from accel_dask.system.logs import configure_logging_in_dask
+from accel_dask.system.priority import run_at_low_priority, skip_final_gc
 
 logger = logging.getLogger(__name__)
 
@@ -39,7 +39,7 @@ _set_up_pages()
 
 def dask_setup(scheduler: Any) -> None:
     """Install the plugin. Dask calls this once the scheduler is listening."""
-    log_beside_dask()
+    configure_logging_in_dask()
     share_one_arena()
     try:
         check_guarded(scheduler)
@@ -47,6 +47,6 @@ def dask_setup(scheduler: Any) -> None:
         end_scheduler(error)
     warn_if_open(scheduler.listen_address, logger)
     dashboard.add_tab(scheduler)
-    end_quickly()
+    skip_final_gc()
     # The master runs at low priority, because no query waits for it.
-    scheduler.add_plugin(AccelSchedulerPlugin(on_opened=stay_behind_queries))
+    scheduler.add_plugin(AccelSchedulerPlugin(on_opened=run_at_low_priority))

@@ -47,9 +47,9 @@ from accel_dask.scheduler_plugin.epochs.holds import without_failed_hold
 from accel_dask.scheduler_plugin.epochs.residency import describe_placement, left_cold, place_again
 from accel_dask.scheduler_plugin.epochs.retention import (
     expiry,
-    give_way,
-    let_go,
     retained_of,
+    retire_for_memory,
+    retire_retained,
     shrink_generation,
 )
 from accel_dask.scheduler_plugin.epochs.sets import (
@@ -75,7 +75,6 @@ from accel_dask.scheduler_plugin.round import (
     executor_of,
     executors_of,
     gateways_behind,
-    held_seconds,
     host_is_same,
     is_declared,
     live_pairs,
@@ -84,6 +83,7 @@ from accel_dask.scheduler_plugin.round import (
     replica_failure,
     replicas_unchanged,
     shards_on,
+    transaction_grace_seconds,
     uncovered_shards,
 )
 from accel_dask.scheduler_plugin.shard_stats import found_contradictions
@@ -331,7 +331,7 @@ def _free_retained(round_: Round, epoch: Epoch, failed: Replica) -> Iterator[Com
     """Retire retained epochs after a shard outgrew its memory, so the next publish has more."""
     if failed.error_code == QuotaExceeded.code:
         for retained in retained_of(round_.view, epoch.tenant):
-            yield let_go(round_, retained, f"{epoch} ran out of memory")
+            yield retire_retained(round_, retained, f"{epoch} ran out of memory")
 
 
 def _record_busy_hosts(round_: Round, epoch: Epoch, placement: Placement) -> Iterator[Commit]:
@@ -347,7 +347,7 @@ def _record_busy_hosts(round_: Round, epoch: Epoch, placement: Placement) -> Ite
 
 
 def _idle_host(round_: Round, epoch: Epoch, placement: Placement) -> WorkerId | None:
-    """Return a live host that has been idle too long despite pending loads of the epoch, or None."""
+    """Return a live host that is idle for too long despite the epoch's pending loads, or None."""
     view, timeout = round_.view, round_.settings.idle_host_seconds
     if not round_.ages.exceeds(epoch.path, timeout):
         return None
@@ -558,7 +558,7 @@ def _room_for_replicas(round_: Round, epoch: Epoch, placement: Placement) -> Ite
     dataset = round_.view.dataset(epoch.dataset_id)
     if dataset is not None:
         place = partial(place_again, dataset=dataset, epoch=epoch, placement=placement)
-        if freed := give_way(round_, epoch.tenant, str(epoch), place):
+        if freed := retire_for_memory(round_, epoch.tenant, str(epoch), place):
             yield freed
 
 
@@ -596,7 +596,7 @@ def _retire(round_: Round, epoch: Epoch) -> Iterator[Commit]:
     A gateway that joins later starts from a revision after the switch.
     """
     behind, _ = gateways_behind(round_.view, epoch)
-    grace = max(round_.settings.retire_grace_seconds, held_seconds(round_.view, epoch))
+    grace = max(round_.settings.retire_grace_seconds, transaction_grace_seconds(round_.view, epoch))
     if behind or not round_.ages.exceeds(epoch.path, grace):
         return
     placement = placement_path(epoch.dataset_id, epoch.number)

@@ -111,7 +111,7 @@ def gateways_behind(view: ClusterView, epoch: Epoch) -> tuple[list[Gateway], int
     return [g for g in view.records(Gateway) if g.applied_revision < switch], switch
 
 
-def held_seconds(view: ClusterView, epoch: Epoch) -> float:
+def transaction_grace_seconds(view: ClusterView, epoch: Epoch) -> float:
     """Return how long a RETIRING epoch is retained for transactions, or 0 if none reads it."""
     tenant, pin = view.tenant(epoch.tenant), (epoch.dataset_id, epoch.number)
     if tenant is None or not any(pin in g.held_epochs for g in view.records(Gateway)):
@@ -231,11 +231,11 @@ def retained_behind(view: ClusterView, epoch: Epoch) -> list[Epoch]:
         if other.number < epoch.number
         and other.state in states
         and other.cold is ColdPolicy.REFUSE
-        and not has_withheld(dataset, other, epoch)
+        and not has_restricted_data(dataset, other, epoch)
     ][-dataset.max_retained :]
 
 
-def has_withheld(dataset: Dataset, old: Epoch, new: Epoch) -> bool:
+def has_restricted_data(dataset: Dataset, old: Epoch, new: Epoch) -> bool:
     """Return whether `old` may contain rows or columns that `new` hides from the tenant."""
     if new.row_filter not in {None, old.row_filter}:
         return True

@@ -128,7 +128,7 @@ def _fitting(
     sort_by: Sequence[str] = (),
     preferred: Container[str] = (),
 ) -> tuple[tuple[ColumnStats, ...], ...]:
-    """Return the statistics of each shard that fit in `left` bytes, with the same columns for all."""
+    """Return each shard's statistics that fit in `left` bytes, with the same columns for all."""
     by_task = [
         {one.name: shortened(one, MAX_BOUND_CHARACTERS) for one in stats if _is_informative(one)}
         for stats in by_shard

@@ -37,7 +37,7 @@ def why_not_read(request: WebRequest, token: str) -> str:
     if comes_from_another_site(request):
         return "Cross-site requests are not allowed."
     if token:
-        if shows_token(request, token) or _is_equal(request.cookie, cookie_of(token)):
+        if has_valid_token(request, token) or _is_equal(request.cookie, cookie_of(token)):
             return ""
         return (
             "Send the token from [web] token_file, as 'Authorization: Bearer ...' or as ?token=..."
@@ -61,7 +61,7 @@ def warn_if_open(listen_address: str, log: logging.Logger) -> None:
         )
 
 
-def shows_token(request: WebRequest, token: str) -> bool:
+def has_valid_token(request: WebRequest, token: str) -> bool:
     scheme, _, presented = request.authorization.partition(" ")
     return scheme.lower() == "bearer" and _is_equal(presented.strip(), token)
 

@@ -16,7 +16,7 @@ _BOOT_ID: Final = Path("/proc/sys/kernel/random/boot_id")
 _NAMESPACE: Final = Path("/proc/self/ns/net")
 
 
-def neighbourhood() -> str:
+def liveness_scope() -> str:
     """Return an ID shared by exactly the processes that can see each other's markers.
 
     The ID is empty if the system does not provide one.
@@ -27,7 +27,7 @@ def neighbourhood() -> str:
         return ""
 
 
-class LifeSign:
+class LivenessMarker:
     """A name that this process holds until it closes the marker or exits."""
 
     def __init__(self, name: str) -> None:
@@ -39,7 +39,7 @@ class LifeSign:
         self._socket = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
         try:
             self._socket.bind(_address(name))
-            self.seen_in = neighbourhood()
+            self.seen_in = liveness_scope()
         except OSError as error:
             self.is_taken = error.errno == errno.EADDRINUSE
 
@@ -49,7 +49,7 @@ class LifeSign:
 
 def has_ended(name: str, seen_in: str) -> bool:
     """Return True only if the process that held `name` has certainly exited."""
-    if not seen_in or seen_in != neighbourhood():
+    if not seen_in or seen_in != liveness_scope():
         return False
     with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as probe:
         try:

@@ -25,14 +25,14 @@ class _Record(logging.LogRecord):
         self._traceback = text and without_signatures(text)
 
 
-def log_no_signatures() -> None:
+def redact_logs() -> None:
     """Remove URL signatures from everything that this process logs from now on."""
     logging.setLogRecordFactory(_Record)
 
 
-def log_beside_dask() -> None:
+def configure_logging_in_dask() -> None:
     """Give the `accel_dask` logger a handler if it has none. Dask configures only its own."""
-    log_no_signatures()
+    redact_logs()
     logger = logging.getLogger("accel_dask")
     if logger.hasHandlers():
         return

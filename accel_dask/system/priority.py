@@ -20,13 +20,13 @@ from pathlib import Path
 from typing import Final
 
 LOWEST: Final = 19
-BEHIND_QUERIES: Final = 10
+BACKGROUND_NICE: Final = 10
 """The nice value of background processes, which gives them a ninth of the normal weight.
 
 Their work comes in bursts and no query waits for it. The idle scheduling class is not used, because
 a host that is saturated with queries must still make progress.
 """
-BEHIND_FOR_GOOD: Final = 3
+IRREVERSIBLE_NICE: Final = 3
 """The milder nice value (half the normal weight) for threads that may not lower it again."""
 PROC: Final = Path("/proc")
 _STEP: Final = 1.25
@@ -72,9 +72,9 @@ def may_lower() -> bool:
     return done.is_set()
 
 
-def nice_behind() -> int:
+def background_nice() -> int:
     """Return the nice value for background threads."""
-    return BEHIND_QUERIES if may_lower() else BEHIND_FOR_GOOD
+    return BACKGROUND_NICE if may_lower() else IRREVERSIBLE_NICE
 
 
 def set_nice(pid: int, nice: int, *, autogroup: bool, threads: bool) -> bool:
@@ -94,7 +94,7 @@ def set_nice(pid: int, nice: int, *, autogroup: bool, threads: bool) -> bool:
     return True
 
 
-def end_quickly() -> None:
+def skip_final_gc() -> None:
     """Skip the garbage collection at interpreter exit.
 
     With Dask loaded it takes nearly half a second of CPU time, which can take a low-priority
@@ -109,10 +109,10 @@ def lower_priority(spared: Collection[int] = (), proc: Path = PROC) -> None:
     Threads that start later inherit the weight of the thread that starts them.
     """
     usual = os.getpriority(os.PRIO_PROCESS, 0)
-    _set_own_nice(BEHIND_QUERIES, max(usual, nice_behind()), spared, proc)
+    _set_own_nice(BACKGROUND_NICE, max(usual, background_nice()), spared, proc)
 
 
-def stay_behind_queries(
+def run_at_low_priority(
     spared: Collection[int] = (), on_change: Callable[[bool], None] = lambda _: None
 ) -> None:
     """Lower this process's priority, but restore it for a few seconds whenever it is starved.

@@ -9,10 +9,10 @@ from __future__ import annotations
 
 import socket
 
-from accel_dask.system.liveness import LifeSign
+from accel_dask.system.liveness import LivenessMarker
 
 
-class HeldPort:
+class ReservedPort:
     """A port that stays reserved until `close`, even while its server restarts."""
 
     def __init__(self, port: int = 0) -> None:
@@ -26,7 +26,7 @@ class HeldPort:
             self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             self._socket.bind(("127.0.0.1", port))
             self.port: int = self._socket.getsockname()[1]
-            self._name = LifeSign(f"port-{self.port}")
+            self._name = LivenessMarker(f"port-{self.port}")
             if self._name.is_taken:
                 self._name.close()
                 raise OSError(f"Port {self.port} is reserved by another process.")

@@ -39,7 +39,7 @@ class ProcessSpec:
     """The working directory, or None to inherit it."""
     stop_seconds: float = 10.0
     """The time between SIGTERM and SIGKILL."""
-    most_restarts: int | None = None
+    max_restarts: int | None = None
     """The number of restarts per minute after which the supervisor gives up, or None for no limit.
     """
 
@@ -200,7 +200,7 @@ class Supervisor:
     def _plan_restart(self, child: _Child, now: float) -> None:
         """Schedule a restart, with a delay that grows with the number of recent exits."""
         child.exit_times = [*(at for at in child.exit_times if now - at < _WINDOW_SECONDS), now]
-        count, limit = len(child.exit_times), child.spec.most_restarts
+        count, limit = len(child.exit_times), child.spec.max_restarts
         delay = _BACKOFF.delay(count)
         if limit is not None and count > limit:
             delay = math.inf

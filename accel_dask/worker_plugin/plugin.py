@@ -34,8 +34,8 @@ from accel_dask.model.member import Worker
 from accel_dask.system.dask_history import FORGET_MS
 from accel_dask.system.heap import TRIM_MS, trim_heap
 from accel_dask.system.interruptible import begin
-from accel_dask.system.logs import log_beside_dask
-from accel_dask.system.priority import stay_behind_queries
+from accel_dask.system.logs import configure_logging_in_dask
+from accel_dask.system.priority import run_at_low_priority
 from accel_dask.worker_plugin.agent.agent import HostAgent
 from accel_dask.worker_plugin.enforcement.enforcer import Enforcement, make_enforcer
 from accel_dask.worker_plugin.enforcement.find_cgroups import weigh_agent
@@ -92,7 +92,7 @@ class _Host:
         self.agent.start()
         thread = self._executors.starting_thread
         if self._steps_back and thread is not None:
-            stay_behind_queries((thread,), weigh_agent)  # executors inherit its nice value
+            run_at_low_priority((thread,), weigh_agent)  # executors inherit its nice value
 
     def stop(self) -> None:
         try:
@@ -107,7 +107,7 @@ _HOSTS: weakref.WeakKeyDictionary[HostNanny, _Host] = weakref.WeakKeyDictionary(
 async def set_up_nanny(nanny: HostNanny) -> None:
     """Start the host agent of `nanny`; its process ends if that fails, because Dask would go on
     without us."""
-    log_beside_dask()
+    configure_logging_in_dask()
     os.umask(0o077)  # what a host writes is for its user alone; its processes inherit that
     try:
         host = _build_host(nanny)
@@ -151,7 +151,7 @@ def _build_host(nanny: HostNanny) -> _Host:
     shard_dir = ShardDir(
         Path(settings.host.shard_dir) if settings.host.shard_dir else default_shard_dir(worker)
     )
-    store = open_store(settings.store, renews_apart=True)
+    store = open_store(settings.store, renew_in_subprocess=True)
     executors = ExecutorHost(
         shard_dir.path / "run", on_exit=lambda executor, _: agent.executor_ended(executor.spec)
     )

@@ -9,7 +9,7 @@ from accel_dask.system import server_extra  # noqa: F401 - before what it looks 
 from accel_dask.system.access import warn_if_open
 from accel_dask.system.dask_history import shorten_history
 from accel_dask.system.heap import share_one_arena
-from accel_dask.system.priority import end_quickly
+from accel_dask.system.priority import skip_final_gc
 from accel_dask.worker_plugin.plugin import HostNanny, set_up_nanny, tear_down_nanny
 
 logger = logging.getLogger(__name__)
@@ -19,7 +19,7 @@ shorten_history()
 
 
 async def dask_setup(nanny: HostNanny) -> None:
-    end_quickly()
+    skip_final_gc()
     share_one_arena()
     await set_up_nanny(nanny)
     warn_if_open(nanny.listen_address, logger)

@@ -17,7 +17,7 @@ from tornado.ioloop import PeriodicCallback
 from accel_dask.errors import AccelError, LoadError, error_class
 from accel_dask.model.codec import decode
 from accel_dask.system.dask_history import FORGET_MS, forget_task_keys
-from accel_dask.system.priority import end_quickly
+from accel_dask.system.priority import skip_final_gc
 from accel_dask.worker_plugin.enforcement.lower_priority import step_back
 
 logger = logging.getLogger(__name__)
@@ -32,7 +32,7 @@ async def dask_setup(worker: Any) -> None:
     # The nanny answers once the worker is up, so nothing may wait for this.
     worker.loop.add_callback(_step_back, worker)
     worker.periodic_callbacks["accel-dask-keys"] = PeriodicCallback(forget_task_keys, FORGET_MS)
-    end_quickly()
+    skip_final_gc()
 
 
 async def _step_back(worker: Any) -> None:

@@ -24,7 +24,7 @@ from accel_dask.model.datasets.epoch import Epoch, EpochState
 from accel_dask.model.ids import GatewayId, Revision
 from accel_dask.model.member import Gateway, WireProtocol
 from accel_dask.model.serving.placement import Serving
-from accel_dask.system.liveness import LifeSign
+from accel_dask.system.liveness import LivenessMarker
 from flightsql_gateway.observability.heat import HeatCounter
 from flightsql_gateway.observability.load_statistics import LoadFigures
 from flightsql_gateway.pipeline.admission.slot_shares import Shares
@@ -57,7 +57,7 @@ class Registration:
     ) -> None:
         """`gets_on`: whether newer views are routed by; without that the record goes."""
         self.gateway = GatewayId(f"gateway-{secrets.token_hex(4)}")
-        self._life_sign = LifeSign(self.gateway)
+        self._life_sign = LivenessMarker(self.gateway)
         self._store = store
         self._figures = figures
         self._admission = admission

@@ -37,7 +37,7 @@ from accel_dask.model.cluster import ClusterView
 from accel_dask.model.datasets.epoch import Epoch, EpochState
 from accel_dask.model.serving.executor import Executor
 from accel_dask.model.serving.merge import Merge
-from accel_dask.scheduler_plugin.epochs.refresh import MOST_SMALL_SHARDS
+from accel_dask.scheduler_plugin.epochs.refresh import MAX_SMALL_SHARDS
 
 REFRESHES = int(os.environ.get("ACCEL_CHAOS_REFRESHES", "1000"))
 SEED = int(os.environ.get("ACCEL_CHAOS_SEED", "0")) or random.SystemRandom().randrange(10**6)
@@ -193,5 +193,5 @@ def test_no_answer_is_wrong_and_nothing_grows_in_a_thousand_refreshes(
     assert late.more_than(early, SPARE_MIB) == {}
     assert late.more_than(settled, SETTLED_SPARE_MIB) == {}
     assert late_latency <= 1.3 * early_latency
-    assert soak.most_shards < MOST_SMALL_SHARDS, "merges must have kept up"
+    assert soak.most_shards < MAX_SMALL_SHARDS, "merges must have kept up"
     assert soak.answers > REFRESHES

@@ -91,9 +91,9 @@ def test_a_history_that_went_back_is_noticed() -> None:
             shutil.rmtree(data_dir / "m0")
             (data_dir / "backup").rename(data_dir / "m0")
             with EmbeddedEtcd(data_dir, allow_faulty=True):
-                with pytest.raises(StoreMismatch, match="history went back"):
+                with pytest.raises(StoreMismatch, match="rolled back"):
                     store.read()
-                with pytest.raises(StoreMismatch, match="history went back"):
+                with pytest.raises(StoreMismatch, match="rolled back"):
                     put(store, "new")
                 with pytest.raises(StoreMismatch):
                     events_until(watch, lambda _: False, 20)

@@ -462,7 +462,7 @@ def test_directories_of_other_users_are_neither_used_nor_believed(
     open_to_all = tmp_path / "open"
     open_to_all.mkdir()
     open_to_all.chmod(0o777)
-    with pytest.raises(ConfigError, match="all users may write into it"):
+    with pytest.raises(ConfigError, match="world-writable"):
         local.LocalAccelCluster(local.LocalOptions(directory=open_to_all)).start()
     local_directories.make_shard_root("ours", tmp_path, is_temporary=True)
     assert not victim.exists(), "of our own it is believed"

@@ -35,7 +35,7 @@ from accel_dask.model.ids import DatasetId, TenantId
 from accel_dask.model.serving.executor import Executor, ExecutorKind, ExecutorPlan, ExecutorState
 from accel_dask.model.tenant import MIB, Quota
 from accel_dask.scheduler_plugin.status.health import problems
-from accel_dask.scheduler_plugin.status.records import Problem, Severity
+from accel_dask.scheduler_plugin.status_records import Problem, Severity
 
 pytestmark = pytest.mark.cluster
 

@@ -507,7 +507,7 @@ def test_sums_of_integers_are_integers_that_people_can_divide(world: World) -> N
         ]  # fmt: skip
     assert world.rows("SELECT sum(n) AS s FROM (VALUES (1), (NULL), (4)) t(n)") == [{"s": 5}]
     too_large = "FROM (VALUES (9223372036854775807), (1)) t(n)"
-    with pytest.raises(UnsupportedQuery, match=r"column s has .* cast it to DECIMAL\(38, 0\)"):
+    with pytest.raises(UnsupportedQuery, match=r"olumn s .*DECIMAL\(38, 0\)"):
         world.rows(f"SELECT sum(n) AS s {too_large}")
     assert world.rows(f"SELECT sum(n)::DECIMAL(38, 0) AS s {too_large}") == [{"s": Decimal(2**63)}]
 

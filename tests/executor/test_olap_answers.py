@@ -40,7 +40,7 @@ def test_an_engine_refuses_an_integer_that_is_too_wide_in_the_words_of_memory(
     sql: str, engine_world: EngineWorld, worlds: Worlds
 ) -> None:
     [batch] = worlds.duckdb.sql(sql).to_arrow_table().to_batches()
-    with pytest.raises(UnsupportedQuery, match=r"cast it to DECIMAL\(38, 0\)") as memory:
+    with pytest.raises(UnsupportedQuery, match=r"DECIMAL\(38, 0\)") as memory:
         plain_batch(batch, SentSchemas().of(batch.schema, wide=(0,)).schema)
     with pytest.raises(UnsupportedQuery) as refused:
         engine_world.ask(compile_sql(sql, worlds.tables))

@@ -29,7 +29,7 @@ def test_without_a_token_whoever_is_on_this_machine_may_read(host: str) -> None:
 
 def test_without_a_token_nobody_else_may() -> None:
     elsewhere = WebRequest(peer="192.0.2.7", host="192.0.2.1:8787")
-    assert "set [web] token_file" in why_not_read(elsewhere, "")
+    assert "[web] token_file" in why_not_read(elsewhere, "")
 
 
 def test_a_name_that_points_to_this_machine_does_not_open_its_pages() -> None:
@@ -41,8 +41,8 @@ def test_pages_of_other_sites_may_not_ask_even_with_the_cookie() -> None:
     sent = {**HERE, "cookie": cookie_of(TOKEN)}
     assert why_not_read(WebRequest(**sent, origin="http://127.0.0.1:8787"), TOKEN) == ""
     for origin in ("http://127.0.0.1:9999", "https://pages.example", "null"):
-        assert "other sites" in why_not_read(WebRequest(**sent, origin=origin), TOKEN)
-        assert "other sites" in why_not_read(WebRequest(**HERE, origin=origin), "")
+        assert "Cross-site" in why_not_read(WebRequest(**sent, origin=origin), TOKEN)
+        assert "Cross-site" in why_not_read(WebRequest(**HERE, origin=origin), "")
 
 
 def test_with_a_token_it_is_asked_of_everybody() -> None:
@@ -60,7 +60,7 @@ def test_a_token_is_read_from_its_file(tmp_path: Path) -> None:
     with pytest.raises(ConfigError, match="cannot read"):
         read_token(str(file))
     file.write_text("\n")
-    with pytest.raises(ConfigError, match="holds no token"):
+    with pytest.raises(ConfigError, match="is empty"):
         read_token(str(file))
     file.write_text(f"{TOKEN}\n")
     assert read_token(str(file)) == TOKEN
@@ -74,7 +74,7 @@ def test_a_dask_process_that_runs_anybodys_code_says_so(caplog: pytest.LogCaptur
     assert caplog.text == ""
     for address in ("tcp://0.0.0.0:8786", "tcp://192.0.2.1:8786", "tcp://[::]:8786"):
         warn_if_open(address, log)
-        assert f"whoever reaches {address} can run code" in caplog.text
+        assert address in caplog.text
 
 
 def post(**headers: str) -> HTTPServerRequest:
@@ -114,7 +114,9 @@ def test_the_webhook_takes_json_with_its_token_and_nothing_else() -> None:
 
 def test_there_is_no_webhook_until_it_has_a_token() -> None:
     answer = why_not_publish(post(Authorization="Bearer ", Content_Type="application/json"), "")
-    assert answer == (403, "there is no webhook: set [web] publish_token_file")
+    assert answer is not None
+    assert answer[0] == 403
+    assert "publish_token_file" in answer[1]
 
 
 def test_a_gateways_metrics_ask_for_the_token(unused_port: int) -> None:

@@ -9,7 +9,7 @@ from accel_dask.metastore.records import put_record, read_view
 from accel_dask.model.ids import GatewayId, Revision, TenantId
 from accel_dask.model.member import Gateway, Share
 from accel_dask.model.tenant import Quota
-from accel_dask.system.liveness import LifeSign, neighbourhood
+from accel_dask.system.liveness import LivenessMarker, liveness_scope
 
 ACME = TenantId("acme")
 
@@ -28,7 +28,7 @@ def test_a_killed_gateways_slots_are_free_for_the_next_one_at_its_start() -> Non
     world = World()
     token = world.tenant("acme", Quota(concurrency=4, queue_wait_ms=1))
     world.serve("acme", {"flights": (1, [flights()])})
-    leave(world, "gateway-killed", neighbourhood())
+    leave(world, "gateway-killed", liveness_scope())
     try:
         world.start()
         (gateway,) = read_view(world.store).records(Gateway)
@@ -44,7 +44,7 @@ def test_a_killed_gateways_slots_are_free_for_the_next_one_at_its_start() -> Non
 def test_a_gateway_that_may_live_keeps_its_slots(is_here: bool) -> None:
     world = World()
     world.tenant("acme", Quota(concurrency=4))
-    sign = LifeSign("gateway-alive")
+    sign = LivenessMarker("gateway-alive")
     leave(world, "gateway-alive", sign.seen_in if is_here else "another machine/1")
     if not is_here:
         sign.close()

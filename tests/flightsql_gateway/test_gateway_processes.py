@@ -442,5 +442,5 @@ def test_a_gateway_without_a_store_says_so_and_ends(without_store: subprocess.Po
     output, errors = without_store.communicate(timeout=60)
     assert without_store.returncode == 1
     assert "READY" not in output
-    assert "state store" in errors
+    assert "metastore" in errors
     assert "Traceback" not in errors

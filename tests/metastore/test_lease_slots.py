@@ -12,8 +12,8 @@ import pytest
 
 from accel_dask.metastore.etcd.lease import EtcdLease
 from accel_dask.metastore.etcd.renewal import Renewals
-from accel_dask.metastore.etcd.renewal_client import KeptLease
-from accel_dask.metastore.etcd.renewal_process import _Keeper
+from accel_dask.metastore.etcd.renewal_client import DelegatedLease
+from accel_dask.metastore.etcd.renewal_process import _Renewer
 from accel_dask.metastore.etcd.renewal_slots import LeaseSlots
 
 
@@ -34,7 +34,7 @@ def test_a_lease_may_be_asked_about_while_another_thread_closes_it(
     kept = SimpleNamespace(renewed_at=5.0, unanswered=2, is_lost=lambda: True)
     looks: list[object] = []
     monkeypatch.setattr(
-        EtcdLease, "_kept", property(lambda _: looks.pop() if looks else None), raising=False
+        EtcdLease, "_delegated", property(lambda _: looks.pop() if looks else None), raising=False
     )
     lease = EtcdLease.__new__(EtcdLease)
     lease._lost, lease._unanswered, lease._renewed_at, lease._ttl = False, 0, 1.0, 10.0
@@ -52,7 +52,9 @@ def test_a_lost_lease_gives_its_slot_back_though_nobody_closes_it() -> None:
     lease = EtcdLease.__new__(EtcdLease)
     lease._id, lease._renewed_at, lease._on_lost = 7, 1.0, None
     lease._closing = threading.Event()
-    lease._kept = cast("KeptLease", SimpleNamespace(renewed_at=5.0, end=lambda: ended.append(True)))
+    lease._delegated = cast(
+        "DelegatedLease", SimpleNamespace(renewed_at=5.0, end=lambda: ended.append(True))
+    )
     lease._report_loss()
     assert lease.is_lost()
     assert ended == [True]
@@ -63,7 +65,7 @@ def test_leases_of_a_holder_that_ended_during_a_renewal_are_not_renewed_after_it
     descriptor = LeaseSlots.make()
     slots = LeaseSlots(descriptor)
     for index in range(3):
-        slots.slot(index).fill(index + 1, ttl_seconds=0.0, vouched_until=float("inf"))
+        slots.slot(index).fill(index + 1, ttl_seconds=0.0, healthy_until=float("inf"))
     slots.used = 3
     renewed: list[int] = []
 
@@ -73,9 +75,9 @@ def test_leases_of_a_holder_that_ended_during_a_renewal_are_not_renewed_after_it
 
     renewals = cast("Renewals", SimpleNamespace(renew=renew))
     try:
-        _Keeper(slots, renewals, is_held=lambda: not renewed).turn()
+        _Renewer(slots, renewals, is_held=lambda: not renewed).turn()
         assert renewed == [1]
-        _Keeper(slots, renewals).turn()
+        _Renewer(slots, renewals).turn()
         assert renewed == [1, 1, 2, 3]
     finally:
         os.close(descriptor)

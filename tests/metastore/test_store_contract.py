@@ -55,7 +55,7 @@ def store(request: pytest.FixtureRequest) -> Iterator[StateStore]:
     else:
         server: EmbeddedEtcd = request.getfixturevalue("etcd")
         apart = request.param != "etcd"
-        opened = EtcdStore(fresh_settings(*server.endpoints), renews_apart=apart)
+        opened = EtcdStore(fresh_settings(*server.endpoints), renew_in_subprocess=apart)
     with opened:
         yield opened
 
@@ -218,7 +218,7 @@ def test_a_full_transaction_is_taken_and_a_larger_one_refused(store: StateStore)
     ops = tuple(PutOp(f"k/{i}", b"x") for i in range(MAX_TRANSACTION_OPS))
     compares = tuple(ModRevisionIs(f"k/{i}", 0) for i in range(MAX_TRANSACTION_OPS))
     store.commit(Transaction(compares=compares, ops=ops))
-    with pytest.raises(StoreError, match=r"513 operations; the limit is 512"):
+    with pytest.raises(StoreError, match=r"513 operations.* 512"):
         store.commit(Transaction(ops=(*ops, PutOp("one more", b""))))
     assert len(keys(store)) == MAX_TRANSACTION_OPS
 
@@ -226,10 +226,10 @@ def test_a_full_transaction_is_taken_and_a_larger_one_refused(store: StateStore)
 @pytest.mark.parametrize(
     ("ops", "message"),
     [
-        ((PutOp("a", b"1"), PutOp("a", b"2")), "write a key once"),
+        ((PutOp("a", b"1"), PutOp("a", b"2")), "twice"),
         ((PutOp("a", b"1"), DeleteOp("a")), "both write and delete"),
         ((DeleteOp("a", prefix=True), PutOp("ab", b"1")), "both write and delete"),
-        ((PutOp("a", b"x" * 1_600_000),), "1600001 bytes; the limit is 1500000"),
+        ((PutOp("a", b"x" * 1_600_000),), "1600001 bytes.* 1500000"),
     ],
 )
 def test_a_malformed_transaction_is_refused(

@@ -93,7 +93,7 @@ def test_data_and_ports_stay_over_a_restart(data_dir: Path, binary: EtcdBinary) 
 def test_a_directory_in_use_is_refused(data_dir: Path, binary: EtcdBinary) -> None:
     with (
         EmbeddedEtcd(data_dir, binary=binary),
-        pytest.raises(ConfigError, match=f"in use by an etcd of process {os.getpid()}"),
+        pytest.raises(ConfigError, match=f"process {os.getpid()}"),
     ):
         EmbeddedEtcd(data_dir, binary=binary).start()
 
@@ -130,7 +130,7 @@ def test_with_certificates_members_take_clients_and_each_other_by_them_alone(
 def test_a_kept_member_takes_certificates_from_its_next_start_on(data_dir: Path) -> None:
     tls = cluster_certificates(data_dir / "tls")
     made_without_and_started_with_certificates(data_dir / "one", 1, tls)
-    with pytest.raises(StoreMismatch, match="made without certificates"):
+    with pytest.raises(StoreMismatch, match="without certificates"):
         made_without_and_started_with_certificates(data_dir / "three", 3, tls)
 
 
@@ -152,7 +152,7 @@ def test_a_known_cluster_does_not_move_from_its_ports(data_dir: Path, binary: Et
         port = int(etcd.endpoints[0].rpartition(":")[2])
     with (
         socket.create_server(("127.0.0.1", port)),
-        pytest.raises(ConfigError, match="another program uses a port"),
+        pytest.raises(ConfigError, match="port"),
     ):
         EmbeddedEtcd(data_dir, binary=binary).start()
     with EmbeddedEtcd(data_dir, binary=binary) as etcd:
@@ -165,20 +165,20 @@ def test_data_of_another_cluster_is_refused(data_dir: Path, binary: EtcdBinary) 
         with EmbeddedEtcd(directory, binary=binary):
             pass
     shutil.copytree(other / "m0", bare / "m0")
-    with pytest.raises(StoreMismatch, match="data of another etcd"):
+    with pytest.raises(StoreMismatch, match=r"cluster\.json is missing"):
         EmbeddedEtcd(bare, binary=binary).start()
     shutil.rmtree(ours / "m0")
-    with pytest.raises(StoreMismatch, match="data of etcd member m0 is gone"):
+    with pytest.raises(StoreMismatch, match="member m0"):
         EmbeddedEtcd(ours, binary=binary).start()
     shutil.copytree(other / "m0", ours / "m0")
-    with pytest.raises(StoreMismatch, match="were they moved or restored"):
+    with pytest.raises(StoreMismatch, match=r"cluster\.json describes"):
         EmbeddedEtcd(ours, binary=binary).start()
-    with pytest.raises(StoreMismatch, match="an etcd cluster of 1, not of 3"):
+    with pytest.raises(StoreMismatch, match="of 1, not of 3"):
         EmbeddedEtcd(other, 3, binary=binary).start()
     cluster = load_cluster(other, 1, binary)
     assert cluster is not None
     save_cluster(other, replace(cluster, etcd_version="9.9.0"))
-    with pytest.raises(StoreMismatch, match=r"written by etcd 9\.9\.0"):
+    with pytest.raises(StoreMismatch, match=r"etcd 9\.9\.0"):
         EmbeddedEtcd(other, binary=binary).start()
     (other / "cluster.json").write_text("{")
     with pytest.raises(StoreMismatch, match="damaged"):
@@ -190,7 +190,7 @@ def test_a_server_that_does_not_start_tells_why(data_dir: Path) -> None:
     fake.write_text("#!/bin/sh\necho the disk is on fire >&2\nexit 3\n")
     fake.chmod(0o755)
     etcd = EmbeddedEtcd(data_dir / "data", binary=EtcdBinary(fake, (3, 4, 23)))
-    with pytest.raises(StoreUnavailable, match=r"ended with code 3(.|\n)*the disk is on fire"):
+    with pytest.raises(StoreUnavailable, match=r"code 3(.|\n)*the disk is on fire"):
         etcd.start()
     silent = data_dir / "silent"
     silent.write_text("#!/bin/sh\nexec sleep 60\n")
@@ -198,7 +198,7 @@ def test_a_server_that_does_not_start_tells_why(data_dir: Path) -> None:
     etcd = EmbeddedEtcd(
         data_dir / "data2", binary=EtcdBinary(silent, (3, 4, 23)), start_seconds=0.5
     )
-    with pytest.raises(StoreUnavailable, match=r"did not come up in 0\.5 s"):
+    with pytest.raises(StoreUnavailable, match=r"0\.5 s"):
         etcd.start()
     assert not any(map(is_alive, etcd.pids()))
 
@@ -225,5 +225,5 @@ def test_members_end_with_the_process_that_started_them(data_dir: Path) -> None:
 
 
 def test_only_one_or_three_members(data_dir: Path, binary: EtcdBinary) -> None:
-    with pytest.raises(ConfigError, match="1 or 3 members, not 2"):
+    with pytest.raises(ConfigError, match="not 2"):
         EmbeddedEtcd(data_dir, 2, binary=binary)

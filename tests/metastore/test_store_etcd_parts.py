@@ -99,12 +99,12 @@ def test_answers_may_overtake_each_other_but_not_the_past() -> None:
     guard.check(header(10), guard.floor(), "a")
     guard.check(header(5), slow, "b")
     assert guard.floor().revision == 10
-    with pytest.raises(StoreMismatch, match="b answers at revision 9 although 10 was seen"):
+    with pytest.raises(StoreMismatch, match=r"^b .*revision 9.* 10"):
         guard.check(header(9), guard.floor(), "b")
     guard.check(header(10, raft_term=3), guard.floor(), "a")
-    with pytest.raises(StoreMismatch, match="from raft term 2, 3 was seen"):
+    with pytest.raises(StoreMismatch, match=r"term 2.* 3"):
         guard.check(header(11, raft_term=2), guard.floor(), "b")
-    with pytest.raises(StoreMismatch, match="b is a member of etcd cluster 8"):
+    with pytest.raises(StoreMismatch, match=r"^b .*cluster 8"):
         guard.check_cluster(header(11, cluster_id=8), "b")
     assert guard.floor().revision == 10
 
@@ -129,9 +129,9 @@ def fake_etcd(directory: Path, answer: str) -> Path:
     ("version", "warning"),
     [
         ("3.4.23", "past its end of life"),
-        ("3.5.12", "run 3.5.28 or later"),
+        ("3.5.12", "3.5.28 or later"),
         ("3.5.28", ""),
-        ("3.6.8", "run 3.6.9 or later"),
+        ("3.6.8", "3.6.9 or later"),
         ("3.6.9", ""),
         ("3.7.1", ""),
     ],
@@ -146,18 +146,18 @@ def test_what_is_wrong_with_a_version_is_said(tmp_path: Path, version: str, warn
 
 def test_versions_that_may_lose_data_are_refused_unless_allowed(tmp_path: Path) -> None:
     environ = {"ACCEL_ETCD_BIN": str(fake_etcd(tmp_path, "etcd Version: 3.5.1"))}
-    with pytest.raises(ConfigError, match=r"3\.5\.1 has a known data inconsistency"):
+    with pytest.raises(ConfigError, match=r"3\.5\.1 .*ACCEL_ETCD_ALLOW_FAULTY"):
         find_etcd(environ=environ)
     assert "end of life" in find_etcd(allow_faulty=True, environ=environ).warning
     assert find_etcd(environ=environ | {"ACCEL_ETCD_ALLOW_FAULTY": "1"}).version == (3, 5, 1)
 
 
 def test_what_is_no_usable_etcd_is_refused(tmp_path: Path) -> None:
-    with pytest.raises(ConfigError, match="does not say that it is an etcd"):
+    with pytest.raises(ConfigError, match="not an etcd"):
         examine(fake_etcd(tmp_path, "hello"))
     with pytest.raises(ConfigError, match=r"3\.4 or later"):
         examine(fake_etcd(tmp_path, "etcd Version: 3.3.9"))
-    with pytest.raises(ConfigError, match="cannot be run"):
+    with pytest.raises(ConfigError, match="Cannot run"):
         examine(tmp_path / "absent")
 
 

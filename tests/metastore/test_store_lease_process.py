@@ -31,7 +31,7 @@ from accel_dask.config import StoreSettings
 from accel_dask.metastore.base import PutOp, Transaction
 from accel_dask.metastore.etcd.store import EtcdStore
 
-store = EtcdStore(decode(sys.argv[1].encode(), StoreSettings), renews_apart=True)
+store = EtcdStore(decode(sys.argv[1].encode(), StoreSettings), renew_in_subprocess=True)
 lease = store.lease(float(sys.argv[2]))
 store.commit(Transaction(ops=(PutOp("held", b"", lease.lease_id),)))
 print("held", flush=True)
@@ -95,9 +95,9 @@ def test_a_lease_runs_out_when_its_holder_hangs_for_long(
     etcd: EmbeddedEtcd, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     released = threading.Event()
-    monkeypatch.setattr(renewal_client.KeptLease, "vouch", lambda _: released.wait(60))
-    monkeypatch.setattr(renewal_client, "_PATIENCE_SECONDS", 1.0)
-    with EtcdStore(fresh_settings(*etcd.endpoints), renews_apart=True) as store:
+    monkeypatch.setattr(renewal_client.DelegatedLease, "heartbeat", lambda _: released.wait(60))
+    monkeypatch.setattr(renewal_client, "_HEARTBEAT_TIMEOUT_SECONDS", 1.0)
+    with EtcdStore(fresh_settings(*etcd.endpoints), renew_in_subprocess=True) as store:
         put(store, "held", lease_id=store.lease(TTL).lease_id)
         eventually(lambda: store.get("held") is None, 30)
         released.set()
@@ -107,7 +107,7 @@ def test_leases_are_renewed_when_the_process_that_does_it_is_killed(
     etcd: EmbeddedEtcd, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(renewal_client, "_RESTART_SECONDS", 0.5)
-    with EtcdStore(fresh_settings(*etcd.endpoints), renews_apart=True) as store:
+    with EtcdStore(fresh_settings(*etcd.endpoints), renew_in_subprocess=True) as store:
         leases = [store.lease(TTL) for _ in range(3)]
         renewing = store._renewing
         assert renewing is not None
@@ -127,7 +127,7 @@ from accel_dask.config import StoreSettings
 from accel_dask.system.priority import lower_priority
 from accel_dask.metastore.etcd.store import EtcdStore
 
-store = EtcdStore(StoreSettings(), renews_apart=True)
+store = EtcdStore(StoreSettings(), renew_in_subprocess=True)
 lower_priority()
 (renewing,) = psutil.Process().children()
 assert os.getsid(renewing.pid) == renewing.pid

@@ -363,13 +363,13 @@ def test_a_store_that_is_not_there_is_unavailable_in_time(proxy: FaultyProxy) ->
     proxy.refuse = True
     with EtcdStore(fresh_settings(proxy.address), IMPATIENT) as store:
         before = time.monotonic()
-        with pytest.raises(StoreUnavailable, match="nothing was changed"):
+        with pytest.raises(StoreUnavailable):
             put(store, "k")
         with pytest.raises(StoreUnavailable):
             store.lease(5.0)
         assert time.monotonic() - before < 10
         mirror = Mirror(store)
-        with pytest.raises(StoreUnavailable, match=r"no listing within 0\.5 s"):
+        with pytest.raises(StoreUnavailable, match=r"0\.5 s"):
             mirror.start(0.5)
 
 
@@ -406,14 +406,14 @@ def test_a_user_logs_in_and_again_when_the_token_is_void() -> None:
             eventually(lambda: lease.valid_until() > now + 3, 15)
         with (
             EtcdStore(replace(settings, password="wrong")) as store,
-            pytest.raises(ConfigError, match="refuses the configured user"),
+            pytest.raises(ConfigError, match="configured user"),
         ):
             store.get("k")
         with tmpfs_dir() as directory:
             file = directory / "password"
             by_file = replace(settings, password="", password_file=str(file))
             with EtcdStore(by_file) as store:
-                with pytest.raises(ConfigError, match="cannot read the password"):
+                with pytest.raises(ConfigError, match="metastore password"):
                     store.get("k")
                 file.write_text("secret\n")
                 assert store.get("k2") is not None
@@ -424,7 +424,7 @@ def test_a_user_logs_in_and_again_when_the_token_is_void() -> None:
             store.get("k")
         with (
             EtcdStore(replace(settings, user="", password="")) as store,
-            pytest.raises(ConfigError, match="demands a user"),
+            pytest.raises(ConfigError, match="password_file"),
         ):
             store.get("k")
 

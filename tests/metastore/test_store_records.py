@@ -318,7 +318,7 @@ def test_a_mirror_never_shows_half_a_commit(store: StateStore) -> None:
 
 def test_waiting_in_vain_names_what_for(store: StateStore) -> None:
     with Mirror(store).start() as mirror:
-        with pytest.raises(WaitTimedOut, match=r"0\.2 s for: a tenant t; .*revision"):
+        with pytest.raises(WaitTimedOut, match=r"0\.2 s .*a tenant t.*revision"):
             mirror.wait_for(lambda v: v.tenant(TenantId("t")) is not None, 0.2, "a tenant t;")
         assert time.monotonic() - mirror.last_contact < 5
 
@@ -343,7 +343,7 @@ def test_a_mirror_without_a_store_says_so() -> None:
     store = MemoryStore()
     store.close()
     mirror = Mirror(store)
-    with pytest.raises(StoreUnavailable, match=r"no listing within 0\.3 s: this store is closed"):
+    with pytest.raises(StoreUnavailable, match=r"0\.3 s.*closed"):
         mirror.start(0.3)
 
 

@@ -94,7 +94,7 @@ def test_sources_are_polled_in_turn_when_more_are_due_than_can_be_asked() -> Non
 def test_the_report_of_ten_thousand_failing_polls_fits_the_store() -> None:
     dataset, poller = next(view_at_rest(FEW).records(Dataset)), Poller()
     for number in range(10_000):
-        poller.could_not_ask(replace(dataset, name=f"table_{number}"), 10**18, "x" * 1000)
+        poller.record_failure(replace(dataset, name=f"table_{number}"), 10**18, "x" * 1000)
     report = poller.report(10**18)
     assert report.polls
     assert len(encode(report)) < MAX_REQUEST_BYTES

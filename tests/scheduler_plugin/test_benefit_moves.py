@@ -29,7 +29,7 @@ from accel_dask.scheduler_plugin.benefit.balancer import Balancer
 from accel_dask.scheduler_plugin.benefit.explain import explain
 from accel_dask.scheduler_plugin.jobs import Jobs
 from accel_dask.scheduler_plugin.status.health import missing_replicas
-from accel_dask.scheduler_plugin.status.records import (
+from accel_dask.scheduler_plugin.status_records import (
     to_json,
 )
 

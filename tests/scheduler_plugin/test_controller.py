@@ -49,7 +49,7 @@ from accel_dask.scheduler_plugin.controller import Controller, Load
 from accel_dask.scheduler_plugin.epochs import requests
 from accel_dask.scheduler_plugin.epochs.poller import Poller
 from accel_dask.scheduler_plugin.merges import merging
-from accel_dask.scheduler_plugin.status.waiting import describe_coming
+from accel_dask.scheduler_plugin.status.waiting import describe_publish
 
 FAST = MasterSettings(lease_seconds=1.0, tick_seconds=0.05, validate_seconds=5.0)
 
@@ -398,16 +398,16 @@ def test_every_publish_ends_with_what_was_there_though_notices_never_pause(
 def test_a_source_that_hangs_is_told_and_does_not_block_the_publish_from_another(
     bench: Bench, master: Controller, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(requests, "_TELL_SECONDS", 0)
+    monkeypatch.setattr(requests, "_REPORT_AFTER_SECONDS", 0)
     hanging, key = bench.sources["flights"], FLIGHTS.dataset_id
     hanging.gate = threading.Event()
     notify(bench.store, key, "test")
-    bench.wait(lambda view: "its source is slow or does not" in describe_coming(view, key))
+    bench.wait(lambda view: "its source is slow" in describe_publish(view, key))
     wait_until(lambda: hanging.planned)
     bench.sources["flights"] = FakeSource()
     put_record(bench.store, replace(FLIGHTS, source=FLIGHTS.source.with_options(path="/other")))
     bench.wait(serves(1))
-    (left,) = master._jobs.left_behind(key)
+    (left,) = master._jobs.abandoned(key)
     hanging.gate.set()
     assert left.returned.wait(10)
     assert not hanging.pins
@@ -416,7 +416,7 @@ def test_a_source_that_hangs_is_told_and_does_not_block_the_publish_from_another
 def test_hanging_sources_of_one_tenant_hold_up_no_other_tenant(
     bench: Bench, master: Controller, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(jobs, "_MOST", 1)
+    monkeypatch.setattr(jobs, "_MAX_JOBS", 1)
     gate = bench.sources["flights"].gate = threading.Event()
     bench.publish(FLIGHTS, "n")
     wait_until(lambda: bench.sources["flights"].planned)
@@ -427,7 +427,7 @@ def test_hanging_sources_of_one_tenant_hold_up_no_other_tenant(
         put_record(bench.store, dataset)
         bench.publish(dataset, "n")
     bench.wait(serves(1, other))
-    bench.wait(lambda view: "of other datasets" in describe_coming(view, own.dataset_id))
+    bench.wait(lambda view: "of other datasets" in describe_publish(view, own.dataset_id))
     gate.set()
     bench.wait(serves(1, own))
 
@@ -537,7 +537,7 @@ def test_a_member_that_may_be_cold_leaves_its_set_the_memory_that_the_others_nee
     bench.publish(facts, "n1")
     wait_until(lambda: bench.sources["shops"].planned and list_blobs(bench.store))
     view = bench.wait(lambda view: bool(view.of(SetSwitch)))
-    assert "that shops of its set will leave" in describe_coming(view, facts.dataset_id)
+    assert "shops in its epoch set" in describe_publish(view, facts.dataset_id)
     gate.set()
     view = bench.wait(lambda view: bool(view.epochs_of(shops.dataset_id)))
     assert [(e.dataset, e.state) for e in view.records(Epoch)] == [("shops", EpochState.LOADING)]
@@ -550,7 +550,7 @@ def test_a_publish_gets_the_memory_of_retained_epochs_and_of_evicted_shards_toge
 ) -> None:
     """Of 3,712 MiB the served epoch has 900, the retained one 900, and shards that may be cold
     1,000. Hosts build shards of half their source's size."""
-    monkeypatch.setattr(Balancer, "_faults", lambda *_: {})
+    monkeypatch.setattr(Balancer, "_check_sources", lambda *_: {})
     facts = make_dataset(name="facts", cold=ColdPolicy.ALLOW)
     bench.sources["facts"] = FakeSource(newest=4, file_bytes=500 * MIB)
     put_record(bench.store, facts)
@@ -1167,7 +1167,7 @@ def test_a_hold_ends_with_the_failure_of_its_snapshot_and_polling_goes_on(
     source.error, bench.host.refuses = None, False
     assert view.dataset(polled.dataset_id) == polled
     epoch = view.epochs_of(polled.dataset_id)[-1]
-    assert epoch.reason.endswith("; acme.polled is held no longer")
+    assert epoch.reason.endswith("(acme.polled is no longer held)")
     assert serves(1, polled)(view)
     asked = len(source.planned)
     source.newest = 4
@@ -1179,7 +1179,7 @@ def test_a_hold_ends_with_the_failure_of_its_snapshot_and_polling_goes_on(
 def test_operators_see_which_sources_do_not_answer(
     bench: Bench, master: Controller, monkeypatch: pytest.MonkeyPatch, hangs: bool
 ) -> None:
-    monkeypatch.setitem(requests._MOST_SECONDS, "poll", 0.2)
+    monkeypatch.setitem(requests._TIMEOUT_SECONDS, "poll", 0.2)
     polled = make_dataset(name="polled", poll_seconds=0.02)
     released = threading.Event()
 
@@ -1194,7 +1194,7 @@ def test_operators_see_which_sources_do_not_answer(
     poll = bench.wait(lambda view: polled.dataset_id in view.polls).polls[polled.dataset_id]
     released.set()
     assert poll.failures == 1
-    assert ("did not answer within 0.2 s" if hangs else "the catalog does not") in poll.error
+    assert ("0.2 s" if hangs else "the catalog does not") in poll.error
 
 
 def test_publish_fails_when_planning_exceeds_plan_seconds(bench: Bench) -> None:
@@ -1230,11 +1230,11 @@ def test_polls_are_reported_rarely_and_only_if_there_were_any() -> None:
         return report.polls[0].failures if report else None
 
     assert failures(1000) is None
-    poller.could_not_ask(polled, 1001 * 10**9, "away")
+    poller.record_failure(polled, 1001 * 10**9, "away")
     assert failures(1001) == 1
     assert failures(1100) is None, "nothing new"
-    poller.could_not_ask(polled, 1101 * 10**9, "away")
+    poller.record_failure(polled, 1101 * 10**9, "away")
     assert failures(1101) == 2
-    poller.could_not_ask(polled, 1102 * 10**9, "away")
+    poller.record_failure(polled, 1102 * 10**9, "away")
     assert failures(1115) is None, "too early"
     assert failures(1116) == 3

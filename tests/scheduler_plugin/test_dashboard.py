@@ -25,14 +25,14 @@ from accel_dask.scheduler_plugin.pages.tables import render_overview, render_sec
 from accel_dask.scheduler_plugin.pages.webhook import _parse_publish
 from accel_dask.scheduler_plugin.plugin import AccelSchedulerPlugin
 from accel_dask.scheduler_plugin.status.metrics import AccelCollector
-from accel_dask.scheduler_plugin.status.records import (
+from accel_dask.scheduler_plugin.status.summary import summarize
+from accel_dask.scheduler_plugin.status.tables import age, mib
+from accel_dask.scheduler_plugin.status_records import (
     MasterEvent,
     MasterStatus,
     Summary,
     to_json,
 )
-from accel_dask.scheduler_plugin.status.summary import summarize
-from accel_dask.scheduler_plugin.status.tables import age, mib
 
 FLIGHTS = make_dataset()
 
@@ -77,7 +77,7 @@ def test_an_empty_cluster_has_a_page_that_says_so() -> None:
     assert "Publish requests" not in html
     overview = render_overview(state_of(World(), is_leader=False))
     assert "no leader" in overview
-    assert "the cluster has no gateway, so no query is answered" in overview
+    assert "has no gateway" in overview
 
 
 def test_the_page_shows_what_operators_ask_for() -> None:
@@ -87,7 +87,7 @@ def test_the_page_shows_what_operators_ask_for() -> None:
         '<span class="chip READY">READY</span>',
         '<span class="chip LOADING">LOADING</span>',
         "1 of 2 replicas are READY (1.0 MiB of 2.0 MiB); to load: 1 on host-1",
-        "epoch 2 is on its way",
+        "epoch 2 is still being published",
         "flights@1",
         "4,321",
         "1 min 30 s",
@@ -122,7 +122,7 @@ def test_old_failures_do_not_hide_what_lives() -> None:
     html = render_tables(state_of(world))
     assert "it is away" in html
     assert "it was away" not in html
-    assert "older epochs that FAILED: 1; accel-dask status --all shows them" in html
+    assert "FAILED epochs: 1." in html
     assert 'class="warned"' in render_overview(state_of(world)), "all is answered"
     world.host_down("host-1")
     assert 'class="ill"' in render_overview(state_of(world))

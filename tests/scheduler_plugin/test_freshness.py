@@ -83,7 +83,7 @@ def test_staleness_counts_from_the_first_notice_through_failures_until_ready(wor
 def test_a_source_that_cannot_be_polled_is_not_called_fresh(world: World) -> None:
     poller = Poller()
     for _ in range(3):
-        poller.could_not_ask(FLIGHTS, world.now_ns, "down")
+        poller.record_failure(FLIGHTS, world.now_ns, "down")
         world.now_ns += 20 * SECOND
     report = poller.report(world.now_ns)
     assert report is not None

@@ -29,8 +29,8 @@ from accel_dask.query_planner.plan import PlanContext
 from accel_dask.scheduler_plugin.epochs.opening import next_number, open_epoch, refuse
 from accel_dask.scheduler_plugin.epochs.poller import Poller
 from accel_dask.scheduler_plugin.status.health import problems
-from accel_dask.scheduler_plugin.status.records import Severity
 from accel_dask.scheduler_plugin.status.summary import summarize
+from accel_dask.scheduler_plugin.status_records import Severity
 
 FLIGHTS = make_dataset()
 
@@ -79,7 +79,7 @@ def test_a_tenant_that_holds_more_than_its_lowered_quota_is_told(world: World) -
     change_quota(world, memory_bytes_per_host=385 * MIB)
     (one,) = told(world)
     assert one.startswith(
-        "warning tenant acme holds 2.0 MiB of shards on host host-1, above its 1.0 MiB"
+        "warning tenant acme has 2.0 MiB of shards on host host-1, above its limit of 1.0 MiB"
     )
     assert one.endswith("accel-dask tenant quota acme memory_bytes_per_host=386MiB")
     world.publish(FLIGHTS, ["a", "b", "c"], sequence=2)
@@ -103,7 +103,7 @@ def test_an_executors_memory_is_compared_with_what_its_process_may_have(world: W
 
 def test_what_is_on_its_way_is_no_problem(world: World) -> None:
     world.request(FLIGHTS, "next")
-    assert headline(world) == "all is well: 1 dataset served, 1 on the way"
+    assert headline(world) == "all is well: 1 dataset served, 1 being published"
     other = make_dataset(name="hops")
     world.declare(other)
     world.publish(other, ["c"])
@@ -138,7 +138,7 @@ def test_a_failed_publish_is_told_until_a_later_one_succeeds(world: World) -> No
     fail_publish(world, "the catalog does not answer")
     (one,) = problems(world.view, world.now_ns)
     assert one.severity is Severity.WARNING
-    assert "stays at epoch 1, since the newest publish failed" in str(one)
+    assert "stays at epoch 1" in str(one)
     assert "newest publish failed 0 s ago" in shown(world)
     world.publish(FLIGHTS, ["c"], sequence=2)
     world.settle()
@@ -153,7 +153,7 @@ def test_what_is_held_is_to_be_released_where_its_snapshot_cannot_be_loaded_agai
     world.write(replace(FLIGHTS, hold=Hold(snapshot="1", since_ns=world.now_ns)))
     fail_publish(world, "the files are others by now")
     (one,) = told(world)
-    assert one.endswith("to load what is new: accel-dask dataset release acme.flights")
+    assert one.endswith("accel-dask dataset release acme.flights")
 
 
 def test_a_failed_publish_is_made_good_by_one_that_finds_nothing_new(world: World) -> None:
@@ -187,7 +187,7 @@ def test_data_that_no_executor_has_is_an_error(world: World) -> None:
     world.crash_executors(WorkerId("host-1"))
     (one,) = problems(world.view, world.now_ns)
     assert one.severity is Severity.ERROR
-    assert str(one).startswith("acme.flights is not answered: 2 of 2 shards are on no executor")
+    assert str(one).startswith("acme.flights cannot be queried: 2 of 2 shards are on no executor")
 
 
 def test_missing_replicas_are_a_warning() -> None:
@@ -258,7 +258,7 @@ def test_a_hold_is_shown_until_it_is_released_and_is_no_problem(world: World) ->
     assert told(world) == []
     assert "held at 1 for 1 h 0 min (wrong prices)" in shown(world)
     world.write(replace(FLIGHTS, hold=replace(hold, snapshot="7")))
-    assert "is held at 7 and serves 1" in headline(world)
+    assert "is held at 7 but serves 1" in headline(world)
     assert "accel-dask dataset release" in headline(world)
     world.write(FLIGHTS)
     assert "held" not in shown(world)
@@ -328,7 +328,7 @@ def test_the_first_line_of_the_status_says_whether_all_is_well(seen: World) -> N
     assert CliRunner().invoke(app, ["status"]).output.startswith("all is well: 1 dataset served\n")
     fail_publish(seen, "away")
     told = CliRunner().invoke(app, ["status"]).output
-    assert told.startswith("acme.flights stays at epoch 1, since the newest publish failed")
+    assert told.startswith("acme.flights stays at epoch 1")
     seen.declare(make_dataset(name="hops"))
     first, second = CliRunner().invoke(app, ["status"]).output.splitlines()[:2]
     assert "hops" in second

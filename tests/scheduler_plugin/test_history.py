@@ -13,13 +13,13 @@ from accel_dask.metastore.base import StateStore
 from accel_dask.metastore.connect import open_store
 from accel_dask.metastore.records import ensure_meta, read_view
 from accel_dask.model.member import Gateway
-from accel_dask.scheduler_plugin.ages import Sightings
+from accel_dask.scheduler_plugin.ages import ChangeTimes
 from accel_dask.scheduler_plugin.status.health import problems
 
 pytestmark = pytest.mark.contract
 
 WARNING = (
-    "etcd keeps more than 3 hours of history: once its database is full, nothing is published "
+    "etcd retains more than 3 hours of history: publishing will stop when its database is full "
     "-> start its members with --auto-compaction-retention=10m"
 )
 
@@ -53,9 +53,11 @@ def site(monkeypatch: pytest.MonkeyPatch) -> Iterator[Site]:
     ):
         ensure_meta(store)
         with closing(DrivenController.without_sources(store)) as master:
-            made, look = Site(store, master), Sightings.look
+            made, look = Site(store, master), ChangeTimes.look
             monkeypatch.setattr(
-                Sightings, "look", lambda self, view, _, busy: look(self, view, made.seconds, busy)
+                ChangeTimes,
+                "look",
+                lambda self, view, _, busy: look(self, view, made.seconds, busy),
             )
             master.start()
             eventually(lambda: master.is_leader and master.view.leader is not None, 60)

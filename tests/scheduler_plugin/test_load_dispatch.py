@@ -107,7 +107,7 @@ def test_a_load_runs_on_its_own_host_and_is_forgotten() -> None:
 
 
 def test_dask_keeps_no_note_of_every_load(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(module, "_KEPT_NOTES", 2)
+    monkeypatch.setattr(module, "_MAX_SPAN_ENTRIES", 2)
 
     async def run() -> None:
         async with dispatching() as (scheduler, dispatcher), host(scheduler):
@@ -190,7 +190,7 @@ def test_the_same_load_never_runs_twice_at_once() -> None:
 
 def test_a_load_that_dask_has_lost_is_handed_to_it_again(monkeypatch: pytest.MonkeyPatch) -> None:
     """As one shows that its host does not say to be under way, while nothing is before it."""
-    monkeypatch.setattr(module, "_UNHEARD_SECONDS", 0.3)
+    monkeypatch.setattr(module, "_START_TIMEOUT_SECONDS", 0.3)
 
     async def run() -> None:
         async with dispatching() as (scheduler, dispatcher), host(scheduler, nthreads=4):
@@ -227,7 +227,7 @@ def test_a_load_waits_for_other_tasks_to_end_and_the_master_knows(
             dispatcher.want((wanted_load("a"),))
             await until(lambda: dispatcher.busy_hosts() == {"host-1"})
             with monkeypatch.context() as patch:
-                patch.setattr(module, "_UNHEARD_SECONDS", 0.0)
+                patch.setattr(module, "_START_TIMEOUT_SECONDS", 0.0)
                 state = scheduler.workers[worker.address]
                 seen = state.last_seen
                 await until(lambda: state.last_seen > seen)

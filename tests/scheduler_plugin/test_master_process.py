@@ -33,7 +33,7 @@ from accel_dask.metastore.records import put_record
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.ids import TenantId
 from accel_dask.model.tenant import Tenant
-from accel_dask.system.priority import nice_behind
+from accel_dask.system.priority import background_nice
 
 pytestmark = pytest.mark.cluster
 
@@ -152,7 +152,7 @@ def test_the_page_its_tab_its_plot_and_its_metrics_are_there(master: MasterProce
 
 def test_the_master_lets_queries_go_first(master: MasterProcess) -> None:
     assert master.process is not None
-    pid, behind = master.process.pid, max(os.getpriority(os.PRIO_PROCESS, 0), nice_behind())
+    pid, behind = master.process.pid, max(os.getpriority(os.PRIO_PROCESS, 0), background_nice())
     wait_until(lambda: os.getpriority(os.PRIO_PROCESS, pid) == behind)  # it competes if starved
 
 
@@ -198,7 +198,7 @@ def test_status_and_publish_answer_over_dasks_own_rpc(master: MasterProcess) -> 
 
     state, refused = asyncio.run(ask())
     assert state["is_leader"]
-    assert refused == "there is no dataset no.such; create it first"
+    assert "no dataset no.such" in refused
 
 
 def test_the_page_is_alive_in_a_browser(master: MasterProcess, tmp_path: Path) -> None:
@@ -227,7 +227,7 @@ def test_the_page_is_alive_in_a_browser(master: MasterProcess, tmp_path: Path) -
         browser.wait(20)
     for part in ("this master", "Datasets", "Epochs", "Executors", "Hosts", "Gateways"):
         assert part in text
-    assert "this master leads" in text
+    assert "this master is the leader" in text
     assert len(image) > 10_000
 
 

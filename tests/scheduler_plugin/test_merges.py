@@ -23,8 +23,8 @@ from accel_dask.model.routing import build_routing
 from accel_dask.model.serving.merge import Merge
 from accel_dask.model.serving.placement import Placement
 from accel_dask.model.tenant import MIB, Quota, Tenant
-from accel_dask.scheduler_plugin.epochs.opening import can_take_up, open_epoch
-from accel_dask.scheduler_plugin.epochs.served_shards import cut_beside_served
+from accel_dask.scheduler_plugin.epochs.opening import can_start, open_epoch
+from accel_dask.scheduler_plugin.epochs.served_shards import cut_reusing_served
 from accel_dask.scheduler_plugin.jobs import Jobs
 from accel_dask.scheduler_plugin.merges.merging import Merging
 
@@ -62,10 +62,10 @@ class Site:
         world = self.world
         world.declare(self.dataset)
         request = world.request(self.dataset)
-        if not can_take_up(world.view, request):
+        if not can_start(world.view, request):
             world.settle()
         snapshot = snapshot_of(map(day_file, range(first, days)))
-        tasks = cut_beside_served(self._store, world.view, self.dataset, snapshot)
+        tasks = cut_reusing_served(self._store, world.view, self.dataset, snapshot)
         planned = world.planned(self.dataset, tasks, days)
         digest = put_blob(self._store, encode(planned.plan))
         world.apply(open_epoch(world.round(), replace(planned, plan_digest=digest)))

@@ -181,7 +181,7 @@ def test_an_epoch_does_not_wait_for_ever_for_a_host_that_loads_nothing() -> None
             world.settle()
     (_, failed) = world.view.epochs_of(FLIGHTS.dataset_id)
     assert failed.state is EpochState.FAILED
-    assert "host host-1 has begun no load for 600 s" in failed.reason
+    assert "host host-1 has not started a load for 600 s" in failed.reason
     world.publish(FLIGHTS, ["shard-3"], sequence=3)
     world.settle()
     assert world.serving_number(FLIGHTS) == 3
@@ -199,7 +199,7 @@ def test_a_publish_waits_for_threads_that_other_tasks_have_and_says_so() -> None
     epoch = world.view.open_epoch(FLIGHTS.dataset_id)
     assert epoch is not None
     told = waiting_for(world.view, epoch)
-    assert "other tasks have all threads, or the memory, of the Dask worker on host-1" in told
+    assert "Dask worker on host-1" in told
     world.busy_hosts = frozenset()
     world.reconcile()
     epoch = world.view.open_epoch(FLIGHTS.dataset_id)
@@ -224,4 +224,4 @@ def test_a_host_with_free_threads_that_begins_no_load_fails_the_epoch() -> None:
     world.now_ns += 2 * SECOND
     world.reconcile()
     assert world.states(FLIGHTS) == [(1, "FAILED")]
-    assert "host-1 has begun no load for 600 s" in world.reasons[-1]
+    assert "host-1 has not started a load for 600 s" in world.reasons[-1]

@@ -19,7 +19,7 @@ from accel_dask.model.ids import EpochNumber
 from accel_dask.model.tenant import MIB, Quota
 from accel_dask.scheduler_plugin.epochs.opening import load_plan, shard_summaries
 from accel_dask.scheduler_plugin.epochs.refresh import (
-    MOST_SMALL_SHARDS,
+    MAX_SMALL_SHARDS,
     cut_refresh,
     merged_task,
     with_merged,
@@ -141,7 +141,7 @@ def test_shards_do_not_pile_up_where_no_merge_is_ever_built() -> None:
     history = History([])
     for count in range(len(DAYS)):
         assert len(history.refresh(DAYS[:count])) <= 64
-        assert len(history.plan.tasks) <= MOST_SMALL_SHARDS + 4
+        assert len(history.plan.tasks) <= MAX_SMALL_SHARDS + 4
 
 
 def test_merged_shards_stay_well_below_the_limits_of_their_tenant() -> None:

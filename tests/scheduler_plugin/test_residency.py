@@ -18,10 +18,10 @@ from accel_dask.model.serving.executor import ExecutorKind, ExecutorPlan, Execut
 from accel_dask.model.serving.placement import Placement
 from accel_dask.model.tenant import MIB
 from accel_dask.scheduler_plugin.epochs.opening import is_short_of_memory
-from accel_dask.scheduler_plugin.epochs.served_shards import cut_beside_served
+from accel_dask.scheduler_plugin.epochs.served_shards import cut_reusing_served
 from accel_dask.scheduler_plugin.epochs.sharding import cut_shards
 from accel_dask.scheduler_plugin.placement.budget import Ledger
-from accel_dask.scheduler_plugin.placement.tenant_budget import memory_is_coming_back
+from accel_dask.scheduler_plugin.placement.tenant_budget import is_memory_being_freed
 from accel_dask.scheduler_plugin.status.waiting import waiting_for
 
 COLD = make_dataset(cold=ColdPolicy.ALLOW)
@@ -70,7 +70,7 @@ def test_as_many_of_the_last_shards_as_fit_are_in_memory(spread: Spread) -> None
     assert world.serving_number(dataset) == 1
     epoch = world.view.serving_epoch(dataset.dataset_id)
     assert epoch is not None
-    assert "2 of 4 shards stay cold: memory does not hold more" in epoch.story[0].because
+    assert "2 of 4 shards stay cold: no more fit in memory" in epoch.story[0].because
     assert "2 of 4 shards stay cold" in epoch.reason
     route = build_routing(world.view).datasets[dataset.dataset_id]
     assert route.cold_shards == {"a", "b"}
@@ -212,10 +212,10 @@ def test_a_snapshot_waits_for_memory_that_is_coming_back() -> None:
     world.request(COLD)
     planned = world.planned(COLD, [shard_task("g"), shard_task("h")], 3)
     assert is_short_of_memory(world.view, planned)
-    assert memory_is_coming_back(world.view, COLD)
+    assert is_memory_being_freed(world.view, COLD)
     world.settle()
     assert not is_short_of_memory(world.view, planned)
-    assert not memory_is_coming_back(world.view, COLD)
+    assert not is_memory_being_freed(world.view, COLD)
 
 
 def test_another_policy_makes_another_epoch_of_the_same_snapshot() -> None:
@@ -259,7 +259,7 @@ def test_without_a_host_for_a_cold_executor_nothing_is_left_cold() -> None:
     assert world.serving_number(roomy) == 1, "all of it is in memory, and nobody stands in"
     served = world.view.serving_epoch(roomy.dataset_id)
     assert served is not None
-    assert "no host has room for a cold executor to stand in" in waiting_for(world.view, served)
+    assert "standby cold executor" in waiting_for(world.view, served)
     assert plans(world, ExecutorKind.COLD) == []
 
 
@@ -289,5 +289,5 @@ def test_shards_that_come_and_go_are_cut_so_that_several_fit_a_small_memory(
     world = world_of(dataset, memory_bytes_per_host=56 * MIB, executor_memory_bytes=16 * MIB)
     snapshot = snapshot_of(map(day_file, range(days)))
     with closing(MemoryStore()) as store:
-        tasks = cut_beside_served(store, world.view, dataset, snapshot)
+        tasks = cut_reusing_served(store, world.view, dataset, snapshot)
     assert tasks == cut_shards(replace(dataset, shard_target_bytes=target_mib * MIB), snapshot)

@@ -107,7 +107,7 @@ def test_a_loaded_member_waits_for_the_others_and_all_share_one_generation() -> 
     world.load("host-1", "orders2")
     assert not world.decisions()
     told = waiting_for(world.view, world.view.open_epoch(ORDERS.dataset_id))
-    assert told == "loaded; set acme.sales waits for lines"
+    assert told == "loaded; set acme.sales is waiting for lines"
     world.settle()
     world.serve(3, 4, 5)
     assert (world.days(), generations(world)) == ({5}, 5)
@@ -155,7 +155,7 @@ def test_a_switch_that_no_store_takes_fails(monkeypatch: pytest.MonkeyPatch) -> 
     world = sales()
     monkeypatch.setattr(switch, "_MAX_BYTES", 1000)
     world.serve(2)
-    assert "take a dataset out of the set" in world.failure(LINES)
+    assert "shard_target_bytes" in world.failure(LINES)
 
 
 def test_a_set_that_is_deleted_in_its_publish_leaves_nothing() -> None:

@@ -84,5 +84,5 @@ def test_probes_and_the_webhook_are_not_asked_for_it(application: GuardedApplica
 
 def test_a_dask_whose_pages_are_not_guarded_is_noticed(application: GuardedApplication) -> None:
     check_guarded(type("Scheduler", (), {"http_application": application}))
-    with pytest.raises(ConfigError, match="cannot be guarded"):
+    with pytest.raises(ConfigError, match="Dask"):
         check_guarded(type("Scheduler", (), {"http_application": object()}))

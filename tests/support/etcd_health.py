@@ -21,6 +21,8 @@ class MemberHealth:
 
 def health_of(etcd: EmbeddedEtcd) -> tuple[MemberHealth, ...]:
     return tuple(
-        MemberHealth(pid, pid != 0, etcd._answers(index), etcd.supervisor.has_given_up(f"m{index}"))
+        MemberHealth(
+            pid, pid != 0, etcd._is_responding(index), etcd.supervisor.has_given_up(f"m{index}")
+        )
         for index, pid in enumerate(etcd.pids())
     )

@@ -43,7 +43,7 @@ from accel_dask.scheduler_plugin.epochs.opening import (
     open_epoch,
 )
 from accel_dask.scheduler_plugin.epochs.requests import plan_source
-from accel_dask.scheduler_plugin.epochs.served_shards import cut_beside_served
+from accel_dask.scheduler_plugin.epochs.served_shards import cut_reusing_served
 from accel_dask.worker_plugin.agent.cold_sources import ColdSources
 from accel_dask.worker_plugin.agent.replicas import with_manifest
 from accel_dask.worker_plugin.loader.main import load_shard
@@ -70,7 +70,7 @@ class ServingWorld(World):
             with closing(open_source(dataset)) as source:
                 snapshot = plan_source(self.view, source, dataset, request)
             number = next_number(self.view, dataset.dataset_id)
-            tasks = cut_beside_served(self._store, self.view, dataset, snapshot)
+            tasks = cut_reusing_served(self._store, self.view, dataset, snapshot)
             self._tasks |= {task.shard_id: (dataset, task) for task in tasks}
             order, data = load_plan(dataset, number, snapshot, tasks)
             planned = PlannedPublish(

@@ -43,11 +43,11 @@ from accel_dask.model.serving.executor import Executor, ExecutorKind, ExecutorPl
 from accel_dask.model.serving.placement import Placement
 from accel_dask.model.serving.replica import Replica, ReplicaState, replica_path
 from accel_dask.model.tenant import MIB, Quota, Tenant
-from accel_dask.scheduler_plugin.ages import Sightings
+from accel_dask.scheduler_plugin.ages import ChangeTimes
 from accel_dask.scheduler_plugin.controller import Load
 from accel_dask.scheduler_plugin.epochs.opening import (
     PlannedPublish,
-    can_take_up,
+    can_start,
     load_plan,
     next_number,
     open_epoch,
@@ -110,7 +110,7 @@ class World:
     check_each: bool = True
     check_from_scratch: bool = True
     ahead_ns: int = 0
-    sightings: Sightings = field(default_factory=Sightings)
+    sightings: ChangeTimes = field(default_factory=ChangeTimes)
     followers: Followers = field(default_factory=Followers)
     busy_hosts: frozenset[WorkerId] = frozenset()
     """Whose Dask workers have no thread for a load."""
@@ -158,7 +158,7 @@ class World:
     def elect(self, master: str, clock_seconds: int = 0) -> FencingToken:
         """`clock_seconds`: by how much its clock is ahead of the world's."""
         self.ahead_ns = clock_seconds * SECOND
-        self.sightings = Sightings()
+        self.sightings = ChangeTimes()
         self.followers = Followers()
         self.write(delete=[LEADER_PATH])
         self.write(Leader(master=master, address="tcp://m", elected_at_ns=self.now_ns))
@@ -169,7 +169,7 @@ class World:
 
     def round(self) -> Round:
         assert self.token is not None
-        ages = self.sightings.look(self.view, self.now_ns / SECOND, self.busy_hosts)
+        ages = self.sightings.observe(self.view, self.now_ns / SECOND, self.busy_hosts)
         return Round(self.view, self.now_ns + self.ahead_ns, self.settings, self.token, ages)
 
     def decisions(self) -> tuple[Commit, ...]:
@@ -213,7 +213,7 @@ class World:
     def answer(self, dataset: Dataset, tasks: Sequence[LoadTask], sequence: int) -> None:
         """Take up the dataset's publish request, as the controller does."""
         request = self.view.publish_request(dataset.dataset_id)
-        if request is None or not can_take_up(self.view, request):
+        if request is None or not can_start(self.view, request):
             return
         planned = self.planned(dataset, tasks, sequence)
         try:

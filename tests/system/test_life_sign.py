@@ -5,12 +5,12 @@ from __future__ import annotations
 import subprocess
 import sys
 
-from accel_dask.system.liveness import LifeSign, has_ended, neighbourhood
+from accel_dask.system.liveness import LivenessMarker, has_ended, liveness_scope
 
 HOLD = """
 import sys
-from accel_dask.system.liveness import LifeSign
-sign = LifeSign(sys.argv[1])
+from accel_dask.system.liveness import LivenessMarker
+sign = LivenessMarker(sys.argv[1])
 print(sign.seen_in, flush=True)
 sys.stdin.read()
 """
@@ -26,7 +26,7 @@ def test_a_killed_process_has_ended_and_not_before() -> None:
     ) as process:
         assert process.stdout is not None
         seen_in = process.stdout.readline().strip()
-        assert seen_in == neighbourhood() != ""
+        assert seen_in == liveness_scope() != ""
         assert not has_ended(name, seen_in)
         assert not has_ended(name, seen_in), "looking takes nothing away"
         process.kill()
@@ -40,7 +40,7 @@ def test_nobody_is_taken_for_dead_who_could_not_be_seen() -> None:
 
 
 def test_a_name_that_is_taken_is_no_sign_of_life() -> None:
-    first, second = LifeSign("test-of-a-taken-name"), LifeSign("test-of-a-taken-name")
+    first, second = LivenessMarker("test-of-a-taken-name"), LivenessMarker("test-of-a-taken-name")
     assert first.seen_in
     assert second.seen_in == "", "else it would seem to have ended with the first"
     first.close()

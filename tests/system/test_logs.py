@@ -15,7 +15,7 @@ from free_ports import free_port
 from obstore.store import AzureStore, S3Store
 
 from accel_dask.errors import SourceUnavailable
-from accel_dask.system.logs import log_no_signatures
+from accel_dask.system.logs import redact_logs
 
 
 @pytest.fixture
@@ -24,7 +24,7 @@ def written() -> Iterator[io.StringIO]:
     text, before = io.StringIO(), logging.getLogRecordFactory()
     handler = logging.StreamHandler(text)
     logging.getLogger().addHandler(handler)
-    log_no_signatures()
+    redact_logs()
     yield text
     logging.setLogRecordFactory(before)
     logging.getLogger().removeHandler(handler)

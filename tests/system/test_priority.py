@@ -13,12 +13,12 @@ from freezing import frozen
 from waiting import wait_until
 
 from accel_dask.system.priority import (
-    BEHIND_FOR_GOOD,
-    BEHIND_QUERIES,
+    BACKGROUND_NICE,
+    IRREVERSIBLE_NICE,
+    background_nice,
     has_autogroups,
     lower_priority,
     may_lower,
-    nice_behind,
 )
 
 _TELL = """
@@ -69,10 +69,10 @@ def own_autogroup() -> str:
 def test_all_threads_step_back_but_the_spared_one_and_those_that_it_starts() -> None:
     threads, autogroup = told_by_a_process(leads_a_session=True)
     before, main, there, spared, *later = (int(found) for found in threads.split())
-    behind = max(before, nice_behind())
+    behind = max(before, background_nice())
     assert (main, there, spared) == (behind, behind, before)
     assert later == [before, behind]
-    assert not has_autogroups() or autogroup.endswith(f" nice {BEHIND_QUERIES}")
+    assert not has_autogroups() or autogroup.endswith(f" nice {BACKGROUND_NICE}")
 
 
 @pytest.mark.skipif(not has_autogroups(), reason="sessions do not compete on this kernel")
@@ -99,12 +99,12 @@ def test_a_thread_that_has_just_ended_is_nobodys_trouble(tmp_path: Path) -> None
 def test_a_process_that_ends_quickly_looks_for_no_garbage(is_quick: bool) -> None:
     code = f"""
 import os
-from accel_dask.system.priority import end_quickly
+from accel_dask.system.priority import skip_final_gc
 class Ring:
     def __init__(self): self.me = self
     def __del__(self, write=os.write): write(1, b"collected")
 ring = Ring()
-if {is_quick}: end_quickly()
+if {is_quick}: skip_final_gc()
 """
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, check=True)
     assert done.stdout == (b"" if is_quick else b"collected")
@@ -115,9 +115,9 @@ def test_a_process_that_is_starved_competes_for_a_while() -> None:
     code = """
 import sys
 from accel_dask.system import priority
-priority._COMPETE_SECONDS = 0.5
+priority._BOOST_SECONDS = 0.5
 priority._STARVED_SECONDS = 0.3
-priority.stay_behind_queries()
+priority.run_at_low_priority()
 print(flush=True)
 sys.stdin.read()
 """
@@ -134,7 +134,7 @@ sys.stdin.read()
                 return os.getpriority(os.PRIO_PROCESS, child.pid) == usual
 
         wait_until(competes_after_a_wait)
-        wait_until(lambda: os.getpriority(os.PRIO_PROCESS, child.pid) >= BEHIND_QUERIES)
+        wait_until(lambda: os.getpriority(os.PRIO_PROCESS, child.pid) >= BACKGROUND_NICE)
 
 
 def test_threads_that_could_not_come_back_keep_half_of_their_weight() -> None:
@@ -148,4 +148,4 @@ lower_priority()
 print(os.getpriority(os.PRIO_PROCESS, 0))
 """
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, check=True)
-    assert int(done.stdout) == max(BEHIND_FOR_GOOD, os.getpriority(os.PRIO_PROCESS, 0))
+    assert int(done.stdout) == max(IRREVERSIBLE_NICE, os.getpriority(os.PRIO_PROCESS, 0))

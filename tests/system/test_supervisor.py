@@ -74,7 +74,7 @@ def test_a_process_that_ignores_sigterm_is_killed(supervisor: Supervisor) -> Non
 
 def test_a_process_that_ends_too_often_is_given_up(supervisor: Supervisor) -> None:
     argv = (sys.executable, "-c", "print('again', flush=True); raise SystemExit(3)")
-    supervisor.start(ProcessSpec(name="hopeless", argv=argv, most_restarts=2))
+    supervisor.start(ProcessSpec(name="hopeless", argv=argv, max_restarts=2))
     _until(lambda: supervisor.has_given_up("hopeless"))
     assert supervisor.exit_code("hopeless") == 3
     assert supervisor.restarts("hopeless") == 2

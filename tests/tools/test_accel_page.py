@@ -39,7 +39,7 @@ def test_the_page_shows_queries_fits_the_window_and_filters(tmp_path: Path) -> N
             cursor.execute("FROM returns")
         section(page, "Failures").get_by_text("has no dataset of that name").wait_for()
         pool.submit(cursor.execute, LONG_QUERY)
-        section(page, "Running now").get_by_text("a.city <> ?").wait_for()
+        section(page, "Running queries").get_by_text("a.city <> ?").wait_for()
         assert cursor.cancel()
         section(page, "Slowest").get_by_text("QUERY_CANCELLED").wait_for()
         page.locator(".legend").get_by_text("acme").wait_for()

@@ -48,7 +48,7 @@ from accel_dask.model.serving.placement import Placement, placement_path
 from accel_dask.model.serving.replica import Replica, ReplicaState
 from accel_dask.model.serving.ticket import EpochToken, Ticket, shard_relation, sign, tenant_key
 from accel_dask.model.tenant import MIB, Quota
-from accel_dask.system.priority import nice_behind
+from accel_dask.system.priority import background_nice
 from accel_dask.worker_plugin.preload_worker import run_load
 
 pytestmark = pytest.mark.cluster
@@ -463,7 +463,7 @@ def test_the_host_agent_lets_queries_go_first(site: Site, acme: Staged) -> None:
     wait_for("another executor", lambda: (e := acme.executor()) is not None and e.pid != before.pid)
     own = os.getpriority(os.PRIO_PROCESS, 0)
     nanny = psutil.Process(site.nanny.pid)  # it competes while it is starved
-    wait_for("the agent's low weight", lambda: nanny.nice() == max(own, nice_behind()))
+    wait_for("the agent's low weight", lambda: nanny.nice() == max(own, background_nice()))
     assert psutil.Process(acme.ready_executor().pid).nice() == own
 
 

@@ -57,10 +57,10 @@ from accel_dask.metastore.records import read_view
 from accel_dask.model.datasets.dataset import ColdPolicy, Dataset, Spread
 from accel_dask.model.datasets.rollup import parse_rollup
 from accel_dask.model.ids import DatasetId
-from accel_dask.scheduler_plugin.status.records import (
+from accel_dask.scheduler_plugin.status.summary import summarize
+from accel_dask.scheduler_plugin.status_records import (
     to_json,
 )
-from accel_dask.scheduler_plugin.status.summary import summarize
 
 datasets = typer.Typer(help="Datasets: named tables, each fed by one source.", no_args_is_help=True)
 

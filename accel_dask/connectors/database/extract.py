@@ -42,7 +42,7 @@ from accel_dask.model.datasets.dataset import Dataset
 from accel_dask.model.names import did_you_mean
 from accel_dask.object_stores.options import storage_options
 from accel_dask.system.launch import Job, die_with
-from accel_dask.system.priority import stay_behind_queries
+from accel_dask.system.priority import run_at_low_priority
 
 logger = logging.getLogger(__name__)
 
@@ -262,7 +262,7 @@ class _Teller(threading.Thread):
         for second in itertools.count():
             time.sleep(1)
             if second == _SMALL_SECONDS:
-                stay_behind_queries()
+                run_at_low_priority()
             self.tell(_Answer(rows=self.rows))
 
     def tell(self, answer: _Answer) -> None:

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Final
 
 from accel_dask.errors import ConfigError, EngineUnavailable
-from accel_dask.system.reserved_port import HeldPort
+from accel_dask.system.reserved_port import ReservedPort
 from accel_dask.system.supervisor import ProcessSpec, Supervisor
 
 READY_SECONDS: Final = 30.0
@@ -41,7 +41,7 @@ class ServerProcess:
 
     def __init__(self, name: str) -> None:
         self.name = name
-        self._held_port = HeldPort()
+        self._held_port = ReservedPort()
         self.port = self._held_port.port
         self.directory = Path(tempfile.mkdtemp(prefix=f"accel-{name}-"))
         self._supervisor = Supervisor(self.directory)
@@ -61,7 +61,7 @@ class ServerProcess:
             argv=tuple(self.command(argv)),
             directory=self.directory,
             stop_seconds=5,
-            most_restarts=0,
+            max_restarts=0,
         )
         try:
             self._supervisor.start(spec)

@@ -114,7 +114,7 @@ class EtcdLease:
         while not self._closing.wait(max(0.0, pause)):
             if not is_renewal_allowed(self._may_renew):
                 if (delegated := self._delegated) is not None:
-                    delegated.withhold()
+                    delegated.report_unhealthy()
                 if time.monotonic() >= self._last_renewal() + self._ttl:
                     logger.warning(
                         "Revoking lease %x because its holder is making no progress.", self._id
@@ -142,7 +142,7 @@ class EtcdLease:
             LeaseLost: If the lease has expired.
         """
         if (delegated := self._delegated) is not None:
-            is_helper_running = delegated.vouch()
+            is_helper_running = delegated.heartbeat()
             if delegated.is_lost():
                 raise LeaseLost(f"Lease {self._id:x} has expired.")
             if is_helper_running and time.monotonic() < self._last_renewal() + self._ttl / 2:

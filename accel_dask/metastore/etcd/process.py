@@ -30,7 +30,7 @@ def member_process(
         name=member.name,
         argv=(str(binary.path), *_flags(binary, data_dir, cluster, member, tls)),
         environ=clean_environment(os.environ),
-        most_restarts=_MAX_RESTARTS,
+        max_restarts=_MAX_RESTARTS,
     )
 
 

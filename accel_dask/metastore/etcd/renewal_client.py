@@ -27,7 +27,7 @@ _RESTART_SECONDS: Final = 5.0
 _EXIT_SECONDS: Final = 2.0
 
 
-class KeptLease:
+class DelegatedLease:
     """A lease that the helper process renews."""
 
     def __init__(
@@ -50,18 +50,18 @@ class KeptLease:
     def is_lost(self) -> bool:
         return self._slot.is_lost(self._lease_id)
 
-    def vouch(self) -> bool:
+    def heartbeat(self) -> bool:
         """Report that the holder is healthy, and return whether the helper process is running."""
-        self._slot.vouch(time.monotonic() + _HEARTBEAT_TIMEOUT_SECONDS)
+        self._slot.heartbeat(time.monotonic() + _HEARTBEAT_TIMEOUT_SECONDS)
         return self._process.is_running()
 
-    def withhold(self) -> None:
+    def report_unhealthy(self) -> None:
         """Report that the holder is not making progress, which stops the renewals."""
-        self._slot.vouch(0.0)
+        self._slot.heartbeat(0.0)
 
     def end(self) -> None:
         self._slot.clear()
-        self._process.give_back(self._index)
+        self._process.release(self._index)
 
 
 class LeaseProcess:
@@ -84,21 +84,21 @@ class LeaseProcess:
         """The ID of the helper process, or 0 if there is none."""
         return self._process.pid if self._process else 0
 
-    def keep(self, lease_id: int, ttl_seconds: float) -> KeptLease | None:
+    def keep(self, lease_id: int, ttl_seconds: float) -> DelegatedLease | None:
         """Delegate the renewal of a lease, or return None if all slots are in use."""
         with self._lock:
             index = self._free.take()
         if index is None:
             return None
-        lease = KeptLease(self, self._slots.slot(index), index, lease_id, ttl_seconds)
+        lease = DelegatedLease(self, self._slots.slot(index), index, lease_id, ttl_seconds)
         with self._lock:
             self._slots.used = max(self._slots.used, index + 1)
         self._wake()
         return lease
 
-    def give_back(self, index: int) -> None:
+    def release(self, index: int) -> None:
         with self._lock:
-            self._free.give_back(index)
+            self._free.release(index)
 
     def is_running(self) -> bool:
         """Return whether the helper process is running, starting it if necessary."""

@@ -33,7 +33,7 @@ _RETRY_DIVISOR: Final = 30
 _BYTES: Final = 65536
 
 
-class _Keeper:
+class _Renewer:
     """Renews the leases in the shared slots, one after another."""
 
     def __init__(
@@ -59,7 +59,7 @@ class _Keeper:
                 continue
             now = time.monotonic()
             due = self._due.get(lease_id, now + ttl / RENEWALS)
-            if now >= due and slot.vouched_until > now and self._is_held():
+            if now >= due and slot.healthy_until > now and self._is_held():
                 due = now + ttl / RENEWALS
                 try:
                     sent_at = self._renewals.renew(lease_id)
@@ -98,13 +98,13 @@ def main() -> int:
         received += more
     settings = decode(received.split(b"\n", 1)[0], StoreSettings)
     holder_pid = os.getppid()
-    keeper = _Keeper(
+    renewer = _Renewer(
         LeaseSlots(int(sys.argv[2])),
         Renewals(EtcdChannel(settings)),
         is_held=lambda: os.getppid() == holder_pid,
     )
     while True:
-        pause = _MAX_PAUSE_SECONDS if _is_stopped(holder_pid) else keeper.turn()
+        pause = _MAX_PAUSE_SECONDS if _is_stopped(holder_pid) else renewer.turn()
         if select.select([holder], [], [], pause)[0] and not holder.recv(_BYTES):
             return 0  # The holder has exited, so let its leases expire.
 

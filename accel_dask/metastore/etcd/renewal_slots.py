@@ -18,7 +18,7 @@ _BYTES: Final = (MAX_SLOTS + 1) * _SIZE
 _REUSE_SECONDS: Final = 60.0
 """A freed slot is reused after this delay, when no renewal of its last lease can be in flight."""
 
-_ID, _TTL, _VOUCHED, _RENEWED, _UNANSWERED, _LOST = range(6)
+_ID, _TTL, _HEALTHY_UNTIL, _RENEWED, _UNANSWERED, _LOST = range(6)
 """The holder writes the first three fields, and the renewal process writes the others."""
 
 
@@ -65,16 +65,16 @@ class LeaseSlot:
 
     # Methods for the holder.
 
-    def fill(self, lease_id: int, ttl_seconds: float, vouched_until: float) -> None:
+    def fill(self, lease_id: int, ttl_seconds: float, healthy_until: float) -> None:
         self._floats[self._offset + _RENEWED] = 0.0
         self._integers[self._offset + _UNANSWERED] = 0
         self._floats[self._offset + _TTL] = ttl_seconds
-        self._floats[self._offset + _VOUCHED] = vouched_until
+        self._floats[self._offset + _HEALTHY_UNTIL] = healthy_until
         self._integers[self._offset + _ID] = lease_id
 
-    def vouch(self, until: float) -> None:
+    def heartbeat(self, until: float) -> None:
         """Allow the lease to be renewed until the given time."""
-        self._floats[self._offset + _VOUCHED] = until
+        self._floats[self._offset + _HEALTHY_UNTIL] = until
 
     def clear(self) -> None:
         self._integers[self._offset + _ID] = 0
@@ -103,8 +103,8 @@ class LeaseSlot:
         return float(self._floats[self._offset + _TTL])
 
     @property
-    def vouched_until(self) -> float:
-        return float(self._floats[self._offset + _VOUCHED])
+    def healthy_until(self) -> float:
+        return float(self._floats[self._offset + _HEALTHY_UNTIL])
 
     def renewed(self, sent_at: float) -> None:
         self._floats[self._offset + _RENEWED] = sent_at
@@ -133,5 +133,5 @@ class FreeSlots:
         self._next += 1
         return self._next - 1
 
-    def give_back(self, index: int) -> None:
+    def release(self, index: int) -> None:
         self._released.append((time.monotonic(), index))

@@ -44,15 +44,15 @@ class EtcdStore:
         settings: StoreSettings,
         deadlines: Deadlines | None = None,
         *,
-        renews_apart: bool = False,
+        renew_in_subprocess: bool = False,
     ) -> None:
-        """Initialize the client. With `renews_apart`, a helper process renews the leases."""
+        """Initialize the client. With `renew_in_subprocess`, a helper process renews the leases."""
         self._channel = EtcdChannel(settings, deadlines)
         self._keys = KeySpace(settings.prefix)
         self._lock = threading.Lock()
         self._leases: WeakSet[EtcdLease] = WeakSet()
         self._watches: WeakSet[EtcdWatch] = WeakSet()
-        self._renewing = LeaseProcess(settings) if renews_apart else None
+        self._renewing = LeaseProcess(settings) if renew_in_subprocess else None
         self._closed = False
 
     def read(self, prefix: str = "", *, keys_only: bool = False) -> Listing:

@@ -110,7 +110,7 @@ class Account:
             self._begin(round_, chosen, None)
 
     def make_room(self, round_: Round, dataset: Dataset, needed: Sequence[ShardSummary]) -> None:
-        """Start the evictions that a publish needs to load `needed`, if evictions can make it fit."""
+        """Start the evictions that a publish needs to load `needed`, if they can make it fit."""
         if move := self.evictions(round_.view, dataset, needed):
             self._begin(round_, [move], dataset.dataset_id)
 
@@ -124,7 +124,7 @@ class Account:
             shard._replace(is_pinned=True) if shard.shard_id in needed_ids else shard
             for shard in survey.shards_of(view, self.tenant, self.ledgers.values())
         ]
-        for incoming in survey.coming_shards(view, dataset, needed):
+        for incoming in survey.incoming_shards(view, dataset, needed):
             move = policy.make_room(shards, room, self._guarantees(), incoming)
             if move is not None:
                 return move if move.evicted else None
@@ -187,7 +187,7 @@ class Account:
         digest, since, failure = self._source_failures.get(now.dataset.dataset_id, ("", 0.0, ""))
         if digest == now.epoch.plan_digest and round_.ages.now - since < survey.PAUSE_SECONDS:
             return failure
-        return survey.held_up(round_.view, now, round_.now_ns)
+        return survey.pause_reason(round_.view, now, round_.now_ns)
 
     def _guarantees(self) -> dict[str, int]:
         return {name.name: ledger.guaranteed_bytes for name, ledger in self.ledgers.items()}

@@ -31,7 +31,7 @@ from accel_dask.scheduler_plugin.benefit.source_check import check_source
 from accel_dask.scheduler_plugin.benefit.survey import is_changing
 from accel_dask.scheduler_plugin.jobs import Jobs
 from accel_dask.scheduler_plugin.round import Round
-from accel_dask.scheduler_plugin.status.records import (
+from accel_dask.scheduler_plugin.status_records import (
     ResidencyReport,
 )
 
@@ -219,7 +219,7 @@ class Balancer:
             self._jobs.start(key, "check", batch, now, partial(self._check_sources, batch))
             return
         if not job.is_done and now - job.started > _CHECK_SECONDS:
-            self._jobs.give_up(key, f"its source did not respond within {_CHECK_SECONDS:g} s")
+            self._jobs.abandon(key, f"its source did not respond within {_CHECK_SECONDS:g} s")
         if job.is_done:
             self._jobs.forget(key)
             if job.subject is batch:

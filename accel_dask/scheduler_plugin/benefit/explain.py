@@ -17,7 +17,7 @@ from accel_dask.model.tenant import MIB
 from accel_dask.scheduler_plugin.benefit import policy
 from accel_dask.scheduler_plugin.benefit.policy import Cause, Move, Shard
 from accel_dask.scheduler_plugin.benefit.worth import Worth, with_reports, worths
-from accel_dask.scheduler_plugin.status.records import (
+from accel_dask.scheduler_plugin.status_records import (
     ResidencyReport,
     ResidencyRow,
     ShardRow,
@@ -87,7 +87,7 @@ def explain(
 def _mark_fitting(ranked: Iterable[ShardRow], free_bytes: int) -> Iterator[ShardRow]:
     """Set `fits_in_more` on the cold shards that would be admitted into `free_bytes`."""
     for row in ranked:
-        is_wanted = row.is_pinned or row.reads_per_hour >= policy.LEAST_READS_PER_HOUR
+        is_wanted = row.is_pinned or row.reads_per_hour >= policy.MIN_READS_PER_HOUR
         if not row.is_hot and is_wanted and row.bytes <= free_bytes:
             free_bytes -= row.bytes
             yield replace(row, fits_in_more=True)
@@ -149,7 +149,7 @@ def _why_hot(entry: LedgerEntry, worth: Worth, *, is_guaranteed: bool) -> str:
         return "pinned"
     if is_guaranteed:
         return "guaranteed"
-    if worth.reads_per_hour < policy.LEAST_READS_PER_HOUR:
+    if worth.reads_per_hour < policy.MIN_READS_PER_HOUR:
         return "not read: among the first to be evicted"
     return f"saves {format_number(worth.saved_ms_per_hour / 1000)} s per hour"
 
@@ -157,7 +157,7 @@ def _why_hot(entry: LedgerEntry, worth: Worth, *, is_guaranteed: bool) -> str:
 def _why_cold(
     ledger: DatasetLedger, entry: LedgerEntry, worth: Worth, min_benefit: float | None
 ) -> str:
-    if not entry.is_pinned and worth.reads_per_hour < policy.LEAST_READS_PER_HOUR:
+    if not entry.is_pinned and worth.reads_per_hour < policy.MIN_READS_PER_HOUR:
         return "not read"
     if ledger.held_up:
         return "its dataset's moves are paused"

@@ -20,7 +20,7 @@ from accel_dask.scheduler_plugin.benefit.worth import Worth
 MARGIN: Final = 1.25
 """The hysteresis: a shard must save this many times as much as the shards that it displaces."""
 PAYBACK_HOURS: Final = 2.0
-LEAST_READS_PER_HOUR: Final = 0.01
+MIN_READS_PER_HOUR: Final = 0.01
 """A shard with a lower read rate counts as unread."""
 _MAX_SEARCHES: Final = 50
 """The maximum number of failed searches for victims per decision. Each may scan all shards."""
@@ -103,7 +103,7 @@ def decide(
         cause = Cause.PIN if shard.is_pinned else Cause.GUARANTEE
         if is_due and (victims := memory.victims(shard, cause)) is not None:
             moves.append(memory.admit(shard, victims, cause))
-        elif shard.worth.reads_per_hour >= LEAST_READS_PER_HOUR:
+        elif shard.worth.reads_per_hour >= MIN_READS_PER_HOUR:
             others.append(shard)
     for shard in others:
         victims = memory.victims(shard, Cause.BENEFIT, max_bytes=allowed - spent)

@@ -28,7 +28,7 @@ _FILE_OVERHEAD_BYTES: Final = 512 * 1024
 _SAFETY: Final = 1.25
 
 
-def held_up(view: ClusterView, current: Served, now_ns: int) -> str:
+def pause_reason(view: ClusterView, current: Served, now_ns: int) -> str:
     """Return why the dataset's shards may not move at present, or an empty string if they may."""
     dataset, epoch, placement = current
     if view.open_epoch(dataset.dataset_id) is not None:
@@ -110,7 +110,7 @@ def _new_hosts(view: ClusterView, dataset: Dataset) -> tuple[WorkerId, ...]:
         return ()
 
 
-def coming_shards(
+def incoming_shards(
     view: ClusterView, dataset: Dataset, shards: Sequence[ShardSummary]
 ) -> Iterator[list[Shard]]:
     """Yield the shards that a publish must add to memory, with decreasing size estimates.

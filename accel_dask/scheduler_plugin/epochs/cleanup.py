@@ -45,7 +45,7 @@ def pin_prefix(cluster_id: str, dataset: DatasetId) -> str:
     return f"accel-{cluster_id[:8]}-{dataset.tenant}-{dataset.name}-"
 
 
-def held_labels(view: ClusterView, dataset: DatasetId) -> frozenset[str]:
+def needed_labels(view: ClusterView, dataset: DatasetId) -> frozenset[str]:
     """Return the pin labels of the dataset's snapshots that may have to be read again."""
     if view.meta is None:
         return frozenset()
@@ -142,7 +142,7 @@ class Pins:
         self._follow(view)
         busy = set(planning)
         for key in sorted(self._unsettled):
-            known, needed, epochs = self._known[key], held_labels(view, key), view.epochs_of(key)
+            known, needed, epochs = self._known[key], needed_labels(view, key), view.epochs_of(key)
             snapshots = (epoch.snapshot_id.snapshot for epoch in epochs if epoch.snapshot_id)
             known.pinned |= needed
             unneeded = (

@@ -31,7 +31,7 @@ def without_failed_hold(
     return replace(declared, hold=hold), f" ({dataset} is {where})"
 
 
-def describe_stay(view: ClusterView, dataset: DatasetId, gone: str | None) -> str:
+def describe_lost_hold(view: ClusterView, dataset: DatasetId, gone: str | None) -> str:
     """Return a note for a dataset that is held at a served snapshot that its source has lost.
 
     This is noticed when changed settings require the snapshot to be reloaded. The note is empty if

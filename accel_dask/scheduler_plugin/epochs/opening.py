@@ -50,10 +50,10 @@ from accel_dask.model.ids import DatasetId, EpochNumber, Revision
 from accel_dask.model.serving.placement import Placement, serving_path
 from accel_dask.model.tenant import tenant_path
 from accel_dask.model.views.indexes import PLANS_BY_TENANT
-from accel_dask.scheduler_plugin.epochs.holds import describe_stay, without_failed_hold
+from accel_dask.scheduler_plugin.epochs.holds import describe_lost_hold, without_failed_hold
 from accel_dask.scheduler_plugin.epochs.residency import describe_placement, residency
-from accel_dask.scheduler_plugin.epochs.retention import give_way
-from accel_dask.scheduler_plugin.epochs.sets import has_turn, noted_in_set
+from accel_dask.scheduler_plugin.epochs.retention import retire_for_memory
+from accel_dask.scheduler_plugin.epochs.sets import has_turn, record_in_set
 from accel_dask.scheduler_plugin.epochs.sharding import cut_digest
 from accel_dask.scheduler_plugin.epochs.watermarks import lacks_watermark
 from accel_dask.scheduler_plugin.round import Round, is_declared
@@ -81,7 +81,7 @@ _Declaration: Final = make_dataclass(
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class TakenRequest:
+class ActiveRequest:
     """A publish request, with the state of its dataset when planning began."""
 
     request: PublishRequest
@@ -93,7 +93,7 @@ class TakenRequest:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class PlannedPublish(TakenRequest):
+class PlannedPublish(ActiveRequest):
     """A request whose snapshot has been planned and sharded, and whose load plan is stored."""
 
     snapshot: SourceSnapshot
@@ -123,7 +123,7 @@ def next_number(view: ClusterView, dataset: DatasetId) -> EpochNumber:
     return EpochNumber(1 + max(used, default=0))
 
 
-def can_take_up(view: ClusterView, request: PublishRequest) -> bool:
+def can_start(view: ClusterView, request: PublishRequest) -> bool:
     """Return whether the request can start: its dataset has no open epoch and a host is alive."""
     return (
         is_declared(view, request.dataset_id)
@@ -133,7 +133,7 @@ def can_take_up(view: ClusterView, request: PublishRequest) -> bool:
     )
 
 
-def answer_served(round_: Round, request: PublishRequest) -> Commit | None:
+def resolve_if_served(round_: Round, request: PublishRequest) -> Commit | None:
     """Resolve a request for the serving snapshot without contacting the source, if possible.
 
     This applies if the request or a hold names the serving snapshot and a reload would change
@@ -165,7 +165,7 @@ def _source_query(planned: PlannedPublish) -> str:
     return digest((source.option("table"), source.option("query"))) if planned.is_extract else ""
 
 
-def is_current(view: ClusterView, taken: TakenRequest) -> bool:
+def is_current(view: ClusterView, taken: ActiveRequest) -> bool:
     """Return whether the request and its dataset are unchanged since planning began."""
     declared = view.get(dataset_path(taken.dataset.dataset_id))
     return (
@@ -258,7 +258,7 @@ def open_epoch(round_: Round, planned: PlannedPublish) -> Commit:
         Put(placement),
         complete_request(round_, planned.request),
     )
-    return noted_in_set(view, epoch.dataset_id, epoch, commit)
+    return record_in_set(view, epoch.dataset_id, epoch, commit)
 
 
 def _with_reason(epoch: Epoch, more: str) -> Epoch:
@@ -290,7 +290,7 @@ def make_room(round_: Round, planned: PlannedPublish, could_evict: CouldEvict) -
         if not could_evict(view, dataset, shards):
             residency(view, dataset, shards)
 
-    return give_way(round_, dataset.tenant, f"the publish of {dataset.dataset_id}", place)
+    return retire_for_memory(round_, dataset.tenant, f"the publish of {dataset.dataset_id}", place)
 
 
 def refuse(
@@ -302,7 +302,7 @@ def refuse(
     failed_snapshot = snapshot_to_publish(declared, request) if declared else None
     released, hold_note = without_failed_hold(round_.view, dataset, failed_snapshot)
     if isinstance(error, SnapshotGone):
-        hold_note += describe_stay(round_.view, dataset, failed_snapshot)
+        hold_note += describe_lost_hold(round_.view, dataset, failed_snapshot)
     because = f"{error.code}: {error}{hold_note}"
     if planned is not None:
         epoch = _new_epoch(round_, planned)
@@ -340,7 +340,7 @@ def refuse(
         complete_request(round_, request),
         *((Put(released),) if released else ()),
     )
-    return noted_in_set(round_.view, dataset, failed, commit)
+    return record_in_set(round_.view, dataset, failed, commit)
 
 
 def _new_epoch(round_: Round, planned: PlannedPublish) -> Epoch:
@@ -391,7 +391,7 @@ def _new_epoch(round_: Round, planned: PlannedPublish) -> Epoch:
 def _inherited(
     view: ClusterView, dataset: DatasetId, snapshot: SourceSnapshot
 ) -> tuple[Contradiction, ...]:
-    """Return the table's known contradictions, because the rows that showed them may now be cold."""
+    """Return the table's known contradictions, since the rows that showed them may now be cold."""
     table = snapshot.snapshot_id.table_uuid
     return one_per_column(
         contradiction
@@ -495,7 +495,7 @@ def _nothing_new(round_: Round, request: PublishRequest, serving: Epoch) -> Comm
         complete_request(round_, request),
         *map(Put, changed),
     )
-    return noted_in_set(round_.view, request.dataset_id, None, commit)
+    return record_in_set(round_.view, request.dataset_id, None, commit)
 
 
 def complete_request(round_: Round, request: PublishRequest) -> Put | Delete:

@@ -54,7 +54,7 @@ class Poller:
         self._now_ns = 0
 
     def due(self, view: ClusterView, now_ns: int) -> Iterator[Dataset]:
-        """Return the datasets that are due for a poll and not being published, longest due first."""
+        """Return the datasets due for a poll and not being published, most overdue first."""
         if now_ns < self._now_ns:  # Polling must continue if the clock is set back.
             self._due = Incremental((Dataset,), depth=2)
         for _, previous, declared in view.changes_since(self._view, Dataset):
@@ -112,7 +112,7 @@ class Poller:
         """Forget the last recorded version, because the request to publish it was not written."""
         self._mutable_state(dataset).version = None
 
-    def could_not_ask(self, dataset: Dataset, now_ns: int, error: str) -> None:
+    def record_failure(self, dataset: Dataset, now_ns: int, error: str) -> None:
         """Record a failed poll. The source is polled again at the next interval."""
         seen = self._mutable_state(dataset)
         if not seen.failures:

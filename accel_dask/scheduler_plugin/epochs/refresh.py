@@ -22,7 +22,7 @@ from accel_dask.scheduler_plugin.epochs.trim import trim
 _TINY_BYTES: Final = MIB // 2
 _TINY_FILES: Final = 16
 """A shard below both limits reloads in less time than a loader takes to start."""
-MOST_SMALL_SHARDS: Final = 32
+MAX_SMALL_SHARDS: Final = 32
 """More small shards than this mean that merging is not keeping up, for lack of CPU or memory."""
 
 
@@ -109,7 +109,7 @@ def _shards_to_reload(shards: Sequence[LoadTask], dataset: Dataset) -> list[Load
     """Return the small shards to reload together with the new files, up to the target size."""
     left = dataset.shard_target_bytes
     small = sorted((s for s in shards if s.source_bytes < left // 4), key=lambda s: s.source_bytes)
-    if len(small) <= MOST_SMALL_SHARDS:
+    if len(small) <= MAX_SMALL_SHARDS:
         return [s for s in small if s.source_bytes < _TINY_BYTES and len(s.files) < _TINY_FILES][:1]
     reloaded = []
     for shard in small:

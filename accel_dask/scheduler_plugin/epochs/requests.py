@@ -26,7 +26,7 @@ from accel_dask.errors import (
 )
 from accel_dask.metastore.base import StateStore
 from accel_dask.metastore.blobs import put_blob
-from accel_dask.metastore.outages import despite_outage
+from accel_dask.metastore.outages import retry_during_outage
 from accel_dask.metastore.records import create_record, new_publish_request, put_record
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.commit import Commit
@@ -43,17 +43,16 @@ from accel_dask.model.member import FencingToken
 from accel_dask.scheduler_plugin.epochs.cleanup import (
     Pin,
     Pins,
-    held_labels,
     needed_digests,
+    needed_labels,
     pin_label,
     pin_prefix,
 )
 from accel_dask.scheduler_plugin.epochs.opening import (
+    ActiveRequest,
     CouldEvict,
     PlannedPublish,
-    TakenRequest,
-    answer_served,
-    can_take_up,
+    can_start,
     is_current,
     is_short_of_memory,
     load_plan,
@@ -61,12 +60,13 @@ from accel_dask.scheduler_plugin.epochs.opening import (
     next_number,
     open_epoch,
     refuse,
+    resolve_if_served,
 )
 from accel_dask.scheduler_plugin.epochs.poller import Poller
-from accel_dask.scheduler_plugin.epochs.served_shards import cut_beside_served, is_held_up_by_merge
+from accel_dask.scheduler_plugin.epochs.served_shards import cut_reusing_served, is_blocked_by_merge
 from accel_dask.scheduler_plugin.epochs.sets import placed_before
 from accel_dask.scheduler_plugin.jobs import Job, Jobs
-from accel_dask.scheduler_plugin.placement.tenant_budget import memory_is_coming_back
+from accel_dask.scheduler_plugin.placement.tenant_budget import is_memory_being_freed
 from accel_dask.scheduler_plugin.round import Round, is_declared
 
 logger = logging.getLogger(__name__)
@@ -130,17 +130,17 @@ class Publishing:
         cutoff = round_.ages.now - self._settings.tick_seconds
         self._taken_at = {key: at for key, at in self._taken_at.items() if at > cutoff}
         for request in view.records(PublishRequest):
-            if can_take_up(view, request):
+            if can_start(view, request):
                 self._preempt(view, request.dataset_id)
             job = self._jobs.get(request.dataset_id)
             if job is None:
-                if can_take_up(view, request):
-                    served = answer_served(round_, request)
+                if can_start(view, request):
+                    served = resolve_if_served(round_, request)
                     if served is not None:
                         yield served
                     else:
                         self._start_planning(round_, request)
-            elif job.kind == _PLAN and can_take_up(view, request):
+            elif job.kind == _PLAN and can_start(view, request):
                 commit = self._resolve(round_, request, job) if job.is_done else None
                 if commit is not None:
                     yield commit
@@ -152,10 +152,10 @@ class Publishing:
             seconds = limits.get(job.kind)
             if seconds is None or job.is_done or not isinstance(key, DatasetId):
                 continue
-            if isinstance(job.subject, TakenRequest) and _extracts(job.subject.dataset):
+            if isinstance(job.subject, ActiveRequest) and _extracts(job.subject.dataset):
                 continue  # Reading a whole table may take longer, and has its own timeout.
             if round_.ages.now - job.started > seconds:
-                self._jobs.give_up(
+                self._jobs.abandon(
                     key,
                     SourceUnavailable(
                         f"The source of {key} did not respond within {seconds:g} s. Check the "
@@ -173,13 +173,13 @@ class Publishing:
         job, dataset = self._jobs.get(key), view.dataset(key)
         if job is None or job.is_done or dataset is None:
             return
-        if isinstance(job.subject, TakenRequest) and (
-            self._is_wanted(job.subject) or len(self._jobs.left_behind(key)) >= _MAX_ABANDONED
+        if isinstance(job.subject, ActiveRequest) and (
+            self._is_wanted(job.subject) or len(self._jobs.abandoned(key)) >= _MAX_ABANDONED
         ):
             return
         if _extracts(dataset) and job.kind != _POLL:
             return  # The job deletes unpinned files, which a concurrent plan might need again.
-        self._jobs.give_up(key, None)
+        self._jobs.abandon(key, None)
         self._jobs.forget(key)
 
     def _start_planning(self, round_: Round, request: PublishRequest) -> None:
@@ -191,18 +191,18 @@ class Publishing:
         assert declared is not None
         assert dataset is not None
         assert view.meta is not None
-        taken = TakenRequest(
+        taken = ActiveRequest(
             request=request,
             dataset=dataset,
             dataset_revision=declared.mod_revision,
             number=next_number(view, key),
         )
-        abandoned = self._jobs.left_behind(key)
+        abandoned = self._jobs.abandoned(key)
         plan = partial(self._plan, taken, view.meta.cluster_id, round_.token, abandoned)
         # A tenant's first plan always gets a thread, even if other tenants' hung sources occupy all
         # of them.
         is_first = not any(
-            isinstance(job.subject, TakenRequest)
+            isinstance(job.subject, ActiveRequest)
             and job.subject.dataset.tenant == key.tenant
             and not job.is_done
             for job in self._jobs.values()
@@ -215,7 +215,7 @@ class Publishing:
 
     def _plan(
         self,
-        taken: TakenRequest,
+        taken: ActiveRequest,
         cluster: str,
         token: FencingToken,
         abandoned: tuple[Job, ...],
@@ -234,9 +234,9 @@ class Publishing:
         # Stop before creating a pin.
         if not _extracts(dataset) and not self._is_wanted(taken):
             raise LoadError(f"The plan of {dataset.dataset_id} is no longer needed.")
-        cut = partial(cut_beside_served, self._store, self._view, dataset, snapshot)
+        cut = partial(cut_reusing_served, self._store, self._view, dataset, snapshot)
         is_wanted = partial(self._is_wanted, taken)
-        tasks = despite_outage(cut, is_wanted)
+        tasks = retry_during_outage(cut, is_wanted)
         plan, data = load_plan(dataset, taken.number, snapshot, tasks)
         if self._uses_pins(dataset):
             label = pin_label(cluster, dataset.dataset_id, snapshot.snapshot_id.snapshot)
@@ -256,22 +256,22 @@ class Publishing:
             number=taken.number,
             snapshot=snapshot,
             plan=plan,
-            plan_digest=despite_outage(partial(put_blob, self._store, data, token), is_wanted),
+            plan_digest=retry_during_outage(partial(put_blob, self._store, data, token), is_wanted),
         )
 
-    def _is_wanted(self, taken: TakenRequest) -> bool:
+    def _is_wanted(self, taken: ActiveRequest) -> bool:
         """Return whether the request's planning job is still needed. Any thread may call this."""
         job = self._jobs.get(taken.dataset.dataset_id)
         is_same_job = job is not None and job.is_wanted and job.subject is taken
         return is_same_job and self._view is not None and is_current(self._view, taken)
 
-    def _note_rows(self, taken: TakenRequest, rows: int) -> None:
+    def _note_rows(self, taken: ActiveRequest, rows: int) -> None:
         self._rows_read[taken.dataset.dataset_id] = rows
 
     def _resolve(self, round_: Round, request: PublishRequest, job: Job) -> Commit | None:
         taken, outcome = job.subject, job.outcome
-        assert isinstance(taken, TakenRequest)
-        is_held_up = isinstance(outcome, PlannedPublish) and is_held_up_by_merge(
+        assert isinstance(taken, ActiveRequest)
+        is_held_up = isinstance(outcome, PlannedPublish) and is_blocked_by_merge(
             round_.view, taken.dataset, outcome.plan.tasks
         )
         if is_held_up or not job.is_wanted or not is_current(round_.view, taken):
@@ -312,9 +312,9 @@ class Publishing:
         self._jobs.forget(key)
 
     def _may_wait(self, round_: Round, planned: PlannedPublish, job: Job) -> bool:
-        """Return whether to wait for memory that is being freed instead of rejecting the request."""
+        """Return whether to wait for memory that is being freed instead of failing the request."""
         waited = round_.ages.now - job.started
-        return waited < self._settings.validate_seconds and memory_is_coming_back(
+        return waited < self._settings.validate_seconds and is_memory_being_freed(
             round_.view, planned.dataset
         )
 
@@ -347,7 +347,7 @@ class Publishing:
         for request in round_.view.records(PublishRequest):
             key, job = request.dataset_id, self._jobs.get(request.dataset_id)
             if job is None:
-                if key in self._taken_at or not can_take_up(round_.view, request):
+                if key in self._taken_at or not can_start(round_.view, request):
                     continue
                 why = "the master is busy with the sources of other datasets"
             elif round_.ages.now - job.started < _REPORT_AFTER_SECONDS and not self._rows_read.get(
@@ -362,7 +362,7 @@ class Publishing:
             yield Reading(tenant=key.tenant, dataset=key.name, rows=rows, waits_for=why)
 
     def _has_job(self, key: DatasetId) -> bool:
-        return bool(self._jobs.get(key) or self._jobs.left_behind(key))
+        return bool(self._jobs.get(key) or self._jobs.abandoned(key))
 
     def _uses_pins(self, dataset: Dataset) -> bool:
         """Return whether the dataset's snapshots are pinned. Database extracts always are."""
@@ -372,7 +372,7 @@ class Publishing:
         self, round_: Round, dataset: Dataset, kind: str, subject: object, action: _SourceAction
     ) -> None:
         key = dataset.dataset_id
-        if not self._jobs.left_behind(key):  # Do not accumulate abandoned threads.
+        if not self._jobs.abandoned(key):  # Do not accumulate abandoned threads.
             self._jobs.start(
                 key, kind, subject, round_.ages.now, self._with_source(dataset, action)
             )
@@ -388,7 +388,7 @@ class Publishing:
 
     def _end(self, round_: Round, key: DatasetId, job: Job) -> None:
         match job.kind, job.subject, job.outcome:
-            case "plan", TakenRequest() as taken, outcome:
+            case "plan", ActiveRequest() as taken, outcome:
                 if isinstance(outcome, PlannedPublish):
                     self._record_leftovers(round_, outcome)
                 request = round_.view.publish_request(key)
@@ -410,7 +410,7 @@ class Publishing:
                     self._request(dataset)
             case "poll", Dataset() as dataset, outcome:
                 logger.warning("Could not poll %s: %s", key, outcome)
-                self._poller.could_not_ask(dataset, round_.now_ns, str(outcome))
+                self._poller.record_failure(dataset, round_.now_ns, str(outcome))
             case _:
                 logger.error("A job of unknown kind finished: %s", job)
         self._forget(key)
@@ -437,7 +437,7 @@ class Publishing:
     def _sweeping(self, round_: Round, dataset: Dataset) -> _SourceAction:
         assert round_.view.meta is not None
         prefix = pin_prefix(round_.view.meta.cluster_id, dataset.dataset_id)
-        held = held_labels(round_.view, dataset.dataset_id)
+        held = needed_labels(round_.view, dataset.dataset_id)
 
         def sweep(source: SnapshotSource) -> tuple[str, ...]:
             source.renew_pins(held)
@@ -458,7 +458,7 @@ class Publishing:
 def plan_source(
     view: ClusterView, source: SnapshotSource, dataset: Dataset, request: PublishRequest
 ) -> SourceSnapshot:
-    """Plan the requested snapshot, distrusting the source's statistics if they were wrong before."""
+    """Plan the requested snapshot, distrusting source statistics that were wrong before."""
     epochs = (view.serving_epoch(dataset.dataset_id), view.last_failure(dataset.dataset_id))
     if any(epoch and epoch.contradictions for epoch in epochs):
         source.distrust_statistics()

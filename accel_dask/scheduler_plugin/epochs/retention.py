@@ -19,7 +19,7 @@ from accel_dask.model.serving.placement import Placement, placement_path
 from accel_dask.model.serving.replica import Replica
 from accel_dask.scheduler_plugin.round import (
     Round,
-    has_withheld,
+    has_restricted_data,
     is_declared,
     is_loaded,
     retained_behind,
@@ -45,17 +45,17 @@ def expiry(round_: Round, epoch: Epoch) -> Iterator[Commit]:
     view, key = round_.view, epoch.dataset_id
     dataset, serving = view.dataset(key), view.serving_epoch(key)
     if dataset is None or serving is None or not is_declared(view, key):
-        yield let_go(round_, epoch, "its dataset was deleted")
-    elif has_withheld(dataset, epoch, serving):
-        yield let_go(
+        yield retire_retained(round_, epoch, "its dataset was deleted")
+    elif has_restricted_data(dataset, epoch, serving):
+        yield retire_retained(
             round_, epoch, "the dataset now has a different row filter or query, or fewer columns"
         )
     elif all(other.number != epoch.number for other in retained_behind(view, serving)):
-        yield let_go(round_, epoch, f"retain_epochs is {dataset.max_retained}")
+        yield retire_retained(round_, epoch, f"retain_epochs is {dataset.max_retained}")
     elif dataset.retain_seconds and round_.ages.exceeds(epoch.path, dataset.retain_seconds):
-        yield let_go(round_, epoch, f"retain_for is {dataset.retain_seconds:g} s")
+        yield retire_retained(round_, epoch, f"retain_for is {dataset.retain_seconds:g} s")
     elif not is_loaded(view, epoch):
-        yield let_go(round_, epoch, "a host has lost some of its shards")
+        yield retire_retained(round_, epoch, "a host has lost some of its shards")
 
 
 def retained_of(view: ClusterView, tenant: TenantId) -> list[Epoch]:
@@ -64,7 +64,7 @@ def retained_of(view: ClusterView, tenant: TenantId) -> list[Epoch]:
     return sorted(found, key=lambda epoch: epoch.served_until)
 
 
-def give_way(
+def retire_for_memory(
     round_: Round, tenant: TenantId, beneficiary: str, place: Callable[[ClusterView], object]
 ) -> Commit | None:
     """Return a commit that retires the tenant's oldest RETAINED epoch, if that helps `place`.
@@ -89,7 +89,7 @@ def give_way(
         EpochState.RETIRING, EpochState.RETAINED
     ):
         return None
-    return let_go(round_, retained[0], f"{beneficiary} needs its memory")
+    return retire_retained(round_, retained[0], f"{beneficiary} needs its memory")
 
 
 def shrink_generation(round_: Round, tenant: TenantId) -> Commit | None:
@@ -108,7 +108,9 @@ def shrink_generation(round_: Round, tenant: TenantId) -> Commit | None:
             sizes.update(_attachment_bytes(view, epoch))
     for epoch in retained:
         if any(sizes[host] > _MAX_PLAN_BYTES for host in _attachment_bytes(view, epoch)):
-            return let_go(round_, epoch, "its tenant's epochs have too many shards on one host")
+            return retire_retained(
+                round_, epoch, "its tenant's epochs have too many shards on one host"
+            )
     return None
 
 
@@ -136,7 +138,7 @@ def _deleted(view: ClusterView, paths: Iterable[Path]) -> ClusterView:
     )
 
 
-def let_go(round_: Round, epoch: Epoch, because: str) -> Commit:
+def retire_retained(round_: Round, epoch: Epoch, because: str) -> Commit:
     """Return the commit that retires a RETAINED epoch."""
     retiring = advance(epoch, EpochState.RETIRING, because=because, at_ns=round_.now_ns)
     return round_.commit(f"{epoch} is no longer retained: {because}", (epoch.path,), Put(retiring))

@@ -29,7 +29,7 @@ _MAX_SHARDS: Final = 256
 """Shards are not shrunk past roughly this count, because each shard adds to a query's cost."""
 
 
-def cut_beside_served(
+def cut_reusing_served(
     store: StateStore, view: ClusterView, dataset: Dataset, snapshot: SourceSnapshot
 ) -> tuple[LoadTask, ...]:
     """Return the load tasks of `snapshot`, reusing serving shards where possible.
@@ -50,7 +50,7 @@ def cut_beside_served(
         and (plan := _read_plan(store, merge.plan_digest))
     ):
         tasks = cut_refresh(dataset, snapshot, served, plan.tasks[0])
-        if not is_held_up_by_merge(view, dataset, tasks):
+        if not is_blocked_by_merge(view, dataset, tasks):
             return tasks
     return cut_refresh(dataset, snapshot, served)
 
@@ -69,7 +69,7 @@ def with_shards_that_fit(view: ClusterView, dataset: Dataset, snapshot: SourceSn
     return replace(dataset, shard_target_bytes=min(fitting, SHARD_TARGET_BYTES))
 
 
-def is_held_up_by_merge(view: ClusterView, dataset: Dataset, tasks: Sequence[LoadTask]) -> bool:
+def is_blocked_by_merge(view: ClusterView, dataset: Dataset, tasks: Sequence[LoadTask]) -> bool:
     """Return whether `tasks` include a merged shard that is not ready or would not fit."""
     serving = view.serving_epoch(dataset.dataset_id)
     merged = {task.shard_id for task in tasks if len(task.made_of) > 1}

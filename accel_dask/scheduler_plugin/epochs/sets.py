@@ -92,7 +92,7 @@ def placed_before(view: ClusterView, dataset: Dataset) -> list[str]:
     return [m.name for m in members if m.cold is ColdPolicy.REFUSE and m.name in late]
 
 
-def noted_in_set(
+def record_in_set(
     view: ClusterView, dataset: DatasetId, made: Epoch | None, commit: Commit
 ) -> Commit:
     """Extend the commit that resolves a request, so that it records `made` in the set's switch."""

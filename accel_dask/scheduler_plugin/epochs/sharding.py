@@ -148,7 +148,7 @@ def shard_id_of(
 
 
 def _deletes(file: DataFile) -> tuple[object, ...]:
-    """Return the file's deletes for hashing. Newer fields appear only if set, to keep IDs stable."""
+    """Return the file's deletes to hash. Newer fields appear only if set, to keep IDs stable."""
     deletes = tuple(
         _PositionDeletes(delete.path, delete.size_bytes, delete.record_count)
         if delete.equality is None

@@ -61,7 +61,7 @@ def trim(shard: LoadTask, unchanged: Container[str]) -> LoadTask | None:
 
 
 def _overlapping(column: Column, files: Sequence[DataFile]) -> list[_Overlapping]:
-    """Group `files` by overlap, or return no groups if any row may lie outside its file's bounds."""
+    """Group `files` by overlap, or return no groups if a row may lie outside its file's bounds."""
     if column.type in FLOATS:  # Bounds do not cover NaN.
         return []
     spans: list[tuple[Any, _Overlapping]] = []

@@ -234,7 +234,7 @@ def why_merged_epoch_fails(view: ClusterView, epoch: Epoch) -> str:
 
 
 def end_merge(round_: Round, key: DatasetId) -> Iterator[Commit]:
-    """Yield the commit that deletes the dataset's merge if it is obsolete or its memory is needed."""
+    """Yield the commit that deletes the dataset's merge if it is obsolete or no longer fits."""
     merge = round_.view.find(Merge, merge_path(key))
     if merge is not None and (because := _why_obsolete(round_.view, merge)):
         yield round_.commit(f"{merge} ends: {because}", (merge.path,), Delete(merge.path))

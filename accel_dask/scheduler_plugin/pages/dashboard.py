@@ -32,10 +32,10 @@ from accel_dask.scheduler_plugin.pages.tables import STYLE, render_overview, ren
 from accel_dask.scheduler_plugin.pages.web_guard import write_json
 from accel_dask.scheduler_plugin.pages.webhook import PublishHandler
 from accel_dask.scheduler_plugin.plugin import plugin_of
-from accel_dask.scheduler_plugin.status.records import (
+from accel_dask.scheduler_plugin.status.tables import TABLES
+from accel_dask.scheduler_plugin.status_records import (
     to_json,
 )
-from accel_dask.scheduler_plugin.status.tables import TABLES
 
 PAGE: Final = "accel"
 _UPDATE_MS: Final = 1000

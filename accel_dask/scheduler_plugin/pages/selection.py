@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from typing import TypeVar
 
-from accel_dask.scheduler_plugin.status.records import (
+from accel_dask.scheduler_plugin.status_records import (
     DatasetRow,
     DatasetScoped,
     EpochRow,

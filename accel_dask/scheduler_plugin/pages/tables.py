@@ -8,7 +8,8 @@ from typing import Any, Final, TypeVar
 
 from accel_dask.scheduler_plugin.pages.selection import matching
 from accel_dask.scheduler_plugin.status import tables
-from accel_dask.scheduler_plugin.status.records import (
+from accel_dask.scheduler_plugin.status.tables import Cell, Column, StatusTable, age
+from accel_dask.scheduler_plugin.status_records import (
     DatasetRow,
     EpochRow,
     ExecutorRow,
@@ -17,7 +18,6 @@ from accel_dask.scheduler_plugin.status.records import (
     Summary,
     TenantScoped,
 )
-from accel_dask.scheduler_plugin.status.tables import Cell, Column, StatusTable, age
 
 R = TypeVar("R")
 

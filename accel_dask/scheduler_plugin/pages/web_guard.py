@@ -17,7 +17,13 @@ from tornado.web import RequestHandler
 
 from accel_dask.config import WebSettings
 from accel_dask.errors import ConfigError
-from accel_dask.system.access import WebRequest, cookie_of, read_token, shows_token, why_not_read
+from accel_dask.system.access import (
+    WebRequest,
+    cookie_of,
+    has_valid_token,
+    read_token,
+    why_not_read,
+)
 
 
 class GuardedApplication(RoutingApplication):
@@ -34,7 +40,7 @@ class GuardedApplication(RoutingApplication):
             return handler
         if self.web_token and request.method == "GET":
             presented = dict(parse_qsl(request.query)).get("token", "")
-            if shows_token(
+            if has_valid_token(
                 WebRequest(peer="", authorization=f"Bearer {presented}"), self.web_token
             ):
                 return self.get_handler_delegate(request, _LoginHandler)

@@ -11,7 +11,7 @@ from distributed.http.utils import RequestHandler
 from accel_dask.errors import AccelError, AuthError, ConfigError
 from accel_dask.scheduler_plugin.pages.web_guard import web_request, write_json
 from accel_dask.scheduler_plugin.plugin import plugin_of
-from accel_dask.system.access import comes_from_another_site, shows_token
+from accel_dask.system.access import comes_from_another_site, has_valid_token
 
 _MAX_BODY_BYTES: Final = 16 * 1024
 
@@ -46,7 +46,7 @@ def why_not_publish(request: Any, token: str) -> tuple[int, str] | None:
     sender = web_request(request)
     if not token:
         return 403, "The webhook is disabled. Set [web] publish_token_file to enable it."
-    if comes_from_another_site(sender) or not shows_token(sender, token):
+    if comes_from_another_site(sender) or not has_valid_token(sender, token):
         return 401, "Send the webhook's token in the header 'Authorization: Bearer ...'."
     if request.headers.get("Content-Type", "").partition(";")[0].strip() != "application/json":
         return 415, "The Content-Type must be application/json."

@@ -46,7 +46,7 @@ def mib(size_bytes: int) -> str:
     return f"{size_bytes / MIB:.1f} MiB"
 
 
-def ways_to_hold_less(dataset: Dataset) -> str:
+def memory_remedies(dataset: Dataset) -> str:
     """Return the remedies that end the message of an out-of-memory error."""
     less = "load fewer columns or rows"
     if dataset.cold is ColdPolicy.ALLOW:

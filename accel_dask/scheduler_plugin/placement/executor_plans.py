@@ -57,7 +57,7 @@ than individually, because a transaction allows a limited number of comparisons.
 
 
 def executor_commit(round_: Round, worker: WorkerId, tenant: TenantId) -> Commit | None:
-    """Return the commit that aligns a tenant's executor plans on a host with its epochs, or None."""
+    """Return a commit that aligns a tenant's executor plans on a host with its epochs, or None."""
     for kind in ExecutorKind:
         if worker in round_.view.workers:
             wants_cold = kind is ExecutorKind.COLD and worker in cold_hosts(round_.view, tenant)

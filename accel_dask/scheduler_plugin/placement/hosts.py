@@ -19,7 +19,7 @@ from accel_dask.model.datasets.dataset import ColdPolicy, Dataset, Spread
 from accel_dask.model.datasets.epoch import EpochState, ShardSummary
 from accel_dask.model.ids import DatasetId, ShardId, TenantId, WorkerId
 from accel_dask.model.serving.placement import Placement
-from accel_dask.scheduler_plugin.placement.budget import Ledger, ranked, ways_to_hold_less
+from accel_dask.scheduler_plugin.placement.budget import Ledger, memory_remedies, ranked
 
 Hosts = tuple[tuple[ShardId, tuple[WorkerId, ...]], ...]
 """The hosts of each shard, as in `Placement.hosts`."""
@@ -266,7 +266,7 @@ def _no_room(dataset: Dataset, shortages: str) -> QuotaExceeded:
     return QuotaExceeded(
         f"There is no room for {_count(dataset)} of every shard of {dataset.dataset_id}: "
         f"{shortages}. Raise the tenant's memory_bytes_per_host, add a host, "
-        f"{ways_to_hold_less(dataset)}"
+        f"{memory_remedies(dataset)}"
     )
 
 

@@ -14,7 +14,7 @@ from accel_dask.model.member import Worker
 from accel_dask.model.serving.placement import Placement
 from accel_dask.model.serving.replica import Replica
 from accel_dask.model.views.view import derived
-from accel_dask.scheduler_plugin.placement.budget import Ledger, mib, ways_to_hold_less
+from accel_dask.scheduler_plugin.placement.budget import Ledger, memory_remedies, mib
 
 
 def admit(view: ClusterView, dataset: Dataset, shards: Sequence[ShardSummary]) -> None:
@@ -56,11 +56,11 @@ def admit(view: ClusterView, dataset: Dataset, shards: Sequence[ShardSummary]) -
         f"including the serving epoch until the new one is READY. The budget is {mib(budget)} "
         f"(on each host, memory_bytes_per_host {mib(tenant.quota.memory_bytes_per_host)} minus "
         f"executor_memory_bytes {mib(tenant.quota.executor_memory_bytes)}). Raise "
-        f"memory_bytes_per_host, {ways_to_hold_less(dataset)}"
+        f"memory_bytes_per_host, {memory_remedies(dataset)}"
     )
 
 
-def memory_is_coming_back(view: ClusterView, dataset: Dataset) -> bool:
+def is_memory_being_freed(view: ClusterView, dataset: Dataset) -> bool:
     """Return whether a retiring epoch or the removal of unused files will soon free memory."""
     if any(epoch.state is EpochState.RETIRING for epoch in view.records(Epoch, dataset.tenant)):
         return True

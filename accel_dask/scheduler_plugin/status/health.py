@@ -36,15 +36,15 @@ from accel_dask.model.serving.executor import Executor
 from accel_dask.model.serving.placement import Placement
 from accel_dask.model.tenant import MIB, Tenant
 from accel_dask.scheduler_plugin.placement.budget import mib
-from accel_dask.scheduler_plugin.status.records import (
-    Problem,
-    Severity,
-)
 from accel_dask.scheduler_plugin.status.tables import age
 from accel_dask.scheduler_plugin.status.waiting import (
-    describe_coming,
+    describe_publish,
     request_waits_for,
     waiting_for,
+)
+from accel_dask.scheduler_plugin.status_records import (
+    Problem,
+    Severity,
 )
 
 _SLOW_REQUEST_NS: Final = 60 * 10**9
@@ -236,7 +236,7 @@ def _check_staleness(view: ClusterView, dataset: Dataset, now_ns: int) -> Iterat
     """Report a publish in progress that is late. Failed publishes and polls are separate."""
     key = dataset.dataset_id
     stale = stale_seconds(view, key, now_ns)
-    if stale > dataset.max_staleness_seconds and (publishing := describe_coming(view, key)):
+    if stale > dataset.max_staleness_seconds and (publishing := describe_publish(view, key)):
         yield _warning(
             key,
             f"is late, {age(stale)} behind its source with a max_staleness of "

@@ -8,7 +8,7 @@ from dataclasses import asdict
 from accel_dask.errors import AccelError, error_class
 from accel_dask.model.member import Gateway
 from accel_dask.model.serving.activity import QuerySample
-from accel_dask.scheduler_plugin.status.records import (
+from accel_dask.scheduler_plugin.status_records import (
     FailureRow,
     QueryRow,
 )

@@ -21,7 +21,12 @@ from accel_dask.model.slot_shares import concurrency_of
 from accel_dask.scheduler_plugin.round import executor_of
 from accel_dask.scheduler_plugin.status.health import headline, missing_replicas, problems
 from accel_dask.scheduler_plugin.status.queries import failure_rows, query_rows, tenant_statistics
-from accel_dask.scheduler_plugin.status.records import (
+from accel_dask.scheduler_plugin.status.waiting import (
+    describe_publish,
+    request_waits_for,
+    waiting_for,
+)
+from accel_dask.scheduler_plugin.status_records import (
     DatasetRow,
     DatasetState,
     EpochRow,
@@ -37,11 +42,6 @@ from accel_dask.scheduler_plugin.status.records import (
     SlotShareRow,
     Summary,
     Transition,
-)
-from accel_dask.scheduler_plugin.status.waiting import (
-    describe_coming,
-    request_waits_for,
-    waiting_for,
 )
 
 
@@ -116,7 +116,7 @@ def _dataset(
         dataset=dataset.name,
         state=_state(view, dataset, route),
         missing=route.missing_because if route else "",
-        coming=describe_coming(view, dataset.dataset_id),
+        coming=describe_publish(view, dataset.dataset_id),
         source=dataset.source.connector,
         epoch=epoch.number if epoch else None,
         snapshot=epoch.snapshot_id.snapshot if epoch and epoch.snapshot_id else "",
@@ -160,7 +160,7 @@ def _state(view: ClusterView, dataset: Dataset, route: DatasetRoute | None) -> D
     key = dataset.dataset_id
     if route is not None:
         return "lost" if route.missing_because else "served"
-    if describe_coming(view, key):
+    if describe_publish(view, key):
         return "loading"
     return "failed" if view.last_failure(key) is not None else "declared"
 

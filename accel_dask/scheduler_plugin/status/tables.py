@@ -12,7 +12,7 @@ from typing import Any, Final, Generic, NamedTuple, TypeVar
 from accel_dask.model.counted import counted
 from accel_dask.model.serving.activity import RECENT_MINUTES
 from accel_dask.scheduler_plugin.benefit.explain import SHORT_ID, format_number
-from accel_dask.scheduler_plugin.status.records import (
+from accel_dask.scheduler_plugin.status_records import (
     DatasetRow,
     DatasetScoped,
     EpochRow,

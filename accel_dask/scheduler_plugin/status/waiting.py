@@ -25,13 +25,13 @@ from accel_dask.scheduler_plugin.round import (
     cold_serving_plans,
     executor_of,
     gateways_behind,
-    held_seconds,
     is_declared,
     is_loaded,
     live_pairs,
     lost_hosts,
     missing_pairs,
     shards_on,
+    transaction_grace_seconds,
 )
 from accel_dask.scheduler_plugin.status.tables import age, mib
 
@@ -88,7 +88,7 @@ def request_waits_for(view: ClusterView, request: PublishRequest) -> str:
     return next(waits, "") or "its snapshot is being planned"
 
 
-def describe_coming(view: ClusterView, dataset: DatasetId) -> str:
+def describe_publish(view: ClusterView, dataset: DatasetId) -> str:
     """Describe the dataset's publish in progress, or return an empty string if there is none."""
     epoch = view.open_epoch(dataset)
     if epoch is not None:
@@ -184,7 +184,7 @@ def _for_standby(view: ClusterView, epoch: Epoch) -> str:
 
 def _for_gateways(view: ClusterView, epoch: Epoch) -> str:
     behind, switch = gateways_behind(view, epoch)
-    if not behind and (seconds := held_seconds(view, epoch)):
+    if not behind and (seconds := transaction_grace_seconds(view, epoch)):
         return f"a transaction is still reading it, for up to {seconds:g} s (transaction_hold_ms)"
     return "; ".join(
         f"gateway {g.gateway} is at revision {g.applied_revision}, but the switch was at {switch}"

@@ -37,7 +37,7 @@ log = logging.getLogger(__name__)
 CONTROLLERS: Final = ("cpu", "memory", "pids")
 _AGENT_LEAF: Final = "accel-agent"
 _AGENT_WEIGHT: Final = 11
-"""Weight of the host agent's group, as `system.priority.BEHIND_QUERIES`."""
+"""Weight of the host agent's group, as `system.priority.BACKGROUND_NICE`."""
 _PROBE_BYTES: Final = 64 * 1024 * 1024
 
 

@@ -31,8 +31,8 @@ from accel_dask.model.routing import Router
 from accel_dask.model.serving.executor import Executor, ExecutorPlan
 from accel_dask.model.serving.placement import Placement
 from accel_dask.model.serving.replica import Replica, ReplicaState
-from accel_dask.scheduler_plugin.ages import Sightings
-from accel_dask.scheduler_plugin.epochs.opening import can_take_up, open_epoch, refuse
+from accel_dask.scheduler_plugin.ages import ChangeTimes
+from accel_dask.scheduler_plugin.epochs.opening import can_start, open_epoch, refuse
 from accel_dask.scheduler_plugin.placement.wanted import WantedLoad, WantedLoads
 from accel_dask.scheduler_plugin.round import Round
 from accel_dask.worker_plugin import desired
@@ -70,7 +70,7 @@ class Master(Process):
         followers = Followers()
         self._commits = followers.checked_commits if is_checked else followers.reconciler.commits
         self._source, self._load = source, load
-        self._sightings = Sightings()
+        self._change_times = ChangeTimes()
         self._balancer = VirtualBalancer(heat)
         self._wanted = WantedLoads()
         self._decided: dict[int, Commit] = {}
@@ -81,7 +81,7 @@ class Master(Process):
     def decide(self, view: ClusterView) -> Iterable[Commit]:
         now, started = self.network.clock.now, time.process_time()
         now_ns = int((1e9 + now + self.ahead_seconds) * SECOND)
-        round_ = Round(view, now_ns, SETTINGS, self.token, self._sightings.look(view, now))
+        round_ = Round(view, now_ns, SETTINGS, self.token, self._change_times.observe(view, now))
         commits = self._commits(round_)
         self.reconcile_seconds.append(time.process_time() - started)
         commits = commits or self._answer(round_)
@@ -97,7 +97,7 @@ class Master(Process):
 
     def _answer(self, round_: Round) -> tuple[Commit, ...]:
         view = round_.view
-        request = next((r for r in view.records(PublishRequest) if can_take_up(view, r)), None)
+        request = next((r for r in view.records(PublishRequest) if can_start(view, r)), None)
         if request is None:
             return ()
         dataset = view.dataset(request.dataset_id)
