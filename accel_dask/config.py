@@ -1,6 +1,6 @@
-"""Settings: frozen records built once per process from a TOML file and the environment.
+"""Immutable settings, loaded once per process from a TOML file and the environment.
 
-`ACCEL_CONFIG` names the file; `ACCEL_<SECTION>_<FIELD>` overrides one value, for example
+`ACCEL_CONFIG` names the file. `ACCEL_<SECTION>_<FIELD>` overrides a single value, for example
 `ACCEL_STORE_ENDPOINTS=10.0.0.1:2379,10.0.0.2:2379`.
 """
 
@@ -20,117 +20,130 @@ from accel_dask.errors import ConfigError
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TlsFiles:
-    """Certificates of both ends of a connection, by the names of their PEM files."""
+    """Paths of the PEM files for a mutual TLS connection."""
 
     ca_file: str = ""
-    """Certificate of the authority that signed the other end's certificate."""
+    """CA certificate that is used to verify the peer."""
     cert_file: str = ""
-    """This end's certificate."""
+    """Certificate that this process presents to the peer."""
     key_file: str = ""
-    """The key of `cert_file`."""
+    """Private key for `cert_file`."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StoreSettings:
-    """How to reach the state store, etcd."""
+    """Connection to the metastore, which is an etcd cluster."""
 
     endpoints: tuple[str, ...] = ("127.0.0.1:2379",)
-    """`host:port` of every etcd member."""
+    """The `host:port` address of each etcd member."""
     prefix: str = "/accel/default/v1"
-    """All keys of this cluster lie under it."""
+    """Prefix of all etcd keys that belong to this cluster."""
     ca_file: str = ""
-    """Certificate of the authority that signed the other end's certificate."""
+    """CA certificate that is used to verify the peer."""
     cert_file: str = ""
-    """This end's certificate."""
+    """Certificate that this process presents to the peer."""
     key_file: str = ""
-    """The key of `cert_file`."""
+    """Private key for `cert_file`."""
     user: str = ""
-    """Name of the etcd user; empty: etcd asks for none."""
+    """User name for etcd. Leave empty if etcd authentication is disabled."""
     password: str = ""
-    """Password of `user`. `password_file` keeps it out of this file."""
+    """Password for `user`. Use `password_file` to keep it out of the settings file."""
     password_file: str = ""
-    """File with the password, in place of `password`."""
+    """File that contains the password, as an alternative to `password`."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MasterSettings:
-    """The control loop."""
+    """The master, which decides which shards are loaded on which hosts."""
 
     lease_seconds: float = 5.0
-    """Another master leads this long after the last one ended; after one that hangs, in half a
-    minute more."""
+    """Time after the leading master exits until another master takes over. If the leader hangs
+    instead of exiting, the takeover takes 30 seconds longer.
+    """
     tick_seconds: float = 1.0
-    """The loop runs at every change, and at least this often."""
+    """Maximum interval between runs of the control loop. The loop also runs after every change."""
     load_attempts: int = 3
-    """How often a shard's load is tried on a host before the epoch fails."""
+    """Number of attempts to load a shard on a host before the epoch fails."""
     idle_host_seconds: float = 600.0
-    """How long an epoch waits for a host that has free threads and begins no load; then it
-    fails."""
+    """An epoch fails if a host that has free threads starts none of its loads for this long."""
     plan_seconds: float = 600.0
     """Time limit for listing and planning a snapshot of a source, after which the publish fails.
     Database sources are limited by their option `seconds` instead."""
     validate_seconds: float = 60.0
-    """How long an epoch waits for its executors to come up; then it fails."""
+    """An epoch fails if its executors do not start within this time."""
     retire_grace_seconds: float = 0.0
-    """A replaced epoch is kept at least this long after all gateways moved on."""
+    """Minimum time that a replaced epoch stays loaded after all gateways have switched from it."""
     merge_after_seconds: float = 300.0
-    """A dataset without a refresh for so long is at rest: its small shards are merged, and served
-    as a new epoch of the same snapshot. Others get merged shards with their next refresh."""
+    """If a dataset has not been refreshed for this long, its merged shards are served as a new
+    epoch of the same snapshot. Otherwise, merged shards take effect with the next refresh.
+    """
     keep_failed: int = 5
-    """FAILED epochs kept per dataset, for their reasons."""
+    """Number of FAILED epochs per dataset that are retained for troubleshooting."""
     residency_seconds: float = 30.0
-    """How often heat is collected from gateways, and shards of datasets with `cold=allow` are moved
-    between memory and their source; 0: never, they stay as they were published."""
+    """Interval at which the master collects access statistics from gateways, and loads or evicts
+    shards of datasets with `cold=allow`. With 0, shards stay as they were published.
+    """
     turnover_per_hour: float = 1.0
-    """The part of a tenant's shard bytes that shards of more benefit may displace in an hour."""
+    """Maximum fraction of a tenant's shard memory that more useful shards may replace per hour."""
     pin_snapshots: bool = True
-    """Tag a snapshot at its source while an epoch of it is held."""
+    """Whether to tag a snapshot at its source while an epoch uses it, which protects its files from
+    expiry.
+    """
     extract_dir: str = ""
-    """Where data of databases is put for hosts to load: a directory, or a place in an object store
-    such as `s3://bucket/extracts`. The master writes there, all hosts read there, and no other
-    cluster does. Clusters on one machine have one of their own."""
+    """Location for data extracted from source databases: a directory, or an object store URL such
+    as `s3://bucket/extracts`. The master must be able to write to it and all hosts to read it. Do
+    not share it between clusters. A local cluster sets this automatically.
+    """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class HostSettings:
-    """A worker host."""
+    """A worker host, which stores shards and runs executors."""
 
     shard_dir: str = ""
-    """Directory of the shard files; empty: one under /dev/shm, or on disk with a warning."""
+    """Directory for shard files. If empty, a directory under /dev/shm is used or, failing that, a
+    directory on disk with a warning.
+    """
     spill_dir: str = ""
-    """Where loaders may spill a sort; empty: under the temporary directory."""
+    """Directory where loaders spill large sorts. If empty, the temporary directory is used."""
     memory_bytes: int = 0
-    """Memory for shard files and executors together; 0: half of the machine's memory."""
+    """Total memory for shard files and executors. With 0, half of the machine's memory is used."""
     host: str = "127.0.0.1"
-    """Address that executors listen on and gateways reach."""
+    """Address that executors listen on. Gateways must be able to reach it."""
     lease_seconds: float = 10.0
-    """A host that is silent for so long is taken for lost."""
+    """A host is considered lost if it does not renew its lease for this long."""
     executor_grace_seconds: float = 300.0
-    """How long an executor serves on without a renewed lease."""
+    """How long an executor keeps serving queries after its lease was last renewed."""
     loader_memory_bytes: int = 1024 * 1024 * 1024
-    """Memory of DuckDB in one loader."""
+    """DuckDB memory limit for each loader."""
     load_stall_seconds: float = 300.0
-    """A load that neither computes nor writes for so long, as where its source hangs, is ended."""
+    """A load is aborted if it uses no CPU and writes nothing for this long, for example because its
+    source hangs.
+    """
     drain_seconds: float = 30.0
-    """A replaced executor ends when its last query has, or after this."""
+    """Maximum time that a replaced executor gets to finish its running queries."""
     enforcement: str = "auto"
-    """What holds processes to their budgets: `cgroup`, `nice`, `none`; `auto`: control groups if
-    they can be made here, else nice values and a watch over memory."""
+    """How CPU and memory budgets are enforced: `cgroup`, `nice`, `none` or `auto`. `auto` uses
+    control groups if they are available, and otherwise nice values with memory monitoring.
+    """
     cpu_policy: str = "adaptive"
-    """How tenants share the CPU: `fixed` weights, `adaptive` (a tenant beyond its entitlement has
-    a low weight for a while), `none`."""
+    """How tenants share the CPU: `fixed` uses their weights, `adaptive` also temporarily lowers the
+    weight of a tenant that exceeds its share, and `none` disables CPU sharing rules.
+    """
     cgroup: str = ""
-    """Directory of an empty version 2 control group delegated to the host; empty: its own."""
+    """Path of an empty cgroup v2 directory that is delegated to the host. If not set, the host uses
+    the cgroup that it runs in.
+    """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class GatewaySettings:
-    """A gateway."""
+    """A gateway, which accepts client connections and plans queries."""
 
     host: str = "127.0.0.1"
-    """Address that clients connect to."""
+    """Address that the gateway listens on."""
     port: int = 31337
-    """Port of Flight SQL."""
+    """Port for Flight SQL, which every gateway serves."""
     postgres: bool = False
     """Whether the gateway also serves the PostgreSQL protocol."""
     postgres_port: int = 15432
@@ -140,17 +153,19 @@ class GatewaySettings:
     mysql_port: int = 13306
     """Port for the MySQL protocol."""
     max_connections: int = 4096
-    """Connections of all tenants to one gateway of PostgreSQL's or MySQL's protocol."""
+    """Maximum total number of PostgreSQL and MySQL connections to one gateway."""
     max_tenant_connections: int = 1024
-    """How many of `max_connections` one tenant may have."""
+    """Maximum total number of PostgreSQL and MySQL connections from one tenant to one gateway."""
     login_seconds: float = 20.0
-    """How long such a connection may take to log in."""
+    """Time limit for a PostgreSQL or MySQL client to log in after connecting."""
     metrics_port: int = 0
-    """Prometheus metrics over HTTP; 0: none."""
+    """HTTP port for Prometheus metrics. With 0, metrics are not served."""
     lease_seconds: float = 10.0
-    """A gateway that is silent for so long is taken for lost."""
+    """A gateway is considered lost if it does not renew its lease for this long."""
     concurrency: int = 64
-    """Queries of all tenants that run at once; beyond, tenants take turns by their weights."""
+    """Maximum number of concurrent queries in one gateway. Further queries are queued, and tenants
+    are served in proportion to their weights.
+    """
     cache_entries_per_tenant: int = 1000
     """Maximum number of translations and plans that a gateway caches for one tenant."""
     cache_bytes_per_tenant: int = 32 * 1024 * 1024
@@ -158,30 +173,36 @@ class GatewaySettings:
     retry_seconds: float = 5.0
     """How long a gateway retries a query while the executors that it needs are unavailable."""
     token_seconds: float = 0.0
-    """Life of a session's bearer token, which is renewed while it is used; 0: as long as the user's
-    token. Drivers log in once per connection, so one that rests for longer is dead for good."""
+    """Lifetime of a Flight SQL session token, which is renewed while it is in use. With 0, a
+    session lasts as long as the user's token. Drivers log in only once per connection, so a
+    connection that is idle for longer than this must be reopened.
+    """
     frozen_serving_seconds: float = 3600.0
-    """How long to serve from the last routing table while the store is unreachable."""
+    """How long the gateway keeps using its last routing table while the metastore is unreachable.
+    """
     tls_cert_file: str = ""
-    """The gateway's certificate for clients; empty: no TLS."""
+    """TLS certificate that the gateway presents to clients. If set, all protocols require TLS."""
     tls_key_file: str = ""
-    """The key of `tls_cert_file`."""
+    """Private key for `tls_cert_file`."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class WebSettings:
-    """Pages and metrics over HTTP: the scheduler's, and what gateways serve on `metrics_port`."""
+    """Access to the scheduler's HTTP pages and to the metrics of the scheduler and gateways."""
 
     token_file: str = ""
-    """File with the token that these pages ask for; empty: only requests of the same machine are
-    answered."""
+    """File that contains the token required for pages and metrics. If not set, only requests from
+    the same machine are accepted.
+    """
     publish_token_file: str = ""
-    """File with the token of the webhook that asks for publishes; empty: there is no webhook."""
+    """File that contains the token required by the publish webhook. If not set, the webhook is
+    disabled.
+    """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Settings:
-    """Everything, by section."""
+    """All settings, with one attribute per section of the settings file."""
 
     store: StoreSettings = field(default_factory=StoreSettings)
     master: MasterSettings = field(default_factory=MasterSettings)
@@ -189,17 +210,18 @@ class Settings:
     gateway: GatewaySettings = field(default_factory=GatewaySettings)
     web: WebSettings = field(default_factory=WebSettings)
     dask: TlsFiles = field(default_factory=TlsFiles)
-    """Certificates by which commands reach Dask's scheduler; empty: those of Dask's own
-    configuration."""
+    """Certificates that commands use to connect to the Dask scheduler. If not set, Dask's own
+    configuration applies.
+    """
 
 
 def load_settings(
     file: str | Path | None = None, environ: Mapping[str, str] | None = None
 ) -> Settings:
-    """Settings from `file` (default: what `ACCEL_CONFIG` names, else none) and `environ`.
+    """Load settings from `file`, or from the file named by `ACCEL_CONFIG`, and apply `environ`.
 
     Raises:
-        ConfigError: the file cannot be read, or a value is unknown or of another type.
+        ConfigError: If the file cannot be read, or a setting is unknown or has the wrong type.
     """
     environ = os.environ if environ is None else environ
     file = file or environ.get("ACCEL_CONFIG")
@@ -208,51 +230,51 @@ def load_settings(
         try:
             values = tomllib.loads(Path(file).read_text(encoding="utf-8"))
         except (OSError, tomllib.TOMLDecodeError) as error:
-            raise ConfigError(f"cannot read settings from {file}: {error}") from error
+            raise ConfigError(f"Cannot read settings from {file}: {error}") from error
     for section in (f.name for f in _fields(Settings)):
         for name in _field_names(section):
             value = environ.get(f"ACCEL_{section}_{name}".upper())
             if value is not None:
                 parsed: Any = value.split(",") if name == "endpoints" else value
                 values.setdefault(section, {})[name] = parsed
-    _refuse_unknown(values, file)
+    _reject_unknown(values, file)
     try:
         return msgspec.convert(values, Settings, strict=False)
     except msgspec.ValidationError as error:
-        raise ConfigError(f"bad setting in {file or 'the environment'}: {error}") from error
+        raise ConfigError(f"Invalid setting in {file or 'the environment'}: {error}") from error
 
 
-def content_of(file: str, what: str) -> bytes:
-    """All of `file`, which a setting names for `what`.
+def content_of(file: str, description: str) -> bytes:
+    """Return the contents of a file that a setting names. `description` is used in errors.
 
     Raises:
-        ConfigError: it cannot be read.
+        ConfigError: If the file cannot be read.
     """
     try:
         return Path(file).read_bytes()
     except OSError as error:
-        raise ConfigError(f"cannot read {what}: {error}") from error
+        raise ConfigError(f"Cannot read {description}: {error}") from error
 
 
-def text_in(file: str, what: str) -> str:
-    """The text in `file`, without what is blank around it.
+def text_in(file: str, description: str) -> str:
+    """Return the text of a file that a setting names, without surrounding whitespace.
 
     Raises:
-        ConfigError: it cannot be read, or is no text.
+        ConfigError: If the file cannot be read or is not UTF-8 text.
     """
     try:
-        return content_of(file, what).decode().strip()
+        return content_of(file, description).decode().strip()
     except UnicodeDecodeError as error:
-        raise ConfigError(f"cannot read {what}: {file} holds something else than text") from error
+        raise ConfigError(f"Cannot read {description}: {file} is not a UTF-8 text file.") from error
 
 
 def settings_to_toml(settings: Settings) -> str:
-    """`settings` as a file that `load_settings` reads back. It may hold a password."""
+    """Serialize `settings` in the format of `load_settings`. The result may contain a password."""
     lines = []
     for section, values in msgspec.to_builtins(settings).items():
         lines.append(f"[{section}]")
         for name, value in values.items():
-            # JSON strings, numbers, booleans and lists are TOML as well.
+            # JSON strings, numbers, booleans and lists are also valid TOML.
             lines.append(f"{name} = {msgspec.json.encode(value).decode()}")
         lines.append("")
     return "\n".join(lines)
@@ -271,15 +293,15 @@ def _field_names(section: str) -> tuple[str, ...]:
     return tuple(f.name for f in info.fields)
 
 
-def _refuse_unknown(values: Mapping[str, Mapping[str, Any]], file: object) -> None:
+def _reject_unknown(values: Mapping[str, Mapping[str, Any]], file: object) -> None:
     sections = {f.name for f in _fields(Settings)}
     for section, fields in values.items():
         if section not in sections:
             known = ", ".join(sorted(sections))
-            raise ConfigError(f"{file}: unknown section [{section}]; known sections: {known}")
+            raise ConfigError(f"{file}: unknown section [{section}]. Valid sections: {known}.")
         for name in fields:
             if name not in _field_names(section):
                 raise ConfigError(
-                    f"{file}: unknown setting {name} in [{section}]; "
-                    f"known settings: {', '.join(_field_names(section))}"
+                    f"{file}: unknown setting {name} in [{section}]. Valid settings: "
+                    f"{', '.join(_field_names(section))}."
                 )

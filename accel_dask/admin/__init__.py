@@ -1,6 +1,7 @@
-"""What operators do: tenants, users, datasets, publishing. All of it is writing records.
+"""Administrative operations on tenants, users, datasets and publishes.
 
-Used by the command line and by `LocalAccelCluster`; the master acts on what is written.
+Each operation only writes records to the metastore, and the master then acts on those records. The
+command line and `LocalAccelCluster` are built on this package.
 """
 
 from __future__ import annotations

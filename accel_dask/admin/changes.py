@@ -1,4 +1,4 @@
-"""One change of the records: decided on what is there, written only if that still holds."""
+"""Optimistic read-modify-write updates of metastore records."""
 
 from __future__ import annotations
 
@@ -17,35 +17,38 @@ T = TypeVar("T")
 
 COMMIT_SECONDS: Final = 30.0
 Decided = tuple[Record, tuple[Requirement, ...]]
-"""A record to write, and what it rests on."""
+"""A record to write, and the preconditions of the write."""
 
 
 def change(store: StateStore, because: str, decide: Callable[[ClusterView], Decided]) -> Revision:
-    """Write what `decide` makes of the records, if what it rests on still holds; else it decides
-    again. What others do at the same time is never undone."""
+    """Write the record that `decide` computes from the current state, and return the revision.
+
+    If a precondition no longer holds, `decide` is called again, so concurrent changes are never
+    overwritten.
+    """
 
     def attempt(view: ClusterView) -> Revision:
         record, requirements = decide(view)
         commit = Commit(requirements=requirements, changes=(Put(record),), because=because)
         return commit_records(store, commit, idempotent=True)
 
-    return despite_conflicts(store, attempt)
+    return retry_on_conflict(store, attempt)
 
 
-def despite_conflicts(store: StateStore, attempt: Callable[[ClusterView], T]) -> T:
-    """Call `attempt` with the newest records until its commit meets no conflict."""
-    until = time.monotonic() + COMMIT_SECONDS
+def retry_on_conflict(store: StateStore, attempt: Callable[[ClusterView], T]) -> T:
+    """Call `attempt` with a fresh view until it commits without a conflict, or time runs out."""
+    deadline = time.monotonic() + COMMIT_SECONDS
     while True:
         try:
             return attempt(read_view(store))
         except CommitConflict:
-            if time.monotonic() > until:
+            if time.monotonic() > deadline:
                 raise
 
 
 def check_name(kind: str, name: str) -> None:
     if not (name.isidentifier() and name.isascii() and not name.startswith("_")):
         raise ConfigError(
-            f"{name!r} cannot name a {kind}: use letters, digits and "
-            "underscores, beginning with a letter"
+            f"{name!r} is not a valid {kind} name. Use letters, digits and underscores, and "
+            "start with a letter."
         )

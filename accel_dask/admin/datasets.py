@@ -1,4 +1,4 @@
-"""Datasets as they are declared: created, changed, deleted."""
+"""Create, validate, change and delete dataset declarations."""
 
 from __future__ import annotations
 
@@ -35,15 +35,16 @@ from accel_dask.model.tenant import tenant_path
 
 
 def create_dataset(store: StateStore, dataset: Dataset) -> None:
-    """Declare `dataset`, or change its declaration; the next publish uses it. A dataset that is
-    held stays held.
+    """Declare `dataset`, or replace its declaration. An existing hold is preserved.
+
+    The declaration takes effect at the next publish.
 
     Raises:
-        ConfigError: its tenant does not exist, or a field cannot be used.
+        ConfigError: If the tenant does not exist or a field is invalid.
     """
 
-    def declared(was: Dataset | None) -> Dataset:
-        return replace(dataset, hold=dataset.hold or was.hold) if was else dataset
+    def declared(previous: Dataset | None) -> Dataset:
+        return replace(dataset, hold=dataset.hold or previous.hold) if previous else dataset
 
     declare_dataset(store, dataset.dataset_id, declared)
 
@@ -51,105 +52,112 @@ def create_dataset(store: StateStore, dataset: Dataset) -> None:
 def declare_dataset(
     store: StateStore, name: DatasetId, decide: Callable[[Dataset | None], Dataset]
 ) -> Dataset:
-    """Write what `decide` makes of the declaration of `name` as it is (None: there is none),
-    once it was checked. It is called again if somebody else changes it meanwhile.
+    """Validate, store and return the declaration that `decide` computes.
+
+    `decide` receives the current declaration, or None if the dataset does not exist. It is called
+    again after a concurrent change.
 
     Raises:
-        ConfigError: the tenant does not exist, or a field cannot be used.
+        ConfigError: If the tenant does not exist or a field is invalid.
     """
-    made: list[Dataset] = []
+    result: list[Dataset] = []
 
     def checked(view: ClusterView) -> Decided:
-        made[:] = [decide(view.dataset(name))]
-        check_dataset(view, made[0])
+        result[:] = [decide(view.dataset(name))]
+        check_dataset(view, result[0])
         others = UnchangedUnder((Dataset.KIND, name.tenant), view.revision)
         paths = (tenant_path(name.tenant), dataset_path(name))
-        return made[0], (*(unchanged(view, path) for path in paths), others)
+        return result[0], (*(unchanged(view, path) for path in paths), others)
 
-    change(store, f"dataset {name} is declared", checked)
-    return made[0]
+    change(store, f"declare dataset {name}", checked)
+    return result[0]
 
 
 def change_dataset(
     store: StateStore, name: DatasetId, decide: Callable[[Dataset], Dataset]
 ) -> Dataset:
-    """Change a dataset that exists; otherwise as `declare_dataset`.
+    """Change an existing dataset in the same way as `declare_dataset`.
 
     Raises:
-        ConfigError: there is no such dataset, or a field cannot be used.
+        ConfigError: If the dataset does not exist or a field is invalid.
     """
 
-    def changed(was: Dataset | None) -> Dataset:
-        return decide(_known(name, was))
+    def changed(previous: Dataset | None) -> Dataset:
+        return decide(_require(name, previous))
 
     return declare_dataset(store, name, changed)
 
 
 def check_dataset(view: ClusterView, dataset: Dataset) -> None:
-    """
+    """Validate a declaration against the current state of the cluster.
+
     Raises:
-        ConfigError: the tenant does not exist, or a field cannot be used.
+        ConfigError: If the tenant does not exist or a field is invalid.
     """
     check_name("dataset", dataset.name)
     if view.tenant(dataset.tenant) is None:
         raise ConfigError(
-            f"there is no tenant {dataset.tenant}; create it first: "
-            f"accel-dask tenant create {dataset.tenant}"
+            f"Tenant {dataset.tenant} does not exist. Create it with `accel-dask tenant create "
+            f"{dataset.tenant}`."
         )
     for field, value in (
         ("replicas", dataset.replicas),
         ("shard_target_bytes", dataset.shard_target_bytes),
     ):
         if value < 1:
-            raise ConfigError(f"dataset {dataset.dataset_id}: {field} must be at least 1")
+            raise ConfigError(f"Dataset {dataset.dataset_id}: {field} must be at least 1.")
     if dataset.hot_shards is not None and dataset.cold is ColdPolicy.REFUSE:
         raise ConfigError(
-            f"dataset {dataset.dataset_id}: hot_shards leaves the others cold, and cold is "
-            '"refuse"; allow it, or hold all shards'
+            f"Dataset {dataset.dataset_id}: hot_shards keeps only some shards in memory, so it "
+            "requires cold reads. Set cold=allow or remove hot_shards."
         )
     if dataset.hot_shards is not None and dataset.hot_shards < 0:
-        raise ConfigError(f"dataset {dataset.dataset_id}: hot_shards must be 0 or more")
+        raise ConfigError(f"Dataset {dataset.dataset_id}: hot_shards must be 0 or more.")
     _check_times(dataset)
-    was = view.dataset(dataset.dataset_id)
-    if was is None or was.source != dataset.source:  # one from before must not be stuck in a hold
+    previous = view.dataset(dataset.dataset_id)
+    # An unchanged source is not checked again, so that an old declaration can still be released.
+    if previous is None or previous.source != dataset.source:
         check_source(dataset)
     _check_fallback(dataset)
     _check_retention(dataset)
     _check_set(view, dataset)
-    _check_residency(view, dataset, was)
-    why_not = row_filter.refusal(str(dataset.dataset_id), dataset.row_filter)
-    if why_not is not None:
-        raise ConfigError(f"dataset {why_not}")
+    _check_residency(view, dataset, previous)
+    problem = row_filter.refusal(str(dataset.dataset_id), dataset.row_filter)
+    if problem is not None:
+        raise ConfigError(f"Dataset {problem}")
     check_rollups(dataset.dataset_id, dataset.rollups)
     for other in view.records(Dataset):
-        is_alike = other.name != dataset.name and folded(other.name) == folded(dataset.name)
-        if other.tenant == dataset.tenant and is_alike:
+        collides = other.name != dataset.name and folded(other.name) == folded(dataset.name)
+        if other.tenant == dataset.tenant and collides:
             raise ConfigError(
-                f"dataset {dataset.dataset_id}: there is {other.dataset_id} already, and SQL does "
-                "not tell them apart; choose another name"
+                f"Dataset {dataset.dataset_id} conflicts with {other.dataset_id} because names "
+                "in SQL are case-insensitive. Choose another name."
             )
 
 
 def _check_times(dataset: Dataset) -> None:
     if not 0 <= dataset.poll_seconds < math.inf:
-        raise ConfigError(f"dataset {dataset.dataset_id}: poll_seconds must be 0 (never) or more")
+        raise ConfigError(
+            f"Dataset {dataset.dataset_id}: poll_seconds must be positive, or 0 to disable polling."
+        )
     if not 0 < dataset.max_staleness_seconds < math.inf:
         raise ConfigError(
-            f"dataset {dataset.dataset_id}: max_staleness must be a time above 0, such as 30s or "
-            f"2h, not {dataset.max_staleness_seconds:g}"
+            f"Dataset {dataset.dataset_id}: max_staleness must be a positive duration such as "
+            f"30s or 2h, not {dataset.max_staleness_seconds:g}."
         )
 
 
 def _check_retention(dataset: Dataset) -> None:
     if not (0 <= dataset.retain_epochs <= MAX_RETAINED and 0 <= dataset.retain_seconds < math.inf):
         raise ConfigError(
-            f"dataset {dataset.dataset_id}: retain_epochs must be 0 to {MAX_RETAINED} and "
-            f"retain_for 0 or more, not {dataset.retain_epochs} and {dataset.retain_seconds:g}"
+            f"Dataset {dataset.dataset_id}: retain_epochs must be between 0 and {MAX_RETAINED}, "
+            f"and retain_for must be 0 or more. Got {dataset.retain_epochs} and "
+            f"{dataset.retain_seconds:g}."
         )
     if dataset.max_retained and dataset.cold is ColdPolicy.ALLOW:
         raise ConfigError(
-            f"dataset {dataset.dataset_id}: only epochs that are in memory whole are retained; "
-            "set cold=refuse, or retain_epochs=0 retain_for=0"
+            f"Dataset {dataset.dataset_id}: only epochs that are entirely in memory can be "
+            "retained. Set cold=refuse, or set retain_epochs=0 retain_for=0."
         )
 
 
@@ -161,101 +169,107 @@ def _check_set(view: ClusterView, dataset: Dataset) -> None:
     names = {other.name for other in others if other.epoch_set == dataset.epoch_set}
     if len(names | {dataset.name}) > MAX_SET_MEMBERS:
         raise ConfigError(
-            f"dataset {dataset.dataset_id}: set {dataset.epoch_set} has {MAX_SET_MEMBERS} "
-            "datasets, all that one transaction switches; keep in it only what is joined"
+            f"Dataset {dataset.dataset_id}: set {dataset.epoch_set} already has the maximum of "
+            f"{MAX_SET_MEMBERS} datasets. Limit the set to datasets that are joined with each "
+            "other."
         )
 
 
-def _check_residency(view: ClusterView, dataset: Dataset, was: Dataset | None) -> None:
+def _check_residency(view: ClusterView, dataset: Dataset, previous: Dataset | None) -> None:
     if not dataset.pin_where and not dataset.guaranteed_bytes:
         return
     if dataset.cold is ColdPolicy.REFUSE or dataset.hot_shards is not None:
         raise ConfigError(
-            f"dataset {dataset.dataset_id}: pin_where and guaranteed_bytes are for shards that "
-            "move by their benefit, which takes cold=allow and no hot_shards; set these, or "
-            "pin_where= guaranteed_bytes=0"
+            f"Dataset {dataset.dataset_id}: pin_where and guaranteed_bytes require cold=allow "
+            "without hot_shards. Change those settings, or set pin_where= guaranteed_bytes=0."
         )
     if dataset.guaranteed_bytes < 0:
-        raise ConfigError(f"dataset {dataset.dataset_id}: guaranteed_bytes must be 0 or more")
-    if dataset.pin_where != (was.pin_where if was else None):
+        raise ConfigError(f"Dataset {dataset.dataset_id}: guaranteed_bytes must be 0 or more.")
+    if dataset.pin_where != (previous.pin_where if previous else None):
         from accel_dask.query_planner.prune.pins import pin_condition
 
         serving = view.serving_epoch(dataset.dataset_id)
         pin_condition(dataset, serving.columns if serving else ())
-    if dataset.guaranteed_bytes > (was.guaranteed_bytes if was else 0):
+    if dataset.guaranteed_bytes > (previous.guaranteed_bytes if previous else 0):
         _check_guarantees(view, dataset)
 
 
 def _check_guarantees(view: ClusterView, dataset: Dataset) -> None:
-    """The guarantees of a tenant's datasets must fit into its quota together."""
+    """Check that the guarantees of all of the tenant's datasets fit within its quota."""
     tenant = view.tenant(dataset.tenant)
     assert tenant is not None
     hosts, quota = max(1, len(view.workers)), tenant.quota
     own = [dataset, *(d for d in view.records(Dataset, dataset.tenant) if d.name != dataset.name)]
     on_one = sum(d.guaranteed_bytes for d in own if d.spread is not Spread.SPREAD)
     on_all = sum(d.guaranteed_bytes * min(d.wanted_replicas, hosts) for d in own)
-    for promised, most, field in (
+    for promised, limit, field in (
         (max(on_one, on_all // hosts), quota.shard_bytes_per_host, "memory_bytes_per_host"),
         (on_all, quota.memory_bytes_on_all_hosts, "memory_bytes_on_all_hosts"),
     ):
-        if promised > most:
+        if promised > limit:
             raise ConfigError(
-                f"dataset {dataset.dataset_id}: the guaranteed_bytes of tenant {dataset.tenant}'s "
-                f"datasets would take {promised:,} bytes, and {field} leaves {most:,} for shards; "
-                "guarantee less, or raise that"
+                f"Dataset {dataset.dataset_id}: the guaranteed_bytes of tenant {dataset.tenant} "
+                f"would total {promised:,} bytes, but {field} leaves only {limit:,} bytes for "
+                f"shards. Lower guaranteed_bytes or raise {field}."
             )
 
 
 def _check_fallback(dataset: Dataset) -> None:
-    """Check a fallback as far as that is possible without asking the engine."""
+    """Validate the fallback settings without connecting to the fallback engine."""
     spec = dataset.fallback
     if spec is None:
         return
-    # With them comes the planner, which few commands need.
+    # Imported lazily because these modules load the planner, which few commands need.
     from accel_dask.connectors.olap.settings import engine_settings
     from accel_dask.query_planner.fallback_sql.engine_choice import travels, writer_of
 
-    engine_settings(spec, f"dataset {dataset.dataset_id}")
+    engine_settings(spec, f"Dataset {dataset.dataset_id}")
     writer = writer_of(spec, dataset.dataset_id)
     is_iceberg = capabilities_of(dataset.source.connector).has_iceberg_snapshots
     is_pinned = travels(spec, dataset.dataset_id, writer, has_iceberg_snapshots=is_iceberg)
     ref = dataset.source.option("ref")
     if ref not in {None, "main"} and not is_pinned and not spec.option("table"):
         raise ConfigError(
-            f"dataset {dataset.dataset_id} follows {ref!r} of its table, and the engine would read "
-            "the main branch; set time_travel=iceberg, or table= to what the engine calls the same"
+            f"Dataset {dataset.dataset_id} follows the ref {ref!r}, but the fallback engine "
+            "would read the main branch. Set time_travel=iceberg, or set table= to the "
+            "fallback engine's name for that ref."
         )
 
 
 def change_fallback(store: StateStore, dataset: DatasetId, spec: FallbackSpec | None) -> Dataset:
-    """Put an engine behind a dataset, another in its place, or none. It takes effect at once.
+    """Set the dataset's fallback engine, or remove it if `spec` is None. Takes effect immediately.
 
     Raises:
-        ConfigError: there is no such dataset, or the fallback is declared wrongly.
+        ConfigError: If the dataset does not exist or `spec` is invalid.
     """
-    return change_dataset(store, dataset, lambda was: replace(was, fallback=spec))
+    return change_dataset(store, dataset, lambda previous: replace(previous, fallback=spec))
 
 
 def change_rollups(
     store: StateStore, dataset: DatasetId, add: Sequence[Rollup], drop: Sequence[str] = ()
 ) -> Dataset:
-    """Add rollups to a dataset, in place of those of the same name, and drop others; the next
-    publish builds them.
+    """Add and drop rollups. The next publish builds the added rollups.
+
+    An added rollup replaces an existing rollup of the same name.
 
     Raises:
-        ConfigError: there is no such dataset or rollup, or one cannot be used.
+        ConfigError: If the dataset or a dropped rollup does not exist, or a rollup is invalid.
     """
-    return change_dataset(store, dataset, lambda was: with_rollups(was, add, drop))
+    return change_dataset(store, dataset, lambda previous: with_rollups(previous, add, drop))
 
 
 def with_rollups(dataset: Dataset, add: Sequence[Rollup], drop: Sequence[str]) -> Dataset:
-    """`dataset` as `change_rollups` declares it. Raises ConfigError: it has not what is dropped."""
+    """Return a copy of `dataset` with rollups added and dropped.
+
+    Raises:
+        ConfigError: If a dropped rollup does not exist.
+    """
     known = {folded(rollup.name): rollup for rollup in dataset.rollups}
     for name in drop:
         if known.pop(folded(name), None) is None:
             raise ConfigError(
-                f"dataset {dataset.dataset_id} has no rollup {name!r} (it has: "
-                f"{', '.join(rollup.name for rollup in dataset.rollups) or 'none'})"
+                f"Dataset {dataset.dataset_id} has no rollup {name!r}. Existing rollups: "
+                f"{', '.join(rollup.name for rollup in dataset.rollups) or 'none'}."
             )
     known |= {folded(rollup.name): rollup for rollup in add}
     return replace(dataset, rollups=tuple(known.values()))
@@ -264,68 +278,75 @@ def with_rollups(dataset: Dataset, add: Sequence[Rollup], drop: Sequence[str]) -
 def hold_dataset(
     store: StateStore, dataset: DatasetId, snapshot: str | None = None, because: str = ""
 ) -> Hold:
-    """Keep a dataset at a snapshot, whatever is new at its source: at `snapshot`, which the next
-    publish loads, or at the one that it serves. If that publish fails, the master ends the hold.
+    """Hold a dataset at `snapshot`, or at the snapshot that it currently serves.
+
+    A held dataset ignores newer snapshots at its source. The next publish loads `snapshot`. If that
+    publish fails, the master removes the hold.
 
     Raises:
-        ConfigError: there is no such dataset, or it serves nothing and no snapshot is named.
+        ConfigError: If the dataset does not exist, or if it is not served and `snapshot` is None.
     """
-    made: list[Hold] = []
+    result: list[Hold] = []
 
     def decide(view: ClusterView) -> Decided:
-        was = find_dataset(view, dataset)
+        previous = find_dataset(view, dataset)
         serving = view.serving_epoch(dataset)
         served = serving.snapshot_id.snapshot if serving and serving.snapshot_id else None
         wanted = snapshot or served
         if wanted is None:
-            raise ConfigError(f"{dataset} serves nothing that it could be held at; name a snapshot")
-        before = was.hold
-        if before is not None and before.snapshot == served:  # it cannot fail any more
+            raise ConfigError(
+                f"Dataset {dataset} is not serving a snapshot yet. Specify the snapshot to hold "
+                "it at."
+            )
+        before = previous.hold
+        if before is not None and before.snapshot == served:  # That hold can no longer fail.
             before = replace(before, before=None)
-        made[:] = [Hold(snapshot=wanted, since_ns=time.time_ns(), because=because, before=before)]
-        rests_on = (was.path, serving_path(dataset))
-        return replace(was, hold=made[0]), tuple(unchanged(view, path) for path in rests_on)
+        result[:] = [Hold(snapshot=wanted, since_ns=time.time_ns(), because=because, before=before)]
+        paths = (previous.path, serving_path(dataset))
+        return replace(previous, hold=result[0]), tuple(unchanged(view, path) for path in paths)
 
-    change(store, f"{dataset} is held", decide)
-    return made[0]
+    change(store, f"hold dataset {dataset}", decide)
+    return result[0]
 
 
 def release_dataset(store: StateStore, dataset: DatasetId) -> Hold | None:
-    """End a dataset's hold, and return it. The next publish takes the newest snapshot.
+    """Remove the dataset's hold and return it. The next publish loads the newest snapshot.
 
     Raises:
-        ConfigError: there is no such dataset.
+        ConfigError: If the dataset does not exist.
     """
-    held: list[Hold | None] = []
+    holds: list[Hold | None] = []
 
-    def released(was: Dataset) -> Dataset:
-        held[:] = [was.hold]
-        return replace(was, hold=None)
+    def released(previous: Dataset) -> Dataset:
+        holds[:] = [previous.hold]
+        return replace(previous, hold=None)
 
     change_dataset(store, dataset, released)
-    return held[0]
+    return holds[0]
 
 
 def delete_dataset(store: StateStore, dataset: DatasetId) -> None:
-    """Take `dataset` away: it is answered no more, and its memory is returned. The source keeps
-    its data.
+    """Stop serving `dataset` and free its memory. The data at the source is not affected.
 
     Raises:
-        ConfigError: there is no such dataset.
+        ConfigError: If the dataset does not exist.
     """
     find_dataset(read_view(store), dataset)
     delete_record(store, dataset_path(dataset))
 
 
 def find_dataset(view: ClusterView, dataset: DatasetId) -> Dataset:
-    """
+    """Return the declaration of `dataset`.
+
     Raises:
-        ConfigError: there is no such dataset.
+        ConfigError: If the dataset does not exist.
     """
-    return _known(dataset, view.dataset(dataset))
+    return _require(dataset, view.dataset(dataset))
 
 
-def _known(name: DatasetId, dataset: Dataset | None) -> Dataset:
+def _require(name: DatasetId, dataset: Dataset | None) -> Dataset:
     if dataset is None:
-        raise ConfigError(f"there is no dataset {name}; `accel-dask dataset list` has them all")
+        raise ConfigError(
+            f"Dataset {name} does not exist. Run `accel-dask dataset list` to see all datasets."
+        )
     return dataset

@@ -1,4 +1,4 @@
-"""Publish requests, and how they end."""
+"""Request a publish and wait for its outcome."""
 
 from __future__ import annotations
 
@@ -21,21 +21,21 @@ from accel_dask.model.sets import members_of, switch_of
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Published:
-    """How a publish request ended."""
+    """The outcome of a publish request."""
 
     epoch: Epoch
-    """The epoch that it made, or that already served the snapshot."""
+    """The epoch that the request created, or the epoch that already served the snapshot."""
     is_new: bool
 
 
 def publish(
     store: StateStore, dataset: DatasetId, snapshot: str | None = None, by: str = "operator"
 ) -> Requested:
-    """Request a publish of the newest snapshot of `dataset`, or of `snapshot`.
+    """Request a publish of `snapshot`, or of the newest snapshot if it is None.
 
     Raises:
-        ConfigError: there is no such dataset.
-        StoreUnavailable, OutcomeUnknown: the store did not respond for 30 seconds.
+        ConfigError: If the dataset does not exist.
+        StoreUnavailable, OutcomeUnknown: If the metastore does not respond for 30 seconds.
     """
     deadline = time.monotonic() + COMMIT_SECONDS
 
@@ -47,35 +47,35 @@ def publish(
 
 
 def publish_result(view: ClusterView, requested: Requested) -> Published | None:
-    """How a request ended, or None while it is under way (or `view` is older than it).
+    """Return the outcome of a request, or None if `view` does not show an outcome yet.
 
-    Where a later request took this one's place, how that one ended.
+    If a later request superseded this request, return the outcome of the later request.
 
     Raises:
-        LoadError: the dataset was deleted, so the request will not be answered.
+        LoadError: If the dataset was deleted, so that the request can never complete.
     """
     dataset = requested.dataset
     if view.revision < requested.revision:
         return None
     epochs = view.epochs_of(dataset)
-    made = next((e for e in epochs if e.publish_nonce == requested.nonce), None)
-    if made is not None:
-        return Published(epoch=made, is_new=True) if made.state not in OPEN_STATES else None
+    created = next((e for e in epochs if e.publish_nonce == requested.nonce), None)
+    if created is not None:
+        return Published(epoch=created, is_new=True) if created.state not in OPEN_STATES else None
     if _is_waiting(view, requested) or view.open_epoch(dataset) is not None:
         return None
     if view.dataset(dataset) is None or view.tenant(dataset.tenant) is None:
-        raise LoadError(f"{dataset} was deleted while it was being published")
+        raise LoadError(f"Dataset {dataset} was deleted while it was being published.")
     serving = view.serving_epoch(dataset)
     for epoch in reversed(epochs):
         opened = view.entries[epoch.path].create_revision
         has_failed = epoch.state is EpochState.FAILED and not epoch.is_made_good
         if opened > requested.revision and (epoch == serving or has_failed):
             return Published(epoch=epoch, is_new=True)
-    return _with_its_set(view, requested, serving) if serving is not None else None
+    return _set_outcome(view, requested, serving) if serving is not None else None
 
 
-def _with_its_set(view: ClusterView, requested: Requested, serving: Epoch) -> Published | None:
-    """The dataset had nothing new; others of its set may have."""
+def _set_outcome(view: ClusterView, requested: Requested, serving: Epoch) -> Published | None:
+    """Return the outcome for an unchanged dataset, which depends on the rest of its epoch set."""
     if switch_of(view, requested.dataset) is not None:
         return None
     for member in members_of(view, requested.dataset):
@@ -86,7 +86,10 @@ def _with_its_set(view: ClusterView, requested: Requested, serving: Epoch) -> Pu
 
 
 def _is_waiting(view: ClusterView, requested: Requested) -> bool:
-    """Whether its turn is not over. In a storm there is always some request."""
+    """Return whether the request is still pending.
+
+    Turns are compared because, under a constant stream of requests, some request is always pending.
+    """
     request = view.publish_request(requested.dataset)
     if request is None or request.turn > requested.turn:
         return False
@@ -96,19 +99,19 @@ def _is_waiting(view: ClusterView, requested: Requested) -> bool:
 def wait_published(
     mirror: Mirror, requested: Requested, timeout_seconds: float = 120.0
 ) -> Published:
-    """Wait for a request to end.
+    """Wait for a publish request to complete and return its outcome.
 
     Raises:
-        LoadError: the epoch FAILED (the message is its reason), or the dataset was deleted.
-        WaitTimedOut: it did not end in time.
+        LoadError: If the epoch failed or the dataset was deleted. The message gives the reason.
+        WaitTimedOut: If the request does not complete in time.
     """
     view = mirror.wait_for(
         lambda seen: publish_result(seen, requested) is not None,
         timeout_seconds,
-        f"the end of the publish request of {requested.dataset}",
+        f"the publish of {requested.dataset}",
     )
     result = publish_result(view, requested)
     assert result is not None
     if result.epoch.state is EpochState.FAILED:
-        raise LoadError(f"epoch {result.epoch} FAILED: {result.epoch.reason}")
+        raise LoadError(f"Epoch {result.epoch} FAILED: {result.epoch.reason}")
     return result

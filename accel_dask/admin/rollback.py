@@ -1,11 +1,11 @@
-"""Back to retained epochs, by one commit: nothing is loaded, and no source or master is asked."""
+"""Roll back to retained epochs in one commit, without involving the master or the source."""
 
 from __future__ import annotations
 
 import time
 from dataclasses import replace
 
-from accel_dask.admin.changes import despite_conflicts
+from accel_dask.admin.changes import retry_on_conflict
 from accel_dask.metastore.base import StateStore
 from accel_dask.metastore.records import commit_records
 from accel_dask.model.cluster import ClusterView
@@ -29,11 +29,13 @@ from accel_dask.model.sets import members_of
 def roll_back(
     store: StateStore, dataset: DatasetId, snapshot: str | None = None, because: str = ""
 ) -> tuple[Epoch, ...]:
-    """Undo the last switch of `dataset` and its set, or all since it served `snapshot`, and hold
-    them there. Returns the epochs that serve again; none: they are not retained, nothing changed.
+    """Roll `dataset` and its epoch set back by one switch, or to `snapshot`, and hold them there.
+
+    Return the epochs that are served again. If the earlier epochs are not retained, change nothing
+    and return an empty tuple.
 
     Raises:
-        OutcomeUnknown: the store's answer was lost; a second try might go two steps back.
+        OutcomeUnknown: If the metastore's response was lost. A retry might roll back twice.
     """
 
     def attempt(view: ClusterView) -> tuple[Epoch, ...]:
@@ -44,13 +46,13 @@ def roll_back(
         written = (change.record for change in commit.changes if isinstance(change, Put))
         return tuple(e for e in written if isinstance(e, Epoch) and e.state is EpochState.READY)
 
-    return despite_conflicts(store, attempt)
+    return retry_on_conflict(store, attempt)
 
 
 def rollback_commit(
     view: ClusterView, dataset: DatasetId, snapshot: str | None, because: str, now_ns: int
 ) -> Commit | None:
-    """What `roll_back` writes. Pure."""
+    """Return the commit that performs the rollback, or None if the epochs are not retained."""
     table, members = build_routing(view), members_of(view, dataset)
     members = tuple(member for member in members if member.dataset_id in table.datasets)
     if snapshot is None:
@@ -69,13 +71,15 @@ def rollback_commit(
         if route is None or route.snapshot_id is None:
             return None
         if snapshot is None and member.hold and _is_newer(view, route):
-            return None  # the last switch was a rollback by the source
+            return None  # The last switch was itself a rollback, loaded from the source.
         epochs = view.epochs_of(member.dataset_id)
         hold = Hold(snapshot=route.snapshot_id.snapshot, since_ns=now_ns, because=because)
         changes.append(Put(replace(member, hold=hold)))
-        changes += [change for epoch in epochs for change in _undone(epoch, route.epoch, now_ns)]
+        changes += [
+            change for epoch in epochs for change in _rollback_changes(epoch, route.epoch, now_ns)
+        ]
         failed = [e for e in epochs if e.state is EpochState.FAILED and e.number > route.epoch]
-        # The last of them is about to be the newest epoch again.
+        # The last failed epoch becomes the newest epoch again, so mark its failure as resolved.
         changes += [Put(replace(epoch, is_made_good=True)) for epoch in failed[-1:]]
         requires += [
             unchanged(view, member.path),
@@ -83,18 +87,18 @@ def rollback_commit(
             *(unchanged(view, epoch.path) for epoch in epochs if epoch.number == route.epoch),
         ]
     return Commit(
-        requirements=tuple(requires), changes=tuple(changes), because=f"{dataset} is rolled back"
+        requirements=tuple(requires), changes=tuple(changes), because=f"roll back dataset {dataset}"
     )
 
 
 def _is_newer(view: ClusterView, route: DatasetRoute) -> bool:
-    """Whether `route` has a later snapshot of the table that its dataset serves."""
+    """Return whether `route` has a later snapshot than the one that its dataset serves."""
     epoch, serving = view.epoch(route.dataset_id, route.epoch), view.serving_epoch(route.dataset_id)
     return epoch is not None and serving is not None and serving.is_older_than(epoch)
 
 
-def _undone(epoch: Epoch, target: int, now_ns: int) -> tuple[Change, ...]:
-    """What becomes of `epoch` when its dataset goes back to `target`."""
+def _rollback_changes(epoch: Epoch, target: int, now_ns: int) -> tuple[Change, ...]:
+    """Return the changes to `epoch` when its dataset rolls back to epoch `target`."""
 
     def put(state: EpochState) -> Put:
         return Put(advance(epoch, state, because=f"rolled back to epoch {target}", at_ns=now_ns))

@@ -1,4 +1,4 @@
-"""Tenants with their quotas, and users with their tokens."""
+"""Manage tenants and their quotas, and users and their tokens."""
 
 from __future__ import annotations
 
@@ -33,67 +33,75 @@ _MAY_BE_ZERO = frozenset({"cpu_guarantee_percent", "cpu_limit_percent"})
 def create_tenant(
     store: StateStore, tenant: str, quota: Quota | None = None, *, may_replace: bool = True
 ) -> dict[str, tuple[int, int]]:
-    """Create `tenant`, or replace its quota (None: the default one; of a tenant that there is, its
-    own). Returns what that changed: fields with the old and the new value.
+    """Create `tenant` or replace its quota, and return the old and new value of each changed field.
+
+    If `quota` is None, a new tenant gets the default quota and an existing tenant keeps its quota.
 
     Raises:
-        ConfigError: the name cannot be used, the quota contradicts itself, or there is such a
-            tenant already and `may_replace` is not set.
-        QuotaExceeded: a host that the tenant is on cannot promise as much, or no host has as much.
+        ConfigError: If the name or quota is invalid, or the tenant exists and `may_replace` is
+            False.
+        QuotaExceeded: If the quota does not fit on one of the tenant's hosts, or on any host.
     """
     check_name("tenant", tenant)
     if tenant.lower() in {"information_schema", "pg_catalog"}:
-        raise ConfigError(f"{tenant!r} cannot name a tenant: SQL's catalog has that schema")
+        raise ConfigError(
+            f"{tenant!r} is reserved for a system schema. Choose another tenant name."
+        )
     changed: dict[str, tuple[int, int]] = {}
 
     def decide(view: ClusterView) -> Quota:
         changed.clear()
-        known = view.tenant(TenantId(tenant))
-        wanted = quota or (known.quota if known else Quota())
-        if known is not None:
-            changed.update(_differences(known.quota, wanted))
+        existing = view.tenant(TenantId(tenant))
+        wanted = quota or (existing.quota if existing else Quota())
+        if existing is not None:
+            changed.update(_differences(existing.quota, wanted))
             if not may_replace:
-                raise ConfigError(_exists(tenant, changed))
+                raise ConfigError(_already_exists_message(tenant, changed))
         return wanted
 
     _commit_quota(store, TenantId(tenant), decide)
     return changed
 
 
-def _differences(was: Quota, now: Quota) -> dict[str, tuple[int, int]]:
+def _differences(previous: Quota, now: Quota) -> dict[str, tuple[int, int]]:
     after = asdict(now)
-    return {name: (old, after[name]) for name, old in asdict(was).items() if old != after[name]}
+    return {
+        name: (old, after[name]) for name, old in asdict(previous).items() if old != after[name]
+    }
 
 
-def _exists(tenant: str, changed: Mapping[str, tuple[int, int]]) -> str:
+def _already_exists_message(tenant: str, changed: Mapping[str, tuple[int, int]]) -> str:
     differences = ", ".join(f"{name} {old:,} -> {new:,}" for name, (old, new) in changed.items())
     return (
-        f"there is a tenant {tenant} already"
+        f"Tenant {tenant} already exists"
         + (f", and its quota would change: {differences}" if changed else " with this quota")
-        + f". Change single fields with `accel-dask tenant quota {tenant} FIELD=NUMBER`, or "
-        "replace all of them with --replace"
+        + f". Change individual fields with `accel-dask tenant quota {tenant} FIELD=NUMBER`, "
+        "or replace the whole quota with --replace."
     )
 
 
 def change_quota(store: StateStore, tenant: str, **changes: int) -> Quota:
-    """Change single fields of a tenant's quota, which takes effect at once; the quota now.
+    """Change individual fields of a tenant's quota and return the new quota.
+
+    The change takes effect immediately.
 
     Raises:
-        ConfigError: there is no such tenant or field, or the quota contradicts itself.
-        QuotaExceeded: a host that the tenant is on cannot promise as much, or no host has as much.
+        ConfigError: If the tenant or a field does not exist, or the quota is invalid.
+        QuotaExceeded: If the quota does not fit on one of the tenant's hosts, or on any host.
     """
     fields = [field.name for field in dataclass_fields(Quota)]
     unknown = sorted(changes.keys() - set(fields))
     if unknown:
         raise ConfigError(
-            f"unknown quota field {', '.join(unknown)}; known fields: {', '.join(fields)}"
+            f"Unknown quota field {', '.join(unknown)}. Valid fields: {', '.join(fields)}."
         )
 
     def changed(view: ClusterView) -> Quota:
         declared = view.tenant(TenantId(tenant))
         if declared is None:
             raise ConfigError(
-                f"there is no tenant {tenant}; create it first: accel-dask tenant create {tenant}"
+                f"Tenant {tenant} does not exist. Create it with `accel-dask tenant create "
+                f"{tenant}`."
             )
         return replace(declared.quota, **changes)
 
@@ -101,21 +109,20 @@ def change_quota(store: StateStore, tenant: str, **changes: int) -> Quota:
 
 
 def _commit_quota(
-    store: StateStore, tenant: TenantId, quota_of: Callable[[ClusterView], Quota]
+    store: StateStore, tenant: TenantId, compute_quota: Callable[[ClusterView], Quota]
 ) -> Quota:
-    """Write a quota if all promises still fit their hosts; looks again when something that was
-    counted has changed meanwhile."""
-    until = time.monotonic() + COMMIT_SECONDS
+    """Write a quota if all quotas still fit on their hosts. Retry after a concurrent change."""
+    deadline = time.monotonic() + COMMIT_SECONDS
     while True:
         view = read_view(store)
-        quota = quota_of(view)
+        quota = compute_quota(view)
         _check_quota(tenant, quota)
         check_possible(view, Tenant(tenant=tenant, quota=quota))
         commit = quota_commit(view, Tenant(tenant=tenant, quota=quota))
         try:
             commit_records(store, commit, idempotent=True)
         except CommitConflict:
-            if time.monotonic() > until:
+            if time.monotonic() > deadline:
                 raise
         else:
             return quota
@@ -123,19 +130,19 @@ def _commit_quota(
 
 def _check_quota(tenant: TenantId, quota: Quota) -> None:
     for name, value in asdict(quota).items():
-        least = 0 if name in _MAY_BE_ZERO else 1
-        if value < least:
-            raise ConfigError(f"tenant {tenant}: {name} must be at least {least}, not {value}")
+        minimum = 0 if name in _MAY_BE_ZERO else 1
+        if value < minimum:
+            raise ConfigError(f"Tenant {tenant}: {name} must be at least {minimum}, not {value}.")
     if quota.cpu_weight > MAX_CPU_WEIGHT:
         raise ConfigError(
-            f"tenant {tenant}: cpu_weight must be at most {MAX_CPU_WEIGHT}, not {quota.cpu_weight}"
+            f"Tenant {tenant}: cpu_weight must be at most {MAX_CPU_WEIGHT}, not {quota.cpu_weight}."
         )
     if quota.shard_bytes_per_host <= 0:
         raise ConfigError(
-            f"tenant {tenant}: executor_memory_bytes ({quota.executor_memory_bytes / MIB:,.1f} "
-            "MiB) leaves nothing of memory_bytes_per_host "
-            f"({quota.memory_bytes_per_host / MIB:,.1f} MiB) for data; lower the former, "
-            "or raise the latter"
+            f"Tenant {tenant}: executor_memory_bytes ({quota.executor_memory_bytes / MIB:,.1f} "
+            f"MiB) uses all of memory_bytes_per_host ({quota.memory_bytes_per_host / MIB:,.1f} "
+            "MiB) and leaves no memory for data. Lower executor_memory_bytes or raise "
+            "memory_bytes_per_host."
         )
 
 
@@ -146,84 +153,97 @@ def create_user(
     *,
     may_replace: bool = True,
 ) -> str:
-    """Give `name` access to `tenant`'s data; the token.
+    """Create a user with access to `tenant`'s data, and return the user's token.
 
     Raises:
-        ConfigError: there is no such tenant, or the name is another tenant's user, or a user's
-            whose token must not be replaced.
+        ConfigError: If the tenant does not exist, the name belongs to a user of another tenant, or
+            the user exists and `may_replace` is False.
     """
     token = secrets.token_urlsafe(24)
-    made = User.with_token(name, TenantId(tenant), token)
+    new_user = User.with_token(name, TenantId(tenant), token)
 
     def decide(view: ClusterView) -> Decided:
-        if view.tenant(made.tenant) is None:
+        if view.tenant(new_user.tenant) is None:
             raise ConfigError(
-                f"there is no tenant {tenant}; create it first: accel-dask tenant create {tenant}"
+                f"Tenant {tenant} does not exist. Create it with `accel-dask tenant create "
+                f"{tenant}`."
             )
-        known = view.find(User, user_path(name))
-        if known is not None and known.tenant != tenant:
-            raise ConfigError(f"user {name} belongs to another tenant; choose another name")
-        if known is not None and not may_replace:
+        existing = view.find(User, user_path(name))
+        if existing is not None and existing.tenant != tenant:
+            raise ConfigError(f"User {name} belongs to another tenant. Choose another name.")
+        if existing is not None and not may_replace:
             raise ConfigError(
-                f"there is a user {name} already; for another token: "
-                f"accel-dask user rotate-token {name}"
+                f"User {name} already exists. To issue a new token, run `accel-dask user "
+                f"rotate-token {name}`."
             )
-        return made, (unchanged(view, tenant_path(made.tenant)), unchanged(view, made.path))
+        return new_user, (
+            unchanged(view, tenant_path(new_user.tenant)),
+            unchanged(view, new_user.path),
+        )
 
-    change(store, f"user {name} of tenant {tenant}", decide)
+    change(store, f"create user {name} of tenant {tenant}", decide)
     return token
 
 
 def rotate_token(store: StateStore, name: str, *, keep_old_seconds: float = 0) -> str:
-    """Give the user `name` another token. The old one, and sessions that were opened with it, are
-    accepted for `keep_old_seconds` more; with 0 they are refused as soon as the gateways know.
+    """Issue and return a new token for the user `name`.
+
+    The old token and its sessions stay valid for `keep_old_seconds`. With 0, they are rejected as
+    soon as the gateways see the change.
 
     Raises:
-        ConfigError: there is no such user.
+        ConfigError: If the user does not exist.
     """
     token = secrets.token_urlsafe(24)
 
     def decide(view: ClusterView) -> Decided:
         user = view.find(User, user_path(name))
         if user is None:
-            raise ConfigError(f"there is no user {name}; `accel-dask user list` has them all")
+            raise ConfigError(
+                f"User {name} does not exist. Run `accel-dask user list` to see all users."
+            )
         now_ms = int(time.time() * 1000)
         rotated = user.rotated(token, now_ms, int(keep_old_seconds * 1000))
         return rotated, (unchanged(view, user.path),)
 
-    change(store, f"user {name} has another token", decide)
+    change(store, f"rotate the token of user {name}", decide)
     return token
 
 
 def delete_user(store: StateStore, name: str) -> TenantId:
-    """Take away the user `name`, who is refused as soon as the gateways know; the tenant of it.
+    """Delete the user `name` and return the user's tenant.
+
+    Gateways reject the user as soon as they see the change.
 
     Raises:
-        ConfigError: there is no such user.
+        ConfigError: If the user does not exist.
     """
     user = read_view(store).find(User, user_path(name))
     if user is None:
-        raise ConfigError(f"there is no user {name}; `accel-dask user list` has them all")
+        raise ConfigError(
+            f"User {name} does not exist. Run `accel-dask user list` to see all users."
+        )
     delete_record(store, user.path)
     return user.tenant
 
 
 @dataclass(frozen=True, slots=True)
 class Holdings:
-    """What a tenant has, and loses when it is deleted."""
+    """The users and datasets that belong to a tenant and are deleted with it."""
 
     users: tuple[str, ...]
     datasets: tuple[DatasetId, ...]
 
 
 def holdings(store: StateStore, tenant: str) -> Holdings:
-    """
+    """Return the users and datasets of `tenant`.
+
     Raises:
-        ConfigError: there is no such tenant.
+        ConfigError: If the tenant does not exist.
     """
     view = read_view(store)
     if view.tenant(TenantId(tenant)) is None:
-        raise ConfigError(f"there is no tenant {tenant}")
+        raise ConfigError(f"Tenant {tenant} does not exist.")
     return _holdings(view, tenant)
 
 
@@ -235,22 +255,25 @@ def _holdings(view: ClusterView, tenant: str) -> Holdings:
 
 
 def delete_tenant(store: StateStore, tenant: str) -> Holdings:
-    """Take `tenant` away with its users and datasets, and return what it had. Done in steps, of
-    which the first lets nobody in any more; what is left after a failure goes with the next try.
+    """Delete `tenant` with its users and datasets, and return what was deleted.
+
+    The deletion is not atomic. Users are deleted first, so access ends first. After a failure, call
+    this function again to finish.
 
     Raises:
-        ConfigError: there is no such tenant.
+        ConfigError: If the tenant does not exist.
     """
-    held = holdings(store, tenant)
-    _delete_all(store, held)
+    resources = holdings(store, tenant)
+    _delete_all(store, resources)
     delete_record(store, tenant_path(TenantId(tenant)))
-    # What was added meanwhile must not be a later tenant's of that name. From here on nothing is.
+    # Delete anything that was added concurrently, so that a later tenant with the same name does
+    # not inherit it. Nothing more can be added now that the tenant's record is gone.
     _delete_all(store, _holdings(read_view(store), tenant))
-    return held
+    return resources
 
 
-def _delete_all(store: StateStore, held: Holdings) -> None:
-    for user in held.users:
+def _delete_all(store: StateStore, resources: Holdings) -> None:
+    for user in resources.users:
         delete_record(store, user_path(user))
-    for dataset in held.datasets:
+    for dataset in resources.datasets:
         delete_record(store, dataset_path(dataset))

@@ -1,1 +1,1 @@
-"""The `accel-dask` command. Entry: `main`."""
+"""The `accel-dask` command line. Start at `main`."""

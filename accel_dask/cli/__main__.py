@@ -1,4 +1,4 @@
-"""`python -m accel_dask.cli`."""
+"""Entry point for `python -m accel_dask.cli`."""
 
 from __future__ import annotations
 

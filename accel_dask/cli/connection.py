@@ -1,4 +1,4 @@
-"""Which cluster a command is for: that of `--config`, of `ACCEL_CONFIG`, else the local one."""
+"""Select the cluster for a command: `--config`, then `ACCEL_CONFIG`, then the local cluster."""
 
 from __future__ import annotations
 
@@ -16,9 +16,10 @@ from accel_dask.metastore.base import StateStore
 
 @contextmanager
 def cluster_store(config: Path | None) -> Iterator[StateStore]:
-    """The state store of the cluster of a settings file; of the local one, if none is given.
+    """Open the metastore of the selected cluster.
 
-    Raises ConfigError: no cluster runs here, or the file cannot be read.
+    Raises:
+        ConfigError: If the local cluster is not running or the settings file cannot be read.
     """
     from accel_dask.metastore.connect import open_store
 
@@ -27,13 +28,13 @@ def cluster_store(config: Path | None) -> Iterator[StateStore]:
 
 
 def settings_file(config: Path | None) -> Path | None:
-    """The file that names the cluster; None: the local cluster is meant."""
+    """Return the selected settings file, or None if the local cluster is selected by default."""
     named = config or os.environ.get("ACCEL_CONFIG")
     return Path(named) if named else None
 
 
 def is_local(config: Path | None) -> bool:
-    """Whether the cluster that `accel-dask up` started is meant, also by its settings file."""
+    """Return whether the selected cluster is the local one that `accel-dask up` starts."""
     named = settings_file(config)
     if named is None:
         return True
@@ -42,23 +43,27 @@ def is_local(config: Path | None) -> bool:
 
 
 def settings_of(config: Path | None) -> Settings:
-    """
-    Raises ConfigError: no cluster runs here, or the file cannot be read.
+    """Return the settings of the selected cluster.
+
+    Raises:
+        ConfigError: If the local cluster is not running or the settings file cannot be read.
     """
     return load_settings(settings_file(config) or require_current().config_file)
 
 
 def find_gateway(config: Path | None) -> str:
-    """The address of a gateway of the cluster.
+    """Return the Flight SQL URL of one of the selected cluster's gateways.
 
-    Raises ConfigError: it has none, or no cluster runs here.
+    Raises:
+        ConfigError: If the cluster has no gateway or the local cluster is not running.
     """
     if is_local(config):
         current = find_current()
         if current is None:
             raise ConfigError(
-                "no local cluster runs (start one with `accel-dask up`); for another's gateway "
-                "give --gateway, --user and --token-file, or ACCEL_URL, ACCEL_USER and ACCEL_TOKEN"
+                "No local cluster is running. Start one with `accel-dask up`. To use a remote "
+                "cluster, pass --gateway, --user and --token-file, or set ACCEL_URL, "
+                "ACCEL_USER and ACCEL_TOKEN."
             )
         return current.gateways[0]
     from accel_dask.metastore.records import read_view
@@ -67,5 +72,5 @@ def find_gateway(config: Path | None) -> str:
     with cluster_store(config) as store:
         addresses = [g.address for g in read_view(store).records(Gateway)]
     if not addresses:
-        raise ConfigError("the cluster has no gateway at the moment; start one, or name --gateway")
+        raise ConfigError("The cluster has no running gateway. Start a gateway or pass --gateway.")
     return addresses[0]

@@ -1,4 +1,4 @@
-"""The commands `drill ...`."""
+"""The `drill` commands."""
 
 from __future__ import annotations
 
@@ -19,33 +19,47 @@ from accel_dask.cli.terminal import (
 from accel_dask.client.connection_file import find_current
 from accel_dask.demo.drill.workload import Attack
 
-drills = typer.Typer(help="Drills on the running cluster.", no_args_is_help=True)
+drills = typer.Typer(help="Run stress tests against a running cluster.", no_args_is_help=True)
 
 
 @drills.command("noisy-neighbour")
 def noisy_neighbour(
     attack: Annotated[
-        list[Attack] | None, typer.Option(help="Only this one; may be repeated.")
+        list[Attack] | None,
+        typer.Option(help="Run only this attack. Can be repeated. Default: all attacks."),
     ] = None,
-    rows: Annotated[int, typer.Option(help="Rows of each tenant.", min=1000)] = 6_000_000,
-    seconds: Annotated[float, typer.Option(help="Length of each measurement.", min=1.0)] = 15.0,
-    rate: Annotated[float, typer.Option(help="The victim's queries per second.", min=1.0)] = 30.0,
+    rows: Annotated[
+        int, typer.Option(help="Number of rows to generate for each tenant.", min=1000)
+    ] = 6_000_000,
+    seconds: Annotated[
+        float, typer.Option(help="Duration of each measurement, in seconds.", min=1.0)
+    ] = 15.0,
+    rate: Annotated[
+        float, typer.Option(help="Queries per second that the victim tenant runs.", min=1.0)
+    ] = 30.0,
     plot: Annotated[
-        Path | None, typer.Option(help="Save a picture: .png, .svg or .pdf (needs the extra plot).")
+        Path | None,
+        typer.Option(help="Save a chart as .png, .svg or .pdf. Requires the plot extra."),
     ] = None,
     json_file: Annotated[
-        Path | None, typer.Option("--json", help="Save all figures; - prints them instead.")
+        Path | None,
+        typer.Option(
+            "--json", help="Save the measurements to this JSON file, or print them with -."
+        ),
     ] = None,
     directory: Annotated[
         Path | None,
-        typer.Option(help="Where to write the data, if hosts do not share this machine's /tmp."),
+        typer.Option(
+            help="Directory for the generated data. All hosts must be able to read it. "
+            "Default: a temporary directory."
+        ),
     ] = None,
     config: ConfigOption = None,
 ) -> None:
-    """Attack the running cluster as one tenant and measure what another one sees of it.
+    """Measure how an overloaded tenant affects the latency of another tenant.
 
-    Makes two tenants with synthetic data and takes them away again. Exit code 1 if a limit did not
-    hold.
+    Creates two temporary tenants with synthetic data, overloads the cluster from one, and measures
+    the queries of the other. Exits with code 1 if a limit is exceeded.
     """
     from accel_dask.demo.drill.drill import Plan
     from accel_dask.demo.drill.plot import check_can_plot
@@ -75,10 +89,10 @@ def noisy_neighbour(
         )
         try:
             site.set_up()
-            has_held = show_drill(site, plan, out, plot=plot, json_file=json_file)
-            exit_code = 0 if has_held else 1
+            has_passed = show_drill(site, plan, out, plot=plot, json_file=json_file)
+            exit_code = 0 if has_passed else 1
         finally:
-            ignore_interrupts()  # a second Ctrl-C must not leave the tenants behind
+            ignore_interrupts()  # A second Ctrl-C must not interrupt the cleanup.
             site.take_down()
     if exit_code:
         raise typer.Exit(exit_code)

@@ -1,4 +1,4 @@
-"""The tokens of users of the local cluster, kept for its commands."""
+"""Save the tokens of the local cluster's users, so that commands can log in automatically."""
 
 from __future__ import annotations
 
@@ -18,59 +18,66 @@ from accel_dask.system.access import read_token
 def credentials(
     user: str | None, token: str | None, config: Path | None, gateway: str | None = None
 ) -> tuple[str, str]:
-    """User and token: what is given, else what is known of the local cluster. What is known goes
-    to no other cluster's gateway.
+    """Return the user name and token, using saved values for those that were not given.
 
-    Raises ConfigError: no user is named and not one is known, no token of this one is kept, or the
-        local cluster is meant and does not run.
+    Saved tokens are never sent to a gateway of another cluster.
+
+    Raises:
+        ConfigError: If the user or token cannot be determined, or the local cluster is selected but
+            is not running.
     """
     current = find_current() if connection.is_local(config) else None
     if current is None and gateway is None and connection.is_local(config):
         current = require_current()
     if current is not None and gateway is not None and not current.has_gateway(gateway):
         current = None
-    known = current.tokens if current is not None else {}
+    saved = current.tokens if current is not None else {}
     if user is None and current is not None:
         user = current.default_user
     if user is None:
-        raise ConfigError(_who(tuple(known), is_local=connection.is_local(config)))
-    token = token or known.get(user)
+        raise ConfigError(_missing_user_message(tuple(saved), is_local=connection.is_local(config)))
+    token = token or saved.get(user)
     if token is None:
-        kept = f" (there are those of {', '.join(known)})" if known else ""
+        hint = f" (tokens are saved for {', '.join(saved)})" if saved else ""
         raise ConfigError(
-            f"no token of user {user} is kept here{kept}; give --token-file or ACCEL_TOKEN"
+            f"No token is saved for user {user}{hint}. Pass --token-file or set ACCEL_TOKEN."
         )
     return user, token
 
 
-def _who(known: tuple[str, ...], *, is_local: bool) -> str:
-    """What to tell who has not said who asks."""
-    if known:
+def _missing_user_message(saved: tuple[str, ...], *, is_local: bool) -> str:
+    """Return the error message for a command that needs a user but was given none."""
+    if saved:
         return (
-            f"who asks? Users {', '.join(known)} are known here, and they are of several tenants: "
-            f"add --user {known[0]}, or set ACCEL_USER={known[0]}"
+            f"Specify a user, because the saved users ({', '.join(saved)}) belong to different "
+            f"tenants. For example, pass --user {saved[0]} or set ACCEL_USER={saved[0]}."
         )
     if is_local:
         return (
-            "no user is known here; create a tenant (accel-dask tenant create NAME), or give "
-            "--user and --token-file"
+            "No user is saved on this machine. Create a tenant with `accel-dask tenant create "
+            "NAME`, or pass --user and --token-file."
         )
-    return "name the --user, or set ACCEL_USER, and give --token-file or ACCEL_TOKEN"
+    return (
+        "Specify a user and token. Pass --user and --token-file, or set ACCEL_USER and ACCEL_TOKEN."
+    )
 
 
 def read_given_token(token: str | None, file: Path | None) -> str | None:
-    """The token that `--token` or `--token-file` gives; None: neither does.
+    """Return the token from `--token` or `--token-file`, or None if neither was given.
 
-    Raises ConfigError: the file cannot be read, or holds none.
+    Raises:
+        ConfigError: If the file cannot be read or is empty.
     """
-    if token == "-":  # noqa: S105 - whoever runs the command is to be asked
+    if token == "-":  # noqa: S105 - "-" means prompt
         return str(typer.prompt("token", hide_input=True, err=True))
     return token or (read_token(str(file)) if file else None)
 
 
 def keep_token(user: str, token: str, tenant: str | None = None) -> None:
-    """Keep a user's token for commands on this machine, in a file that its owner alone reads.
-    `tenant`: None: as it is known."""
+    """Save a user's token in a file that only its owner can read.
+
+    If `tenant` is None, the saved tenant of the user is left unchanged.
+    """
     current = require_current()
     tenants = current.tenants | ({user: tenant} if tenant else {})
     _write(replace(current, tokens={**current.tokens, user: token}, tenants=tenants))
@@ -84,7 +91,7 @@ def forget_tokens(users: Sequence[str]) -> None:
 
 
 def _write(current: Current) -> None:
-    """For the commands of today, and for the cluster's next start."""
+    """Write the tokens to the connection file and, for the next start, to the cluster directory."""
     write_current(current)
     file = Path(current.directory) / "tokens"
     file.touch(mode=0o600)
@@ -93,7 +100,7 @@ def _write(current: Current) -> None:
 
 
 def read_tokens(directory: Path) -> tuple[dict[str, str], dict[str, str]]:
-    """Tokens and tenants by user, as the cluster of this directory keeps them."""
+    """Return the tokens and the tenants that are saved in `directory`, each keyed by user."""
     file = directory / "tokens"
     lines = [line.split() for line in file.read_text().splitlines()] if file.exists() else []
     return {line[0]: line[1] for line in lines}, {

@@ -1,4 +1,4 @@
-"""The command `logs`: what the processes of the local cluster wrote."""
+"""The `logs` command, which shows the logs of the local cluster's processes."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from accel_dask.cli.terminal import console, examples
 from accel_dask.client.connection_file import find_current, home
 from accel_dask.errors import ConfigError
 
-_LOOK_SECONDS = 0.25
+_POLL_SECONDS = 0.25
 
 LOGS_EXAMPLES = examples(
     "accel-dask logs", "accel-dask logs scheduler --follow", "accel-dask logs worker-0 -n 500"
@@ -23,14 +23,22 @@ LOGS_EXAMPLES = examples(
 
 def logs(
     process: Annotated[
-        str, typer.Argument(metavar="[PROCESS]", help="scheduler, worker-0, ...; default: all.")
+        str,
+        typer.Argument(
+            metavar="[PROCESS]", help="Process name, such as scheduler or worker-0. Default: all."
+        ),
     ] = "",
-    lines: Annotated[int, typer.Option("--lines", "-n", help="Lines of each log.", min=0)] = 20,
+    lines: Annotated[
+        int, typer.Option("--lines", "-n", help="Number of lines to show from each log.", min=0)
+    ] = 20,
     follow: Annotated[
-        bool, typer.Option("--follow", "-f", help="Go on with what is added, until Ctrl-C.")
+        bool, typer.Option("--follow", "-f", help="Keep printing new lines until Ctrl-C.")
     ] = False,
 ) -> None:
-    """Show the end of the logs of the local cluster, also of one that has stopped."""
+    """Show the logs of the local cluster.
+
+    This also works after the cluster has stopped.
+    """
     files = _files(process)
     for file in files:
         if len(files) > 1:
@@ -44,8 +52,10 @@ def logs(
 
 
 def _files(process: str) -> list[Path]:
-    """
-    Raises ConfigError: there are no logs, or none of that process.
+    """Return the log file of `process`, or all log files if `process` is empty.
+
+    Raises:
+        ConfigError: If no such log exists.
     """
     current = find_current()
     directory = Path(current.directory) if current else home() / "cluster"
@@ -54,18 +64,18 @@ def _files(process: str) -> list[Path]:
     if (home() / "up.log").exists():
         files["up"] = home() / "up.log"
     if not files:
-        raise ConfigError(f"there are no logs in {directory}; start a cluster with `accel-dask up`")
-    if process and process not in files:
         raise ConfigError(
-            f"there is no log of {process!r}; processes with a log: {', '.join(files)}"
+            f"No logs were found in {directory}. Start a cluster with `accel-dask up`."
         )
+    if process and process not in files:
+        raise ConfigError(f"No log was found for {process!r}. Available logs: {', '.join(files)}.")
     return [files[process]] if process else list(files.values())
 
 
 def _follow(files: list[Path]) -> None:
     ends = {file: file.stat().st_size for file in files}
     while True:
-        time.sleep(_LOOK_SECONDS)
+        time.sleep(_POLL_SECONDS)
         for file in files:
             with file.open("rb") as log:
                 log.seek(ends[file] if file.stat().st_size >= ends[file] else 0)

@@ -1,7 +1,7 @@
 """The `accel-dask` command.
 
-Its modules import what signatures need. What a command works with it imports itself, so that nobody
-waits for what another command needs.
+To keep startup fast, command modules import at the top only what their signatures need. Each
+command imports its other dependencies when it runs.
 """
 
 from __future__ import annotations
@@ -34,15 +34,15 @@ from accel_dask.system.logs import redact_logs
 
 app = typer.Typer(
     name="accel-dask",
-    help="A fast, fair, never-wrong in-memory serving layer above a lakehouse.",
+    help="Serve lakehouse tables from memory over Flight SQL, PostgreSQL and MySQL protocols.",
     no_args_is_help=True,
     pretty_exceptions_enable=False,
-    rich_markup_mode=None,  # helps and usage errors are printed as they are written
+    rich_markup_mode=None,  # Print help and usage errors as plain text.
 )
 
 
-def _show_version(is_asked: bool) -> None:
-    if is_asked:
+def _show_version(is_requested: bool) -> None:
+    if is_requested:
         terminal.console.print(f"accel-dask {__version__}")
         raise typer.Exit
 
@@ -58,10 +58,12 @@ def _show_version(is_asked: bool) -> None:
 def options(
     version: Annotated[
         bool,
-        typer.Option("--version", callback=_show_version, is_eager=True, help="Show it and exit."),
+        typer.Option(
+            "--version", callback=_show_version, is_eager=True, help="Show the version and exit."
+        ),
     ] = False,
 ) -> None:
-    """A fast, fair, never-wrong in-memory serving layer above a lakehouse."""
+    """Handle the options that precede a command."""
     del version
 
 
@@ -87,19 +89,19 @@ app.add_typer(configs, name="config")
 
 
 def _hide_token(arguments: list[str]) -> None:
-    """Go on as a process without the token among its arguments: everybody may read those."""
+    """Re-execute with `--token` moved to the environment, because any user can read arguments."""
     for at, argument in enumerate(arguments):
         name, equals, token = argument.partition("=")
         after = at + 1 if equals else at + 2
         token = token or "".join(arguments[at + 1 : after])
         if name == "--token" and token.strip("-"):
-            left = [sys.executable, "-m", "accel_dask.cli", *arguments[:at], *arguments[after:]]
+            argv = [sys.executable, "-m", "accel_dask.cli", *arguments[:at], *arguments[after:]]
             environ = {**os.environ, "ACCEL_TOKEN": token}
-            os.execve(sys.executable, left, environ)  # noqa: S606 - ourselves
+            os.execve(sys.executable, argv, environ)  # noqa: S606 - re-executes this program
 
 
 def main() -> None:
-    """Entry point: errors of ours are one line, not a traceback."""
+    """Run the command line, and print an AccelError as a one-line message without a traceback."""
     _hide_token(sys.argv[1:])
     redact_logs()
     logging.basicConfig(level=os.environ.get("ACCEL_LOG", "WARNING"))

@@ -1,4 +1,4 @@
-"""Options that several commands have, and how the text of an option is read."""
+"""Options that several commands share, and parsers for option values."""
 
 from __future__ import annotations
 
@@ -22,13 +22,13 @@ ConfigOption = Annotated[
     Path | None,
     typer.Option(
         "--config",
-        help="Settings file of the cluster (default: ACCEL_CONFIG, else the local cluster).",
+        help="Settings file of the cluster. Default: $ACCEL_CONFIG, or else the local cluster.",
     ),
 ]
 
 
 def _dataset_names(incomplete: str) -> list[str]:
-    """For the shell's completion, which must never fail."""
+    """Return matching dataset names for shell completion, or none if the cluster is unavailable."""
     from accel_dask.cli.connection import cluster_store
     from accel_dask.metastore.records import read_view
     from accel_dask.model.datasets.dataset import Dataset
@@ -44,71 +44,79 @@ def _dataset_names(incomplete: str) -> list[str]:
 DatasetArgument = Annotated[
     str, typer.Argument(help="TENANT.DATASET", autocompletion=_dataset_names)
 ]
-JsonOption = Annotated[bool, typer.Option("--json", help="As JSON, for other programs.")]
-TimeoutOption = Annotated[float, typer.Option(help="Seconds to wait.", min=0)]
-YesOption = Annotated[bool, typer.Option("--yes", "-y", help="Do not ask.")]
+JsonOption = Annotated[bool, typer.Option("--json", help="Print JSON.")]
+TimeoutOption = Annotated[float, typer.Option(help="Maximum time to wait, in seconds.", min=0)]
+YesOption = Annotated[bool, typer.Option("--yes", "-y", help="Do not prompt for confirmation.")]
 UserOption = Annotated[
     str | None,
     typer.Option(
-        envvar="ACCEL_USER", help="Default: the one known here, if all are of one tenant."
+        envvar="ACCEL_USER",
+        help="User name. Optional if all users saved on this machine belong to one tenant.",
     ),
 ]
 TokenOption = Annotated[
     str | None,
     typer.Option(
         envvar="ACCEL_TOKEN",
-        help="Default: the one kept here. Others may see it in their list of processes for a "
-        "moment, and your shell remembers it: better name a --token-file, set ACCEL_TOKEN, or "
-        "write - to be asked.",
+        help="The user's token, or - to be prompted. Default: the token saved on this machine. "
+        "Prefer --token-file or ACCEL_TOKEN, because arguments are visible in the process list "
+        "and shell history.",
     ),
 ]
 TokenFileOption = Annotated[
-    Path | None, typer.Option(envvar="ACCEL_TOKEN_FILE", help="A file with nothing but the token.")
+    Path | None,
+    typer.Option(envvar="ACCEL_TOKEN_FILE", help="File that contains the user's token."),
 ]
 
 
 def dataset_id_of(text: str) -> DatasetId:
-    """TENANT.DATASET. Raises ConfigError: it is none."""
+    """Parse TENANT.DATASET, or raise ConfigError."""
     tenant, dot, name = text.partition(".")
     if not (tenant and dot and name):
-        raise ConfigError(f"{text!r} does not name a dataset; write TENANT.DATASET")
+        raise ConfigError(f"{text!r} is not a valid dataset name. Use the form TENANT.DATASET.")
     return DatasetId(TenantId(tenant), name)
 
 
 def key_value(text: str) -> tuple[str, str]:
-    """KEY=VALUE; the value may have further "=". Raises ConfigError: it has none."""
+    """Parse KEY=VALUE, or raise ConfigError. The value may contain "="."""
     key, equals, value = text.partition("=")
     if not equals:
-        raise ConfigError(f"{text!r}: write KEY=VALUE")
+        raise ConfigError(f"Expected KEY=VALUE, but got {text!r}.")
     return key, value
 
 
 def names_of(text: str) -> tuple[str, ...]:
-    """A list with commas."""
+    """Parse a comma-separated list of names."""
     return tuple(name.strip() for name in text.split(",") if name.strip())
 
 
 def number_of(field: str, value: str) -> int:
-    """The value of a field. Raises ConfigError: it is no whole number."""
+    """Parse the value of `field` as an integer, or raise ConfigError."""
     try:
         return int(value)
     except ValueError as error:
-        raise ConfigError(f"{field} must be a whole number, not {value!r}") from error
+        raise ConfigError(f"{field} must be an integer, not {value!r}.") from error
 
 
-def size_of(field: str, text: str, plain: int = 1) -> int:
-    """Bytes: 512MiB, 2GiB or 1.5GB. A number alone counts `plain` bytes each. Raises ConfigError:
-    it is no size."""
+def size_of(field: str, text: str, default_unit: int = 1) -> int:
+    """Parse a size such as 512MiB or 1.5GB into bytes, or raise ConfigError.
+
+    A number without a unit is multiplied by `default_unit`.
+    """
     match = _SIZE.fullmatch(text.strip())
-    if match is None or (unit := match[2].lower()) not in _UNITS | {"": plain}:
-        raise ConfigError(f"{field}: {text!r} is not a size; write 512MiB or 2GiB")
-    return int(Decimal(match[1]) * (_UNITS | {"": plain})[unit])
+    if match is None or (unit := match[2].lower()) not in _UNITS | {"": default_unit}:
+        raise ConfigError(
+            f"{field}: {text!r} is not a valid size. Use a value such as 512MiB or 2GiB."
+        )
+    return int(Decimal(match[1]) * (_UNITS | {"": default_unit})[unit])
 
 
 def seconds_of(option: str, text: str) -> int:
-    """A duration such as 90s, 30m, 24h or 7d. Raises ConfigError: it is none."""
+    """Parse a duration such as 90s, 30m, 24h or 7d into seconds, or raise ConfigError."""
     units = {"s": 1, "m": 60, "h": 3600, "d": 86400}
     number, unit = text[:-1], units.get(text[-1:])
     if unit is None or not number.isdecimal():
-        raise ConfigError(f"{option}: {text!r} is not a duration; write 90s, 30m, 24h or 7d")
+        raise ConfigError(
+            f"{option}: {text!r} is not a valid duration. Use a value such as 90s, 30m, 24h or 7d."
+        )
     return int(number) * unit

@@ -1,4 +1,4 @@
-"""Commands that ask as a user: query, and suggest, of what was asked."""
+"""The `query` and `suggest` commands, which connect to a gateway as a user."""
 
 from __future__ import annotations
 
@@ -28,8 +28,8 @@ if TYPE_CHECKING:
 
     from accel_dask.client.transport import Answering, FlightTransport
 
-_MOST_MS: Final = 24 * 3600 * 1000
-"""The tenant's own limit on a query's time is what counts."""
+_TIMEOUT_MS: Final = 24 * 3600 * 1000
+"""Effectively no client-side timeout, so that the tenant's deadline applies."""
 
 _SHOW_TABLES: Final = re.compile(r"\s*show\s+(?:all\s+)?tables\s*;?\s*", re.IGNORECASE)
 _DESCRIBE: Final = re.compile(
@@ -57,21 +57,30 @@ def query(
     token_file: TokenFileOption = None,
     gateway: Annotated[
         str | None,
-        typer.Option(envvar="ACCEL_URL", help="grpc://host:port (default: one of the cluster's)."),
+        typer.Option(
+            envvar="ACCEL_URL",
+            help="Gateway URL, as grpc://host:port. Default: a gateway of the cluster.",
+        ),
     ] = None,
-    limit: Annotated[int, typer.Option(help="Rows to print.", min=0)] = 50,
-    csv: Annotated[bool, typer.Option("--csv", help="All rows, as CSV.")] = False,
-    explain: Annotated[bool, typer.Option("--explain", help="Show the plan instead.")] = False,
+    limit: Annotated[int, typer.Option(help="Maximum number of rows to print.", min=0)] = 50,
+    csv: Annotated[bool, typer.Option("--csv", help="Print all rows as CSV.")] = False,
+    explain: Annotated[
+        bool, typer.Option("--explain", help="Print the query plan instead of running the query.")
+    ] = False,
     tls_ca_file: Annotated[
         str | None,
-        typer.Option(envvar="ACCEL_TLS_CA_FILE", help="Who signed the gateway's certificate."),
+        typer.Option(envvar="ACCEL_TLS_CA_FILE", help="CA certificate for verifying the gateway."),
     ] = None,
     config: ConfigOption = None,
 ) -> None:
-    """Ask a question and print the answer, with where it came from."""
+    """Run a SQL query and print the result.
+
+    The last line shows how the query was served, the epochs that it read and the time that it took.
+    """
     if len(words) > 1:
         raise ConfigError(
-            f"the query came in {len(words)} parts; put it in quotes: accel-dask query 'SELECT ...'"
+            f"Expected one SQL argument, but got {len(words)}. Put the query in quotes: "
+            "accel-dask query 'SELECT ...'"
         )
     (sql,) = words
     url = gateway or connection.find_gateway(config)
@@ -94,63 +103,66 @@ def query(
                 print_listing(listing)
             return
         if csv:
-            answer, _ = _ask(transport, sql, None)
-            write_csv(answer.schema, answer.batches())
+            result, _ = _run_query(transport, sql, None)
+            write_csv(result.schema, result.batches())
         else:
-            answer = _print_first(transport, sql, limit)
+            result = _print_first(transport, sql, limit)
         out = errors if csv else console
-        out.print(_receipt_line(answer.receipt()), style="dim")
+        out.print(_receipt_line(result.receipt()), style="dim")
     finally:
         transport.close()
 
 
 def _print_first(transport: FlightTransport, sql: str, limit: int) -> Answering:
-    """Print the first `limit` rows of the answer. One more is asked for, to know whether there are
-    others, unless the tenant may not have so many.
+    """Print the first `limit` rows of the result.
+
+    One extra row is requested to detect truncation, unless that exceeds the tenant's row limit.
 
     Raises:
-        RowLimit: the tenant may not have `limit` rows either.
+        RowLimit: If `limit` rows also exceed the tenant's row limit.
     """
     from accel_dask.cli.query_output import first_rows, print_rows
 
     try:
-        answer, is_cut = _ask(transport, sql, first_rows(sql, limit + 1))
-        print_rows(answer, limit, is_cut=is_cut)
+        result, is_bounded = _run_query(transport, sql, first_rows(sql, limit + 1))
+        print_rows(result, limit, is_bounded=is_bounded)
     except RowLimit as error:
         bounded = first_rows(sql, limit)
         if bounded is None:
             raise
-        answer, is_cut = _ask(transport, sql, bounded)
-        print_rows(answer, limit, is_cut=is_cut, others=error)
-    return answer
+        result, is_bounded = _run_query(transport, sql, bounded)
+        print_rows(result, limit, is_bounded=is_bounded, limit_error=error)
+    return result
 
 
-def _ask(transport: FlightTransport, sql: str, bounded: str | None) -> tuple[Answering, bool]:
-    """The answer to `bounded`, where there is such a text, else to `sql`; and whether it is the
-    former."""
+def _run_query(transport: FlightTransport, sql: str, bounded: str | None) -> tuple[Answering, bool]:
+    """Run `bounded` if it is given and valid, or else `sql`.
 
-    def ask(text: str) -> Answering:
-        return transport.query(text, timeout_ms=_MOST_MS, headers={}, name=uuid.uuid4().hex)
+    Return the result and whether it came from `bounded`.
+    """
+
+    def run(text: str) -> Answering:
+        return transport.query(text, timeout_ms=_TIMEOUT_MS, headers={}, name=uuid.uuid4().hex)
 
     if bounded is not None:
         try:
-            return ask(bounded), True
+            return run(bounded), True
         except (InvalidQuery, UnsupportedQuery):
-            pass  # what is wrong is told of the user's own text
+            pass  # Run the original SQL, so that the error refers to the user's own text.
     try:
-        return ask(sql), False
+        return run(sql), False
     except InvalidQuery as error:
         unknown = _UNKNOWN_COLUMN.search(str(error))
         if unknown is None or f'"{unknown[1]}"' not in sql:
             raise
         raise InvalidQuery(
-            f"{error}. If it is no column but a text: those stand in single quotes, "
-            f"'{unknown[1]}', and the query around them in double ones"
+            f"{str(error).rstrip('.')}. If you meant a string, write it in single quotes, as "
+            f"'{unknown[1]}', and put the whole query in double quotes."
         ) from error
 
 
 def _listing(transport: FlightTransport, sql: str) -> pa.Table | None:
-    """What tables there are, or what columns one has, if that is asked as in DuckDB's own shell."""
+    """Return the result of SHOW TABLES or DESCRIBE, or None for any other statement."""
     import pyarrow as pa
 
     if _SHOW_TABLES.fullmatch(sql):
@@ -170,12 +182,14 @@ def _listing(transport: FlightTransport, sql: str) -> pa.Table | None:
 
 
 def _zones(transport: FlightTransport, table: str) -> dict[str, str]:
-    """The time zones in which the writer of `table` had its instants, by column. Answers have the
-    same instants in UTC."""
+    """Return the original time zone of each timestamp column of `table`.
+
+    Query results contain the same instants in UTC.
+    """
     wanted = folded(table[1:-1].replace('""', '"') if table.startswith('"') else table)
     schema = next((one for name, one in transport.tables().items() if folded(name) == wanted), ())
-    told = ((field.name, (field.metadata or {}).get(b"accel:zone", b"")) for field in schema)
-    return {name: zone.decode() for name, zone in told if zone}
+    zones = ((field.name, (field.metadata or {}).get(b"accel:zone", b"")) for field in schema)
+    return {name: zone.decode() for name, zone in zones if zone}
 
 
 def _receipt_line(receipt: dict[str, Any]) -> str:
@@ -185,15 +199,22 @@ def _receipt_line(receipt: dict[str, Any]) -> str:
 
 
 def suggest(
-    what: Annotated[
-        str, typer.Argument(metavar="[TENANT[.DATASET]]", help="Default: the user's tenant.")
+    target: Annotated[
+        str,
+        typer.Argument(
+            metavar="[TENANT[.DATASET]]",
+            help="Tenant or dataset to analyze. Default: the user's tenant.",
+        ),
     ] = "",
     user: UserOption = None,
     token: TokenOption = None,
     token_file: TokenFileOption = None,
     config: ConfigOption = None,
 ) -> None:
-    """Propose rollups from what the gateways were asked, with the time that each would save."""
+    """Suggest rollups based on the query history.
+
+    Prints the estimated time that each rollup would save and the command that creates it.
+    """
     from accel_dask.cli.suggest import ask_for_suggestions, full_datasets
     from accel_dask.metastore.records import read_view
     from accel_dask.model.datasets.rollup import MAX_ROLLUPS
@@ -201,14 +222,17 @@ def suggest(
 
     with connection.cluster_store(config) as store:
         view = read_view(store)
-    wanted, _, name = what.partition(".")
+    wanted, _, name = target.partition(".")
     users = {one.name: one.tenant for one in view.records(User)}
     given = read_given_token(token, token_file)
     user, token = credentials(user or (wanted if wanted in users else None), given, config)
     tenant = users.get(user, TenantId(user))
     if wanted and wanted != tenant:
-        raise ConfigError(f"user {user} is of tenant {tenant}, not {wanted}; give --user")
-    dataset = dataset_id_of(what) if name else None
+        raise ConfigError(
+            f"User {user} belongs to tenant {tenant}, not {wanted}. Pass --user with a user of "
+            f"{wanted}."
+        )
+    dataset = dataset_id_of(target) if name else None
     suggestions = ask_for_suggestions(view, tenant, (user, token), dataset)
     full = [
         full_dataset
@@ -217,18 +241,17 @@ def suggest(
     ]
     for key in full:
         console.print(
-            f"{key} has {MAX_ROLLUPS} rollups, the most that a dataset can have; to make room for "
-            f"others: accel-dask dataset rollup {key} --drop NAME"
+            f"{key} already has the maximum of {MAX_ROLLUPS} rollups. To make room, run: "
+            f"accel-dask dataset rollup {key} --drop NAME"
         )
     if not suggestions and not full:
-        console.print("nothing to suggest: no query of the history would read fewer rows")
+        console.print("No suggestions: no query in the history would benefit from a new rollup.")
     for suggestion in suggestions:
-        asked = suggestion.candidate
+        candidate = suggestion.candidate
         console.print(
-            f"{asked.dataset} {suggestion.rows:,} rows -> about {suggestion.rollup_rows:,}: "
-            "answers "
-            f"{asked.queries:,} queries ({len(asked.answers)} shapes) that took "
-            f"{asked.total_ms / 1000:.1f} s, of which it would save up to "
-            f"{suggestion.saved_ms / 1000:.1f} s"
+            f"{candidate.dataset}: {suggestion.rows:,} rows -> about {suggestion.rollup_rows:,}. "
+            f"Covers {candidate.queries:,} queries ({len(candidate.answers)} shapes) that took "
+            f"{candidate.total_ms / 1000:.1f} s, and would save up to "
+            f"{suggestion.saved_ms / 1000:.1f} s."
         )
         console.print(f"  {suggestion.command}")

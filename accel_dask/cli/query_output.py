@@ -1,4 +1,4 @@
-"""What `accel-dask query` asks for, and how it prints an answer."""
+"""Limit and format the results of `accel-dask query`."""
 
 from __future__ import annotations
 
@@ -23,67 +23,77 @@ if TYPE_CHECKING:
 
 _Row = tuple[str | Text, ...]
 
-_MOST_CHARACTERS: Final = 500
-"""The most that is printed of one value."""
-_PIECE: Final = re.compile(
+_MAX_CHARACTERS: Final = 500
+"""Longer values are truncated when printed."""
+_TOKEN: Final = re.compile(
     r"""--[^\n]*|/\*.*?\*/|'(?:[^']|'')*'|"(?:[^"]|"")*"|\w+|\S""", re.DOTALL
 )
-"""Comments, texts, names and symbols of a statement."""
+"""Matches one token of a statement: a comment, string, name or symbol."""
 _BOUNDED_BY: Final = frozenset(["limit", "fetch", "offset", "sample"])
 
 
 def first_rows(sql: str, count: int) -> str | None:
-    """`sql` for no more than its first `count` rows; None: it has a bound of its own, is for the
-    gateway to judge, or reads no table, which the gateway answers by itself."""
+    """Return `sql` with a LIMIT of `count` rows, or None if the statement must be sent unchanged.
+
+    A statement is sent unchanged if it has its own limit, contains several statements, or reads no
+    table.
+    """
     depth = end = 0
     is_over = reads = False
-    for found in _PIECE.finditer(sql):
-        piece = found[0].lower()
-        if piece.startswith(("--", "/*")):
+    for found in _TOKEN.finditer(sql):
+        lexeme = found[0].lower()
+        if lexeme.startswith(("--", "/*")):
             continue
-        reads |= piece == "from"
-        is_over |= piece == ";"
-        if is_over and piece != ";":
+        reads |= lexeme == "from"
+        is_over |= lexeme == ";"
+        if is_over and lexeme != ";":
             return None
         if not is_over:
-            depth += (piece in "([{") - (piece in ")]}")
+            depth += (lexeme in "([{") - (lexeme in ")]}")
             end = found.end()
-        if not depth and piece in _BOUNDED_BY:
+        if not depth and lexeme in _BOUNDED_BY:
             return None
     return f"{sql[:end]}\nLIMIT {count}" if reads else None
 
 
 def print_rows(
-    answer: Answering, limit: int, *, is_cut: bool, others: LimitExceeded | None = None
+    result: Answering, limit: int, *, is_bounded: bool, limit_error: LimitExceeded | None = None
 ) -> None:
-    """The first `limit` rows. `is_cut`: of the others one at most was asked for. `others`: there
-    are some, and this is why they were not."""
+    """Print the first `limit` rows, followed by a note if rows or values were truncated.
+
+    Args:
+        result: The result to print.
+        limit: The maximum number of rows to print.
+        is_bounded: Whether a LIMIT was added to the query, so that the total row count is unknown.
+        limit_error: The error that prevented reading further rows, if any.
+    """
     rows: list[_Row] = []
-    total, told = 0, _not_all(limit, others) if others else ""
+    total, note = 0, _limit_note(limit, limit_error) if limit_error else ""
     try:
-        for batch in answer.batches():
+        for batch in result.batches():
             rows += _rows(batch.slice(0, max(0, limit - total)))
             total += batch.num_rows
     except LimitExceeded as error:
         if total <= limit:
             raise
-        told = _not_all(limit, error)
+        note = _limit_note(limit, error)
     else:
         if total > limit:
-            of = "" if is_cut else f" of {total:,}"
-            told = f"the first {limit}{of} rows; --limit prints more, --csv all"
-    _print_fitting(answer.schema.names, rows)
-    if told:
-        console.print(told, style="dim")
-    if any(len(cell) > _MOST_CHARACTERS for row in rows for cell in row):
+            of = "" if is_bounded else f" of {total:,}"
+            note = f"Showing the first {limit}{of} rows. Use --limit for more, or --csv for all."
+    _print_fitting(result.schema.names, rows)
+    if note:
+        console.print(note, style="dim")
+    if any(len(cell) > _MAX_CHARACTERS for row in rows for cell in row):
         console.print(
-            f"values of more than {_MOST_CHARACTERS} characters are cut; --csv has them whole",
+            f"Values longer than {_MAX_CHARACTERS} characters are truncated. Use --csv for "
+            "full values.",
             style="dim",
         )
 
 
-def _not_all(limit: int, error: LimitExceeded) -> str:
-    return f"the first {limit} rows; not all can be read: {error}"
+def _limit_note(limit: int, error: LimitExceeded) -> str:
+    return f"Showing the first {limit} rows. The full result exceeds a limit: {error}"
 
 
 def print_listing(listing: pa.Table) -> None:
@@ -92,32 +102,32 @@ def print_listing(listing: pa.Table) -> None:
 
 
 def _print_fitting(names: Sequence[str], rows: Sequence[_Row]) -> None:
-    """As a table or, where that is wider than the screen, with one value a line."""
+    """Print a table, or one value per line if the table is wider than the terminal."""
     table = _table(names, rows)
     needed = console.measure(table, options=console.options.update(width=sys.maxsize)).maximum
     if needed <= console.width:
         console.print(table)
         return
     if not rows:
-        console.print(f"no rows; the columns are {', '.join(names)}")
+        console.print(f"No rows. Columns: {', '.join(names)}")
     width = max(map(cell_len, names)) + 2
     for number, row in enumerate(rows, 1):
         if len(rows) > 1:
             console.print(f"row {number}", style="bold")
         for name, cell in zip(names, row, strict=True):
-            value = Text("\n" + " " * width).join(Text.assemble(_cut(cell)).split("\n"))
+            value = Text("\n" + " " * width).join(Text.assemble(_truncate(cell)).split("\n"))
             console.print(Text.assemble((set_cell_size(name, width), "dim"), value))
 
 
 def _table(names: Iterable[str], rows: Iterable[_Row]) -> Table:
     table = Table(*names)
     for row in rows:
-        table.add_row(*map(_cut, row))
+        table.add_row(*map(_truncate, row))
     return table
 
 
 def write_csv(schema: pa.Schema, batches: Iterable[pa.RecordBatch]) -> None:
-    """All rows, to the standard output. Lists, structs and maps are JSON."""
+    """Write all rows to standard output as CSV. Lists, structs and maps are encoded as JSON."""
     import pyarrow as pa
     from pyarrow import csv
 
@@ -133,17 +143,17 @@ def write_csv(schema: pa.Schema, batches: Iterable[pa.RecordBatch]) -> None:
 def _as_json(column: pa.Array) -> pa.Array:
     import pyarrow as pa
 
-    texts = [
+    strings = [
         None
         if value is None
         else json.dumps(_for_json(value, column.type), default=str, ensure_ascii=False)
         for value in column.to_pylist()
     ]
-    return pa.array(texts, pa.string())
+    return pa.array(strings, pa.string())
 
 
 def _for_json(value: object, kind: pa.DataType) -> object:
-    """With texts as keys, and decimals as numbers where these have all their digits."""
+    """Convert a value for JSON: keys become strings, and decimals become floats if exact."""
     match value:
         case dict():
             return {name: _for_json(one, kind.field(name).type) for name, one in value.items()}
@@ -165,18 +175,18 @@ def _rows(batch: pa.RecordBatch) -> Iterable[_Row]:
 
 
 def _cells(column: pa.Array) -> list[str | Text]:
-    """Every value as it is; NULL is told from an empty text."""
+    """Format a column's values. NULL is styled so that it differs from a string."""
     import pyarrow as pa
 
     if pa.types.is_timestamp(column.type) or pa.types.is_time(column.type):
-        column = column.cast(pa.string())  # Python's own have no nanoseconds
+        column = column.cast(pa.string())  # Python's datetime would drop nanoseconds.
     elif pa.types.is_nested(column.type):
         column = _as_json(column)
     null = Text("NULL", "dim")
     return [null if value is None else str(value) for value in column.to_pylist()]
 
 
-def _cut(cell: str | Text) -> str | Text:
-    if isinstance(cell, Text) or len(cell) <= _MOST_CHARACTERS:
+def _truncate(cell: str | Text) -> str | Text:
+    if isinstance(cell, Text) or len(cell) <= _MAX_CHARACTERS:
         return cell
-    return f"{cell[:_MOST_CHARACTERS]}... ({len(cell):,} characters)"
+    return f"{cell[:_MAX_CHARACTERS]}... ({len(cell):,} characters)"

@@ -1,4 +1,4 @@
-"""The command `residency`."""
+"""The `residency` command."""
 
 from __future__ import annotations
 
@@ -23,25 +23,31 @@ RESIDENCY_EXAMPLES = examples(
     "accel-dask residency acme.sales",
     "accel-dask dataset set acme.sales \"pin_where=day >= '2025-01-01'\" guaranteed_bytes=200MiB",
 )
-_BENEFIT: Final = "benefit: seconds that queries save in an hour, for a GiB of memory"
+_BENEFIT: Final = "benefit: query seconds saved per hour, per GiB of memory"
 
 
 def residency(
     name: Annotated[
         str,
         typer.Argument(
-            metavar="[TENANT[.DATASET]]", help="With a dataset: each of its shards. Default: all."
+            metavar="[TENANT[.DATASET]]",
+            help="Tenant to show, or a dataset to list its shards. Default: all.",
         ),
     ] = "",
     more: Annotated[
-        str, typer.Option(help="Tell what so much more memory, over all hosts, would buy a tenant.")
+        str,
+        typer.Option(
+            help="Estimate the gain from giving each tenant this much more memory in total."
+        ),
     ] = "1GiB",
     as_json: JsonOption = False,
     config: ConfigOption = None,
 ) -> None:
-    """Why shards are in memory or were evicted, and what more memory would buy.
+    """Show which shards are in memory, and why.
 
-    For datasets with cold=allow, whose shards move by what they save queries."""
+    Applies to datasets with cold=allow, whose shards are loaded and evicted according to the query
+    time that they save. Also estimates the gain from more memory.
+    """
     from accel_dask.admin import find_dataset
     from accel_dask.metastore.heat import read_ledgers
     from accel_dask.metastore.records import read_view
@@ -55,30 +61,32 @@ def residency(
     if dataset:
         find_dataset(view, DatasetId(TenantId(tenant), dataset))
     elif tenant and view.tenant(TenantId(tenant)) is None:
-        raise ConfigError(f"there is no tenant {tenant}; `accel-dask tenant list` has them all")
-    told = explain(ledgers, time.time_ns(), more_bytes)
+        raise ConfigError(
+            f"Tenant {tenant} does not exist. Run `accel-dask tenant list` to see all tenants."
+        )
+    report = explain(ledgers, time.time_ns(), more_bytes)
     if dataset:
-        told = told.for_dataset(dataset)
+        report = report.for_dataset(dataset)
     if as_json:
-        print_json(to_json(told))
-    elif told.residency:
-        _print(told, more, has_shards=bool(dataset))
+        print_json(to_json(report))
+    elif report.residency:
+        _print(report, more, has_shards=bool(dataset))
     else:
         console.print(
-            f"no shards of {name or 'any dataset'} move by their benefit; they do a moment after a "
-            "publish with cold=allow and without hot_shards"
+            f"No residency data for {name or 'any dataset'}. Data appears shortly after "
+            "publishing a dataset that has cold=allow and no hot_shards."
         )
 
 
-def _print(told: ResidencyReport, more: str, *, has_shards: bool) -> None:
+def _print(report: ResidencyReport, more: str, *, has_shards: bool) -> None:
     from accel_dask.cli.status_tables import status_table
     from accel_dask.scheduler_plugin.status import tables
 
-    console.print(status_table(tables.RESIDENCY, told.residency))
-    for row in told.residency:
+    console.print(status_table(tables.RESIDENCY, report.residency))
+    for row in report.residency:
         notes = (f"{more} more would save {tables.gain(row)}", tables.residency_note(row).text)
         console.print(f" {row.qualified_name}: {'; '.join(filter(None, notes))}")
-    table, rows = (tables.SHARDS, told.shards) if has_shards else (tables.MOVES, told.moves)
+    table, rows = (tables.SHARDS, report.shards) if has_shards else (tables.MOVES, report.moves)
     if rows:
         console.print()
         console.print(status_table(table, rows))

@@ -1,4 +1,4 @@
-"""The command `config show`."""
+"""The `config show` command."""
 
 from __future__ import annotations
 
@@ -14,17 +14,20 @@ from accel_dask.cli.terminal import console
 from accel_dask.client.connection_file import find_current
 from accel_dask.config import Settings, load_settings, settings_to_toml
 
-configs = typer.Typer(help="Settings that the processes of a cluster read.", no_args_is_help=True)
+configs = typer.Typer(help="Inspect the cluster's settings.", no_args_is_help=True)
 
 
 @configs.command("show")
 def config_show(config: ConfigOption = None) -> None:
-    """Show the settings in force, as a file with the environment's changes; where no cluster runs,
-    the defaults. Secrets are masked."""
+    """Print the effective settings as TOML.
+
+    Environment variables are applied and secrets are masked. Prints the defaults if no settings
+    file is given and no local cluster is running.
+    """
     named, current = connection.settings_file(config), find_current()
     local = current.config_file if current else None
-    whose = f"of {named or 'the local cluster'}" if named or local else "the defaults"
-    console.print(f"# {whose}, with ACCEL_<SECTION>_<FIELD> as it is here")
+    origin = f"Settings of {named or 'the local cluster'}" if named or local else "Default settings"
+    console.print(f"# {origin}, including ACCEL_<SECTION>_<FIELD> overrides from this environment")
     console.print(settings_to_toml(_without_secrets(load_settings(named or local))), end="")
 
 
@@ -36,5 +39,5 @@ def _without_secrets(settings: Settings) -> Settings:
 
 
 def _masked(section: Any) -> Any:
-    texts = {name: text for name, text in asdict(section).items() if isinstance(text, str)}
-    return replace(section, **{name: masked(name, text) for name, text in texts.items()})
+    strings = {name: text for name, text in asdict(section).items() if isinstance(text, str)}
+    return replace(section, **{name: masked(name, text) for name, text in strings.items()})

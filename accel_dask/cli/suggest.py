@@ -1,4 +1,4 @@
-"""`accel-dask suggest`: rollups that would answer what was asked, and what each would save."""
+"""Find the rollups that would speed up past queries, and estimate the time that each saves."""
 
 from __future__ import annotations
 
@@ -24,8 +24,8 @@ from accel_dask.wire.flight_client import trusted_certificates
 
 log = logging.getLogger(__name__)
 
-Ask = Callable[[str], Any]
-"""The one value that a query answers with."""
+ScalarQuery = Callable[[str], Any]
+"""Runs a query and returns its single value."""
 
 _GRAIN_SECONDS: Final = {
     "minute": 60,
@@ -36,24 +36,23 @@ _GRAIN_SECONDS: Final = {
     "quarter": 7_889_400,
     "year": 31_557_600,
 }
-_LEAST_FACTOR: Final = 2
-"""A rollup with more than this share of the rows is not worth its memory."""
+_MIN_REDUCTION: Final = 2
+"""A rollup must reduce the row count by at least this factor to be worth its memory."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Suggestion:
-    """A candidate, measured."""
+    """A candidate rollup with its estimated size."""
 
     candidate: Candidate
     rows: int
-    """Rows of the dataset."""
+    """Number of rows in the dataset."""
     rollup_rows: int
-    """An estimate, over all shards."""
+    """Estimated number of rows in the rollup, summed over all shards."""
 
     @property
     def saved_ms(self) -> float:
-        """The part of the queries' time that the rollup would save, by the rows that they no longer
-        scan."""
+        """Estimated query time saved, assuming that time is proportional to the rows scanned."""
         return self.candidate.total_ms * (1 - self.rollup_rows / max(self.rows, 1))
 
     @property
@@ -65,10 +64,10 @@ class Suggestion:
 def ask_for_suggestions(
     view: ClusterView, tenant: TenantId, credentials: tuple[str, str], dataset: DatasetId | None
 ) -> tuple[Suggestion, ...]:
-    """From the history of all gateways of `view`.
+    """Return suggestions based on the query history of all gateways in `view`.
 
     Raises:
-        AccelError: no gateway answers, or the user may not ask.
+        AccelError: If no gateway is reachable or the user is not authorized.
     """
     user, token = credentials
     with ExitStack() as stack:
@@ -77,30 +76,32 @@ def ask_for_suggestions(
             try:
                 transport = FlightTransport(gateway.address, user, token, trusted_certificates())
             except ExecutorUnavailable as error:
-                log.warning("its history is left out: %s", error)
+                log.warning("Skipping the history of an unreachable gateway: %s", error)
                 continue
             gateways.append(stack.enter_context(closing(transport)))
         if not gateways:
-            raise ExecutorUnavailable("no gateway answers; see `accel-dask status`")
+            raise ExecutorUnavailable(
+                "No gateway is reachable. Run `accel-dask status` for details."
+            )
         shapes = collect_history(found.action("accel.history", {}) for found in gateways)
         return suggest(shapes, tenant, build_routing(view), gateways[0].value, dataset)
 
 
 def collect_history(histories: Iterable[Iterable[Mapping[str, Any]]]) -> tuple[AskedShape, ...]:
-    """What all gateways were asked together; answers from rollups are left out."""
+    """Merge the gateways' histories, excluding queries that a rollup already served."""
     totals: dict[str, AskedShape] = {}
     for history in histories:
-        for told in history:
-            others = told["queries"] - told["from_rollups"]
+        for entry in history:
+            others = entry["queries"] - entry["from_rollups"]
             if others <= 0:
                 continue
             known = totals.setdefault(
-                told["shape"], AskedShape(sql=told["shape"], queries=0, total_ms=0.0)
+                entry["shape"], AskedShape(sql=entry["shape"], queries=0, total_ms=0.0)
             )
-            totals[told["shape"]] = replace(
+            totals[entry["shape"]] = replace(
                 known,
                 queries=known.queries + others,
-                total_ms=known.total_ms + told["total_ms"] * others / told["queries"],
+                total_ms=known.total_ms + entry["total_ms"] * others / entry["queries"],
             )
     return tuple(totals.values())
 
@@ -109,28 +110,26 @@ def suggest(
     shapes: Sequence[AskedShape],
     tenant: TenantId,
     routing: RoutingTable,
-    ask: Ask,
+    run_query: ScalarQuery,
     dataset: DatasetId | None = None,
 ) -> tuple[Suggestion, ...]:
-    """The rollups that save most, first, and no more than their datasets have room for. None is
-    there for queries that one before it answers at least as well.
+    """Return the best rollups in order of time saved, up to each dataset's rollup limit.
 
-    Raises:
-        AccelError: the dataset could not be asked for its size.
+    Each query counts toward only the first suggestion that covers it.
     """
     context = PlanContext(tenant=tenant, routing=routing)
     measured = []
     for candidate in candidates(shapes, context):
         if dataset is not None and candidate.dataset != dataset:
             continue
-        found = _measured(candidate, routing.datasets[candidate.dataset], ask)
-        if found is not None and found.rollup_rows * _LEAST_FACTOR <= found.rows:
+        found = _measure(candidate, routing.datasets[candidate.dataset], run_query)
+        if found is not None and found.rollup_rows * _MIN_REDUCTION <= found.rows:
             measured.append(found)
-    return tuple(_chosen(measured, routing))
+    return tuple(_select(measured, routing))
 
 
 def full_datasets(routing: RoutingTable, tenant: TenantId) -> tuple[DatasetId, ...]:
-    """Datasets of `tenant` that have as many rollups as a dataset can."""
+    """Return the datasets of `tenant` that have the maximum number of rollups."""
     return tuple(
         route.dataset_id for route in routing.datasets_of(tenant) if not _room_for_rollups(route)
     )
@@ -140,15 +139,15 @@ def _room_for_rollups(route: DatasetRoute) -> int:
     return max(0, MAX_ROLLUPS - len(route.rollups))
 
 
-def _chosen(measured: list[Suggestion], routing: RoutingTable) -> Iterable[Suggestion]:
-    answered: set[tuple[DatasetId, str]] = set()
+def _select(measured: list[Suggestion], routing: RoutingTable) -> Iterable[Suggestion]:
+    covered: set[tuple[DatasetId, str]] = set()
     room = {key: _room_for_rollups(route) for key, route in routing.datasets.items()}
     while measured:
         measured = [
             left
             for suggestion in measured
             if room[suggestion.candidate.dataset]
-            and (left := _without(suggestion, answered)).candidate.answers
+            and (left := _without(suggestion, covered)).candidate.answers
             and left.saved_ms > 0
         ]
         best = max(measured, key=lambda one: one.saved_ms, default=None)
@@ -157,23 +156,26 @@ def _chosen(measured: list[Suggestion], routing: RoutingTable) -> Iterable[Sugge
         yield best
         measured.remove(best)
         room[best.candidate.dataset] -= 1
-        answered |= {(best.candidate.dataset, shape.sql) for shape in best.candidate.answers}
+        covered |= {(best.candidate.dataset, shape.sql) for shape in best.candidate.answers}
 
 
-def _without(one: Suggestion, answered: set[tuple[DatasetId, str]]) -> Suggestion:
+def _without(one: Suggestion, covered: set[tuple[DatasetId, str]]) -> Suggestion:
     candidate = one.candidate
-    left = tuple(s for s in candidate.answers if (candidate.dataset, s.sql) not in answered)
+    left = tuple(s for s in candidate.answers if (candidate.dataset, s.sql) not in covered)
     return replace(one, candidate=replace(candidate, answers=left))
 
 
-def _measured(candidate: Candidate, route: DatasetRoute, ask: Ask) -> Suggestion | None:
-    """None: nothing smaller than the data, or its size cannot be asked for within the limits."""
+def _measure(
+    candidate: Candidate, route: DatasetRoute, run_query: ScalarQuery
+) -> Suggestion | None:
+    """Estimate the size of a candidate, or return None if the sizing queries fail."""
     table = rollup_table(candidate.dataset, candidate.rollup, route.columns)
     keys = ", ".join(_sql(dimension) for dimension, _ in table.dimensions)
     name = f"{CATALOG}.{candidate.dataset.tenant}.{quoted(candidate.dataset.name)}"
     try:
-        rows = int(ask(f"SELECT count(*) FROM {name}"))  # noqa: S608 - quoted names
-        groups = int(ask(f"SELECT count(*) FROM (SELECT DISTINCT {keys} FROM {name}) AS groups"))  # noqa: S608
+        rows = int(run_query(f"SELECT count(*) FROM {name}"))  # noqa: S608 - quoted names
+        distinct = f"SELECT count(*) FROM (SELECT DISTINCT {keys} FROM {name}) AS groups"  # noqa: S608
+        groups = int(run_query(distinct))
     except AccelError:
         return None
     overlap = min(_overlap(dimension, route) for dimension, _ in table.dimensions)
@@ -188,7 +190,7 @@ def _sql(dimension: Dimension) -> str:
 
 
 def _overlap(dimension: Dimension, route: DatasetRoute) -> float:
-    """In how many shards a group is, at most, by the bounds of this dimension alone."""
+    """Estimate how many shards contain each group, from the shards' bounds on `dimension`."""
     count = max(len(route.shards), 1)
     ranges = []
     for shard in route.shards:
@@ -198,7 +200,7 @@ def _overlap(dimension: Dimension, route: DatasetRoute) -> float:
         try:
             low, high = (datetime.fromisoformat(text) for text in (bounds.lower, bounds.upper))
         except ValueError:
-            return count  # of another type than a time
+            return count  # The column is not a date or timestamp.
         ranges.append((low.timestamp(), high.timestamp()))
     unit = _GRAIN_SECONDS.get(dimension.grain, 86_400)
     if not ranges:

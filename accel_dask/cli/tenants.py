@@ -1,4 +1,4 @@
-"""The commands `tenant ...` and `user ...`."""
+"""The `tenant` and `user` commands."""
 
 from __future__ import annotations
 
@@ -36,17 +36,22 @@ from accel_dask.model.tenant import MIB, Quota, Tenant, User
 from accel_dask.scheduler_plugin.status.health import above_budget
 from accel_dask.scheduler_plugin.status.tables import mib
 
-tenants = typer.Typer(help="Tenants: who is served, within which bounds.", no_args_is_help=True)
-users = typer.Typer(help="Users: who asks for a tenant.", no_args_is_help=True)
+tenants = typer.Typer(
+    help="Manage tenants, which are teams with their own datasets, users and quota.",
+    no_args_is_help=True,
+)
+users = typer.Typer(help="Manage users and their tokens.", no_args_is_help=True)
 
 
 @tenants.command("create", epilog=examples("accel-dask tenant create acme --memory 4GiB"))
 def tenant_create(
-    name: Annotated[str, typer.Argument(help="Letters, digits, underscores.")],
+    name: Annotated[str, typer.Argument(help="Tenant name: letters, digits and underscores.")],
     memory: Annotated[
         str,
         typer.Option(
-            "--memory", "--memory-mib", help="On one host: 4GiB, 512MiB; a number alone is MiB."
+            "--memory",
+            "--memory-mib",
+            help="Memory per host, such as 4GiB or 512MiB. A plain number means MiB.",
         ),
     ] = "1GiB",
     executor_memory: Annotated[
@@ -54,32 +59,43 @@ def tenant_create(
         typer.Option(
             "--executor-memory",
             "--executor-mib",
-            help="The part of it for running queries (default: 384MiB, half of it at most).",
+            help="The part of --memory that is reserved for running queries. Default: 384MiB "
+            "or half of --memory, whichever is smaller.",
         ),
     ] = None,
-    threads: Annotated[int, typer.Option(help="DuckDB threads of an executor.")] = 2,
-    concurrency: Annotated[int, typer.Option(help="Queries at once.")] = 4,
-    deadline_ms: Annotated[int, typer.Option(help="Longest time of one query.")] = 10_000,
-    max_result_rows: Annotated[int, typer.Option(help="Rows of one answer.")] = 1_000_000,
+    threads: Annotated[int, typer.Option(help="Number of DuckDB threads per executor.")] = 2,
+    concurrency: Annotated[int, typer.Option(help="Maximum number of concurrent queries.")] = 4,
+    deadline_ms: Annotated[
+        int, typer.Option(help="Maximum duration of a query, in milliseconds.")
+    ] = 10_000,
+    max_result_rows: Annotated[
+        int, typer.Option(help="Maximum number of rows in a result.")
+    ] = 1_000_000,
     cold_memory: Annotated[
-        str, typer.Option("--cold-memory", "--cold-mib", help="Memory of a cold executor.")
+        str,
+        typer.Option(
+            "--cold-memory",
+            "--cold-mib",
+            help="Memory for the executor that performs cold reads from the source.",
+        ),
     ] = "384MiB",
     max_cold_scan: Annotated[
         str,
         typer.Option(
             "--max-cold-scan",
             "--max-cold-scan-mib",
-            help="Source files that one query may read cold.",
+            help="Maximum size of the source files that one query may read cold.",
         ),
     ] = "512MiB",
     is_replacing: Annotated[
-        bool, typer.Option("--replace", help="Replace the whole quota of a tenant that exists.")
+        bool, typer.Option("--replace", help="If the tenant exists, replace its entire quota.")
     ] = False,
     config: ConfigOption = None,
 ) -> None:
-    """Create a tenant and give it a user of the same name.
+    """Create a tenant and a user with the same name.
 
-    `accel-dask tenant quota` changes single limits later, also those that have no option here.
+    Prints the user's token. Use `accel-dask tenant quota` to change limits later, including limits
+    that have no option here.
     """
     memory_bytes = size_of("--memory", memory, MIB)
     executor_bytes = min(Quota().executor_memory_bytes, memory_bytes // 2)
@@ -99,20 +115,20 @@ def tenant_create(
         is_new = read_view(store).tenant(TenantId(name)) is None
         changed = admin.create_tenant(store, name, quota, may_replace=is_replacing)
         if not is_new:
-            console.print(f"tenant {name}: quota replaced")
+            console.print(f"Replaced the quota of tenant {name}.")
             for field, (old, new) in changed.items():
                 console.print(f"  {field}: {old:,} -> {new:,}")
-            _tell_if_above_budget(read_view(store), name)
+            _warn_if_over_budget(read_view(store), name)
             return
         token = admin.create_user(store, name, name, may_replace=False)
-    console.print(f"tenant {name} created; user {name}, token {token}")
+    console.print(f"Created tenant {name} and user {name}, token {token}")
     if connection.is_local(config):
         keep_token(name, token, tenant=name)
 
 
 @tenants.command("list")
 def tenant_list(as_json: JsonOption = False, config: ConfigOption = None) -> None:
-    """List tenants with their users, datasets and memory."""
+    """List all tenants."""
     with connection.cluster_store(config) as store:
         view = read_view(store)
     users_of = Counter(user.tenant for user in view.records(User))
@@ -129,7 +145,7 @@ def tenant_list(as_json: JsonOption = False, config: ConfigOption = None) -> Non
     if as_json:
         print_json(rows)
         return
-    table = Table("tenant", "users", "datasets", "memory on a host", "queries at once")
+    table = Table("tenant", "users", "datasets", "memory per host", "concurrency")
     for tenant in view.records(Tenant):
         table.add_row(
             tenant.tenant,
@@ -139,7 +155,7 @@ def tenant_list(as_json: JsonOption = False, config: ConfigOption = None) -> Non
             str(tenant.quota.concurrency),
         )
     if not rows:
-        console.print("there is no tenant; create one: accel-dask tenant create NAME")
+        console.print("No tenants exist. Create one with `accel-dask tenant create NAME`.")
         return
     console.print(table)
 
@@ -152,14 +168,20 @@ def tenant_list(as_json: JsonOption = False, config: ConfigOption = None) -> Non
     ),
 )
 def tenant_quota(
-    name: Annotated[str, typer.Argument(help="The tenant.")],
+    name: Annotated[str, typer.Argument(help="Tenant name.")],
     changes: Annotated[
         list[str] | None,
-        typer.Argument(help="FIELD=NUMBER, such as cpu_weight=300; sizes also as 2GiB or 512MiB."),
+        typer.Argument(
+            help="Changes as FIELD=NUMBER, such as cpu_weight=300. Sizes accept units, such as "
+            "2GiB."
+        ),
     ] = None,
     config: ConfigOption = None,
 ) -> None:
-    """Change single fields of a tenant's quota while it is served; show it."""
+    """Show or change a tenant's quota.
+
+    Changes take effect immediately.
+    """
     wanted = {
         field: size_of(field, value) if _is_size(field) else number_of(field, value)
         for field, value in map(key_value, changes or [])
@@ -172,10 +194,10 @@ def tenant_quota(
         message = f"{value:,}" + (f" ({mib(value)})" if _is_size(field) else "")
         table.add_row(field, Text(message, "bold" if field in wanted else ""))
     console.print(table)
-    _tell_if_above_budget(view, name)
+    _warn_if_over_budget(view, name)
 
 
-def _tell_if_above_budget(view: ClusterView, tenant: str) -> None:
+def _warn_if_over_budget(view: ClusterView, tenant: str) -> None:
     for problem in above_budget(view):
         if problem.subject == f"tenant {tenant}":
             console.print(f"{problem} -> {problem.advice}", style="yellow")
@@ -191,54 +213,65 @@ def tenant_delete(
     yes: YesOption = False,
     config: ConfigOption = None,
 ) -> None:
-    """Take a tenant away, with its users and datasets. Its sources keep their data."""
+    """Delete a tenant with its users and datasets.
+
+    The data at the sources is not affected.
+    """
     with connection.cluster_store(config) as store:
-        has = admin.holdings(store, name)
+        resources = admin.holdings(store, name)
         confirm(
-            f"delete tenant {name} with {counted(len(has.users), 'user')} ({listed(has.users)}) "
-            "and "
-            f"{counted(len(has.datasets), 'dataset')} ({listed(has.datasets)})?",
+            f"Delete tenant {name} with {counted(len(resources.users), 'user')} "
+            f"({listed(resources.users)}) "
+            f"and {counted(len(resources.datasets), 'dataset')} ({listed(resources.datasets)})?",
             yes,
         )
-        gone = admin.delete_tenant(store, name)
-    console.print(f"tenant {name} deleted; hosts return its memory")
+        deleted = admin.delete_tenant(store, name)
+    console.print(f"Deleted tenant {name}. Hosts will free its memory.")
     if connection.is_local(config):
-        forget_tokens(gone.users)
+        forget_tokens(deleted.users)
 
 
 @users.command("create", epilog=examples("accel-dask user create ann --tenant acme"))
 def user_create(
-    name: Annotated[str, typer.Argument(help="Name of the user.")],
+    name: Annotated[str, typer.Argument(help="User name.")],
     tenant: Annotated[
-        str | None, typer.Option(help="Whose data the user may ask for (default: the only one's).")
+        str | None,
+        typer.Option(
+            help="Tenant whose datasets the user can query. Optional if only one tenant exists."
+        ),
     ] = None,
     config: ConfigOption = None,
 ) -> None:
-    """Give somebody access to a tenant's data, and print the token."""
+    """Create a user and print the user's token."""
     with connection.cluster_store(config) as store:
         if tenant is None:
             known = [declared.tenant for declared in read_view(store).records(Tenant)]
             if len(known) != 1:
-                raise ConfigError(f"name the --tenant (known: {listed(known)})")
+                raise ConfigError(
+                    f"Specify the tenant with --tenant. Existing tenants: {listed(known)}."
+                )
             tenant = known[0]
         token = admin.create_user(store, name, tenant, may_replace=False)
-    console.print(f"user {name} of tenant {tenant}, token {token}")
+    console.print(f"Created user {name} in tenant {tenant}, token {token}")
     if connection.is_local(config):
         keep_token(name, token, tenant)
 
 
 @users.command("list")
 def user_list(as_json: JsonOption = False, config: ConfigOption = None) -> None:
-    """List users with their tenants. Tokens are not kept in the cluster."""
+    """List all users.
+
+    Tokens cannot be listed, because the cluster stores only their hashes.
+    """
     with connection.cluster_store(config) as store:
         view = read_view(store)
     current = find_current() if connection.is_local(config) else None
-    kept = current.tokens if current else {}
+    saved = current.tokens if current else {}
     rows = [
         {
             "user": user.name,
             "tenant": user.tenant,
-            "has_token_here": user.name in kept,
+            "has_token_here": user.name in saved,
             "old_token_until": _old_token_until(user),
         }
         for user in view.records(User)
@@ -246,16 +279,16 @@ def user_list(as_json: JsonOption = False, config: ConfigOption = None) -> None:
     if as_json:
         print_json(rows)
         return
-    table = Table("user", "tenant", "token kept here", "old token accepted until")
+    table = Table("user", "tenant", "token saved locally", "old token valid until")
     for row in rows:
-        is_kept = "yes" if row["has_token_here"] else ""
+        is_saved = "yes" if row["has_token_here"] else ""
         until = str(row["old_token_until"] or "")
-        table.add_row(str(row["user"]), str(row["tenant"]), is_kept, until)
-    console.print(table if rows else "there is no user")
+        table.add_row(str(row["user"]), str(row["tenant"]), is_saved, until)
+    console.print(table if rows else "No users exist.")
 
 
 def _old_token_until(user: User) -> str | None:
-    """In UTC; None: only the newest token is accepted."""
+    """Return the UTC time when the last old token expires, or None if no old token is valid."""
     until_ms = max((token.until_ms for token in user.old_tokens), default=0)
     if until_ms <= time.time() * 1000:
         return None
@@ -266,18 +299,21 @@ def _old_token_until(user: User) -> str | None:
 def user_rotate_token(
     name: Annotated[str, typer.Argument()],
     keep_old: Annotated[
-        str, typer.Option(help="How long the old token is still accepted: 24h, 30m or 7d.")
+        str, typer.Option(help="How long the old token stays valid, such as 30m, 24h or 7d.")
     ] = "0s",
     yes: YesOption = False,
     config: ConfigOption = None,
 ) -> None:
-    """Give a user another token. The old one is refused at once, or after --keep-old."""
+    """Issue a new token for a user.
+
+    The old token stops working immediately, unless --keep-old is given.
+    """
     keep_seconds = seconds_of("--keep-old", keep_old)
-    when = f"in {keep_old}" if keep_seconds else "at once"
-    confirm(f"give user {name} another token? Who uses the old one is refused {when}", yes)
+    when = f"in {keep_old}" if keep_seconds else "immediately"
+    confirm(f"Issue a new token for user {name}? The old token stops working {when}.", yes)
     with connection.cluster_store(config) as store:
         token = admin.rotate_token(store, name, keep_old_seconds=keep_seconds)
-    console.print(f"user {name}, token {token}")
+    console.print(f"Issued a new token for user {name}, token {token}")
     if connection.is_local(config):
         keep_token(name, token)
 
@@ -286,10 +322,13 @@ def user_rotate_token(
 def user_delete(
     name: Annotated[str, typer.Argument()], yes: YesOption = False, config: ConfigOption = None
 ) -> None:
-    """Take a user away: the token is refused at once. The tenant keeps its data."""
-    confirm(f"delete user {name}? Who uses the token is refused at once", yes)
+    """Delete a user.
+
+    The user's token stops working immediately. The tenant's datasets are not affected.
+    """
+    confirm(f"Delete user {name}? The token stops working immediately.", yes)
     with connection.cluster_store(config) as store:
         tenant = admin.delete_user(store, name)
-    console.print(f"user {name} of tenant {tenant} deleted")
+    console.print(f"Deleted user {name} from tenant {tenant}.")
     if connection.is_local(config):
         forget_tokens([name])

@@ -1,7 +1,7 @@
-"""The terminal: where commands print, what they ask, how they are interrupted.
+"""Terminal output, confirmation prompts and signal handling for commands.
 
-Texts are printed as they are: what looks like rich's markup in a name, a value or an error is
-shown, and so are control characters. Colour is given with a `Text` or `style=`.
+Strings are printed literally: rich markup in a name, value or error is not interpreted, and control
+characters are escaped. Use a `Text` or `style=` for color.
 """
 
 from __future__ import annotations
@@ -23,26 +23,28 @@ from rich.table import Table
 from rich.text import Text
 
 INTERRUPTED = 130
-"""Exit code of what was interrupted before it was done."""
+"""Exit code of a command that was interrupted before it finished."""
 _INTERRUPTS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 _FILE_WIDTH: Final = 250
 _CONTROL: Final = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f]")
 
 
 def visible(text: str) -> str:
-    """`text` with its control characters spelled out: printed, they would command the terminal."""
+    """Return `text` with control characters escaped, so that they cannot control the terminal."""
     return _CONTROL.sub(lambda match: f"\\x{ord(match[0]):02x}", text)
 
 
 class PlainConsole(Console):
-    """A console that takes every text literally, also in tables, titles and spinners."""
+    """A console that prints every string literally, including in tables, titles and spinners."""
 
     def __init__(self, **options: Any) -> None:
         super().__init__(markup=False, emoji=False, highlight=False, **options)
 
     def print(self, *objects: Any, **options: Any) -> None:
-        """Print as rich does, with two differences: texts are not broken into lines, so that they
-        can be copied and searched, and tables break long values rather than cutting them."""
+        """Print without wrapping strings, so that they can be copied and searched.
+
+        Long values in tables are wrapped instead of truncated.
+        """
         if all(isinstance(printed, str | Text) for printed in objects):
             options.setdefault("soft_wrap", True)
         for printed in objects:
@@ -52,7 +54,7 @@ class PlainConsole(Console):
 
     @property
     def size(self) -> ConsoleDimensions:
-        """Files and other programs take wider tables than the 80 columns that rich assumes."""
+        """The terminal's size, or a width larger than rich's 80 columns if output is redirected."""
         found = super().size
         is_known = self.is_terminal or self._width is not None or "COLUMNS" in os.environ
         return found if is_known else ConsoleDimensions(_FILE_WIDTH, found.height)
@@ -75,7 +77,7 @@ class PlainConsole(Console):
 
 
 class _PlainStatus(Status):
-    """Rich reads the markup of a spinner's text whatever its console says."""
+    """A spinner with literal text. Rich's own spinner ignores the console's `markup=False`."""
 
     def __init__(self, status: RenderableType, **options: Any) -> None:
         super().__init__(_literal(status), **options)
@@ -92,37 +94,37 @@ console: Final = PlainConsole()
 errors: Final = PlainConsole(stderr=True)
 
 
-def confirm(question: str, yes: bool) -> None:
-    """Ask before what cannot be undone, unless `yes`; a no ends the command with code 1."""
+def confirm(prompt: str, yes: bool) -> None:
+    """Prompt for confirmation unless `yes` is set. Exit with code 1 if the user declines."""
     if not yes:
-        typer.confirm(question, abort=True)
+        typer.confirm(prompt, abort=True)
 
 
 def print_json(data: object) -> None:
-    """For other programs: nothing is coloured, shortened or broken into lines."""
+    """Print `data` as JSON, without color, truncation or wrapping."""
     typer.echo(json.dumps(data, indent=2))
 
 
-def listed(names: Sequence[object], most: int = 5) -> str:
-    """The first names with commas; "none"."""
-    message = ", ".join(str(name) for name in names[:most])
-    return message + (", ..." if len(names) > most else "") if names else "none"
+def listed(names: Sequence[object], limit: int = 5) -> str:
+    """Return up to `limit` names separated by commas, or "none" if there are no names."""
+    message = ", ".join(str(name) for name in names[:limit])
+    return message + (", ..." if len(names) > limit else "") if names else "none"
 
 
 def examples(*commands: str) -> str:
-    """The end of a command's help: what one types."""
+    """Format example commands for the end of a help page."""
     return "\n".join(("\b", "Examples:", *(f"  {command}" for command in commands)))
 
 
 def ignore_interrupts() -> None:
-    """From here on, an interrupt changes nothing: what was begun is to be cleared away."""
+    """Ignore all further interrupts, so that cleanup can run to completion."""
     for number in _INTERRUPTS:
         signal.signal(number, signal.SIG_IGN)
 
 
 @contextmanager
 def until_interrupted() -> Iterator[threading.Event]:
-    """SIGTERM, a closed terminal and Ctrl-C interrupt whatever goes on."""
+    """Leave the block on Ctrl-C, SIGTERM or SIGHUP. Yields an event that the signal sets."""
     interrupted = threading.Event()
 
     def stop(number: int, frame: object) -> None:
@@ -131,7 +133,7 @@ def until_interrupted() -> Iterator[threading.Event]:
         raise KeyboardInterrupt
 
     for number in _INTERRUPTS:
-        if signal.getsignal(number) is not signal.SIG_IGN:  # as nohup and "&" leave it
+        if signal.getsignal(number) is not signal.SIG_IGN:  # Respect nohup and "&".
             signal.signal(number, stop)
     with suppress(KeyboardInterrupt):
         yield interrupted

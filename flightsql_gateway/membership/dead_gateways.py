@@ -1,6 +1,8 @@
-"""What a gateway that was killed leaves in the store: its record and its shares of the tenants'
-concurrency, for as long as its lease lives. Meanwhile nobody else has these slots, and the next
-gateway in its place would refuse queries for seconds."""
+"""Remove the records that a killed gateway leaves in the metastore.
+
+A killed gateway's registration and its shares of the tenants' concurrency slots remain until its
+lease expires. Without this cleanup, its replacement would reject queries for several seconds.
+"""
 
 from __future__ import annotations
 
@@ -16,17 +18,17 @@ log = logging.getLogger(__name__)
 
 
 def forget_dead_gateways(store: StateStore, view: ClusterView) -> None:
-    """Delete what gateways have left that ran on this machine and have certainly ended.
+    """Delete the records of gateways that ran on this machine and are known to have exited.
 
     Raises:
-        StoreError: it could not be deleted; it goes with its lease.
+        StoreError: If the records cannot be deleted. They then expire with their leases.
     """
     dead = {g.gateway: g for g in view.records(Gateway) if has_ended(g.gateway, g.life_sign_in)}
     if not dead:
         return
-    log.info("%s ended without a word; their slots are free", ", ".join(dead))
-    left = [share.path for share in view.records(Share) if share.gateway in dead]
-    left += [gateway.path for gateway in dead.values()]
-    for first in range(0, len(left), MAX_TRANSACTION_OPS):
-        ops = tuple(DeleteOp(key_of(path)) for path in left[first : first + MAX_TRANSACTION_OPS])
+    log.info("Freeing the slots of gateways that exited without deregistering: %s", ", ".join(dead))
+    paths = [share.path for share in view.records(Share) if share.gateway in dead]
+    paths += [gateway.path for gateway in dead.values()]
+    for first in range(0, len(paths), MAX_TRANSACTION_OPS):
+        ops = tuple(DeleteOp(key_of(path)) for path in paths[first : first + MAX_TRANSACTION_OPS])
         store.commit(Transaction(ops=ops, idempotent=True))

@@ -1,8 +1,8 @@
-"""The record of this gateway in the store: alive, how far its routing has come, what it has served.
+"""The gateway's record in the metastore: its endpoints, routing revision and statistics.
 
-`applied_revision` is a promise to the master: every query admitted from now on uses a table of
-that revision or a later one. So it is written after the table is in place, promptly when an
-epoch waits to retire, and else at most every two seconds.
+`applied_revision` guarantees to the master that every query admitted from now on uses a routing
+table of at least that revision. It is therefore written only after the table is installed. The
+record is written immediately if an epoch is waiting to retire, and otherwise every two seconds.
 """
 
 from __future__ import annotations
@@ -39,9 +39,9 @@ _RETRY_SECONDS: Final = 1.0
 
 
 class Registration:
-    """Keeps the `Gateway` record on a lease, on a thread of its own."""
+    """Maintains the leased `Gateway` record from a background thread."""
 
-    def __init__(  # noqa: PLR0913 - all that the record tells of
+    def __init__(  # noqa: PLR0913 - the record reports on each of these
         self,
         store: StateStore,
         figures: LoadFigures,
@@ -55,7 +55,7 @@ class Registration:
         lease_seconds: float,
         gets_on: Callable[[], bool],
     ) -> None:
-        """`gets_on`: whether newer views are routed by; without that the record goes."""
+        """Prepare the registration. Its lease is renewed only while routing makes progress."""
         self.gateway = GatewayId(f"gateway-{secrets.token_hex(4)}")
         self._life_sign = LivenessMarker(self.gateway)
         self._store = store
@@ -73,7 +73,7 @@ class Registration:
         self._view = ClusterView(0, {})
         self._applied = Revision(0)
         self._awaited = Revision(0)
-        """The master waits for this revision to be applied."""
+        """The latest revision that the master is waiting for this gateway to apply."""
         self._written = Revision(0)
         self._is_closing = False
         self._thread = threading.Thread(target=self._run, name="registration", daemon=True)
@@ -82,7 +82,7 @@ class Registration:
         self._thread.start()
 
     def applied(self, view: ClusterView) -> None:
-        """Every query admitted from now on is routed by `view` or a later one."""
+        """Record that every query admitted from now on is routed by `view` or a later view."""
         with self._wake:
             self._applied = max(self._applied, view.revision)
             self._awaited = max(self._awaited, _awaited_revision(self._view, view))
@@ -91,7 +91,7 @@ class Registration:
                 self._wake.notify_all()
 
     def close(self) -> None:
-        """Take the record back."""
+        """Stop the thread and remove the record."""
         with self._wake:
             self._is_closing = True
             self._wake.notify_all()
@@ -106,10 +106,10 @@ class Registration:
             try:
                 self._write()
             except AccelError as error:
-                log.warning("%s could not renew its record: %s", self.gateway, error)
+                log.warning("%s could not renew its registration: %s", self.gateway, error)
                 self._pause(_RETRY_SECONDS, until=lambda: self._is_closing)
-            except Exception:  # without the thread the gateway would seem to be gone
-                log.exception("%s could not renew its record", self.gateway)
+            except Exception:  # Keep the thread alive, or the gateway would appear to be lost.
+                log.exception("%s could not renew its registration.", self.gateway)
                 self._pause(_RETRY_SECONDS, until=lambda: self._is_closing)
             else:
                 self._pause(
@@ -134,7 +134,9 @@ class Registration:
         lease = self._lease
         if lease is None or lease.is_lost():
             if not self._gets_on():
-                raise StoreUnavailable("its routing hangs; restart it")
+                raise StoreUnavailable(
+                    "The routing table has stopped updating. Restart the gateway."
+                )
             lease = self._lease = self._store.lease(
                 self._lease_seconds, self._gets_on, self._wake_up
             )
@@ -159,7 +161,7 @@ class Registration:
 
 
 def _awaited_revision(old: ClusterView, view: ClusterView) -> Revision:
-    """The newest revision since `old` at which an epoch began to retire or a pointer moved."""
+    """Return the latest revision since `old` at which an epoch was switched or began to retire."""
     revisions = [new.mod_revision for _, _, new in view.changes_since(old, Serving) if new]
     revisions += [
         new.mod_revision
