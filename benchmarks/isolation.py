@@ -33,12 +33,12 @@ sys.path.insert(0, str(Path(__file__).resolve().parent.parent / "tests" / "suppo
 from held_up import HeldUp
 
 from accel_dask.demo.drill.arrivals import percentile
-from accel_dask.demo.drill.clients import Seen
+from accel_dask.demo.drill.clients import LoadResult
 from accel_dask.demo.drill.drill import Plan, drill
 from accel_dask.demo.drill.plot import plot
-from accel_dask.demo.drill.report import as_data, caption, meanwhile
+from accel_dask.demo.drill.report import as_data, attack_summary, caption
 from accel_dask.demo.drill.site import DrillSite, Target
-from accel_dask.demo.drill.verdicts import Attack, Limits, Measured, Verdict, verdicts
+from accel_dask.demo.drill.verdicts import Attack, Limits, Measurement, Verdict, verdicts
 from accel_dask.local.cluster import LocalAccelCluster
 from accel_dask.model.member import Worker
 
@@ -56,7 +56,7 @@ class Policy:
         return Limits(ratio=self.limit)
 
 
-Round = list[Measured]
+Round = list[Measurement]
 """The victim alone, then beside each attack."""
 
 HEAVY = (Attack.HEAVY,)
@@ -88,11 +88,11 @@ def environ(values: dict[str, str]) -> Iterator[None]:
                 os.environ[name] = value
 
 
-def line(policy: Policy, one: Measured) -> str:
+def line(policy: Policy, one: Measurement) -> str:
     p50, p95, p99 = (one.victim.percentile(share) for share in (0.5, 0.95, 0.99))
     return (
         f"{policy.name:28} {one.name:9} {p50:7.1f} {p95:7.1f} {p99:7.1f} {one.ratio:6.2f} "
-        f"{one.victim.failed:7}  {meanwhile(one)}"
+        f"{one.victim.failed:7}  {attack_summary(one)}"
     )
 
 
@@ -112,7 +112,7 @@ def run_policy(policy: Policy, plan: Plan, rows: int, rounds: int) -> list[Round
     return found
 
 
-def tell(policy: Policy, one: Measured) -> None:
+def tell(policy: Policy, one: Measurement) -> None:
     print(line(policy, one), flush=True)
     if one.waits is not None:
         print(f"#   {one.waits.text(6)}", flush=True)
@@ -127,7 +127,7 @@ def median(rounds: Sequence[Round]) -> Round:
     return [typical(attempts) for attempts in zip(*rounds, strict=True)]
 
 
-def typical(attempts: Sequence[Measured]) -> Measured:
+def typical(attempts: Sequence[Measurement]) -> Measurement:
     one = sorted(attempts, key=lambda one: one.ratio)[len(attempts) // 2]
     if one.kept is None:
         return one
@@ -140,7 +140,7 @@ def ratios(rounds: Sequence[Round], number: int) -> str:
     return ", ".join(f"{one[number].ratio:.2f}" for one in rounds)
 
 
-def undisturbed(seen: Seen, held_up: HeldUp) -> list[float]:
+def undisturbed(seen: LoadResult, held_up: HeldUp) -> list[float]:
     """Latencies of the queries during which the machine ran whoever was due."""
     return [
         ms
@@ -174,7 +174,7 @@ def markdown(policy: Policy, rounds: Sequence[Round]) -> Iterator[str]:
         ratio = f"{one.ratio:.2f} x ({ratios(rounds, number)})" if one.attack else ""
         yield (
             f"| {policy.name} | {one.name} | {p50} / {p95} / {p99} | {ratio} | {limit} "
-            f"| {meanwhile(one)} | {other} |"
+            f"| {attack_summary(one)} | {other} |"
         )
 
 
@@ -220,13 +220,13 @@ def main() -> None:
             told = f"{caption(data[policy.name][0])}; the median of {options.rounds} rounds each"
             plot(measured, policy.limits, options.plot, told)
     for policy, verdict in found:
-        held = "held" if verdict.has_held else "NOT HELD"
+        held = "held" if verdict.has_passed else "NOT HELD"
         print(f"{held}: {policy.name}: {verdict.text}")
     if options.markdown:
         print(*rows, sep="\n")
     if options.json:
         options.json.write_text(json.dumps(data, indent=1) + "\n")
-    if not all(verdict.has_held for _, verdict in found):
+    if not all(verdict.has_passed for _, verdict in found):
         raise SystemExit(1)
 
 

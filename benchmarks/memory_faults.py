@@ -26,7 +26,7 @@ from pathlib import Path
 from pyarrow import flight
 
 from accel_dask.demo.drill.arrivals import percentile
-from accel_dask.demo.drill.clients import Load, RunningLoad, Seen, Shape
+from accel_dask.demo.drill.clients import Load, LoadResult, RunningLoad, Shape
 from accel_dask.demo.drill.run_delay import RunDelay
 from accel_dask.demo.drill.workload import DASHBOARD, write_facts
 from accel_dask.demo.fault_injection import FAULT_HOOK, fault
@@ -79,7 +79,7 @@ class Neighbour:
 
     def __init__(self, start: Callable[[float], RunningLoad]) -> None:
         self._start = start
-        self._segments: list[Seen] = []
+        self._segments: list[LoadResult] = []
         self._done = threading.Event()
         self._thread = threading.Thread(target=self._run)
         self._thread.start()
@@ -88,12 +88,12 @@ class Neighbour:
         while not self._done.is_set():
             self._segments.append(self._start(SEGMENT_SECONDS).wait())
 
-    def end(self) -> tuple[Seen, list[tuple[float, float]]]:
+    def end(self) -> tuple[LoadResult, list[tuple[float, float]]]:
         """All segments together, and when each answered query was sent and answered."""
         self._done.set()
         self._thread.join()
         failures: Counter[str] = Counter()
-        seen, at = Seen(), []
+        seen, at = LoadResult(), []
         for one in self._segments:
             seen.latencies_ms += one.latencies_ms
             seen.seconds += one.seconds
@@ -275,7 +275,7 @@ def main() -> None:
                     shape=Shape.OPEN,
                     rate=20.0,
                     clients=16,
-                    is_favoured=True,
+                    has_high_priority=True,
                 )
             )
 

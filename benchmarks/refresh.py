@@ -125,7 +125,7 @@ class Site:
         load = Load(url=url, user=tenant, token=token, statements=HEAVY, seconds=seconds)
         if tenant == "victim":
             load = replace(
-                load, statements=DASHBOARD, shape=Shape.OPEN, clients=24, is_favoured=True
+                load, statements=DASHBOARD, shape=Shape.OPEN, clients=24, has_high_priority=True
             )
         running = RunningLoad(load)
         try:

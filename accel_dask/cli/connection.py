@@ -23,7 +23,7 @@ def cluster_store(config: Path | None) -> Iterator[StateStore]:
     """
     from accel_dask.metastore.connect import open_store
 
-    with open_store(settings_of(config).store) as store:
+    with open_store(cluster_settings(config).store) as store:
         yield store
 
 
@@ -42,7 +42,7 @@ def is_local(config: Path | None) -> bool:
     return current is not None and named.resolve() == Path(current.config_file).resolve()
 
 
-def settings_of(config: Path | None) -> Settings:
+def cluster_settings(config: Path | None) -> Settings:
     """Return the settings of the selected cluster.
 
     Raises:

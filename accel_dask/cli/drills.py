@@ -81,7 +81,7 @@ def noisy_neighbour(
         target = Target(
             store=store,
             mirror=mirror,
-            dask=connection.settings_of(config).dask,
+            dask=connection.cluster_settings(config).dask,
             roots=(current.pid,) if current else (),
         )
         site = DrillSite(

@@ -73,7 +73,7 @@ def read_given_token(token: str | None, file: Path | None) -> str | None:
     return token or (read_token(str(file)) if file else None)
 
 
-def keep_token(user: str, token: str, tenant: str | None = None) -> None:
+def save_token(user: str, token: str, tenant: str | None = None) -> None:
     """Save a user's token in a file that only its owner can read.
 
     If `tenant` is None, the saved tenant of the user is left unchanged.

@@ -69,7 +69,7 @@ TokenFileOption = Annotated[
 ]
 
 
-def dataset_id_of(text: str) -> DatasetId:
+def parse_dataset_id(text: str) -> DatasetId:
     """Parse TENANT.DATASET, or raise ConfigError."""
     tenant, dot, name = text.partition(".")
     if not (tenant and dot and name):
@@ -77,7 +77,7 @@ def dataset_id_of(text: str) -> DatasetId:
     return DatasetId(TenantId(tenant), name)
 
 
-def key_value(text: str) -> tuple[str, str]:
+def parse_key_value(text: str) -> tuple[str, str]:
     """Parse KEY=VALUE, or raise ConfigError. The value may contain "="."""
     key, equals, value = text.partition("=")
     if not equals:
@@ -85,12 +85,12 @@ def key_value(text: str) -> tuple[str, str]:
     return key, value
 
 
-def names_of(text: str) -> tuple[str, ...]:
+def parse_names(text: str) -> tuple[str, ...]:
     """Parse a comma-separated list of names."""
     return tuple(name.strip() for name in text.split(",") if name.strip())
 
 
-def number_of(field: str, value: str) -> int:
+def parse_integer(field: str, value: str) -> int:
     """Parse the value of `field` as an integer, or raise ConfigError."""
     try:
         return int(value)
@@ -98,7 +98,7 @@ def number_of(field: str, value: str) -> int:
         raise ConfigError(f"{field} must be an integer, not {value!r}.") from error
 
 
-def size_of(field: str, text: str, default_unit: int = 1) -> int:
+def parse_size(field: str, text: str, default_unit: int = 1) -> int:
     """Parse a size such as 512MiB or 1.5GB into bytes, or raise ConfigError.
 
     A number without a unit is multiplied by `default_unit`.
@@ -111,7 +111,7 @@ def size_of(field: str, text: str, default_unit: int = 1) -> int:
     return int(Decimal(match[1]) * (_UNITS | {"": default_unit})[unit])
 
 
-def seconds_of(option: str, text: str) -> int:
+def parse_duration(option: str, text: str) -> int:
     """Parse a duration such as 90s, 30m, 24h or 7d into seconds, or raise ConfigError."""
     units = {"s": 1, "m": 60, "h": 3600, "d": 86400}
     number, unit = text[:-1], units.get(text[-1:])

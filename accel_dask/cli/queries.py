@@ -15,7 +15,7 @@ from accel_dask.cli.options import (
     TokenFileOption,
     TokenOption,
     UserOption,
-    dataset_id_of,
+    parse_dataset_id,
 )
 from accel_dask.cli.terminal import console, errors, examples
 from accel_dask.errors import ConfigError, InvalidQuery, RowLimit, UnsupportedQuery
@@ -215,7 +215,7 @@ def suggest(
 
     Prints the estimated time that each rollup would save and the command that creates it.
     """
-    from accel_dask.cli.suggest import ask_for_suggestions, full_datasets
+    from accel_dask.cli.suggest import fetch_suggestions, full_datasets
     from accel_dask.metastore.records import read_view
     from accel_dask.model.datasets.rollup import MAX_ROLLUPS
     from accel_dask.model.routing import build_routing
@@ -232,8 +232,8 @@ def suggest(
             f"User {user} belongs to tenant {tenant}, not {wanted}. Pass --user with a user of "
             f"{wanted}."
         )
-    dataset = dataset_id_of(target) if name else None
-    suggestions = ask_for_suggestions(view, tenant, (user, token), dataset)
+    dataset = parse_dataset_id(target) if name else None
+    suggestions = fetch_suggestions(view, tenant, (user, token), dataset)
     full = [
         full_dataset
         for full_dataset in full_datasets(build_routing(view), tenant)

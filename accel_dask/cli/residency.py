@@ -8,7 +8,7 @@ from typing import Annotated, Final
 import typer
 
 from accel_dask.cli import connection
-from accel_dask.cli.options import ConfigOption, JsonOption, size_of
+from accel_dask.cli.options import ConfigOption, JsonOption, parse_size
 from accel_dask.cli.terminal import console, examples, print_json
 from accel_dask.errors import ConfigError
 from accel_dask.model.ids import DatasetId, TenantId
@@ -54,7 +54,7 @@ def residency(
     from accel_dask.scheduler_plugin.benefit.explain import explain
 
     tenant, _, dataset = name.partition(".")
-    more_bytes = size_of("--more", more)
+    more_bytes = parse_size("--more", more)
     with connection.cluster_store(config) as store:
         view = read_view(store)
         ledgers = [one for one in read_ledgers(store) if tenant in {"", one.dataset_id.tenant}]

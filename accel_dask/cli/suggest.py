@@ -61,7 +61,7 @@ class Suggestion:
         return f"accel-dask dataset rollup {self.candidate.dataset} '{message}'"
 
 
-def ask_for_suggestions(
+def fetch_suggestions(
     view: ClusterView, tenant: TenantId, credentials: tuple[str, str], dataset: DatasetId | None
 ) -> tuple[Suggestion, ...]:
     """Return suggestions based on the query history of all gateways in `view`.

@@ -14,15 +14,15 @@ from rich.text import Text
 
 from accel_dask import admin
 from accel_dask.cli import connection
-from accel_dask.cli.local_tokens import forget_tokens, keep_token
+from accel_dask.cli.local_tokens import forget_tokens, save_token
 from accel_dask.cli.options import (
     ConfigOption,
     JsonOption,
     YesOption,
-    key_value,
-    number_of,
-    seconds_of,
-    size_of,
+    parse_duration,
+    parse_integer,
+    parse_key_value,
+    parse_size,
 )
 from accel_dask.cli.terminal import confirm, console, examples, listed, print_json
 from accel_dask.client.connection_file import find_current
@@ -97,10 +97,10 @@ def tenant_create(
     Prints the user's token. Use `accel-dask tenant quota` to change limits later, including limits
     that have no option here.
     """
-    memory_bytes = size_of("--memory", memory, MIB)
+    memory_bytes = parse_size("--memory", memory, MIB)
     executor_bytes = min(Quota().executor_memory_bytes, memory_bytes // 2)
     if executor_memory is not None:
-        executor_bytes = size_of("--executor-memory", executor_memory, MIB)
+        executor_bytes = parse_size("--executor-memory", executor_memory, MIB)
     quota = Quota(
         memory_bytes_per_host=memory_bytes,
         executor_memory_bytes=executor_bytes,
@@ -108,8 +108,8 @@ def tenant_create(
         concurrency=concurrency,
         deadline_ms=deadline_ms,
         max_result_rows=max_result_rows,
-        cold_memory_bytes=size_of("--cold-memory", cold_memory, MIB),
-        max_cold_scan_bytes=size_of("--max-cold-scan", max_cold_scan, MIB),
+        cold_memory_bytes=parse_size("--cold-memory", cold_memory, MIB),
+        max_cold_scan_bytes=parse_size("--max-cold-scan", max_cold_scan, MIB),
     )
     with connection.cluster_store(config) as store:
         is_new = read_view(store).tenant(TenantId(name)) is None
@@ -123,7 +123,7 @@ def tenant_create(
         token = admin.create_user(store, name, name, may_replace=False)
     console.print(f"Created tenant {name} and user {name}, token {token}")
     if connection.is_local(config):
-        keep_token(name, token, tenant=name)
+        save_token(name, token, tenant=name)
 
 
 @tenants.command("list")
@@ -183,8 +183,8 @@ def tenant_quota(
     Changes take effect immediately.
     """
     wanted = {
-        field: size_of(field, value) if _is_size(field) else number_of(field, value)
-        for field, value in map(key_value, changes or [])
+        field: parse_size(field, value) if _is_size(field) else parse_integer(field, value)
+        for field, value in map(parse_key_value, changes or [])
     }
     with connection.cluster_store(config) as store:
         quota = admin.change_quota(store, name, **wanted)
@@ -254,7 +254,7 @@ def user_create(
         token = admin.create_user(store, name, tenant, may_replace=False)
     console.print(f"Created user {name} in tenant {tenant}, token {token}")
     if connection.is_local(config):
-        keep_token(name, token, tenant)
+        save_token(name, token, tenant)
 
 
 @users.command("list")
@@ -308,14 +308,14 @@ def user_rotate_token(
 
     The old token stops working immediately, unless --keep-old is given.
     """
-    keep_seconds = seconds_of("--keep-old", keep_old)
+    keep_seconds = parse_duration("--keep-old", keep_old)
     when = f"in {keep_old}" if keep_seconds else "immediately"
     confirm(f"Issue a new token for user {name}? The old token stops working {when}.", yes)
     with connection.cluster_store(config) as store:
         token = admin.rotate_token(store, name, keep_old_seconds=keep_seconds)
     console.print(f"Issued a new token for user {name}, token {token}")
     if connection.is_local(config):
-        keep_token(name, token)
+        save_token(name, token)
 
 
 @users.command("delete")

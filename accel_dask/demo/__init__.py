@@ -1,1 +1,1 @@
-"""`accel-dask demo`: the main job on real flights, from end to end. Entry: `steps`."""
+"""The demo, the noisy-neighbor drill, and helpers for tests and benchmarks. Start at `steps`."""

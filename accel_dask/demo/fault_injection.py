@@ -23,59 +23,59 @@ from accel_dask.model.tenant import MIB
 log = logging.getLogger(__name__)
 
 FAULT_HOOK: Final = f"{__name__}:cause_fault"
-_ORDER: Final = re.compile(r"'accel-fault (\w+) (\d{1,6})'")
-_HELD_SECONDS: Final = 0.1
+_REQUEST: Final = re.compile(r"'accel-fault (\w+) (\d{1,6})'")
+_HOLD_SECONDS: Final = 0.1
 
 
 def fault(kind: str, amount: int) -> str:
-    """The SQL text, an expression, that orders a fault:
+    """Return a SQL expression that triggers a fault.
 
-    - `memory`: take so many MiB that the engine does not count, for a tenth of a second;
-    - `deaf`: work for so many milliseconds without heeding an interruption;
-    - `frozen`: as `deaf`, and no other thread of the interpreter gets a turn;
-    - `look`: ask for the names in `/tmp`, as a broken engine might; the number says nothing;
-    - `signal`: end by the signal of this number, as a crash does.
+    - `memory`: allocate `amount` MiB outside DuckDB's accounting for 0.1 s.
+    - `deaf`: compute for `amount` milliseconds and ignore interrupts.
+    - `frozen`: block for `amount` milliseconds while holding the GIL.
+    - `look`: list `/tmp`, as a compromised executor might. `amount` is ignored.
+    - `signal`: raise signal number `amount`, to simulate a crash.
     """
     return f"'accel-fault {kind} {amount}'"
 
 
 def cause_fault(sql: str) -> None:
-    """Do what `sql` orders, if it orders a fault.
+    """Trigger the fault that `sql` requests, if any.
 
     Raises:
-        MemoryError: there is not so much memory.
-        OSError: the kernel does not let it look.
-        InvalidQuery: there is no such fault.
+        MemoryError: If the memory cannot be allocated.
+        OSError: If the sandbox denies access to `/tmp`.
+        InvalidQuery: If the kind of fault is unknown.
     """
-    order = _ORDER.search(sql)
-    if order is None:
+    request = _REQUEST.search(sql)
+    if request is None:
         return
-    kind, amount = order[1], int(order[2])
-    log.warning("a test orders a fault: %s %d", kind, amount)
+    kind, amount = request[1], int(request[2])
+    log.warning("Injecting a test fault: %s %d", kind, amount)
     match kind:
         case "memory":
             _take_memory(amount * MIB)
         case "deaf":
             _work_on(amount / 1000)
         case "frozen":
-            ctypes.PyDLL(None).usleep(amount * 1000)  # keeps the interpreter's lock
+            ctypes.PyDLL(None).usleep(amount * 1000)  # PyDLL does not release the GIL.
         case "look":
             os.listdir("/tmp")  # noqa: PTH208, S108
         case "signal":
-            signal.raise_signal(signal.Signals(amount))  # on this thread, so no answer comes first
+            signal.raise_signal(signal.Signals(amount))  # Synchronous, so no result is sent first.
         case _:
-            raise InvalidQuery(f"there is no fault {kind}")
+            raise InvalidQuery(f"Unknown fault: {kind}.")
 
 
 def _work_on(seconds: float) -> None:
     until = time.monotonic() + seconds
     block = bytes(MIB)
     while time.monotonic() < until:
-        hashlib.sha256(block)  # other threads of the interpreter have their turns
+        hashlib.sha256(block)  # Releases the GIL, so other threads can run.
 
 
 def _take_memory(size: int) -> None:
     taken = bytearray(size)
-    # Only pages that were written to are taken.
+    # The kernel allocates pages only when they are written.
     ctypes.memset((ctypes.c_char * size).from_buffer(taken), 1, size)
-    time.sleep(_HELD_SECONDS)
+    time.sleep(_HOLD_SECONDS)

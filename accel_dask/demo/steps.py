@@ -1,7 +1,7 @@
-"""`accel-dask demo`: the main job from end to end, on real parts and real data.
+"""The steps of `accel-dask demo`, which runs a real cluster on real data.
 
-Every step checks what it shows against DuckDB reading the same snapshot itself; a step that
-does not hold ends the demo with exit code 1.
+Query results are compared with those of DuckDB reading the same snapshot directly. If a check
+fails, the demo exits with code 1.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ FLIGHTS = ("flights",)
 AIRLINE, WEATHER = "skyways", "stormwatch"
 
 DASHBOARD: tuple[tuple[str, str], ...] = (
-    ("flights of a day", "SELECT count(*) AS flights FROM flights WHERE day = DATE '2013-06-12'"),
+    ("flights on one day", "SELECT count(*) AS flights FROM flights WHERE day = DATE '2013-06-12'"),
     (
         "delay by carrier in June",
         (
@@ -66,14 +66,14 @@ DASHBOARD: tuple[tuple[str, str], ...] = (
         ),
     ),
     (
-        "cancelled by month",
+        "cancellations by month",
         (
             "SELECT month(day) AS month, count(*) AS cancelled FROM flights "
             "WHERE dep_time IS NULL GROUP BY month ORDER BY month"
         ),
     ),
     (
-        "oldest planes in the air",
+        "oldest planes",
         (
             "SELECT pl.manufacturer, min(pl.year) AS oldest, count(*) AS flights "
             "FROM flights f JOIN planes pl USING (tailnum) WHERE pl.year IS NOT NULL "
@@ -83,7 +83,7 @@ DASHBOARD: tuple[tuple[str, str], ...] = (
 )
 
 MEMORY_MIB = {AIRLINE: 768, WEATHER: 512}
-"""Memory of each tenant on a host."""
+"""Memory quota per host of each tenant."""
 
 CHECKSUM = (
     "SELECT count(*) AS n, sum(coalesce(dep_delay, 0)) AS delay, sum(flight) AS s FROM flights"
@@ -96,25 +96,25 @@ WHOLE_YEAR = (
 
 
 class StepFailed(AccelError):
-    """A step of the demo did not hold."""
+    """A check in the demo failed."""
 
 
 @dataclass(slots=True)
 class _Watcher:
-    """What the queries that ran through the refresh saw."""
+    """The results that one client received during the refresh."""
 
-    answers: Counter[tuple[Any, ...]] = field(default_factory=Counter)
+    results: Counter[tuple[Any, ...]] = field(default_factory=Counter)
     errors: list[str] = field(default_factory=list)
     latencies_ms: list[float] = field(default_factory=list)
 
 
 class Demo:
-    """The steps, in order; each prints what it did."""
+    """Runs the demo's steps in order and prints their results."""
 
     def __init__(
         self, cluster: LocalAccelCluster, console: Console, store: SeaweedServer | None = None
     ) -> None:
-        """`store`: for the tables; None: they lie in a directory of the cluster."""
+        """Prepare the demo. Tables go to `store`, or to a local directory if it is None."""
         self._cluster = cluster
         self._store = store
         self._console = console
@@ -123,22 +123,24 @@ class Demo:
         self._step_number = 0
 
     def run(self) -> None:
-        """All steps.
+        """Run all steps.
 
         Raises:
-            AccelError: a step did not hold, or a part failed.
+            AccelError: If a check or a component fails.
         """
         with ThreadPoolExecutor(1) as pool:
             directory = self._cluster.directory / "lakehouse"
             writing = pool.submit(write_lakehouse, directory, self._store)
-            beside = "; beside it an object store with an Iceberg catalog" if self._store else ""
-            self._step(f"Start the cluster: etcd, Dask scheduler, worker host, gateway{beside}")
-            self._cluster.start(lambda text: self._say(text, "dim"))
-            self._step("Write the upstream lakehouse: 336,776 real flights in Iceberg")
+            suffix = ", and an object store with an Iceberg catalog" if self._store else ""
+            self._step(f"Start the cluster: etcd, Dask scheduler, worker host, gateway{suffix}")
+            self._cluster.start(lambda text: self._print(text, "dim"))
+            self._step("Write 336,776 real flights to Iceberg tables")
             if self._store is not None and not writing.done():
-                self._say("the store takes files up to 15 seconds after its start", "dim")
+                self._print(
+                    "Waiting for the object store, which can take 15 seconds to start", "dim"
+                )
             lakehouse = writing.result()
-        self._say(f"catalog {lakehouse.catalog_uri}, files {lakehouse.warehouse}")
+        self._print(f"Catalog {lakehouse.catalog_uri}, files in {lakehouse.warehouse}")
         self._create_tenants(lakehouse)
         self._publish_all()
         self._query(lakehouse)
@@ -154,13 +156,13 @@ class Demo:
     # Steps
 
     def _create_tenants(self, lakehouse: Lakehouse) -> None:
-        self._step("Two tenants, each with its own quota, executor process and token")
+        self._step("Create two tenants, each with its own quota, executor process and token")
         self._tokens = declare(self._cluster, lakehouse)
         for tenant, memory in MEMORY_MIB.items():
-            self._say(f"{tenant}: {memory} MiB per host, half of it for its executor")
+            self._print(f"{tenant}: {memory} MiB per host, half of it reserved for running queries")
 
     def _publish_all(self) -> None:
-        self._step("Publish every dataset: plan, load, validate, READY")
+        self._step("Publish the datasets, which loads them into memory")
         store = self._cluster.store
         requests = [
             admin.publish(store, dataset.dataset_id, by="demo") for dataset in self._datasets()
@@ -171,21 +173,23 @@ class Demo:
         for requested in requests:
             result = admin.wait_published(self._cluster.mirror, requested)
             rows = sum(shard.rows or 0 for shard in result.epoch.shards)
-            self._say(
+            self._print(
                 f"{result.epoch} READY: {counted(len(result.epoch.shards), 'shard')}, {rows:,} rows"
             )
         self._cluster.wait_routed()
-        self._say(f"all READY after {seconds:.1f} s", "green")
+        self._print(f"All datasets are READY after {seconds:.1f} s", "green")
 
     def _query(self, lakehouse: Lakehouse) -> None:
-        self._step("Query over ADBC, as a BI tool would; each answer checked against DuckDB")
+        self._step("Run dashboard queries over ADBC and compare each result with DuckDB")
         table = Table("query", "rows", "first row", "client ms", "server ms", "epoch", "route")
-        first_answer = 0.0
+        first_result = 0.0
         with self._adbc(AIRLINE) as connection, _oracle(lakehouse) as oracle:
             for title, sql in DASHBOARD:
                 rows, client_ms = _fetch(connection, sql)
-                first_answer = first_answer or time.monotonic()
-                _expect(rows == oracle(sql), f"{title}: the answer differs from DuckDB's")
+                first_result = first_result or time.monotonic()
+                _expect(
+                    rows == oracle(sql), f"The result of the query '{title}' differs from DuckDB's."
+                )
                 receipt = self._receipt(AIRLINE)
                 table.add_row(
                     title,
@@ -197,76 +201,89 @@ class Demo:
                     str(receipt["route"]),
                 )
         self._console.print(table)
-        seconds = first_answer - self._started
-        self._say(f"first query answered {seconds:.1f} s after the start")
+        seconds = first_result - self._started
+        self._print(f"The first query completed {seconds:.1f} s after the demo started")
 
     def _refresh_under_load(self, lakehouse: Lakehouse) -> None:
-        self._step("A new snapshot is published while both tenants query")
+        self._step("Publish a new snapshot while both tenants run queries")
         flights = DatasetId(TenantId(AIRLINE), "flights")
         before = self._serving(flights)
         with _oracle(lakehouse, FLIGHTS) as oracle:
             expected = {tuple(oracle(CHECKSUM)[0]): "old"}
         with self._clients() as watchers:
-            _wait_until(lambda: all(sum(w.answers.values()) > 20 for w in watchers), 30)
-            self._say(f"upstream: {refresh_flights(lakehouse)}")
+            _wait_until(lambda: all(sum(w.results.values()) > 20 for w in watchers), 30)
+            self._print(f"Changed the source table: {refresh_flights(lakehouse)}")
             with _oracle(lakehouse, FLIGHTS) as oracle:
                 expected[tuple(oracle(CHECKSUM)[0])] = "new"
             started = time.monotonic()
             for tenant in (AIRLINE, WEATHER):
                 self._cluster.publish(tenant, "flights")
-            self._say(f"both READY {1000 * (time.monotonic() - started):.0f} ms after publishing")
+            self._print(
+                f"Both datasets were READY {1000 * (time.monotonic() - started):.0f} ms after "
+                "publishing"
+            )
             _wait_until(lambda: self._is_gone(before), 30)
-            seen = sum(sum(w.answers.values()) for w in watchers)
-            _wait_until(lambda: sum(sum(w.answers.values()) for w in watchers) > seen + 20, 30)
+            seen = sum(sum(w.results.values()) for w in watchers)
+            _wait_until(lambda: sum(sum(w.results.values()) for w in watchers) > seen + 20, 30)
         self._check_watchers(watchers, expected)
         after = self._serving(flights)
-        self._say(f"{before} -> {after}; {before} is retired, its memory given back")
+        self._print(f"Switched from {before} to {after} and freed the old epoch's memory")
         shared = {s.shard_id for s in before.shards} & {s.shard_id for s in after.shards}
-        self._say(f"{len(shared)} of {len(after.shards)} shards were taken over, not loaded again")
+        self._print(f"{len(shared)} of {len(after.shards)} shards were reused without reloading")
 
     def _check_watchers(
         self, watchers: list[_Watcher], expected: dict[tuple[Any, ...], str]
     ) -> None:
         counts = Counter[str]()
         for watcher in watchers:
-            _expect(not watcher.errors, f"queries failed: {watcher.errors[:3]}")
-            for answer, count in watcher.answers.items():
-                _expect(answer in expected, f"{answer} belongs to no snapshot: {expected}")
-                counts[expected[answer]] += count
-        _expect(counts["old"] > 0 and counts["new"] > 0, f"both epochs must be seen: {counts}")
+            _expect(not watcher.errors, f"Queries failed during the refresh: {watcher.errors[:3]}")
+            for result, count in watcher.results.items():
+                _expect(
+                    result in expected, f"The result {result} matches neither snapshot: {expected}"
+                )
+                counts[expected[result]] += count
+        _expect(
+            counts["old"] > 0 and counts["new"] > 0,
+            f"Expected results from both epochs, but got {counts}.",
+        )
         latencies = [ms for watcher in watchers for ms in watcher.latencies_ms]
-        self._say(
-            f"{counts['old']} answers from the old epoch, {counts['new']} from the new one, "
-            f"0 failed, 0 mixed; client p50 {percentile(latencies, 0.5):.1f} ms, "
-            f"p99 {percentile(latencies, 0.99):.1f} ms",
+        self._print(
+            f"{counts['old']} results from the old epoch, {counts['new']} from the new one, 0 "
+            f"failed, 0 mixed; client p50 {percentile(latencies, 0.5):.1f} ms, p99 "
+            f"{percentile(latencies, 0.99):.1f} ms",
             "green",
         )
 
     def _isolation(self) -> None:
-        self._step("What is another tenant's does not exist")
+        self._step("Check that a tenant cannot see another tenant's tables")
         with self._adbc(WEATHER) as connection:
-            texts = []
+            messages = []
             for name in ("planes", "no_such_table"):
                 try:
                     _fetch(connection, f"SELECT * FROM {name}")  # noqa: S608
                 except connection.Error as error:
-                    texts.append(str(error).replace(name, "..."))
-            _expect(len(texts) == 2, "a foreign or missing table was answered")
-            _expect(texts[0] == texts[1], f"the two errors differ: {texts}")
-        self._say(f"planes (of {AIRLINE}) and no_such_table give {WEATHER} the same error")
+                    messages.append(str(error).replace(name, "..."))
+            _expect(
+                len(messages) == 2,
+                "A query on a missing table or on another tenant's table succeeded.",
+            )
+            _expect(messages[0] == messages[1], f"The two errors differ: {messages}")
+        self._print(
+            f"{WEATHER} gets the same error for {AIRLINE}.planes as for a table that does not exist"
+        )
 
     def _fall_back(self, lakehouse: Lakehouse) -> None:
-        self._step("A query beyond its bounds goes to the OLAP engine behind the dataset: Sail")
+        self._step("Send a query that exceeds its limits to a fallback engine (Sail)")
         try:
             engine = SailServer()
         except (NotInstalled, EngineUnavailable) as error:
-            self._say(f"left out: {error}", "yellow")
+            self._print(f"Skipped: {error}", "yellow")
             return
-        # It reads what we may read, for whoever on this machine asks it: for this step alone.
+        # Sail has our credentials and accepts any local client, so run it only for this step.
         with closing(engine):
-            self._ask_engine(engine, lakehouse)
+            self._query_fallback(engine, lakehouse)
 
-    def _ask_engine(self, engine: SailServer, lakehouse: Lakehouse) -> None:
+    def _query_fallback(self, engine: SailServer, lakehouse: Lakehouse) -> None:
         engine.register("flights", lakehouse.table("flights").location())
         options = {"uri": engine.uri, "table": "flights", "time_travel": "iceberg"}
         spec = FallbackSpec(
@@ -277,30 +294,37 @@ class Demo:
         flights = DatasetId(TenantId(AIRLINE), "flights")
         admin.change_fallback(self._cluster.store, flights, spec)
         self._cluster.wait_routed()
-        self._say(f"the same Iceberg table behind {flights}, asked when memory must refuse")
+        self._print(
+            f"Configured Sail as the fallback engine for {flights}, on the same Iceberg table"
+        )
         with self._adbc(AIRLINE) as connection:
             expected, memory_ms = _fetch(connection, WHOLE_YEAR)
         with self._adbc(AIRLINE, max_scan_rows=100_000) as connection:
             rows, engine_ms = _fetch(connection, WHOLE_YEAR)
         receipt = self._receipt(AIRLINE)
-        _expect(receipt["route"] == "olap", f"the engine was not asked: {receipt['reason']}")
-        _expect(rows == expected, "the engine's answer is not memory's")
-        _expect(receipt["is_pinned"] is True, "the engine did not read the served snapshot")
-        self._say(f"asked of memory: {len(expected)} rows in {memory_ms:.0f} ms")
-        self._say("asked again with x-accel-max-scan-rows: 100000")
-        self._say(f"why   {receipt['fallback']}: {receipt['reason']}")
-        self._say(f"the same rows in {engine_ms:.0f} ms by {receipt['engine']}", "green")
+        _expect(
+            receipt["route"] == "olap",
+            f"The query did not use the fallback engine: {receipt['reason']}",
+        )
+        _expect(rows == expected, "The fallback engine's result differs from the in-memory result.")
+        _expect(
+            receipt["is_pinned"] is True, "The fallback engine did not read the served snapshot."
+        )
+        self._print(f"From memory: {len(expected)} rows in {memory_ms:.0f} ms")
+        self._print("Repeating the query with x-accel-max-scan-rows: 100000")
+        self._print(f"Reason for the fallback ({receipt['fallback']}): {receipt['reason']}")
+        self._print(f"From {receipt['engine']}: the same rows in {engine_ms:.0f} ms", "green")
         admin.change_fallback(self._cluster.store, flights, None)
 
     def _summary(self) -> None:
-        self._console.rule(Text("every step held", "bold green"))
+        self._console.rule(Text("All checks passed", "bold green"))
         gateway = self._cluster.gateway_urls[0]
-        self._say(f"Dask dashboard  {self._cluster.dashboard_url}")
-        self._say(f"gateway         {gateway}")
+        self._print(f"Dask dashboard  {self._cluster.dashboard_url}")
+        self._print(f"gateway         {gateway}")
         for tenant, token in self._tokens.items():
-            self._say(f"tenant {tenant:<10} user {tenant}, token {token}")
+            self._print(f"tenant {tenant:<10} user {tenant}, token {token}")
 
-    # Parts
+    # Helpers
 
     def _datasets(self) -> list[Any]:
         def declared(view: ClusterView) -> bool:
@@ -330,11 +354,11 @@ class Demo:
                         )
                 return all(admin.publish_result(view, r) is not None for r in requests)
 
-            self._cluster.mirror.wait_for(show, 300, "every dataset's epoch")
+            self._cluster.mirror.wait_for(show, 300, "the publish of all datasets")
 
     @contextmanager
     def _adbc(self, tenant: str, **limits: int) -> Iterator[Any]:
-        """A client's connection, with limits of its own below the tenant's."""
+        """Open an ADBC connection, optionally with `limits` below the tenant's quota."""
         from adbc_driver_flightsql import dbapi
 
         headers = {
@@ -350,7 +374,7 @@ class Demo:
             yield connection
 
     def _receipt(self, tenant: str) -> dict[str, Any]:
-        """The receipt of the tenant's newest query."""
+        """Return the receipt of the tenant's latest query."""
         gateway = FlightTransport(self._cluster.gateway_urls[0], tenant, self._tokens[tenant])
         with closing(gateway):
             receipt: dict[str, Any] = gateway.action("accel.receipts", {"last": 1})[0]
@@ -386,7 +410,7 @@ class Demo:
                 except connection.Error as error:
                     watcher.errors.append(str(error))
                     return
-                watcher.answers[tuple(rows[0])] += 1
+                watcher.results[tuple(rows[0])] += 1
                 watcher.latencies_ms.append(ms)
 
     def _serving(self, dataset: DatasetId) -> Epoch:
@@ -403,12 +427,12 @@ class Demo:
         heading = (f"\n{self._step_number}. {title}", "bold")
         self._console.print(Text.assemble(heading, (f" ({seconds:.1f} s)", "dim")))
 
-    def _say(self, text: str, style: str = "") -> None:
+    def _print(self, text: str, style: str = "") -> None:
         self._console.print(Text(f"   {text}", style))
 
 
 def declare(cluster: LocalAccelCluster, lakehouse: Lakehouse) -> dict[str, str]:
-    """Create the demo's tenants and declare their datasets; the tenants' tokens."""
+    """Create the demo's tenants and datasets, and return the tokens by tenant."""
     tokens = {}
     for tenant, memory in MEMORY_MIB.items():
         quota = Quota(memory_bytes_per_host=memory * MIB, executor_memory_bytes=(memory // 2) * MIB)
@@ -424,7 +448,7 @@ def declare(cluster: LocalAccelCluster, lakehouse: Lakehouse) -> dict[str, str]:
 def _oracle(
     lakehouse: Lakehouse, tables: Sequence[str] = (*FLIGHTS, *DIMENSIONS)
 ) -> Iterator[Callable[[str], list[tuple[Any, ...]]]]:
-    """DuckDB over what pyiceberg reads of the current snapshots."""
+    """Yield a function that runs SQL in DuckDB on the current snapshots, as read by pyiceberg."""
     import duckdb
 
     catalog = lakehouse.catalog()
@@ -443,16 +467,16 @@ def _fetch(connection: Any, sql: str) -> tuple[list[tuple[Any, ...]], float]:
     return rows, 1000 * (time.perf_counter() - started)
 
 
-def _expect(held: bool, otherwise: str) -> None:
-    if not held:
-        raise StepFailed(otherwise)
+def _expect(condition: bool, message: str) -> None:
+    if not condition:
+        raise StepFailed(message)
 
 
 def _wait_until(condition: Callable[[], bool], seconds: float) -> None:
     deadline = time.monotonic() + seconds
     while not condition():
         if time.monotonic() > deadline:
-            raise StepFailed(f"a condition did not hold within {seconds:.0f} s")
+            raise StepFailed(f"A demo step timed out after {seconds:.0f} s.")
         time.sleep(0.02)
 
 

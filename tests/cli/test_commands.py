@@ -35,9 +35,9 @@ from accel_dask.cli.dataset import holds, publishing
 from accel_dask.cli.local_tokens import (
     credentials,
     forget_tokens,
-    keep_token,
     read_given_token,
     read_tokens,
+    save_token,
 )
 from accel_dask.cli.main import app
 from accel_dask.cli.query_output import first_rows
@@ -928,11 +928,11 @@ def test_commands_go_to_the_cluster_that_is_named_first(
 def test_users_of_one_tenant_need_not_say_who_asks_and_those_of_several_are_told_how(
     local: Path,
 ) -> None:
-    keep_token("ann", "anns", "acme")
+    save_token("ann", "anns", "acme")
     assert credentials(None, None, None) == ("acme", "hers")
     with pytest.raises(ExecutorUnavailable, match="no gateway answers"):  # it knows whom to ask as
         connect("grpc://localhost:1")
-    keep_token("globex", "theirs", "globex")
+    save_token("globex", "theirs", "globex")
     assert read_tokens(local.parent) == (
         {"acme": "hers", "ann": "anns", "globex": "theirs"},
         {"acme": "acme", "ann": "acme", "globex": "globex"},

@@ -14,8 +14,8 @@ import psutil
 import pytest
 from rich.console import Console
 
-from accel_dask.demo.drill.arrivals import arrivals, filled, percentile
-from accel_dask.demo.drill.clients import Seen
+from accel_dask.demo.drill.arrivals import arrivals, fill_template, percentile
+from accel_dask.demo.drill.clients import LoadResult
 from accel_dask.demo.drill.plot import plot
 from accel_dask.demo.drill.report import as_data, table
 from accel_dask.demo.drill.run_delay import (
@@ -26,7 +26,7 @@ from accel_dask.demo.drill.run_delay import (
     parse_schedstat,
     role_of,
 )
-from accel_dask.demo.drill.verdicts import Limits, Measured, disturbed, verdicts
+from accel_dask.demo.drill.verdicts import Limits, Measurement, noise_warning, verdicts
 from accel_dask.demo.drill.workload import DASHBOARD, HEAVY, HOGS, LOOKUPS, Attack
 from accel_dask.errors import ConfigError
 
@@ -48,7 +48,7 @@ def test_arrivals_do_not_depend_on_the_answers() -> None:
 
 def test_every_statement_has_its_turn_and_all_its_values() -> None:
     for statements in (DASHBOARD, HEAVY, HOGS, LOOKUPS):
-        asked = [filled(statements, number, random.Random(number)) for number in range(8)]
+        asked = [fill_template(statements, number, random.Random(number)) for number in range(8)]
         assert not [sql for sql in asked if "{" in sql]
         assert asked[0].split()[:3] == asked[len(statements) % 8].split()[:3]
 
@@ -70,33 +70,33 @@ def test_percentiles_are_values_that_were_seen(
     assert percentile(values, share) == expected
 
 
-def seen(p99: float, *, answered: int = 100, **fields: object) -> Seen:
+def seen(p99: float, *, answered: int = 100, **fields: object) -> LoadResult:
     times = [float(i) / 10 for i in range(answered)]
-    return Seen(seconds=10.0, latencies_ms=[p99] * answered, sent_at=times, **fields)  # type: ignore[arg-type]
+    return LoadResult(seconds=10.0, latencies_ms=[p99] * answered, sent_at=times, **fields)  # type: ignore[arg-type]
 
 
-def beside(attack: Attack, p99: float, **fields: object) -> Measured:
-    return Measured(attack=attack, victim=seen(p99), alone=seen(10.0), **fields)  # type: ignore[arg-type]
+def beside(attack: Attack, p99: float, **fields: object) -> Measurement:
+    return Measurement(attack=attack, victim=seen(p99), alone=seen(10.0), **fields)  # type: ignore[arg-type]
 
 
 def test_the_victims_p99_is_held_against_alone() -> None:
     (held,) = verdicts([beside(Attack.FLOOD, 12.9)], Limits())
     (missed,) = verdicts([beside(Attack.FLOOD, 13.1)], Limits())
-    assert held.has_held
-    assert not missed.has_held
+    assert held.has_passed
+    assert not missed.has_passed
     assert str(missed) == "NOT HELD: beside flood the victim's p99 is 1.31 x alone (<= 1.3 x)"
 
 
 def test_other_work_on_the_machine_makes_the_verdicts_void() -> None:
     quiet = beside(Attack.FLOOD, 99.0, waits=Waits(10.0, {}, 0.1))
-    assert disturbed([quiet, beside(Attack.HEAVY, 99.0)]) == ""
-    told = disturbed([quiet, beside(Attack.HEAVY, 99.0, waits=Waits(10.0, {}, 1.5))])
+    assert noise_warning([quiet, beside(Attack.HEAVY, 99.0)]) == ""
+    told = noise_warning([quiet, beside(Attack.HEAVY, 99.0, waits=Waits(10.0, {}, 1.5))])
     assert told.startswith("other work on this machine took up to 1.50 cores")
     assert "repeat the drill when the machine is quiet" in told
 
 
 def test_alone_is_held_to_nothing() -> None:
-    alone = Measured(attack=None, victim=seen(99.0), alone=seen(99.0))
+    alone = Measurement(attack=None, victim=seen(99.0), alone=seen(99.0))
     assert list(verdicts([alone], Limits())) == []
 
 
@@ -105,22 +105,22 @@ def test_the_noisy_tenant_must_keep_its_throughput() -> None:
     found = list(
         verdicts([beside(Attack.HEAVY, 10.0, noisy=noisy[0], noisy_alone=noisy[1])], Limits())
     )
-    assert [v.has_held for v in found] == [True, False]
+    assert [v.has_passed for v in found] == [True, False]
     assert "keeps 79%" in found[1].text
 
 
 def test_a_failed_query_of_the_victim_is_never_forgiven() -> None:
     victim = seen(1.0, failures={"[TOO_MANY_QUERIES] no": 2})
-    measured = Measured(attack=Attack.MEMORY, victim=victim, alone=seen(10.0))
+    measured = Measurement(attack=Attack.MEMORY, victim=victim, alone=seen(10.0))
     ratio, failed = verdicts([measured], Limits())
-    assert ratio.has_held
-    assert not failed.has_held
+    assert ratio.has_passed
+    assert not failed.has_passed
     assert "2 x [TOO_MANY_QUERIES] no" in failed.text
 
 
 def test_a_victim_that_got_no_answer_at_all_has_not_held() -> None:
-    measured = Measured(attack=Attack.FLOOD, victim=Seen(), alone=seen(10.0))
-    assert not next(verdicts([measured], Limits())).has_held
+    measured = Measurement(attack=Attack.FLOOD, victim=LoadResult(), alone=seen(10.0))
+    assert not next(verdicts([measured], Limits())).has_passed
 
 
 def test_without_a_limit_only_failures_count() -> None:
@@ -173,8 +173,8 @@ def test_the_processes_below_others_are_found() -> None:
     assert descendants((parent.pid,)) == set()
 
 
-def measured_all() -> list[Measured]:
-    alone = Measured(attack=None, victim=seen(10.0), alone=seen(10.0))
+def measured_all() -> list[Measurement]:
+    alone = Measurement(attack=None, victim=seen(10.0), alone=seen(10.0))
     heavy = beside(
         Attack.HEAVY, 12.0, noisy=seen(900.0, answered=30), noisy_alone=seen(900.0, answered=32)
     )

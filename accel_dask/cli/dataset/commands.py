@@ -19,11 +19,11 @@ from accel_dask.cli.dataset.rollups import rollup as rollup_command
 from accel_dask.cli.dataset.settings import (
     AT_ONCE,
     change_settings,
+    dataset_settings,
     differences,
     is_of_source,
     masked,
     seconds_or_duration,
-    settings_of,
 )
 from accel_dask.cli.dataset.source_options import (
     CatalogOption,
@@ -47,8 +47,8 @@ from accel_dask.cli.options import (
     DatasetArgument,
     JsonOption,
     YesOption,
-    dataset_id_of,
-    names_of,
+    parse_dataset_id,
+    parse_names,
 )
 from accel_dask.cli.status import print_datasets
 from accel_dask.cli.terminal import confirm, console, examples, print_json
@@ -144,8 +144,8 @@ def dataset_create(
 ) -> None:
     """Declare a dataset. `publish` brings it into memory."""
     declared = Dataset(
-        tenant=dataset_id_of(dataset).tenant,
-        name=dataset_id_of(dataset).name,
+        tenant=parse_dataset_id(dataset).tenant,
+        name=parse_dataset_id(dataset).name,
         source=source_of(
             connector=connector,
             location=location,
@@ -161,9 +161,9 @@ def dataset_create(
             partition_by=partition_by,
             option=option,
         ),
-        columns=names_of(columns),
+        columns=parse_names(columns),
         row_filter=row_filter,
-        sort_by=names_of(sort_by),
+        sort_by=parse_names(sort_by),
         replicas=replicas,
         spread=spread,
         rollups=tuple(map(parse_rollup, rollup or [])),
@@ -239,11 +239,11 @@ def dataset_show(
     dataset: DatasetArgument, as_json: JsonOption = False, config: ConfigOption = None
 ) -> None:
     """Show a dataset's settings, columns, and what it serves. Secrets are masked."""
-    dataset_id = dataset_id_of(dataset)
+    dataset_id = parse_dataset_id(dataset)
     with connection.cluster_store(config) as store:
         view = read_view(store)
     declared = admin.find_dataset(view, dataset_id)
-    settings = {name: masked(name, text) for name, text in settings_of(declared).items()}
+    settings = {name: masked(name, text) for name, text in dataset_settings(declared).items()}
     rows = [
         row
         for row in summarize(view, time.time_ns()).datasets
@@ -286,7 +286,7 @@ def dataset_set(
     config: ConfigOption = None,
 ) -> None:
     """Change single settings of a dataset; all others stay as they are."""
-    dataset_id = dataset_id_of(dataset)
+    dataset_id = parse_dataset_id(dataset)
     changed: dict[str, str] = {}
 
     def decide(was: Dataset) -> Dataset:
@@ -317,7 +317,7 @@ def dataset_delete(
     config: ConfigOption = None,
 ) -> None:
     """Take a dataset away: it is answered no more. Its source keeps its data."""
-    dataset_id = dataset_id_of(dataset)
+    dataset_id = parse_dataset_id(dataset)
     with connection.cluster_store(config) as store:
         view = read_view(store)
         serving = view.serving_epoch(dataset_id)

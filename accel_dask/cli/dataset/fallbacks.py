@@ -9,7 +9,7 @@ import typer
 
 from accel_dask import admin
 from accel_dask.cli import connection
-from accel_dask.cli.options import ConfigOption, DatasetArgument, dataset_id_of, key_value
+from accel_dask.cli.options import ConfigOption, DatasetArgument, parse_dataset_id, parse_key_value
 from accel_dask.cli.terminal import console
 from accel_dask.errors import ConfigError
 from accel_dask.model.datasets.dataset import Dataset
@@ -39,8 +39,8 @@ def fallback(
 
     What is not named stays as it is. Another --engine begins anew.
     """
-    dataset_id = dataset_id_of(dataset)
-    options = dict(key_value(text) for text in option or [])
+    dataset_id = parse_dataset_id(dataset)
+    options = dict(parse_key_value(text) for text in option or [])
     if off == bool(engine or policy or options):
         raise ConfigError("name an --engine, or what to change of it, or say --off")
 

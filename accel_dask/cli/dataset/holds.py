@@ -12,7 +12,7 @@ from accel_dask import admin
 from accel_dask.cli import connection
 from accel_dask.cli.dataset.publishing import PUBLISH_SECONDS, publish_held, publish_now
 from accel_dask.cli.dataset.sources import CheckOption, earlier_snapshots, keeps_none
-from accel_dask.cli.options import ConfigOption, DatasetArgument, TimeoutOption, dataset_id_of
+from accel_dask.cli.options import ConfigOption, DatasetArgument, TimeoutOption, parse_dataset_id
 from accel_dask.cli.terminal import console
 from accel_dask.errors import ConfigError
 from accel_dask.metastore.records import read_view
@@ -31,7 +31,7 @@ def hold(
 ) -> None:
     """Keep a dataset and its set at the snapshot that it serves, whatever is new at its source."""
     with connection.cluster_store(config) as store:
-        members = _with_its_set(read_view(store), dataset_id_of(dataset))
+        members = _with_its_set(read_view(store), parse_dataset_id(dataset))
         holds = {member: admin.hold_dataset(store, member, because=because) for member in members}
         for member, held in holds.items():
             console.print(
@@ -70,7 +70,7 @@ def rollback(
     Once more: a further step back. To an epoch that is still in memory (retain_epochs) that is one
     commit, for all datasets of a set together; any other is loaded from the source.
     """
-    dataset_id = dataset_id_of(dataset)
+    dataset_id = parse_dataset_id(dataset)
     if snapshot and named and snapshot != named:
         raise ConfigError(f"name one snapshot: {snapshot} or {named}")
     with connection.cluster_store(config) as store:
@@ -97,7 +97,7 @@ def release(
     config: ConfigOption = None,
 ) -> None:
     """End a hold: go on to the source's newest snapshot."""
-    dataset_id = dataset_id_of(dataset)
+    dataset_id = parse_dataset_id(dataset)
     with connection.cluster_store(config) as store:
         members = _with_its_set(read_view(store), dataset_id)
         holds = {member: admin.release_dataset(store, member) for member in members}
@@ -112,7 +112,7 @@ def snapshots(dataset: DatasetArgument, config: ConfigOption = None) -> None:
     """List the snapshots that a dataset's source keeps, newest first."""
     from accel_dask.connectors.describe import snapshots_of
 
-    dataset_id = dataset_id_of(dataset)
+    dataset_id = parse_dataset_id(dataset)
     with connection.cluster_store(config) as store:
         view = read_view(store)
     kept = snapshots_of(admin.find_dataset(view, dataset_id))

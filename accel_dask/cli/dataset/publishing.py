@@ -13,7 +13,7 @@ from rich.status import Status
 from accel_dask import admin
 from accel_dask.cli import connection
 from accel_dask.cli.dataset.sources import CheckOption, check_snapshot
-from accel_dask.cli.options import ConfigOption, DatasetArgument, TimeoutOption, dataset_id_of
+from accel_dask.cli.options import ConfigOption, DatasetArgument, TimeoutOption, parse_dataset_id
 from accel_dask.cli.terminal import console, examples
 from accel_dask.errors import ConfigError, LoadError, StoreUnavailable, WaitTimedOut
 from accel_dask.metastore.base import StateStore
@@ -61,7 +61,7 @@ def publish(
         with connection.cluster_store(config) as store:
             _publish_matching(store, dataset, wait=wait, timeout=timeout)
         return
-    dataset_id = dataset_id_of(dataset)
+    dataset_id = parse_dataset_id(dataset)
     with connection.cluster_store(config) as store:
         if snapshot is not None:
             publish_held(store, dataset_id, snapshot, check=check, wait=wait, timeout=timeout)

@@ -10,7 +10,7 @@ import typer
 from accel_dask import admin
 from accel_dask.cli import connection
 from accel_dask.cli.dataset.sources import CheckOption, look_at_source
-from accel_dask.cli.options import ConfigOption, DatasetArgument, dataset_id_of
+from accel_dask.cli.options import ConfigOption, DatasetArgument, parse_dataset_id
 from accel_dask.cli.terminal import console
 from accel_dask.errors import ConfigError
 from accel_dask.metastore.records import read_view
@@ -32,7 +32,7 @@ def rollup(
     Dimensions are columns or date_trunc('day', column); measures are count(*), or count, sum, min,
     max or avg of a column: "daily: date_trunc('day', ts), carrier; count(*), sum(delay)".
     """
-    dataset_id = dataset_id_of(dataset)
+    dataset_id = parse_dataset_id(dataset)
     add = [
         *map(parse_rollup, declared or []),
         *(read_rollups(file.read_text(encoding="utf-8")) if file else ()),

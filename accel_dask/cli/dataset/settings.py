@@ -9,7 +9,13 @@ from enum import StrEnum
 from types import MappingProxyType
 from typing import Any, Final
 
-from accel_dask.cli.options import key_value, names_of, number_of, seconds_of, size_of
+from accel_dask.cli.options import (
+    parse_duration,
+    parse_integer,
+    parse_key_value,
+    parse_names,
+    parse_size,
+)
 from accel_dask.connectors.declaration import source_spec
 from accel_dask.errors import ConfigError
 from accel_dask.model.datasets.dataset import ColdPolicy, Dataset, Spread
@@ -34,29 +40,32 @@ def seconds_or_duration(name: str, text: str) -> float:
     try:
         return float(text)
     except ValueError:
-        return float(seconds_of(name, text))
+        return float(parse_duration(name, text))
 
 
 # Setting: (field of `Dataset`, how its text is read). An empty text means none.
 _SETTINGS: Final[Mapping[str, tuple[str, Callable[[str, str], Any]]]] = MappingProxyType(
     {
-        "columns": ("columns", lambda _, text: names_of(text)),
+        "columns": ("columns", lambda _, text: parse_names(text)),
         "row_filter": ("row_filter", lambda _, text: text or None),
-        "sort_by": ("sort_by", lambda _, text: names_of(text)),
-        "replicas": ("replicas", number_of),
+        "sort_by": ("sort_by", lambda _, text: parse_names(text)),
+        "replicas": ("replicas", parse_integer),
         "spread": ("spread", _choice(Spread)),
-        "shard_target_bytes": ("shard_target_bytes", size_of),
-        "merged_shard_bytes": ("merged_shard_bytes", size_of),
+        "shard_target_bytes": ("shard_target_bytes", parse_size),
+        "merged_shard_bytes": ("merged_shard_bytes", parse_size),
         "poll": ("poll_seconds", seconds_or_duration),
         "max_staleness": ("max_staleness_seconds", seconds_or_duration),
         "epoch_set": ("epoch_set", lambda _, text: text),
         "watermark": ("watermark", lambda _, text: text),
-        "retain_epochs": ("retain_epochs", number_of),
+        "retain_epochs": ("retain_epochs", parse_integer),
         "retain_for": ("retain_seconds", seconds_or_duration),
         "cold": ("cold", _choice(ColdPolicy)),
-        "hot_shards": ("hot_shards", lambda name, text: number_of(name, text) if text else None),
+        "hot_shards": (
+            "hot_shards",
+            lambda name, text: parse_integer(name, text) if text else None,
+        ),
         "pin_where": ("pin_where", lambda _, text: text or None),
-        "guaranteed_bytes": ("guaranteed_bytes", lambda name, text: size_of(name, text or "0")),
+        "guaranteed_bytes": ("guaranteed_bytes", lambda name, text: parse_size(name, text or "0")),
     }
 )
 _ELSEWHERE: Final = MappingProxyType(
@@ -82,7 +91,7 @@ def change_settings(dataset: Dataset, changes: Iterable[str]) -> Dataset:
     options = dict(dataset.source.options)
     fields: dict[str, Any] = {}
     for change in changes:
-        name, text = key_value(change)
+        name, text = parse_key_value(change)
         if name.startswith(_OPTION):
             options[name.removeprefix(_OPTION)] = text
         elif name in _SETTINGS:
@@ -102,7 +111,7 @@ def _unknown(name: str) -> str:
     return f"a dataset has no setting {name!r}{hint} (settings: {', '.join(known)})"
 
 
-def settings_of(dataset: Dataset) -> dict[str, str]:
+def dataset_settings(dataset: Dataset) -> dict[str, str]:
     """All settings by name. Secrets are in it: see `differences` and `masked`."""
     from accel_dask.model.datasets.rollup import describe_rollup
 
@@ -119,7 +128,7 @@ def settings_of(dataset: Dataset) -> dict[str, str]:
 
 def differences(was: Dataset, now: Dataset) -> dict[str, str]:
     """The settings that differ, each as "before -> after"."""
-    before, after = settings_of(was), settings_of(now)
+    before, after = dataset_settings(was), cluster_settings(now)
     names = [name for name in before | after if before.get(name, "") != after.get(name, "")]
     return {
         name: f"{masked(name, before.get(name, '')) or 'none'} -> "

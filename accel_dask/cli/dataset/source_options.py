@@ -7,7 +7,7 @@ from typing import Annotated
 
 import typer
 
-from accel_dask.cli.options import key_value
+from accel_dask.cli.options import parse_key_value
 from accel_dask.connectors.declaration import detect_connector, source_spec
 from accel_dask.connectors.registry import load_connector
 from accel_dask.connectors.secret_options import base_name
@@ -93,7 +93,7 @@ def source_of(
         )
     name, location = sources[0] if sources else ("", "")
     flags = {flag: value for flag, value in option_flags.items() if value}
-    options = dict(key_value(text) for text in option or ()) | flags
+    options = dict(parse_key_value(text) for text in option or ()) | flags
     selected = load_connector(name) if name else detect_connector(location, options)
     selected.check_option_names(flags)
     if location:

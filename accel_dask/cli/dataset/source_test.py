@@ -29,7 +29,7 @@ from accel_dask.cli.dataset.source_options import (
     WarehouseOption,
     source_of,
 )
-from accel_dask.cli.options import ConfigOption, JsonOption, dataset_id_of
+from accel_dask.cli.options import ConfigOption, JsonOption, parse_dataset_id
 from accel_dask.cli.terminal import console, examples, print_json
 from accel_dask.client.connection_file import find_current
 from accel_dask.connectors.declaration import check_source
@@ -98,7 +98,7 @@ def source_test(
     """
     if dataset:
         with connection.cluster_store(config) as store:
-            declared = admin.find_dataset(read_view(store), dataset_id_of(dataset))
+            declared = admin.find_dataset(read_view(store), parse_dataset_id(dataset))
     else:
         spec = source_of(
             connector=connector,
@@ -146,7 +146,7 @@ def _reach_all(dataset: Dataset, config: Path | None) -> Iterator[tuple[str, Con
     yield _HERE, here
     if not _has_cluster(config):
         return
-    settings = connection.settings_of(config)
+    settings = connection.cluster_settings(config)
     try:
         with connection.cluster_store(config) as store:
             view = read_view(store)

@@ -1,1 +1,1 @@
-"""The noisy neighbour's drill: dashboards beside another tenant's worst day. Entry: `drill`."""
+"""Measure one tenant's latency while another tenant overloads the cluster. Start at `drill`."""

@@ -1,4 +1,4 @@
-"""When an open loop sends, and what it asks. Pure, given a source of random numbers."""
+"""Generate the arrival times and statements of an open-loop load."""
 
 from __future__ import annotations
 
@@ -9,24 +9,24 @@ from accel_dask.demo.drill.workload import DAYS, STORES
 from flightsql_gateway.observability.load_statistics import quantile
 
 _LAST_DAY = DAYS - 35
-"""So that a month from it on is within the data."""
+"""The latest start day for which a one-month range lies within the data."""
 
 
 def arrivals(rate: float, seconds: float, rng: random.Random) -> Iterator[float]:
-    """Seconds from the start at which independent users ask, `rate` a second on average."""
+    """Yield Poisson arrival times, in seconds from the start, at `rate` per second on average."""
     at = 0.0
     while at < seconds:
         yield at
         at += rng.expovariate(rate)
 
 
-def filled(statements: Sequence[str], number: int, rng: random.Random) -> str:
-    """The statement of request `number`: each in its turn, with values of its own."""
+def fill_template(statements: Sequence[str], number: int, rng: random.Random) -> str:
+    """Return the SQL for request `number`, cycling through `statements` with random values."""
     return statements[number % len(statements)].format(
         day=rng.randrange(_LAST_DAY), store=rng.randrange(STORES), n=rng.randrange(1000, 1_000_000)
     )
 
 
 def percentile(values: Sequence[float], share: float) -> float:
-    """The value that `share` of the values are not above; 0 if there are none."""
+    """Return the `share` quantile of `values`, where `share` is 0 to 1, or 0 if there are none."""
     return quantile(sorted(values), share)

@@ -1,4 +1,4 @@
-"""A tenant's worst day, while it lasts."""
+"""Run the victim's load and the noisy tenant's attacks."""
 
 from __future__ import annotations
 
@@ -9,25 +9,25 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 
-from accel_dask.demo.drill.clients import Load, RunningLoad, Seen, Shape
+from accel_dask.demo.drill.clients import Load, LoadResult, RunningLoad, Shape
 from accel_dask.demo.drill.site import VICTIM, DrillSite
 from accel_dask.demo.drill.workload import DASHBOARD, HEAVY, HOGS, LOOKUPS, Attack
 from accel_dask.errors import AccelError
 
 _SPARE_SECONDS = 3.0
-"""Pure Python computes so much longer than it is asked for, in case the victim comes late."""
+"""Extra duration of the Python attack, in case the victim's clients start late."""
 
 
 @dataclass(slots=True)
-class Done:
-    """What an attack has got done, once it is over."""
+class AttackResult:
+    """The work that an attack completed. Filled in when the attack ends."""
 
-    seen: Seen | None = None
+    load: LoadResult | None = None
     refreshes: int = 0
 
 
 def dashboards(site: DrillSite, seconds: float, rate: float) -> RunningLoad:
-    """The victim's queries, arriving at random times, whatever the answers do."""
+    """Start the victim's dashboard queries, which arrive at random times regardless of latency."""
     return RunningLoad(
         Load(
             url=site.target.gateway,
@@ -38,22 +38,24 @@ def dashboards(site: DrillSite, seconds: float, rate: float) -> RunningLoad:
             shape=Shape.OPEN,
             rate=rate,
             clients=24,
-            is_favoured=True,
+            has_high_priority=True,
         )
     )
 
 
 @contextmanager
-def under(site: DrillSite, attack: Attack, seconds: float) -> Iterator[Done]:
-    """`attack` goes on for `seconds`, or until the body ends if that can be had sooner. Its
-    end is waited for."""
-    done = Done()
+def running_attack(site: DrillSite, attack: Attack, seconds: float) -> Iterator[AttackResult]:
+    """Run `attack` for `seconds` while the block executes, then wait for the attack to end.
+
+    The refresh attack ignores `seconds` and ends with the block.
+    """
+    outcome = AttackResult()
     if attack is Attack.PYTHON:
         with _computing(site, seconds):
-            yield done
+            yield outcome
     elif attack is Attack.REFRESH:
-        with _refreshing(site, done):
-            yield done
+        with _refreshing(site, outcome):
+            yield outcome
     else:
         clients, shape, statements = {
             Attack.HEAVY: (8, Shape.CLOSED, HEAVY),
@@ -72,16 +74,19 @@ def under(site: DrillSite, attack: Attack, seconds: float) -> Iterator[Done]:
             )
         )
         try:
-            yield done
-            done.seen = running.wait()
+            yield outcome
+            outcome.load = running.wait()
         finally:
             running.end()
 
 
 @contextmanager
 def _computing(site: DrillSite, seconds: float) -> Iterator[None]:
-    """Somebody's tasks on every thread of the Dask workers. They end by the clock: a task that
-    runs cannot be stopped, and workers are not ours to restart."""
+    """Occupy every thread of the Dask workers with a CPU-bound Python task.
+
+    The tasks end at a fixed time, because a running task cannot be stopped and the drill must not
+    restart workers.
+    """
     until = time.time() + seconds + _SPARE_SECONDS
     try:
         with site.target.dask_client() as client:
@@ -95,12 +100,12 @@ def _computing(site: DrillSite, seconds: float) -> Iterator[None]:
                 client.cancel(tasks, force=True)
     except (OSError, TimeoutError, CancelledError) as error:
         raise AccelError(
-            f"pure Python could not be run on the Dask workers of {site.target.scheduler}: {error}"
+            f"Cannot run Python tasks on the Dask workers of {site.target.scheduler}: {error}"
         ) from error
 
 
 def compute(until: float, _: int) -> int:
-    """Pure Python until the clock (seconds since 1970) says so."""
+    """Run a CPU-bound Python loop until the Unix time `until`."""
     count = 0
     while time.time() < until:
         count += sum(i * i % 7 for i in range(10_000))
@@ -108,10 +113,11 @@ def compute(until: float, _: int) -> int:
 
 
 @contextmanager
-def _refreshing(site: DrillSite, done: Done) -> Iterator[None]:
-    """
+def _refreshing(site: DrillSite, outcome: AttackResult) -> Iterator[None]:
+    """Refresh the noisy tenant's dataset continuously while the block executes.
+
     Raises:
-        AccelError: a refresh failed.
+        AccelError: If a refresh fails.
     """
     stop = threading.Event()
     failures: list[AccelError] = []
@@ -123,7 +129,7 @@ def _refreshing(site: DrillSite, done: Done) -> Iterator[None]:
             except AccelError as error:
                 failures.append(error)
                 return
-            done.refreshes += 1
+            outcome.refreshes += 1
 
     thread = threading.Thread(target=refresh, name="drill-refresh", daemon=True)
     thread.start()

@@ -1,9 +1,11 @@
-"""Gateway clients in a separate process: `python -m accel_dask.demo.drill.clients`, with a Load
-as JSON on standard input. Prints what it has seen as one line of JSON.
+"""A load generator that runs gateway clients in a separate process.
 
-An open loop sends at times drawn beforehand and counts from them, so a slow answer delays nothing
-and hides nothing. A closed loop sends the next query when the last is answered. A flood opens a
-connection for every query.
+`python -m accel_dask.demo.drill.clients` reads a `Load` as JSON from standard input and prints its
+measurements as one line of JSON.
+
+An open loop sends queries at predetermined times and measures latency from those times, which
+avoids coordinated omission. A closed loop sends the next query when the previous one completes. A
+flood opens a new connection for every query.
 """
 
 from __future__ import annotations
@@ -27,17 +29,17 @@ from pathlib import Path
 import msgspec
 
 from accel_dask.client.transport import FlightTransport
-from accel_dask.demo.drill.arrivals import arrivals, filled, percentile
+from accel_dask.demo.drill.arrivals import arrivals, fill_template, percentile
 from accel_dask.errors import AccelError
 from accel_dask.system.launch import dying_with_parent
 
 _CALL_MS = 120_000
-_FAVOUR = -10
-"""Nice value of clients that stand for another machine."""
+_HIGH_PRIORITY = -10
+"""Nice value for clients that simulate running on another machine."""
 
 
 class Shape(StrEnum):
-    """How clients send."""
+    """The pattern in which clients send queries."""
 
     OPEN = "open"
     CLOSED = "closed"
@@ -46,34 +48,34 @@ class Shape(StrEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Load:
-    """One load on a gateway."""
+    """The specification of a load on a gateway."""
 
     url: str
     user: str
     token: str
     statements: tuple[str, ...]
-    """With `{day}`, `{store}` or `{n}`: filled in anew each time."""
+    """SQL templates. `{day}`, `{store}` and `{n}` get new random values for each query."""
     seconds: float
     shape: Shape = Shape.CLOSED
     rate: float = 30.0
     """Queries per second of an open loop."""
     clients: int = 8
     seed: int = 1
-    is_favoured: bool = False
-    """Stands for another machine: does not compete for this one's CPU, where that may be had."""
+    has_high_priority: bool = False
+    """Raise the clients' CPU priority, if permitted, to simulate running on another machine."""
 
 
 @dataclass(slots=True, kw_only=True)
-class Seen:
-    """What the clients of a load have seen."""
+class LoadResult:
+    """The latencies and failures that the clients of a load measured."""
 
     started: float = 0.0
-    """Monotonic seconds, which all processes of a machine share."""
+    """Start time on the monotonic clock, which all processes on a machine share."""
     seconds: float = 0.0
     latencies_ms: list[float] = field(default_factory=list)
-    """Latencies of the answers, in the order in which they came."""
+    """Latencies of the successful queries, in order of completion."""
     sent_at: list[float] = field(default_factory=list)
-    """When each of them was asked, in seconds from the start."""
+    """Send time of each query in `latencies_ms`, in seconds from the start."""
     failures: dict[str, int] = field(default_factory=dict)
 
     @property
@@ -86,17 +88,19 @@ class Seen:
 
     @property
     def per_second(self) -> float:
-        """Answers."""
+        """Successful queries per second."""
         return self.answered / self.seconds if self.seconds else 0.0
 
     def percentile(self, share: float) -> float:
-        """A percentile of the latencies, in milliseconds."""
+        """Return a latency quantile in milliseconds. `share` is between 0 and 1."""
         return percentile(self.latencies_ms, share)
 
 
 class RunningLoad:
-    """A load in a process of its own, which ends with this one. Start it from a thread that
-    lives as long as the load."""
+    """A load that runs in a child process.
+
+    The child exits with the thread that started it, so that thread must outlive the load.
+    """
 
     def __init__(self, load: Load) -> None:
         argv = dying_with_parent((sys.executable, "-m", "accel_dask.demo.drill.clients"))
@@ -115,16 +119,16 @@ class RunningLoad:
     def pid(self) -> int:
         return self._process.pid
 
-    def wait(self) -> Seen:
-        """What it has seen, once it is over.
+    def wait(self) -> LoadResult:
+        """Wait for the load to finish and return its measurements.
 
         Raises:
-            AccelError: it could not be carried out.
+            AccelError: If the child process fails.
         """
         out, errors = self._process.communicate()
         if self._process.returncode != 0:
-            raise AccelError(f"the clients of a drill failed: {errors.decode()[-2000:]}")
-        return msgspec.json.decode(out.splitlines()[-1], type=Seen)
+            raise AccelError(f"The drill's load generator failed: {errors.decode()[-2000:]}")
+        return msgspec.json.decode(out.splitlines()[-1], type=LoadResult)
 
     def end(self) -> None:
         if self._process.poll() is None:
@@ -136,9 +140,9 @@ def _client(load: Load) -> FlightTransport:
     return FlightTransport(load.url, load.user, load.token)
 
 
-def _ask(client: FlightTransport, sql: str) -> None:
-    answer = client.query(sql, timeout_ms=_CALL_MS, headers={}, name=uuid.uuid4().hex)
-    for _ in answer.batches():
+def _run_query(client: FlightTransport, sql: str) -> None:
+    result = client.query(sql, timeout_ms=_CALL_MS, headers={}, name=uuid.uuid4().hex)
+    for _ in result.batches():
         pass
 
 
@@ -148,33 +152,33 @@ class _Run:
         self._random = random.Random(load.seed)  # noqa: S311 - no secret
         self._numbers = itertools.count()
         self._lock = threading.Lock()
-        self._seen = Seen()
+        self._result = LoadResult()
         self._failures: Counter[str] = Counter()
         self._started = 0.0
 
-    def run(self) -> Seen:
+    def run(self) -> LoadResult:
         self._started = time.monotonic()
         {Shape.OPEN: self._open, Shape.CLOSED: self._closed, Shape.FLOOD: self._flood}[
             self._load.shape
         ]()
-        self._seen.started = self._started
-        self._seen.seconds = time.monotonic() - self._started
-        self._seen.failures = dict(self._failures)
-        return self._seen
+        self._result.started = self._started
+        self._result.seconds = time.monotonic() - self._started
+        self._result.failures = dict(self._failures)
+        return self._result
 
     def _statement(self) -> str:
         with self._lock:
-            return filled(self._load.statements, next(self._numbers), self._random)
+            return fill_template(self._load.statements, next(self._numbers), self._random)
 
-    def _ask(self, client: FlightTransport, sql: str, due: float) -> None:
+    def _run_query(self, client: FlightTransport, sql: str, due: float) -> None:
         try:
-            _ask(client, sql)
+            _run_query(client, sql)
         except AccelError as error:
             self._fail(error)
             return
         with self._lock:
-            self._seen.latencies_ms.append((time.monotonic() - due) * 1000)
-            self._seen.sent_at.append(due - self._started)
+            self._result.latencies_ms.append((time.monotonic() - due) * 1000)
+            self._result.sent_at.append(due - self._started)
 
     def _fail(self, error: BaseException) -> None:
         with self._lock:
@@ -185,11 +189,11 @@ class _Run:
 
         def serve(client: FlightTransport) -> None:
             while (one := due.get()) is not None:
-                self._ask(client, one[1], one[0])
+                self._run_query(client, one[1], one[0])
 
         clients = [_client(self._load) for _ in range(self._load.clients)]
-        for client in clients:  # connected, and the gateway's plans made
-            _ask(client, self._statement())
+        for client in clients:  # Warm up the connections and the gateway's plan cache.
+            _run_query(client, self._statement())
         threads = [threading.Thread(target=serve, args=(client,)) for client in clients]
         for thread in threads:
             thread.start()
@@ -209,7 +213,7 @@ class _Run:
         def serve() -> None:
             client = _client(self._load)
             while time.monotonic() < until:
-                self._ask(client, self._statement(), time.monotonic())
+                self._run_query(client, self._statement(), time.monotonic())
 
         self._in_threads(serve)
 
@@ -223,7 +227,7 @@ class _Run:
                 except AccelError as error:
                     self._fail(error)
                     continue
-                self._ask(client, self._statement(), time.monotonic())
+                self._run_query(client, self._statement(), time.monotonic())
                 client.close()
 
         self._in_threads(serve)
@@ -236,20 +240,20 @@ class _Run:
             thread.join()
 
 
-def _favour() -> None:
+def _raise_priority() -> None:
     with contextlib.suppress(OSError):
-        Path("/proc/self/autogroup").write_text(str(_FAVOUR), encoding="ascii")
+        Path("/proc/self/autogroup").write_text(str(_HIGH_PRIORITY), encoding="ascii")
     with contextlib.suppress(OSError):
-        os.setpriority(os.PRIO_PROCESS, 0, _FAVOUR)
+        os.setpriority(os.PRIO_PROCESS, 0, _HIGH_PRIORITY)
 
 
 def main() -> None:
     load = msgspec.json.decode(sys.stdin.buffer.readline(), type=Load)
-    if load.is_favoured:
-        _favour()
-    seen = _Run(load).run()
-    print(msgspec.json.encode(seen).decode(), flush=True)  # noqa: T201 - who started this reads it
-    os._exit(0)  # threads that still wait for an answer keep nobody
+    if load.has_high_priority:
+        _raise_priority()
+    result = _Run(load).run()
+    print(msgspec.json.encode(result).decode(), flush=True)  # noqa: T201 - who started this reads it
+    os._exit(0)  # Do not wait for threads that are still blocked on a query.
 
 
 if __name__ == "__main__":

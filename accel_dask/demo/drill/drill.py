@@ -1,4 +1,4 @@
-"""The noisy neighbour: a victim's dashboards alone, then beside each attack."""
+"""Measure the victim's dashboard queries alone, and then during each attack."""
 
 from __future__ import annotations
 
@@ -7,78 +7,81 @@ import threading
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 
-from accel_dask.demo.drill.attacks import Done, dashboards, under
-from accel_dask.demo.drill.clients import Seen
+from accel_dask.demo.drill.attacks import AttackResult, dashboards, running_attack
+from accel_dask.demo.drill.clients import LoadResult
 from accel_dask.demo.drill.run_delay import RunDelay, Waits
 from accel_dask.demo.drill.site import DrillSite
-from accel_dask.demo.drill.verdicts import Measured
+from accel_dask.demo.drill.verdicts import Measurement
 from accel_dask.demo.drill.workload import Attack
 
 _LEAD_SECONDS = 2.0
-"""An attack is under way for so long before the victim's queries begin: their clients, too, need
-a second to start."""
+"""An attack's head start on the victim's queries. The victim's clients need about one second of
+this time to start.
+"""
 _WARM_SECONDS = 2.0
 
 OnStep = Callable[[str, float], None]
-"""Told of each step, and of about how many seconds it takes."""
+"""Called at the start of each step with its description and approximate duration in seconds."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Plan:
-    """What to measure."""
+    """The attacks to run and the parameters of each measurement."""
 
     attacks: Sequence[Attack] = tuple(Attack)
     seconds: float = 15.0
-    """Length of each measurement."""
+    """Duration of each measurement."""
     rate: float = 30.0
     """The victim's queries per second."""
 
 
-def drill(site: DrillSite, plan: Plan, on_step: OnStep = lambda *_: None) -> Iterator[Measured]:
-    """The victim alone, then beside each attack, each as soon as it was measured.
+def drill(site: DrillSite, plan: Plan, on_step: OnStep = lambda *_: None) -> Iterator[Measurement]:
+    """Yield the baseline measurement, and then one measurement per attack.
 
     Raises:
-        AccelError: the cluster could not be asked, or an attack not be carried out.
+        AccelError: If the cluster is unreachable or an attack cannot be run.
     """
     warm_up = min(_WARM_SECONDS, plan.seconds)
     on_step("warming up", warm_up)
     dashboards(site, warm_up, plan.rate).wait()
-    on_step("the victim alone", plan.seconds)
-    alone, waits = _victim(site, plan)
-    yield Measured(attack=None, victim=alone, alone=alone, waits=waits)
+    on_step("measuring the victim alone", plan.seconds)
+    alone, waits = _measure_victim(site, plan)
+    yield Measurement(attack=None, victim=alone, alone=alone, waits=waits)
     for attack in plan.attacks:
         noisy_alone = None
         if attack.is_measured_alone:
-            on_step(f"{attack.text}, alone", plan.seconds)
-            with under(site, attack, plan.seconds) as done:
+            on_step(f"running alone: {attack.text}", plan.seconds)
+            with running_attack(site, attack, plan.seconds) as outcome:
                 pass
-            noisy_alone = done.seen
-        on_step(f"beside {attack.text}", plan.seconds + _LEAD_SECONDS)
-        victim, waits, done = _beside(site, plan, attack)
-        yield Measured(
+            noisy_alone = outcome.load
+        on_step(f"measuring the victim during: {attack.text}", plan.seconds + _LEAD_SECONDS)
+        victim, waits, outcome = _measure_during(site, plan, attack)
+        yield Measurement(
             attack=attack,
             victim=victim,
             alone=alone,
             waits=waits,
-            noisy=done.seen,
+            noisy=outcome.load,
             noisy_alone=noisy_alone,
-            refreshes=done.refreshes,
+            refreshes=outcome.refreshes,
         )
 
 
-def _beside(site: DrillSite, plan: Plan, attack: Attack) -> tuple[Seen, Waits, Done]:
-    with under(site, attack, plan.seconds + _LEAD_SECONDS) as done:
+def _measure_during(
+    site: DrillSite, plan: Plan, attack: Attack
+) -> tuple[LoadResult, Waits, AttackResult]:
+    with running_attack(site, attack, plan.seconds + _LEAD_SECONDS) as outcome:
         threading.Event().wait(_LEAD_SECONDS / 2)
-        victim, waits = _victim(site, plan)
-    return victim, waits, done
+        victim, waits = _measure_victim(site, plan)
+    return victim, waits, outcome
 
 
-def _victim(site: DrillSite, plan: Plan) -> tuple[Seen, Waits]:
+def _measure_victim(site: DrillSite, plan: Plan) -> tuple[LoadResult, Waits]:
     roots = (os.getpid(), *site.target.roots)
     with RunDelay(lambda: roots, site.executors) as delay:
         running = dashboards(site, plan.seconds, plan.rate)
         try:
-            seen = running.wait()
+            load = running.wait()
         finally:
             running.end()
-    return seen, delay.waits()
+    return load, delay.waits()

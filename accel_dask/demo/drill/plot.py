@@ -1,4 +1,4 @@
-"""A drill as a picture: every query of the victim, and its 99th percentile beside each attack."""
+"""Plot the victim's query latencies and its 99th percentile during each attack."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from importlib import import_module
 from pathlib import Path
 from typing import Any
 
-from accel_dask.demo.drill.verdicts import Limits, Measured, verdicts
+from accel_dask.demo.drill.verdicts import Limits, Measurement, verdicts
 from accel_dask.errors import ConfigError, MissingPart
 
 _GAP_SECONDS = 1.0
@@ -15,23 +15,24 @@ _CALM, _BUSY, _OVER, _LINE = "#4878a8", "#8c8c8c", "#c44e52", "#333333"
 
 
 def check_can_plot(file: Path) -> None:
-    """
+    """Check that a chart can be written to `file`.
+
     Raises:
-        ConfigError: the file's name says no kind of picture.
-        MissingPart: matplotlib is not installed.
+        ConfigError: If the file extension is not supported.
+        MissingPart: If matplotlib is not installed.
     """
     if file.suffix.lower() not in {".png", ".svg", ".pdf"}:
-        raise ConfigError(f"the plot {file} must end in .png, .svg or .pdf")
+        raise ConfigError(f"The plot file {file} must end in .png, .svg or .pdf.")
     try:
         import_module("matplotlib")
     except ImportError as error:
         raise MissingPart(
-            'a plot needs matplotlib: pip install "accel-dask[plot]", or leave --plot out'
+            '--plot requires matplotlib. Install it with: pip install "accel-dask[plot]"'
         ) from error
 
 
-def plot(measured: Sequence[Measured], limits: Limits, file: Path, caption: str = "") -> None:
-    """Write the picture; the suffix of `file` says of which kind."""
+def plot(measured: Sequence[Measurement], limits: Limits, file: Path, caption: str = "") -> None:
+    """Write the chart in the format that the extension of `file` selects."""
     check_can_plot(file)
     from matplotlib.backends.backend_agg import FigureCanvasAgg
     from matplotlib.figure import Figure
@@ -41,46 +42,53 @@ def plot(measured: Sequence[Measured], limits: Limits, file: Path, caption: str 
     upper, lower = figure.subplots(2, 1, height_ratios=(3, 2))
     _queries(upper, measured)
     _percentiles(lower, measured, limits)
-    figure.suptitle("A victim's dashboards beside a noisy neighbour", x=0.01, ha="left")
+    figure.suptitle(
+        "Dashboard latency while another tenant overloads the cluster", x=0.01, ha="left"
+    )
     if caption:
         figure.supxlabel(caption, fontsize=8, color=_BUSY, x=0.99, ha="right")
     file.parent.mkdir(parents=True, exist_ok=True)
     figure.savefig(file, dpi=130)
 
 
-def _queries(axes: Any, measured: Sequence[Measured]) -> None:
-    """Every query at its time, one measurement after the other."""
+def _queries(axes: Any, measured: Sequence[Measurement]) -> None:
+    """Draw one point per query, with the measurements side by side."""
     start = 0.0
     alone = measured[0].victim.percentile(0.99)
     ticks, names = [], []
     for step in measured:
         length = max(step.victim.sent_at, default=1.0)
-        colour = _CALM if step.attack is None else _BUSY
+        color = _CALM if step.attack is None else _BUSY
         times = [start + at for at in step.victim.sent_at]
-        axes.scatter(times, step.victim.latencies_ms, s=7, alpha=0.55, color=colour, linewidths=0)
+        axes.scatter(times, step.victim.latencies_ms, s=7, alpha=0.55, color=color, linewidths=0)
         p99 = step.victim.percentile(0.99)
         axes.plot((start, start + length), (p99, p99), color=_LINE, linewidth=1.4)
         ticks.append(start + length / 2)
-        names.append(step.name if step.attack is None else f"beside {step.name}")
+        names.append(step.name if step.attack is None else f"during {step.name}")
         start += length + _GAP_SECONDS
     axes.axhline(alone, color=_CALM, linewidth=1, linestyle=":")
     axes.set_yscale("log")
     axes.yaxis.set_major_formatter(lambda value, _: f"{value:g}")
     axes.yaxis.set_minor_formatter(lambda value, _: f"{value:g}" if f"{value:e}"[0] in "25" else "")
-    axes.set_ylabel("latency of each query, ms")
+    axes.set_ylabel("query latency, ms")
     axes.set_xticks(ticks, names)
     axes.tick_params(axis="x", length=0)
     axes.margins(x=0.01)
-    axes.set_title("line: 99th percentile; dotted: alone", fontsize=9, loc="right", color=_BUSY)
-    _plain(axes)
+    axes.set_title(
+        "solid: 99th percentile; dotted: 99th percentile alone",
+        fontsize=9,
+        loc="right",
+        color=_BUSY,
+    )
+    _style_axes(axes)
 
 
-def _percentiles(axes: Any, measured: Sequence[Measured], limits: Limits) -> None:
-    """The 99th percentile against alone, with the limit."""
+def _percentiles(axes: Any, measured: Sequence[Measurement], limits: Limits) -> None:
+    """Draw each attack's 99th percentile relative to the baseline, and the limit."""
     attacked = [step for step in measured if step.attack is not None]
     for place, step in enumerate(attacked):
-        held = all(v.has_held for v in verdicts([step], limits))
-        axes.bar(place, step.ratio, width=0.55, color=_CALM if held else _OVER)
+        passed = all(v.has_passed for v in verdicts([step], limits))
+        axes.bar(place, step.ratio, width=0.55, color=_CALM if passed else _OVER)
         kept = f"\nkeeps {step.kept:.0%}" if step.kept is not None else ""
         axes.annotate(
             f"{step.ratio:.2f} x{kept}",
@@ -108,13 +116,13 @@ def _percentiles(axes: Any, measured: Sequence[Measured], limits: Limits) -> Non
     highest = max((step.ratio for step in attacked), default=1.0)
     axes.set_ylim(0, max(highest, limits.ratio or 0.0) * 1.3)
     axes.set_xlim(-0.6, max(len(attacked), 1) - 0.2)
-    axes.set_xticks(range(len(attacked)), [f"beside {step.name}" for step in attacked])
+    axes.set_xticks(range(len(attacked)), [f"during {step.name}" for step in attacked])
     axes.tick_params(axis="x", length=0)
-    axes.set_ylabel("p99 against alone")
-    _plain(axes)
+    axes.set_ylabel("p99 / baseline")
+    _style_axes(axes)
 
 
-def _plain(axes: Any) -> None:
+def _style_axes(axes: Any) -> None:
     axes.spines[["top", "right"]].set_visible(False)
     axes.grid(axis="y", color="#dddddd", linewidth=0.6)
     axes.set_axisbelow(True)

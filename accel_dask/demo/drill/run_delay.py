@@ -1,7 +1,7 @@
-"""Which processes of a cluster waited for a core, and for how long, by the kernel's own account.
+"""Measure how long each process of a cluster waited for a CPU core, from scheduler statistics.
 
-A latency says that somebody waited; this says who. Other work on the machine makes everybody
-wait, but only what is run by the wrong weights waits beside an attack and not alone.
+These statistics attribute latency to processes. Unrelated load on the machine delays every process,
+whereas a process with the wrong CPU weight is delayed only during an attack.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ import psutil
 from accel_dask.worker_plugin.enforcement.kernel_files import PROC, idle_seconds
 
 _SAMPLE_SECONDS: Final = 0.2
-"""Between two looks: threads that end in between are lost with what they did."""
+"""Sampling interval. A thread that exits between two samples loses its last interval."""
 _CLIENTS: Final = "clients"
 _ROLES: Final = (
     ("accel_dask.demo.drill.clients", _CLIENTS),
@@ -34,7 +34,7 @@ _ROLES: Final = (
 
 @dataclass(frozen=True, slots=True)
 class CpuWait:
-    """Seconds on a core, and seconds ready to run without one; all threads together."""
+    """Seconds spent running and seconds spent waiting for a core, summed over threads."""
 
     cpu: float = 0.0
     waited: float = 0.0
@@ -45,43 +45,48 @@ class CpuWait:
 
 @dataclass(frozen=True, slots=True)
 class Waits:
-    """Over some time, by role of the processes."""
+    """CPU waits during one measurement, by process role."""
 
     seconds: float
     by_role: Mapping[str, CpuWait]
     others_cores: float
-    """Cores that everything else on the machine has used: figures mean little if it is much."""
+    """Average cores used by unrelated processes. A high value makes the measurement unreliable."""
 
     def text(self, limit: int = 4) -> str:
-        """The processes that waited longest, for people."""
+        """Describe the `limit` roles that waited longest."""
         longest = sorted(self.by_role.items(), key=lambda item: -item[1].waited)[:limit]
-        told = (
+        parts = (
             f"{role} {1000 * wait.waited / self.seconds:.0f} ms/s ({wait.cpu / self.seconds:.2f} "
             "cores)"
             for role, wait in longest
         )
-        return f"waited for a core: {', '.join(told)}; other work {self.others_cores:.2f} cores"
+        return f"CPU wait: {', '.join(parts)}; unrelated load {self.others_cores:.2f} cores"
 
 
 def parse_schedstat(text: str) -> CpuWait:
-    """CPU time and waiting time in `/proc/<pid>/task/<tid>/schedstat`."""
+    """Parse the contents of `/proc/<pid>/task/<tid>/schedstat`."""
     cpu_ns, waited_ns = text.split()[:2]
     return CpuWait(int(cpu_ns) / 1e9, int(waited_ns) / 1e9)
 
 
 def role_of(command: str) -> str | None:
-    """What a process of a cluster is there for, by its command line; None: something else."""
+    """Return a process's role from its command line, or None if it is not part of a cluster."""
     return next((role for mark, role in _ROLES if mark in command), None)
 
 
 class RunDelay:
-    """Looks at the processes below some others from its start to its end; a context manager."""
+    """A context manager that samples the CPU waits of process trees while its block executes."""
 
     def __init__(
         self, roots: Callable[[], tuple[int, ...]], named: Callable[[], Mapping[int, str]]
     ) -> None:
-        """`roots`: processes whose descendants to look at. `named`: roles of those that cannot be
-        told by their command line, such as executors."""
+        """Create a sampler.
+
+        Args:
+            roots: Returns the IDs of the processes whose trees are sampled.
+            named: Returns roles by process ID, for processes such as executors that cannot be
+                identified by their command line.
+        """
         self._roots = roots
         self._named = named
         self._before: dict[tuple[int, int], CpuWait] = {}
@@ -92,7 +97,7 @@ class RunDelay:
         self._seconds = self._busy = 0.0
 
     def __enter__(self) -> Self:
-        self._look(counts=False)
+        self._sample(accumulate=False)
         self._started, self._idle = time.monotonic(), idle_seconds()
         self._thread.start()
         return self
@@ -100,22 +105,22 @@ class RunDelay:
     def __exit__(self, *_: object) -> None:
         self._done.set()
         self._thread.join()
-        self._look()
+        self._sample()
         self._seconds = max(time.monotonic() - self._started, 1e-3)
         idle = idle_seconds() - self._idle
         self._busy = (os.cpu_count() or 1) * self._seconds - idle
 
     def waits(self) -> Waits:
-        """After the end."""
+        """Return the totals. Call this after the block has exited."""
         ours = sum(wait.cpu for wait in self._sums.values())
         by_role = {role: wait for role, wait in self._sums.items() if role != _CLIENTS}
         return Waits(self._seconds, by_role, max(0.0, self._busy - ours) / self._seconds)
 
     def _run(self) -> None:
         while not self._done.wait(_SAMPLE_SECONDS):
-            self._look()
+            self._sample()
 
-    def _look(self, *, counts: bool = True) -> None:
+    def _sample(self, *, accumulate: bool = True) -> None:
         named = self._named()
         for process in descendants(self._roots()):
             pid = process.pid
@@ -125,16 +130,16 @@ class RunDelay:
             for thread, now in _threads(pid).items():
                 before = self._before.get((pid, thread), CpuWait())
                 self._before[pid, thread] = now
-                if counts:
+                if accumulate:
                     more = CpuWait(now.cpu - before.cpu, now.waited - before.waited)
                     self._sums[role] = self._sums.get(role, CpuWait()) + more
 
 
 def descendants(roots: tuple[int, ...]) -> set[psutil.Process]:
-    """The processes of `roots` and all below them."""
+    """Return the processes in `roots` and all their descendants."""
     found = set[psutil.Process]()
     for root in roots:
-        with suppress(psutil.Error):  # it has ended
+        with suppress(psutil.Error):  # The process has exited.
             process = psutil.Process(root)
             found |= {process, *process.children(recursive=True)}
     return found
@@ -153,7 +158,7 @@ def _threads(pid: int) -> dict[int, CpuWait]:
         for task in (PROC / str(pid) / "task").iterdir():
             try:
                 found[int(task.name)] = parse_schedstat((task / "schedstat").read_text())
-            except (OSError, ValueError):  # it has just ended, or the kernel does not tell
+            except (OSError, ValueError):  # The thread exited, or the kernel has no schedstat.
                 continue
     except OSError:
         pass

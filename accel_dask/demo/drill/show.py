@@ -1,4 +1,4 @@
-"""A drill in a terminal: what goes on, the table as it grows, the limits at the end."""
+"""Show a drill in the terminal: live progress, the table of results, and the verdicts."""
 
 from __future__ import annotations
 
@@ -16,18 +16,18 @@ from accel_dask.demo.drill.drill import Plan, drill
 from accel_dask.demo.drill.plot import plot as save_plot
 from accel_dask.demo.drill.report import as_data, caption, table
 from accel_dask.demo.drill.site import DrillSite
-from accel_dask.demo.drill.verdicts import Limits, Measured, disturbed, verdicts
+from accel_dask.demo.drill.verdicts import Limits, Measurement, noise_warning, verdicts
 from accel_dask.model.member import Worker
 
 _STDOUT = Path("-")
 
 
-class _Shown:
-    """The table so far, and how far the measurement under way is."""
+class _LiveDisplay:
+    """The live display of completed measurements and the current step's progress."""
 
     def __init__(self, limits: Limits) -> None:
         self._limits = limits
-        self.measured: list[Measured] = []
+        self.measured: list[Measurement] = []
         self._step: tuple[str, float, float] | None = None
 
     def step(self, text: str, seconds: float) -> None:
@@ -37,14 +37,14 @@ class _Shown:
         self._step = None
 
     def __rich__(self) -> RenderableType:
-        shown = table(self.measured, self._limits)
+        display = table(self.measured, self._limits)
         if self._step is None:
-            return shown
+            return display
         text, since, seconds = self._step
         line = Table.grid(padding=(0, 1))
         passed = min(time.monotonic() - since, seconds)
         line.add_row(ProgressBar(total=seconds, completed=passed, width=20), text)
-        return Group(shown, line)
+        return Group(display, line)
 
 
 def show_drill(
@@ -55,34 +55,34 @@ def show_drill(
     plot: Path | None = None,
     json_file: Path | None = None,
 ) -> bool:
-    """Run the drill and show it; save its picture and its figures. Whether every limit held.
+    """Run and display the drill, save the requested files, and return whether all checks passed.
 
     Raises:
-        AccelError: it could not be carried out.
+        AccelError: If the drill cannot be run.
     """
     limits = Limits()
     for host in site.target.mirror.view.records(Worker):
         console.print(Text(f"{host.worker}: {host.enforcement}", "dim"))
-    shown = _Shown(limits)
-    with Live(shown, console=console, refresh_per_second=4):
-        for measured in drill(site, plan, shown.step):
-            shown.measured.append(measured)
-        shown.end()
-    for measured in shown.measured:
+    display = _LiveDisplay(limits)
+    with Live(display, console=console, refresh_per_second=4):
+        for measured in drill(site, plan, display.step):
+            display.measured.append(measured)
+        display.end()
+    for measured in display.measured:
         if measured.waits is not None:
             console.print(Text(f"{measured.name}: {measured.waits.text()}", "dim"))
-    results = tuple(verdicts(shown.measured, limits))
+    results = tuple(verdicts(display.measured, limits))
     for verdict in results:
-        console.print(Text(str(verdict), "green" if verdict.has_held else "red"))
-    void = disturbed(shown.measured)
-    if void:
-        console.print(Text(void, "bold yellow"))
-    data = as_data(shown.measured, limits, rows=site.rows)
+        console.print(Text(str(verdict), "green" if verdict.has_passed else "red"))
+    warning = noise_warning(display.measured)
+    if warning:
+        console.print(Text(warning, "bold yellow"))
+    data = as_data(display.measured, limits, rows=site.rows)
     if plot is not None:
-        save_plot(shown.measured, limits, plot, caption(data))
-        console.print(Text(f"picture in {plot}"))
+        save_plot(display.measured, limits, plot, caption(data))
+        console.print(Text(f"Saved the chart to {plot}"))
     _write_json(json_file, data)
-    return all(verdict.has_held for verdict in results)
+    return all(verdict.has_passed for verdict in results)
 
 
 def _write_json(file: Path | None, data: object) -> None:

@@ -1,4 +1,4 @@
-"""Two tenants of a drill on a running cluster, with the same data; taken away at its end."""
+"""Create the drill's two temporary tenants on a running cluster, and remove them afterwards."""
 
 from __future__ import annotations
 
@@ -35,59 +35,57 @@ log = logging.getLogger(__name__)
 VICTIM: Final = "drill_victim"
 NOISY: Final = "drill_noisy"
 _BYTES_PER_ROW: Final = 256
-"""Bytes of a tenant's budget per row: for the shard file, and for joins of all rows with all
-rows."""
-_LEAST_BYTES: Final = 768 * MIB
+"""Memory quota per row, which covers the shard file and a self-join of the whole table."""
+_MIN_BYTES: Final = 768 * MIB
 _ROUTED_SECONDS: Final = 60.0
 _GONE_SECONDS: Final = 60.0
 
-Say = Callable[[str], None]
+OnProgress = Callable[[str], None]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Target:
-    """The running cluster."""
+    """The running cluster that a drill targets."""
 
     store: StateStore
     mirror: Mirror
     dask: TlsFiles = field(default_factory=TlsFiles)
-    """With which to reach the Dask scheduler."""
+    """Certificates for connecting to the Dask scheduler."""
     roots: tuple[int, ...] = ()
-    """Processes on this machine below which the cluster's run, as far as they do."""
+    """IDs of the local processes whose descendants belong to the cluster."""
 
     @property
     def gateway(self) -> str:
-        """
-        Raises:
-            ConfigError: no gateway runs.
-        """
+        """The URL of a gateway. Raises ConfigError if no gateway is running."""
         gateways = sorted(g.address for g in self.mirror.view.records(Gateway))
         if not gateways:
-            raise ConfigError("the cluster has no gateway; see `accel-dask status`")
+            raise ConfigError(
+                "The cluster has no running gateway. Run `accel-dask status` for details."
+            )
         return gateways[0]
 
     @property
     def scheduler(self) -> str:
-        """
-        Raises:
-            ConfigError: no Dask scheduler leads.
-        """
+        """The leading master's Dask scheduler address. Raises ConfigError if no master leads."""
         leader = self.mirror.view.leader
         if leader is None:
-            raise ConfigError("the cluster has no leading master; see `accel-dask status`")
+            raise ConfigError(
+                "The cluster has no leading master. Run `accel-dask status` for details."
+            )
         return leader.address
 
     def dask_client(self) -> Client:
-        """
+        """Connect to the leading master's Dask scheduler.
+
         Raises:
-            ConfigError: no Dask scheduler leads.
-            OSError: it cannot be reached.
+            ConfigError: If the cluster has no leading master.
+            OSError: If the scheduler is unreachable.
         """
         return connect_dask(self.scheduler, self.dask, set_as_default=False)
 
 
 class DrillSite:
-    """Two tenants and their data; a context manager."""
+    """A context manager for the victim and noisy tenants, which have identical data."""
 
     def __init__(
         self,
@@ -96,11 +94,18 @@ class DrillSite:
         rows: int,
         directory: Path | None = None,
         shares_one_tenant: bool = False,
-        say: Say = lambda _: None,
+        say: OnProgress = lambda _: None,
     ) -> None:
-        """`directory`: where to write the data, on a path that the hosts have too; None: a
-        temporary one. `shares_one_tenant`: victim and attacker are the same tenant, with one
-        executor, for contrast.
+        """Prepare the site without creating anything.
+
+        Args:
+            target: The cluster on which to create the tenants.
+            rows: The number of rows per tenant.
+            directory: A directory for the data that all hosts can read. Defaults to a temporary
+                one.
+            shares_one_tenant: Run the victim and the attacks as one tenant, to show the effect of
+                having no isolation.
+            say: Called with progress messages.
         """
         self.target = target
         self.rows = rows
@@ -128,21 +133,21 @@ class DrillSite:
         return (VICTIM,) if self._shares_one_tenant else (VICTIM, NOISY)
 
     def set_up(self) -> None:
-        """Make the data and the tenants, and wait until they are served.
+        """Create the data and the tenants, and wait until the datasets are served.
 
         Raises:
-            AccelError: the cluster has no room for them, or did not load them in time.
+            AccelError: If the cluster lacks memory or does not load the data in time.
         """
-        self._remove_tenants()  # of a drill that was killed
+        self._remove_tenants()  # A killed drill may have left them behind.
         if self._parent is not None:
             self._parent.mkdir(parents=True, exist_ok=True)
         self._directory = Path(tempfile.mkdtemp(prefix="accel-drill-", dir=self._parent))
         self._directory.chmod(0o755)
-        self.say(f"writing {self.rows:,} rows, twice")
+        self.say(f"Generating two versions of {self.rows:,} rows")
         for generation in (0, 1):
             write_facts(self._directory / "kept", self.rows, generation)
         for tenant in self._tenants:
-            self.say(f"tenant {tenant}: created, loading")
+            self.say(f"Creating tenant {tenant} and loading its data")
             self._place(tenant, 0)
             self._create(tenant)
         revision = self.target.store.read("gateway/").revision
@@ -161,7 +166,7 @@ class DrillSite:
         self._publish(tenant, timeout_seconds=600.0)
 
     def _quota(self, tenant: str) -> Quota:
-        memory = max(_LEAST_BYTES, self.rows * _BYTES_PER_ROW)
+        memory = max(_MIN_BYTES, self.rows * _BYTES_PER_ROW)
         concurrency = 4 if tenant == VICTIM else 8
         return Quota(
             memory_bytes_per_host=memory,
@@ -173,19 +178,21 @@ class DrillSite:
         )
 
     def refresh(self) -> None:
-        """Replace the noisy tenant's data, and wait until that is served."""
+        """Replace the noisy tenant's data and wait until the new data is served."""
         self._generation += 1
         self._place(self.noisy, self._generation)
         self._publish(self.noisy, timeout_seconds=300.0)
 
     def _place(self, tenant: str, generation: int) -> None:
-        """Show the next data under a name of its own, so that nothing of it is known yet. It was
-        written beforehand: upstream's work is not the cluster's."""
+        """Link the next version of the data under a new name, so that no shard can be reused.
+
+        The files are written in advance, so that generating them does not affect the measurement.
+        """
         assert self._directory is not None
-        kept = self._directory / "kept" / f"facts-{generation % 2}.parquet"
+        prepared = self._directory / "kept" / f"facts-{generation % 2}.parquet"
         data = self._data(tenant)
         data.mkdir(exist_ok=True)
-        os.link(kept, data / f"facts-{generation}.parquet")
+        os.link(prepared, data / f"facts-{generation}.parquet")
         for old in data.glob("*.parquet"):
             if old.name != f"facts-{generation}.parquet":
                 old.unlink()
@@ -200,8 +207,7 @@ class DrillSite:
         admin.wait_published(self.target.mirror, requested, timeout_seconds)
 
     def executors(self) -> Mapping[int, str]:
-        """Process ids of this machine's executors with their names: all, since it is the others
-        who matter."""
+        """Return a role name for each executor, by process ID, including those of other tenants."""
         names = {VICTIM: "victim's executor", NOISY: "noisy executor"}
         return {
             executor.pid: names.get(executor.tenant, "other executors")
@@ -209,14 +215,14 @@ class DrillSite:
         }
 
     def take_down(self) -> None:
-        """Take the tenants and the data away; what is left is logged."""
-        self.say("taking the drill's tenants away")
+        """Remove the tenants and their data. Log a warning if the tenants cannot be removed."""
+        self.say("Removing the drill's tenants")
         try:
             self._remove_tenants()
         except AccelError as error:
             log.warning(
-                "the drill's tenants %s and %s are left (%s); remove them with `accel-dask tenant "
-                "delete`", VICTIM, NOISY, error,
+                "Could not remove the drill's tenants %s and %s (%s). Remove them with "
+"`accel-dask tenant delete`.", VICTIM, NOISY, error,
             )  # fmt: skip
         if self._directory is not None:
             shutil.rmtree(self._directory, ignore_errors=True)
@@ -230,12 +236,14 @@ class DrillSite:
             admin.delete_tenant(self.target.store, tenant)
         if tenants:
             try:
-                self.target.mirror.wait_for(_nothing_left, _GONE_SECONDS, "the hosts' memory")
+                self.target.mirror.wait_for(
+                    _is_cleaned_up, _GONE_SECONDS, "the release of the drill's memory"
+                )
             except WaitTimedOut as error:
-                log.warning("what the drill's tenants had is still being returned: %s", error)
+                log.warning("The memory of the drill's tenants has not been freed yet: %s", error)
 
 
-def _nothing_left(view: ClusterView) -> bool:
+def _is_cleaned_up(view: ClusterView) -> bool:
     tenants = {TenantId(VICTIM), TenantId(NOISY)}
     return not (
         any(executor.tenant in tenants for executor in view.records(Executor))

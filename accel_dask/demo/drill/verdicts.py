@@ -1,4 +1,4 @@
-"""What a drill is held to, and whether it held. Pure."""
+"""Check the measurements of a drill against its limits."""
 
 from __future__ import annotations
 
@@ -6,34 +6,35 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from typing import Final
 
-from accel_dask.demo.drill.clients import Seen
+from accel_dask.demo.drill.clients import LoadResult
 from accel_dask.demo.drill.run_delay import Waits
 from accel_dask.demo.drill.workload import Attack
 
-MOST_OTHER_CORES: Final = 0.25
-"""Cores that work from outside the drill may take before it can no longer be judged."""
+MAX_UNRELATED_CORES: Final = 0.25
+"""Maximum number of cores that unrelated processes may use for the results to be reliable."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Limits:
-    """What the drill is held to."""
+    """The limits that a drill must meet."""
 
     ratio: float | None = 1.3
-    """The victim's 99th percentile beside an attack, against alone; None: no limit."""
+    """Maximum ratio of the victim's p99 during an attack to its baseline, or None for no limit."""
     kept: float = 0.8
-    """The least part of its throughput without the victim that the noisy tenant must keep."""
+    """Minimum throughput of the noisy tenant, as a fraction of its throughput without the victim.
+    """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Measured:
-    """The victim beside one attack, or alone."""
+class Measurement:
+    """A measurement of the victim during one attack, or alone if `attack` is None."""
 
     attack: Attack | None
-    victim: Seen
-    alone: Seen
+    victim: LoadResult
+    alone: LoadResult
     waits: Waits | None = None
-    noisy: Seen | None = None
-    noisy_alone: Seen | None = None
+    noisy: LoadResult | None = None
+    noisy_alone: LoadResult | None = None
     refreshes: int = 0
 
     @property
@@ -42,13 +43,12 @@ class Measured:
 
     @property
     def ratio(self) -> float:
-        """The victim's 99th percentile against alone."""
+        """The victim's p99 latency divided by its baseline."""
         return self.victim.percentile(0.99) / max(self.alone.percentile(0.99), 0.001)
 
     @property
     def kept(self) -> float | None:
-        """The part of its throughput without the victim that the noisy tenant keeps; None: not
-        measured."""
+        """The noisy tenant's throughput relative to running alone, or None if not measured."""
         if self.noisy is None or self.noisy_alone is None:
             return None
         return self.noisy.per_second / max(self.noisy_alone.per_second, 0.001)
@@ -56,46 +56,48 @@ class Measured:
 
 @dataclass(frozen=True, slots=True)
 class Verdict:
-    """One limit, and whether it held."""
+    """The result of checking one limit."""
 
     attack: Attack
-    has_held: bool
+    has_passed: bool
     text: str
 
     def __str__(self) -> str:
-        return f"{'held' if self.has_held else 'NOT HELD'}: {self.text}"
+        return f"{'passed' if self.has_passed else 'FAILED'}: {self.text}"
 
 
-def disturbed(measured: Iterable[Measured]) -> str:
-    """Why the verdicts say nothing of the cluster; empty: they do."""
+def noise_warning(measured: Iterable[Measurement]) -> str:
+    """Return a warning if unrelated load makes the verdicts unreliable, or else an empty string."""
     others = max((step.waits.others_cores for step in measured if step.waits), default=0.0)
-    if others <= MOST_OTHER_CORES:
+    if others <= MAX_UNRELATED_CORES:
         return ""
     return (
-        f"other work on this machine took up to {others:.2f} cores meanwhile (<= "
-        f"{MOST_OTHER_CORES:g}): whether limits held says nothing of the cluster; repeat the drill "
-        "when the machine is quiet"
+        f"The results are unreliable, because unrelated processes used up to {others:.2f} cores "
+        f"(limit {MAX_UNRELATED_CORES:g}). Repeat the drill when the machine is idle."
     )
 
 
-def verdicts(measured: Iterable[Measured], limits: Limits) -> Iterator[Verdict]:
-    """Every limit, in the order of the attacks."""
+def verdicts(measured: Iterable[Measurement], limits: Limits) -> Iterator[Verdict]:
+    """Yield a verdict for each limit, in the order of the attacks."""
     for step in measured:
         if step.attack is None:
             continue
         yield from _verdicts_of(step, step.attack, limits)
 
 
-def _verdicts_of(step: Measured, attack: Attack, limits: Limits) -> Iterator[Verdict]:
+def _verdicts_of(step: Measurement, attack: Attack, limits: Limits) -> Iterator[Verdict]:
     if limits.ratio is not None:
-        text = f"beside {attack} the victim's p99 is {step.ratio:.2f} x alone (<= {limits.ratio} x)"
+        text = (
+            f"during {attack}, the victim's p99 is {step.ratio:.2f} x baseline (<= "
+            f"{limits.ratio} x)"
+        )
         yield Verdict(attack, step.victim.answered > 0 and step.ratio <= limits.ratio, text)
     if step.victim.failures:
-        texts = "; ".join(f"{count} x {text}" for text, count in step.victim.failures.items())
-        yield Verdict(attack, False, f"beside {attack} queries of the victim failed: {texts}")
+        failures = "; ".join(f"{count} x {text}" for text, count in step.victim.failures.items())
+        yield Verdict(attack, False, f"during {attack}, queries of the victim failed: {failures}")
     if limits.ratio is not None and step.kept is not None:
         text = (
-            f"the noisy tenant keeps {step.kept:.0%} of its throughput of {attack} beside the "
-            f"victim (>= {limits.kept:.0%})"
+            f"during {attack}, the noisy tenant keeps {step.kept:.0%} of its throughput (>= "
+            f"{limits.kept:.0%})"
         )
         yield Verdict(attack, step.kept >= limits.kept, text)

@@ -1,4 +1,4 @@
-"""What the tenants of a drill hold and ask: one synthetic table, dashboards and attacks."""
+"""The drill's synthetic table, dashboard queries and attack queries."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from typing import Final
 
 
 class Attack(StrEnum):
-    """What the noisy tenant does, or somebody on its Dask workers."""
+    """A way to overload the cluster."""
 
     HEAVY = "heavy"
     MEMORY = "memory"
@@ -18,19 +18,18 @@ class Attack(StrEnum):
 
     @property
     def text(self) -> str:
-        """For people."""
+        """A description of the attack for progress messages."""
         return {
-            Attack.HEAVY: "eight clients with heavy scans and joins",
-            Attack.MEMORY: "eight clients that ask for more memory than there is",
-            Attack.FLOOD: "64 clients that connect anew for every query",
-            Attack.PYTHON: "pure Python on every thread of the Dask workers",
-            Attack.REFRESH: "one refresh of the data after the other",
+            Attack.HEAVY: "8 clients running heavy scans and joins",
+            Attack.MEMORY: "8 clients running queries that exceed the memory limit",
+            Attack.FLOOD: "64 clients reconnecting for every query",
+            Attack.PYTHON: "CPU-bound Python on every Dask worker thread",
+            Attack.REFRESH: "continuous dataset refreshes",
         }[self]
 
     @property
     def is_measured_alone(self) -> bool:
-        """Whether the noisy tenant's own throughput says something: it is not refused most of
-        what it asks."""
+        """Whether the attack's throughput is meaningful because most of its queries succeed."""
         return self is Attack.HEAVY
 
 
@@ -55,7 +54,7 @@ DASHBOARD: Final = (
     "SELECT count(*), avg(amount) FROM facts WHERE day = {day} AND store = {store}",
     "SELECT day, quantity, amount FROM facts WHERE day = {day} AND store = {store} LIMIT 100",
 )
-"""One to twenty milliseconds each."""
+"""The victim's queries, which take 1 to 20 ms each."""
 HEAVY: Final = (
     (
         "SELECT product, channel, store, sum(amount), count(*) FROM facts "
@@ -68,7 +67,7 @@ HEAVY: Final = (
         "ORDER BY 2 LIMIT 3"
     ),
 )
-"""Scans and joins of everything."""
+"""Queries that scan or join the whole table."""
 HOGS: Final = (
     (
         "SELECT max(length(s)) FROM (SELECT string_agg(CAST(order_id * {n} AS VARCHAR), ',') AS s "
@@ -87,18 +86,18 @@ HOGS: Final = (
         "WHERE a.quantity <> {n} AND a.day < 100 AND b.day < 100"
     ),
 )
-"""More memory than the tenant has."""
+"""Queries that need more memory than the tenant's quota allows."""
 LOOKUPS: Final = ("SELECT count(*) FROM facts WHERE day = {day} AND store = {store}",)
 
 
 def write_facts(directory: Path, rows: int, seed: int) -> Path:
-    """One Parquet file of `rows` rows in `directory`, other values for another seed; its path."""
+    """Write a Parquet file of `rows` rows whose values depend on `seed`, and return its path."""
     import duckdb
 
     directory.mkdir(parents=True, exist_ok=True)
     file = directory / f"facts-{seed}.parquet"
-    with duckdb.connect(config={"threads": 2}) as engine:
-        engine.execute(
+    with duckdb.connect(config={"threads": 2}) as connection:
+        connection.execute(
             f"""COPY (
                 SELECT CAST(i * {DAYS} // {rows} AS INTEGER) AS day,
                     CAST(hash(i, {seed}) % {STORES} AS INTEGER) AS store,

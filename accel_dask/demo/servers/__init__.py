@@ -1,1 +1,1 @@
-"""Database servers that end with the process that starts them, for tests and demos."""
+"""Temporary database and object store servers for tests and demos."""

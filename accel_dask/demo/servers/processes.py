@@ -1,4 +1,4 @@
-"""A database server that lives as long as this process: for tests and demos."""
+"""Run a server as a child process that exits with its parent."""
 
 from __future__ import annotations
 
@@ -19,25 +19,27 @@ READY_SECONDS: Final = 30.0
 
 
 class NotInstalled(ConfigError):
-    """The program of the server is not on this machine."""
+    """A server's executable is not installed on this machine."""
 
 
 def program(name: str, *directories: str, how: str) -> str:
-    """The path of a server's program.
+    """Return the path of the executable `name`, also searching `directories`.
 
     Raises:
-        NotInstalled: there is none; `how` says how to get it.
+        NotInstalled: If it is not found. The message ends with the installation hint `how`.
     """
     path = os.pathsep.join([os.environ.get("PATH", ""), "/usr/sbin", *directories])
     found = shutil.which(name, path=path)
     if found is None:
-        raise NotInstalled(f"there is no {name} on this machine; {how}")
+        raise NotInstalled(f"{name} is not installed. To install it: {how}")
     return found
 
 
 class ServerProcess:
-    """One server in a directory of its own, on a free port of the loopback. It is not started again
-    when it ends, and ends with this process."""
+    """A server with its own temporary directory and a free loopback port.
+
+    The server is not restarted if it exits, and it exits with this process.
+    """
 
     def __init__(self, name: str) -> None:
         self.name = name
@@ -51,10 +53,10 @@ class ServerProcess:
         return self._supervisor.pids()[self.name]
 
     def start(self, argv: Sequence[str], is_ready: Callable[[], bool]) -> None:
-        """Start it and wait until `is_ready`, which may raise what it likes.
+        """Start the server and poll `is_ready`. An exception from `is_ready` means not ready.
 
         Raises:
-            EngineUnavailable: it ended, or is not ready within `READY_SECONDS`.
+            EngineUnavailable: If the server exits or is not ready within `READY_SECONDS`.
         """
         spec = ProcessSpec(
             name=self.name,
@@ -71,15 +73,15 @@ class ServerProcess:
             raise EngineUnavailable(f"{self.name} did not start: {error}") from error
 
     def command(self, argv: Sequence[str]) -> Sequence[str]:
-        """What to run for `argv`."""
+        """Return the command line to run. Subclasses can override this to wrap `argv`."""
         return argv
 
     def _wait_ready(self, is_ready: Callable[[], bool]) -> None:
         deadline = time.monotonic() + READY_SECONDS
-        problem = "it is not ready"
+        problem = "the readiness check failed"
         while time.monotonic() < deadline:
             if self._supervisor.has_given_up(self.name):
-                raise EngineUnavailable(f"it ended at once: {self._last_words()}")
+                raise EngineUnavailable(f"The process exited. Last log lines: {self._log_tail()}")
             try:
                 if is_ready():
                     return
@@ -87,17 +89,18 @@ class ServerProcess:
                 problem = str(error).splitlines()[0] if str(error) else type(error).__name__
             time.sleep(0.05)
         raise EngineUnavailable(
-            f"it was not ready in {READY_SECONDS} s: {problem[:200]}; {self._last_words()}"
+            f"Not ready after {READY_SECONDS} s: {problem[:200]}. Last log lines: "
+            f"{self._log_tail()}"
         )
 
-    def _last_words(self) -> str:
+    def _log_tail(self) -> str:
         return self._supervisor.log_tail(self.name)[-500:]
 
     def send(self, number: signal.Signals) -> None:
         self._supervisor.send(self.name, number)
 
     def stop(self) -> None:
-        """End it and remove its directory."""
+        """Stop the server and remove its directory."""
         self._supervisor.close()
         self._held_port.close()
         shutil.rmtree(self.directory, ignore_errors=True)

@@ -1,6 +1,6 @@
-"""Sail (PyPI `pysail`): Spark SQL over Arrow Flight SQL, reads Iceberg tables as of a snapshot.
+"""Sail (PyPI `pysail`), a Spark SQL engine that reads Iceberg snapshots and serves Flight SQL.
 
-Its one session knows tables by name; `register` gives a name to an Iceberg table's directory.
+The server has a single session. Use `register` to add an Iceberg table to it by name.
 """
 
 from __future__ import annotations
@@ -21,13 +21,14 @@ class SailServer:
     dialect = "spark"
 
     def __init__(self) -> None:
-        """
+        """Start the server.
+
         Raises:
-            NotInstalled: pysail is not.
-            EngineUnavailable: it does not start.
+            NotInstalled: If pysail is not installed.
+            EngineUnavailable: If the server does not start.
         """
-        beside = str(Path(sys.executable).parent)
-        sail = program("sail", beside, how='pip install "accel-dask[demo]" brings pysail')
+        bin_directory = str(Path(sys.executable).parent)
+        sail = program("sail", bin_directory, how='pip install "accel-dask[demo]"')
         self.process = ServerProcess("sail")
         self.uri = f"grpc://127.0.0.1:{self.process.port}"
         self._engine = FlightSqlEngine(EngineSettings(kind=self.kind, uri=self.uri))
@@ -39,13 +40,13 @@ class SailServer:
         return True
 
     def execute(self, sql: str) -> Any:
-        """The answer, an Arrow table."""
+        """Run `sql` and return the result as an Arrow table."""
         with self._engine.cursor(30.0) as cursor:
             cursor.execute(sql)
             return cursor.fetch_arrow_table()
 
     def register(self, name: str, location: str) -> None:
-        """Make the Iceberg table at `location` known as `name`."""
+        """Register the Iceberg table at `location` as `name`."""
         where = location.replace("'", "\\'")
         self.execute(f"CREATE TABLE `{name}` USING iceberg LOCATION '{where}'")
 
