@@ -13,6 +13,7 @@ from accel_dask.cli.terminal import (
     INTERRUPTED,
     console,
     errors,
+    examples,
     ignore_interrupts,
     until_interrupted,
 )
@@ -22,7 +23,10 @@ from accel_dask.demo.drill.workload import Attack
 drills = typer.Typer(help="Run stress tests against a running cluster.", no_args_is_help=True)
 
 
-@drills.command("noisy-neighbour")
+@drills.command(
+    "noisy-neighbour",
+    epilog=examples("accel-dask drill noisy-neighbour --attack heavy --plot drill.png"),
+)
 def noisy_neighbour(
     attack: Annotated[
         list[Attack] | None,

@@ -1,4 +1,4 @@
-"""Commands for a cluster on this machine: demo, up, down."""
+"""The `demo`, `up` and `down` commands, which manage a cluster on this machine."""
 
 from __future__ import annotations
 
@@ -32,9 +32,9 @@ from accel_dask.local.current import forget_current, remember, require_current
 from accel_dask.local.ports import (
     DASHBOARD_PORT,
     GATEWAY_PORT,
-    AskedPorts,
     Ports,
-    kept_ports,
+    RequestedPorts,
+    load_ports,
     port_notices,
     protocol_notices,
 )
@@ -54,34 +54,46 @@ if TYPE_CHECKING:
     from accel_dask.local.cluster import LocalAccelCluster
 
 
-_TRY: Final = "query --user skyways 'SELECT count(*) FROM flights'"
-_PORT_HELP: Final = "(default: as at the last start, else {} or, if that is taken, any); 0: any."
-_LAST_HELP: Final = "(default: as at the last start, else {})."
-_USUAL: Final = GatewaySettings()
+_EXAMPLE_QUERY: Final = "query --user skyways 'SELECT count(*) FROM flights'"
+_PORT_HELP: Final = "(default: the previous port, or {} if it is free). 0 picks a free port."
+_LAST_HELP: Final = "(default: the previous value, or {})."
+_DEFAULTS: Final = GatewaySettings()
 UP_EXAMPLES = examples(
-    "accel-dask up --detach", "accel-dask up --detach --workers 2 --directory /data/accel"
+    "accel-dask up --detach",
+    "accel-dask up --detach --postgres --mysql",
+    "accel-dask up --detach --workers 2 --directory /data/accel",
 )
 
 
 class Data(StrEnum):
-    """Where the demo has its tables."""
+    """Where the demo stores its source tables."""
 
     STORE = "store"
     LOCAL = "local"
 
 
 def demo(
-    once: Annotated[bool, typer.Option("--once", help="End after the last step.")] = False,
+    once: Annotated[
+        bool,
+        typer.Option(
+            "--once", help="Exit after the last step instead of leaving the cluster running."
+        ),
+    ] = False,
     data: Annotated[
         Data,
-        typer.Option(help="Tables in an object store with a REST catalog, or in a directory."),
+        typer.Option(
+            help="Store the tables in a local object store with a REST catalog, or in a directory."
+        ),
     ] = Data.STORE,
-    masters: Annotated[int, typer.Option(help="etcd members: 1, or 3 for a quorum.")] = 1,
-    workers: Annotated[int, typer.Option(help="Worker hosts.")] = 1,
+    masters: Annotated[
+        int, typer.Option(help="Number of etcd members: 1, or 3 to tolerate a failure.")
+    ] = 1,
+    workers: Annotated[int, typer.Option(help="Number of worker hosts.")] = 1,
 ) -> None:
-    """Show the whole of it on real flights: publish, load, query, refresh under load.
+    """Run a guided demo on real flight data.
 
-    Exit code 0 only if every step held. Stays up afterwards unless --once is given.
+    Starts a temporary cluster, publishes Iceberg tables, queries them and refreshes them under
+    load. Exits with a nonzero code if any check fails.
     """
     from accel_dask.demo.lakehouse import package_data
     from accel_dask.demo.servers.processes import NotInstalled
@@ -89,31 +101,33 @@ def demo(
     from accel_dask.demo.steps import Demo
     from accel_dask.local.cluster import LocalAccelCluster, LocalOptions
 
-    package_data()  # a missing part is told before anything is started
+    package_data()  # Report a missing extra before starting anything.
     try:
         store = SeaweedServer() if data is Data.STORE else None
     except NotInstalled as error:
-        raise NotInstalled(f"{error}; or do without: accel-dask demo --data local") from error
-    if store is not None:  # nobody's own credentials are to be sent there
+        raise NotInstalled(
+            f"{error}\nTo run without an object store, use: accel-dask demo --data local"
+        ) from error
+    if store is not None:  # Never send the user's own AWS credentials to the demo's object store.
         for name in [name for name in os.environ if name.startswith("AWS_")]:
             del os.environ[name]
         os.environ.update(store.environment)
     cluster = LocalAccelCluster(LocalOptions(masters=masters, workers=workers))
-    shown = Demo(cluster, console, store)
-    every_step_held = False
+    steps = Demo(cluster, console, store)
+    has_passed = False
     with until_interrupted() as interrupted:
         try:
-            shown.run()
-            every_step_held = True
+            steps.run()
+            has_passed = True
             if not once:
-                _remember_demo(cluster, shown.tokens)
-                console.print("\nup until Ctrl-C", style="bold")
+                _remember_demo(cluster, steps.tokens)
+                console.print("\nThe cluster is running. Press Ctrl-C to stop it.", style="bold")
                 wait_for_signal(interrupted)
         finally:
             _stop(cluster)
             if store is not None:
                 store.close()
-    if not every_step_held:
+    if not has_passed:
         raise typer.Exit(INTERRUPTED)
 
 
@@ -121,21 +135,24 @@ def up(
     directory: Annotated[
         Path | None,
         typer.Option(
-            help="Where it keeps its state (default: ~/.accel-dask/cluster, or in $ACCEL_HOME)."
+            help="Directory for the cluster's state (default: $ACCEL_HOME/cluster or "
+            "~/.accel-dask/cluster)."
         ),
     ] = None,
     workers: Annotated[
-        int | None, typer.Option(help=f"Worker hosts {_LAST_HELP.format(1)}")
+        int | None, typer.Option(help=f"Number of worker hosts {_LAST_HELP.format(1)}")
     ] = None,
     masters: Annotated[
-        int | None, typer.Option(help=f"etcd members: 1, or 3 for a quorum {_LAST_HELP.format(1)}")
+        int | None, typer.Option(help=f"Number of etcd members, 1 or 3 {_LAST_HELP.format(1)}")
     ] = None,
     gateways: Annotated[
-        int | None, typer.Option(help=f"Gateway processes {_LAST_HELP.format(1)}")
+        int | None, typer.Option(help=f"Number of gateways {_LAST_HELP.format(1)}")
     ] = None,
     gateway_port: Annotated[
         int | None,
-        typer.Option(help=f"Port of the first gateway {_PORT_HELP.format(GATEWAY_PORT)}", min=0),
+        typer.Option(
+            help=f"Flight SQL port of the first gateway {_PORT_HELP.format(GATEWAY_PORT)}", min=0
+        ),
     ] = None,
     dashboard_port: Annotated[
         int | None,
@@ -147,7 +164,7 @@ def up(
     ] = None,
     postgres_port: Annotated[
         int | None,
-        typer.Option(help=f"Port of --postgres {_PORT_HELP.format(_USUAL.postgres_port)}", min=0),
+        typer.Option(help=f"PostgreSQL port {_PORT_HELP.format(_DEFAULTS.postgres_port)}", min=0),
     ] = None,
     mysql: Annotated[
         bool | None,
@@ -155,25 +172,28 @@ def up(
     ] = None,
     mysql_port: Annotated[
         int | None,
-        typer.Option(help=f"Port of --mysql {_PORT_HELP.format(_USUAL.mysql_port)}", min=0),
+        typer.Option(help=f"MySQL port {_PORT_HELP.format(_DEFAULTS.mysql_port)}", min=0),
     ] = None,
-    detach: Annotated[bool, typer.Option("--detach", help="Go to the background.")] = False,
+    detach: Annotated[
+        bool, typer.Option("--detach", help="Run the cluster in the background.")
+    ] = False,
 ) -> None:
-    """Start a cluster on this machine. The same directory brings the same cluster back.
+    """Start a cluster on this machine.
 
-    Options are remembered in the directory: an omitted one has its value from the last start.
+    Starting again with the same directory restores the tenants and datasets. Options are saved in
+    the directory, so an omitted option keeps its value from the previous start.
     """
     running = find_current()
     if running is not None:
         raise ConfigError(
-            f"a cluster already runs in {running.directory} (process {running.pid}); "
-            "stop it with `accel-dask down`"
+            f"A cluster is already running in {running.directory} (process {running.pid}). Stop "
+            "it with `accel-dask down`."
         )
-    from accel_dask.system import server_extra  # noqa: F401 - said here, not in the background's log
+    from accel_dask.system import server_extra  # noqa: F401 - fail here, not in the background
 
     directory = directory or home() / "cluster"
-    asked = AskedPorts(gateway=gateway_port, dashboard=dashboard_port)
-    last = kept_ports(directory)
+    requested = RequestedPorts(gateway=gateway_port, dashboard=dashboard_port)
+    last = load_ports(directory)
     given = {
         "workers": workers,
         "masters": masters,
@@ -187,7 +207,7 @@ def up(
     used = last_options.updated(given, os.environ)
     if detach:
         _detach()
-        _print_up(require_current(), asked, last, used, last_options)
+        _print_up(require_current(), requested, last, used, last_options)
         return
     from accel_dask.local.cluster import LocalAccelCluster, LocalOptions
 
@@ -209,10 +229,10 @@ def up(
         try:
             cluster.start(lambda text: console.print(text, style="dim"))
             save_options(directory, used)
-            cluster.wait_answered()
+            cluster.wait_served()
             remember(cluster, *read_tokens(cluster.directory))
-            _print_up(require_current(), asked, last, used, last_options)
-            console.print("up until Ctrl-C", style="bold")
+            _print_up(require_current(), requested, last, used, last_options)
+            console.print("The cluster is running. Press Ctrl-C to stop it.", style="bold")
             is_up = True
             wait_for_signal(interrupted)
         finally:
@@ -223,49 +243,57 @@ def up(
 
 def down(
     delete: Annotated[
-        bool, typer.Option("--delete", help="Also remove what it keeps, on disk and in memory.")
+        bool,
+        typer.Option("--delete", help="Also delete the cluster's data, on disk and in memory."),
     ] = False,
     yes: YesOption = False,
 ) -> None:
-    """Stop the cluster on this machine. What it had published is there at the next `up`."""
+    """Stop the cluster on this machine.
+
+    Published datasets are served again after the next `accel-dask up`.
+    """
     from accel_dask.local.directories import CLUSTER_NAME, remove_orphaned_shards
 
     running = find_current()
-    kept = Path(running.directory) if running is not None else home() / "cluster"
-    if running is not None or not delete or not (kept / CLUSTER_NAME).is_file():
+    directory = Path(running.directory) if running is not None else home() / "cluster"
+    if running is not None or not delete or not (directory / CLUSTER_NAME).is_file():
         running = require_current()
     if delete:
-        confirm(f"Remove {kept} with all tenants, users and datasets of the cluster?", yes)
+        confirm(f"Delete {directory} with all of the cluster's tenants, users and datasets?", yes)
     if running is not None:
-        _end_supervisor(running)
+        _stop_supervisor(running)
     if delete:
-        shutil.rmtree(kept, ignore_errors=True)
+        shutil.rmtree(directory, ignore_errors=True)
         remove_orphaned_shards()
-        console.print(f"{kept} is removed")
-    elif kept.is_dir():
-        is_default = kept.resolve() == (home() / "cluster").resolve()
+        console.print(f"Deleted {directory}")
+    elif directory.is_dir():
+        is_default = directory.resolve() == (home() / "cluster").resolve()
         console.print(
-            "its data stays in memory and on disk for the next `accel-dask up`; "
-            "`accel-dask down --delete` removes it"
+            "The data remains in memory and on disk for the next `accel-dask up`. To delete "
+            "it, run `accel-dask down --delete`."
             if is_default
-            else f"its data stays in memory and on disk for `accel-dask up --directory {kept}`"
+            else f"The data remains in memory and on disk for `accel-dask up --directory {directory}`."
         )
 
 
-def _end_supervisor(current: Current) -> None:
+def _stop_supervisor(current: Current) -> None:
     os.kill(current.pid, signal.SIGTERM)
     deadline = time.monotonic() + 60
-    with console.status("stopping; queries under way may end"):
+    with console.status("Stopping after running queries finish"):
         while find_current() is not None or start_ticks(current.pid) == current.start_ticks:
             if time.monotonic() > deadline:
-                raise AccelError(f"process {current.pid} still runs after 60 s; look at its output")
+                raise AccelError(
+                    f"Process {current.pid} is still running after 60 s. Check its output."
+                )
             time.sleep(0.1)
-    console.print("stopped")
+    console.print("Stopped the cluster.")
 
 
 def own_command() -> str:
-    """How to call this program from a shell like the one that it was started from: `make` finds it
-    in its virtual environment, a shell may not."""
+    """Return the command that runs this program from the user's shell.
+
+    This is a full path if the program is not on PATH, for example when started by `make`.
+    """
     started = Path(sys.argv[0])
     found = shutil.which("accel-dask")
     is_on_path = found is not None and Path(found).resolve() == started.resolve()
@@ -278,18 +306,18 @@ def _remember_demo(cluster: LocalAccelCluster, tokens: dict[str, str]) -> None:
     running = find_current()
     if running is None:
         remember(cluster, tokens)
-        console.print(f"try, in another terminal: {own_command()} {_TRY}")
+        console.print(f"Try this in another terminal: {own_command()} {_EXAMPLE_QUERY}")
         return
     console.print(
-        f"another cluster runs in {running.directory}: accel-dask commands go to that one; to ask "
-        "this one, give --gateway, --user and --token-file"
+        f"Another cluster is running in {running.directory}, and accel-dask commands use it by "
+        "default. To query the demo cluster, pass --gateway, --user and --token-file."
     )
 
 
 def _detach() -> None:
     log = home() / "up.log"
     log.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
-    log.touch(mode=0o600)  # the link to the dashboard is in it
+    log.touch(mode=0o600)  # The log contains the dashboard's token.
     arguments = [argument for argument in sys.argv[1:] if argument != "--detach"]
     with log.open("wb") as output:
         process = subprocess.Popen(
@@ -299,17 +327,17 @@ def _detach() -> None:
             stderr=output,
             start_new_session=True,
         )
-    with console.status("starting"):
+    with console.status("Starting"):
         while find_current() is None:
             if process.poll() is not None:
-                raise AccelError(f"the cluster did not start:\n{log.read_text()}")
+                raise AccelError(f"The cluster did not start:\n{log.read_text()}")
             time.sleep(0.1)
-    console.print(f"up (process {require_current().pid}, log {log})")
+    console.print(f"Started the cluster (process {require_current().pid}, log {log})")
 
 
 def _print_up(
     current: Current,
-    asked: AskedPorts,
+    requested: RequestedPorts,
     last: Ports,
     options: StartOptions,
     last_options: StartOptions,
@@ -323,27 +351,27 @@ def _print_up(
     console.print(f"dashboard  {current.dashboard}")
     given_ports = {"postgres": options.postgres_port, "mysql": options.mysql_port}
     for notice in (
-        *port_notices(asked, last, current.gateways[0], current.dashboard),
+        *port_notices(requested, last, current.gateways[0], current.dashboard),
         *protocol_notices(given_ports, last, current.protocols),
         *variable_notices(last_options, options),
     ):
         console.print(notice, style="yellow")
-    for problem in _unanswered(current):
+    for problem in _serving_errors(current):
         console.print(f"{problem} -> {problem.advice}", style="bold red")
-    # Who has no tenant yet cannot do much else.
+    # Without a tenant, no other command is useful yet.
     command = "accel-dask status" if current.tokens else "accel-dask tenant create NAME"
     console.print(f"next       {command}")
 
 
-def _unanswered(current: Current) -> list[Problem]:
+def _serving_errors(current: Current) -> list[Problem]:
     with connection.cluster_store(Path(current.config_file)) as store:
         found = problems(read_view(store), time.time_ns())
     return [problem for problem in found if problem.severity is Severity.ERROR]
 
 
 def _stop(cluster: LocalAccelCluster) -> None:
-    """End the cluster. A second Ctrl-C must not leave half of it behind."""
+    """Stop the cluster. A second Ctrl-C is ignored so that the shutdown completes."""
     ignore_interrupts()
     forget_current(os.getpid())
-    console.print("stopping", style="dim")
+    console.print("Stopping", style="dim")
     cluster.close()

@@ -69,15 +69,15 @@ def options(
 
 for command, epilog in (
     (up, UP_EXAMPLES),
-    (down, None),
+    (down, examples("accel-dask down", "accel-dask down --delete --yes")),
     (status, STATUS_EXAMPLES),
     (logs, LOGS_EXAMPLES),
     (publish, PUBLISH_EXAMPLES),
     (rollback, examples("accel-dask rollback acme.orders --because 'wrong currency'")),
     (query, QUERY_EXAMPLES),
-    (suggest, None),
+    (suggest, examples("accel-dask suggest", "accel-dask suggest acme.orders")),
     (residency, RESIDENCY_EXAMPLES),
-    (demo, None),
+    (demo, examples("accel-dask demo", "accel-dask demo --once --data local")),
 ):
     app.command(epilog=epilog)(command)
 app.add_typer(tenants, name="tenant")

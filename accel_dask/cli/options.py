@@ -42,7 +42,7 @@ def _dataset_names(incomplete: str) -> list[str]:
 
 
 DatasetArgument = Annotated[
-    str, typer.Argument(help="TENANT.DATASET", autocompletion=_dataset_names)
+    str, typer.Argument(help="Dataset name, as TENANT.DATASET.", autocompletion=_dataset_names)
 ]
 JsonOption = Annotated[bool, typer.Option("--json", help="Print JSON.")]
 TimeoutOption = Annotated[float, typer.Option(help="Maximum time to wait, in seconds.", min=0)]

@@ -50,7 +50,7 @@ QUERY_EXAMPLES = examples(
 def query(
     words: Annotated[
         list[str],
-        typer.Argument(metavar="SQL", help="One SELECT, SHOW TABLES or DESCRIBE table."),
+        typer.Argument(metavar="SQL", help="One SELECT, SHOW TABLES or DESCRIBE statement."),
     ],
     user: UserOption = None,
     token: TokenOption = None,

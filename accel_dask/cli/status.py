@@ -1,4 +1,4 @@
-"""The command `status`."""
+"""The `status` command."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from accel_dask.scheduler_plugin.status_records import (
 )
 
 WARNING, ERROR = 1, 2
-"""Exit codes of `--check`, as monitoring systems read them."""
+"""Exit codes of `--check`, following the convention of monitoring plugins."""
 _SHOWN_PROBLEMS = 10
 
 STATUS_EXAMPLES = examples(
@@ -38,17 +38,20 @@ def status(
         bool,
         typer.Option(
             "--check",
-            help="Print only what is wrong. Exit code 0: all is well, 1: somebody should look, "
-            "2: something is not answered.",
+            help="Print only problems. Exit with 0 if the cluster is healthy, 1 for warnings "
+            "and 2 for errors.",
         ),
     ] = False,
     as_json: JsonOption = False,
     is_all: Annotated[
-        bool, typer.Option("--all", help="Also every epoch, executor and slot.")
+        bool, typer.Option("--all", help="Also show every epoch, executor and concurrency slot.")
     ] = False,
     config: ConfigOption = None,
 ) -> None:
-    """Is all well? If not: what is wrong, and what to do. Then what is served, and from where."""
+    """Show the cluster's health, datasets, hosts and gateways.
+
+    Problems are listed first, each with a suggested fix.
+    """
     try:
         state = _read_state(config)
     except AccelError as error:
@@ -80,18 +83,20 @@ def _read_state(config: Path | None) -> Summary:
 
 def _print_problems(state: Summary) -> None:
     problems = state.problems
-    colours = {"error": "bold red", "warning": "bold yellow"}
+    colors = {"error": "bold red", "warning": "bold yellow"}
     if not problems:
         console.print(state.headline, style="bold green")
     for number, problem in enumerate(problems[:_SHOWN_PROBLEMS]):
-        severity, colour = problem.severity, colours[problem.severity]
+        severity, color = problem.severity, colors[problem.severity]
         message = f"{problem.subject} {problem.problem} -> {problem.advice}"
         if number:
-            console.print(Text.assemble((severity, colour), " ", message))
-        else:  # the worst
-            console.print(message, style=colour)
+            console.print(Text.assemble((severity, color), " ", message))
+        else:  # The most severe problem comes first.
+            console.print(message, style=color)
     if len(problems) > _SHOWN_PROBLEMS:
-        console.print(f"... and {len(problems) - _SHOWN_PROBLEMS} more; see --json")
+        console.print(
+            f"... and {len(problems) - _SHOWN_PROBLEMS} more. Use --json to see all problems."
+        )
 
 
 def _print_tables(state: Summary, config: Path | None, *, is_all: bool) -> None:
@@ -104,7 +109,7 @@ def _print_tables(state: Summary, config: Path | None, *, is_all: bool) -> None:
         for protocol, url in current.protocols.items():
             console.print(f"{protocol:<10} {url}")
         console.print(f"dashboard  {current.dashboard}")
-    console.print(f"master     {state.leader or 'none leads'}")
+    console.print(f"master     {state.leader or 'no leader'}")
     if state.datasets:
         console.print()
         print_datasets(state.datasets)
@@ -114,7 +119,7 @@ def _print_tables(state: Summary, config: Path | None, *, is_all: bool) -> None:
 
 
 def print_datasets(rows: Sequence[DatasetRow]) -> None:
-    """Rows of `summarize`, and what is to be known of them."""
+    """Print the table of datasets, followed by their notes."""
     from accel_dask.cli.status_tables import dataset_notes, dataset_table
 
     console.print(dataset_table(rows))

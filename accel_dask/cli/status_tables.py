@@ -1,4 +1,4 @@
-"""The summary's tables for a terminal."""
+"""Render the tables of the status summary for a terminal."""
 
 from __future__ import annotations
 
@@ -22,8 +22,10 @@ _STYLES: Final = {tables.WARNING: "yellow", tables.ERROR: "red"}
 
 
 def status_tables(state: Summary, *, is_all: bool = False) -> tuple[Table, ...]:
-    """Hosts, gateways and engines of `state`, as `summarize` makes it. `is_all`: also what waits,
-    every epoch with its reason, how budgets are enforced, executors, and tenants' slots."""
+    """Return the tables of hosts, gateways and fallback engines.
+
+    With `is_all`, also return the detail tables, such as epochs, executors and slots.
+    """
     return tuple(
         status_table(table, table.rows(state))
         for table in tables.TABLES
@@ -32,14 +34,14 @@ def status_tables(state: Summary, *, is_all: bool = False) -> tuple[Table, ...]:
 
 
 def dataset_table(datasets: Iterable[DatasetRow]) -> Table:
-    """What each dataset serves, how old it is, and how its source is polled."""
+    """Return the table of datasets with their snapshots, ages and polling status."""
     return status_table(tables.DATASETS, datasets)
 
 
 def dataset_notes(datasets: Iterable[DatasetRow]) -> tuple[str, ...]:
-    """What else is to be known of them."""
+    """Return one line for each dataset that has a note."""
     return tuple(
-        f"{row.qualified_name}: {told}" for row in datasets if (told := tables.dataset_note(row))
+        f"{row.qualified_name}: {note}" for row in datasets if (note := tables.dataset_note(row))
     )
 
 
@@ -54,5 +56,5 @@ def status_table(described: StatusTable[R], rows: Iterable[R]) -> Table:
 
 
 def _text(cell: Cell | str) -> Text:
-    """Never a plain string, whose brackets would be read as markup."""
+    """Wrap a cell in `Text`, so that brackets are not interpreted as markup."""
     return Text(cell) if isinstance(cell, str) else Text(cell.text, _STYLES.get(cell.tone, ""))

@@ -189,7 +189,7 @@ def tenant_quota(
     with connection.cluster_store(config) as store:
         quota = admin.change_quota(store, name, **wanted)
         view = read_view(store)
-    table = Table("field", "now")
+    table = Table("field", "value")
     for field, value in asdict(quota).items():
         message = f"{value:,}" + (f" ({mib(value)})" if _is_size(field) else "")
         table.add_row(field, Text(message, "bold" if field in wanted else ""))
@@ -209,7 +209,7 @@ def _is_size(field: str) -> bool:
 
 @tenants.command("delete")
 def tenant_delete(
-    name: Annotated[str, typer.Argument()],
+    name: Annotated[str, typer.Argument(help="Tenant name.")],
     yes: YesOption = False,
     config: ConfigOption = None,
 ) -> None:
@@ -297,7 +297,7 @@ def _old_token_until(user: User) -> str | None:
 
 @users.command("rotate-token", epilog=examples("accel-dask user rotate-token ann --keep-old 24h"))
 def user_rotate_token(
-    name: Annotated[str, typer.Argument()],
+    name: Annotated[str, typer.Argument(help="User name.")],
     keep_old: Annotated[
         str, typer.Option(help="How long the old token stays valid, such as 30m, 24h or 7d.")
     ] = "0s",
@@ -320,7 +320,9 @@ def user_rotate_token(
 
 @users.command("delete")
 def user_delete(
-    name: Annotated[str, typer.Argument()], yes: YesOption = False, config: ConfigOption = None
+    name: Annotated[str, typer.Argument(help="User name.")],
+    yes: YesOption = False,
+    config: ConfigOption = None,
 ) -> None:
     """Delete a user.
 

@@ -1,4 +1,4 @@
-"""A whole cluster on one machine, of real processes. Entry: `cluster`."""
+"""Run a complete multi-process cluster on one machine. Start at `cluster`."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ __all__ = ["LocalAccelCluster", "LocalOptions"]
 
 
 def __getattr__(name: str) -> Any:
-    """Imported when first used: commands that only look for a cluster need no part of Dask."""
+    """Import the cluster lazily, so that commands that only locate a cluster do not load Dask."""
     if name not in __all__:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
     from accel_dask.local import cluster

@@ -1,7 +1,7 @@
-"""The certificates by which the parts of a cluster on one machine know each other.
+"""TLS certificates with which the processes of a local cluster authenticate each other.
 
-One pair of certificate and key is every part's: whoever can read it belongs to the cluster. Its
-directory is the owner's alone. The key that signed it is thrown away, so no other can be made.
+All processes share one certificate and key, stored in a directory that only its owner can read. The
+CA's private key is discarded, so no further certificates can be issued.
 """
 
 from __future__ import annotations
@@ -25,23 +25,24 @@ from accel_dask.errors import ConfigError
 
 _VALID: Final = dt.timedelta(days=3650)
 _RENEW: Final = dt.timedelta(days=365)
-"""A start that finds less than this left makes new ones."""
+"""Certificates are regenerated at startup if they expire within this time."""
 _CA, _CERTIFICATE, _KEY = "ca.pem", "cluster.pem", "cluster.key"
 
 
 def cluster_certificates(directory: Path) -> TlsFiles:
-    """The files in `directory`, made if there are none or theirs end soon. For 127.0.0.1 and
-    localhost, as server and as client.
+    """Return the certificate files in `directory`, creating them if missing or about to expire.
+
+    The certificate is valid for 127.0.0.1 and localhost, as both server and client.
 
     Raises:
-        ConfigError: others than the owner of this process may reach the directory.
+        ConfigError: If other users can access the directory.
     """
     if directory.exists():
         _check_private(directory)
         if _seconds_left(directory / _CERTIFICATE) < _RENEW.total_seconds():
             shutil.rmtree(directory)
     if not directory.exists():
-        _make(directory)
+        _create(directory)
     return TlsFiles(
         ca_file=str(directory / _CA),
         cert_file=str(directory / _CERTIFICATE),
@@ -53,26 +54,27 @@ def _check_private(directory: Path) -> None:
     status = directory.lstat()
     if not stat.S_ISDIR(status.st_mode) or status.st_uid != os.geteuid() or status.st_mode & 0o077:
         raise ConfigError(
-            f"{directory} holds the keys of the cluster and must be a directory that its owner "
-            "alone may enter, owned by the user that starts the cluster; remove it, and new keys "
-            "are made"
+            f"{directory} contains the cluster's keys, so it must be a directory that is owned "
+            "by the current user and closed to all others. Remove it to generate new keys."
         )
 
 
-def _make(directory: Path) -> None:
-    """All files at once: a second start at the same time finds these, or its own."""
-    made = Path(tempfile.mkdtemp(prefix=f"{directory.name}.", dir=directory.parent))  # mode 0700
+def _create(directory: Path) -> None:
+    """Create the directory atomically, so that concurrent starts end up with the same files."""
+    staging = Path(
+        tempfile.mkdtemp(prefix=f"{directory.name}.", dir=directory.parent)
+    )  # Mode 0700.
     try:
         for name, content in _issue().items():
-            file = made / name
+            file = staging / name
             file.touch(mode=0o600)
             file.write_bytes(content)
-        made.rename(directory)
+        staging.rename(directory)
     except OSError:
         if not directory.exists():
             raise
     finally:
-        shutil.rmtree(made, ignore_errors=True)
+        shutil.rmtree(staging, ignore_errors=True)
 
 
 def _seconds_left(certificate: Path) -> float:
@@ -81,12 +83,12 @@ def _seconds_left(certificate: Path) -> float:
         loaded = x509.load_pem_x509_certificate(certificate.read_bytes())
     except (OSError, ValueError):
         return 0.0
-    left = loaded.not_valid_after_utc - dt.datetime.now(dt.UTC)
-    return left.total_seconds()
+    remaining = loaded.not_valid_after_utc - dt.datetime.now(dt.UTC)
+    return remaining.total_seconds()
 
 
 def _issue() -> dict[str, bytes]:
-    """Content of the files by name: a certificate authority and what it signed, in PEM."""
+    """Generate a CA certificate, a signed certificate and its key. Return PEM data by file name."""
     now = dt.datetime.now(dt.UTC)
     authority_key = ec.generate_private_key(ec.SECP256R1())
     key = ec.generate_private_key(ec.SECP256R1())
@@ -102,7 +104,7 @@ def _issue() -> dict[str, bytes]:
             .issuer_name(authority)
             .public_key(public_key)
             .serial_number(x509.random_serial_number())
-            .not_valid_before(now - dt.timedelta(days=1))  # clocks may be set back
+            .not_valid_before(now - dt.timedelta(days=1))  # Tolerate clock changes.
             .not_valid_after(now + _VALID)
             .add_extension(
                 x509.AuthorityKeyIdentifier.from_issuer_subject_key_identifier(authority_id),

@@ -1,4 +1,4 @@
-"""A whole cluster on one machine, of real processes: for the demo, notebooks and tests."""
+"""A complete multi-process cluster on one machine, for `accel-dask up`, notebooks and tests."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ from accel_dask.local.directories import (
     make_shard_root,
     temporary_directory,
 )
-from accel_dask.local.ports import AskedPorts, Ports, ReservedPorts, keep_ports, kept_ports
+from accel_dask.local.ports import Ports, RequestedPorts, ReservedPorts, load_ports, save_ports
 from accel_dask.metastore.base import MAX_TRANSACTION_OPS, DeleteOp, StateStore, Transaction
 from accel_dask.metastore.connect import open_store
 from accel_dask.metastore.etcd.server import EmbeddedEtcd
@@ -60,55 +60,52 @@ _SWITCH_SECONDS: Final = 3.0
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LocalOptions:
-    """What to start."""
+    """The size, ports and location of a local cluster."""
 
     workers: int = 1
-    """Worker hosts. Each has its own shard directory and executors."""
+    """Number of worker hosts. Each has its own shard directory and executors."""
     masters: int = 1
-    """etcd members: 1, or 3 for a quorum."""
+    """Number of etcd members: 1, or 3 to tolerate a failure."""
     gateways: int = 1
     gateway_port: int | None = None
-    """Port of the first gateway; None: as at the last start; 0: the usual one if it is free, else
-    any."""
+    """Flight SQL port of the first gateway. None reuses the previous port. With 0, the default port
+    is used if it is free, and otherwise any free port.
+    """
     dashboard_port: int | None = None
-    """Port of the Dask dashboard, as `gateway_port`."""
+    """Port of the Dask dashboard. None and 0 work as for `gateway_port`."""
     postgres: bool = False
     """Whether the first gateway also serves the PostgreSQL protocol."""
     postgres_port: int | None = None
-    """Its port, as `gateway_port`."""
+    """Port of that protocol. None and 0 work as for `gateway_port`."""
     mysql: bool = False
     """Whether the first gateway also serves the MySQL protocol."""
     mysql_port: int | None = None
-    """Its port, as `gateway_port`."""
+    """Port of that protocol. None and 0 work as for `gateway_port`."""
     host_memory_bytes: int = 0
-    """Per worker host; 0: half of the machine's memory, divided by the hosts."""
+    """Memory per worker host. With 0, half of the machine's memory is divided among the hosts."""
     directory: Path | None = None
-    """Where everything is kept, so that the next start finds it; None: a temporary one."""
+    """Directory in which the cluster's state persists between starts. None uses a temporary one."""
 
 
 class LocalAccelCluster:
-    """etcd, a Dask scheduler with the master, worker hosts and gateways, all supervised.
+    """Runs and supervises etcd, a Dask scheduler with the master, worker hosts and gateways.
 
-    Every part listens on 127.0.0.1 alone. etcd and Dask take nobody without the certificate in
-    the cluster's directory, which its owner alone can read.
+    All processes listen only on 127.0.0.1. etcd and Dask require the certificate in the cluster's
+    directory, which only its owner can read.
 
-    Use it as a context manager, or call `start` and `close`:
+    Use the cluster as a context manager, or call `start` and `close`:
 
         with LocalAccelCluster(LocalOptions(workers=2)) as cluster:
             token = cluster.create_tenant("acme")
             ...
-
-    Raises on start:
-        ConfigError: a program is missing (etcd) or an option cannot be used.
-        AccelError: a part did not come up in time; the message has the end of its log.
     """
 
     def __init__(self, options: LocalOptions | None = None) -> None:
         self.options = options or LocalOptions()
         if self.options.masters not in (1, 3):
-            raise ConfigError(f"masters must be 1 or 3, not {self.options.masters}")
+            raise ConfigError(f"masters must be 1 or 3, not {self.options.masters}.")
         if self.options.workers < 1 or self.options.gateways < 1:
-            raise ConfigError("a cluster needs at least one worker host and one gateway")
+            raise ConfigError("A cluster needs at least one worker host and one gateway.")
         self._is_temporary = self.options.directory is None
         self.directory = (self.options.directory or temporary_directory()).absolute()
         self._etcd: EmbeddedEtcd | None = None
@@ -125,10 +122,16 @@ class LocalAccelCluster:
         self.dashboard_url = ""
         self.scheduler_address = ""
 
-    # Life
+    # Lifecycle
 
     def start(self, progress: Progress = lambda _: None) -> None:
-        """Bring everything up and wait until it answers."""
+        """Start all processes and wait until they are ready.
+
+        Raises:
+            ConfigError: If etcd is not installed or an option is invalid.
+            AccelError: If a process does not start in time. The message includes the end of its
+                log.
+        """
         try:
             self._start(progress)
         except BaseException:
@@ -136,21 +139,21 @@ class LocalAccelCluster:
             raise
 
     def _reserve_ports(self) -> Ports:
-        options, last, usual = self.options, kept_ports(self.directory), GatewaySettings()
+        options, last, defaults = self.options, load_ports(self.directory), GatewaySettings()
         protocols = {
-            protocol.value: self._reserved.reserve_protocol(protocol, port, last, usual_port)
-            for protocol, is_wanted, port, usual_port in (
+            protocol.value: self._reserved.reserve_protocol(protocol, port, last, default_port)
+            for protocol, is_enabled, port, default_port in (
                 (
                     WireProtocol.POSTGRES,
                     options.postgres,
                     options.postgres_port,
-                    usual.postgres_port,
+                    defaults.postgres_port,
                 ),
-                (WireProtocol.MYSQL, options.mysql, options.mysql_port, usual.mysql_port),
+                (WireProtocol.MYSQL, options.mysql, options.mysql_port, defaults.mysql_port),
             )
-            if is_wanted
+            if is_enabled
         }
-        asked = AskedPorts(gateway=options.gateway_port, dashboard=options.dashboard_port)
+        asked = RequestedPorts(gateway=options.gateway_port, dashboard=options.dashboard_port)
         ports = self._reserved.reserve_all(asked, last, options.gateways)
         return replace(ports, protocols=protocols)
 
@@ -160,7 +163,7 @@ class LocalAccelCluster:
 
         make_cluster_directory(self.directory)
         tls = cluster_certificates(self.directory / "tls")
-        progress(f"starting etcd ({counted(self.options.masters, 'member')})")
+        progress(f"Starting etcd ({counted(self.options.masters, 'member')})")
         self._etcd = EmbeddedEtcd(self.directory / "etcd", members=self.options.masters, tls=tls)
         self._etcd.start()
         cluster_name = self._cluster_name()
@@ -190,43 +193,45 @@ class LocalAccelCluster:
             cluster_name, self.directory, is_temporary=self._is_temporary
         )
         self._supervisor = Supervisor(self.directory / "logs")
-        progress("starting the Dask scheduler with the master")
+        progress("Starting the Dask scheduler and the master")
         self._start_scheduler()
-        progress(f"starting {counted(self.options.workers, 'worker host')}")
+        progress(f"Starting {counted(self.options.workers, 'worker host')}")
         for index in range(self.options.workers):
             self.start_worker(index)
-        progress(f"starting {counted(self.options.gateways, 'gateway')}")
+        progress(f"Starting {counted(self.options.gateways, 'gateway')}")
         self._start_gateways()
-        self._wait("a leading master", lambda view: view.leader is not None, "scheduler")
+        self._wait("The master", lambda view: view.leader is not None, "scheduler")
         self._wait(
-            "every worker host",
+            "A worker host",
             lambda view: len(list(view.records(Worker))) >= self.options.workers,
             "worker-0",
         )
         gateways = self.options.gateways
-        self._wait("every gateway", lambda view: len(view.of(Gateway)) >= gateways, "gateway-0")
-        keep_ports(self.directory, self._ports)
-        progress("cluster is up")
+        self._wait("A gateway", lambda view: len(view.of(Gateway)) >= gateways, "gateway-0")
+        save_ports(self.directory, self._ports)
+        progress("The cluster is ready")
 
     def close(self) -> None:
-        """End every process; a temporary cluster leaves nothing behind. What does not end in
-        good order does not keep the rest from it."""
-        with ExitStack() as ending:  # the last one first
+        """Stop all processes, and delete the files of a temporary cluster.
+
+        If one step fails, the remaining steps still run.
+        """
+        with ExitStack() as cleanup:  # Callbacks run in reverse order.
             if self._is_temporary:
-                ending.callback(shutil.rmtree, self.directory, ignore_errors=True)
+                cleanup.callback(shutil.rmtree, self.directory, ignore_errors=True)
                 if self._shard_root is not None:
-                    ending.callback(shutil.rmtree, self._shard_root, ignore_errors=True)
-            ending.callback(self._reserved.close)
+                    cleanup.callback(shutil.rmtree, self._shard_root, ignore_errors=True)
+            cleanup.callback(self._reserved.close)
             if self._etcd is not None:
-                ending.callback(self._etcd.stop)
+                cleanup.callback(self._etcd.stop)
             if self._store is not None:
-                ending.callback(self._store.close)
+                cleanup.callback(self._store.close)
             if self._is_temporary and self._mirror is not None:
-                ending.callback(_release_pins, self._mirror.view)
+                cleanup.callback(_release_pins, self._mirror.view)
             if self._supervisor is not None:
-                ending.callback(self._supervisor.close)
+                cleanup.callback(self._supervisor.close)
             if self._mirror is not None:
-                ending.callback(self._mirror.close)
+                cleanup.callback(self._mirror.close)
             self._etcd = self._store = self._supervisor = self._mirror = None
 
     def __enter__(self) -> Self:
@@ -236,16 +241,16 @@ class LocalAccelCluster:
     def __exit__(self, *_: object) -> None:
         self.close()
 
-    # What operators do
+    # Administration
 
     @property
     def store(self) -> StateStore:
-        assert self._store is not None, "the cluster is not started"
+        assert self._store is not None, "The cluster has not been started."
         return self._store
 
     @property
     def mirror(self) -> Mirror:
-        assert self._mirror is not None, "the cluster is not started"
+        assert self._mirror is not None, "The cluster has not been started."
         return self._mirror
 
     @property
@@ -253,7 +258,7 @@ class LocalAccelCluster:
         return self.mirror.view
 
     def create_tenant(self, tenant: str, quota: Quota | None = None) -> str:
-        """A tenant with one user of the same name; the user's token."""
+        """Create a tenant and a user with the same name, and return the user's token."""
         admin.create_tenant(self.store, tenant, quota)
         return admin.create_user(self.store, tenant, tenant)
 
@@ -270,23 +275,24 @@ class LocalAccelCluster:
         """Publish a snapshot and wait until its epoch is READY.
 
         Raises:
-            LoadError: the epoch FAILED.
+            LoadError: If the epoch fails.
         """
         dataset_id = DatasetId(TenantId(tenant), dataset)
         requested = admin.publish(self.store, dataset_id, snapshot, by="local")
         published = admin.wait_published(self.mirror, requested, timeout_seconds)
-        # So that the caller's next query reads it; a gateway that is down fails no publish.
+        # Wait for the gateways, so that the caller's next query reads the new epoch. A gateway that
+        # is down must not fail the publish.
         switch = max((serving.mod_revision for serving in self.view.of(Serving)), default=0)
         with suppress(WaitTimedOut):
             self._wait_applied(switch, _SWITCH_SECONDS)
         return published
 
     def dask_client(self, **options: Any) -> Client:
-        """A client of the cluster's Dask scheduler. `options` are `distributed.Client`'s."""
+        """Connect to the cluster's Dask scheduler. `options` are passed to `distributed.Client`."""
         return connect_dask(self.scheduler_address, self.settings.dask, **options)
 
     def wait_routed(self, timeout_seconds: float = 30.0) -> None:
-        """Wait until every gateway routes by what is in the store now."""
+        """Wait until every gateway has applied the current state of the metastore."""
         self._wait_applied(self.store.read("gateway/").revision, timeout_seconds)
 
     def _wait_applied(self, revision: int, timeout_seconds: float) -> None:
@@ -295,38 +301,38 @@ class LocalAccelCluster:
             timeout_seconds,
         )
 
-    def wait_answered(self, timeout_seconds: float = 30.0) -> bool:
-        """Wait until all that was served at the last start is answered again; whether it is."""
+    def wait_served(self, timeout_seconds: float = 30.0) -> bool:
+        """Wait until all previously served datasets are available. Return False on timeout."""
         if not build_routing(self.view).datasets:
             return True
         try:
-            self.mirror.wait_for(_is_answered, timeout_seconds)
+            self.mirror.wait_for(_is_fully_served, timeout_seconds)
             self.wait_routed(timeout_seconds)
         except WaitTimedOut:
             return False
         return True
 
-    # Single processes, for drills and tests
+    # Control of individual processes, for drills and tests
 
     def pids(self) -> dict[str, int]:
-        """Process ids by name: `scheduler`, `worker-<i>` (its nanny), `gateway-<i>`."""
+        """Return process IDs by name: `scheduler`, `worker-<i>` (the nanny) and `gateway-<i>`."""
         return self._running().pids()
 
     @property
     def etcd(self) -> EmbeddedEtcd:
-        assert self._etcd is not None, "the cluster is not started"
+        assert self._etcd is not None, "The cluster has not been started."
         return self._etcd
 
     def log_tail(self, name: str) -> str:
         return self._running().log_tail(name)
 
     def stop_process(self, name: str, *, kill: bool = False) -> None:
-        """End a process (`kill`: with SIGKILL at once) and do not start it again."""
+        """Stop a process without restarting it. With `kill`, send SIGKILL immediately."""
         self._running().stop(name, 0 if kill else None)
 
     def start_worker(self, index: int) -> None:
-        """Start worker host `index` (again)."""
-        assert self._shard_root is not None, "the cluster is not started"
+        """Start or restart worker host number `index`."""
+        assert self._shard_root is not None, "The cluster has not been started."
         name = f"worker-{index}"
         self._running().start(
             ProcessSpec(
@@ -410,17 +416,17 @@ class LocalAccelCluster:
         return {
             **os.environ,
             **dask_environment(self.settings.dask),
-            "DASK_DISTRIBUTED__WORKER__HTTP__ROUTES": "[]",  # nobody reads them
+            "DASK_DISTRIBUTED__WORKER__HTTP__ROUTES": "[]",  # These routes are unused.
             "ACCEL_CONFIG": str(self.directory / "accel.toml"),
             "DASK_DISTRIBUTED__SCHEDULER__NO_WORKERS_TIMEOUT": "10s",
             "PYTHONUNBUFFERED": "1",
         }
 
     def _running(self) -> Supervisor:
-        assert self._supervisor is not None, "the cluster is not started"
+        assert self._supervisor is not None, "The cluster has not been started."
         return self._supervisor
 
-    def _wait(self, what: str, ready: Callable[[ClusterView], bool], log: str) -> None:
+    def _wait(self, component: str, ready: Callable[[ClusterView], bool], log: str) -> None:
         deadline = time.monotonic() + 60
         while True:
             try:
@@ -430,13 +436,13 @@ class LocalAccelCluster:
                 if restarts < 3 and time.monotonic() < deadline:
                     continue
                 raise AccelError(
-                    f"{what} did not come up ({log} was restarted {restarts} times); "
-                    f"the end of its log:\n{self.log_tail(log)}"
+                    f"{component} did not start ({log} was restarted {restarts} times). Last log "
+                    f"lines:\n{self.log_tail(log)}"
                 ) from None
             return
 
     def _web_token_file(self) -> Path:
-        """Kept in the directory, so that links to the dashboard stay good."""
+        """Return the dashboard's token file, which persists so that links stay valid."""
         file = self.directory / "web-token"
         if not file.exists():
             file.touch(mode=0o600)
@@ -450,7 +456,7 @@ class LocalAccelCluster:
         return int(total // 2 // self.options.workers)
 
     def _cluster_name(self) -> str:
-        """Kept in the directory, so that a later start is the same cluster."""
+        """Return the cluster's name, which is generated once and stored in its directory."""
         file = self.directory / CLUSTER_NAME
         if not file.exists():
             file.touch(mode=0o600)
@@ -458,24 +464,26 @@ class LocalAccelCluster:
         return file.read_text(encoding="ascii").strip()
 
 
-def _is_answered(view: ClusterView) -> bool:
+def _is_fully_served(view: ClusterView) -> bool:
     return not any(route.missing_because for route in build_routing(view).datasets.values())
 
 
 def forget_members(store: StateStore) -> None:
-    """Delete what processes of an earlier start had written under their leases. None of them lives,
-    but if they were killed, their leases would: for seconds a dead master would lead, and dead
-    gateways would have the tenants' slots."""
-    left = [item.key for item in store.read(keys_only=True).items if item.lease_id]
-    for first in range(0, len(left), MAX_TRANSACTION_OPS):
-        deletions = map(DeleteOp, left[first : first + MAX_TRANSACTION_OPS])
+    """Delete all leased records of the previous run.
+
+    If its processes were killed, their leases would otherwise remain for several seconds, during
+    which a dead master would stay leader and dead gateways would hold the tenants' slots.
+    """
+    leased = [item.key for item in store.read(keys_only=True).items if item.lease_id]
+    for first in range(0, len(leased), MAX_TRANSACTION_OPS):
+        deletions = map(DeleteOp, leased[first : first + MAX_TRANSACTION_OPS])
         store.commit(Transaction(ops=tuple(deletions), idempotent=True))
 
 
 def _release_pins(view: ClusterView) -> None:
-    """The snapshots at the sources of a cluster that does not come back."""
+    """Remove the snapshot pins that a temporary cluster created at its sources."""
     if any(view.records(Epoch)):
-        # Imported here: connectors take a second to load.
+        # Imported lazily because the connectors take a second to load.
         from accel_dask.connectors.registry import open_source
         from accel_dask.scheduler_plugin.epochs.pin_release import release_pins
 

@@ -1,4 +1,4 @@
-"""Which local cluster runs, so that `accel-dask status` and friends find it."""
+"""Record which local cluster is running, so that commands and clients can find it."""
 
 from __future__ import annotations
 
@@ -22,8 +22,10 @@ if TYPE_CHECKING:
 def remember(
     cluster: LocalAccelCluster, tokens: dict[str, str], tenants: dict[str, str] | None = None
 ) -> None:
-    """Have `connect()` and the command line find `cluster`, which this process supervises.
-    `tokens`, `tenants`: as in `Current`."""
+    """Write the connection file for `cluster`, which this process supervises.
+
+    `tokens` and `tenants` are keyed by user name.
+    """
     write_current(
         Current(
             pid=os.getpid(),
@@ -49,33 +51,34 @@ def write_current(current: Current) -> None:
 
 
 def forget_current(pid: int) -> None:
-    """Forget the current cluster if process `pid` supervises it."""
+    """Remove the connection file if process `pid` supervises the running cluster."""
     current = find_current()
     if current is not None and current.pid == pid:
         connection_path().unlink(missing_ok=True)
 
 
 def require_current() -> Current:
-    """The running local cluster.
+    """Return the running local cluster.
 
     Raises:
-        ConfigError: there is none.
+        ConfigError: If no local cluster is running.
     """
     current = find_current()
     if current is None:
         raise ConfigError(
-            "no local cluster runs (start one with `accel-dask up`), and no --config or "
-            "ACCEL_CONFIG names another"
+            "No local cluster is running. Start one with `accel-dask up`, or select another "
+            "cluster with --config or ACCEL_CONFIG."
         )
     return current
 
 
 def dask_client(**options: Any) -> Client:
-    """A client of the Dask scheduler of the running local cluster, which takes only those who
-    can read its certificate. `options` are `distributed.Client`'s.
+    """Connect to the local cluster's Dask scheduler, using the cluster's certificate.
+
+    `options` are passed to `distributed.Client`.
 
     Raises:
-        ConfigError: no local cluster runs.
+        ConfigError: If no local cluster is running.
     """
     current = require_current()
     return connect_dask(current.scheduler, load_settings(current.config_file).dask, **options)

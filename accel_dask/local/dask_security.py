@@ -1,4 +1,4 @@
-"""Dask's TLS between the parts of a cluster: for its own processes, and for clients."""
+"""TLS configuration for a cluster's Dask processes and their clients."""
 
 from __future__ import annotations
 
@@ -11,11 +11,12 @@ if TYPE_CHECKING:
 
 
 def connect_dask(address: str, tls: TlsFiles, **options: Any) -> Client:
-    """A client of the Dask scheduler at `address`; `options` are `distributed.Client`'s. Without
-    certificates in `tls`, it goes by Dask's own configuration.
+    """Connect to the Dask scheduler at `address`. `options` are passed to `distributed.Client`.
+
+    If `tls` has no certificate, Dask's own configuration applies.
 
     Raises:
-        OSError: the scheduler cannot be reached, or does not take the certificate.
+        OSError: If the scheduler is unreachable or rejects the certificate.
     """
     from distributed import Client, Security
 
@@ -30,7 +31,7 @@ def connect_dask(address: str, tls: TlsFiles, **options: Any) -> Client:
 
 
 def dask_environment(tls: TlsFiles) -> dict[str, str]:
-    """Environment variables that make Dask's processes take and show these certificates only."""
+    """Return environment variables that make Dask require TLS with these certificates."""
     environ = {"REQUIRE_ENCRYPTION": "True", "TLS__CA_FILE": tls.ca_file}
     for role in ("SCHEDULER", "WORKER", "CLIENT"):
         environ |= {f"TLS__{role}__CERT": tls.cert_file, f"TLS__{role}__KEY": tls.key_file}

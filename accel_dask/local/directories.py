@@ -1,4 +1,4 @@
-"""Where a cluster on one machine keeps its files, and what killed ones left there."""
+"""Create the directories of a local cluster, and clean up after killed clusters."""
 
 from __future__ import annotations
 
@@ -17,10 +17,10 @@ from accel_dask.system.process_start import start_ticks
 
 log = logging.getLogger(__name__)
 
-_SHM = Path("/dev/shm")  # noqa: S108 - a memory file system is what is wanted
+_SHM = Path("/dev/shm")  # noqa: S108 - a memory file system is required
 _PREFIX: Final = "accel-dask-"
 CLUSTER_NAME: Final = "cluster-name"
-"""The file that a cluster's directory has from its first start on."""
+"""A file created at the first start, which identifies a cluster's directory."""
 
 
 def temporary_directory() -> Path:
@@ -28,26 +28,29 @@ def temporary_directory() -> Path:
 
 
 def make_cluster_directory(directory: Path) -> None:
-    """The directory that a cluster is kept in, for this user alone.
+    """Create the cluster's directory, accessible only to the current user.
 
     Raises:
-        ConfigError: it holds something else that others may read, or is another user's.
+        ConfigError: If it belongs to another user, or contains unrelated files that others can
+            read.
     """
     is_open = directory.is_dir() and directory.stat().st_mode & (stat.S_IRWXG | stat.S_IRWXO)
     if is_open and not (directory / CLUSTER_NAME).exists() and any(directory.iterdir()):
         raise ConfigError(
-            f"{directory} has files of something else, and others may read them, which a cluster's "
-            f"directory does not allow: name a new one, such as {directory / 'accel-dask'}"
+            f"{directory} contains unrelated files and is accessible to other users, but a "
+            "cluster's directory must be private. Use a new directory, such as "
+            f"{directory / 'accel-dask'}"
         )
     make_own_directory(directory.resolve())
 
 
 def make_shard_root(cluster_name: str, directory: Path, *, is_temporary: bool) -> Path:
-    """The directory in memory for the shards of all hosts of a cluster. Those that a killed
-    temporary cluster left behind are removed on the way.
+    """Create and return the in-memory directory for the shards of all of the cluster's hosts.
+
+    Shards left behind by killed temporary clusters are removed first.
 
     Raises:
-        ConfigError: another user made it.
+        ConfigError: If the directory belongs to another user.
     """
     remove_orphaned_shards()
     root = _shard_parent() / f"{_PREFIX}{cluster_name}"
@@ -63,7 +66,7 @@ def make_shard_root(cluster_name: str, directory: Path, *, is_temporary: bool) -
 
 
 def remove_orphaned_shards() -> None:
-    """Remove shard files in memory of clusters that were killed, or whose directory is gone."""
+    """Remove the shards of killed temporary clusters and of clusters whose directory is gone."""
     for stale in _shard_parent().glob(f"{_PREFIX}*/owner.json"):
         _remove_if_orphaned(stale)
 
@@ -76,7 +79,7 @@ def _shard_parent() -> Path:
 def _remove_if_orphaned(owner_file: Path) -> None:
     try:
         if not is_own_directory(owner_file.parent):
-            return  # another user could have anything removed by it
+            return  # Another user's owner file could name any directory for deletion.
         owner = json.loads(owner_file.read_text(encoding="utf-8"))
         directory = Path(owner["directory"])
         was_killed = owner.get("is_temporary") and start_ticks(owner["pid"]) != owner["start_ticks"]
@@ -85,4 +88,4 @@ def _remove_if_orphaned(owner_file: Path) -> None:
         if was_killed or not directory.is_dir():
             shutil.rmtree(owner_file.parent, ignore_errors=True)
     except (OSError, ValueError, KeyError) as error:
-        log.debug("%s is kept: %s", owner_file, error)
+        log.debug("Not removing %s: %s", owner_file, error)

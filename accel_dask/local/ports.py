@@ -1,5 +1,7 @@
-"""The ports of a cluster on one machine. They are kept with its directory, so that clients find it
-again after a restart, and reserved for as long as it runs.
+"""Choose, reserve and save the ports of a local cluster.
+
+Ports are saved in the cluster's directory, so that its addresses stay the same after a restart.
+They are reserved for as long as the cluster runs.
 """
 
 from __future__ import annotations
@@ -21,9 +23,11 @@ _FILE: Final = "ports.json"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class AskedPorts:
-    """Ports of the first gateway and of the dashboard, as somebody asked for them. None: nobody
-    did, so they are those of the last start; 0: any."""
+class RequestedPorts:
+    """The ports that the user requested for the first gateway and the dashboard.
+
+    None reuses the port of the previous start, and 0 accepts any free port.
+    """
 
     gateway: int | None = None
     dashboard: int | None = None
@@ -33,42 +37,44 @@ class AskedPorts:
 class Ports:
     """The ports of a cluster."""
 
-    asked: AskedPorts = field(default_factory=AskedPorts)
-    """Ports that the cluster must have: it does not start with others."""
+    asked: RequestedPorts = field(default_factory=RequestedPorts)
+    """Explicitly requested ports. The cluster does not start if one of them is in use."""
     gateways: tuple[int, ...] = ()
     dashboard: int = 0
     scheduler: int = 0
     protocols: dict[str, int] = field(default_factory=dict)
-    """By protocol, those of the gateways that do not speak Flight SQL."""
+    """The first gateway's PostgreSQL and MySQL ports, by protocol."""
 
 
-def kept_ports(directory: Path) -> Ports:
-    """Ports of the last start of the cluster in `directory`."""
+def load_ports(directory: Path) -> Ports:
+    """Return the ports of the previous start of the cluster in `directory`."""
     try:
         return decode((directory / _FILE).read_bytes(), Ports)
     except (OSError, InvariantViolated):
         return Ports()
 
 
-def keep_ports(directory: Path, ports: Ports) -> None:
+def save_ports(directory: Path, ports: Ports) -> None:
     (directory / _FILE).write_bytes(encode(ports))
 
 
-def port_notices(asked: AskedPorts, last: Ports, gateway: str, dashboard: str) -> Iterator[str]:
-    """What is to be said of the ports in the addresses that a start came to; `last`: as they were
-    before it."""
+def port_notices(asked: RequestedPorts, last: Ports, gateway: str, dashboard: str) -> Iterator[str]:
+    """Yield a notice for each unrequested port that differs from its default or previous value."""
     last_gateway = last.gateways[0] if last.gateways else 0
-    for part, url, usual, wanted, before in (
+    for part, url, default, requested, before in (
         ("gateway", gateway, GATEWAY_PORT, asked.gateway, last_gateway),
         ("dashboard", dashboard, DASHBOARD_PORT, asked.dashboard, last.dashboard),
     ):
         port = urlsplit(url).port
-        if wanted is not None or port == usual == (before or usual):
+        if requested is not None or port == default == (before or default):
             continue
         if port == before:
-            yield f"the {part} has port {port} as at the last start; --{part}-port changes it"
+            yield (
+                f"The {part} uses port {port}, as in the previous start. Change it with "
+                f"--{part}-port."
+            )
         else:
-            yield f"port {before or usual} is in use, so the {part} has {port} from now on"
+            yield f"Port {before or default} is in use, so the {part} now uses port {port}."
 
 
 def protocol_notices(
@@ -78,87 +84,90 @@ def protocol_notices(
     for protocol, url in urls.items():
         port, before = urlsplit(url).port, last.protocols.get(protocol)
         if given.get(protocol) is None and before not in (None, port):
-            yield f"port {before} is in use, so the {protocol} protocol has {port} from now on"
+            yield f"Port {before} is in use, so the {protocol} protocol now uses port {port}."
 
 
 class ReservedPorts:
-    """Ports of the processes that this one starts, held from before the first of them listens until
-    `close`."""
+    """Reserves ports for child processes, from before they start listening until `close`."""
 
     def __init__(self) -> None:
         self._held: list[ReservedPort] = []
 
-    def reserve_all(self, asked: AskedPorts, last: Ports, gateways: int) -> Ports:
-        """Ports for a cluster with so many gateways: those that are asked for, else those of its
-        `last` start, else the usual ones, else any.
+    def reserve_all(self, asked: RequestedPorts, last: Ports, gateways: int) -> Ports:
+        """Reserve the ports for the scheduler, the dashboard and `gateways` gateways.
+
+        Each port is the first available of: the requested port, the port of the `last` start, the
+        default port, any free port.
 
         Raises:
-            ConfigError: one that was asked for, now or before, is taken.
+            ConfigError: If a port that was requested, now or previously, is in use.
         """
         gateway = last.asked.gateway if asked.gateway is None else asked.gateway
         dashboard = last.asked.dashboard if asked.dashboard is None else asked.dashboard
         gateway_before = last.gateways[:1] if asked.gateway is None else ()
         dashboard_before = (last.dashboard,) if asked.dashboard is None else ()
         more = islice(chain(last.gateways[1:], repeat(0)), gateways - 1)
-        wishes = (
+        preferences = (
             (dashboard, (*dashboard_before, DASHBOARD_PORT)),
             (None, (last.scheduler,)),
             (gateway, (*gateway_before, GATEWAY_PORT)),
             *((None, (port,)) for port in more),
         )
-        # Step by step, so that none has by chance what another one wants.
-        found = [self.reserve(port) if port else 0 for port, _ in wishes]
+        # Reserve in order of preference, so that a random port never takes a preferred one.
+        found = [self.reserve(port) if port else 0 for port, _ in preferences]
         found = [
             port or self._first_free(others)
-            for port, (_, others) in zip(found, wishes, strict=True)
+            for port, (_, others) in zip(found, preferences, strict=True)
         ]
         found = [port or self.reserve_any() for port in found]
         return Ports(
-            asked=AskedPorts(gateway=gateway or None, dashboard=dashboard or None),
+            asked=RequestedPorts(gateway=gateway or None, dashboard=dashboard or None),
             gateways=tuple(found[2:]),
             dashboard=found[0],
             scheduler=found[1],
         )
 
-    def reserve_protocol(self, protocol: str, asked: int | None, last: Ports, usual: int) -> int:
-        """The port of the gateway of `protocol`, chosen as by `reserve_all`.
+    def reserve_protocol(self, protocol: str, asked: int | None, last: Ports, default: int) -> int:
+        """Reserve the port for `protocol`, with the same preferences as `reserve_all`.
 
         Raises:
-            ConfigError: the one that is asked for is taken.
+            ConfigError: If the requested port is in use.
         """
         if asked:
             return self.reserve(asked, f"--{protocol}-port")
         before = last.protocols.get(protocol, 0) if asked is None else 0
-        return self._first_free((before, usual)) or self.reserve_any()
+        return self._first_free((before, default)) or self.reserve_any()
 
     def _first_free(self, ports: Iterable[int]) -> int:
-        """The first of `ports` that is free; 0: none is."""
+        """Reserve and return the first free port in `ports`, or return 0 if none is free."""
         return next((port for port in ports if port and self._take(port)), 0)
 
-    def reserve(self, port: int, options: str = "--gateway-port and --dashboard-port") -> int:
-        """`port`, which `options` of the command line choose.
+    def reserve(self, port: int, options: str = "--gateway-port or --dashboard-port") -> int:
+        """Reserve and return `port`. `options` names the flags to suggest in the error message.
 
         Raises:
-            ConfigError: it is taken.
+            ConfigError: If the port is in use.
         """
         if not self._take(port):
             raise ConfigError(
-                f"port {port} on 127.0.0.1 is in use; give another one with {options} (0: any)"
+                f"Port {port} on 127.0.0.1 is in use. Choose another port with {options}, or "
+                "pass 0 for any free port."
             )
         return port
 
     def reserve_any(self) -> int:
-        """
+        """Reserve and return any free port.
+
         Raises:
-            ConfigError: there is none.
+            ConfigError: If no port is free.
         """
         port = self._take(0)
         if not port:
-            raise ConfigError("no free port on 127.0.0.1")
+            raise ConfigError("No port is free on 127.0.0.1.")
         return port
 
     def _take(self, port: int) -> int:
-        """The port that is ours now; 0: `port` is not free."""
+        """Reserve `port` and return its number, or return 0 if it is in use."""
         try:
             held = ReservedPort(port)
         except OSError:

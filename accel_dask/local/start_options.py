@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from accel_dask.config import Settings
 from accel_dask.errors import ConfigError, InvariantViolated
-from accel_dask.local.ports import kept_ports
+from accel_dask.local.ports import load_ports
 from accel_dask.model.codec import decode, encode
 
 _FILE: Final = "options.json"
@@ -36,16 +36,16 @@ class StartOptions:
     """Names of the environment variables that overrode settings. Their values may be secrets."""
 
     def updated(self, given: Mapping[str, Any], environ: Mapping[str, str]) -> StartOptions:
-        """Return these options with the `given` ones that are not None.
+        """Return a copy in which each `given` option that is not None replaces the saved value.
 
         Raises:
-            ConfigError: a protocol is turned off and given a port.
+            ConfigError: If a port is given for a protocol that is explicitly disabled.
         """
         changes = {name: value for name, value in given.items() if value is not None}
         for protocol in _PROTOCOLS:
             if f"{protocol}_port" in changes and not changes.setdefault(protocol, True):
                 raise ConfigError(
-                    f"--no-{protocol} contradicts --{protocol}-port; omit one of them"
+                    f"--no-{protocol} conflicts with --{protocol}-port. Omit one of them."
                 )
         variables = tuple(sorted(name for name in environ if name.startswith(_SETTING_PREFIXES)))
         return replace(self, **changes, variables=variables)
@@ -65,7 +65,7 @@ def load_options(directory: Path) -> StartOptions:
     try:
         return decode((directory / _FILE).read_bytes(), StartOptions)
     except (OSError, InvariantViolated):
-        ports = kept_ports(directory)  # of an earlier version or of `LocalAccelCluster`
+        ports = load_ports(directory)  # `LocalAccelCluster` saves no options, so infer them.
         return StartOptions(
             workers=max(1, len(list(directory.glob("logs/worker-*.log")))),
             masters=max(1, len(list(directory.glob("etcd/*/member")))),
@@ -76,7 +76,7 @@ def load_options(directory: Path) -> StartOptions:
 
 
 def save_options(directory: Path, options: StartOptions) -> None:
-    """Remember `options`. Port 0 means any port once; later starts reuse the one that it got."""
+    """Save `options`. Port 0 is not saved, so later starts reuse the port that was picked."""
     saved = replace(
         options, postgres_port=options.postgres_port or None, mysql_port=options.mysql_port or None
     )
@@ -88,6 +88,7 @@ def variable_notices(last: StartOptions, now: StartOptions) -> Iterator[str]:
     for name in last.variables:
         if name not in now.variables:
             yield (
-                f"{name} was set at the last start and is not set now, so its default applies; "
-                "to keep it, run `accel-dask down`, set it, and start again"
+                f"{name} was set at the previous start but is not set now, so its default "
+                "applies. To restore it, run `accel-dask down`, set the variable and start "
+                "again."
             )

@@ -40,7 +40,7 @@ def dataset_settings() -> str:
     texts["max_staleness"] = texts["max_staleness_seconds"]
     return entries(
         (named(name, f"dataset-{name}", _told(default)), texts[name])
-        for name, default in code.settings_of(declared).items()
+        for name, default in code.dataset_settings(declared).items()
         if name in texts
     )
 

@@ -43,7 +43,7 @@ from accel_dask.errors import (
 from accel_dask.local import cluster as local
 from accel_dask.local import directories as local_directories
 from accel_dask.local.current import write_current
-from accel_dask.local.ports import AskedPorts, Ports, keep_ports, kept_ports, port_notices
+from accel_dask.local.ports import Ports, RequestedPorts, load_ports, port_notices, save_ports
 from accel_dask.metastore.mirror import Mirror
 from accel_dask.metastore.records import delete_record, put_record, read_view
 from accel_dask.metastore.transactions import Transaction
@@ -522,16 +522,16 @@ def test_who_asks_a_cluster_that_is_down_is_told_that(
 def test_a_start_tells_of_ports_that_are_not_the_usual_ones(tmp_path: Path) -> None:
     def told(last: Ports, has: tuple[int, int], **asked: int) -> list[str]:
         addresses = (f"grpc://127.0.0.1:{has[0]}", f"http://127.0.0.1:{has[1]}/accel")
-        return list(port_notices(AskedPorts(**asked), last, *addresses))
+        return list(port_notices(RequestedPorts(**asked), last, *addresses))
 
-    first = kept_ports(tmp_path)
+    first = load_ports(tmp_path)
     assert told(first, (31337, 8787)) == []
     assert told(first, (31444, 8787), gateway=31444) == [], "who asks knows it"
     assert told(first, (31444, 8787)) == [
         "port 31337 is in use, so the gateway has 31444 from now on"
     ]
-    keep_ports(tmp_path, Ports(gateways=(31444,), dashboard=8899))
-    last = kept_ports(tmp_path)
+    save_ports(tmp_path, Ports(gateways=(31444,), dashboard=8899))
+    last = load_ports(tmp_path)
     assert told(last, (31444, 8899)) == [
         "the gateway has port 31444 as at the last start; --gateway-port changes it",
         "the dashboard has port 8899 as at the last start; --dashboard-port changes it",

@@ -15,7 +15,7 @@ from accel_dask.cli import local_cluster
 from accel_dask.cli.main import app
 from accel_dask.errors import ConfigError
 from accel_dask.local.cluster import LocalAccelCluster, LocalOptions
-from accel_dask.local.ports import Ports, keep_ports, protocol_notices
+from accel_dask.local.ports import Ports, protocol_notices, save_ports
 
 Up = Callable[[str], tuple[LocalOptions, str]]
 
@@ -86,7 +86,7 @@ def test_options_are_inferred_for_a_cluster_of_an_earlier_version(up: Up, tmp_pa
         (directory / name).mkdir(parents=True)
     for name in ("worker-0.log", "worker-1.log"):
         (directory / "logs" / name).touch()
-    keep_ports(directory, Ports(gateways=(1, 2), protocols={"postgres": 3}))
+    save_ports(directory, Ports(gateways=(1, 2), protocols={"postgres": 3}))
     assert up("")[0] == LocalOptions(workers=2, masters=3, gateways=2, postgres=True)
 
 

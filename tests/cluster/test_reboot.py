@@ -35,7 +35,7 @@ def test_after_a_reboot_whatever_can_be_answered_is_and_the_rest_says_why(
     for file in lakehouse.data_files("lost"):
         file.unlink()
     with LocalAccelCluster(options) as cluster:  # memory was kept
-        assert cluster.wait_answered(90)
+        assert cluster.wait_served(90)
         answers = {table: _answer(cluster, token, table) for table in TABLES}
         assert answers == {table: [rows] for table, rows in expected.items()}, "at once"
         _switch_off(cluster)

@@ -11,7 +11,7 @@ from pyarrow import flight
 from tornado.netutil import bind_sockets
 
 from accel_dask.errors import ConfigError
-from accel_dask.local.ports import AskedPorts, Ports, ReservedPorts
+from accel_dask.local.ports import Ports, RequestedPorts, ReservedPorts
 
 
 def test_two_clusters_that_start_at_once_never_want_one_port() -> None:
@@ -54,7 +54,7 @@ def test_a_port_of_a_cluster_that_has_just_ended_is_free_for_the_next_start() ->
 def test_a_cluster_has_the_ports_of_its_last_start() -> None:
     """Clients find it again, whether its usual ports were free at the first start or not."""
     gateway, other, dashboard, scheduler = free_ports(4)
-    first = started(Ports(), AskedPorts(gateway=gateway), gateways=2)
+    first = started(Ports(), RequestedPorts(gateway=gateway), gateways=2)
     assert first.gateways[0] == gateway
     assert started(first, gateways=2) == first
     last = Ports(gateways=(gateway, other), dashboard=dashboard, scheduler=scheduler)
@@ -71,17 +71,19 @@ def test_a_port_of_the_last_start_is_given_up_if_it_is_taken_and_nobody_asked_fo
         now = started(last)
         assert now.gateways != last.gateways
         assert (now.dashboard, now.scheduler) == (dashboard, scheduler)
-        was_asked = replace(last, asked=AskedPorts(gateway=gateway))
+        was_asked = replace(last, asked=RequestedPorts(gateway=gateway))
         with pytest.raises(ConfigError, match=f"port {gateway} on 127.0.0.1 is in use"):
             started(was_asked)
-        assert started(was_asked, AskedPorts(gateway=0)).asked == AskedPorts(), "any will do"
+        assert started(was_asked, RequestedPorts(gateway=0)).asked == RequestedPorts(), (
+            "any will do"
+        )
     assert started(now) == now, "it does not go back"
 
 
-def started(last: Ports, asked: AskedPorts | None = None, gateways: int = 1) -> Ports:
+def started(last: Ports, asked: RequestedPorts | None = None, gateways: int = 1) -> Ports:
     """The ports that a start comes to."""
     with closing(ReservedPorts()) as reserved:
-        return reserved.reserve_all(asked or AskedPorts(), last, gateways)
+        return reserved.reserve_all(asked or RequestedPorts(), last, gateways)
 
 
 def free_ports(count: int) -> list[int]:

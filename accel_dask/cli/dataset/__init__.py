@@ -1,1 +1,1 @@
-"""The commands `accel-dask dataset ...` and `publish`."""
+"""The `dataset`, `source` and `publish` commands."""

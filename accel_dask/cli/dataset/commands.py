@@ -1,4 +1,4 @@
-"""The commands `dataset ...`."""
+"""The `dataset` commands."""
 
 from __future__ import annotations
 
@@ -17,11 +17,11 @@ from accel_dask.cli.dataset.holds import hold, release, rollback, snapshots
 from accel_dask.cli.dataset.publishing import publish_now
 from accel_dask.cli.dataset.rollups import rollup as rollup_command
 from accel_dask.cli.dataset.settings import (
-    AT_ONCE,
+    IMMEDIATE_SETTINGS,
     change_settings,
     dataset_settings,
+    depends_on_source,
     differences,
-    is_of_source,
     masked,
     seconds_or_duration,
 )
@@ -41,7 +41,7 @@ from accel_dask.cli.dataset.source_options import (
     WarehouseOption,
     source_of,
 )
-from accel_dask.cli.dataset.sources import CheckOption, look_at_source, show_source, type_of
+from accel_dask.cli.dataset.sources import CheckOption, inspect_source, show_source, type_of
 from accel_dask.cli.options import (
     ConfigOption,
     DatasetArgument,
@@ -62,7 +62,9 @@ from accel_dask.scheduler_plugin.status_records import (
     to_json,
 )
 
-datasets = typer.Typer(help="Datasets: named tables, each fed by one source.", no_args_is_help=True)
+datasets = typer.Typer(
+    help="Manage datasets, which are named tables loaded from a source.", no_args_is_help=True
+)
 
 
 @datasets.command(
@@ -95,54 +97,94 @@ def dataset_create(
     connector: ConnectorOption = None,
     location: LocationOption = None,
     option: FurtherOption = None,
-    columns: Annotated[str, typer.Option(help="Comma-separated; default: all.")] = "",
-    row_filter: Annotated[str | None, typer.Option(help="SQL predicate on rows to hold.")] = None,
-    sort_by: Annotated[str, typer.Option(help="Comma-separated; default: the source's.")] = "",
-    replicas: Annotated[int, typer.Option(help="On how many hosts.")] = 1,
+    columns: Annotated[
+        str, typer.Option(help="Columns to load, separated by commas. Default: all.")
+    ] = "",
+    row_filter: Annotated[
+        str | None, typer.Option(help="Load only the rows that match this SQL condition.")
+    ] = None,
+    sort_by: Annotated[
+        str,
+        typer.Option(
+            help="Columns to sort by, separated by commas. Default: the source's sort order."
+        ),
+    ] = "",
+    replicas: Annotated[
+        int, typer.Option(help="Number of hosts that store a copy of each shard.")
+    ] = 1,
     spread: Annotated[
-        Spread, typer.Option(help="Lay shards together, spread over hosts, or on every host.")
+        Spread,
+        typer.Option(
+            help="Place the shards together on one host, spread over hosts, or all on every host."
+        ),
     ] = Spread.TOGETHER,
     rollup: Annotated[
         list[str] | None,
-        typer.Option(help='"NAME: DIMENSIONS; MEASURES"; see `dataset rollup`.'),
+        typer.Option(
+            help='Add a rollup, as "NAME: DIMENSIONS; MEASURES". Can be repeated. See `dataset '
+            "rollup`."
+        ),
     ] = None,
     poll: Annotated[
         str,
         typer.Option(
             "--poll",
             "--poll-seconds",
-            help="How often to look for new snapshots: 30, 5m; 0: never.",
+            help="How often to check the source for a new snapshot, such as 30s or 5m. 0 "
+            "disables polling.",
         ),
     ] = "0",
     max_staleness: Annotated[
-        str, typer.Option(help="Serve new data within this time, also on busy hosts: 30s, 1h.")
+        str,
+        typer.Option(
+            help="Target time for serving new data, even when hosts are busy, such as 30s or 1h."
+        ),
     ] = "5m",
     cold: Annotated[
         ColdPolicy,
-        typer.Option(help="May shards that are not in memory be read from the source's files?"),
+        typer.Option(
+            help="Whether queries may read from the source's files when a shard is not in memory."
+        ),
     ] = ColdPolicy.REFUSE,
     hot_shards: Annotated[
         int | None,
-        typer.Option(help="With --cold allow: hold only the last N shards (default: what fits)."),
+        typer.Option(
+            help="With --cold allow, load only the last N shards. Default: as many as fit in "
+            "memory."
+        ),
     ] = None,
     epoch_set: Annotated[
-        str, typer.Option(help="Datasets that name the same set switch together.")
+        str, typer.Option(help="Name of a set of datasets that switch to new snapshots together.")
     ] = "",
     watermark: Annotated[
-        str, typer.Option(help="A column whose greatest value must be the same in all of the set.")
+        str,
+        typer.Option(
+            help="Column whose maximum must be equal in all datasets of the epoch set before "
+            "they switch."
+        ),
     ] = "",
     retain_epochs: Annotated[
-        int, typer.Option(help="Replaced epochs to keep in memory, for rollback and AS OF.")
+        int,
+        typer.Option(
+            help="Number of previous epochs to keep in memory for rollback and AS OF queries."
+        ),
     ] = 0,
-    retain_for: Annotated[str, typer.Option(help="How long to keep each of them: 2h.")] = "0",
+    retain_for: Annotated[
+        str, typer.Option(help="How long to keep each previous epoch in memory, such as 2h.")
+    ] = "0",
     check: CheckOption = True,
-    publish: Annotated[bool, typer.Option("--publish", help="Load it at once.")] = False,
+    publish: Annotated[
+        bool, typer.Option("--publish", help="Also publish the dataset immediately.")
+    ] = False,
     is_replacing: Annotated[
-        bool, typer.Option("--replace", help="Replace all settings of a dataset that exists.")
+        bool, typer.Option("--replace", help="If the dataset exists, replace all of its settings.")
     ] = False,
     config: ConfigOption = None,
 ) -> None:
-    """Declare a dataset. `publish` brings it into memory."""
+    """Create a dataset from Parquet, Iceberg, Delta Lake or a database.
+
+    No data is loaded until you run `accel-dask publish`, unless you pass --publish.
+    """
     declared = Dataset(
         tenant=parse_dataset_id(dataset).tenant,
         name=parse_dataset_id(dataset).name,
@@ -179,50 +221,53 @@ def dataset_create(
     dataset_id = declared.dataset_id
     changes: dict[str, str] = {}
 
-    def decide(was: Dataset | None) -> Dataset:
+    def decide(previous: Dataset | None) -> Dataset:
         changes.clear()
-        if was is None:
+        if previous is None:
             return declared
-        now = replace(declared, fallback=was.fallback, hold=was.hold)
-        changes.update(differences(was, now))
+        updated = replace(declared, fallback=previous.fallback, hold=previous.hold)
+        changes.update(differences(previous, updated))
         if not is_replacing:
-            raise ConfigError(_exists(dataset_id, changes))
-        return now
+            raise ConfigError(_already_exists_message(dataset_id, changes))
+        return updated
 
     with connection.cluster_store(config) as store:
         view = read_view(store)
-        admin.check_dataset(view, decide(view.dataset(dataset_id)))  # before the source is asked
-        told: tuple[str, ...] = ()
+        # Fail before contacting the source.
+        admin.check_dataset(view, decide(view.dataset(dataset_id)))
+        notices: tuple[str, ...] = ()
         if check:
-            description = look_at_source(declared)
+            description = inspect_source(declared)
             show_source(description)
-            told = description.notices
+            notices = description.notices
         admin.declare_dataset(store, dataset_id, decide)
         for name, change in changes.items():
             console.print(f"  {name}: {change}")
-        console.print(f"dataset {dataset_id} {'replaced' if changes else 'declared'}", end="")
-        console.print("" if publish else f"; now: accel-dask publish {dataset_id}")
+        console.print(f"{'Replaced' if changes else 'Created'} dataset {dataset_id}.", end="")
+        console.print("" if publish else f" To load it, run: accel-dask publish {dataset_id}")
         if publish:
-            publish_now(store, dataset_id, told_before=told)
+            publish_now(store, dataset_id, shown_notices=notices)
 
 
-def _exists(dataset: DatasetId, changes: dict[str, str]) -> str:
+def _already_exists_message(dataset: DatasetId, changes: dict[str, str]) -> str:
     message = "".join(f"\n  {name}: {change}" for name, change in changes.items())
     return (
-        f"there is a dataset {dataset} already: `accel-dask publish {dataset}` loads it. Change "
-        f"single settings with `accel-dask dataset set {dataset} NAME=VALUE`, or replace all "
-        "with --replace"
-        + (f", which would change:{message}" if message else " (it would change nothing)")
+        f"Dataset {dataset} already exists. To load it, run `accel-dask publish {dataset}`. "
+        f"Change individual settings with `accel-dask dataset set {dataset} NAME=VALUE`, or "
+        "replace all settings with --replace"
+        + (f", which would change:{message}" if message else ", which would change nothing.")
     )
 
 
 @datasets.command("list")
 def dataset_list(
-    tenant: Annotated[str, typer.Argument(metavar="[TENANT]", help="Default: all.")] = "",
+    tenant: Annotated[
+        str, typer.Argument(metavar="[TENANT]", help="List only this tenant's datasets.")
+    ] = "",
     as_json: JsonOption = False,
     config: ConfigOption = None,
 ) -> None:
-    """List datasets with what they serve."""
+    """List datasets and the snapshots that they serve."""
     with connection.cluster_store(config) as store:
         state = summarize(read_view(store), time.time_ns())
     rows = [row for row in state.datasets if tenant in {"", row.tenant}]
@@ -231,14 +276,17 @@ def dataset_list(
     elif rows:
         print_datasets(rows)
     else:
-        console.print("there is no dataset; see `accel-dask dataset create --help`")
+        console.print("No datasets exist. To create one, see `accel-dask dataset create --help`.")
 
 
 @datasets.command("show")
 def dataset_show(
     dataset: DatasetArgument, as_json: JsonOption = False, config: ConfigOption = None
 ) -> None:
-    """Show a dataset's settings, columns, and what it serves. Secrets are masked."""
+    """Show a dataset's settings, columns and status.
+
+    Secrets are masked.
+    """
     dataset_id = parse_dataset_id(dataset)
     with connection.cluster_store(config) as store:
         view = read_view(store)
@@ -266,7 +314,7 @@ def dataset_show(
         console.print(table)
     print_datasets(rows)
     if rows[0].failure:
-        console.print(f"newest publish failed: {rows[0].failure.reason}", style="red")
+        console.print(f"The latest publish failed: {rows[0].failure.reason}", style="red")
 
 
 @datasets.command(
@@ -280,34 +328,38 @@ def dataset_show(
 def dataset_set(
     dataset: DatasetArgument,
     changes: Annotated[
-        list[str], typer.Argument(metavar="NAME=VALUE...", help="As `dataset show` has them.")
+        list[str],
+        typer.Argument(
+            metavar="NAME=VALUE...",
+            help="Settings to change, named as in `dataset show`. An empty value clears a setting.",
+        ),
     ],
     check: CheckOption = True,
     config: ConfigOption = None,
 ) -> None:
-    """Change single settings of a dataset; all others stay as they are."""
+    """Change individual settings of a dataset."""
     dataset_id = parse_dataset_id(dataset)
     changed: dict[str, str] = {}
 
-    def decide(was: Dataset) -> Dataset:
-        now = change_settings(was, changes)
+    def decide(previous: Dataset) -> Dataset:
+        updated = change_settings(previous, changes)
         changed.clear()
-        changed.update(differences(was, now))
-        return now
+        changed.update(differences(previous, updated))
+        return updated
 
     with connection.cluster_store(config) as store:
-        was = read_view(store).dataset(dataset_id)
-        if check and was is not None:
-            now = decide(was)
-            if any(is_of_source(name) for name in changed):
-                look_at_source(now)
+        previous = read_view(store).dataset(dataset_id)
+        if check and previous is not None:
+            updated = decide(previous)
+            if any(depends_on_source(name) for name in changed):
+                inspect_source(updated)
         admin.change_dataset(store, dataset_id, decide)
     for name, change in changed.items():
         console.print(f"{name}: {change}")
     if not changed:
-        console.print("nothing changes")
-    elif changed.keys() - AT_ONCE:
-        console.print(f"it takes effect with: accel-dask publish {dataset_id}")
+        console.print("No settings changed.")
+    elif changed.keys() - IMMEDIATE_SETTINGS:
+        console.print(f"To apply the change, run: accel-dask publish {dataset_id}")
 
 
 @datasets.command("delete")
@@ -316,16 +368,33 @@ def dataset_delete(
     yes: YesOption = False,
     config: ConfigOption = None,
 ) -> None:
-    """Take a dataset away: it is answered no more. Its source keeps its data."""
+    """Delete a dataset and free its memory.
+
+    The data at the source is not affected.
+    """
     dataset_id = parse_dataset_id(dataset)
     with connection.cluster_store(config) as store:
         view = read_view(store)
         serving = view.serving_epoch(dataset_id)
-        confirm(f"delete {dataset_id} ({serving or 'no epoch'} serves)?", yes)
+        confirm(f"Delete dataset {dataset_id} (serving {serving or 'no epoch'})?", yes)
         admin.delete_dataset(store, dataset_id)
-    console.print(f"dataset {dataset_id} deleted; hosts return its memory")
+    console.print(f"Deleted dataset {dataset_id}. Hosts will free its memory.")
 
 
-for command in (discover, hold, rollback, release, snapshots, fallback):
-    datasets.command()(command)
-datasets.command("rollup")(rollup_command)
+for command, example in (
+    (discover, "discover acme --below /data --declare orders"),
+    (hold, "hold acme.orders --because 'backfill in progress'"),
+    (rollback, "rollback acme.orders --because 'wrong currency'"),
+    (release, "release acme.orders"),
+    (snapshots, "snapshots acme.orders"),
+    (fallback, "fallback acme.orders --engine postgresql --option uri=postgresql://db/shop"),
+):
+    datasets.command(epilog=examples(f"accel-dask dataset {example}"))(command)
+datasets.command(
+    "rollup",
+    epilog=examples(
+        "accel-dask dataset rollup acme.orders \\",
+        "    \"daily: date_trunc('day', ts), city; count(*), sum(amount)\"",
+        "accel-dask dataset rollup acme.orders --drop daily",
+    ),
+)(rollup_command)

@@ -1,4 +1,4 @@
-"""The command `dataset discover`."""
+"""The `dataset discover` command."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from rich.table import Table
 from accel_dask import admin
 from accel_dask.cli import connection
 from accel_dask.cli.dataset.source_options import ConnectorOption, LocationOption, source_of
-from accel_dask.cli.dataset.sources import look_at_source
+from accel_dask.cli.dataset.sources import inspect_source
 from accel_dask.cli.options import ConfigOption
 from accel_dask.cli.terminal import console
 from accel_dask.errors import ConfigError, LoadError
@@ -24,31 +24,39 @@ if TYPE_CHECKING:
 
 
 def discover(
-    tenant: Annotated[str, typer.Argument(help="Whose datasets they would be.")],
+    tenant: Annotated[str, typer.Argument(help="Tenant in which to create the datasets.")],
     catalog_uri: Annotated[
         str | None, typer.Option(help="List the tables of this Iceberg catalog.")
     ] = None,
     warehouse: Annotated[str | None, typer.Option(help="Warehouse of the Iceberg catalog.")] = None,
     below: Annotated[
         str | None,
-        typer.Option(help="List the tables in the directories below this path or s3:// address."),
+        typer.Option(help="List the tables under this directory or s3:// URL."),
     ] = None,
     engine: Annotated[
-        str | None, typer.Option(help="List the tables of this database: postgresql://host/shop.")
+        str | None,
+        typer.Option(help="List the tables of this database, such as postgresql://host/shop."),
     ] = None,
     connector: ConnectorOption = None,
     location: LocationOption = None,
     option: Annotated[
         list[str] | None,
-        typer.Option(help="Further KEY=VALUE for the connector, such as s3.endpoint=https://..."),
+        typer.Option(
+            help="Connector option as KEY=VALUE, such as s3.endpoint=https://host. Can be repeated."
+        ),
     ] = None,
     declare: Annotated[
-        list[str] | None, typer.Option(help="Declare this one as a dataset; may be repeated.")
+        list[str] | None, typer.Option(help="Create a dataset for this table. Can be repeated.")
     ] = None,
-    declare_all: Annotated[bool, typer.Option("--all", help="Declare all of them.")] = False,
+    declare_all: Annotated[
+        bool, typer.Option("--all", help="Create a dataset for every table found.")
+    ] = False,
     config: ConfigOption = None,
 ) -> None:
-    """See what a catalog, a directory, a bucket or a database has, and declare what you pick."""
+    """List the tables in a catalog, directory, bucket or database.
+
+    With --declare or --all, also creates datasets for them.
+    """
     from accel_dask.connectors.discover import discover as tables_at
     from accel_dask.connectors.discover import pick
 
@@ -57,7 +65,7 @@ def discover(
             "Specify where to search with exactly one of --catalog-uri, --below, --engine, and "
             "--connector with --location."
         )
-    where = source_of(
+    source = source_of(
         connector=connector,
         location=location,
         catalog_uri=catalog_uri,
@@ -67,35 +75,35 @@ def discover(
         option=option,
         needs_table=False,
     )
-    with console.status("looking at the source"):
+    with console.status("Inspecting the source"):
         found = tables_at(
-            Dataset(tenant=TenantId(tenant), name="discover", source=where),
-            skipped=lambda reason: console.print(f"skipped: {reason}", style="yellow"),
+            Dataset(tenant=TenantId(tenant), name="discover", source=source),
+            skipped=lambda reason: console.print(f"Skipped: {reason}", style="yellow"),
         )
     if not found:
-        console.print(f"there are no tables at {below or engine or catalog_uri or location}")
+        console.print(f"No tables were found at {below or engine or catalog_uri or location}")
         return
     picked = found if declare_all else pick(found, declare or ())
     if not picked:
         _show(found)
-        console.print("declare some with --declare NAME, or --all")
+        console.print("To create datasets, repeat the command with --declare NAME or --all.")
         return
     with connection.cluster_store(config) as store:
-        there = {dataset.dataset_id for dataset in read_view(store).records(Dataset)}
+        existing = {dataset.dataset_id for dataset in read_view(store).records(Dataset)}
         for one in picked:
             dataset = Dataset(tenant=TenantId(tenant), name=one.name, source=one.source)
-            if dataset.dataset_id in there:
-                console.print(f"{dataset.dataset_id} is there already")
+            if dataset.dataset_id in existing:
+                console.print(f"Dataset {dataset.dataset_id} already exists.")
                 continue
             try:
-                look_at_source(dataset)
+                inspect_source(dataset)
             except (ConfigError, LoadError) as error:
-                console.print(f"{one.label} is left out: {str(error).splitlines()[0]}", style="red")
+                console.print(f"Skipped {one.label}: {str(error).splitlines()[0]}", style="red")
                 continue
             admin.create_dataset(store, dataset)
             console.print(
-                f"dataset {dataset.dataset_id} declared; now: "
-                f"accel-dask publish {dataset.dataset_id}"
+                f"Created dataset {dataset.dataset_id}. To load it, run: accel-dask publish "
+                f"{dataset.dataset_id}"
             )
 
 

@@ -1,4 +1,4 @@
-"""The command `dataset fallback`."""
+"""The `dataset fallback` command."""
 
 from __future__ import annotations
 
@@ -19,44 +19,53 @@ from accel_dask.model.datasets.fallback import FallbackPolicy, FallbackSpec
 def fallback(
     dataset: DatasetArgument,
     engine: Annotated[
-        str | None, typer.Option(help="flightsql, mysql or postgresql (default: as it is).")
+        str | None,
+        typer.Option(help="Protocol of the fallback engine: flightsql, mysql or postgresql."),
     ] = None,
     policy: Annotated[
         FallbackPolicy | None,
-        typer.Option(help="For which reasons it is asked (default: as it is, first on_error)."),
+        typer.Option(help="When to use the fallback engine. Default for a new fallback: on_error."),
     ] = None,
     option: Annotated[
         list[str] | None,
         typer.Option(
-            help="KEY=VALUE: uri, user, password_env, dialect, table, time_travel, ...; KEY= takes "
-            "one away."
+            help="Fallback option as KEY=VALUE, such as uri, user, password_env, dialect, "
+            "table or time_travel. KEY= removes the option. Can be repeated."
         ),
     ] = None,
-    off: Annotated[bool, typer.Option("--off", help="No engine any more.")] = False,
+    off: Annotated[bool, typer.Option("--off", help="Remove the fallback engine.")] = False,
     config: ConfigOption = None,
 ) -> None:
-    """Put an OLAP engine behind a dataset, for what memory does not answer, or change how. At once.
+    """Set, change or remove a dataset's fallback engine.
 
-    What is not named stays as it is. Another --engine begins anew.
+    A fallback engine is another database with the same data, which runs the queries that cannot be
+    served from memory. Changes take effect immediately. Omitted options keep their values, except
+    that a different --engine resets them all.
     """
     dataset_id = parse_dataset_id(dataset)
     options = dict(parse_key_value(text) for text in option or [])
     if off == bool(engine or policy or options):
-        raise ConfigError("name an --engine, or what to change of it, or say --off")
+        raise ConfigError("Pass either --off, or at least one of --engine, --policy and --option.")
 
     def decide(dataset: Dataset) -> Dataset:
         if off:
             return replace(dataset, fallback=None)
-        was = dataset.fallback
-        if was is None or engine not in {None, was.engine}:
+        previous = dataset.fallback
+        if previous is None or engine not in {None, previous.engine}:
             if engine is None:
-                raise ConfigError(f"{dataset_id} has no fallback engine yet; name an --engine")
-            was = FallbackSpec(engine=engine)
-        merged = {key: text for key, text in (dict(was.options) | options).items() if text}
-        spec = replace(was, policy=policy or was.policy, options=tuple(sorted(merged.items())))
+                raise ConfigError(
+                    f"Dataset {dataset_id} has no fallback engine. Specify one with --engine."
+                )
+            previous = FallbackSpec(engine=engine)
+        merged = {key: text for key, text in (dict(previous.options) | options).items() if text}
+        spec = replace(
+            previous, policy=policy or previous.policy, options=tuple(sorted(merged.items()))
+        )
         return replace(dataset, fallback=spec)
 
     with connection.cluster_store(config) as store:
         spec = admin.change_dataset(store, dataset_id, decide).fallback
-    message = f"{spec.engine}, {spec.policy}" if spec else "no fallback"
-    console.print(f"dataset {dataset_id}: {message}")
+    message = (
+        f"fallback engine {spec.engine}, policy {spec.policy}" if spec else "no fallback engine"
+    )
+    console.print(f"Dataset {dataset_id}: {message}")

@@ -1,4 +1,4 @@
-"""The commands that keep a dataset at a snapshot: `dataset hold|rollback|release|snapshots`."""
+"""The `dataset hold`, `rollback`, `release` and `snapshots` commands."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from rich.table import Table
 from accel_dask import admin
 from accel_dask.cli import connection
 from accel_dask.cli.dataset.publishing import PUBLISH_SECONDS, publish_held, publish_now
-from accel_dask.cli.dataset.sources import CheckOption, earlier_snapshots, keeps_none
+from accel_dask.cli.dataset.sources import CheckOption, no_history_advice, snapshot_advice
 from accel_dask.cli.options import ConfigOption, DatasetArgument, TimeoutOption, parse_dataset_id
 from accel_dask.cli.terminal import console
 from accel_dask.errors import ConfigError
@@ -22,29 +22,35 @@ from accel_dask.model.ids import DatasetId
 from accel_dask.model.sets import members_of
 
 BecauseOption = Annotated[
-    str, typer.Option("--because", help="Why, for the others who look at `accel-dask status`.")
+    str, typer.Option("--because", help="Reason to show in `accel-dask status`.")
 ]
 
 
 def hold(
     dataset: DatasetArgument, because: BecauseOption = "", config: ConfigOption = None
 ) -> None:
-    """Keep a dataset and its set at the snapshot that it serves, whatever is new at its source."""
+    """Hold a dataset at its current snapshot.
+
+    The dataset and the rest of its epoch set ignore newer snapshots until you run `accel-dask
+    dataset release`.
+    """
     with connection.cluster_store(config) as store:
-        members = _with_its_set(read_view(store), parse_dataset_id(dataset))
+        members = _set_members(read_view(store), parse_dataset_id(dataset))
         holds = {member: admin.hold_dataset(store, member, because=because) for member in members}
         for member, held in holds.items():
             console.print(
-                f"{member} is held at snapshot {held.snapshot} until: "
-                f"accel-dask dataset release {member}"
+                f"{member} is held at snapshot {held.snapshot}. To release it, run: accel-dask "
+                f"dataset release {member}"
             )
-            coming = read_view(store).open_epoch(member)
-            if coming is not None and _id_of(coming.snapshot_id) != held.snapshot:
-                console.print(f"{coming} was loading another snapshot, so it is published again")
+            loading = read_view(store).open_epoch(member)
+            if loading is not None and _snapshot_name(loading.snapshot_id) != held.snapshot:
+                console.print(
+                    f"{loading} was loading another snapshot. Republishing the held snapshot."
+                )
                 publish_now(store, member)
 
 
-def _with_its_set(view: ClusterView, dataset: DatasetId) -> list[DatasetId]:
+def _set_members(view: ClusterView, dataset: DatasetId) -> list[DatasetId]:
     return [member.dataset_id for member in members_of(view, dataset)] or [dataset]
 
 
@@ -54,70 +60,78 @@ def rollback(
         str | None,
         typer.Argument(
             metavar="[SNAPSHOT]",
-            help="The source's snapshot id (default: the one that was served before this one).",
+            help="Snapshot ID at the source. Default: the previously served snapshot.",
         ),
     ] = None,
     named: Annotated[
-        str | None, typer.Option("--snapshot", help="The same, as `publish` has it.")
+        str | None, typer.Option("--snapshot", help="Alternative to the SNAPSHOT argument.")
     ] = None,
     because: BecauseOption = "",
     timeout: TimeoutOption = PUBLISH_SECONDS,
     check: CheckOption = True,
     config: ConfigOption = None,
 ) -> None:
-    """Go back to an earlier snapshot and stay there, whatever is new at the source.
+    """Roll a dataset back to an earlier snapshot and hold it there.
 
-    Once more: a further step back. To an epoch that is still in memory (retain_epochs) that is one
-    commit, for all datasets of a set together; any other is loaded from the source.
+    Repeat the command to go further back. If the earlier epoch is still in memory (see
+    retain_epochs), the rollback is immediate and covers the whole epoch set. Otherwise, the
+    snapshot is loaded from the source.
     """
     dataset_id = parse_dataset_id(dataset)
     if snapshot and named and snapshot != named:
-        raise ConfigError(f"name one snapshot: {snapshot} or {named}")
+        raise ConfigError(
+            f"Two different snapshots were given: {snapshot} and {named}. Specify only one."
+        )
     with connection.cluster_store(config) as store:
-        if back := admin.roll_back(store, dataset_id, snapshot or named, because):
-            for epoch in back:
-                console.print(f"{epoch} serves again: snapshot {_id_of(epoch.snapshot_id)}")
-            console.print(f"it stays there until: accel-dask dataset release {dataset_id}")
+        if restored := admin.roll_back(store, dataset_id, snapshot or named, because):
+            for epoch in restored:
+                console.print(
+                    f"Rolled back to {epoch}, snapshot {_snapshot_name(epoch.snapshot_id)}."
+                )
+            console.print(
+                f"The dataset is held until you run: accel-dask dataset release {dataset_id}"
+            )
             return
         view = read_view(store)
-        if len(members := _with_its_set(view, dataset_id)) > 1:
+        if len(members := _set_members(view, dataset_id)) > 1:
             raise ConfigError(
-                f"{', '.join(map(str, members))} go back together, and not all of them have that "
-                "epoch in memory; give each of them retain_epochs=1 for the next time. To go back "
-                f"with one alone, take it out: accel-dask dataset set {dataset_id} epoch_set="
+                f"{', '.join(map(str, members))} must roll back together, but not all of them "
+                "have the earlier epoch in memory. Set retain_epochs=1 on each to allow this "
+                "in the future. To roll back this dataset alone, first remove it from the set: "
+                f"accel-dask dataset set {dataset_id} epoch_set="
             )
-        wanted = snapshot or named or _one_step_back(view, dataset_id)
+        wanted = snapshot or named or _previous_snapshot(view, dataset_id)
         publish_held(store, dataset_id, wanted, because, check=check, timeout=timeout)
 
 
 def release(
     dataset: DatasetArgument,
-    publish: Annotated[bool, typer.Option(help="Publish the newest snapshot at once.")] = True,
+    publish: Annotated[bool, typer.Option(help="Publish the newest snapshot immediately.")] = True,
     timeout: TimeoutOption = PUBLISH_SECONDS,
     config: ConfigOption = None,
 ) -> None:
-    """End a hold: go on to the source's newest snapshot."""
+    """Release a held dataset so that it follows its source again."""
     dataset_id = parse_dataset_id(dataset)
     with connection.cluster_store(config) as store:
-        members = _with_its_set(read_view(store), dataset_id)
+        members = _set_members(read_view(store), dataset_id)
         holds = {member: admin.release_dataset(store, member) for member in members}
         for member, held in holds.items():
-            told = f"is no longer held at snapshot {held.snapshot}" if held else "was not held"
-            console.print(f"{member} {told}")
+            outcome = f"is no longer held at snapshot {held.snapshot}" if held else "was not held"
+            console.print(f"{member} {outcome}.")
         if publish and any(holds.values()):
             publish_now(store, dataset_id, timeout=timeout)
 
 
 def snapshots(dataset: DatasetArgument, config: ConfigOption = None) -> None:
-    """List the snapshots that a dataset's source keeps, newest first."""
+    """List the snapshots of a dataset's source, newest first."""
     from accel_dask.connectors.describe import snapshots_of
 
     dataset_id = parse_dataset_id(dataset)
     with connection.cluster_store(config) as store:
         view = read_view(store)
-    kept = snapshots_of(admin.find_dataset(view, dataset_id))
-    if not kept:
-        console.print(keeps_none(dataset_id))
+    available = snapshots_of(admin.find_dataset(view, dataset_id))
+    if not available:
+        console.print(no_history_advice(dataset_id))
         return
     epoch = view.serving_epoch(dataset_id)
     before = epoch.served_before if epoch is not None else ()
@@ -125,7 +139,7 @@ def snapshots(dataset: DatasetArgument, config: ConfigOption = None) -> None:
     if epoch is not None and epoch.snapshot_id is not None:
         marks[epoch.snapshot_id.snapshot] = "served"
     table = Table("snapshot", "committed", "rows", "")
-    for snapshot in kept:
+    for snapshot in available:
         at = datetime.fromtimestamp(snapshot.committed_at_ms / 1000, UTC)
         rows = "" if snapshot.rows is None else f"{snapshot.rows:,}"
         mark = marks.get(snapshot.snapshot, "")
@@ -133,26 +147,33 @@ def snapshots(dataset: DatasetArgument, config: ConfigOption = None) -> None:
     console.print(table)
 
 
-def _id_of(snapshot: SnapshotId | None) -> str | None:
+def _snapshot_name(snapshot: SnapshotId | None) -> str | None:
     return snapshot.snapshot if snapshot else None
 
 
-def _one_step_back(view: ClusterView, dataset: DatasetId) -> str:
-    """The snapshot that was served before the one that is served now; from there, the one before.
+def _previous_snapshot(view: ClusterView, dataset: DatasetId) -> str:
+    """Return the snapshot that was served before the current one.
 
-    Raises ConfigError: it is not known.
+    Raises:
+        ConfigError: If no earlier snapshot is known.
     """
     declared = admin.find_dataset(view, dataset)
     epoch = view.serving_epoch(dataset)
     if epoch is not None and epoch.earlier:
         return epoch.earlier[0].snapshot_id.snapshot
-    served = _id_of(epoch.snapshot_id if epoch else None)
-    ways = earlier_snapshots(declared)
+    served = _snapshot_name(epoch.snapshot_id if epoch else None)
+    advice = snapshot_advice(declared)
     if served is None:
-        message = f"{dataset} serves nothing yet that it could go back from"
+        message = f"Cannot roll back {dataset}, because it is not serving a snapshot yet"
     elif declared.hold is not None:
-        message = f"{dataset} is held at {served}, the first one that it is known to have served"
-        ways += f"; or go on to the newest one: accel-dask dataset release {dataset}"
+        message = (
+            f"Cannot roll back {dataset} further, because {served} is the earliest snapshot "
+            "that it is known to have served"
+        )
+        advice += f"\nTo return to the newest snapshot, run: accel-dask dataset release {dataset}"
     else:
-        message = f"{dataset} is not known to have served another snapshot than {served}"
-    raise ConfigError(f"{message}; {ways}")
+        message = (
+            f"Cannot roll back {dataset}, because {served} is the only snapshot that it is "
+            "known to have served"
+        )
+    raise ConfigError(f"{message}. {advice}")

@@ -1,4 +1,4 @@
-"""The command `publish`, which shows what it waits for."""
+"""The `publish` command and its progress display."""
 
 from __future__ import annotations
 
@@ -28,9 +28,9 @@ from accel_dask.model.sets import members_of
 from accel_dask.scheduler_plugin.status.waiting import request_waits_for, waiting_for
 
 _SILENT_SECONDS = 15.0
-"""A store that says nothing for so long was stopped, or is away for longer than we wait."""
+"""Stop waiting if the metastore has not responded for this long."""
 _LINE_SECONDS: Final = 3.0
-"""Between two lines, where there is no terminal for a spinner."""
+"""Minimum interval between progress lines when the output is not a terminal."""
 PUBLISH_SECONDS: Final = 600.0
 PUBLISH_EXAMPLES = examples(
     "accel-dask publish acme.orders",
@@ -43,21 +43,24 @@ def publish(
     dataset: DatasetArgument,
     snapshot: Annotated[
         str | None,
-        typer.Option(help="The source's snapshot id (default: the newest). It is held there."),
+        typer.Option(
+            help="Publish this snapshot ID and hold the dataset there. Default: the newest "
+            "snapshot."
+        ),
     ] = None,
-    wait: Annotated[bool, typer.Option(help="Wait until it is READY or FAILED.")] = True,
+    wait: Annotated[bool, typer.Option(help="Wait until the publish succeeds or fails.")] = True,
     timeout: TimeoutOption = PUBLISH_SECONDS,
     check: CheckOption = True,
     config: ConfigOption = None,
 ) -> None:
-    """Bring a dataset's newest snapshot into memory and switch to it.
+    """Load a dataset's newest snapshot into memory and start serving it.
 
-    A snapshot that is named stays until `accel-dask dataset release`: no poll undoes it.
-    A * in the name publishes all datasets that match, side by side.
+    With --snapshot, the dataset is held at that snapshot until you run `accel-dask dataset
+    release`. A * in the name publishes all matching datasets in parallel.
     """
     if "*" in dataset:
         if snapshot is not None:
-            raise ConfigError("a snapshot is of one dataset; name it without *")
+            raise ConfigError("--snapshot applies to a single dataset. Specify a name without *.")
         with connection.cluster_store(config) as store:
             _publish_matching(store, dataset, wait=wait, timeout=timeout)
         return
@@ -66,15 +69,15 @@ def publish(
         if snapshot is not None:
             publish_held(store, dataset_id, snapshot, check=check, wait=wait, timeout=timeout)
             return
-        _tell_of_hold(read_view(store).dataset(dataset_id))
+        _warn_if_held(read_view(store).dataset(dataset_id))
         publish_now(store, dataset_id, wait=wait, timeout=timeout)
 
 
-def _tell_of_hold(dataset: Dataset | None) -> None:
+def _warn_if_held(dataset: Dataset | None) -> None:
     if dataset is not None and dataset.hold is not None:
         console.print(
-            f"{dataset.dataset_id} is held at snapshot {dataset.hold.snapshot}: nothing newer is "
-            f"published until: accel-dask dataset release {dataset.dataset_id}"
+            f"{dataset.dataset_id} is held at snapshot {dataset.hold.snapshot}. To publish "
+            f"newer snapshots, run: accel-dask dataset release {dataset.dataset_id}"
         )
 
 
@@ -82,27 +85,29 @@ def _publish_matching(store: StateStore, pattern: str, *, wait: bool, timeout: f
     declared = {dataset.dataset_id: dataset for dataset in read_view(store).records(Dataset)}
     matching = [key for key in declared if fnmatchcase(str(key), pattern)]
     if not matching:
-        raise ConfigError(f"no dataset is like {pattern}; `accel-dask dataset list` has them all")
+        raise ConfigError(
+            f"No dataset matches {pattern}. Run `accel-dask dataset list` to see all datasets."
+        )
     for key in matching:
-        _tell_of_hold(declared[key])
+        _warn_if_held(declared[key])
     requests = [notify(store, key, "operator") for key in matching]
-    console.print(f"publish of {counted(len(requests), 'dataset')} requested")
+    console.print(f"Requested a publish of {counted(len(requests), 'dataset')}.")
     if not wait:
         return
     failed = []
-    with Mirror(store).start() as mirror, console.status("publishing") as spinner:
+    with Mirror(store).start() as mirror, console.status("Publishing") as spinner:
         for requested in requests:
             try:
-                result = _wait_showing(mirror, requested, timeout, Progress(spinner))
+                result = _wait_with_progress(mirror, requested, timeout, Progress(spinner))
             except LoadError as error:
                 console.print(str(error), style="red")
                 failed.append(str(requested.dataset))
                 continue
-            console.print(f"{result.epoch} {'READY' if result.is_new else 'has nothing new'}")
+            console.print(f"{result.epoch} {'READY' if result.is_new else 'is up to date'}")
             for notice in result.epoch.notices:
                 console.print(f"notice: {notice}", style="yellow")
     if failed:
-        raise LoadError(f"{len(failed)} of {len(requests)} failed: {', '.join(failed)}")
+        raise LoadError(f"{len(failed)} of {len(requests)} publishes failed: {', '.join(failed)}")
 
 
 def publish_held(
@@ -115,34 +120,37 @@ def publish_held(
     wait: bool = True,
     timeout: float = PUBLISH_SECONDS,
 ) -> None:
-    """Hold `dataset` at `snapshot` and publish that. If it cannot be loaded, the master ends the
-    hold, whether or not somebody waits here.
-    `check`: look first whether the source has it.
+    """Hold `dataset` at `snapshot` and publish that snapshot.
+
+    If `check` is set, first verify that the source has the snapshot. If the load fails, the master
+    removes the hold, whether or not this command is still waiting.
 
     Raises:
-        ConfigError: it is in a set with others.
-        AccelError: as `check_snapshot`, `admin.hold_dataset` and `publish_now`.
+        ConfigError: If the dataset is in an epoch set with other datasets.
+        AccelError: See `check_snapshot`, `admin.hold_dataset` and `publish_now`.
     """
     view = read_view(store)
     if len(members := members_of(view, dataset)) > 1:
         raise ConfigError(
-            f"{', '.join(str(member.dataset_id) for member in members)} switch together, and a "
-            "snapshot is of one of them; publish without it. To publish one alone, take it out: "
-            f"accel-dask dataset set {dataset} epoch_set="
+            "Cannot publish a specific snapshot, because "
+            f"{', '.join(str(member.dataset_id) for member in members)} switch together. Omit "
+            "--snapshot, or first remove the dataset from the set: accel-dask dataset set "
+            f"{dataset} epoch_set="
         )
     declared, serving = view.dataset(dataset), view.serving_epoch(dataset)
     served = serving.snapshot_id.snapshot if serving and serving.snapshot_id else None
-    if check and declared is not None and snapshot != served:  # that one stays
+    if check and declared is not None and snapshot != served:  # The served one is loaded.
         check_snapshot(declared, snapshot)
     hold = admin.hold_dataset(store, dataset, snapshot, because)
     publish_now(store, dataset, wait=wait, timeout=timeout)
     if wait and admin.find_dataset(read_view(store), dataset).hold != hold:
-        # It failed for a request that waited before ours, and ours found the hold ended.
+        # An earlier pending request failed to load the snapshot, which removed the hold before this
+        # request ran.
         raise LoadError(
-            f"{dataset} is not held at snapshot {snapshot}: that could not be loaded, or somebody "
-            "changed the hold meanwhile; see `accel-dask status --all`"
+            f"{dataset} is not held at snapshot {snapshot}. Either the snapshot failed to load "
+            "or the hold was changed concurrently. Run `accel-dask status --all` for details."
         )
-    console.print(f"it stays there until: accel-dask dataset release {dataset}")
+    console.print(f"The dataset is held until you run: accel-dask dataset release {dataset}")
 
 
 def publish_now(
@@ -151,23 +159,23 @@ def publish_now(
     *,
     wait: bool = True,
     timeout: float = PUBLISH_SECONDS,
-    told_before: Collection[str] = (),
+    shown_notices: Collection[str] = (),
 ) -> None:
-    """Ask for a publish and show how it goes. `told_before`: notices that need not be repeated.
+    """Request a publish and show its progress. Notices in `shown_notices` are not repeated.
 
     Raises:
-        ConfigError: there is no such dataset.
-        LoadError: it FAILED.
-        WaitTimedOut: it goes on for longer than we wait.
+        ConfigError: If the dataset does not exist.
+        LoadError: If the publish fails.
+        WaitTimedOut: If the publish is still running after `timeout` seconds.
     """
     requested = admin.publish(store, dataset)
     if not wait:
-        console.print(f"publish of {dataset} requested; see `accel-dask status`")
+        console.print(f"Requested a publish of {dataset}. Run `accel-dask status` to follow it.")
         return
     with Mirror(store).start() as mirror:
         started = time.monotonic()
-        with console.status(f"publishing {dataset}") as spinner:
-            result = _wait_showing(mirror, requested, timeout, Progress(spinner))
+        with console.status(f"Publishing {dataset}") as spinner:
+            result = _wait_with_progress(mirror, requested, timeout, Progress(spinner))
     snapshot = result.epoch.snapshot_id
     message = f"snapshot {snapshot.snapshot}" if snapshot else "no snapshot"
     if result.is_new:
@@ -175,12 +183,12 @@ def publish_now(
     else:
         console.print(f"{result.epoch} already serves {message}")
     for notice in result.epoch.notices:
-        if notice not in told_before:
+        if notice not in shown_notices:
             console.print(f"notice: {notice}", style="yellow")
 
 
 class Progress:
-    """Shows what is waited for: in a spinner at a terminal, else in a line now and then."""
+    """Shows progress in a spinner on a terminal, and otherwise as occasional lines."""
 
     def __init__(self, spinner: Status, clock: Callable[[], float] = time.monotonic) -> None:
         self._spinner = spinner
@@ -197,14 +205,14 @@ class Progress:
         self._printed, self._printed_at = sentence, self._clock()
 
 
-def _wait_showing(
+def _wait_with_progress(
     mirror: Mirror, requested: admin.Requested, timeout: float, progress: Progress
 ) -> admin.Published:
     waits_for = ""
 
     def show(view: ClusterView) -> bool:
         nonlocal waits_for
-        waits_for = _waits_for(view, requested.dataset)
+        waits_for = _describe_progress(view, requested.dataset)
         progress.show(waits_for)
         return admin.publish_result(view, requested) is not None
 
@@ -215,19 +223,21 @@ def _wait_showing(
         except WaitTimedOut as error:
             if time.monotonic() - mirror.last_contact > _SILENT_SECONDS:
                 raise StoreUnavailable(
-                    f"the cluster's state store stopped answering while {requested.dataset} was "
-                    "being published; the request is answered when it is back"
+                    f"The metastore stopped responding while {requested.dataset} was being "
+                    "published. The publish will continue when the metastore is available "
+                    "again."
                 ) from error
             if time.monotonic() >= deadline:
                 raise WaitTimedOut(
                     f"{requested.dataset} was not published within {timeout:g} s ({waits_for}). "
-                    "It goes on; see `accel-dask status`"
+                    "The publish continues in the background. Run `accel-dask status` to "
+                    "follow it."
                 ) from error
         else:
             return admin.wait_published(mirror, requested, 5.0)
 
 
-def _waits_for(view: ClusterView, dataset: DatasetId) -> str:
+def _describe_progress(view: ClusterView, dataset: DatasetId) -> str:
     epoch = view.open_epoch(dataset)
     request = view.publish_request(dataset)
     if epoch is not None:

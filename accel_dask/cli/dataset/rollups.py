@@ -1,4 +1,4 @@
-"""The command `dataset rollup`."""
+"""The `dataset rollup` command."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import typer
 
 from accel_dask import admin
 from accel_dask.cli import connection
-from accel_dask.cli.dataset.sources import CheckOption, look_at_source
+from accel_dask.cli.dataset.sources import CheckOption, inspect_source
 from accel_dask.cli.options import ConfigOption, DatasetArgument, parse_dataset_id
 from accel_dask.cli.terminal import console
 from accel_dask.errors import ConfigError
@@ -20,17 +20,23 @@ from accel_dask.model.datasets.rollup import describe_rollup, parse_rollup, read
 def rollup(
     dataset: DatasetArgument,
     declared: Annotated[
-        list[str] | None, typer.Argument(help='"NAME: DIMENSIONS; MEASURES", one or more.')
+        list[str] | None,
+        typer.Argument(help='Rollups to add or replace, each as "NAME: DIMENSIONS; MEASURES".'),
     ] = None,
-    drop: Annotated[list[str] | None, typer.Option(help="Name of one to drop.")] = None,
-    file: Annotated[Path | None, typer.Option(help="TOML with [[rollup]] tables.")] = None,
+    drop: Annotated[
+        list[str] | None, typer.Option(help="Name of a rollup to drop. Can be repeated.")
+    ] = None,
+    file: Annotated[
+        Path | None, typer.Option(help="Read rollups from a TOML file with [[rollup]] tables.")
+    ] = None,
     check: CheckOption = True,
     config: ConfigOption = None,
 ) -> None:
-    """Add rollups to a dataset, change or drop them. The next `publish` builds them.
+    """Add, replace or drop a dataset's rollups.
 
-    Dimensions are columns or date_trunc('day', column); measures are count(*), or count, sum, min,
-    max or avg of a column: "daily: date_trunc('day', ts), carrier; count(*), sum(delay)".
+    A rollup is a precomputed aggregate that matching queries use automatically. The next publish
+    builds it. A dimension is a column or an expression such as date_trunc('day', column). A measure
+    is count(*), or the count, sum, min, max or avg of a column.
     """
     dataset_id = parse_dataset_id(dataset)
     add = [
@@ -38,12 +44,14 @@ def rollup(
         *(read_rollups(file.read_text(encoding="utf-8")) if file else ()),
     ]
     if not add and not drop:
-        raise ConfigError("name a rollup to add or to --drop; see --help")
+        raise ConfigError(
+            "Specify a rollup to add, or one to remove with --drop. See --help for the syntax."
+        )
     with connection.cluster_store(config) as store:
-        known = read_view(store).dataset(dataset_id)
-        if check and add and known is not None:
-            look_at_source(admin.with_rollups(known, add, drop or []))
+        existing = read_view(store).dataset(dataset_id)
+        if check and add and existing is not None:
+            inspect_source(admin.with_rollups(existing, add, drop or []))
         changed = admin.change_rollups(store, dataset_id, add, drop or [])
     for one in changed.rollups:
         console.print(describe_rollup(one))
-    console.print(f"now: accel-dask publish {dataset_id}")
+    console.print(f"To apply the change, run: accel-dask publish {dataset_id}")

@@ -1,4 +1,4 @@
-"""A dataset's settings as texts: how `dataset set` reads them, and how people are told of them."""
+"""Parse and format a dataset's settings for `dataset set` and `dataset show`."""
 
 from __future__ import annotations
 
@@ -30,20 +30,20 @@ def _choice(kind: type[StrEnum]) -> Callable[[str, str], StrEnum]:
         try:
             return kind(text)
         except ValueError as error:
-            raise ConfigError(f"{name} must be {' or '.join(kind)}, not {text!r}") from error
+            raise ConfigError(f"{name} must be {' or '.join(kind)}, not {text!r}.") from error
 
     return read
 
 
 def seconds_or_duration(name: str, text: str) -> float:
-    """A number of seconds, or a duration such as 5m. Raises ConfigError: it is neither."""
+    """Parse a number of seconds or a duration such as 5m, or raise ConfigError."""
     try:
         return float(text)
     except ValueError:
         return float(parse_duration(name, text))
 
 
-# Setting: (field of `Dataset`, how its text is read). An empty text means none.
+# Maps each setting to its field in `Dataset` and its parser. An empty value clears the setting.
 _SETTINGS: Final[Mapping[str, tuple[str, Callable[[str, str], Any]]]] = MappingProxyType(
     {
         "columns": ("columns", lambda _, text: parse_names(text)),
@@ -68,25 +68,25 @@ _SETTINGS: Final[Mapping[str, tuple[str, Callable[[str, str], Any]]]] = MappingP
         "guaranteed_bytes": ("guaranteed_bytes", lambda name, text: parse_size(name, text or "0")),
     }
 )
-_ELSEWHERE: Final = MappingProxyType(
+_OTHER_COMMANDS: Final = MappingProxyType(
     {"rollups": "dataset rollup", "fallback": "dataset fallback", "hold": "dataset hold"}
 )
-AT_ONCE: Final = frozenset(
+IMMEDIATE_SETTINGS: Final = frozenset(
     {"poll", "max_staleness", "retain_epochs", "retain_for", "pin_where", "guaranteed_bytes"}
 )
-"""Settings that need no publish to take effect."""
+"""Settings that take effect without a publish."""
 
 
-def is_of_source(name: str) -> bool:
-    """Whether a setting can only be judged by what the source holds."""
+def depends_on_source(name: str) -> bool:
+    """Return whether validating the setting requires inspecting the source."""
     return name.startswith(_OPTION) or name in {"columns", "row_filter", "sort_by", "watermark"}
 
 
 def change_settings(dataset: Dataset, changes: Iterable[str]) -> Dataset:
-    """`dataset` with single settings changed, each given as NAME=VALUE; all others stay.
+    """Return a copy of `dataset` with the given NAME=VALUE changes applied.
 
     Raises:
-        ConfigError: there is no such setting, or its value cannot be read.
+        ConfigError: If a setting is unknown or its value is invalid.
     """
     options = dict(dataset.source.options)
     fields: dict[str, Any] = {}
@@ -98,37 +98,37 @@ def change_settings(dataset: Dataset, changes: Iterable[str]) -> Dataset:
             field, read = _SETTINGS[name]
             fields[field] = read(name, text)
         else:
-            raise ConfigError(_unknown(name))
+            raise ConfigError(_unknown_setting_message(name))
     source = source_spec(dataset.source.connector, {k: v for k, v in options.items() if v})
     return replace(dataset, source=source, **fields)
 
 
-def _unknown(name: str) -> str:
-    if name in _ELSEWHERE:
-        return f"{name} is changed by `accel-dask {_ELSEWHERE[name]}`"
+def _unknown_setting_message(name: str) -> str:
+    if name in _OTHER_COMMANDS:
+        return f"Use `accel-dask {_OTHER_COMMANDS[name]}` to change {name}."
     known = [*_SETTINGS, f"{_OPTION}NAME"]
     hint = did_you_mean(name, known)
-    return f"a dataset has no setting {name!r}{hint} (settings: {', '.join(known)})"
+    return f"Unknown dataset setting {name!r}{hint} (valid settings: {', '.join(known)})"
 
 
 def dataset_settings(dataset: Dataset) -> dict[str, str]:
-    """All settings by name. Secrets are in it: see `differences` and `masked`."""
+    """Return all settings by name, including secrets. Apply `masked` before printing them."""
     from accel_dask.model.datasets.rollup import describe_rollup
 
-    told = {"connector": dataset.source.connector}
-    told |= {_OPTION + name: text for name, text in dataset.source.options}
-    told |= {name: _text(getattr(dataset, field)) for name, (field, _) in _SETTINGS.items()}
-    told["rollups"] = " | ".join(map(describe_rollup, dataset.rollups))
+    settings = {"connector": dataset.source.connector}
+    settings |= {_OPTION + name: text for name, text in dataset.source.options}
+    settings |= {name: _text(getattr(dataset, field)) for name, (field, _) in _SETTINGS.items()}
+    settings["rollups"] = " | ".join(map(describe_rollup, dataset.rollups))
     fallback = dataset.fallback
-    told["fallback"] = f"{fallback.engine}, {fallback.policy}" if fallback else ""
+    settings["fallback"] = f"{fallback.engine}, {fallback.policy}" if fallback else ""
     if fallback is not None:
-        told |= {f"fallback.{name}": text for name, text in fallback.options}
-    return told
+        settings |= {f"fallback.{name}": text for name, text in fallback.options}
+    return settings
 
 
-def differences(was: Dataset, now: Dataset) -> dict[str, str]:
-    """The settings that differ, each as "before -> after"."""
-    before, after = dataset_settings(was), cluster_settings(now)
+def differences(previous: Dataset, updated: Dataset) -> dict[str, str]:
+    """Return each changed setting as "before -> after", with secrets masked."""
+    before, after = dataset_settings(previous), dataset_settings(updated)
     names = [name for name in before | after if before.get(name, "") != after.get(name, "")]
     return {
         name: f"{masked(name, before.get(name, '')) or 'none'} -> "
@@ -138,7 +138,7 @@ def differences(was: Dataset, now: Dataset) -> dict[str, str]:
 
 
 def masked(name: str, text: str) -> str:
-    """`text`, unless the name of the setting says that it is a secret."""
+    """Mask `text` if the setting's name indicates a secret, and mask any password in a URL."""
     text = re.sub(r"(://[^:/@\s]+:)[^@/\s]+@", r"\1***@", text)
     return "***" if text and _SECRET.search(name) else text
 

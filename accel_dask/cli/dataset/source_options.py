@@ -1,4 +1,4 @@
-"""How a command is told of a source; the same for each that asks for one."""
+"""Options that describe a source, shared by all commands that need one."""
 
 from __future__ import annotations
 
@@ -15,39 +15,51 @@ from accel_dask.errors import ConfigError
 from accel_dask.model.datasets.dataset import SourceSpec
 
 TableOption = Annotated[
-    str | None, typer.Option(help="Table of the Iceberg catalog or database, NAMESPACE.NAME.")
+    str | None,
+    typer.Option(help="Table in the Iceberg catalog or source database, as NAMESPACE.NAME."),
 ]
 CatalogOption = Annotated[
     str | None,
     typer.Option(
-        help="Iceberg catalog: https://... (REST), thrift://... (Hive), glue, or a database."
+        help="Iceberg catalog: https://... for REST, thrift://... for Hive, glue, or a "
+        "database URL."
     ),
 ]
 WarehouseOption = Annotated[str | None, typer.Option(help="Warehouse of the Iceberg catalog.")]
 RefOption = Annotated[
-    str | None, typer.Option(help="Branch or tag of the Iceberg table; default: main.")
+    str | None, typer.Option(help="Branch or tag of the Iceberg table. Default: main.")
 ]
 ParquetOption = Annotated[
     str | None,
-    typer.Option(help="Directory or pattern of Parquet files; year=2025/ becomes a column."),
+    typer.Option(
+        help="Directory or glob pattern of Parquet files. Partitions such as year=2025/ become "
+        "columns."
+    ),
 ]
 SchemaOption = Annotated[
     str | None,
-    typer.Option(help="Types that the Parquet files do not tell: 'zip VARCHAR, seen TIMESTAMP'."),
+    typer.Option(
+        help="Column types that cannot be inferred from the Parquet files, such as 'zip VARCHAR'."
+    ),
 ]
 DeltaOption = Annotated[str | None, typer.Option(help="Directory of a Delta Lake table.")]
 EngineOption = Annotated[
     str | None,
     typer.Option(
-        help="Address of a database: postgresql://..., mysql://..., or grpc://... (Flight SQL)."
+        help="URL of a source database: postgresql://..., mysql://..., or grpc://... for "
+        "Flight SQL."
     ),
 ]
 QueryOption = Annotated[
-    str | None, typer.Option(help="In place of the database's --table: a SELECT in its own SQL.")
+    str | None,
+    typer.Option(help="A SELECT in the source database's dialect, to load instead of --table."),
 ]
 PartitionOption = Annotated[
     str | None,
-    typer.Option(help="Column of the database's table, such as its day: days that changed load."),
+    typer.Option(
+        help="Partition column of the database table, such as a date. Only changed partitions "
+        "reload."
+    ),
 ]
 ConnectorOption = Annotated[
     str | None, typer.Option(help="Connector to use; see `accel-dask source connectors`.")
@@ -58,7 +70,7 @@ LocationOption = Annotated[
 ]
 FurtherOption = Annotated[
     list[str] | None,
-    typer.Option(help="Further KEY=VALUE for the connector, such as hive=false."),
+    typer.Option(help="Connector option as KEY=VALUE, such as hive=false. Can be repeated."),
 ]
 
 

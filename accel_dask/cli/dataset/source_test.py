@@ -1,4 +1,4 @@
-"""The command `source test`."""
+"""The `source` commands."""
 
 from __future__ import annotations
 
@@ -42,17 +42,17 @@ from accel_dask.model.ids import TenantId
 if TYPE_CHECKING:
     from accel_dask.connectors.connectivity import ConnectivityResult
 
-sources = typer.Typer(help="Sources of datasets, before there are any.", no_args_is_help=True)
+sources = typer.Typer(help="List connectors and test connections to sources.", no_args_is_help=True)
 
 _HERE: Final = "this machine"
 _CONNECT_SECONDS: Final = 10
 _HOSTS_SECONDS: Final = 30
-"""Hosts are there some seconds after `up`, on a busy machine some more."""
+"""Time to wait for hosts, which take a few seconds to connect after `up`."""
 
 
 @sources.callback()
 def _sources() -> None:
-    """Sources of datasets, before there are any."""
+    """Group the `source` commands."""
 
 
 sources.command("connectors")(connectors)
@@ -70,7 +70,10 @@ sources.command("connectors")(connectors)
 def source_test(
     dataset: Annotated[
         str,
-        typer.Argument(metavar="[DATASET]", help="One that is declared, in place of the options."),
+        typer.Argument(
+            metavar="[DATASET]",
+            help="Test the source of this existing dataset instead of using the options.",
+        ),
     ] = "",
     table: TableOption = None,
     catalog_uri: CatalogOption = None,
@@ -78,7 +81,9 @@ def source_test(
     ref: RefOption = None,
     parquet: Annotated[
         str | None,
-        typer.Option("--parquet", "--below", help="Directory, bucket or pattern of Parquet files."),
+        typer.Option(
+            "--parquet", "--below", help="Directory, bucket or glob pattern of Parquet files."
+        ),
     ] = None,
     delta: DeltaOption = None,
     engine: EngineOption = None,
@@ -91,10 +96,10 @@ def source_test(
     as_json: JsonOption = False,
     config: ConfigOption = None,
 ) -> None:
-    """Say how far a source can be reached, step by step: from this machine, and from the cluster's
-    master and hosts if it runs, whose environment is another one.
+    """Test the connection to a source, step by step.
 
-    Exit code 0: everything was reached, 1: something was not.
+    The test runs on this machine. If a cluster is running, it also runs on the master and the
+    hosts, whose environment and credentials may differ. Exits with code 1 if any step fails.
     """
     if dataset:
         with connection.cluster_store(config) as store:
@@ -118,11 +123,11 @@ def source_test(
         )
         declared = Dataset(tenant=TenantId("source"), name="test", source=spec)
         check_source(declared)
-    with console.status("looking at the source"):
-        found = dict(_reach_all(declared, config))
-    is_ok = all(reached.is_ok for reached in found.values())
+    with console.status("Inspecting the source"):
+        found = dict(_test_everywhere(declared, config))
+    is_ok = all(result.is_ok for result in found.values())
     if as_json:
-        print_json({"is_ok": is_ok, "places": [_plain(*place) for place in found.items()]})
+        print_json({"is_ok": is_ok, "places": [_to_json(*place) for place in found.items()]})
     else:
         _show(found, has_cluster=_has_cluster(config))
     if not is_ok:
@@ -133,8 +138,10 @@ def _has_cluster(config: Path | None) -> bool:
     return connection.settings_file(config) is not None or find_current() is not None
 
 
-def _reach_all(dataset: Dataset, config: Path | None) -> Iterator[tuple[str, ConnectivityResult]]:
-    """How far each process gets, by its place. Those of hosts that get equally far are one."""
+def _test_everywhere(
+    dataset: Dataset, config: Path | None
+) -> Iterator[tuple[str, ConnectivityResult]]:
+    """Yield the result from each location. Hosts with identical results are grouped."""
     from accel_dask.connectors.connectivity import (
         ConnectivityResult,
         check_connectivity,
@@ -152,57 +159,64 @@ def _reach_all(dataset: Dataset, config: Path | None) -> Iterator[tuple[str, Con
             view = read_view(store)
         leader = view.leader
         if leader is None:
-            raise ConfigError("the cluster has no leading master; see `accel-dask status`")
+            raise ConfigError(
+                "The cluster has no leading master. Run `accel-dask status` for details."
+            )
         with connect_dask(
             leader.address, settings.dask, set_as_default=False, timeout=_CONNECT_SECONDS
         ) as client:
             master: ConnectivityResult = client.run_on_scheduler(check_connectivity_async, dataset)
             yield "the cluster's master", master
             file = master.file or here.file
-            if file is not None:  # all that hosts read
+            if file is not None:  # Hosts only ever read data files.
                 with suppress(TimeoutError):
                     client.wait_for_workers(len(view.workers), timeout=_HOSTS_SECONDS)
                 workers = client.scheduler_info()["workers"]
                 if not workers:
-                    raise ConfigError("no host is connected to its master; see `accel-dask status`")
+                    raise ConfigError(
+                        "No host is connected to the master. Run `accel-dask status` for details."
+                    )
                 hosts = client.run(
                     check_connectivity_async, dataset, file, nanny=True, workers=list(workers)
                 )
                 yield from _grouped({workers[at]["name"]: r for at, r in hosts.items()})
     except (AccelError, OSError) as error:
-        failed = Step(what="connection", told=f"it cannot be asked: {error}", is_ok=False)
+        failed = Step(what="connection", told=f"cannot run the test there: {error}", is_ok=False)
         yield "the cluster", ConnectivityResult(steps=(failed,))
 
 
 def _grouped(hosts: dict[str, ConnectivityResult]) -> Iterator[tuple[str, ConnectivityResult]]:
-    for reached in dict.fromkeys(hosts.values()):
-        names = sorted(name for name, found in hosts.items() if found == reached)
-        yield f"host{'s' if len(names) > 1 else ''} {', '.join(names)}", reached
+    for result in dict.fromkeys(hosts.values()):
+        names = sorted(name for name, found in hosts.items() if found == result)
+        yield f"host{'s' if len(names) > 1 else ''} {', '.join(names)}", result
 
 
-def _plain(place: str, reached: ConnectivityResult) -> dict[str, Any]:
-    return {"place": place, "steps": [asdict(step) for step in reached.steps]}
+def _to_json(place: str, result: ConnectivityResult) -> dict[str, Any]:
+    return {"place": place, "steps": [asdict(step) for step in result.steps]}
 
 
 def _show(found: dict[str, ConnectivityResult], *, has_cluster: bool) -> None:
-    width = max(len(step.what) for reached in found.values() for step in reached.steps)
-    for place, reached in found.items():
+    width = max(len(step.what) for result in found.values() for step in result.steps)
+    for place, result in found.items():
         console.print(place, style="bold")
-        for step in reached.steps:
+        for step in result.steps:
             mark = ("ok    ", "green") if step.is_ok else ("failed", "bold red")
             console.print(Text.assemble("  ", mark, f"  {step.what:{width}}  {step.told}"))
     if not has_cluster:
-        console.print("no cluster runs here: whether its machines reach it is not known")
+        console.print("No cluster is running, so access from the master and hosts was not tested.")
         return
-    there = [reached for place, reached in found.items() if place != _HERE]
-    if found[_HERE].is_ok and not _all_ok(there):
+    remote = [result for place, result in found.items() if place != _HERE]
+    if found[_HERE].is_ok and not _all_ok(remote):
         console.print(
-            "The cluster has the environment that it was started with. What is exported since, it "
-            "gets by: accel-dask down, then up"
+            "The cluster only has the environment variables that it was started with. To pass "
+            "it new ones, run `accel-dask down` and then `accel-dask up`."
         )
-    elif _all_ok(there) and not found[_HERE].is_ok:
-        console.print("The cluster can load it. Declare it with --no-check: this machine cannot")
+    elif _all_ok(remote) and not found[_HERE].is_ok:
+        console.print(
+            "The cluster can reach the source, but this machine cannot. Create the dataset "
+            "with --no-check."
+        )
 
 
 def _all_ok(places: Iterable[ConnectivityResult]) -> bool:
-    return all(reached.is_ok for reached in places)
+    return all(result.is_ok for result in places)

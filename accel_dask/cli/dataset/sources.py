@@ -1,4 +1,4 @@
-"""What a dataset's source holds, looked at before the dataset is declared."""
+"""Inspect a source and validate a dataset's declaration against it."""
 
 from __future__ import annotations
 
@@ -26,84 +26,92 @@ from accel_dask.model.type_names import abbreviated
 if TYPE_CHECKING:
     from accel_dask.connectors.describe import SourceDescription
 
-CheckOption = Annotated[bool, typer.Option(help="Look first whether the source has all that.")]
-_UNCHANGED: Final = "nothing was changed"
-_UNREACHED: Final = f"{_UNCHANGED}; if only the cluster's hosts can read the source, add --no-check"
+CheckOption = Annotated[
+    bool,
+    typer.Option(
+        help="Validate against the source first. Use --no-check if only the cluster can read the "
+        "source."
+    ),
+]
+_UNCHANGED: Final = "Nothing was changed."
+_UNREACHABLE: Final = f"{_UNCHANGED} If only the cluster can read the source, add --no-check."
 
 
-def look_at_source(dataset: Dataset) -> SourceDescription:
-    """What would be loaded, if all that `dataset` says of columns can be done with those there are.
+def inspect_source(dataset: Dataset) -> SourceDescription:
+    """Describe the dataset's source, and validate the columns that the declaration refers to.
 
     Raises:
-        LoadError, ConfigError: the source cannot be read, at least not from here, or has not the
-            columns that the row filter, the sort order or a rollup names.
+        LoadError, ConfigError: If the source cannot be read from this machine, or lacks a column
+            that the row filter, sort order or a rollup uses.
     """
     try:
-        return _look(dataset, None)
-    except NotAcceleratable as error:  # it was reached, and the cluster would find the same
+        return _describe(dataset, None)
+    except NotAcceleratable as error:  # The source was reached, so --no-check is no help.
         raise type(error)(f"{error}\n{_UNCHANGED}") from error
     except (ConfigError, LoadError) as error:
-        raise type(error)(f"{error}\n{_UNREACHED}") from error
+        raise type(error)(f"{error}\n{_UNREACHABLE}") from error
 
 
 def check_snapshot(dataset: Dataset, snapshot: str) -> None:
-    """Look whether `snapshot` can be loaded as `dataset` is declared. If the source cannot be read
-    from here, the cluster finds out.
+    """Check that `snapshot` can be loaded with the dataset's current settings.
+
+    The check is skipped if the source cannot be read from this machine.
 
     Raises:
-        SnapshotGone: the source has no such snapshot (any more).
-        NotAcceleratable: it uses a feature that would not be read right.
-        SchemaUnsupported: it has not the columns that the declaration names.
+        SnapshotGone: If the snapshot does not exist.
+        NotAcceleratable: If the snapshot uses an unsupported feature.
+        SchemaUnsupported: If the snapshot lacks a column that the declaration uses.
     """
     try:
-        _look(dataset, snapshot)
+        _describe(dataset, snapshot)
     except SchemaUnsupported as error:
         name = dataset.dataset_id
         raise SchemaUnsupported(
-            f"{error}\nthe settings of {name} do not fit the columns that snapshot {snapshot} has; "
-            f"change them first, as in `accel-dask dataset set {name} sort_by=` or `accel-dask "
-            f"dataset rollup {name} --drop NAME`, then publish it again\n{_UNCHANGED}"
+            f"{error}\nThe settings of {name} do not match the columns of snapshot {snapshot}. "
+            f"Change the settings, for example with `accel-dask dataset set {name} sort_by=` or "
+            f"`accel-dask dataset rollup {name} --drop NAME`, and then publish "
+            f"again.\n{_UNCHANGED}"
         ) from error
     except (SnapshotGone, NotAcceleratable) as error:
-        raise type(error)(f"{error}\n{earlier_snapshots(dataset)}\n{_UNCHANGED}") from error
+        raise type(error)(f"{error}\n{snapshot_advice(dataset)}\n{_UNCHANGED}") from error
     except (ConfigError, LoadError):
         return
 
 
-def earlier_snapshots(dataset: Dataset) -> str:
-    """Where to find an earlier snapshot of `dataset`, or what to do if there can be none."""
+def snapshot_advice(dataset: Dataset) -> str:
+    """Return advice on finding an earlier snapshot of `dataset`."""
     from accel_dask.connectors.describe import snapshots_of
 
     name = dataset.dataset_id
     try:
         has_none = not snapshots_of(dataset)
-    except (ConfigError, LoadError):  # it cannot be read from here
+    except (ConfigError, LoadError):  # The source is unreadable from this machine.
         has_none = False
     if has_none:
-        return keeps_none(name)
-    return f"`accel-dask dataset snapshots {name}` lists the snapshots that the source keeps"
+        return no_history_advice(name)
+    return f"Run `accel-dask dataset snapshots {name}` to list the available snapshots."
 
 
-def keeps_none(dataset: DatasetId) -> str:
-    """What to do about a source that has only its present, as a directory of files."""
+def no_history_advice(dataset: DatasetId) -> str:
+    """Return advice for a source without a snapshot history, such as a directory of files."""
     return (
-        f"the source of {dataset} keeps no earlier snapshots: write the right data there again "
-        f"and publish them. What is served can be kept before files change: accel-dask dataset "
-        f"hold {dataset}"
+        f"The source of {dataset} has no snapshot history. Restore the data at the source and "
+        "publish again. To keep serving the current data while files change, run: accel-dask "
+        f"dataset hold {dataset}"
     )
 
 
-def _look(dataset: Dataset, snapshot: str | None) -> SourceDescription:
+def _describe(dataset: Dataset, snapshot: str | None) -> SourceDescription:
     from accel_dask.connectors.describe import describe_source
 
-    with console.status("looking at the source"):
+    with console.status("Inspecting the source"):
         description = describe_source(dataset, snapshot)
         _check_columns(dataset, description)
     return description
 
 
 def show_source(description: SourceDescription) -> None:
-    """Columns, rows and notices."""
+    """Print the source's columns, size and notices."""
     from accel_dask.scheduler_plugin.status.tables import mib
 
     table = Table("column", "type")
@@ -111,7 +119,7 @@ def show_source(description: SourceDescription) -> None:
         table.add_row(column.name, type_of(column) + ("" if column.nullable else " NOT NULL"))
     console.print(table)
     if not description.files:
-        console.print("its rows are read when it is published")
+        console.print("The row count is not known until the dataset is published.")
     deleted = ""
     if description.deleted_rows is None:
         deleted = ", some of them deleted,"
@@ -126,7 +134,7 @@ def show_source(description: SourceDescription) -> None:
 
 
 def type_of(column: Column) -> str:
-    """The column's type, with the zone that its source has times in."""
+    """Format the column's type, including the source's time zone if it has one."""
     return f"{column.type} ({column.zone})" if column.zone else abbreviated(column.type)
 
 
@@ -135,25 +143,25 @@ def _check_columns(dataset: Dataset, description: SourceDescription) -> None:
 
     effective_sort(dataset, description.columns)
     resolve_rollups(dataset.dataset_id, dataset.rollups, description.columns)
-    held = {column.name for column in description.columns}
-    if dataset.watermark and dataset.watermark not in held:
+    names = {column.name for column in description.columns}
+    if dataset.watermark and dataset.watermark not in names:
         raise SchemaUnsupported(
-            f"{dataset.dataset_id}: watermark names {dataset.watermark!r}, which the dataset does "
-            f"not hold{did_you_mean(dataset.watermark, held)}"
+            f"{dataset.dataset_id}: the watermark column {dataset.watermark!r} is not in the "
+            f"dataset{did_you_mean(dataset.watermark, names)}"
         )
     if dataset.row_filter is not None:
         _check_row_filter(dataset, dataset.row_filter, description)
 
 
 def _check_row_filter(dataset: Dataset, row_filter: str, description: SourceDescription) -> None:
-    """Let the engine bind it, over no rows."""
+    """Validate the row filter by running it in DuckDB on an empty table."""
     import duckdb
 
     columns = ", ".join(f"{quoted(column.name)} {column.type}" for column in description.columns)
-    with duckdb.connect(config={"enable_external_access": "false"}) as engine:
-        engine.execute(f"CREATE TABLE data ({columns})")
+    with duckdb.connect(config={"enable_external_access": "false"}) as database:
+        database.execute(f"CREATE TABLE data ({columns})")
         try:
-            engine.execute(f"SELECT count(*) FROM data WHERE ({row_filter})")  # noqa: S608 - the owner's
+            database.execute(f"SELECT count(*) FROM data WHERE ({row_filter})")  # noqa: S608 - the user's own
         except duckdb.Error as error:
-            told = str(error).splitlines()[0]
-            raise SchemaUnsupported(f"{dataset.dataset_id}: row_filter: {told}") from error
+            reason = str(error).splitlines()[0]
+            raise SchemaUnsupported(f"{dataset.dataset_id}: row_filter: {reason}") from error

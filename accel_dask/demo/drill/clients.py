@@ -149,7 +149,7 @@ def _run_query(client: FlightTransport, sql: str) -> None:
 class _Run:
     def __init__(self, load: Load) -> None:
         self._load = load
-        self._random = random.Random(load.seed)  # noqa: S311 - no secret
+        self._random = random.Random(load.seed)  # noqa: S311 - not for secrets
         self._numbers = itertools.count()
         self._lock = threading.Lock()
         self._result = LoadResult()
@@ -252,7 +252,7 @@ def main() -> None:
     if load.has_high_priority:
         _raise_priority()
     result = _Run(load).run()
-    print(msgspec.json.encode(result).decode(), flush=True)  # noqa: T201 - who started this reads it
+    print(msgspec.json.encode(result).decode(), flush=True)  # noqa: T201 - the parent process reads it
     os._exit(0)  # Do not wait for threads that are still blocked on a query.
 
 

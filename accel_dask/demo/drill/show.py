@@ -90,6 +90,6 @@ def _write_json(file: Path | None, data: object) -> None:
         return
     text = msgspec.json.format(msgspec.json.encode(data)).decode()
     if file == _STDOUT:
-        print(text)  # noqa: T201 - asked for
+        print(text)  # noqa: T201 - requested with --json -
     else:
         file.write_text(text + "\n", encoding="utf-8")
