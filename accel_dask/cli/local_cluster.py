@@ -272,7 +272,8 @@ def down(
             "The data remains in memory and on disk for the next `accel-dask up`. To delete "
             "it, run `accel-dask down --delete`."
             if is_default
-            else f"The data remains in memory and on disk for `accel-dask up --directory {directory}`."
+            else "The data remains in memory and on disk for "
+            f"`accel-dask up --directory {directory}`."
         )
 
 

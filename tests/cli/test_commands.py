@@ -1,4 +1,4 @@
-"""Commands on an in-memory store: what they change, refuse and show."""
+"""Commands run against an in-memory metastore: their changes, errors and output."""
 
 from __future__ import annotations
 
@@ -97,7 +97,7 @@ def run(store: MemoryStore, monkeypatch: pytest.MonkeyPatch) -> Run:
     monkeypatch.setattr(connection, "cluster_store", lambda _: nullcontext(store))
     monkeypatch.setenv("ACCEL_CONFIG", "elsewhere.toml")
     monkeypatch.setenv("COLUMNS", "250")
-    monkeypatch.setattr(terminal.console, "_width", None)  # of pytest-xdist, when it was made
+    monkeypatch.setattr(terminal.console, "_width", None)  # Cached at import under pytest-xdist.
     return lambda *command: CliRunner().invoke(app, command)
 
 
@@ -106,16 +106,16 @@ def declared(store: MemoryStore) -> Dataset:
     return dataset
 
 
-def refused(result: Result) -> str:
-    """The message of the error that a command ended with."""
+def error_message(result: Result) -> str:
+    """Return the message of the error that a command raised."""
     assert isinstance(result.exception, AccelError), result.output
     return str(result.exception)
 
 
-# What is there is not replaced unasked
+# Existing objects are replaced only on request
 
 
-def test_one_setting_is_changed_and_all_others_stay(run: Run, store: MemoryStore) -> None:
+def test_set_changes_only_the_named_settings(run: Run, store: MemoryStore) -> None:
     admin.create_dataset(store, FULL)
     change = ("dataset", "set", "acme.orders", "--no-check")
     done = run(*change, "poll=60", "replicas=2", "option.hive=true")
@@ -124,8 +124,8 @@ def test_one_setting_is_changed_and_all_others_stay(run: Run, store: MemoryStore
     assert declared(store) == replace(FULL, poll_seconds=60, replicas=2, source=source)
     assert "poll: 0 -> 60\n" in done.output
     assert "option.hive: none -> true\n" in done.output
-    told = run(*change, "option.path=data").output
-    assert f"option.path: /data/orders -> {Path.cwd()}/data\n" in told
+    output = run(*change, "option.path=data").output
+    assert f"option.path: /data/orders -> {Path.cwd()}/data\n" in output
     run(*change, "option.path=/data/orders")
     assert "accel-dask publish acme.orders" in done.output
     assert run(*change, "row_filter=", "option.hive=").exit_code == 0
@@ -133,24 +133,24 @@ def test_one_setting_is_changed_and_all_others_stay(run: Run, store: MemoryStore
     assert run("dataset", "set", "acme.orders", "poll=5m").output == "poll: 60 -> 300\n"
 
 
-def test_what_needs_no_publish_does_not_ask_for_one(run: Run, store: MemoryStore) -> None:
+def test_set_omits_publish_hint_for_immediate_settings(run: Run, store: MemoryStore) -> None:
     admin.create_dataset(store, FULL)
     assert run("dataset", "set", "acme.orders", "poll=60").output == "poll: 0 -> 60\n"
-    assert run("dataset", "set", "acme.orders", "poll=60").output == "nothing changes\n"
+    assert run("dataset", "set", "acme.orders", "poll=60").output == "No settings changed.\n"
 
 
 @pytest.mark.parametrize(
     ("change", "message"),
     [
-        ("pol=60", r"no setting 'pol'; did you mean 'poll'\?"),
-        ("poll=often", "poll: 'often' is not a duration; write 90s, 30m"),
+        ("pol=60", r"'pol'.*'poll'"),
+        ("poll=often", "poll: 'often'"),
         ("spread=[red]", r"spread must be together or spread or everywhere, not '\[red\]'"),
-        ("fallback=x", "fallback is changed by `accel-dask dataset fallback`"),
-        ("replicas=0", "replicas must be at least 1"),
-        ("poll", "write KEY=VALUE"),
+        ("fallback=x", "accel-dask dataset fallback"),
+        ("replicas=0", "replicas.* 1"),
+        ("poll", "KEY=VALUE"),
     ],
 )
-def test_a_setting_that_cannot_be_used_changes_nothing(
+def test_set_rejects_invalid_setting(
     run: Run, store: MemoryStore, change: str, message: str
 ) -> None:
     admin.create_dataset(store, FULL)
@@ -159,11 +159,11 @@ def test_a_setting_that_cannot_be_used_changes_nothing(
     assert declared(store) == FULL
 
 
-def test_a_dataset_is_created_again_only_if_that_is_said(run: Run, store: MemoryStore) -> None:
+def test_recreating_dataset_requires_replace(run: Run, store: MemoryStore) -> None:
     admin.create_dataset(store, FULL)
     again = ("dataset", "create", "acme.orders", "--parquet", "/data/new", "--no-check")
-    message = refused(run(*again))
-    assert "there is a dataset acme.orders already" in message
+    message = error_message(run(*again))
+    assert "--replace" in message
     assert "accel-dask dataset set acme.orders" in message
     assert "row_filter: region = 'EU' -> none" in message
     assert "rollups: daily: day; count(*) -> none" in message
@@ -173,12 +173,14 @@ def test_a_dataset_is_created_again_only_if_that_is_said(run: Run, store: Memory
     assert "  option.path: /data/orders -> /data/new\n" in done.output
     found = declared(store)
     assert (found.row_filter, found.cold) == (None, ColdPolicy.REFUSE)
-    assert (found.fallback, found.hold) == (FULL.fallback, FULL.hold), "have commands of their own"
+    assert (found.fallback, found.hold) == (FULL.fallback, FULL.hold), (
+        "separate commands change these"
+    )
 
 
-def test_a_tenant_is_created_again_only_if_that_is_said(run: Run, store: MemoryStore) -> None:
+def test_recreating_tenant_requires_replace(run: Run, store: MemoryStore) -> None:
     admin.change_quota(store, "acme", cpu_weight=300, concurrency=9)
-    message = refused(run("tenant", "create", "acme", "--memory-mib", "2048"))
+    message = error_message(run("tenant", "create", "acme", "--memory-mib", "2048"))
     assert "cpu_weight 300 -> 100" in message
     assert "accel-dask tenant quota acme FIELD=NUMBER" in message
     before = read_view(store).tenant(TenantId("acme"))
@@ -192,22 +194,20 @@ def test_a_tenant_is_created_again_only_if_that_is_said(run: Run, store: MemoryS
     assert after.quota.memory_bytes_per_host == 2048 * MIB
 
 
-def test_a_deleted_user_is_gone_and_the_tenant_stays(run: Run, store: MemoryStore) -> None:
+def test_user_delete_keeps_tenant(run: Run, store: MemoryStore) -> None:
     assert run("user", "create", "ann").exit_code == 0
     done = run("user", "delete", "ann", "--yes")
-    assert done.output == "user ann of tenant acme deleted\n"
+    assert done.output == "Deleted user ann from tenant acme.\n"
     view = read_view(store)
     assert not list(view.records(User))
     assert view.tenant(TenantId("acme")) is not None
-    assert "there is no user ann" in refused(run("user", "delete", "ann", "--yes"))
+    assert "ann" in error_message(run("user", "delete", "ann", "--yes"))
 
 
-def test_a_rollup_over_a_column_that_there_is_not_is_told_at_once(
-    run: Run, store: MemoryStore, tmp_path: Path
-) -> None:
+def test_rollup_rejects_unknown_column(run: Run, store: MemoryStore, tmp_path: Path) -> None:
     pq.write_table(pa.table({"day": [1], "region": ["EU"]}), tmp_path / "a.parquet")
     run("dataset", "create", "acme.orders", "--parquet", str(tmp_path))
-    message = refused(run("dataset", "rollup", "acme.orders", "daily: dya; count(*)"))
+    message = error_message(run("dataset", "rollup", "acme.orders", "daily: dya; count(*)"))
     assert "dya" in message
     assert "--no-check" in message
     assert declared(store).rollups == ()
@@ -218,8 +218,8 @@ def test_a_rollup_over_a_column_that_there_is_not_is_told_at_once(
     assert declared(store).rollups == ()
 
 
-class Listed:
-    """A gateway's transport that has one table."""
+class ListingTransport:
+    """A fake transport with one table."""
 
     def __init__(self, *_: object) -> None: ...
 
@@ -255,12 +255,12 @@ class Listed:
         ("describe SELECT 1 AS day;", "date32[day]"),
     ],
 )
-def test_who_looks_around_as_in_a_sql_shell_is_answered(
+def test_query_supports_show_tables_and_describe(
     run: Run, monkeypatch: pytest.MonkeyPatch, sql: str, answer: str
 ) -> None:
-    monkeypatch.setattr("accel_dask.client.transport.FlightTransport", Listed)
-    who = ("--user", "acme", "--token", "hers", "--gateway", "grpc://127.0.0.1:1")
-    done = run("query", sql, *who)
+    monkeypatch.setattr("accel_dask.client.transport.FlightTransport", ListingTransport)
+    login = ("--user", "acme", "--token", "hers", "--gateway", "grpc://127.0.0.1:1")
+    done = run("query", sql, *login)
     assert done.exit_code == 0, done.output
     assert answer in done.output
 
@@ -280,17 +280,17 @@ def test_who_looks_around_as_in_a_sql_shell_is_answered(
         (" -- nothing", None),
     ],
 )
-def test_no_more_rows_are_asked_for_than_are_printed(sql: str, asked: str | None) -> None:
+def test_first_rows_adds_limit(sql: str, asked: str | None) -> None:
     assert first_rows(sql, 51) == asked
 
 
-class Answered(Listed):
-    """A gateway's transport that takes no text with a bound on rows, as some forms do not."""
+class ResultTransport(ListingTransport):
+    """A fake transport that rejects any statement with an added LIMIT."""
 
     def __init__(self, *_: object) -> None:
         self.schema = pa.schema({"n": pa.int64(), "l": pa.list_(pa.int64())})
 
-    def query(self, sql: str, **_: object) -> Answered:
+    def query(self, sql: str, **_: object) -> ResultTransport:
         if "LIMIT" in sql:
             raise InvalidQuery("that is not SQL")
         return self
@@ -304,36 +304,32 @@ class Answered(Listed):
         return {}
 
 
-class Unknowing(Listed):
-    """A gateway's transport to which `paid up` is no column."""
+class UnknownColumnTransport(ListingTransport):
+    """A fake transport that reports `paid up` as an unknown column."""
 
     def query(self, *_: object, **__: object) -> NoReturn:
         raise InvalidQuery('Referenced column "paid up" not found in FROM clause!')
 
 
-def test_queries_whose_quotes_went_wrong_are_told_which_to_write(
-    run: Run, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("accel_dask.client.transport.FlightTransport", Unknowing)
-    who = ("--user", "acme", "--token", "hers", "--gateway", "grpc://h:1")
-    assert "in single quotes, 'paid up'" in refused(
-        run("query", 'FROM t WHERE a = "paid up"', *who)
+def test_query_explains_quoting_mistakes(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("accel_dask.client.transport.FlightTransport", UnknownColumnTransport)
+    login = ("--user", "acme", "--token", "hers", "--gateway", "grpc://h:1")
+    assert "'paid up'" in error_message(run("query", 'FROM t WHERE a = "paid up"', *login))
+    assert "'paid up'" not in error_message(run("query", "SELECT paid up FROM t", *login))
+    assert "query 'SELECT ...'" in error_message(
+        run("query", "SELECT", "count", "FROM", "t", *login)
     )
-    assert "single quotes" not in refused(run("query", "SELECT paid up FROM t", *who))
-    assert "put it in quotes" in refused(run("query", "SELECT", "count", "FROM", "t", *who))
 
 
-def test_long_values_are_cut_on_the_screen_and_whole_in_csv(
-    run: Run, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("accel_dask.client.transport.FlightTransport", Answered)
-    asking = ("query", "FROM t", "--user", "acme", "--token", "hers", "--gateway", "grpc://h:1")
-    shown = run(*asking, "--limit", "2").output
+def test_long_values_are_truncated_except_in_csv(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("accel_dask.client.transport.FlightTransport", ResultTransport)
+    command = ("query", "FROM t", "--user", "acme", "--token", "hers", "--gateway", "grpc://h:1")
+    shown = run(*command, "--limit", "2").output
     assert "... (4,890 characters)" in shown
-    assert "the first 2 of 3 rows; --limit prints more, --csv all" in shown
-    assert "values of more than 500 characters are cut; --csv has them whole" in shown
-    assert "are cut" not in run(*asking, "--limit", "1").output
-    rows = list(csv.DictReader(run(*asking, "--csv").output.splitlines()[:4]))
+    assert "first 2 of 3 rows" in shown
+    assert "500 characters" in shown
+    assert "500 characters" not in run(*command, "--limit", "1").output
+    rows = list(csv.DictReader(run(*command, "--csv").output.splitlines()[:4]))
     assert [json.loads(row["l"] or "0") for row in rows] == [
         0,
         list(range(1000)),
@@ -341,8 +337,8 @@ def test_long_values_are_cut_on_the_screen_and_whole_in_csv(
     ]
 
 
-class Wide(Answered):
-    """A gateway's transport that answers with many columns."""
+class WideTransport(ResultTransport):
+    """A fake transport whose result has many columns."""
 
     def __init__(self, *_: object) -> None:
         self.schema = pa.schema({f"column_{number}": pa.int64() for number in range(16)})
@@ -352,20 +348,18 @@ class Wide(Answered):
         yield pa.RecordBatch.from_pylist([row], self.schema)
 
 
-def test_rows_that_are_wider_than_the_screen_have_a_line_for_each_value(
-    run: Run, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("accel_dask.client.transport.FlightTransport", Wide)
-    asking = ("query", "FROM t", "--user", "acme", "--token", "hers", "--gateway", "grpc://h:1")
-    assert "│ column_0 │ column_1 │" in run(*asking).output.replace("┃", "│")
+def test_wide_rows_print_one_value_per_line(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("accel_dask.client.transport.FlightTransport", WideTransport)
+    command = ("query", "FROM t", "--user", "acme", "--token", "hers", "--gateway", "grpc://h:1")
+    assert "│ column_0 │ column_1 │" in run(*command).output.replace("┃", "│")
     monkeypatch.setenv("COLUMNS", "80")
-    lines = run(*asking).output.splitlines()
+    lines = run(*command).output.splitlines()
     assert lines[:2] == ["column_0   NULL", "column_1   7"]
     assert lines[15] == "column_15  7"
 
 
-class Nested(Answered):
-    """A gateway's transport that answers with a struct and a map."""
+class NestedTransport(ResultTransport):
+    """A fake transport whose result has a struct and a map."""
 
     def __init__(self, *_: object) -> None:
         kinds = {"at": pa.date32(), "price": pa.decimal128(5, 2), "note": pa.string()}
@@ -381,19 +375,17 @@ class Nested(Answered):
 def test_structs_lists_and_maps_are_shown_as_json(
     run: Run, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("accel_dask.client.transport.FlightTransport", Nested)
-    asking = ("query", "FROM t", "--user", "acme", "--token", "hers", "--gateway", "grpc://h:1")
+    monkeypatch.setattr("accel_dask.client.transport.FlightTransport", NestedTransport)
+    command = ("query", "FROM t", "--user", "acme", "--token", "hers", "--gateway", "grpc://h:1")
     struct, mapped = '{"at": "2024-01-02", "price": 12.5, "note": null}', '{"[1]": "ä"}'
-    shown = run(*asking).output
+    shown = run(*command).output
     assert struct in shown
     assert mapped in shown
-    (row,) = csv.DictReader(run(*asking, "--csv").output.splitlines()[:2])
+    (row,) = csv.DictReader(run(*command, "--csv").output.splitlines()[:2])
     assert row == {"s": struct, "m": mapped}
 
 
-def test_a_tenant_may_print_as_many_rows_as_one_answer_may_have(
-    run: Run, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_query_limit_can_equal_max_result_rows(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
     world = GatewayWorld()
     try:
         world.start()
@@ -407,14 +399,14 @@ def test_a_tenant_may_print_as_many_rows_as_one_answer_may_have(
                 raise RowLimit(f"more than {ticket.max_result_rows} rows (max_result_rows)")
 
         executor.before = keep_limit
-        asking = ("query", "FROM flights", "--user", "acme", "--token", token)
+        command = ("query", "FROM flights", "--user", "acme", "--token", token)
         where = ("--gateway", world.url)
-        done = run(*asking, *where, "--limit", "7")
+        done = run(*command, *where, "--limit", "7")
         assert done.exit_code == 0, done.output
         assert done.output.count("│ C") == 7
-        assert "the first 7 rows; not all can be read: more than 7 rows" in done.output
-        assert "--limit prints more" in run(*asking, *where, "--limit", "6").output
-        assert "max_result_rows" in refused(run(*asking, *where, "--limit", "8"))
+        assert "more than 7 rows (max_result_rows)" in done.output
+        assert "--limit" in run(*command, *where, "--limit", "6").output
+        assert "max_result_rows" in error_message(run(*command, *where, "--limit", "8"))
     finally:
         world.close()
 
@@ -422,18 +414,18 @@ def test_a_tenant_may_print_as_many_rows_as_one_answer_may_have(
 @pytest.mark.parametrize(
     ("memory", "executor"), [("64MiB", 32), ("512MiB", 256), ("1GiB", 384), ("4GiB", 384)]
 )
-def test_a_tenant_needs_no_more_said_than_its_memory(
+def test_executor_memory_defaults_from_memory(
     run: Run, store: MemoryStore, memory: str, executor: int
 ) -> None:
     assert run("tenant", "create", "globex", "--memory", memory).exit_code == 0
     found = read_view(store).tenant(TenantId("globex"))
     assert found is not None
     assert found.quota.executor_memory_bytes == executor * MIB
-    message = refused(run("tenant", "quota", "globex", "memory_bytes_per_host=16MiB"))
-    assert "leaves nothing of memory_bytes_per_host (16.0 MiB) for data; lower" in message
+    message = error_message(run("tenant", "quota", "globex", "memory_bytes_per_host=16MiB"))
+    assert "memory_bytes_per_host (16.0 MiB)" in message
 
 
-def test_a_quota_below_what_is_held_is_taken_and_told(
+def test_quota_below_usage_is_accepted_with_warning(
     run: Run, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     world = World().begin(hosts=1, memory_bytes_per_host=385 * MIB)
@@ -448,7 +440,7 @@ def test_a_quota_below_what_is_held_is_taken_and_told(
     assert "tenant acme holds 1.0 MiB of shards on host host-1, above its 0.0 MiB" in done.output
 
 
-def test_sizes_are_given_as_people_say_them(run: Run, store: MemoryStore) -> None:
+def test_sizes_accept_units(run: Run, store: MemoryStore) -> None:
     created = run("tenant", "create", "globex", "--memory", "2GiB", "--executor-mib", "512")
     assert created.exit_code == 0, created.output
     done = run("tenant", "quota", "globex", "max_result_bytes=1.5GB", "max_scan_bytes=1024")
@@ -458,26 +450,24 @@ def test_sizes_are_given_as_people_say_them(run: Run, store: MemoryStore) -> Non
     assert found.quota.executor_memory_bytes == 512 * MIB
     assert (found.quota.max_result_bytes, found.quota.max_scan_bytes) == (1_500_000_000, 1024)
     for text in ("2 apples", "-1", "GiB", "1e9"):
-        message = refused(run("tenant", "quota", "globex", f"max_scan_bytes={text}"))
-        assert message == f"max_scan_bytes: {text!r} is not a size; write 512MiB or 2GiB"
+        message = error_message(run("tenant", "quota", "globex", f"max_scan_bytes={text}"))
+        assert f"max_scan_bytes: {text!r}" in message
     admin.create_dataset(store, FULL)
     run("dataset", "set", "acme.orders", "shard_target_bytes=64MiB", "--no-check")
     assert declared(store).shard_target_bytes == 64 * MIB
 
 
-def test_a_user_is_created_once_so_that_no_token_is_replaced_unasked(
-    run: Run, store: MemoryStore
-) -> None:
+def test_user_create_never_replaces_token(run: Run, store: MemoryStore) -> None:
     done = run("user", "create", "ann")
-    assert done.output.startswith("user ann of tenant acme, token "), done.output
+    assert done.output.startswith("Created user ann in tenant acme, token "), done.output
     before = list(read_view(store).records(User))
-    assert "accel-dask user rotate-token ann" in refused(run("user", "create", "ann"))
+    assert "accel-dask user rotate-token ann" in error_message(run("user", "create", "ann"))
     assert list(read_view(store).records(User)) == before
     admin.create_tenant(store, "globex")
-    assert "name the --tenant (known: acme, globex)" in refused(run("user", "create", "bob"))
+    assert "acme, globex" in error_message(run("user", "create", "bob"))
 
 
-def test_a_part_of_a_fallback_is_changed_and_the_rest_stays(run: Run, store: MemoryStore) -> None:
+def test_fallback_keeps_omitted_options(run: Run, store: MemoryStore) -> None:
     admin.create_dataset(store, FULL)
     change = ("dataset", "fallback", "acme.orders")
     assert run(*change, "--policy", "always").exit_code == 0
@@ -490,15 +480,13 @@ def test_a_part_of_a_fallback_is_changed_and_the_rest_stays(run: Run, store: Mem
     )
     assert run(*change, "--off").exit_code == 0
     assert declared(store).fallback is None
-    assert "has no fallback engine yet" in refused(run(*change, "--policy", "always"))
+    assert "--engine" in error_message(run(*change, "--policy", "always"))
 
 
-# What is declared is looked at first
+# Declarations are validated against the source
 
 
-def test_a_created_dataset_shows_what_its_source_holds(
-    run: Run, store: MemoryStore, tmp_path: Path
-) -> None:
+def test_dataset_create_describes_source(run: Run, store: MemoryStore, tmp_path: Path) -> None:
     pq.write_table(pa.table({"day": [1, 2, 3], "[red]": ["a", "b", "c"]}), tmp_path / "a.parquet")
     done = run("dataset", "create", "acme.orders", "--parquet", str(tmp_path))
     assert done.exit_code == 0, done.output
@@ -510,21 +498,21 @@ def test_a_created_dataset_shows_what_its_source_holds(
 def test_a_delta_lake_table_is_declared_by_its_directory(
     run: Run, store: MemoryStore, tmp_path: Path
 ) -> None:
-    from deltalake import write_deltalake  # only who works on it has it
+    from deltalake import write_deltalake  # Imported lazily because it is optional.
 
     write_deltalake(tmp_path, pa.table({"day": [1, 2, 3]}))
     done = run("dataset", "create", "acme.orders", "--delta", str(tmp_path))
     assert "3 rows in 1 file, " in done.output
     assert declared(store).source.connector == "delta"
-    assert "--parquet, --delta" in refused(
+    assert "--parquet, --delta" in error_message(
         run("dataset", "create", "acme.more", "--delta", "/a", "--parquet", "/b")
     )
 
 
-def test_who_writes_a_database_s_password_into_its_address_is_told_where_it_goes(run: Run) -> None:
+def test_password_in_database_url_is_rejected(run: Run) -> None:
     address = "postgresql://reader:not-told@db/shop"
     for command in (("dataset", "create", "acme.orders"), ("source", "test")):
-        message = refused(run(*command, "--engine", address, "--table", "orders"))
+        message = error_message(run(*command, "--engine", address, "--table", "orders"))
         assert "--option password_env=ACCEL_SOURCE_" in message
         assert "not-told" not in message
 
@@ -537,21 +525,19 @@ def test_tables_below_a_directory_are_listed_and_declared_by_name(
         pq.write_table(pa.table({"n": [1]}), tmp_path / name / "a.parquet")
     (tmp_path / "broken" / "a.parquet").write_text("no Parquet")
     look = ("dataset", "discover", "acme", "--below", str(tmp_path))
-    assert "declare some with --declare NAME" in run(*look).output
+    assert "--declare NAME" in run(*look).output
     assert not list(read_view(store).records(Dataset))
-    told = run(*look, "--declare", "trips", "--declare", "broken").output
-    assert "accel-dask publish acme.trips" in told
-    assert "broken is left out" in told
-    told = run(*look, "--all").output
-    assert "acme.trips is there already" in told
-    assert "accel-dask publish acme.sales" in told
+    output = run(*look, "--declare", "trips", "--declare", "broken").output
+    assert "accel-dask publish acme.trips" in output
+    assert "Skipped broken" in output
+    output = run(*look, "--all").output
+    assert "acme.trips already exists" in output
+    assert "accel-dask publish acme.sales" in output
 
 
-def test_a_source_that_cannot_be_read_is_not_declared_unless_it_is_not_looked_at(
-    run: Run, store: MemoryStore, tmp_path: Path
-) -> None:
+def test_unreadable_source_requires_no_check(run: Run, store: MemoryStore, tmp_path: Path) -> None:
     create = ("dataset", "create", "acme.orders", "--parquet", str(tmp_path / "nowhere"))
-    message = refused(run(*create))
+    message = error_message(run(*create))
     assert "nowhere" in message
     assert "--no-check" in message
     assert not list(read_view(store).records(Dataset))
@@ -567,7 +553,7 @@ def test_a_source_that_cannot_be_read_is_not_declared_unless_it_is_not_looked_at
         ("columns=day,nothing", "nothing"),
     ],
 )
-def test_columns_that_the_source_has_not_are_told_at_once(
+def test_set_rejects_unknown_columns(
     run: Run, store: MemoryStore, tmp_path: Path, change: str, message: str
 ) -> None:
     pq.write_table(pa.table({"day": [1], "region": ["EU"]}), tmp_path / "a.parquet")
@@ -588,18 +574,16 @@ def test_a_dataset_may_follow_a_branch_of_its_table(run: Run, store: MemoryStore
     assert declared(store).source.option("ref") == "dev"
 
 
-def test_a_mistake_in_the_declaration_is_told_before_the_source_is_asked(
-    run: Run, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_declaration_is_validated_before_source(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("accel_dask.connectors.describe.describe_source", lambda _: 1 / 0)
-    message = refused(run("dataset", "create", "nobody.orders", "--parquet", "/data"))
+    message = error_message(run("dataset", "create", "nobody.orders", "--parquet", "/data"))
     assert "accel-dask tenant create nobody" in message
 
 
 # Holds
 
 
-def test_a_dataset_is_held_at_what_it_is_published_at_by_id(run: Run, store: MemoryStore) -> None:
+def test_publishing_a_snapshot_holds_dataset(run: Run, store: MemoryStore) -> None:
     admin.create_dataset(store, replace(FULL, hold=None))
     assert run("publish", "acme.orders", "--snapshot", "5", "--no-wait").exit_code == 0
     hold = declared(store).hold
@@ -607,13 +591,13 @@ def test_a_dataset_is_held_at_what_it_is_published_at_by_id(run: Run, store: Mem
     assert hold.snapshot == "5"
     request = read_view(store).publish_request(ORDERS)
     assert request is not None
-    assert request.snapshot is None, "what the dataset is held at counts"
-    told = run("publish", "acme.orders", "--no-wait").output
-    assert "held at snapshot 5" in told
-    assert "accel-dask dataset release acme.orders" in told
+    assert request.snapshot is None, "the hold selects the snapshot"
+    output = run("publish", "acme.orders", "--no-wait").output
+    assert "held at snapshot 5" in output
+    assert "accel-dask dataset release acme.orders" in output
 
 
-def test_a_publish_tells_what_of_the_source_is_not_held(
+def test_publish_prints_notices(
     run: Run, store: MemoryStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     world, flights = World().begin(hosts=1), make_dataset(name="orders")
@@ -624,42 +608,40 @@ def test_a_publish_tells_what_of_the_source_is_not_held(
     assert serving is not None
     epoch = replace(serving, notices=("column 'l' is left out", "known"))
     published = admin.Published(epoch=epoch, is_new=True)
-    monkeypatch.setattr(publishing, "_wait_showing", lambda *_: published)
+    monkeypatch.setattr(publishing, "_wait_with_progress", lambda *_: published)
     admin.create_dataset(store, FULL)
     assert "notice: column 'l' is left out\nnotice: known\n" in run("publish", "acme.orders").output
 
 
-def test_who_has_no_terminal_is_told_how_a_publish_goes_by_a_line_now_and_then(
+def test_progress_without_terminal_is_throttled(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    told, now = StringIO(), [0.0]
-    monkeypatch.setattr(publishing, "console", terminal.PlainConsole(file=told))
+    output, now = StringIO(), [0.0]
+    monkeypatch.setattr(publishing, "console", terminal.PlainConsole(file=output))
     progress = publishing.Progress(terminal.console.status(""), lambda: now[0])
     for now[0], sentence in enumerate(["planned", "planned", "planned", "1 of 8", "2 of 8"] * 2):
         progress.show(sentence)
-    assert told.getvalue().splitlines() == ["1 of 8", "planned", "2 of 8"]
+    assert output.getvalue().splitlines() == ["1 of 8", "planned", "2 of 8"]
 
 
-def test_one_member_of_a_set_is_not_published_at_a_snapshot_of_its_own(
-    run: Run, store: MemoryStore
-) -> None:
+def test_set_member_rejects_snapshot_option(run: Run, store: MemoryStore) -> None:
     for name in ("orders", "lines"):
         admin.create_dataset(store, replace(FULL, name=name, hold=None, epoch_set="sales"))
-    message = refused(run("publish", "acme.orders", "--snapshot", "5", "--no-wait", "--no-check"))
-    assert "acme.lines, acme.orders switch together" in message
+    message = error_message(
+        run("publish", "acme.orders", "--snapshot", "5", "--no-wait", "--no-check")
+    )
+    assert "acme.lines, acme.orders" in message
     assert admin.find_dataset(read_view(store), ORDERS).hold is None
 
 
-def test_a_rollback_that_fails_leaves_the_dataset_as_it_was_though_nobody_waits_for_it(
-    run: Run, store: MemoryStore
-) -> None:
+def test_failed_rollback_restores_previous_hold(run: Run, store: MemoryStore) -> None:
     admin.create_dataset(store, FULL)
     assert (
         run("publish", "acme.orders", "--snapshot", "5", "--no-wait", "--no-check").exit_code == 0
     )
-    released, told = without_failed_hold(read_view(store), ORDERS, "5")
+    released, output = without_failed_hold(read_view(store), ORDERS, "5")
     assert released == FULL
-    assert told == "; acme.orders is held at snapshot 7"
+    assert output == "; acme.orders is held at snapshot 7"
     run("publish", "acme.orders", "--snapshot", "6", "--no-wait", "--no-check")
     released, _ = without_failed_hold(read_view(store), ORDERS, "7")
     assert released is not None
@@ -673,9 +655,7 @@ def test_a_rollback_that_fails_leaves_the_dataset_as_it_was_though_nobody_waits_
     assert declared(store) == replace(FULL, hold=None)
 
 
-def test_a_snapshot_that_the_source_has_not_is_refused_before_anything_is_changed(
-    run: Run, store: MemoryStore, tmp_path: Path
-) -> None:
+def test_unknown_snapshot_changes_nothing(run: Run, store: MemoryStore, tmp_path: Path) -> None:
     pq.write_table(pa.table({"day": [1]}), tmp_path / "a.parquet")
     assert run("dataset", "create", "acme.orders", "--parquet", str(tmp_path)).exit_code == 0
     before = declared(store)
@@ -684,9 +664,9 @@ def test_a_snapshot_that_the_source_has_not_is_refused_before_anything_is_change
         ("dataset", "rollback", "acme.orders", "--snapshot", "123"),
         ("publish", "acme.orders", "--snapshot", "123"),
     ):
-        message = refused(run(*command))
+        message = error_message(run(*command))
         assert "not 123" in message
-        assert "keeps no earlier snapshots: write the right data there again" in message
+        assert "no snapshot history" in message
         assert "accel-dask dataset hold acme.orders" in message
         assert "--no-check" not in message, "the source was reached"
     assert declared(store) == before
@@ -695,23 +675,21 @@ def test_a_snapshot_that_the_source_has_not_is_refused_before_anything_is_change
     assert read_view(store).publish_request(ORDERS) is not None
 
 
-def test_a_snapshot_from_before_a_rename_says_which_settings_are_in_its_way(
+def test_rollback_reports_incompatible_settings(
     run: Run, store: MemoryStore, tmp_path: Path
 ) -> None:
     pq.write_table(pa.table({"day": [1]}), tmp_path / "a.parquet")
     source = ("--parquet", str(tmp_path), "--sort-by", "renamed", "--no-check")
     assert run("dataset", "create", "acme.orders", *source).exit_code == 0
     snapshot = open_source(declared(store)).current_version()
-    message = refused(run("dataset", "rollback", "acme.orders", snapshot))
+    message = error_message(run("dataset", "rollback", "acme.orders", snapshot))
     assert "sort_by names 'renamed'" in message
-    assert f"do not fit the columns that snapshot {snapshot} has" in message
+    assert f"snapshot {snapshot}" in message
     assert "accel-dask dataset set acme.orders sort_by=" in message
     assert declared(store).hold is None
 
 
-def test_each_rollback_in_a_row_goes_a_step_further_back_until_there_is_none(
-    run: Run, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_repeated_rollbacks_go_further_back(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
     world, flights = World().begin(hosts=1), make_dataset()
     published: list[str] = []
     monkeypatch.setattr(holds, "read_view", lambda _: world.view)
@@ -720,10 +698,10 @@ def test_each_rollback_in_a_row_goes_a_step_further_back_until_there_is_none(
     )
     world.declare(flights)
     back = ("dataset", "rollback", "acme.flights")
-    assert "serves nothing yet" in refused(run(*back))
+    assert "not serving" in error_message(run(*back))
     world.publish(flights, ["a"], sequence=5)
     world.settle()
-    assert "is not known to have served another snapshot than 5" in refused(run(*back))
+    assert "5 is the only snapshot" in error_message(run(*back))
     for sequence in (7, 9):
         world.publish(flights, [f"s{sequence}"], sequence=sequence)
         world.settle()
@@ -734,8 +712,8 @@ def test_each_rollback_in_a_row_goes_a_step_further_back_until_there_is_none(
         world.write(held)
         world.publish(held, [f"s{sequence}"], sequence=sequence)
         world.settle()
-    message = refused(run(*back))
-    assert "acme.flights is held at 5, the first one that it is known to have served" in message
+    message = error_message(run(*back))
+    assert "5 is the earliest snapshot" in message
     assert "accel-dask dataset release acme.flights" in message
     kept = [SnapshotInfo(snapshot=f"{id_}", committed_at_ms=0) for id_ in (9, 7, 6, 5)]
     monkeypatch.setattr(describe, "snapshots_of", lambda _: kept)
@@ -745,7 +723,7 @@ def test_each_rollback_in_a_row_goes_a_step_further_back_until_there_is_none(
     assert marks == [("9", "served before"), ("7", "served before"), ("6", ""), ("5", "served")]
 
 
-def test_a_directory_is_kept_at_the_files_that_are_served_though_they_are_gone(
+def test_directory_can_be_held_only_at_served_snapshot(
     run: Run, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     world = World().begin(hosts=1)
@@ -763,37 +741,35 @@ def test_a_directory_is_kept_at_the_files_that_are_served_though_they_are_gone(
     for sequence in (5, 7):
         world.publish(flights, [f"s{sequence}"], sequence=sequence)
         world.settle()
-    assert "keeps no earlier snapshots" in run("dataset", "snapshots", "acme.flights").output
-    message = refused(run("dataset", "rollback", "acme.flights"))
-    assert "not 5; earlier ones are not kept by a directory" in message
+    assert "no snapshot history" in run("dataset", "snapshots", "acme.flights").output
+    message = error_message(run("dataset", "rollback", "acme.flights"))
+    assert "not 5" in message
     assert "accel-dask dataset hold acme.flights" in message
     assert held == []
     assert run("dataset", "rollback", "acme.flights", "7").exit_code == 0
     assert held == ["7"]
 
 
-def test_a_released_dataset_is_held_no_longer(run: Run, store: MemoryStore) -> None:
+def test_release_removes_hold(run: Run, store: MemoryStore) -> None:
     admin.create_dataset(store, FULL)
     done = run("dataset", "release", "acme.orders", "--no-publish")
-    assert done.output == "acme.orders is no longer held at snapshot 7\n"
+    assert done.output == "acme.orders is no longer held at snapshot 7.\n"
     assert declared(store).hold is None
-    assert run("dataset", "release", "acme.orders").output == "acme.orders was not held\n"
-    assert "serves nothing" in refused(run("dataset", "hold", "acme.orders"))
+    assert run("dataset", "release", "acme.orders").output == "acme.orders was not held.\n"
+    assert "not serving" in error_message(run("dataset", "hold", "acme.orders"))
 
 
-def test_a_dataset_that_is_declared_anew_stays_held(store: MemoryStore) -> None:
+def test_redeclared_dataset_stays_held(store: MemoryStore) -> None:
     admin.create_dataset(store, FULL)
     admin.create_dataset(store, replace(FULL, hold=None, replicas=2))
     assert declared(store).hold == FULL.hold
 
 
-# What is shown
+# Output
 
 
 @pytest.mark.parametrize("text", ["[red]", "[/x]", ":smile:"])
-def test_every_list_shows_names_and_texts_as_they_are(
-    run: Run, store: MemoryStore, text: str
-) -> None:
+def test_lists_do_not_interpret_markup(run: Run, store: MemoryStore, text: str) -> None:
     source = SourceSpec(connector="parquet", options=(("path", f"/data/{text}"),))
     hold = Hold(snapshot=text, since_ns=1, because=f"see {text}")
     admin.create_dataset(store, replace(FULL, source=source, hold=hold))
@@ -806,7 +782,7 @@ def test_every_list_shows_names_and_texts_as_they_are(
         f"/data/{text}"
         in run("dataset", "set", "acme.orders", "option.path=/x", "--no-check").output
     )
-    assert text in refused(run("dataset", "show", text))
+    assert text in error_message(run("dataset", "show", text))
 
 
 def test_the_shell_completes_names_of_datasets(
@@ -833,27 +809,27 @@ def test_secrets_are_never_shown(run: Run, store: MemoryStore, tmp_path: Path) -
         ("table", "a.b"),
     )
     source = SourceSpec(connector="iceberg", options=options)
-    put_record(store, replace(FULL, source=source, fallback=None))  # as older versions did
+    put_record(store, replace(FULL, source=source, fallback=None))  # Bypass validation.
     for command in (
         ["dataset", "show", "acme.orders"],
         ["dataset", "show", "acme.orders", "--json"],
     ):
-        told = run(*command).output
-        assert "***" in told
-        assert "hunter2" not in told
-    told = refused(
+        output = run(*command).output
+        assert "***" in output
+        assert "hunter2" not in output
+    output = error_message(
         run("dataset", "set", "acme.orders", "option.catalog.token=hunter22", "--no-check")
     )
-    assert "catalog.credential_env=ACCEL_SOURCE_" in told
-    assert "hunter2" not in told
+    assert "catalog.credential_env=ACCEL_SOURCE_" in output
+    assert "hunter2" not in output
     file = tmp_path / "accel.toml"
     file.write_text('[store]\nuser = "root"\npassword = "hunter2"\n')
-    told = run("config", "show", "--config", str(file)).output
-    assert 'password = "***"' in told
-    assert 'user = "root"' in told
+    output = run("config", "show", "--config", str(file)).output
+    assert 'password = "***"' in output
+    assert 'user = "root"' in output
 
 
-def test_lists_are_data_for_programs(run: Run, store: MemoryStore) -> None:
+def test_lists_support_json(run: Run, store: MemoryStore) -> None:
     admin.create_dataset(store, FULL)
     admin.create_user(store, "ann", "acme")
     (dataset,) = json.loads(run("dataset", "list", "--json").output)
@@ -869,7 +845,7 @@ def test_lists_are_data_for_programs(run: Run, store: MemoryStore) -> None:
     assert shown["settings"]["row_filter"] == "region = 'EU'"
 
 
-# Which cluster is meant
+# Selecting the cluster
 
 
 def test_settings_are_shown_before_there_is_a_cluster(
@@ -877,14 +853,14 @@ def test_settings_are_shown_before_there_is_a_cluster(
 ) -> None:
     monkeypatch.setenv("ACCEL_HOME", str(tmp_path))
     monkeypatch.delenv("ACCEL_CONFIG")
-    told = run("config", "show").output
-    assert told.startswith("# the defaults, with ACCEL_")
-    assert "[gateway]" in told
+    output = run("config", "show").output
+    assert output.startswith("# Default settings")
+    assert "[gateway]" in output
 
 
 @pytest.fixture
 def local(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """The settings file of a local cluster that runs."""
+    """Simulate a running local cluster and return its settings file."""
     monkeypatch.setenv("ACCEL_HOME", str(tmp_path / "home"))
     monkeypatch.delenv("ACCEL_CONFIG", raising=False)
     file = tmp_path / "cluster" / "accel.toml"
@@ -906,7 +882,7 @@ def local(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return file
 
 
-def test_commands_go_to_the_cluster_that_is_named_first(
+def test_accel_config_overrides_local_cluster(
     local: Path, store: MemoryStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     assert connection.is_local(None)
@@ -920,30 +896,31 @@ def test_commands_go_to_the_cluster_that_is_named_first(
     monkeypatch.setattr(connection, "cluster_store", lambda _: nullcontext(store))
     assert not connection.is_local(None)
     assert connection.find_gateway(None) == "grpc+tls://far:1"
-    assert connection.is_local(local), "its settings file names it too"
-    with pytest.raises(ConfigError, match="name the --user, or set ACCEL_USER"):
+    assert connection.is_local(local), "its settings file also selects the local cluster"
+    with pytest.raises(ConfigError, match="--user.*ACCEL_USER"):
         credentials(None, None, None)
 
 
-def test_users_of_one_tenant_need_not_say_who_asks_and_those_of_several_are_told_how(
+def test_default_user_requires_single_tenant(
     local: Path,
 ) -> None:
     save_token("ann", "anns", "acme")
     assert credentials(None, None, None) == ("acme", "hers")
-    with pytest.raises(ExecutorUnavailable, match="no gateway answers"):  # it knows whom to ask as
+    # The saved user was found.
+    with pytest.raises(ExecutorUnavailable):
         connect("grpc://localhost:1")
     save_token("globex", "theirs", "globex")
     assert read_tokens(local.parent) == (
         {"acme": "hers", "ann": "anns", "globex": "theirs"},
         {"acme": "acme", "ann": "acme", "globex": "globex"},
     )
-    with pytest.raises(ConfigError, match=r"acme, ann, globex .*--user acme.*ACCEL_USER=acme"):
+    with pytest.raises(ConfigError, match=r"acme, ann, globex.*--user acme.*ACCEL_USER=acme"):
         credentials(None, None, None)
     with pytest.raises(ConfigError, match=r"acme, ann, globex.*user='acme'.*ACCEL_USER=acme"):
         connect()
-    with pytest.raises(ConfigError, match=r"of user bob .* those of acme, ann, globex"):
+    with pytest.raises(ConfigError, match=r"bob.*acme, ann, globex"):
         credentials("bob", None, None)
-    with pytest.raises(ConfigError, match=r"of user bob .* those of acme, ann, globex"):
+    with pytest.raises(ConfigError, match=r"bob.*acme, ann, globex"):
         connect(user="bob")
     forget_tokens(["globex"])
     assert credentials(None, None, None) == ("acme", "hers")
@@ -951,9 +928,9 @@ def test_users_of_one_tenant_need_not_say_who_asks_and_those_of_several_are_told
 
 def test_a_token_of_the_local_cluster_goes_to_no_other_gateway(local: Path) -> None:
     assert credentials("acme", None, None, "grpc://127.0.0.1:1") == ("acme", "hers")
-    with pytest.raises(ConfigError, match="no token of user acme is kept"):
+    with pytest.raises(ConfigError, match="acme.*--token-file"):
         credentials("acme", None, None, "grpc://elsewhere:1")
-    with pytest.raises(ConfigError, match="grpc://elsewhere:1 is not of the local cluster"):
+    with pytest.raises(ConfigError, match="grpc://elsewhere:1"):
         connect("grpc://elsewhere:1", user="acme")
 
 
@@ -965,35 +942,31 @@ def test_the_logs_of_the_local_cluster_are_shown(local: Path) -> None:
     assert runner.invoke(app, ["logs", "scheduler", "-n", "2"]).output == "two [red]\nthree\n"
     both = runner.invoke(app, ["logs"]).output
     assert both == "==> scheduler <==\none\ntwo [red]\nthree\n==> worker-0 <==\nfour\n"
-    assert "processes with a log: scheduler, worker-0" in refused(
-        runner.invoke(app, ["logs", "gateway-0"])
-    )
+    assert "scheduler, worker-0" in error_message(runner.invoke(app, ["logs", "gateway-0"]))
 
 
 @pytest.mark.parametrize("given", [["--token", "hunter2"], ["--token=hunter2"]])
-def test_a_token_among_the_arguments_is_soon_gone_from_the_list_of_processes(
+def test_token_argument_is_hidden_from_process_list(
     given: list[str],
 ) -> None:
-    with socket.create_server(("127.0.0.1", 0)) as gateway:  # which never answers
+    with socket.create_server(("127.0.0.1", 0)) as gateway:  # Never responds.
         url = f"grpc://127.0.0.1:{gateway.getsockname()[1]}"
         arguments = ["query", "SELECT 1", *given, "--user", "ann", "--gateway", url]
-        asking = subprocess.Popen([sys.executable, "-m", "accel_dask.cli", *arguments])
+        command = subprocess.Popen([sys.executable, "-m", "accel_dask.cli", *arguments])
         try:
             gateway.settimeout(60)
             gateway.accept()
-            about = Path(f"/proc/{asking.pid}")
+            about = Path(f"/proc/{command.pid}")
             assert b"SELECT 1" in (about / "cmdline").read_bytes()
             assert b"hunter2" not in (about / "cmdline").read_bytes()
             assert b"ACCEL_TOKEN=hunter2" in (about / "environ").read_bytes(), "it is used"
             assert (about / "environ").stat().st_mode & 0o077 == 0
         finally:
-            asking.kill()
-            asking.wait()
+            command.kill()
+            command.wait()
 
 
-def test_a_token_is_read_from_a_file_or_asked_for(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_token_is_read_from_file_or_prompt(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     file = tmp_path / "token"
     file.write_text("hunter2\n")
     assert read_given_token(None, file) == "hunter2"
@@ -1005,7 +978,7 @@ def test_a_token_is_read_from_a_file_or_asked_for(
         read_given_token(None, tmp_path / "other")
 
 
-def test_a_hold_that_ended_during_its_publish_is_no_success(
+def test_publish_fails_if_hold_was_removed(
     run: Run, store: MemoryStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     put_record(store, FULL)

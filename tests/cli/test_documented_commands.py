@@ -1,4 +1,4 @@
-"""What README, docs and helps tell people to type can be typed."""
+"""Every command in the README, the docs and the help pages parses."""
 
 from __future__ import annotations
 
@@ -20,15 +20,15 @@ SHELL = {"|", "||", "&&", ">", "#", ";"}
 
 
 def leaves(command: Any, path: tuple[str, ...] = ()) -> Iterator[tuple[tuple[str, ...], Any]]:
-    """Each command that does something."""
+    """Yield each command that has no subcommands, with its path."""
     for name, inner in getattr(command, "commands", {}).items():
         yield from leaves(inner, (*path, name))
     if not getattr(command, "commands", None):
         yield path, command
 
 
-def typed_in(text: str) -> list[list[str]]:
-    """The arguments of each `accel-dask ...` in `text`, up to what is the shell's."""
+def commands_in(text: str) -> list[list[str]]:
+    """Return the arguments of each `accel-dask` command in `text`, up to a shell operator."""
     found = []
     for match in COMMAND.finditer(text.replace("\\\n", " ")):
         words = shlex.split(match[1] or match[2], comments=True)
@@ -37,8 +37,8 @@ def typed_in(text: str) -> list[list[str]]:
     return found
 
 
-def refusal(arguments: list[str]) -> str:
-    """Why the command line does not take `arguments`; empty: it does."""
+def parse_error(arguments: list[str]) -> str:
+    """Return the error from parsing `arguments`, or an empty string if they are valid."""
     command = typer.main.get_command(app)
     for _, leaf in leaves(command):
         leaf.callback = lambda **_: None
@@ -49,28 +49,28 @@ def refusal(arguments: list[str]) -> str:
     return ""
 
 
-def is_whole(arguments: list[str]) -> bool:
-    """Texts also name commands without their arguments, and leave some out."""
+def is_complete(arguments: list[str]) -> bool:
+    """Return whether `arguments` is a complete command rather than a mention of one."""
     return not {"...", "--help", "--install-completion"} & set(arguments) and len(arguments) > 2
 
 
 @pytest.mark.parametrize("file", TEXTS, ids=lambda file: file.name)
-def test_commands_in_documents_are_taken(file: Path) -> None:
-    typed = [arguments for arguments in typed_in(file.read_text()) if is_whole(arguments)]
-    assert [told for told in map(refusal, typed) if told] == []
+def test_commands_in_documents_parse(file: Path) -> None:
+    typed = [arguments for arguments in commands_in(file.read_text()) if is_complete(arguments)]
+    assert [error for error in map(parse_error, typed) if error] == []
 
 
 def test_the_readme_has_commands() -> None:
-    """Else the tests above would test nothing."""
-    typed = typed_in((ROOT / "README.md").read_text())
+    """Guards against the other tests passing because no commands were found."""
+    typed = commands_in((ROOT / "README.md").read_text())
     assert ["dataset", "create", "acme.orders", "--parquet", "/data/orders", "--publish"] in typed
 
 
-def test_examples_in_helps_are_taken() -> None:
+def test_help_examples_parse() -> None:
     typed = [
         arguments
         for _, command in leaves(typer.main.get_command(app))
-        for arguments in typed_in(command.epilog or "")
+        for arguments in commands_in(command.epilog or "")
     ]
     assert len(typed) > 20
-    assert [told for told in map(refusal, typed) if told] == []
+    assert [error for error in map(parse_error, typed) if error] == []

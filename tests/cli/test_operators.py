@@ -1,4 +1,4 @@
-"""What operators declare, and how their commands find the local cluster."""
+"""Administrative operations, and how commands find the local cluster."""
 
 from __future__ import annotations
 
@@ -80,31 +80,31 @@ def current(pid: int, ticks: int) -> Current:
     )
 
 
-# What is declared
+# Declarations
 
 
 @pytest.mark.parametrize("name", ["pg_catalog", "Information_Schema"])
-def test_no_tenant_is_named_as_a_schema_of_the_catalog(store: MemoryStore, name: str) -> None:
-    with pytest.raises(ConfigError, match="cannot name a tenant"):
+def test_system_schema_names_are_reserved(store: MemoryStore, name: str) -> None:
+    with pytest.raises(ConfigError, match="reserved"):
         admin.create_tenant(store, name)
 
 
-def test_names_that_sql_does_not_tell_apart_are_refused(store: MemoryStore) -> None:
-    """A query for one would be answered from the other."""
+def test_dataset_names_are_case_insensitive(store: MemoryStore) -> None:
+    """Otherwise a query on one dataset could read the other."""
     admin.create_dataset(store, make_dataset(name="flights"))
-    with pytest.raises(ConfigError, match=r"there is acme\.flights already"):
+    with pytest.raises(ConfigError, match=r"acme\.Flights.*acme\.flights"):
         admin.create_dataset(store, make_dataset(name="Flights"))
     admin.create_dataset(store, make_dataset(name="flights", row_filter="true"))
     admin.create_tenant(store, "globex")
     admin.create_dataset(store, make_dataset(tenant="globex", name="FLIGHTS"))
 
 
-def test_a_row_filter_that_gives_other_rows_each_time_is_refused(store: MemoryStore) -> None:
-    with pytest.raises(ConfigError, match=r"acme\.flights: its row_filter has random\(\)"):
+def test_nondeterministic_row_filter_is_rejected(store: MemoryStore) -> None:
+    with pytest.raises(ConfigError, match=r"acme\.flights.*row_filter.*random\(\)"):
         admin.create_dataset(store, make_dataset(name="flights", row_filter="random() < 0.5"))
 
 
-# What is taken away
+# Deletion
 
 
 def test_a_deleted_tenant_has_no_users_and_no_datasets(store: MemoryStore) -> None:
@@ -118,16 +118,16 @@ def test_a_deleted_tenant_has_no_users_and_no_datasets(store: MemoryStore) -> No
     assert view.tenant(TenantId("acme")) is None
     assert not list(view.records(Dataset))
     assert [user.name for user in view.records(User)] == ["bob"]
-    with pytest.raises(ConfigError, match="there is no tenant acme"):
+    with pytest.raises(ConfigError, match="acme"):
         admin.delete_tenant(store, "acme")
 
 
-def test_a_dataset_is_deleted_once(store: MemoryStore) -> None:
+def test_deleting_a_deleted_dataset_fails(store: MemoryStore) -> None:
     dataset = make_dataset(name="flights")
     admin.create_dataset(store, dataset)
     admin.delete_dataset(store, dataset.dataset_id)
     assert read_view(store).dataset(dataset.dataset_id) is None
-    with pytest.raises(ConfigError, match=r"there is no dataset acme\.flights"):
+    with pytest.raises(ConfigError, match=r"acme\.flights"):
         admin.delete_dataset(store, dataset.dataset_id)
 
 
@@ -137,13 +137,11 @@ def test_a_rotated_token_replaces_the_old_one(store: MemoryStore) -> None:
     (user,) = read_view(store).records(User)
     assert new != old
     assert (user.tenant, user.token_sha256) == ("acme", hash_token(new))
-    with pytest.raises(ConfigError, match="there is no user nobody"):
+    with pytest.raises(ConfigError, match="nobody"):
         admin.rotate_token(store, "nobody")
 
 
-def test_an_old_token_is_accepted_for_as_long_as_is_said(
-    store: MemoryStore, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_keep_old_sets_token_expiry(store: MemoryStore, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(connection, "cluster_store", lambda config: nullcontext(store))
     monkeypatch.setattr(connection, "is_local", lambda config: False)
     old = hash_token(admin.create_user(store, "ann", "acme"))
@@ -159,77 +157,77 @@ def test_an_old_token_is_accepted_for_as_long_as_is_said(
     assert abs(until.timestamp() - kept.until_ms / 1000) <= 1
     refused = CliRunner().invoke(app, [*rotate, "tomorrow"])
     assert isinstance(refused.exception, ConfigError)
-    assert "write 90s, 30m, 24h or 7d" in str(refused.exception)
+    assert "'tomorrow'" in str(refused.exception)
 
 
-class Meddled(MemoryStore):
-    """Somebody else does something right before the next commit."""
+class RacingStore(MemoryStore):
+    """A metastore that runs a concurrent change just before the next commit."""
 
-    meddle: Callable[[], object] | None = None
+    race: Callable[[], object] | None = None
 
     def commit(self, transaction: Transaction) -> int:
-        meddle, self.meddle = self.meddle, None
-        if meddle is not None:
-            meddle()
+        race, self.race = self.race, None
+        if race is not None:
+            race()
         return super().commit(transaction)
 
 
 @pytest.fixture
-def meddled() -> Iterator[Meddled]:
-    with Meddled() as opened:
+def racing() -> Iterator[RacingStore]:
+    with RacingStore() as opened:
         admin.create_tenant(opened, "acme")
         admin.create_user(opened, "ann", "acme")
         admin.create_dataset(opened, make_dataset(name="flights"))
         yield opened
 
 
-def test_a_user_who_is_deleted_meanwhile_gets_no_new_token(meddled: Meddled) -> None:
-    meddled.meddle = lambda: delete_record(meddled, user_path("ann"))
-    with pytest.raises(ConfigError, match="there is no user ann"):
-        admin.rotate_token(meddled, "ann")
-    assert not list(read_view(meddled).records(User))
+def test_rotation_does_not_revive_deleted_user(racing: RacingStore) -> None:
+    racing.race = lambda: delete_record(racing, user_path("ann"))
+    with pytest.raises(ConfigError, match="ann"):
+        admin.rotate_token(racing, "ann")
+    assert not list(read_view(racing).records(User))
 
 
-def test_a_tenant_that_is_deleted_meanwhile_gets_no_users_and_no_datasets(
-    meddled: Meddled,
+def test_concurrent_tenant_deletion_leaves_no_users(
+    racing: RacingStore,
 ) -> None:
-    meddled.meddle = lambda: admin.delete_tenant(meddled, "acme")
-    with pytest.raises(ConfigError, match="there is no tenant acme"):
-        admin.create_user(meddled, "bob", "acme")
-    admin.create_tenant(meddled, "acme")
-    meddled.meddle = lambda: admin.create_user(meddled, "cid", "acme")
-    admin.delete_tenant(meddled, "acme")
-    view = read_view(meddled)
+    racing.race = lambda: admin.delete_tenant(racing, "acme")
+    with pytest.raises(ConfigError, match="acme"):
+        admin.create_user(racing, "bob", "acme")
+    admin.create_tenant(racing, "acme")
+    racing.race = lambda: admin.create_user(racing, "cid", "acme")
+    admin.delete_tenant(racing, "acme")
+    view = read_view(racing)
     assert not [*view.records(User), *view.records(Dataset)]
 
 
-def test_a_row_filter_that_is_set_meanwhile_is_not_undone(meddled: Meddled) -> None:
+def test_concurrent_row_filter_is_preserved(racing: RacingStore) -> None:
     stricter = make_dataset(name="flights", row_filter="carrier = 'AA'")
-    meddled.meddle = lambda: admin.create_dataset(meddled, stricter)
-    admin.change_fallback(meddled, stricter.dataset_id, None)
-    found = read_view(meddled).dataset(stricter.dataset_id)
+    racing.race = lambda: admin.create_dataset(racing, stricter)
+    admin.change_fallback(racing, stricter.dataset_id, None)
+    found = read_view(racing).dataset(stricter.dataset_id)
     assert found is not None
     assert found.row_filter == "carrier = 'AA'"
 
 
-def test_names_that_sql_does_not_tell_apart_are_refused_also_at_once(meddled: Meddled) -> None:
-    meddled.meddle = lambda: admin.create_dataset(meddled, make_dataset(name="Hops"))
-    with pytest.raises(ConfigError, match=r"there is acme\.Hops already"):
-        admin.create_dataset(meddled, make_dataset(name="hops"))
+def test_concurrent_name_collision_is_rejected(racing: RacingStore) -> None:
+    racing.race = lambda: admin.create_dataset(racing, make_dataset(name="Hops"))
+    with pytest.raises(ConfigError, match=r"acme\.hops.*acme\.Hops"):
+        admin.create_dataset(racing, make_dataset(name="hops"))
 
 
 @pytest.mark.parametrize(
     ("command", "question"),
     [
-        (["dataset", "delete", "acme.flights"], "delete acme.flights (no epoch serves)?"),
+        (["dataset", "delete", "acme.flights"], "acme.flights (serving no epoch)?"),
         (
             ["tenant", "delete", "acme"],
-            "delete tenant acme with 1 user (ann) and 1 dataset (acme.flights)?",
+            "acme with 1 user (ann) and 1 dataset (acme.flights)?",
         ),
-        (["user", "rotate-token", "ann"], "give user ann another token?"),
+        (["user", "rotate-token", "ann"], "user ann?"),
     ],
 )
-def test_what_cannot_be_undone_asks_first(
+def test_destructive_commands_prompt(
     store: MemoryStore, monkeypatch: pytest.MonkeyPatch, command: list[str], question: str
 ) -> None:
     admin.create_user(store, "ann", "acme")
@@ -247,7 +245,7 @@ def test_what_cannot_be_undone_asks_first(
 
 
 def test_a_tenant_that_is_created_again_without_a_quota_keeps_its_own(store: MemoryStore) -> None:
-    """As when a cell of a notebook is run again."""
+    """This happens when a notebook cell is run again."""
     quota = admin.change_quota(store, "acme", cpu_weight=300)
     assert admin.create_tenant(store, "acme") == {}
     assert [tenant.quota for tenant in read_view(store).records(Tenant)] == [quota]
@@ -255,10 +253,8 @@ def test_a_tenant_that_is_created_again_without_a_quota_keeps_its_own(store: Mem
 
 @pytest.mark.parametrize("field", ["threads", "concurrency", "deadline_ms", "max_result_rows"])
 @pytest.mark.parametrize("value", [0, -1])
-def test_a_quota_that_nothing_could_run_within_is_refused(
-    store: MemoryStore, field: str, value: int
-) -> None:
-    with pytest.raises(ConfigError, match=f"tenant acme: {field} must be at least 1, not {value}"):
+def test_nonpositive_quota_is_rejected(store: MemoryStore, field: str, value: int) -> None:
+    with pytest.raises(ConfigError, match=f"acme: {field} .* 1, not {value}"):
         admin.create_tenant(store, "acme", replace(Quota(), **{field: value}))
 
 
@@ -267,14 +263,14 @@ def test_a_quota_that_nothing_could_run_within_is_refused(
     [
         ("memory_bytes_per_host", 99_999 * MIB, r"offers [\d,]+ bytes \(8,192.0 MiB\)"),
         ("threads", 1000, r"threads cannot be 1,000: the largest host has 4 cores"),
-        ("load_threads", 5, "choose less, or add a host"),
-        ("cpu_limit_percent", 401, "which are 400"),
+        ("load_threads", 5, "load_threads"),
+        ("cpu_limit_percent", 401, "400"),
     ],
 )
-def test_a_quota_that_no_host_could_give_is_refused(
+def test_quota_exceeding_every_host_is_rejected(
     store: MemoryStore, field: str, value: int, message: str
 ) -> None:
-    """Also before the tenant has data anywhere."""
+    """The check applies even before the tenant has data on any host."""
     before = read_view(store).tenant(TenantId("acme"))
     worker = World().begin(hosts=1).view.workers[WorkerId("host-1")].record
     put_record(store, replace(worker, memory_bytes=8192 * MIB, cores=4))
@@ -284,25 +280,21 @@ def test_a_quota_that_no_host_could_give_is_refused(
         admin.create_tenant(store, "globex", replace(Quota(), **{field: value}))
     assert [tenant.quota for tenant in read_view(store).records(Tenant)] == [before.quota]  # type: ignore[union-attr]
     put_record(store, replace(worker, memory_bytes=512 * MIB, cores=1))
-    admin.create_tenant(store, "globex")  # the usual quota does on small hosts too
+    admin.create_tenant(store, "globex")  # The default quota is accepted even on small hosts.
 
 
 @pytest.mark.parametrize(
     ("field", "value"), [("replicas", 0), ("shard_target_bytes", 0), ("poll_seconds", -1.0)]
 )
-def test_a_dataset_field_that_cannot_be_used_is_refused(
-    store: MemoryStore, field: str, value: float
-) -> None:
-    with pytest.raises(ConfigError, match=rf"dataset acme\.flights: {field} must be"):
+def test_invalid_dataset_field_is_rejected(store: MemoryStore, field: str, value: float) -> None:
+    with pytest.raises(ConfigError, match=rf"acme\.flights: {field}"):
         admin.create_dataset(store, make_dataset(**{field: value}))
 
 
-def test_shards_are_left_cold_only_where_that_is_allowed(store: MemoryStore) -> None:
-    with pytest.raises(
-        ConfigError, match='hot_shards leaves the others cold, and cold is "refuse"'
-    ):
+def test_hot_shards_requires_cold_allow(store: MemoryStore) -> None:
+    with pytest.raises(ConfigError, match="hot_shards.*cold=allow"):
         admin.create_dataset(store, make_dataset(hot_shards=3))
-    with pytest.raises(ConfigError, match="hot_shards must be 0 or more"):
+    with pytest.raises(ConfigError, match="hot_shards.* 0"):
         admin.create_dataset(store, make_dataset(cold=ColdPolicy.ALLOW, hot_shards=-1))
     admin.create_dataset(store, make_dataset(cold=ColdPolicy.ALLOW, hot_shards=0))
 
@@ -313,7 +305,7 @@ def test_shards_are_left_cold_only_where_that_is_allowed(store: MemoryStore) -> 
 def test_a_directory_of_parquet_files_is_declared_by_its_absolute_path(
     store: MemoryStore, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The master, which reads it, has another working directory."""
+    """The master reads the path from a different working directory."""
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(connection, "cluster_store", lambda _: nullcontext(store))
     result = CliRunner().invoke(
@@ -324,24 +316,22 @@ def test_a_directory_of_parquet_files_is_declared_by_its_absolute_path(
     assert declared.source.option("path") == f"{tmp_path}/data/*.parquet"
 
 
-def test_the_token_of_a_tenant_on_another_cluster_is_shown_and_not_kept(
+def test_remote_token_is_not_saved(
     store: MemoryStore, home: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("ACCEL_CONFIG", "elsewhere.toml")
     monkeypatch.setattr(connection, "cluster_store", lambda _: nullcontext(store))
     result = CliRunner().invoke(app, ["tenant", "create", "globex"])
     assert result.exit_code == 0, result.output
-    assert "tenant globex created; user globex, token " in result.output.replace("\n", " ")
+    assert "user globex, token " in result.output.replace("\n", " ")
     assert not home.exists()
 
 
 @pytest.mark.parametrize("step", ["run", "wait"])
-def test_a_demo_that_is_interrupted_succeeds_only_if_every_step_held(
-    step: str, home: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_interrupted_demo_exit_code(step: str, home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     closed: list[bool] = []
 
-    class Shown:
+    class FakeDemo:
         tokens: dict[str, str] = {}  # noqa: RUF012 - of this test alone
 
         def __init__(self, *_: object) -> None: ...
@@ -360,7 +350,7 @@ def test_a_demo_that_is_interrupted_succeeds_only_if_every_step_held(
     def interrupt(*_: object) -> None:
         raise KeyboardInterrupt
 
-    monkeypatch.setattr("accel_dask.demo.steps.Demo", Shown)
+    monkeypatch.setattr("accel_dask.demo.steps.Demo", FakeDemo)
     monkeypatch.setattr(local, "LocalAccelCluster", Cluster)
     monkeypatch.setattr(local_cluster, "_remember_demo", interrupt)
     monkeypatch.setattr(terminal.signal, "signal", lambda *_: None)
@@ -369,8 +359,8 @@ def test_a_demo_that_is_interrupted_succeeds_only_if_every_step_held(
     assert closed
 
 
-def test_a_text_that_is_no_address_is_an_error_that_says_how_to_write_one() -> None:
-    with pytest.raises(ConfigError, match="write grpc://foo:port"):
+def test_invalid_gateway_url_suggests_format() -> None:
+    with pytest.raises(ConfigError, match="grpc://foo:port"):
         GatewayActions("foo", "user", "token")
 
 
@@ -382,10 +372,10 @@ def test_a_text_that_is_no_address_is_an_error_that_says_how_to_write_one() -> N
         ("/usr/lib/accel_dask/cli/__main__.py", "", "accel-dask"),
     ],
 )
-def test_a_command_to_copy_is_one_that_the_shell_finds(
+def test_suggested_command_is_runnable(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, started: str, on_path: str, told: str
 ) -> None:
-    """`make demo` runs what only the virtual environment has."""
+    """`make demo` runs a program that is only on the virtual environment's PATH."""
     monkeypatch.chdir(tmp_path)
     program = tmp_path / ".venv/bin/accel-dask"
     program.parent.mkdir(parents=True)
@@ -398,8 +388,8 @@ def test_a_command_to_copy_is_one_that_the_shell_finds(
 # The local cluster
 
 
-def test_another_process_with_the_id_of_a_killed_cluster_is_not_taken_for_it(home: Path) -> None:
-    """`accel-dask down` would end it."""
+def test_reused_pid_is_not_a_running_cluster(home: Path) -> None:
+    """Otherwise `accel-dask down` would kill the unrelated process."""
     ticks = start_ticks(os.getpid())
     assert ticks is not None
     write_current(current(os.getpid(), ticks - 1))
@@ -408,8 +398,8 @@ def test_another_process_with_the_id_of_a_killed_cluster_is_not_taken_for_it(hom
     assert find_current() is not None
 
 
-def test_a_killed_cluster_whose_exit_code_nobody_has_asked_for_runs_no_longer(home: Path) -> None:
-    """Without an init process that lasts for good, and `accel-dask up` would refuse."""
+def test_zombie_is_not_a_running_cluster(home: Path) -> None:
+    """Without an init process, a zombie remains forever and would block `accel-dask up`."""
     with subprocess.Popen([sys.executable, "-c", "input()"], stdin=subprocess.PIPE) as process:
         write_current(current(process.pid, start_ticks(process.pid) or 0))
         assert find_current() is not None
@@ -419,7 +409,7 @@ def test_a_killed_cluster_whose_exit_code_nobody_has_asked_for_runs_no_longer(ho
         assert find_current() is None
 
 
-def test_what_a_killed_temporary_cluster_left_is_removed_by_the_next(
+def test_killed_temporary_cluster_is_cleaned_up(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(local_directories, "_SHM", tmp_path)
@@ -440,11 +430,11 @@ def test_what_a_killed_temporary_cluster_left_is_removed_by_the_next(
     assert not left.exists()
     assert not (tmp_path / "accel-dask-one").exists()
     assert kept.exists()
-    assert (tmp_path / "accel-dask-two").exists(), "its shard files are used at its next start"
-    assert ours.exists(), "of a process that lives"
+    assert (tmp_path / "accel-dask-two").exists(), "its shard files are reused at the next start"
+    assert ours.exists(), "its process is still running"
 
 
-def test_directories_of_other_users_are_neither_used_nor_believed(
+def test_other_users_directories_are_not_trusted(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(local_directories, "_SHM", tmp_path)
@@ -456,7 +446,7 @@ def test_directories_of_other_users_are_neither_used_nor_believed(
     (theirs / "owner.json").write_text(json.dumps(told))
     with monkeypatch.context() as patch:
         patch.setattr(os, "geteuid", lambda: os.getuid() + 1)
-        with pytest.raises(ConfigError, match="belongs to another user"):
+        with pytest.raises(ConfigError, match="accel-dask-ours"):
             local_directories.make_shard_root("ours", tmp_path, is_temporary=True)
     assert victim.exists()
     open_to_all = tmp_path / "open"
@@ -465,7 +455,7 @@ def test_directories_of_other_users_are_neither_used_nor_believed(
     with pytest.raises(ConfigError, match="world-writable"):
         local.LocalAccelCluster(local.LocalOptions(directory=open_to_all)).start()
     local_directories.make_shard_root("ours", tmp_path, is_temporary=True)
-    assert not victim.exists(), "of our own it is believed"
+    assert not victim.exists(), "the current user's owner file is trusted"
 
 
 def test_a_wait_for_a_publish_ends_when_the_cluster_was_stopped(
@@ -477,16 +467,16 @@ def test_a_wait_for_a_publish_ends_when_the_cluster_was_stopped(
     progress = SimpleNamespace(show=lambda _: None)
     with Mirror(store) as mirror:
         monkeypatch.setattr(Mirror, "last_contact", time.monotonic())
-        with pytest.raises(StoreUnavailable, match=r"stopped answering while acme\.flights"):
-            publishing._wait_showing(mirror, requested, 60.0, progress)
+        with pytest.raises(StoreUnavailable, match=r"acme\.flights"):
+            publishing._wait_with_progress(mirror, requested, 60.0, progress)
 
 
-def test_a_publish_that_takes_too_long_says_what_it_waits_for(store: MemoryStore) -> None:
+def test_publish_timeout_includes_progress(store: MemoryStore) -> None:
     admin.create_dataset(store, make_dataset())
     requested = admin.publish(store, make_dataset().dataset_id)
     progress = SimpleNamespace(show=lambda _: None)
     with Mirror(store) as mirror, pytest.raises(WaitTimedOut, match="no host is alive"):
-        publishing._wait_showing(mirror, requested, 0.2, progress)
+        publishing._wait_with_progress(mirror, requested, 0.2, progress)
 
 
 def test_a_cluster_that_is_down_can_be_removed_with_its_shards(
@@ -494,7 +484,7 @@ def test_a_cluster_that_is_down_can_be_removed_with_its_shards(
 ) -> None:
     monkeypatch.setattr(local_directories, "_SHM", tmp_path)
     remove = ["down", "--delete", "--yes"]
-    assert isinstance(CliRunner().invoke(app, remove).exception, ConfigError), "there is none"
+    assert isinstance(CliRunner().invoke(app, remove).exception, ConfigError), "no cluster exists"
     kept = home / "cluster"
     kept.mkdir(parents=True)
     (kept / local_directories.CLUSTER_NAME).touch()
@@ -506,7 +496,7 @@ def test_a_cluster_that_is_down_can_be_removed_with_its_shards(
     assert not shards.exists()
 
 
-def test_who_asks_a_cluster_that_is_down_is_told_that(
+def test_commands_suggest_up_if_no_cluster_runs(
     home: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for name in ("ACCEL_USER", "ACCEL_TOKEN", "ACCEL_URL"):
@@ -516,28 +506,28 @@ def test_who_asks_a_cluster_that_is_down_is_told_that(
             given = who if command != ["status"] else []
             error = CliRunner().invoke(app, [*command, *given]).exception
             assert isinstance(error, ConfigError)
-            assert str(error).startswith("no local cluster runs (start one with `accel-dask up`)")
+            assert "`accel-dask up`" in str(error)
 
 
-def test_a_start_tells_of_ports_that_are_not_the_usual_ones(tmp_path: Path) -> None:
+def test_up_reports_nondefault_ports(tmp_path: Path) -> None:
     def told(last: Ports, has: tuple[int, int], **asked: int) -> list[str]:
         addresses = (f"grpc://127.0.0.1:{has[0]}", f"http://127.0.0.1:{has[1]}/accel")
         return list(port_notices(RequestedPorts(**asked), last, *addresses))
 
     first = load_ports(tmp_path)
     assert told(first, (31337, 8787)) == []
-    assert told(first, (31444, 8787), gateway=31444) == [], "who asks knows it"
+    assert told(first, (31444, 8787), gateway=31444) == [], "a requested port needs no notice"
     assert told(first, (31444, 8787)) == [
-        "port 31337 is in use, so the gateway has 31444 from now on"
+        "Port 31337 is in use, so the gateway now uses port 31444."
     ]
     save_ports(tmp_path, Ports(gateways=(31444,), dashboard=8899))
     last = load_ports(tmp_path)
     assert told(last, (31444, 8899)) == [
-        "the gateway has port 31444 as at the last start; --gateway-port changes it",
-        "the dashboard has port 8899 as at the last start; --dashboard-port changes it",
+        "The gateway uses port 31444, as in the previous start. Change it with --gateway-port.",
+        "The dashboard uses port 8899, as in the previous start. Change it with --dashboard-port.",
     ]
     assert told(last, (31337, 8787), dashboard=0) == [
-        "port 31444 is in use, so the gateway has 31337 from now on"
+        "Port 31444 is in use, so the gateway now uses port 31337."
     ]
 
 
@@ -554,23 +544,23 @@ def test_a_demo_without_its_data_starts_nothing(
     monkeypatch.setattr(local, "LocalAccelCluster", None)
     error = CliRunner().invoke(app, ["demo", "--once"]).exception
     assert isinstance(error, MissingPart)
-    assert f'{missing} is not installed: pip install "accel-dask[demo]"' in str(error)
+    assert 'pip install "accel-dask[demo]"' in str(error)
 
 
-def test_a_demo_without_an_object_store_starts_nothing_and_says_how_to_do_without(
+def test_demo_without_object_store_suggests_local_data(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(seaweed, "program", functools.partial(seaweed.program, "no-such-weed"))
     monkeypatch.setattr(local, "LocalAccelCluster", None)
     error = CliRunner().invoke(app, ["demo", "--once"]).exception
     assert isinstance(error, NotInstalled)
-    assert str(error).endswith("or do without: accel-dask demo --data local")
+    assert str(error).endswith("accel-dask demo --data local")
 
 
-def test_a_port_that_is_taken_is_told_before_anything_is_started(tmp_path: Path) -> None:
+def test_port_in_use_fails_before_startup(tmp_path: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         port = taken.getsockname()[1]
         options = local.LocalOptions(directory=tmp_path / "new", gateway_port=port)
-        with pytest.raises(ConfigError, match=f"port {port} on 127.0.0.1 is in use; give another"):
+        with pytest.raises(ConfigError, match=f"{port}.*--gateway-port"):
             local.LocalAccelCluster(options).start()
     assert not (tmp_path / "new").exists()

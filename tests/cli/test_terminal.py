@@ -1,4 +1,4 @@
-"""What commands print is what there is: no text of a user's is taken for markup."""
+"""Commands print user-supplied strings literally, never as markup."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def shown(*printed: object) -> str:
 
 
 @pytest.mark.parametrize("text", LOOKS_LIKE_MARKUP)
-def test_texts_are_shown_as_they_are_wherever_they_stand(text: str) -> None:
+def test_markup_is_printed_literally(text: str) -> None:
     table = Table(text, title=text)
     table.add_row(text)
     assert shown(table).count(text) == 3
@@ -38,25 +38,25 @@ def test_texts_are_shown_as_they_are_wherever_they_stand(text: str) -> None:
     assert f"then {text}" in out.getvalue()
 
 
-def test_control_characters_in_data_do_not_command_the_terminal() -> None:
+def test_control_characters_are_escaped() -> None:
     table = Table("\x1b[2Jcolumn")
     table.add_row("a\x1b]0;title\x07b\rc")
     table.add_row(Text("\x9b31m"))
-    told = shown(table)
-    assert not set(told) & {"\x1b", "\x07", "\r", "\x9b"}
-    assert r"\x1b[2Jcolumn" in told
-    assert r"a\x1b]0;title\x07b\x0dc" in told
-    assert r"\x9b31m" in told
+    output = shown(table)
+    assert not set(output) & {"\x1b", "\x07", "\r", "\x9b"}
+    assert r"\x1b[2Jcolumn" in output
+    assert r"a\x1b]0;title\x07b\x0dc" in output
+    assert r"\x9b31m" in output
 
 
-def test_a_long_text_is_not_broken_into_lines() -> None:
-    """Tokens, commands and errors are copied and searched."""
+def test_long_strings_are_not_wrapped() -> None:
+    """Users copy and search tokens, commands and errors."""
     text = "word " * 100
     assert shown(text) == f"{text}\n"
 
 
 @pytest.mark.parametrize("text", LOOKS_LIKE_MARKUP)
-def test_errors_lose_nothing(
+def test_errors_are_printed_literally(
     text: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     def fail() -> None:
@@ -77,11 +77,11 @@ def test_a_usage_error_shows_what_was_typed(text: str) -> None:
 
 
 def test_helps_keep_their_brackets() -> None:
-    told = CliRunner().invoke(main.app, ["suggest", "--help"])
-    assert "[TENANT[.DATASET]]" in told.output
+    output = CliRunner().invoke(main.app, ["suggest", "--help"])
+    assert "[TENANT[.DATASET]]" in output.output
 
 
-def test_colours_are_asked_for_by_style(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_color_is_set_by_style(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("TERM", "xterm")
     monkeypatch.delenv("NO_COLOR", raising=False)
     out = StringIO()
@@ -90,6 +90,6 @@ def test_colours_are_asked_for_by_style(monkeypatch: pytest.MonkeyPatch) -> None
     assert out.getvalue() == "\x1b[31m[red]\x1b[0m\n"
 
 
-def test_there_is_one_kind_of_console() -> None:
+def test_both_consoles_are_plain() -> None:
     assert type(terminal.console) is type(terminal.errors) is PlainConsole
     assert terminal.errors.file is sys.stderr

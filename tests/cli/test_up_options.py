@@ -33,11 +33,11 @@ def up(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Up:
 
     monkeypatch.setenv("ACCEL_HOME", str(tmp_path))
     monkeypatch.setattr(LocalAccelCluster, "start", start)
-    monkeypatch.setattr(LocalAccelCluster, "wait_answered", lambda _: True)
+    monkeypatch.setattr(LocalAccelCluster, "wait_served", lambda _: True)
     monkeypatch.setattr(local_cluster, "until_interrupted", lambda: nullcontext(threading.Event()))
     monkeypatch.setattr(local_cluster, "ignore_interrupts", lambda: None)
     monkeypatch.setattr(local_cluster, "wait_for_signal", lambda _: None)
-    monkeypatch.setattr(local_cluster, "_unanswered", lambda _: [])
+    monkeypatch.setattr(local_cluster, "_serving_errors", lambda _: [])
 
     def run(arguments: str) -> tuple[LocalOptions, str]:
         result = CliRunner().invoke(app, ["up", *arguments.split()], catch_exceptions=False)

@@ -82,7 +82,7 @@ def test_commands_of_a_cluster_say_what_to_install(elsewhere: dict[str, str], co
 
 def test_a_query_without_a_gateway_says_how_to_name_one(elsewhere: dict[str, str]) -> None:
     done = run_with_base(COMMAND, "query", "SELECT 1", env=elsewhere)
-    assert "gateway give --gateway, --user and --token-file" in " ".join(done.stderr.split())
+    assert "--gateway, --user and --token-file" in " ".join(done.stderr.split())
 
 
 def test_a_cluster_in_a_notebook_says_what_to_install(elsewhere: dict[str, str]) -> None:

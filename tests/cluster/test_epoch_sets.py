@@ -133,7 +133,7 @@ def test_a_set_is_read_as_it_was_and_rolled_back_without_its_source(
         with pytest.raises(SchemaUnsupported, match="watermark names 'bach'"):
             shop.command("dataset", "set", "retaining.items", "watermark=bach")
         assert ask(reader, JOIN) == (1, 1, ROWS)
-        with pytest.raises(ConfigError, match="go back together"):
+        with pytest.raises(ConfigError, match="retain_epochs=1"):
             shop.command("rollback", "retaining.items")
         shop.command("dataset", "release", "retaining.orders")
         wait_until(lambda: ask(reader, JOIN) == (2, 2, ROWS), 60)

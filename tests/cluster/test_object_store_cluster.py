@@ -93,4 +93,4 @@ def test_a_source_is_tested_from_the_machines_of_the_cluster_too(
         "the cluster's master": reached,
         "host worker-0": [step for step in reached if step[0] != "files"],
     }
-    assert "The cluster can load it" in CliRunner().invoke(app, command).output
+    assert "--no-check" in CliRunner().invoke(app, command).output

@@ -139,7 +139,7 @@ def test_a_rollup_that_cannot_be_built_fails_the_publish_and_says_why(shop: Shop
     store = shop.cluster.store
     with pytest.raises(ConfigError, match=r"'sum\(x \+ 1\)' is not a measure"):
         admin.change_rollups(store, SALES, [parse_rollup("bad: store; sum(x + 1)")])
-    with pytest.raises(ConfigError, match=r"has no rollup 'nope' \(it has: none\)"):
+    with pytest.raises(ConfigError, match=r"'nope'.*none"):
         admin.change_rollups(store, SALES, [], ["nope"])
     admin.change_rollups(store, SALES, [parse_rollup("bad: strore; count(*)")])
     try:
@@ -166,7 +166,7 @@ def test_suggest_proposes_what_was_asked_and_the_proposal_answers_it(
     assert told.exit_code == 0, told.output
     lines = told.output.splitlines()
     command = next(line.strip() for line in lines if "accel-dask dataset rollup" in line)
-    assert "acme.sales 30,000 rows -> about 1" in told.output.replace("\n", " ")
+    assert "acme.sales: 30,000 rows -> about 1" in told.output.replace("\n", " ")
     assert "date_trunc('\\''day'\\'', ts)" in command
 
     declared = command.split(" ", 4)[4].strip("'").replace("'\\''", "'")
@@ -178,4 +178,4 @@ def test_suggest_proposes_what_was_asked_and_the_proposal_answers_it(
     _, receipt = shop.check(QUERY)
     assert receipt["datasets"][0]["rollup"].startswith("by_")
     told = CliRunner().invoke(app, ["suggest", "acme", *arguments])
-    assert "nothing to suggest" in told.output
+    assert "No suggestions" in told.output

@@ -57,7 +57,7 @@ def test_with_a_token_it_is_asked_of_everybody() -> None:
 
 def test_a_token_is_read_from_its_file(tmp_path: Path) -> None:
     file = tmp_path / "token"
-    with pytest.raises(ConfigError, match="cannot read"):
+    with pytest.raises(ConfigError, match="No such file"):
         read_token(str(file))
     file.write_text("\n")
     with pytest.raises(ConfigError, match="is empty"):

@@ -1,4 +1,4 @@
-"""The certificates by which the parts of a cluster on one machine know each other."""
+"""The TLS certificates of a local cluster."""
 
 from __future__ import annotations
 
@@ -17,13 +17,13 @@ from accel_dask.local.certificates import cluster_certificates
 
 
 def shake_hands(server: TlsFiles, client: TlsFiles | None) -> bytes:
-    """What a server that asks for a certificate says to a client that has `client`'s, or none."""
+    """Perform a mutual TLS handshake and return the server's greeting."""
     serving = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH, cafile=server.ca_file)
     serving.verify_mode = ssl.CERT_REQUIRED
     serving.load_cert_chain(server.cert_file, server.key_file)
-    asking = ssl.create_default_context(cafile=server.ca_file)
+    connecting = ssl.create_default_context(cafile=server.ca_file)
     if client is not None:
-        asking.load_cert_chain(client.cert_file, client.key_file)
+        connecting.load_cert_chain(client.cert_file, client.key_file)
     ours, theirs = socket.socketpair()
     ours.settimeout(10)
     theirs.settimeout(10)
@@ -38,13 +38,13 @@ def shake_hands(server: TlsFiles, client: TlsFiles | None) -> bytes:
     thread = threading.Thread(target=serve)
     thread.start()
     try:
-        with asking.wrap_socket(ours, server_hostname="127.0.0.1") as connection:
+        with connecting.wrap_socket(ours, server_hostname="127.0.0.1") as connection:
             return connection.recv(100)
     finally:
         thread.join(10)
 
 
-def test_who_has_the_clusters_certificate_is_let_in_and_nobody_else(tmp_path: Path) -> None:
+def test_only_cluster_certificate_is_accepted(tmp_path: Path) -> None:
     cluster = cluster_certificates(tmp_path / "cluster")
     other = cluster_certificates(tmp_path / "other")
     assert shake_hands(cluster, cluster) == b"welcome"
@@ -53,7 +53,7 @@ def test_who_has_the_clusters_certificate_is_let_in_and_nobody_else(tmp_path: Pa
             assert shake_hands(cluster, stranger) == b"welcome"
 
 
-def test_they_are_the_owners_alone_and_no_other_can_be_signed(tmp_path: Path) -> None:
+def test_files_are_private_and_ca_key_is_discarded(tmp_path: Path) -> None:
     cluster_certificates(tmp_path / "tls")
     assert (tmp_path / "tls").stat().st_mode & 0o777 == 0o700
     files = sorted((tmp_path / "tls").iterdir())
@@ -61,7 +61,7 @@ def test_they_are_the_owners_alone_and_no_other_can_be_signed(tmp_path: Path) ->
     assert {file.stat().st_mode & 0o777 for file in files} == {0o600}
 
 
-def test_a_later_start_finds_them_and_renews_them_in_time(
+def test_certificates_are_reused_until_near_expiry(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     key = Path(cluster_certificates(tmp_path / "tls").key_file)
@@ -76,11 +76,11 @@ def test_a_later_start_finds_them_and_renews_them_in_time(
     assert key.read_bytes() != first
 
 
-def test_a_directory_that_others_may_enter_is_refused(tmp_path: Path) -> None:
+def test_accessible_directory_is_rejected(tmp_path: Path) -> None:
     cluster_certificates(tmp_path / "tls")
     (tmp_path / "tls").chmod(0o750)
-    with pytest.raises(ConfigError, match="its owner alone may enter"):
+    with pytest.raises(ConfigError, match="Remove it"):
         cluster_certificates(tmp_path / "tls")
     (tmp_path / "link").symlink_to(tmp_path / "tls")
-    with pytest.raises(ConfigError, match="its owner alone may enter"):
+    with pytest.raises(ConfigError, match="Remove it"):
         cluster_certificates(tmp_path / "link")

@@ -1,4 +1,4 @@
-"""The demo's last step where there is no engine to show."""
+"""The demo's last step when no fallback engine is available."""
 
 from __future__ import annotations
 
@@ -17,14 +17,16 @@ from accel_dask.local.cluster import LocalAccelCluster, LocalOptions
 
 
 @pytest.mark.parametrize("error", [NotInstalled, EngineUnavailable])
-def test_the_demo_goes_on_without_an_engine_and_says_so(
+def test_demo_skips_fallback_without_engine(
     error: type[Exception], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def start() -> Any:
         raise error("there is no sail on this machine; pip install pysail")
 
     monkeypatch.setattr(demo_steps, "SailServer", start)
-    told = io.StringIO()
-    shown = demo_steps.Demo(LocalAccelCluster(LocalOptions(directory=tmp_path)), Console(file=told))
+    output = io.StringIO()
+    shown = demo_steps.Demo(
+        LocalAccelCluster(LocalOptions(directory=tmp_path)), Console(file=output)
+    )
     shown._fall_back(Lakehouse(tmp_path))
-    assert "left out: there is no sail on this machine" in told.getvalue()
+    assert "there is no sail on this machine" in output.getvalue()

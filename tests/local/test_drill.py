@@ -1,4 +1,4 @@
-"""The noisy neighbour's drill on a real cluster, small."""
+"""A small noisy-neighbor drill on a real cluster."""
 
 from __future__ import annotations
 
@@ -38,34 +38,30 @@ def tenants(cluster: LocalAccelCluster) -> set[str]:
     return {name for name in (VICTIM, NOISY) if view.tenant(TenantId(name)) is not None}
 
 
-def test_a_drill_measures_the_victim_beside_attacks_and_leaves_nothing(
-    cluster: LocalAccelCluster, tmp_path: Path
-) -> None:
-    figures = tmp_path / "drill.json"
+def test_drill_measures_attacks_and_cleans_up(cluster: LocalAccelCluster, tmp_path: Path) -> None:
+    json_file = tmp_path / "drill.json"
     console = Console(width=140, record=True, file=StringIO())
     target = Target(store=cluster.store, mirror=cluster.mirror, dask=cluster.settings.dask)
     plan = Plan(attacks=ATTACKS, seconds=1.0, rate=10.0)
     with DrillSite(target, rows=ROWS, directory=tmp_path / "data") as site:
         assert tenants(cluster) == {VICTIM, NOISY}
-        show_drill(site, plan, console, json_file=figures)
-    told = json.loads(figures.read_text())
-    assert [one["attack"] for one in told["measured"]] == [None, *ATTACKS]
-    for one in told["measured"]:
+        show_drill(site, plan, console, json_file=json_file)
+    data = json.loads(json_file.read_text())
+    assert [one["attack"] for one in data["measured"]] == [None, *ATTACKS]
+    for one in data["measured"]:
         assert one["victim"]["failures"] == {}
         assert one["victim"]["answered"] >= 3
         assert {"gateway", "victim's executor", "host agent"} <= one["processes"].keys()
-    by_attack = {one["attack"]: one for one in told["measured"]}
+    by_attack = {one["attack"]: one for one in data["measured"]}
     assert by_attack["heavy"]["noisy_kept"] > 0
     assert by_attack["flood"]["noisy"]["answered"] > 0
     assert by_attack["refresh"]["refreshes"] > 0
-    assert "beside refresh" in console.export_text()
+    assert "during refresh" in console.export_text()
     assert tenants(cluster) == set()
     assert list((tmp_path / "data").iterdir()) == []
 
 
-def test_an_interrupted_drill_takes_its_tenants_away(
-    cluster: LocalAccelCluster, tmp_path: Path
-) -> None:
+def test_interrupted_drill_removes_its_tenants(cluster: LocalAccelCluster, tmp_path: Path) -> None:
     command = [sys.executable, "-m", "accel_dask.cli", "drill", "noisy-neighbour"]
     environ = os.environ | {"ACCEL_CONFIG": str(cluster.directory / "accel.toml")}
     with subprocess.Popen(
@@ -78,7 +74,7 @@ def test_an_interrupted_drill_takes_its_tenants_away(
         assert drill.stdout is not None
         lines = iter(drill.stdout.readline, "")
         assert any("tenant drill_noisy" in line for line in lines)
-        drill.send_signal(signal.SIGTERM)  # as Ctrl-C, which a shell may have it ignore
+        drill.send_signal(signal.SIGTERM)  # A shell may have set SIGINT to be ignored.
         output = drill.communicate(timeout=60)[0]
     assert drill.returncode == 130, output
     assert tenants(cluster) == set()

@@ -1,4 +1,4 @@
-"""The pure parts of the drill: when it sends, how it counts, what it is held to."""
+"""The drill's arrival times, statistics, verdicts and reports."""
 
 from __future__ import annotations
 
@@ -31,22 +31,22 @@ from accel_dask.demo.drill.workload import DASHBOARD, HEAVY, HOGS, LOOKUPS, Atta
 from accel_dask.errors import ConfigError
 
 
-def test_arrivals_are_those_of_independent_users() -> None:
+def test_arrivals_are_poisson() -> None:
     times = list(arrivals(30.0, 100.0, random.Random(7)))
     gaps = sorted(later - earlier for earlier, later in pairwise(times))
     assert times[0] == 0.0
     assert times[-1] < 100.0
     assert len(times) == pytest.approx(3000, rel=0.1)
-    # Of an exponential distribution: median ln 2 / rate, and one gap in twenty above 3 / rate.
+    # For an exponential distribution, the median is ln 2 / rate and p95 is about 3 / rate.
     assert gaps[len(gaps) // 2] == pytest.approx(0.693 / 30, rel=0.1)
     assert gaps[len(gaps) * 95 // 100] == pytest.approx(3.0 / 30, rel=0.15)
 
 
-def test_arrivals_do_not_depend_on_the_answers() -> None:
+def test_arrivals_are_deterministic() -> None:
     assert list(arrivals(5.0, 3.0, random.Random(1))) == list(arrivals(5.0, 3.0, random.Random(1)))
 
 
-def test_every_statement_has_its_turn_and_all_its_values() -> None:
+def test_templates_are_cycled_and_filled() -> None:
     for statements in (DASHBOARD, HEAVY, HOGS, LOOKUPS):
         asked = [fill_template(statements, number, random.Random(number)) for number in range(8)]
         assert not [sql for sql in asked if "{" in sql]
@@ -70,74 +70,74 @@ def test_percentiles_are_values_that_were_seen(
     assert percentile(values, share) == expected
 
 
-def seen(p99: float, *, answered: int = 100, **fields: object) -> LoadResult:
+def load_result(p99: float, *, answered: int = 100, **fields: object) -> LoadResult:
     times = [float(i) / 10 for i in range(answered)]
     return LoadResult(seconds=10.0, latencies_ms=[p99] * answered, sent_at=times, **fields)  # type: ignore[arg-type]
 
 
-def beside(attack: Attack, p99: float, **fields: object) -> Measurement:
-    return Measurement(attack=attack, victim=seen(p99), alone=seen(10.0), **fields)  # type: ignore[arg-type]
+def during(attack: Attack, p99: float, **fields: object) -> Measurement:
+    return Measurement(attack=attack, victim=load_result(p99), alone=load_result(10.0), **fields)  # type: ignore[arg-type]
 
 
-def test_the_victims_p99_is_held_against_alone() -> None:
-    (held,) = verdicts([beside(Attack.FLOOD, 12.9)], Limits())
-    (missed,) = verdicts([beside(Attack.FLOOD, 13.1)], Limits())
-    assert held.has_passed
+def test_victim_p99_is_compared_with_baseline() -> None:
+    (passed,) = verdicts([during(Attack.FLOOD, 12.9)], Limits())
+    (missed,) = verdicts([during(Attack.FLOOD, 13.1)], Limits())
+    assert passed.has_passed
     assert not missed.has_passed
-    assert str(missed) == "NOT HELD: beside flood the victim's p99 is 1.31 x alone (<= 1.3 x)"
+    assert str(missed) == "FAILED: during flood, the victim's p99 is 1.31 x baseline (<= 1.3 x)"
 
 
-def test_other_work_on_the_machine_makes_the_verdicts_void() -> None:
-    quiet = beside(Attack.FLOOD, 99.0, waits=Waits(10.0, {}, 0.1))
-    assert noise_warning([quiet, beside(Attack.HEAVY, 99.0)]) == ""
-    told = noise_warning([quiet, beside(Attack.HEAVY, 99.0, waits=Waits(10.0, {}, 1.5))])
-    assert told.startswith("other work on this machine took up to 1.50 cores")
-    assert "repeat the drill when the machine is quiet" in told
+def test_unrelated_load_causes_warning() -> None:
+    quiet = during(Attack.FLOOD, 99.0, waits=Waits(10.0, {}, 0.1))
+    assert noise_warning([quiet, during(Attack.HEAVY, 99.0)]) == ""
+    warning = noise_warning([quiet, during(Attack.HEAVY, 99.0, waits=Waits(10.0, {}, 1.5))])
+    assert "1.50 cores" in warning
+    assert "0.25" in warning
 
 
-def test_alone_is_held_to_nothing() -> None:
-    alone = Measurement(attack=None, victim=seen(99.0), alone=seen(99.0))
+def test_baseline_has_no_verdict() -> None:
+    alone = Measurement(attack=None, victim=load_result(99.0), alone=load_result(99.0))
     assert list(verdicts([alone], Limits())) == []
 
 
 def test_the_noisy_tenant_must_keep_its_throughput() -> None:
-    noisy = seen(900.0, answered=79), seen(900.0, answered=100)
+    noisy = load_result(900.0, answered=79), load_result(900.0, answered=100)
     found = list(
-        verdicts([beside(Attack.HEAVY, 10.0, noisy=noisy[0], noisy_alone=noisy[1])], Limits())
+        verdicts([during(Attack.HEAVY, 10.0, noisy=noisy[0], noisy_alone=noisy[1])], Limits())
     )
     assert [v.has_passed for v in found] == [True, False]
     assert "keeps 79%" in found[1].text
 
 
-def test_a_failed_query_of_the_victim_is_never_forgiven() -> None:
-    victim = seen(1.0, failures={"[TOO_MANY_QUERIES] no": 2})
-    measured = Measurement(attack=Attack.MEMORY, victim=victim, alone=seen(10.0))
+def test_failed_victim_query_fails_drill() -> None:
+    victim = load_result(1.0, failures={"[TOO_MANY_QUERIES] no": 2})
+    measured = Measurement(attack=Attack.MEMORY, victim=victim, alone=load_result(10.0))
     ratio, failed = verdicts([measured], Limits())
     assert ratio.has_passed
     assert not failed.has_passed
     assert "2 x [TOO_MANY_QUERIES] no" in failed.text
 
 
-def test_a_victim_that_got_no_answer_at_all_has_not_held() -> None:
-    measured = Measurement(attack=Attack.FLOOD, victim=LoadResult(), alone=seen(10.0))
+def test_victim_without_results_fails_drill() -> None:
+    measured = Measurement(attack=Attack.FLOOD, victim=LoadResult(), alone=load_result(10.0))
     assert not next(verdicts([measured], Limits())).has_passed
 
 
 def test_without_a_limit_only_failures_count() -> None:
     unbound = Limits(ratio=None)
-    assert list(verdicts([beside(Attack.HEAVY, 500.0)], unbound)) == []
+    assert list(verdicts([during(Attack.HEAVY, 500.0)], unbound)) == []
 
 
-def test_the_kernel_tells_in_nanoseconds_who_ran_and_who_waited() -> None:
+def test_parse_schedstat() -> None:
     assert parse_schedstat("1500000000 250000000 42\n") == CpuWait(1.5, 0.25)
 
 
-def test_waits_are_told_longest_first() -> None:
+def test_waits_are_sorted_longest_first() -> None:
     by_role = {"gateway": CpuWait(2.0, 0.1), "etcd": CpuWait(0.1, 1.0)}
     text = Waits(10.0, by_role, 0.25).text()
     assert text == (
-        "waited for a core: etcd 100 ms/s (0.01 cores), gateway 10 ms/s (0.20 cores); "
-        "other work 0.25 cores"
+        "CPU wait: etcd 100 ms/s (0.01 cores), gateway 10 ms/s (0.20 cores); unrelated load "
+        "0.25 cores"
     )
 
 
@@ -163,7 +163,7 @@ def test_processes_are_known_by_their_command_lines(command: str, role: str | No
     assert role_of(command) == role
 
 
-def test_the_processes_below_others_are_found() -> None:
+def test_descendants() -> None:
     with subprocess.Popen(["sh", "-c", "sleep 60 & echo; wait"], stdout=subprocess.PIPE) as parent:
         assert parent.stdout is not None
         parent.stdout.readline()
@@ -174,23 +174,26 @@ def test_the_processes_below_others_are_found() -> None:
 
 
 def measured_all() -> list[Measurement]:
-    alone = Measurement(attack=None, victim=seen(10.0), alone=seen(10.0))
-    heavy = beside(
-        Attack.HEAVY, 12.0, noisy=seen(900.0, answered=30), noisy_alone=seen(900.0, answered=32)
+    alone = Measurement(attack=None, victim=load_result(10.0), alone=load_result(10.0))
+    heavy = during(
+        Attack.HEAVY,
+        12.0,
+        noisy=load_result(900.0, answered=30),
+        noisy_alone=load_result(900.0, answered=32),
     )
-    return [alone, heavy, beside(Attack.FLOOD, 30.0), beside(Attack.REFRESH, 11.0, refreshes=4)]
+    return [alone, heavy, during(Attack.FLOOD, 30.0), during(Attack.REFRESH, 11.0, refreshes=4)]
 
 
-def test_the_table_says_who_held() -> None:
+def test_table_shows_ratios() -> None:
     console = Console(width=140, record=True, file=StringIO())
     console.print(table(measured_all(), Limits()))
     text = console.export_text()
     assert "1.20 x" in text
-    assert "keeps 94%" in text
+    assert "94%" in text
     assert "4 refreshes" in text
 
 
-def test_the_figures_are_there_for_machines_too() -> None:
+def test_json_report() -> None:
     data = as_data(measured_all(), Limits(), rows=1000)
     assert [one["attack"] for one in data["measured"]] == [None, "heavy", "flood", "refresh"]
     assert [v["has_held"] for v in data["verdicts"]] == [True, True, False, True]

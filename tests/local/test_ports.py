@@ -1,4 +1,4 @@
-"""A cluster's ports are its own from before its processes listen until it ends."""
+"""A cluster reserves its ports from before its processes listen until it stops."""
 
 from __future__ import annotations
 
@@ -14,22 +14,22 @@ from accel_dask.errors import ConfigError
 from accel_dask.local.ports import Ports, RequestedPorts, ReservedPorts
 
 
-def test_two_clusters_that_start_at_once_never_want_one_port() -> None:
+def test_reserved_port_cannot_be_reserved_again() -> None:
     first, second = ReservedPorts(), ReservedPorts()
-    usual = first.reserve_any()  # nobody listens there yet
-    with pytest.raises(ConfigError, match=f"port {usual} on 127.0.0.1 is in use"):
+    usual = first.reserve_any()  # Nothing listens on the port yet.
+    with pytest.raises(ConfigError, match=f"{usual} on 127.0.0.1"):
         second.reserve(usual)
     first.close()
     assert second.reserve(usual) == usual
     second.close()
 
 
-def test_our_servers_listen_on_reserved_ports_and_others_get_none_of_them() -> None:
+def test_only_cluster_servers_can_bind_reserved_port() -> None:
     ports = ReservedPorts()
     port = ports.reserve_any()
     with flight.FlightServerBase(f"grpc://127.0.0.1:{port}") as gateway:
         assert gateway.port == port
-        with pytest.raises(ConfigError, match="is in use"):
+        with pytest.raises(ConfigError, match="--gateway-port"):
             ReservedPorts().reserve(port)
     (scheduler,) = bind_sockets(port, "127.0.0.1")
     scheduler.close()
@@ -39,7 +39,7 @@ def test_our_servers_listen_on_reserved_ports_and_others_get_none_of_them() -> N
 
 
 def test_a_port_of_a_cluster_that_has_just_ended_is_free_for_the_next_start() -> None:
-    """Though connections that its server closed are remembered for a minute."""
+    """The port is free although its closed connections are still in TIME_WAIT."""
     with socket.create_server(("127.0.0.1", 0)) as server:
         port = server.getsockname()[1]
         with socket.create_connection(("127.0.0.1", port)) as client:
@@ -52,7 +52,7 @@ def test_a_port_of_a_cluster_that_has_just_ended_is_free_for_the_next_start() ->
 
 
 def test_a_cluster_has_the_ports_of_its_last_start() -> None:
-    """Clients find it again, whether its usual ports were free at the first start or not."""
+    """The addresses stay the same, whether or not the default ports were free at the first start."""
     gateway, other, dashboard, scheduler = free_ports(4)
     first = started(Ports(), RequestedPorts(gateway=gateway), gateways=2)
     assert first.gateways[0] == gateway
@@ -64,7 +64,7 @@ def test_a_cluster_has_the_ports_of_its_last_start() -> None:
     assert len(set(more.gateways)) == 3
 
 
-def test_a_port_of_the_last_start_is_given_up_if_it_is_taken_and_nobody_asked_for_it() -> None:
+def test_unrequested_port_is_replaced_if_in_use() -> None:
     gateway, dashboard, scheduler = free_ports(3)
     last = Ports(gateways=(gateway,), dashboard=dashboard, scheduler=scheduler)
     with socket.create_server(("127.0.0.1", gateway)):
@@ -72,16 +72,16 @@ def test_a_port_of_the_last_start_is_given_up_if_it_is_taken_and_nobody_asked_fo
         assert now.gateways != last.gateways
         assert (now.dashboard, now.scheduler) == (dashboard, scheduler)
         was_asked = replace(last, asked=RequestedPorts(gateway=gateway))
-        with pytest.raises(ConfigError, match=f"port {gateway} on 127.0.0.1 is in use"):
+        with pytest.raises(ConfigError, match=f"{gateway} on 127.0.0.1"):
             started(was_asked)
         assert started(was_asked, RequestedPorts(gateway=0)).asked == RequestedPorts(), (
-            "any will do"
+            "port 0 clears the saved request"
         )
-    assert started(now) == now, "it does not go back"
+    assert started(now) == now, "the new port is kept"
 
 
 def started(last: Ports, asked: RequestedPorts | None = None, gateways: int = 1) -> Ports:
-    """The ports that a start comes to."""
+    """Return the ports that a start would choose."""
     with closing(ReservedPorts()) as reserved:
         return reserved.reserve_all(asked or RequestedPorts(), last, gateways)
 

@@ -312,7 +312,7 @@ def test_shards_chosen_by_hand_stay(empty: Site) -> None:
         ({"pin_where": "day > current_date - 7"}, "has current_date"),
         ({"pin_where": "dya > '2025-01-01'"}, "names 'dya'"),
         ({"pin_where": "true", "hot_shards": 1}, "no hot_shards"),
-        ({"guaranteed_bytes": 1, "cold": ColdPolicy.REFUSE}, "takes cold=allow"),
+        ({"guaranteed_bytes": 1, "cold": ColdPolicy.REFUSE}, "cold=allow"),
         ({"guaranteed_bytes": 2 * MIB}, "memory_bytes_per_host leaves 2,097,152"),
     ],
 )

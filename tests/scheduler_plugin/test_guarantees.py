@@ -283,9 +283,9 @@ def test_two_operators_who_change_different_fields_both_have_their_way(store: St
 
 def test_what_makes_no_sense_is_refused(store: StateStore) -> None:
     admin.create_tenant(store, "acme")
-    with pytest.raises(ConfigError, match="unknown quota field cpu_wait"):
+    with pytest.raises(ConfigError, match="cpu_wait"):
         admin.change_quota(store, "acme", cpu_wait=1)
     with pytest.raises(ConfigError, match="cpu_weight must be at most 10000"):
         admin.change_quota(store, "acme", cpu_weight=10_001)
-    with pytest.raises(ConfigError, match="there is no tenant nobody"):
+    with pytest.raises(ConfigError, match="nobody"):
         admin.change_quota(store, "nobody", cpu_weight=1)

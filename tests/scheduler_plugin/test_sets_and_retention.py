@@ -343,7 +343,7 @@ def test_as_few_retained_epochs_give_way_as_a_publish_needs_and_none_in_vain() -
     ],
 )
 def test_what_cannot_be_kept_is_not_declared(change: dict[str, object]) -> None:
-    with pytest.raises(ConfigError, match=r"retain|cannot name a set"):
+    with pytest.raises(ConfigError, match=r"retain|set name"):
         check_dataset(World().begin().view, replace(ALONE, **change))
 
 

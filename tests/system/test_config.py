@@ -40,7 +40,7 @@ def test_the_environment_overrides_the_file(tmp_path: Path) -> None:
         ("[stroe]\n", "stroe"),
         ("[store]\nendpoint = 1\n", "endpoint"),
         ('[gateway]\nport = "high"\n', "port"),
-        ("[store\n", "cannot read"),
+        ("[store\n", "Cannot read"),
     ],
 )
 def test_a_bad_setting_is_named(tmp_path: Path, text: str, named: str) -> None:

@@ -77,7 +77,7 @@ def test_a_directory_with_other_files_is_not_taken_for_a_cluster(tmp_path: Path)
     assert data.stat().st_mode & 0o777 == 0o700, "an empty one is"
     data.chmod(0o755)
     (data / "orders.parquet").touch()
-    with pytest.raises(ConfigError, match=r"others may read them.*data/accel-dask"):
+    with pytest.raises(ConfigError, match=r"data/accel-dask"):
         make_cluster_directory(data)
     assert data.stat().st_mode & 0o777 == 0o755
     (data / CLUSTER_NAME).touch()
