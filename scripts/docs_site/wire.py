@@ -92,7 +92,7 @@ def gateway_metrics() -> list[Any]:
     admission: Any = SimpleNamespace(loads=list, shed=dict)
     fallback: Any = SimpleNamespace(engines=list)
     found = code.Metrics(admission, fallback)
-    identity = code.Identity(user="ann", tenant=code.TenantId("acme"))
+    identity = code.Principal(user="ann", tenant=code.TenantId("acme"))
     found.observe(identity, code.Receipt(
         query_id="", tenant="acme", user="ann", sql="", outcome="OK", reason="",
     ))  # fmt: skip

@@ -897,7 +897,7 @@ def test_accel_config_overrides_local_cluster(
     assert not connection.is_local(None)
     assert connection.find_gateway(None) == "grpc+tls://far:1"
     assert connection.is_local(local), "its settings file also selects the local cluster"
-    with pytest.raises(ConfigError, match="--user.*ACCEL_USER"):
+    with pytest.raises(ConfigError, match=r"--user.*ACCEL_USER"):
         credentials(None, None, None)
 
 
@@ -928,7 +928,7 @@ def test_default_user_requires_single_tenant(
 
 def test_a_token_of_the_local_cluster_goes_to_no_other_gateway(local: Path) -> None:
     assert credentials("acme", None, None, "grpc://127.0.0.1:1") == ("acme", "hers")
-    with pytest.raises(ConfigError, match="acme.*--token-file"):
+    with pytest.raises(ConfigError, match=r"acme.*--token-file"):
         credentials("acme", None, None, "grpc://elsewhere:1")
     with pytest.raises(ConfigError, match="grpc://elsewhere:1"):
         connect("grpc://elsewhere:1", user="acme")

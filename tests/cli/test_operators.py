@@ -292,9 +292,9 @@ def test_invalid_dataset_field_is_rejected(store: MemoryStore, field: str, value
 
 
 def test_hot_shards_requires_cold_allow(store: MemoryStore) -> None:
-    with pytest.raises(ConfigError, match="hot_shards.*cold=allow"):
+    with pytest.raises(ConfigError, match=r"hot_shards.*cold=allow"):
         admin.create_dataset(store, make_dataset(hot_shards=3))
-    with pytest.raises(ConfigError, match="hot_shards.* 0"):
+    with pytest.raises(ConfigError, match=r"hot_shards.* 0"):
         admin.create_dataset(store, make_dataset(cold=ColdPolicy.ALLOW, hot_shards=-1))
     admin.create_dataset(store, make_dataset(cold=ColdPolicy.ALLOW, hot_shards=0))
 
@@ -544,6 +544,7 @@ def test_a_demo_without_its_data_starts_nothing(
     monkeypatch.setattr(local, "LocalAccelCluster", None)
     error = CliRunner().invoke(app, ["demo", "--once"]).exception
     assert isinstance(error, MissingPart)
+    assert missing in str(error)
     assert 'pip install "accel-dask[demo]"' in str(error)
 
 

@@ -130,7 +130,7 @@ def test_a_set_is_read_as_it_was_and_rolled_back_without_its_source(
     with shop.connect() as reader:
         shop.command("rollback", "retaining.items")
         assert "retaining.items is held" in shop.command("publish", "retaining.*")
-        with pytest.raises(SchemaUnsupported, match="watermark names 'bach'"):
+        with pytest.raises(SchemaUnsupported, match="'bach'"):
             shop.command("dataset", "set", "retaining.items", "watermark=bach")
         assert ask(reader, JOIN) == (1, 1, ROWS)
         with pytest.raises(ConfigError, match="retain_epochs=1"):

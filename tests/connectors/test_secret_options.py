@@ -105,7 +105,7 @@ def test_the_source_gets_what_the_options_name(
 def test_a_secret_that_is_not_there_is_told_by_name(tmp_path: Path) -> None:
     with pytest.raises(ConfigError, match="has no ACCEL_SOURCE_TOKEN, which"):
         with_secrets(with_options(("catalog.token_env", "ACCEL_SOURCE_TOKEN")), {})
-    with pytest.raises(ConfigError, match="catalog.*No such file"):
+    with pytest.raises(ConfigError, match=r"catalog.*No such file"):
         with_secrets(with_options(("catalog.token_file", str(tmp_path / "none"))), {})
 
 

@@ -74,7 +74,7 @@ def test_why_there_is_no_connection_is_told(
         ask(secured.url.replace("127.0.0.1", "localhost"), certificates.path("ca.pem"))
     with pytest.raises(ConfigError, match="has no certificate in PEM form"):
         ask(secured.url, certificates.path("server.key"))
-    with pytest.raises(ConfigError, match="tls_ca_file.*No such file"):
+    with pytest.raises(ConfigError, match=r"tls_ca_file.*No such file"):
         ask(secured.url, certificates.path("nowhere.pem"))
     with pytest.raises(ExecutorUnavailable, match="no gateway answers"):
         ask("grpc+tls://127.0.0.1:1", certificates.path("ca.pem"))

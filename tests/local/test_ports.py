@@ -52,7 +52,7 @@ def test_a_port_of_a_cluster_that_has_just_ended_is_free_for_the_next_start() ->
 
 
 def test_a_cluster_has_the_ports_of_its_last_start() -> None:
-    """The addresses stay the same, whether or not the default ports were free at the first start."""
+    """The addresses stay the same, even if the default ports were taken at the first start."""
     gateway, other, dashboard, scheduler = free_ports(4)
     first = started(Ports(), RequestedPorts(gateway=gateway), gateways=2)
     assert first.gateways[0] == gateway

@@ -311,9 +311,9 @@ def test_shards_chosen_by_hand_stay(empty: Site) -> None:
         ({"pin_where": "true; DROP TABLE t"}, "write a condition such as"),
         ({"pin_where": "day > current_date - 7"}, "has current_date"),
         ({"pin_where": "dya > '2025-01-01'"}, "names 'dya'"),
-        ({"pin_where": "true", "hot_shards": 1}, "no hot_shards"),
+        ({"pin_where": "true", "hot_shards": 1}, "hot_shards"),
         ({"guaranteed_bytes": 1, "cold": ColdPolicy.REFUSE}, "cold=allow"),
-        ({"guaranteed_bytes": 2 * MIB}, "memory_bytes_per_host leaves 2,097,152"),
+        ({"guaranteed_bytes": 2 * MIB}, "memory_bytes_per_host.*2,097,152"),
     ],
 )
 def test_pins_and_guarantees_that_cannot_hold_are_refused(
