@@ -1,4 +1,4 @@
-"""A whole cluster on a machine or a store that is too busy for it: slower, and never stuck."""
+"""On an overloaded machine or with a slow metastore, a cluster slows down but never hangs."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ PUBLISHES = int(os.environ.get("ACCEL_CHAOS_PUBLISHES", "300"))
 
 
 class SlowEtcd(EmbeddedEtcd):
-    """Answers 300 ms late, as one whose disk takes so long: a proxy stands for the disk."""
+    """An etcd whose responses a proxy delays by 300 ms, to simulate a slow disk."""
 
     _proxies: tuple[FaultyProxy, ...] = ()
 
@@ -54,12 +54,12 @@ class SlowEtcd(EmbeddedEtcd):
 
 
 def leases_of(view: ClusterView) -> dict[Path, Revision]:
-    """Who is registered, and since when: a lost lease shows as another revision."""
+    """Return the revision of each registration. A lost lease appears as a new revision."""
     return {p: e.create_revision for p, e in view.entries.items() if p[0] in LEASED}
 
 
 @pytest.mark.timeout(3600)
-def test_beside_busy_loops_no_lease_is_lost_and_every_publish_is_ready(
+def test_cpu_load_loses_no_lease_or_publish(
     lakehouse: Lakehouse,
 ) -> None:
     with LocalAccelCluster(LocalOptions()) as cluster:
@@ -83,7 +83,7 @@ def test_beside_busy_loops_no_lease_is_lost_and_every_publish_is_ready(
 
 
 @pytest.mark.timeout(600)
-def test_a_slow_etcd_costs_no_lease_and_no_query_and_publishes_go_on(
+def test_slow_etcd_loses_no_lease_query_or_publish(
     lakehouse: Lakehouse, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(local_module, "EmbeddedEtcd", SlowEtcd)
@@ -107,10 +107,10 @@ def test_a_slow_etcd_costs_no_lease_and_no_query_and_publishes_go_on(
 
 
 @pytest.mark.timeout(900)
-def test_after_etcd_members_were_killed_in_the_middle_every_tenant_publishes_again(
+def test_publishing_recovers_after_etcd_members_are_killed(
     lakehouse: Lakehouse,
 ) -> None:
-    """Whatever became of the publishes under way: they end, and the next ones go on."""
+    """Interrupted publishes terminate, and later publishes succeed."""
     dice = random.Random(7)
     tenants = ("left", "right")
     with LocalAccelCluster(LocalOptions(masters=3)) as cluster:
@@ -129,7 +129,7 @@ def test_after_etcd_members_were_killed_in_the_middle_every_tenant_publishes_aga
             for member in dice.sample(range(3), dice.choice([1, 2, 3])):
                 cluster.etcd.kill(member)
             for request in asked:
-                with suppress(LoadError):  # an epoch may fail of it, if it says so
+                with suppress(LoadError):  # An epoch may fail, as long as the failure is reported.
                     admin.wait_published(cluster.mirror, request, 90)
         for tenant in tenants:
             lakehouse.write(tenant, 100)

@@ -1,5 +1,8 @@
-"""Each fault in each state of an epoch, by real processes: what served goes on serving, and new
-data comes by itself once the fault is over. `-k "LOADING and host_lost"` runs one."""
+"""Inject each fault in each state of an epoch, using real processes.
+
+The served epoch must stay available, and new data must load automatically after the fault ends. To
+run a single case, use for example `-k "LOADING and host_lost"`.
+"""
 
 from __future__ import annotations
 
@@ -37,7 +40,7 @@ NUMBERS = itertools.count()
 
 @pytest.fixture(scope="module")
 def memory() -> Iterator[Path]:
-    """For shard files: a small memory file system of their own, where one may be mounted."""
+    """Yield a directory for shard files, on its own small tmpfs if mounting is permitted."""
     with tempfile.TemporaryDirectory() as directory:
         mount = ("mount", "-t", "tmpfs", "-o", "size=64m,mode=700", "tmpfs", directory)
         is_mounted = subprocess.run(mount, check=False, capture_output=True).returncode == 0
@@ -87,7 +90,7 @@ def site(cluster: LocalAccelCluster, lakehouse: Lakehouse, memory: Path) -> Iter
     admin.delete_tenant(cluster.store, key.tenant)
 
 
-# State: the dataset's records in it, and the processes without which it does not end.
+# For each state: the dataset's records in that state, and the processes needed to leave it.
 STATES: dict[str, tuple[list[str], Callable[[Site], list[int]]]] = {
     "requested": (["READY", "requested"], lambda site: [site.cluster.pids()["scheduler"]]),
     "LOADING": (["READY", "LOADING"], lambda site: site.on_hosts("spawn_main")),
@@ -99,7 +102,7 @@ STATES: dict[str, tuple[list[str], Callable[[Site], list[int]]]] = {
 
 @contextmanager
 def published_until(site: Site, state: str) -> Iterator[admin.Requested]:
-    """A publish that stays in `state` during the body."""
+    """Start a publish and keep it in `state` while the block executes."""
     records, needed = STATES[state]
     with ExitStack() as thawing:
         for pid in needed(site):
@@ -113,7 +116,7 @@ def published_until(site: Site, state: str) -> Iterator[admin.Requested]:
 
 @contextmanager
 def snapshot_expired(site: Site) -> Iterator[None]:
-    """The data files of both snapshots go for good, as by a clean-up that heeds no tag."""
+    """Permanently delete the data files of both snapshots, like a cleanup that ignores tags."""
     for file in site.lakehouse.directory.rglob("*.parquet"):
         file.unlink()
     yield
@@ -121,7 +124,7 @@ def snapshot_expired(site: Site) -> Iterator[None]:
 
 @contextmanager
 def source_down(site: Site) -> Iterator[None]:
-    """Catalog and files, as when their file server is gone."""
+    """Make the catalog and the files unavailable, as if their file server were down."""
     away = site.lakehouse.directory.rename(site.lakehouse.directory.with_name("away"))
     yield
     away.rename(site.lakehouse.directory)
@@ -148,12 +151,12 @@ def budget_full(site: Site) -> Iterator[None]:
 
 @contextmanager
 def host_lost(site: Site) -> Iterator[None]:
-    """With all its processes and shard files."""
+    """Remove a host with all its processes and shard files."""
     family = psutil.Process(site.cluster.pids()["worker-1"]).children(recursive=True)
     site.cluster.stop_process("worker-1", kill=True)
     for process in family:
         with suppress(psutil.NoSuchProcess):
-            if "resource_tracker" not in " ".join(process.cmdline()):  # it removes semaphores
+            if "resource_tracker" not in " ".join(process.cmdline()):  # It cleans up semaphores.
                 process.kill()
     shutil.rmtree(site.memory / "worker-1")
     try:
@@ -165,7 +168,7 @@ def host_lost(site: Site) -> Iterator[None]:
 
 Fault = Callable[[Site], AbstractContextManager[None]]
 
-# Fault: the states in which it fails the publish, each with a part of the reason.
+# For each fault: the states in which it fails the publish, with part of the expected reason.
 FAULTS: dict[Fault, dict[str, str]] = {
     snapshot_expired: {"requested": "SNAPSHOT_GONE", "LOADING": "SNAPSHOT_GONE"},
     source_down: {"requested": "catalog", "LOADING": ".parquet"},
@@ -176,7 +179,7 @@ FAULTS: dict[Fault, dict[str, str]] = {
 
 
 def poll_until_it_meets_the_fault(site: Site, *, has_failed: bool) -> None:
-    """Polling begins late, so that it does not race the publish that a test holds up."""
+    """Start polling late, so that it does not race with the publish that the test has paused."""
     key, before = site.key, site.cluster.view.last_failure(site.key)
     admin.change_dataset(site.cluster.store, key, lambda was: replace(was, poll_seconds=0.5))
     if has_failed:
@@ -191,7 +194,7 @@ def poll_until_it_meets_the_fault(site: Site, *, has_failed: bool) -> None:
 
 @pytest.mark.parametrize("state", STATES)
 @pytest.mark.parametrize("fault", FAULTS)
-def test_queries_go_on_and_new_data_comes_by_itself(site: Site, fault: Fault, state: str) -> None:
+def test_queries_continue_and_refresh_recovers(site: Site, fault: Fault, state: str) -> None:
     cluster, tenant, reason = site.cluster, site.key.tenant, FAULTS[fault].get(state)
     first = site.lakehouse.write(TABLE, 1)
     cluster.create_dataset(site.lakehouse.dataset(tenant, TABLE, replicas=2))

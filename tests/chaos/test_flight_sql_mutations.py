@@ -1,4 +1,4 @@
-"""Ten thousand damaged Flight SQL messages end no process, hang nothing and show nobody's data."""
+"""Ten thousand corrupted Flight SQL messages cause no crash, hang or data leak."""
 
 from __future__ import annotations
 
@@ -87,7 +87,7 @@ def valid_calls(channel: grpc.Channel, token: str) -> list[Call]:
 
 
 def damaged(call: Call, rng: random.Random) -> Call:
-    """One in four is a damaged statement in a whole message: few others get as far as its SQL."""
+    """Corrupt a call. One in four corrupts only the SQL, which other mutations rarely reach."""
     if rng.randrange(4) == 0:
         sql = mutated(rng.choice(STATEMENTS).encode(), rng).decode(errors="ignore")
         return "DoGet", [encoded("Bytes", value=command("CommandStatementQuery", query=sql))]
@@ -96,7 +96,7 @@ def damaged(call: Call, rng: random.Random) -> Call:
     return call[0], parts
 
 
-def test_damaged_messages_harm_nobody(tmp_path: Path) -> None:
+def test_corrupted_messages_are_harmless(tmp_path: Path) -> None:
     with LocalAccelCluster(LocalOptions(workers=1)) as cluster:
         url, tokens = cluster.gateway_urls[0], {}
         for tenant, name in (("acme", "words"), ("rival", SECRET)):

@@ -1,4 +1,4 @@
-"""New data on a whole cluster: in a storm of notices, and when it is late."""
+"""Data freshness on a real cluster, under a flood of notifications and when a load is late."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def cluster() -> Iterator[LocalAccelCluster]:
         yield running
 
 
-def test_snapshots_are_served_in_a_storm_that_never_pauses(
+def test_snapshots_are_served_under_constant_notifications(
     cluster: LocalAccelCluster, lakehouse: Lakehouse
 ) -> None:
     written = [lakehouse.write("facts", 0)]
@@ -51,7 +51,7 @@ def test_snapshots_are_served_in_a_storm_that_never_pauses(
     assert len(set(nonces)) < len(nonces) / 10, "most notices write nothing"
 
 
-def test_status_says_that_data_is_late_and_what_it_waits_for(
+def test_status_reports_stale_data_and_its_cause(
     cluster: LocalAccelCluster, lakehouse: Lakehouse
 ) -> None:
     def run(command: str) -> str:

@@ -1,11 +1,11 @@
-"""One dataset refreshed a thousand times under queries, while processes are killed and frozen.
+"""Refresh one dataset a thousand times under queries, while processes are killed and frozen.
 
-The table is a window of days: each refresh adds one, and now and then old ones go or one is
-rewritten. So shards are kept, trimmed and merged all the time, and nothing has a reason to grow.
-`ACCEL_CHAOS_REFRESHES` says how many refreshes there are.
+The table is a sliding window of days. Each refresh adds a day, and occasionally old days are
+dropped or one is rewritten. Shards are therefore constantly reused, trimmed and merged, and
+resource use should stay flat. `ACCEL_CHAOS_REFRESHES` sets the number of refreshes.
 
-A process that is killed forgets what it has leaked. So scheduler and host agent are killed only
-before the first measurement and after the last; in between they are frozen.
+Killing a process would hide its leaks, so the scheduler and the host agent are killed only before
+the first measurement and after the last. In between, they are frozen instead.
 """
 
 from __future__ import annotations
@@ -45,11 +45,11 @@ FIRST_LOOK = min(50, REFRESHES // 2)
 DAYS = 40
 TENANT = "soak"
 SECOND_LOOK = max(FIRST_LOOK, min(600, REFRESHES))
-"""By then the histories that the dashboard shows are full."""
+"""By this point, the dashboard's histories are full."""
 SPARE_MIB = 8.0
-"""Of each process after the first look, however many refreshes there are: 5 % of the master."""
+"""Allowed growth of each process after the first measurement: 5% of the master's size."""
 SETTLED_SPARE_MIB = 2.5
-"""After the second."""
+"""Allowed growth after the second measurement."""
 
 pytestmark = [pytest.mark.chaos, pytest.mark.cluster, pytest.mark.timeout(600 + 5 * REFRESHES)]
 
@@ -61,7 +61,7 @@ class Soak:
         self.token = cluster.create_tenant(TENANT)
         self.table = RollingTable(directory, DAYS)
         self.versions = {self.table.answer(): 0}
-        """The refresh that made each right answer."""
+        """The refresh that produced each valid result."""
         self.refreshes = self.answers = self.errors = self.faults = self.most_shards = 0
         cluster.create_dataset(self.table.dataset(TENANT))
         cluster.publish(TENANT, "facts")
@@ -143,9 +143,11 @@ class Soak:
                     thaw(pid)
                 self.faults += 1
 
-    def look(self) -> tuple[Footprint, float]:
-        """What is held once all is merged, and the time of a query in times of the same query on
-        the same rows in DuckDB, which the machine's load slows alike."""
+    def measure(self) -> tuple[Footprint, float]:
+        """Return the resource use after all merges, and a query's time relative to plain DuckDB.
+
+        The ratio is independent of the machine's load, which slows both equally.
+        """
         self.cluster.mirror.wait_for(_is_merged, 120, "one epoch of one shard")
         wait_until(lambda: shard_files(self.cluster) == 1)
         wait_until(lambda: len(list_blobs(self.cluster.store)) == 1)
@@ -167,7 +169,7 @@ def _is_merged(view: ClusterView) -> bool:
     return shards == [1] and not view.of(Merge) and len(view.of(Executor)) == 1
 
 
-def test_no_answer_is_wrong_and_nothing_grows_in_a_thousand_refreshes(
+def test_thousand_refreshes_stay_correct_without_leaks(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     print(f"ACCEL_CHAOS_SEED={SEED}")
@@ -177,13 +179,13 @@ def test_no_answer_is_wrong_and_nothing_grows_in_a_thousand_refreshes(
         soak = Soak(cluster, tmp_path / "facts")
         soak.kill_the_long_lived()
         with cluster.dask_client(set_as_default=False) as client:
-            client.get_task_stream()  # Dask records tasks from the first look at its dashboard on
+            client.get_task_stream()  # Dask records tasks once its dashboard has been opened.
         soak.refresh_until(FIRST_LOOK)
-        (early, early_latency), pids = soak.look(), cluster.pids()
+        (early, early_latency), pids = soak.measure(), cluster.pids()
         soak.refresh_until(SECOND_LOOK)
-        settled, _ = soak.look()
+        settled, _ = soak.measure()
         soak.refresh_until(REFRESHES)
-        late, late_latency = soak.look()
+        late, late_latency = soak.measure()
         assert cluster.pids() == pids
         soak.kill_the_long_lived()
     print(

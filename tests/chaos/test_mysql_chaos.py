@@ -52,7 +52,7 @@ def site(tmp_path_factory):
         )
 
 
-def test_answers_from_two_hosts_are_those_of_mariadb(site):
+def test_two_host_results_match_mariadb(site):
     queries = [sql for section in list(cases().values())[:-1] for sql in section]
     with (
         closing(MariaDbServer()) as server,
@@ -63,7 +63,7 @@ def test_answers_from_two_hosts_are_those_of_mariadb(site):
         assert "\n".join(differences(client, mariadb, queries)) == ""
 
 
-def test_ten_thousand_damaged_messages_end_no_process_and_leave_nothing(site):
+def test_corrupted_messages_cause_no_crash_or_leak(site):
     pids = site.pids()
     send_mutations(site.port, site.token, 1000, HIDDEN.encode(), seed=1)
     before = site.memory().rss

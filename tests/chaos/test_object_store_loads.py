@@ -1,4 +1,4 @@
-"""Loads from an object store that answers late, refuses and breaks off: every row, or an error."""
+"""Loads from a slow or failing object store return either every row or an error."""
 
 from __future__ import annotations
 
@@ -78,14 +78,14 @@ def test_a_hundred_loads_eight_at_once_all_have_the_right_rows(
 
 
 def to_loaders(fault: Spoil) -> Spoil:
-    """Spoils only large answers: the master, which lists and reads footers, sees no fault."""
+    """Apply `fault` only to large responses, so that the master's listings and footers succeed."""
     return lambda number, request, body, headers: (
         len(body) > 100_000 and fault(number, request, body, headers)
     )
 
 
 def after_planning(change: Callable[[], object]) -> Spoil:
-    """Changes the store under a loader, which then has to ask again."""
+    """Change the object store during a load, which forces the loader to retry."""
 
     def spoil(_: int, *answer: Any) -> bool:
         change()
@@ -94,7 +94,7 @@ def after_planning(change: Callable[[], object]) -> Spoil:
     return spoil
 
 
-def test_clients_get_the_old_epoch_whatever_the_store_does_to_the_next(
+def test_old_epoch_is_served_despite_object_store_faults(
     object_store: ObjectStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     key = "served/a.parquet"

@@ -29,7 +29,7 @@ pytestmark = [pytest.mark.chaos, pytest.mark.timeout(600)]
 
 @pytest.fixture(scope="module")
 def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SimpleNamespace]:
-    with duckdb.connect() as engine:  # Arrow writes no intervals to Parquet
+    with duckdb.connect() as engine:  # Arrow cannot write intervals to Parquet.
         kinds = engine.execute(KINDS).sql("SELECT * EXCLUDE v FROM kinds").to_arrow_table()
     options = LocalOptions(workers=2, gateway_port=0, postgres=True, postgres_port=0)
     with LocalAccelCluster(options) as cluster:
@@ -64,7 +64,7 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SimpleNamespace]:
         )
 
 
-def test_answers_from_two_hosts_are_those_of_postgresql(site: SimpleNamespace) -> None:
+def test_two_host_results_match_postgresql(site: SimpleNamespace) -> None:
     different = []
     with real_postgres() as real, site.connect() as ours:
         real.execute("ALTER TABLE kinds DROP v")
@@ -77,13 +77,13 @@ def test_answers_from_two_hosts_are_those_of_postgresql(site: SimpleNamespace) -
     assert not different, "\n".join(different)
 
 
-def test_a_range_of_instants_leaves_out_shards(site: SimpleNamespace) -> None:
+def test_timestamptz_range_prunes_shards(site: SimpleNamespace) -> None:
     with site.connect(options="-c TimeZone=Asia/Tokyo") as connection:
         plan = connection.execute("EXPLAIN SELECT id FROM kinds WHERE tz > '2024-06-01T00:00Z'")
         assert "1 of 2 shards" in str(plan.fetchall())
 
 
-def test_ten_thousand_damaged_messages_end_no_process_and_leave_nothing(
+def test_corrupted_messages_cause_no_crash_or_leak(
     site: SimpleNamespace,
 ) -> None:
     pids = site.cluster.pids()

@@ -1,8 +1,8 @@
-"""Every process killed or frozen at random while clients query and epochs are published.
+"""Kill and freeze random processes while clients run queries and epochs are published.
 
-Three masters, two worker hosts with two replicas, so that every dataset outlives any one host.
-What must hold: an answer is always that of exactly one epoch that was published, a query that
-fails says so with a code of ours, and when the faults end everything comes back.
+The cluster has three etcd members and two hosts with two replicas, so every dataset survives the
+loss of one host. Each result must match exactly one published epoch, each failed query must carry
+one of our error codes, and the cluster must recover when the faults end.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ def cluster() -> Iterator[LocalAccelCluster]:
         yield running
 
 
-def test_random_kills_and_freezes_never_give_a_wrong_answer_and_it_all_comes_back(
+def test_random_faults_give_no_wrong_result_and_cluster_recovers(
     cluster: LocalAccelCluster, lakehouse: Lakehouse
 ) -> None:
     print(f"ACCEL_CHAOS_SEED={SEED}")
@@ -59,7 +59,7 @@ def test_random_kills_and_freezes_never_give_a_wrong_answer_and_it_all_comes_bac
     deadline = time.monotonic() + SECONDS
     total = 0
     while time.monotonic() < deadline:
-        # Clients reconnect after an error, as real ones do.
+        # Clients reconnect after an error, as real clients do.
         with querying(cluster, "chaos", token, SQL) as load:
             fault = dice.choice(_faults(cluster, dice))
             fault()
@@ -100,7 +100,7 @@ def _publish_until(
         try:
             cluster.publish("chaos", TABLE, timeout_seconds=30)
         except AccelError:
-            continue  # told: the epoch FAILED, or nobody took it up in time
+            continue  # The epoch failed or timed out, and that was reported.
         published.append(version)
 
 
@@ -158,7 +158,7 @@ def _freeze(pid: int, seconds: float) -> None:
     timer.start()
 
 
-def test_a_host_that_never_comes_back_has_its_shards_loaded_elsewhere(
+def test_shards_of_lost_host_are_reloaded_elsewhere(
     cluster: LocalAccelCluster, lakehouse: Lakehouse
 ) -> None:
     expected = lakehouse.write(TABLE, 1)

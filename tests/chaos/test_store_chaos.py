@@ -1,4 +1,4 @@
-"""Three real etcd members that are killed and frozen under a writer, a watcher and leases."""
+"""Kill and freeze three real etcd members while a writer, a watcher and leases are active."""
 
 from __future__ import annotations
 
@@ -39,13 +39,13 @@ def etcd_with_history() -> Iterator[EmbeddedEtcd]:
 
 
 def starting_at(etcd: EmbeddedEtcd, index: int) -> EtcdStore:
-    """A client that turns to member `index` first."""
+    """Return a client that tries member `index` first."""
     endpoints = etcd.endpoints[index:] + etcd.endpoints[:index]
     return EtcdStore(fresh_settings(*endpoints))
 
 
 class Writer:
-    """Writes numbered values all the time and notes what it was told of each."""
+    """Continuously writes numbered values and records the outcome of each write."""
 
     def __init__(self, store: EtcdStore) -> None:
         self.acked: dict[int, int] = {}
@@ -156,7 +156,7 @@ def test_nothing_acknowledged_is_lost_and_every_event_comes_once(
         ):
             record_property(name, value)
             print(f"{fault.__name__}: {name} {value}")
-        # From the store itself, the history as it is.
+        # Read the actual history from etcd.
         truth = store.watch("k/", start)
         history = events_until(truth, lambda e: bool(e) and revision_of(e[-1]) >= final, 30)
         assert events == history
@@ -171,8 +171,9 @@ def test_nothing_acknowledged_is_lost_and_every_event_comes_once(
         assert not writer.failed & written.keys(), "said to have changed nothing"
         assert set(written) <= writer.acked.keys() | writer.unknown
         assert len(writer.acked) > 200
-        # An old leader that stood still for longer than a lease ends it when it goes on, before
-        # etcd 3.4.31 and 3.5.13 (etcd-io/etcd#15247). Then, too, its holder must have been told.
+        # Before etcd 3.4.31 and 3.5.13, a leader that was frozen for longer than a lease revokes
+        # that lease when it resumes (etcd-io/etcd#15247). The holder must be notified in that case
+        # too.
         is_leased = store.get("leased") is not None
         eventually(lambda: is_leased != lease.is_lost(), 10)
         assert is_leased or (fault is freeze_leader and _ends_leases_of_others(etcd.binary.version))
@@ -200,8 +201,7 @@ def put_until_done(store: EtcdStore, key: str) -> int:
 
 
 def test_random_kills_leave_counters_exact_and_mirrors_equal(etcd: EmbeddedEtcd) -> None:
-    """Compare-and-swap counters under random faults: each unknown outcome is resolved by a read,
-    and the sum comes out."""
+    """Compare-and-swap counters stay exact when each unknown outcome is resolved by a read."""
     chance = random.Random(11)
     with starting_at(etcd, 0) as store:
         ensure_meta(store)
@@ -253,7 +253,7 @@ def add_one(store: EtcdStore, name: str, totals: dict[str, int]) -> None:
     try:
         store.commit(swap)
     except CommitConflict as error:
-        # We are this key's only writer: our own late write cannot be mistaken for another's.
+        # This is the key's only writer, so a late write cannot be confused with another's.
         raise AssertionError(f"{key}: {error}") from error
     except OutcomeUnknown:
         totals["unknown"] += 1
@@ -263,15 +263,17 @@ def add_one(store: EtcdStore, name: str, totals: dict[str, int]) -> None:
 
 
 def wait_applied(store: EtcdStore, key: str, value: int) -> bool:
-    """Whether an unknown write is in place. It may still be on its way: a write of our own to
-    the same key settles the order."""
+    """Return whether a write with an unknown outcome was applied.
+
+    The write may still be in flight, so a second write to the same key settles the order.
+    """
     deadline = time.monotonic() + 60
     while True:
         try:
             item = store.get(key)
             if item is not None and int(item.value) >= value:
                 return True
-            # Re-write what is there, so that the late one finds its compare failing.
+            # Rewrite the current value, so that the late write fails its comparison.
             before = item.value if item else b"0"
             compare = ModRevisionIs(key, item.mod_revision if item else 0)
             store.commit(Transaction(compares=(compare,), ops=(PutOp(key, before),)))
@@ -285,8 +287,8 @@ def serving(name: str, epoch: int) -> Serving:
     return Serving(tenant=TenantId("t"), dataset=name, epoch=EpochNumber(epoch), since_ns=0)
 
 
-def test_leaders_come_and_go_but_none_writes_after_its_term(etcd: EmbeddedEtcd) -> None:
-    """Every term writes by its fence; tokens in the order of writes never go back."""
+def test_no_leader_writes_after_its_term(etcd: EmbeddedEtcd) -> None:
+    """Every write is fenced, so the fencing tokens never decrease in write order."""
     settings = fresh_settings(*etcd.endpoints)
     stores = [EtcdStore(settings) for _ in range(3)]
     ensure_meta(stores[0])
@@ -306,7 +308,7 @@ def test_leaders_come_and_go_but_none_writes_after_its_term(etcd: EmbeddedEtcd) 
         ).start()
         token: FencingToken | None = None
         while not done.wait(0.01):
-            # A stuck master keeps the token it once had: the fence alone must stop it.
+            # A stuck master keeps its old token, so only the fence can stop it.
             token = campaign.token() or token
             if token is None:
                 continue

@@ -1,4 +1,4 @@
-"""Embedded etcd members that freeze, end too often, or come back with an older history."""
+"""Embedded etcd members that freeze, crash repeatedly or restart with an older history."""
 
 from __future__ import annotations
 
@@ -43,14 +43,12 @@ def is_alive(pid: int) -> bool:
     return True
 
 
-def test_a_frozen_member_does_not_keep_the_others_from_ending(
-    data_dir: Path, binary: EtcdBinary
-) -> None:
+def test_frozen_member_does_not_block_shutdown(data_dir: Path, binary: EtcdBinary) -> None:
     etcd = EmbeddedEtcd(data_dir, 3, binary=binary).start()
     pids = etcd.pids()
     leader = etcd.leader_index()
     etcd.pause(leader)
-    os.kill(pids[(leader + 1) % 3], signal.SIGSTOP)  # unknown to the supervisor
+    os.kill(pids[(leader + 1) % 3], signal.SIGSTOP)  # The supervisor does not know.
     before = time.monotonic()
     etcd.stop()
     assert time.monotonic() - before < 7
@@ -58,24 +56,24 @@ def test_a_frozen_member_does_not_keep_the_others_from_ending(
     etcd.stop()
 
 
-def test_a_member_that_ends_too_often_is_given_up(data_dir: Path, binary: EtcdBinary) -> None:
+def test_crash_looping_member_is_not_restarted(data_dir: Path, binary: EtcdBinary) -> None:
     with EmbeddedEtcd(data_dir, binary=binary) as etcd:
         killed: set[int] = set()
 
-        def kill_and_look() -> bool:
+        def kill_and_check() -> bool:
             (member,) = health_of(etcd)
             if member.running and member.pid not in killed:
                 killed.add(member.pid)
                 os.kill(member.pid, signal.SIGKILL)
             return member.gave_up
 
-        eventually(kill_and_look, 30)
+        eventually(kill_and_check, 30)
         assert len(killed) == 6
         assert not health_of(etcd)[0].running
 
 
-def test_a_history_that_went_back_is_noticed() -> None:
-    """The same cluster, but from a copy of its data: what a restored backup looks like."""
+def test_restored_older_history_is_detected() -> None:
+    """Restart the cluster from an older copy of its data, as when restoring a backup."""
     with tmpfs_dir() as data_dir:
         with EmbeddedEtcd(data_dir, allow_faulty=True) as etcd:
             settings = fresh_settings(*etcd.endpoints)

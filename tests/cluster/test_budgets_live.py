@@ -1,4 +1,4 @@
-"""Budgets on a whole cluster: they change while queries run, and hold when a tenant breaks out."""
+"""Budgets on a real cluster change while queries run, and contain a tenant that exceeds them."""
 
 from __future__ import annotations
 
@@ -67,7 +67,7 @@ def executor_of(cluster: LocalAccelCluster, tenant: str) -> Executor:
 
 
 def group_files(cluster: LocalAccelCluster, executor: Executor) -> tuple[Path, Path]:
-    """Of the tenant's CPU weight and the executor's memory limit, in version 1."""
+    """Return the cgroup v1 files for the tenant's CPU weight and the executor's memory limit."""
     (host,) = cluster.view.records(Worker)
     if not host.enforcement.startswith("cgroup v1"):
         pytest.skip(f"version 1 control groups cannot be made here: {host.enforcement}")
@@ -80,7 +80,7 @@ def group_files(cluster: LocalAccelCluster, executor: Executor) -> tuple[Path, P
 
 
 def run_at(cluster: LocalAccelCluster, executor: Executor, sql: str) -> None:
-    """Run `sql` on an executor, past the gateway and what it refuses."""
+    """Run `sql` directly on an executor, bypassing the gateway's checks."""
     meta = cluster.view.meta
     assert meta is not None
     plans = cluster.view.records(ExecutorPlan)
@@ -119,7 +119,7 @@ def test_a_changed_quota_reaches_a_running_executor_without_a_restart(
     admin.change_quota(cluster.store, "wild", cpu_weight=100, memory_bytes_per_host=512 * MIB)
 
 
-def test_more_executor_memory_comes_with_a_new_generation_and_no_failed_query(
+def test_raising_executor_memory_fails_no_query(
     cluster: LocalAccelCluster, tokens: dict[str, str]
 ) -> None:
     before = executor_of(cluster, "wild")
@@ -136,9 +136,7 @@ def test_more_executor_memory_comes_with_a_new_generation_and_no_failed_query(
     assert load.errors == []
 
 
-def test_a_host_does_not_promise_more_than_it_has(
-    cluster: LocalAccelCluster, tokens: dict[str, str]
-) -> None:
+def test_quota_cannot_overcommit_host(cluster: LocalAccelCluster, tokens: dict[str, str]) -> None:
     (host,) = cluster.view.records(Worker)
     with pytest.raises(QuotaExceeded, match=f"tenant calm: host {host.worker} would have promised"):
         admin.change_quota(
@@ -153,7 +151,7 @@ def test_a_host_does_not_promise_more_than_it_has(
 
 
 @pytest.mark.parametrize("mib", [540, 10_000], ids=["the kernel's to stop", "never to be had"])
-def test_memory_beyond_the_budget_harms_nobody_else(
+def test_exceeding_memory_budget_affects_no_other_tenant(
     cluster: LocalAccelCluster, tokens: dict[str, str], mib: int
 ) -> None:
     calm, wild = executor_of(cluster, "calm"), executor_of(cluster, "wild")
@@ -167,10 +165,8 @@ def test_memory_beyond_the_budget_harms_nobody_else(
     assert executor_of(cluster, "calm").pid == calm.pid
 
 
-def test_an_executor_that_the_kernel_ended_answers_again(
-    cluster: LocalAccelCluster, tokens: dict[str, str]
-) -> None:
-    """As it does when a process is over its memory."""
+def test_killed_executor_recovers(cluster: LocalAccelCluster, tokens: dict[str, str]) -> None:
+    """The kernel kills a process that exceeds its memory limit."""
     wild = executor_of(cluster, "wild")
     os.kill(wild.pid, signal.SIGKILL)
     started = time.monotonic()

@@ -1,4 +1,4 @@
-"""Shards that are not in memory, on a real cluster: read from the snapshot's own files."""
+"""Cold reads on a real cluster: shards that are not in memory are read from the source's files."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ def cluster() -> Iterator[LocalAccelCluster]:
 
 
 def executors(view: ClusterView, tenant: str, kind: ExecutorKind) -> list[Executor]:
-    """READY ones of the newest plans."""
+    """Return the READY executors of the latest plans."""
     plans = [p for p in view.records(ExecutorPlan) if p.tenant == tenant and p.kind is kind]
     paths = {plan.path[1:] for plan in plans}
     return [
@@ -69,12 +69,12 @@ def receipts(
         return found
 
 
-# Part of the shards cold
+# Partly cold datasets
 
 
 @dataclass
 class Mixed:
-    """Tables of which some shards are cold, and the same in plain DuckDB."""
+    """Tables with some cold shards, and the same tables in plain DuckDB."""
 
     cluster: LocalAccelCluster
     token: str
@@ -129,7 +129,7 @@ def mixed(cluster: LocalAccelCluster, tmp_path_factory: pytest.TempPathFactory) 
 
 
 def evolved_trips(lakehouse: Lakehouse) -> pa.Table:
-    """A table of four days with deletes, a renamed and an added column; all of its rows."""
+    """Write a four-day table with deletes and renamed and added columns. Return its rows."""
 
     def rows(first: int, day: int, name: str, **more: Any) -> pa.Table:
         numbers = range(first, first + 50)
@@ -191,7 +191,7 @@ SELECT ride FROM trips WHERE ride % 9 = 0 LIMIT 100
 
 
 @pytest.mark.parametrize("sql", QUERIES)
-def test_hot_and_cold_shards_together_answer_as_plain_duckdb_does(mixed: Mixed, sql: str) -> None:
+def test_mixed_hot_and_cold_results_match_duckdb(mixed: Mixed, sql: str) -> None:
     with gateway_client(mixed.cluster, "mixed", mixed.token) as client:
         found = client.ask(sql)
     order = range(len(found.names)) if "ORDER BY" in sql else None
@@ -205,7 +205,7 @@ def test_limit_that_hot_shards_satisfy_does_not_need_cold_executors(mixed: Mixed
     assert len(found) == len({row[0] for row in found}) == 70
 
 
-def test_status_receipt_and_explain_tell_what_was_read_cold_and_why(mixed: Mixed) -> None:
+def test_status_receipt_and_explain_report_cold_reads(mixed: Mixed) -> None:
     placement = mixed.cluster.view.placement(
         DatasetId(TenantId("mixed"), "trips"),
         mixed.cluster.view.serving(DatasetId(TenantId("mixed"), "trips")).epoch,  # type: ignore[union-attr]
@@ -231,13 +231,13 @@ def test_status_receipt_and_explain_tell_what_was_read_cold_and_why(mixed: Mixed
     assert receipts(mixed.cluster, "mixed", mixed.token)[0]["route"] == "hot"
 
 
-# Executors that die, files that change
+# Executor failures and changed files
 
 
 def served(
     cluster: LocalAccelCluster, lakehouse: Lakehouse, tenant: str, rows: int = 1000, **fields: Any
 ) -> tuple[str, tuple[int, ...]]:
-    """One published table `facts` that may be read cold: its tenant's token, and CHECK on it."""
+    """Publish `facts` with cold reads allowed. Return the token and the expected CHECK result."""
     expected = lakehouse.write("facts", 1, rows=rows)
     token = cluster.create_tenant(tenant, QUOTA)
     dataset = lakehouse.dataset(tenant, "facts", cold=ColdPolicy.ALLOW, **fields)
@@ -251,7 +251,7 @@ def served(
     return token, expected
 
 
-def test_a_hot_executor_that_is_killed_or_stopped_is_answered_for_cold(
+def test_failed_hot_executor_falls_back_to_cold_read(
     cluster: LocalAccelCluster, lakehouse: Lakehouse
 ) -> None:
     token, expected = served(cluster, lakehouse, "killed")
@@ -275,9 +275,7 @@ def test_a_hot_executor_that_is_killed_or_stopped_is_answered_for_cold(
     assert set(routes) == {"hot", "cold"}, routes
 
 
-def test_a_cold_executor_that_is_killed_or_stopped_is_answered_for_by_the_other(
-    cluster: LocalAccelCluster, lakehouse: Lakehouse
-) -> None:
+def test_failed_cold_executor_fails_over(cluster: LocalAccelCluster, lakehouse: Lakehouse) -> None:
     token, expected = served(cluster, lakehouse, "cold_killed", hot_shards=0)
     assert executors(cluster.view, "cold_killed", ExecutorKind.HOT) == []
     with querying(cluster, "cold_killed", token, CHECK.format(table="facts")) as load:
@@ -323,7 +321,7 @@ def test_epochs_switched_while_everything_is_read_cold_are_never_mixed(
     assert len(load.answers) >= 3
 
 
-def test_a_file_that_changed_is_an_error_that_names_it_until_the_next_publish(
+def test_changed_file_is_reported_until_next_publish(
     cluster: LocalAccelCluster, tmp_path: Path
 ) -> None:
     (tmp_path / "data").mkdir()
@@ -375,9 +373,7 @@ def test_a_file_that_changed_is_an_error_that_names_it_until_the_next_publish(
     assert ask(url, "changed", token, sql) == [(200, 19900)]
 
 
-def test_more_than_may_be_read_cold_is_refused_by_its_limit(
-    cluster: LocalAccelCluster, lakehouse: Lakehouse
-) -> None:
+def test_cold_scan_limit_is_enforced(cluster: LocalAccelCluster, lakehouse: Lakehouse) -> None:
     token, expected = served(cluster, lakehouse, "limited", hot_shards=0)
     url, sql = cluster.gateway_urls[0], CHECK.format(table="facts")
     assert ask(url, "limited", token, sql) == [expected]

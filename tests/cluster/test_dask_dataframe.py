@@ -1,5 +1,8 @@
-"""`to_dask_dataframe()` on a real cluster of two hosts: the same rows as `compute()`, each shard
-read where it lives, and still right when hosts go and epochs come."""
+"""`to_dask_dataframe()` on a real two-host cluster.
+
+It must return the same rows as `compute()`, read each shard on its own host, and stay correct when
+hosts fail and epochs switch.
+"""
 
 from __future__ import annotations
 
@@ -123,7 +126,7 @@ def declared(source: Path, name: str = "facts") -> Dataset:
 
 
 def places(site: Site) -> dict[str, str]:
-    """The host of each shard of what is served."""
+    """Return the host of each served shard."""
     view: ClusterView = site.cluster.view
     dataset = DatasetId(TenantId("acme"), "facts")
     serving = view.serving(dataset)
@@ -140,7 +143,7 @@ def same(ours: pd.DataFrame, theirs: pd.DataFrame) -> None:
     )
 
 
-def test_all_rows_are_those_of_compute_with_its_dtypes(site: Site) -> None:
+def test_rows_and_dtypes_match_compute(site: Site) -> None:
     ddf = site.facts.to_dask_dataframe()
     assert ddf.npartitions == FILES
     expected = site.facts.compute()
@@ -148,7 +151,7 @@ def test_all_rows_are_those_of_compute_with_its_dtypes(site: Site) -> None:
     same(site.dask.compute(ddf).result(), expected)
 
 
-def test_times_with_a_zone_and_decimals_are_those_that_pandas_reads(site: Site) -> None:
+def test_zoned_timestamps_and_decimals_match_pandas(site: Site) -> None:
     ours, theirs = site.facts, pd.read_parquet(site.source)
     assert str(ours.seen.dtype) == str(theirs.seen.dtype) == "datetime64[us, Europe/Berlin]"
     for ask in (
@@ -162,10 +165,8 @@ def test_times_with_a_zone_and_decimals_are_those_that_pandas_reads(site: Site) 
     assert ours.to_dask_dataframe().price.sum().compute() == float(theirs.price.sum())
 
 
-def test_nullable_types_that_pandas_wrote_are_those_that_it_reads(
-    site: Site, tmp_path: Path
-) -> None:
-    """Missing values are in one of the two shards alone."""
+def test_nullable_dtypes_match_pandas(site: Site, tmp_path: Path) -> None:
+    """Only one of the two shards has missing values."""
     types = {"n": "Int64", "flag": "boolean", "x": "Float64", "s": "string"}
     for number, missing in enumerate((1, None)):
         columns = {"id": [2 * number, 2 * number + 1], "n": [missing, 5], "flag": [missing, 0]}
@@ -187,13 +188,13 @@ def test_nullable_types_that_pandas_wrote_are_those_that_it_reads(
 
 
 @pytest.mark.parametrize("backend", ["numpy_nullable", "pyarrow"])
-def test_other_dtype_backends_are_those_of_compute_too(site: Site, backend: str) -> None:
+def test_dtype_backends_match_compute(site: Site, backend: str) -> None:
     frame = site.facts[["id", "k", "x", "s", "b", "day", "price", "seen"]]
     ddf = frame.to_dask_dataframe(dtype_backend=backend)
     same(site.dask.compute(ddf).result(), frame.compute(dtype_backend=backend))
 
 
-def test_filters_and_columns_are_read_and_nothing_else(site: Site) -> None:
+def test_filters_and_columns_are_pushed_down(site: Site) -> None:
     frame = site.facts[(site.facts.id >= 2500) & (site.facts.s == "s1")][["id", "n"]]
     frame["twice"] = frame.n * 2
     ddf = frame.to_dask_dataframe()
@@ -231,7 +232,7 @@ def test_every_shard_is_read_by_the_executor_of_its_own_host(site: Site) -> None
     assert all("handed out as a ticket" in one["reason"] for one in told), "no rows went elsewhere"
 
 
-def test_away_from_its_shards_a_task_reads_through_the_gateway(site: Site) -> None:
+def test_remote_task_reads_through_gateway(site: Site) -> None:
     ddf = site.facts.to_dask_dataframe()
     (address,) = (
         address for address, one in site.dask.scheduler_info()["workers"].items()
@@ -256,7 +257,7 @@ def test_divisions_are_known_by_the_sort_order_and_not_by_another_column(site: S
     assert not site.facts.set_index("n").to_dask_dataframe().known_divisions
 
 
-def test_dask_goes_on_with_joins_and_groups_of_its_own(site: Site) -> None:
+def test_dask_joins_and_groups_work(site: Site) -> None:
     ddf = site.facts.to_dask_dataframe()
     labels = dd.from_pandas(
         pd.DataFrame({"n": pd.array([0, 1, 2], ddf.n.dtype), "name": ["a", "b", "c"]}),
@@ -276,7 +277,7 @@ def test_a_series_and_plain_threads_work_as_well(site: Site) -> None:
     assert found.name == "x"
 
 
-def test_what_is_no_choice_of_rows_is_refused_with_a_way_out(site: Site) -> None:
+def test_non_rowwise_frame_is_rejected(site: Site) -> None:
     facts = site.facts
     for frame in (
         facts.groupby("n").agg(t=("x", "sum")),
@@ -311,7 +312,7 @@ def test_limits_and_tenants_hold_for_a_ticket_as_for_a_query(site: Site) -> None
     assert [batch.to_pydict() for batch in answer.batches()] == [{"count_star()": [ROWS]}]
 
 
-@pytest.mark.filterwarnings("ignore:Computing mixed collections:UserWarning")  # it is the point
+@pytest.mark.filterwarnings("ignore:Computing mixed collections:UserWarning")  # Intended.
 def test_frames_are_still_collections_beside_dask_dataframes(site: Site) -> None:
     counts = site.facts.groupby("n").size()
     ddf = site.facts.to_dask_dataframe()
@@ -332,17 +333,17 @@ def test_an_epoch_switch_is_an_error_and_never_a_mixture(site: Site) -> None:
     assert set(again["version"]) == {2}
 
 
-def test_a_killed_host_is_read_around(site: Site) -> None:
+def test_reads_survive_killed_host(site: Site) -> None:
     ddf = site.facts[["id", "x"]].to_dask_dataframe()
     expected = site.facts[["id", "x"]].compute()
     site.cluster.stop_process("worker-1", kill=True)
-    # Its shards are loaded again on the other host; until then a query waits, or says so.
+    # The shards reload on the other host. Until then, a query waits or returns an error.
     wait_until(lambda: hosts_of(site.cluster, "acme", "facts") == {"worker-0"}, 60)
-    wait_until(lambda: _answers(site), 60)
+    wait_until(lambda: _is_readable(site), 60)
     same(site.dask.compute(ddf).result(), expected)
 
 
-def _answers(site: Site) -> bool:
+def _is_readable(site: Site) -> bool:
     try:
         return bool(site.facts.id.count() == FILES * ROWS)
     except RoutingError:

@@ -1,8 +1,7 @@
-"""Random queries over random tables, spread at random over executors, some of their shards in no
-executor's memory, answer as plain DuckDB does.
+"""Random queries on randomly distributed, partly cold tables return the same results as DuckDB.
 
-`ACCEL_RANDOM_QUERIES` says how many (make test: few), `ACCEL_RANDOM_SEED` which, and
-`ACCEL_RANDOM_HOSTS` on how many hosts.
+`ACCEL_RANDOM_QUERIES` sets the number of queries, `ACCEL_RANDOM_SEED` the seed and
+`ACCEL_RANDOM_HOSTS` the number of hosts.
 """
 
 from __future__ import annotations
@@ -51,7 +50,7 @@ SEED: Final = int(os.environ.get("ACCEL_RANDOM_SEED", "1"))
 HOSTS: Final = int(os.environ.get("ACCEL_RANDOM_HOSTS", "3"))
 WORLDS: Final = 4
 MAY_REFUSE: Final = 0.1
-"""Share of the queries."""
+"""A fraction of the queries."""
 
 pytestmark = [pytest.mark.property, pytest.mark.cluster, pytest.mark.timeout(120 + QUERIES // 4)]
 
@@ -60,7 +59,7 @@ Run = Callable[[str], Answer]
 
 @dataclass
 class Subject:
-    """Where queries go, what is right, and how it went."""
+    """The system under test, its reference database and the statistics of the run."""
 
     run: Run
     plain: duckdb.DuckDBPyConnection
@@ -71,7 +70,7 @@ class Subject:
     refused: Counter[str] = field(default_factory=Counter)
 
     def check(self, query: RandomQuery) -> None:
-        """Ask both; raise if the answers differ."""
+        """Run the query on both systems, and raise if the results differ."""
         try:
             found = self.run(query.sql)
         except Refused as refusal:
@@ -93,11 +92,11 @@ class Subject:
         return True
 
     def from_rollups(self) -> int:
-        """Of the newest thousand queries, how many were answered from a rollup."""
+        """Return how many of the last thousand queries used a rollup."""
         return sum(any(one["rollup"] for one in r["datasets"]) for r in self.receipts())
 
     def from_files(self) -> int:
-        """Of the newest thousand queries, how many read shards cold."""
+        """Return how many of the last thousand queries read shards cold."""
         return sum("cold" in r["route"] for r in self.receipts())
 
     def show(self) -> None:
@@ -112,7 +111,7 @@ class Subject:
 
 
 def residency(table: str) -> dict[str, Any]:
-    """Which part of a table is in memory: fields of its dataset."""
+    """Return the dataset fields that determine which part of a table is in memory."""
     draw = random.Random(f"{SEED} {table}")
     if draw.random() < 0.3:
         return {}
@@ -121,7 +120,7 @@ def residency(table: str) -> dict[str, Any]:
 
 @contextmanager
 def on_a_cluster(directory: Path) -> Iterator[Subject]:
-    """Random worlds, published to one tenant of a real cluster."""
+    """Publish random tables to one tenant of a real cluster."""
     with (
         duckdb.connect(config={"threads": 1}) as plain,
         LocalAccelCluster(LocalOptions(workers=HOSTS)) as cluster,
@@ -164,15 +163,15 @@ def subject(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Subject]:
 
 @st.composite
 def _queries(draw: st.DrawFn) -> Callable[[tuple[World, ...]], RandomQuery]:
-    """Written once the worlds are known, by the choices made here."""
+    """Draw the choices for a query, which is generated later when the tables are known."""
     choose: Choices = DrawnChoices(draw)
     number = draw(st.integers(0, WORLDS - 1))
-    # All worlds have tables of the same columns: the query is written for a name only.
+    # The tables of all worlds have the same columns, so the query depends only on a name.
     query = QueryWriter(choose, World("WORLD", (), ())).query()
     return lambda worlds: query.in_world(worlds[number])
 
 
-def test_random_queries_answer_as_plain_duckdb_does(subject: Subject) -> None:
+def test_random_queries_match_duckdb(subject: Subject) -> None:
     @seed(SEED)
     @settings(
         max_examples=QUERIES,

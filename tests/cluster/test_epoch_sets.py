@@ -1,4 +1,4 @@
-"""A whole cluster switches sets as one, answers `AS OF`, rolls back, and publishes many at once."""
+"""Epoch sets on a real cluster: atomic switches, `AS OF`, rollbacks and bulk publishes."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ def cluster() -> Iterator[LocalAccelCluster]:
 
 
 class Shop:
-    """A tenant whose rows name the batch that wrote them."""
+    """A tenant whose rows record the batch that wrote them."""
 
     def __init__(self, cluster: LocalAccelCluster, lake: Path, tenant: str) -> None:
         self.cluster, self.lake, self.tenant = cluster, lake, TenantId(tenant)
@@ -92,13 +92,13 @@ class Shop:
         return pymysql.connect(**login, database=self.tenant, autocommit=True, ssl_disabled=True)
 
 
-def ask(connection: Any, sql: str) -> Any:
+def fetch_row(connection: Any, sql: str) -> Any:
     with connection.cursor() as cursor:
         cursor.execute(sql)
         return cursor.fetchone()
 
 
-def test_a_set_is_read_as_it_was_and_rolled_back_without_its_source(
+def test_set_supports_as_of_and_rollback_without_source(
     cluster: LocalAccelCluster, tmp_path: Path
 ) -> None:
     shop = Shop(cluster, tmp_path, "retaining")
@@ -108,35 +108,35 @@ def test_a_set_is_read_as_it_was_and_rolled_back_without_its_source(
         connect(cluster.gateway_urls[0], user=shop.tenant, token=shop.token) as notebook,
         notebook.snapshot(),
     ):
-        ask(reader, "BEGIN")
-        ask(reader, "SELECT batch FROM orders")
+        fetch_row(reader, "BEGIN")
+        fetch_row(reader, "SELECT batch FROM orders")
         shop.write(2, "items")
         with pytest.raises(LoadError, match=r"items.batch is at 2, orders.batch is at 1"):
             shop.publish()
         shop.write(2, "orders")
         shop.publish()
-        assert ask(reader, "SELECT batch FROM items") == (1,)
-        assert ask(reader, f"{JOIN} AS OF orders@2") == (2, 2, ROWS)
-        assert ask(reader, JOIN) == (1, 1, ROWS)
+        assert fetch_row(reader, "SELECT batch FROM items") == (1,)
+        assert fetch_row(reader, f"{JOIN} AS OF orders@2") == (2, 2, ROWS)
+        assert fetch_row(reader, JOIN) == (1, 1, ROWS)
         assert notebook.table("items").batch.max() == 1
     for protocol in PROTOCOLS:
         with shop.connect(protocol) as reader:
-            assert ask(reader, JOIN) == (2, 2, ROWS)
-            assert ask(reader, f"{JOIN} AS OF orders@1;") == (1, 1, ROWS)
+            assert fetch_row(reader, JOIN) == (2, 2, ROWS)
+            assert fetch_row(reader, f"{JOIN} AS OF orders@1;") == (1, 1, ROWS)
             with pytest.raises(ERRORS, match=r"pinned to 9 \(retained: 1\)"):
-                ask(reader, "SELECT batch FROM orders AS OF orders@9")
+                fetch_row(reader, "SELECT batch FROM orders AS OF orders@9")
             with pytest.raises(ERRORS, match="no table 'oders'"):
-                ask(reader, f"{JOIN} AS OF oders@1")
+                fetch_row(reader, f"{JOIN} AS OF oders@1")
     with shop.connect() as reader:
         shop.command("rollback", "retaining.items")
         assert "retaining.items is held" in shop.command("publish", "retaining.*")
         with pytest.raises(SchemaUnsupported, match="'bach'"):
             shop.command("dataset", "set", "retaining.items", "watermark=bach")
-        assert ask(reader, JOIN) == (1, 1, ROWS)
+        assert fetch_row(reader, JOIN) == (1, 1, ROWS)
         with pytest.raises(ConfigError, match="retain_epochs=1"):
             shop.command("rollback", "retaining.items")
         shop.command("dataset", "release", "retaining.orders")
-        wait_until(lambda: ask(reader, JOIN) == (2, 2, ROWS), 60)
+        wait_until(lambda: fetch_row(reader, JOIN) == (2, 2, ROWS), 60)
 
 
 def test_cold_executors_measure_the_watermark(cluster: LocalAccelCluster, tmp_path: Path) -> None:
@@ -149,7 +149,7 @@ def test_cold_executors_measure_the_watermark(cluster: LocalAccelCluster, tmp_pa
     shop.write(2, "orders")
     shop.publish()
     with shop.connect() as reader:
-        assert ask(reader, JOIN) == (2, 2, ROWS)
+        assert fetch_row(reader, JOIN) == (2, 2, ROWS)
 
 
 def test_a_snapshot_has_the_columns_of_its_retained_epoch(
@@ -170,7 +170,7 @@ def test_a_snapshot_has_the_columns_of_its_retained_epoch(
             assert orders[orders.id < 3].batch.sum() == 4.5
         assert before.to_dask_dataframe().batch.max().compute(scheduler="sync") == 1.5
     with shop.connect() as reader, pytest.raises(ERRORS, match="pinned to 9"):
-        ask(reader, "DESCRIBE orders AS OF orders@9")
+        fetch_row(reader, "DESCRIBE orders AS OF orders@9")
 
 
 @pytest.mark.parametrize(
@@ -179,7 +179,7 @@ def test_a_snapshot_has_the_columns_of_its_retained_epoch(
 def test_no_join_sees_two_batches(
     cluster: LocalAccelCluster, tmp_path: Path, switches: int
 ) -> None:
-    """Also with a notice between the two writes, and with executors and the master killed."""
+    """This also holds if a notification arrives between the writes, or processes are killed."""
     shop, draw, stop = Shop(cluster, tmp_path, f"joining{switches}"), Random(1), threading.Event()
     shop.declare_set()
 
@@ -187,7 +187,7 @@ def test_no_join_sees_two_batches(
         seen = []
         with shop.connect(protocol) as reader:
             while not stop.wait(0.05):
-                orders, items, rows = ask(reader, JOIN)
+                orders, items, rows = fetch_row(reader, JOIN)
                 assert (items, rows) == (orders, ROWS)
                 seen.append(orders)
         return seen
@@ -215,7 +215,7 @@ def test_no_join_sees_two_batches(
 
 
 def kill_one(cluster: LocalAccelCluster, tenant: TenantId, *, is_master: bool) -> None:
-    """While the set is on its way."""
+    """Kill an executor or the master while the set is being published."""
     view = cluster.mirror.wait_for(lambda v: bool(v.open_epoch(DatasetId(tenant, "items"))), 60)
     executor = next(e for e in view.records(Executor) if e.tenant == tenant and e.pid)
     with suppress(ProcessLookupError):
@@ -237,6 +237,8 @@ def test_many_datasets_are_published_with_few_generations(
         shop.command("publish", f"{shop.tenant}.*")
     cluster.wait_routed()
     with shop.connect() as reader:
-        assert {ask(reader, f"SELECT sum(batch) FROM t{n}") for n in range(count)} == {(ROWS,)}
+        assert {fetch_row(reader, f"SELECT sum(batch) FROM t{n}") for n in range(count)} == {
+            (ROWS,)
+        }
     print(f"{count} datasets, {len(generations)} generations")
     assert len(generations) <= 20

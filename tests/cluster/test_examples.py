@@ -1,4 +1,4 @@
-"""The examples, run as people run them: on the demo's data, on a cluster that `connect()` finds."""
+"""Run the examples as users do: on the demo's data, with a cluster that `connect()` finds."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def outputs(notebook: Any) -> list[dict[str, Any]]:
 
 
 def _shown(cell: Any) -> list[dict[str, Any]]:
-    """Without the progress of long queries, which is gone when they have ended."""
+    """Return a cell's outputs without the transient progress display of long queries."""
     return [one for one in cell.get("outputs", ()) if one.get("data", {}).get("text/html") != ""]
 
 
@@ -44,8 +44,8 @@ def texts(notebook: Any, kind: str) -> str:
     return "\n".join([*found, *(streams if kind == "text/plain" else [])])
 
 
-def is_at_work(cluster: LocalAccelCluster, tenant: str) -> bool:
-    """Whether an executor of the tenant computes."""
+def is_busy(cluster: LocalAccelCluster, tenant: str) -> bool:
+    """Return whether one of the tenant's executors is using CPU."""
     pids = [one.pid for one in cluster.view.records(Executor) if one.tenant == tenant]
     return any(map(_computes, pids))
 
@@ -53,7 +53,7 @@ def is_at_work(cluster: LocalAccelCluster, tenant: str) -> bool:
 def _computes(pid: int) -> bool:
     try:
         return psutil.Process(pid).cpu_percent(0.3) > 20
-    except psutil.NoSuchProcess:  # an executor that another one has followed
+    except psutil.NoSuchProcess:  # The executor was replaced.
         return False
 
 
@@ -65,10 +65,10 @@ def test_a_frame_is_interrupted_and_its_query_ends_in_the_executor(
             "SELECT count(*) AS n FROM flights a JOIN flights b ON a.day <= b.day "
             "WHERE a.dep_delay + b.dep_delay > 100 AND a.tailnum < b.tailnum"
         )
-        wait_until(lambda: not is_at_work(cluster, "skyways"), 20)
+        wait_until(lambda: not is_busy(cluster, "skyways"), 20)
 
         def interrupt() -> None:
-            wait_until(lambda: is_at_work(cluster, "skyways"), 20)
+            wait_until(lambda: is_busy(cluster, "skyways"), 20)
             _thread.interrupt_main()
 
         usual = signal.signal(signal.SIGINT, signal.default_int_handler)
@@ -80,14 +80,14 @@ def test_a_frame_is_interrupted_and_its_query_ends_in_the_executor(
             interrupter.join(20)
         finally:
             signal.signal(signal.SIGINT, usual)
-        wait_until(lambda: not is_at_work(cluster, "skyways"), 5)
+        wait_until(lambda: not is_busy(cluster, "skyways"), 5)
         wait_until(lambda: bool(session.receipts(1)), 5)
         assert session.receipts(1)[0]["outcome"] == "QUERY_CANCELLED"
         assert len(session.table("airlines")) == 16, "the executor is free again"
 
 
 @pytest.mark.parametrize("name", ["flights_dashboard", "noisy_neighbour"])
-def test_a_notebook_runs_and_shows_what_it_says(cluster: LocalAccelCluster, name: str) -> None:
+def test_notebook_runs_with_expected_output(cluster: LocalAccelCluster, name: str) -> None:
     import nbformat
 
     path = EXAMPLES / f"{name}.ipynb"

@@ -1,4 +1,4 @@
-"""A real cluster with a real engine behind it answers what memory does not hold."""
+"""A real fallback engine runs the queries that a real cluster cannot serve from memory."""
 
 from __future__ import annotations
 
@@ -28,9 +28,7 @@ def sail(worlds: Worlds) -> Iterator[SailServer]:
     server.close()
 
 
-def test_a_dataset_too_large_for_its_tenant_is_answered_by_its_engine(
-    lakehouse: Lakehouse, sail: SailServer
-) -> None:
+def test_dataset_over_quota_uses_fallback(lakehouse: Lakehouse, sail: SailServer) -> None:
     expected = lakehouse.write("large", 1, rows=200_000)
     table = lakehouse.catalog.load_table("ns.large")
     sail.register("large", table.location())
@@ -49,7 +47,7 @@ def test_a_dataset_too_large_for_its_tenant_is_answered_by_its_engine(
         with pytest.raises(LoadError, match="QUOTA_EXCEEDED"):
             cluster.publish("small", "large")
         cluster.wait_routed()
-        lakehouse.write("large", 2, rows=10)  # not what was published
+        lakehouse.write("large", 2, rows=10)  # Differs from the published snapshot.
         url = cluster.gateway_urls[0]
         sql = CHECK.format(table="large")
         rows = ask(url, "small", token, sql.replace("CAST(sum(value) AS BIGINT)", "max(part)"))
@@ -75,9 +73,7 @@ CAPS = {
 }
 
 
-def test_what_a_real_executor_may_not_do_its_engine_does(
-    lakehouse: Lakehouse, sail: SailServer
-) -> None:
+def test_query_over_executor_limits_uses_fallback(lakehouse: Lakehouse, sail: SailServer) -> None:
     lakehouse.write("hot", 1, rows=30_000)
     sail.register("hot", lakehouse.catalog.load_table("ns.hot").location())
     options = {"uri": sail.uri, "table": "hot", "time_travel": "iceberg"}
@@ -88,7 +84,7 @@ def test_what_a_real_executor_may_not_do_its_engine_does(
         token = cluster.create_tenant("busy")
         cluster.create_dataset(lakehouse.dataset("busy", "hot", fallback=spec))
         cluster.publish("busy", "hot")
-        lakehouse.write("hot", 2, rows=10)  # not what is served
+        lakehouse.write("hot", 2, rows=10)  # Differs from the served snapshot.
         cluster.wait_routed()
         url = cluster.gateway_urls[0]
         expected = ask(url, "busy", token, HEAVY)

@@ -1,4 +1,4 @@
-"""Shares of concurrency between real gateways: deaths, quotas and tenants that change."""
+"""Real gateways divide concurrency slots while gateways fail and quotas and tenants change."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ SMALL = Quota(
     deadline_ms=30_000,
 )
 TOLD_IN_MID_QUERY = (UnknownTable, NotResident)
-"""What a query may be told whose tenant is deleted under it."""
+"""The errors that a query may get if its tenant is deleted while it runs."""
 SQL = CHECK.format(table="sales")
 
 
@@ -65,14 +65,14 @@ def lakehouse(tmp_path_factory: pytest.TempPathFactory) -> Lakehouse:
 def cluster() -> Iterator[LocalAccelCluster]:
     with pytest.MonkeyPatch.context() as environ:
         environ.setenv("ACCEL_GATEWAY_LEASE_SECONDS", str(LEASE_SECONDS))
-        environ.setenv("ACCEL_ETCD_RETENTION", "1h")  # `check_history` replays every revision
+        environ.setenv("ACCEL_ETCD_RETENTION", "1h")  # `check_history` replays every revision.
         with LocalAccelCluster(LocalOptions(gateways=3)) as running:
             yield running
 
 
 @pytest.fixture(scope="module")
 def acme(cluster: LocalAccelCluster, lakehouse: Lakehouse) -> str:
-    """The token of a tenant whose table is served."""
+    """Return the token of a tenant whose table is served."""
     return serve(cluster, lakehouse, "acme")
 
 
@@ -93,8 +93,11 @@ def division(cluster: LocalAccelCluster) -> list[int]:
 
 
 def check_history(cluster: LocalAccelCluster, tenant: str) -> int:
-    """Replay all that was ever written: the number of times that shares changed. Their sum never
-    exceeds the concurrency and, once that was lowered, never grows."""
+    """Replay the metastore's history and return how often the shares changed.
+
+    Asserts that their sum never exceeds the concurrency, and never grows after the concurrency was
+    lowered below it.
+    """
     held: dict[Path, int] = {}
     concurrency, before, changes = 0, 0, 0
     last = cluster.store.read().revision
@@ -126,15 +129,15 @@ def check_history(cluster: LocalAccelCluster, tenant: str) -> int:
 
 
 @dataclass
-class Asked:
+class QueryLog:
     served: int = 0
     errors: list[AccelError] = field(default_factory=list)
 
 
 @contextmanager
-def asking(url: str, user: str, token: str, clients: int = 3) -> Iterator[Asked]:
-    """Clients of one gateway who go on after errors."""
-    asked, stop, lock = Asked(), threading.Event(), threading.Lock()
+def running_clients(url: str, user: str, token: str, clients: int = 3) -> Iterator[QueryLog]:
+    """Run clients against one gateway. The clients continue after errors."""
+    asked, stop, lock = QueryLog(), threading.Event(), threading.Lock()
     ticket = flight.Ticket(messages.wrap(messages.new("CommandStatementQuery", query=SQL)))
 
     def run() -> None:
@@ -164,7 +167,7 @@ def asking(url: str, user: str, token: str, clients: int = 3) -> Iterator[Asked]
             assert not thread.is_alive(), "a client hangs"
 
 
-def wait_more(asked: Asked, count: int = 20) -> None:
+def wait_more(asked: QueryLog, count: int = 20) -> None:
     target = asked.served + count
     wait_until(lambda: asked.served >= target, 60)
 
@@ -176,12 +179,10 @@ def test_all_of_the_concurrency_is_divided_among_the_gateways(
     assert acme
 
 
-def test_one_busy_gateway_gets_what_the_others_do_not_need_and_gives_it_back(
-    cluster: LocalAccelCluster, acme: str
-) -> None:
-    with asking(cluster.gateway_urls[0], "acme", acme, clients=8) as first:
+def test_busy_gateway_borrows_and_returns_idle_slots(cluster: LocalAccelCluster, acme: str) -> None:
+    with running_clients(cluster.gateway_urls[0], "acme", acme, clients=8) as first:
         cluster.mirror.wait_for(lambda _: max(slots(cluster, "acme").values()) == 4, 30)
-        with asking(cluster.gateway_urls[1], "acme", acme, clients=8) as second:
+        with running_clients(cluster.gateway_urls[1], "acme", acme, clients=8) as second:
             wait_more(second)
             cluster.mirror.wait_for(lambda _: division(cluster)[1:] == [2, 2], 30)
             wait_more(first)
@@ -191,8 +192,8 @@ def test_one_busy_gateway_gets_what_the_others_do_not_need_and_gives_it_back(
 
 def test_quotas_change_under_load(cluster: LocalAccelCluster, acme: str) -> None:
     with (
-        asking(cluster.gateway_urls[0], "acme", acme) as first,
-        asking(cluster.gateway_urls[1], "acme", acme) as second,
+        running_clients(cluster.gateway_urls[0], "acme", acme) as first,
+        running_clients(cluster.gateway_urls[1], "acme", acme) as second,
     ):
         for concurrency in (1, 6, 2, 4):
             admin.change_quota(cluster.store, "acme", concurrency=concurrency)
@@ -205,14 +206,14 @@ def test_quotas_change_under_load(cluster: LocalAccelCluster, acme: str) -> None
     assert check_history(cluster, "acme") > 10
 
 
-def test_tenants_come_and_go_under_load_and_others_do_not_notice(
+def test_tenant_churn_does_not_affect_others(
     cluster: LocalAccelCluster, acme: str, lakehouse: Lakehouse
 ) -> None:
     with querying(cluster, "acme", acme, SQL) as load:
         load.wait_more(20)
         token = serve(cluster, lakehouse, "guest")
         cluster.mirror.wait_for(lambda _: sum(slots(cluster, "guest").values()) == 4, 30)
-        with asking(cluster.gateway_urls[1], "guest", token) as guest:
+        with running_clients(cluster.gateway_urls[1], "guest", token) as guest:
             wait_more(guest)
             assert guest.errors == []
             admin.delete_tenant(cluster.store, "guest")
@@ -225,11 +226,9 @@ def test_tenants_come_and_go_under_load_and_others_do_not_notice(
     assert load.errors == []
 
 
-def test_a_gateway_stopped_beyond_its_lease_gives_way_and_takes_part_again(
-    cluster: LocalAccelCluster, acme: str
-) -> None:
+def test_frozen_gateway_loses_its_share_and_rejoins(cluster: LocalAccelCluster, acme: str) -> None:
     pid = cluster.pids()["gateway-1"]
-    with asking(cluster.gateway_urls[1], "acme", acme) as asked:
+    with running_clients(cluster.gateway_urls[1], "acme", acme) as asked:
         wait_more(asked)
         os.kill(pid, signal.SIGSTOP)
         try:
@@ -239,7 +238,7 @@ def test_a_gateway_stopped_beyond_its_lease_gives_way_and_takes_part_again(
             os.kill(pid, signal.SIGCONT)
         cluster.mirror.wait_for(lambda _: len(slots(cluster, "acme")) == 3, 30)
         wait_more(asked)
-    # A query that it took up before it knew of its renewed lease is told to go elsewhere.
+    # A query accepted before the gateway saw its renewed lease is told to use another gateway.
     assert {type(error) for error in asked.errors} <= {StoreUnavailable}
     assert len(asked.errors) <= 3
     assert check_history(cluster, "acme") > 10
@@ -247,7 +246,7 @@ def test_a_gateway_stopped_beyond_its_lease_gives_way_and_takes_part_again(
 
 @contextmanager
 def gateway_behind(proxy: FaultyProxy, cluster: LocalAccelCluster) -> Iterator[str]:
-    """The URL of one more gateway, which reaches the store through `proxy`."""
+    """Start another gateway that reaches the metastore through `proxy`, and yield its URL."""
     process = subprocess.Popen(
         [sys.executable, "-m", "flightsql_gateway", "--port", "0"],
         stdout=subprocess.PIPE,
@@ -266,13 +265,11 @@ def gateway_behind(proxy: FaultyProxy, cluster: LocalAccelCluster) -> Iterator[s
         process.wait(10)
 
 
-def test_a_gateway_that_alone_is_cut_off_from_the_store_is_refused_by_executors(
-    cluster: LocalAccelCluster, acme: str
-) -> None:
+def test_executors_reject_partitioned_gateway(cluster: LocalAccelCluster, acme: str) -> None:
     with (
         FaultyProxy(cluster.etcd.endpoints[0]) as proxy,
         gateway_behind(proxy, cluster) as url,
-        asking(url, "acme", acme) as asked,
+        running_clients(url, "acme", acme) as asked,
     ):
         cluster.mirror.wait_for(lambda _: len(slots(cluster, "acme")) == 4, 30)
         wait_more(asked)
@@ -295,8 +292,8 @@ def test_the_share_of_a_killed_gateway_is_taken_over_within_its_lease(
     cluster: LocalAccelCluster, acme: str
 ) -> None:
     with (
-        asking(cluster.gateway_urls[0], "acme", acme) as alive,
-        asking(cluster.gateway_urls[2], "acme", acme) as killed,
+        running_clients(cluster.gateway_urls[0], "acme", acme) as alive,
+        running_clients(cluster.gateway_urls[2], "acme", acme) as killed,
     ):
         wait_more(alive)
         wait_more(killed)

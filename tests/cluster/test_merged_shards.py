@@ -1,4 +1,4 @@
-"""Shards are merged and trimmed by real hosts, and answers stay the same."""
+"""Query results stay the same while real hosts merge and trim shards."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from accel_dask.model.datasets.epoch import Epoch
 pytestmark = pytest.mark.cluster
 
 
-def test_a_dataset_at_rest_becomes_one_shard_again_and_again(
+def test_idle_dataset_is_repeatedly_merged_into_one_shard(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("ACCEL_MASTER_MERGE_AFTER_SECONDS", "0")

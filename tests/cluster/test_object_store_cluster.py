@@ -1,4 +1,4 @@
-"""A whole cluster over a bucket: hot and cold, with nothing but the standard environment."""
+"""A real cluster reads a bucket, hot and cold, using only the standard environment variables."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def month(year: int, seed: int) -> pa.Table:
 
 
 @pytest.mark.parametrize("hot_shards", [None, 1])
-def test_a_bucket_is_published_and_asked_and_a_failed_load_leaves_the_old_epoch(
+def test_bucket_is_served_and_failed_load_keeps_old_epoch(
     cluster: LocalAccelCluster, object_store: ObjectStore, hot_shards: int | None
 ) -> None:
     name = "hot" if hot_shards is None else "mixed"

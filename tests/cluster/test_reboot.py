@@ -1,4 +1,4 @@
-"""A machine that is switched off and on again: a cluster of all new processes on the old state."""
+"""Simulate a reboot: all processes restart on the previous state."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ TABLES = ("one", "two", "lost")
 
 
 @pytest.mark.timeout(400)
-def test_after_a_reboot_whatever_can_be_answered_is_and_the_rest_says_why(
+def test_after_reboot_datasets_are_served_or_report_why_not(
     tmp_path: Path, lakehouse: Lakehouse
 ) -> None:
     options = LocalOptions(directory=tmp_path / "cluster")
@@ -34,32 +34,32 @@ def test_after_a_reboot_whatever_can_be_answered_is_and_the_rest_says_why(
         shards = _switch_off(cluster)
     for file in lakehouse.data_files("lost"):
         file.unlink()
-    with LocalAccelCluster(options) as cluster:  # memory was kept
+    with LocalAccelCluster(options) as cluster:  # The shard files survived.
         assert cluster.wait_served(90)
-        answers = {table: _answer(cluster, token, table) for table in TABLES}
+        answers = {table: _query(cluster, token, table) for table in TABLES}
         assert answers == {table: [rows] for table, rows in expected.items()}, "at once"
         _switch_off(cluster)
     shutil.rmtree(shards)
     with LocalAccelCluster(options) as cluster:
         for table in ("one", "two"):
-            wait_until(lambda of=table: _answer(cluster, token, of) == [expected[of]], 90)
+            wait_until(lambda of=table: _query(cluster, token, of) == [expected[of]], 90)
         why = "loading them on worker-0 failed"
-        wait_until(lambda: why in str(_answer(cluster, token, "lost")))
+        wait_until(lambda: why in str(_query(cluster, token, "lost")))
         datasets = summarize(cluster.view, time.time_ns()).datasets
         states = {row.dataset: row.state for row in datasets}
         assert states == {"one": "served", "two": "served", "lost": "lost"}
 
 
 def _switch_off(cluster: LocalAccelCluster) -> Path:
-    """Kill every process; where the shard files are."""
+    """Kill every process and return the directory of the shard files."""
     (worker,) = cluster.view.records(Worker)
     for name in cluster.pids():
         cluster.stop_process(name, kill=True)
     return Path(worker.shard_dir)
 
 
-def _answer(cluster: LocalAccelCluster, token: str, table: str) -> object:
-    """The rows, or the error."""
+def _query(cluster: LocalAccelCluster, token: str, table: str) -> object:
+    """Return the query's rows or its error."""
     try:
         return ask(cluster.gateway_urls[0], "acme", token, CHECK.format(table=table))
     except dbapi.Error as error:

@@ -1,4 +1,4 @@
-"""A whole cluster keeps a replaced epoch for a transaction, and not for ever."""
+"""A real cluster retains a replaced epoch for an open transaction, for a limited time."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def cluster() -> Iterator[LocalAccelCluster]:
 
 
 class Shop:
-    """A tenant whose datasets have one row, which names their day."""
+    """A tenant whose datasets each have one row that contains their day."""
 
     def __init__(self, cluster: LocalAccelCluster, lake: Path, hold_ms: int) -> None:
         self.cluster, self.lake, self.tenant = cluster, lake, TenantId(f"shop{hold_ms}")
@@ -46,7 +46,7 @@ class Shop:
             self.cluster.create_dataset(Dataset(tenant=self.tenant, name=name, source=source))
         self.cluster.publish(self.tenant, name)
 
-    def ask(self, sql: str) -> Any:
+    def fetch_row(self, sql: str) -> Any:
         with self.connection.cursor() as cursor:
             cursor.execute(sql)
             return cursor.fetchone()
@@ -66,26 +66,26 @@ def test_a_transaction_reads_its_epoch_through_refreshes_and_joins_it_with_newer
     shop = Shop(cluster, tmp_path, hold_ms=600_000)
     with shop.connection:
         shop.publish("sales", 1)
-        shop.ask("BEGIN")
-        assert shop.ask("FROM sales") == (1,)
+        shop.fetch_row("BEGIN")
+        assert shop.fetch_row("FROM sales") == (1,)
         shop.publish("sales", 2)
         shop.publish("sales", 3)
         shop.publish("stock", 3)
-        assert shop.ask("SELECT sales.day, stock.day AS other FROM sales, stock") == (1, 3)
-        shop.ask("COMMIT")
-        assert shop.ask("FROM sales") == (3,)
+        assert shop.fetch_row("SELECT sales.day, stock.day AS other FROM sales, stock") == (1, 3)
+        shop.fetch_row("COMMIT")
+        assert shop.fetch_row("FROM sales") == (3,)
         shop.wait_until_retired()
 
 
-def test_a_forgotten_transaction_keeps_no_memory(
+def test_abandoned_transaction_releases_its_epoch(
     cluster: LocalAccelCluster, tmp_path: Path
 ) -> None:
     shop = Shop(cluster, tmp_path, hold_ms=500)
     with shop.connection:
         shop.publish("sales", 1)
-        shop.ask("BEGIN")
-        shop.ask("FROM sales")
+        shop.fetch_row("BEGIN")
+        shop.fetch_row("FROM sales")
         shop.publish("sales", 2)
         shop.wait_until_retired()
         with pytest.raises(dbapi.Error, match=r"500 ms \(transaction_hold_ms\)"):
-            shop.ask("FROM sales")
+            shop.fetch_row("FROM sales")

@@ -1,4 +1,4 @@
-"""Shards move between memory and their source on a real cluster, under queries."""
+"""Shards are loaded and evicted on a real cluster while queries run."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def cluster() -> Iterator[LocalAccelCluster]:
 
 @dataclass
 class Shop:
-    """A tenant with a shard for each day, and room for two of them on a host."""
+    """A tenant with one shard per day, and memory for two shards per host."""
 
     cluster: LocalAccelCluster
     dataset: Dataset
@@ -70,7 +70,7 @@ class Shop:
     def pin(self, day: int) -> None:
         self.run("dataset", "set", str(self.dataset.dataset_id), f"pin_where=day = {day}")
 
-    def told(self, rows: str) -> str:
+    def report(self, rows: str) -> str:
         return str(json.loads(self.run("residency", self.dataset.tenant, "--json"))[rows])
 
 
@@ -97,7 +97,7 @@ def open_shop(cluster: LocalAccelCluster, directory: Path, tenant: str, **fields
     return Shop(cluster, dataset, token, directory)
 
 
-def test_what_is_read_comes_into_memory_while_queries_and_a_transaction_go_on(
+def test_frequently_read_shards_are_loaded_under_queries(
     cluster: LocalAccelCluster, tmp_path: Path
 ) -> None:
     rollup = Rollup(name="daily", dimensions=("day",), measures=("count(*)",))
@@ -123,14 +123,14 @@ def test_what_is_read_comes_into_memory_while_queries_and_a_transaction_go_on(
     name = shop.dataset.dataset_id
     assert [epoch.number for epoch in cluster.view.epochs_of(name)] == [1]
     wait_until(lambda: cluster.view.epochs_of(name)[0].rollup_rows[0] == (1,), PATIENCE)
-    wait_until(lambda: "admitted at benefit" in shop.told("moves"), PATIENCE)
-    assert "'is_measured': True" in shop.told("residency")
+    wait_until(lambda: "admitted at benefit" in shop.report("moves"), PATIENCE)
+    assert "'is_measured': True" in shop.report("residency")
     assert "evicted" in shop.run("residency", "reads.sales")
     with cluster.dask_client() as client:
         assert "evicted" in str(client.sync(client.scheduler.accel_status)["moves"])
 
 
-def test_a_query_that_is_refused_as_too_cold_is_answered_after_a_while(
+def test_query_over_cold_limit_eventually_succeeds(
     cluster: LocalAccelCluster, tmp_path: Path
 ) -> None:
     shop = open_shop(cluster, tmp_path, "refused")
@@ -140,16 +140,16 @@ def test_a_query_that_is_refused_as_too_cold_is_answered_after_a_while(
     with pytest.raises(dbapi.Error, match="max_cold_scan_bytes"):
         ask(*shop.login, sql)
 
-    def is_answered() -> bool:
+    def succeeds() -> bool:
         with suppress(dbapi.Error):
             assert ask(*shop.login, sql) == [shop.expected(sql)]
             return True
         return False
 
-    wait_until(is_answered, PATIENCE)
+    wait_until(succeeds, PATIENCE)
 
 
-def test_shards_make_way_for_a_publish_but_not_while_memory_has_their_only_copy(
+def test_publish_evicts_shards_unless_they_are_the_only_copy(
     cluster: LocalAccelCluster, tmp_path: Path
 ) -> None:
     shop = open_shop(cluster, tmp_path, "full")
@@ -162,18 +162,18 @@ def test_shards_make_way_for_a_publish_but_not_while_memory_has_their_only_copy(
     expected = shop.expected(sql)
     (tmp_path / "5.parquet").unlink()
     shop.pin(1)
-    wait_until(lambda: "5.parquet" in shop.told("residency"), PATIENCE)
+    wait_until(lambda: "5.parquet" in shop.report("residency"), PATIENCE)
     assert ask(*shop.login, sql) == [expected]
 
 
 @pytest.mark.chaos
 @pytest.mark.timeout(1800)
 @pytest.mark.parametrize("spread", [Spread.TOGETHER, Spread.SPREAD])
-def test_no_answer_fails_or_is_wrong_through_many_moves_and_killed_masters(
+def test_results_stay_correct_through_moves_and_master_kills(
     cluster: LocalAccelCluster, tmp_path: Path, spread: Spread
 ) -> None:
     shop = open_shop(cluster, tmp_path, spread.value, spread=spread)
-    # Room for one shard: its executor ends with each eviction.
+    # Memory for one shard only, so each eviction replaces the executor.
     shop.run("tenant", "quota", spread.value, "memory_bytes_per_host=132MiB")
     with querying(cluster, spread.value, shop.token, SUMS) as load:
         for move in range(MOVES):

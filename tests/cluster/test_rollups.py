@@ -1,4 +1,4 @@
-"""Rollups on a real cluster of several hosts: declared, built, read, changed, suggested."""
+"""Declare, build, query, change and suggest rollups on a real multi-host cluster."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ class Shop:
     asked: int = field(default=0)
 
     def check(self, sql: str) -> tuple[Answer, dict[str, Any]]:
-        """The answer, which must be plain DuckDB's, and its receipt."""
+        """Run a query, compare it with plain DuckDB, and return the result and the receipt."""
         found = self.client.ask(sql)
         told = difference(plain_answer(self.plain, sql), found)
         assert not told, told
@@ -82,7 +82,7 @@ def shop(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Shop]:
             yield Shop(cluster, plain, client, session, token)
 
 
-def test_a_rollup_comes_and_goes_with_epochs(shop: Shop) -> None:
+def test_rollup_is_added_and_dropped_by_publishes(shop: Shop) -> None:
     _, receipt = shop.check(QUERY)
     assert receipt["datasets"][0]["rollup"] == ""
     before = receipt["datasets"][0]["epoch"]
@@ -96,7 +96,7 @@ def test_a_rollup_comes_and_goes_with_epochs(shop: Shop) -> None:
     assert receipt["executors"] == 3
     epoch = shop.cluster.view.serving_epoch(SALES)
     assert epoch is not None
-    assert sum(rows for (rows,) in epoch.rollup_rows) == 5 * 21  # of 21 days
+    assert sum(rows for (rows,) in epoch.rollup_rows) == 5 * 21  # 21 days.
     explained = shop.session.explain(QUERY)
     assert "rollup: daily of acme.sales (105 rows)" in explained
     assert '"main"."rollup_daily"' in explained
@@ -152,9 +152,7 @@ def test_a_rollup_that_cannot_be_built_fails_the_publish_and_says_why(shop: Shop
         admin.change_rollups(store, SALES, [], ["bad"])
 
 
-def test_suggest_proposes_what_was_asked_and_the_proposal_answers_it(
-    shop: Shop, tmp_path: Path
-) -> None:
+def test_suggested_rollup_serves_past_queries(shop: Shop, tmp_path: Path) -> None:
     shop.publish()
     for day in range(10, 25):
         shop.check(QUERY.replace("2024-01-20", f"2024-01-{day}"))

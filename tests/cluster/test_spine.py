@@ -1,4 +1,4 @@
-"""The whole walk on a real cluster: publish, load, validate, ready, query, retire."""
+"""The full lifecycle on a real cluster: publish, load, validate, query and retire."""
 
 from __future__ import annotations
 
@@ -78,7 +78,7 @@ def test_dask_keeps_a_short_history_in_each_of_its_processes(cluster: LocalAccel
 
     with cluster.dask_client(set_as_default=False) as client:
         client.wait_for_workers(1, timeout=60)
-        client.get_task_stream()  # as the dashboard does
+        client.get_task_stream()  # As the dashboard does.
         assert client.run_on_scheduler(of_scheduler) == (100, 1000, 1000)
         assert list(client.run(of_worker).values()) == [(100, 1000)]
         assert list(client.run(samples_of_nanny, nanny=True).values()) == [1]
@@ -141,10 +141,10 @@ def test_another_tenants_dataset_looks_like_one_that_does_not_exist(
     assert len(set(errors)) == 1, errors
 
 
-def test_an_operator_needs_nothing_but_commands(
+def test_dataset_lifecycle_through_cli(
     cluster: LocalAccelCluster, lakehouse: Lakehouse, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Declared, published, asked, rolled back and held against polls, released."""
+    """Create, publish, query, roll back, hold and release a dataset with the CLI alone."""
     monkeypatch.setenv("ACCEL_CONFIG", str(cluster.directory / "accel.toml"))
     monkeypatch.setenv("COLUMNS", "250")
 
@@ -218,7 +218,7 @@ def test_a_failed_publish_leaves_the_serving_epoch_alone_and_says_why(
     wait_until(lambda: shard_files(cluster) == held)
 
 
-def test_a_tenant_without_room_gets_a_failed_epoch_that_names_the_budget(
+def test_publish_over_quota_fails_and_names_budget(
     cluster: LocalAccelCluster, lakehouse: Lakehouse
 ) -> None:
     lakehouse.write("large", 1, rows=300_000)
@@ -230,7 +230,7 @@ def test_a_tenant_without_room_gets_a_failed_epoch_that_names_the_budget(
     assert "memory_bytes_per_host" in str(caught.value) or "budget" in str(caught.value)
 
 
-def test_a_source_that_is_not_there_fails_the_epoch_with_its_address(
+def test_missing_source_fails_epoch_with_its_path(
     cluster: LocalAccelCluster, lakehouse: Lakehouse
 ) -> None:
     lakehouse.write("gone", 1)
@@ -243,7 +243,7 @@ def test_a_source_that_is_not_there_fails_the_epoch_with_its_address(
         cluster.publish("lost", "gone")
 
 
-def test_a_killed_executor_answers_again_and_only_its_tenant_notices(
+def test_killed_executor_recovers_and_affects_only_its_tenant(
     cluster: LocalAccelCluster, lakehouse: Lakehouse
 ) -> None:
     expected = lakehouse.write("victim", 1)
@@ -274,15 +274,15 @@ def test_a_killed_executor_answers_again_and_only_its_tenant_notices(
             wait_until(lambda pid=pid: _executor(cluster, "victim").pid != pid)
         load.wait_more(10)
     assert load.errors == []
-    # The best of them: benchmarks/executor.py measures, here other work may be in the way.
+    # Use the fastest run, because other load may interfere. See benchmarks/executor.py.
     assert min(recoveries) < 0.5, recoveries
 
 
 @pytest.mark.timeout(400)
-def test_a_database_that_is_written_to_is_served_as_of_one_moment(
+def test_changing_database_is_served_as_consistent_snapshot(
     cluster: LocalAccelCluster, worlds: Worlds, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """And while it cannot be read, the last moment is."""
+    """While the database is unreadable, the last consistent snapshot is still served."""
     monkeypatch.setenv("ACCEL_CONFIG", str(cluster.directory / "accel.toml"))
     server = worlds.start("postgresql").server
     make_accounts(server.execute)

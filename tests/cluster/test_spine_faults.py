@@ -1,4 +1,4 @@
-"""Processes killed under query load: no failed query, no partial answer, loads resume."""
+"""Killing processes under load fails no query and truncates no result, and loads resume."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def cluster() -> Iterator[LocalAccelCluster]:
 def served(
     cluster: LocalAccelCluster, lakehouse: Lakehouse, request: pytest.FixtureRequest
 ) -> tuple[str, str, tuple[int, int, int, int]]:
-    """A tenant of its own with one published table: (tenant, token, expected answer)."""
+    """Create a tenant with one published table. Return the tenant, token and expected result."""
     tenant = f"t{abs(hash(request.node.name)) % 10**8}"
     expected = lakehouse.write(TABLE, 1)
     token = cluster.create_tenant(tenant)
@@ -133,7 +133,7 @@ def test_a_host_killed_whole_comes_back_from_its_shard_files_without_the_source(
         file.rename(file.with_suffix(".away"))
     cluster.start_worker(0)
     _wait_host(cluster)
-    assert _ask_until(cluster, tenant, token) == [expected]
+    assert _query_until_success(cluster, tenant, token) == [expected]
     for file in lakehouse.directory.rglob("*.away"):
         file.rename(file.with_suffix(".parquet"))
 
@@ -157,7 +157,7 @@ def test_a_shard_file_damaged_while_its_host_was_down_is_noticed_and_loaded_agai
     file.write_bytes(content)
     cluster.start_worker(0)
     _wait_host(cluster)
-    assert _ask_until(cluster, tenant, token) == [expected]
+    assert _query_until_success(cluster, tenant, token) == [expected]
     assert file.read_bytes() != bytes(content)
 
 
@@ -167,7 +167,7 @@ def _host_processes(cluster: LocalAccelCluster) -> list[psutil.Process]:
     pids = {p.pid for p in found}
     executors = [e.pid for e in cluster.view.records(Executor) if e.pid and e.pid not in pids]
     for pid in executors:
-        with suppress(psutil.NoSuchProcess):  # of the generation before
+        with suppress(psutil.NoSuchProcess):  # An executor of the previous generation.
             found.append(psutil.Process(pid))
     return found
 
@@ -188,10 +188,10 @@ def _wait_host(cluster: LocalAccelCluster) -> None:
     cluster.mirror.wait_for(back, 30)
 
 
-def _ask_until(
+def _query_until_success(
     cluster: LocalAccelCluster, tenant: str, token: str, seconds: float = 30.0
 ) -> list[tuple[object, ...]]:
-    """The answer, once there is one: between kill and restart there may be none."""
+    """Retry the query until it succeeds, because it may fail between a kill and the restart."""
     from adbc_driver_flightsql import dbapi
 
     deadline = time.monotonic() + seconds

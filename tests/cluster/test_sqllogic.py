@@ -1,5 +1,6 @@
-"""The files of `tests/sqllogic`: plain DuckDB, one executor, and several with some shards cold
-give the same rows."""
+"""The files in `tests/sqllogic` give the same rows on plain DuckDB, on one executor, and on several
+executors with some cold shards.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +25,7 @@ HOSTS: Final = {"one": 1, "several": 3}
 QUOTA: Final = Quota(executor_memory_bytes=256 * MIB, memory_bytes_per_host=384 * MIB)
 HOT_SHARDS: Final = 3
 MAY_REFUSE: Final = {"one": 0.0, "several": 0.1}
-"""Share of a file's queries that may be refused, by way."""
+"""The fraction of a file's queries that may be rejected, for each configuration."""
 
 each_file = pytest.mark.parametrize("file", FILES, ids=lambda file: file.path.stem)
 
@@ -38,7 +39,7 @@ def plain() -> Iterator[Plain]:
 
 @contextmanager
 def served(way: str, plain: Plain, directory: Path) -> Iterator[GatewayClient]:
-    """All tables on a cluster of this way's hosts."""
+    """Serve all tables on a cluster with the hosts of the configuration `way`."""
     with LocalAccelCluster(LocalOptions(workers=HOSTS[way])) as cluster:
         token = cluster.create_tenant("logic", QUOTA)
         datasets = plain.datasets("logic", directory)
@@ -50,7 +51,7 @@ def served(way: str, plain: Plain, directory: Path) -> Iterator[GatewayClient]:
 
 
 def partly_cold(dataset: Dataset) -> Dataset:
-    """Of what is spread, the last shards are in memory, and the others at the source."""
+    """Keep only the last shards of a spread dataset in memory."""
     if dataset.spread is not Spread.SPREAD:
         return dataset
     return replace(dataset, cold=ColdPolicy.ALLOW, hot_shards=HOT_SHARDS)
@@ -77,7 +78,7 @@ def several(plain: Plain, tmp_path_factory: pytest.TempPathFactory) -> Iterator[
 
 
 @each_file
-def test_plain_duckdb_gives_the_rows_that_are_written_down(file: LogicFile, plain: Plain) -> None:
+def test_plain_duckdb_gives_expected_rows(file: LogicFile, plain: Plain) -> None:
     for record in file.records:
         if record.kind == "query" and "plain" in record.ways:
             plain.check(record)

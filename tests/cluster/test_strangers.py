@@ -1,4 +1,4 @@
-"""What somebody without credentials gets of a cluster on this machine: nothing."""
+"""A local user without credentials can get nothing from a cluster."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ from accel_dask.model.serving.executor import Executor
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(400)]
 _BEFORE: set[psutil.Process] = set()
-"""Children of this process that were there before the cluster."""
+"""Child processes that existed before the cluster started."""
 
 FIND_AS_NOBODY = """
 import os, sys, warnings  # which `execvp` imports, and nobody may not be able to read
@@ -53,21 +53,21 @@ os.setgid(65534)
 os.setuid(65534)
 os.execvp("find", ["find", *sys.argv[1:]])
 """
-"""In a process of its own: code between fork and exec is not safe where there are threads."""
+"""Runs in a separate process, because code between fork and exec is unsafe with threads."""
 _T = TypeVar("_T")
 STORE = "weed"
-"""The demo's object store: whoever is on the machine can read the public flights in it."""
+"""The demo's object store, whose public flight data any local user can read."""
 PAGES = ("/", "/accel", "/accel/state.json", "/metrics", "/status", "/info/main/workers.html")
 
 
 @dataclass(frozen=True)
 class Started:
-    """All of a cluster that somebody on the same machine could look at."""
+    """The processes and files of a cluster that another local user could inspect."""
 
     roots: Callable[[], list[psutil.Process]]
-    """These and their descendants are the cluster."""
+    """The cluster consists of these processes and their descendants."""
     parent: Path
-    """Has all of its files but the shards."""
+    """Contains all of the cluster's files except the shards."""
     shards: Path
     tenant: str
     secrets: tuple[str, ...]
@@ -75,24 +75,26 @@ class Started:
     def processes(self) -> list[psutil.Process]:
         return [one for root in self.roots() for one in (root, *root.children(recursive=True))]
 
-    def of_each(self, look: Callable[[psutil.Process], _T]) -> list[_T]:
-        """Loaders and retired executors may end between being listed and being looked at."""
+    def of_each(self, inspect: Callable[[psutil.Process], _T]) -> list[_T]:
+        """Inspect each process, skipping loaders and retired executors that have already exited."""
         found = []
         for process in self.processes():
             with suppress(psutil.NoSuchProcess):
-                found.append(look(process))
+                found.append(inspect(process))
         return found
 
-    def sockets(self, kind: str, but_of: str = "") -> list[Any]:
-        found = self.of_each(lambda one: one.net_connections(kind) if one.name() != but_of else [])
+    def sockets(self, kind: str, excluding: str = "") -> list[Any]:
+        found = self.of_each(
+            lambda one: one.net_connections(kind) if one.name() != excluding else []
+        )
         return [one for sockets in found for one in sockets]
 
-    def listening(self, but_of: str = "") -> dict[int, str]:
-        """Addresses by port."""
+    def listening(self, excluding: str = "") -> dict[int, str]:
+        """Return the listening addresses by port."""
         return {
-            # gRPC asks for IPv4 addresses in their IPv6 form.
+            # gRPC binds IPv4 addresses in their IPv6-mapped form.
             one.laddr.port: one.laddr.ip.removeprefix("::ffff:")
-            for one in self.sockets("inet", but_of)
+            for one in self.sockets("inet", excluding)
             if one.status == psutil.CONN_LISTEN or one.type == socket.SOCK_DGRAM
         }
 
@@ -111,13 +113,13 @@ class Site:
         }
 
     def dask_workers(self) -> dict[str, Any]:
-        """By address, what the scheduler knows of each."""
+        """Return the scheduler's information about each worker, by address."""
         with self.cluster.dask_client(set_as_default=False) as client:
             client.wait_for_workers(1, timeout=60)
             return dict(client.scheduler_info()["workers"])
 
     def dask_addresses(self) -> set[str]:
-        """Of the scheduler, the nanny and the worker."""
+        """Return the addresses of the scheduler, the nanny and the worker."""
         workers = self.dask_workers()
         nannies = {worker["nanny"] for worker in workers.values()}
         return {self.cluster.scheduler_address, *workers, *nannies}
@@ -126,7 +128,7 @@ class Site:
 @pytest.fixture(scope="module")
 def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
     _BEFORE.update(psutil.Process().children())
-    # Not pytest's own directory, which no other user may enter: the cluster must see to itself.
+    # Avoid pytest's directory, which is private. The cluster must protect its own files.
     with TemporaryDirectory(prefix="accel-test-") as parent:
         Path(parent).chmod(0o755)
         directory = Path(parent) / "kept"
@@ -142,12 +144,12 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
             assert ask(cluster.gateway_urls[0], "acme", token, sql) == [expected]
             yield Site(cluster, token)
         assert cluster._shard_root is not None
-        shutil.rmtree(cluster._shard_root)  # a kept cluster keeps its shards
+        shutil.rmtree(cluster._shard_root)  # A persistent cluster does not delete its shards.
 
 
 @pytest.fixture(scope="module", params=["LocalAccelCluster", "up", "demo"])
 def started(request: pytest.FixtureRequest) -> Iterator[Started]:
-    """A cluster with a tenant's data, by each way to start one."""
+    """Yield a cluster with a tenant's data, started in each of the supported ways."""
     if request.param == "LocalAccelCluster":
         site: Site = request.getfixturevalue("site")
         directory = site.cluster.directory
@@ -187,7 +189,7 @@ dataset create acme.facts --parquet {path} --publish"""
 
 
 def own_processes() -> list[psutil.Process]:
-    """Those of the cluster that this process runs, not of one that a command has started."""
+    """Return the processes of this process's cluster, excluding clusters that a command started."""
     ours = set(psutil.Process().children()) - _BEFORE
     return [one for one in ours if "accel_dask.cli" not in one.cmdline()]
 
@@ -219,15 +221,15 @@ def test_every_way_to_start_a_cluster_opens_loopback_ports_alone(started: Starte
     assert set(started.listening().values()) == {"127.0.0.1"}
     named = [one for one in started.sockets("unix", STORE) if one.laddr]
     for one in named:
-        if one.type == socket.SOCK_STREAM:  # its name says that its process lives; nobody listens
+        if one.type == socket.SOCK_STREAM:  # A liveness marker that does not listen.
             address = one.laddr.replace("@", "\0", 1)
             with socket.socket(socket.AF_UNIX) as caller, pytest.raises(ConnectionRefusedError):
                 caller.connect(address)
-    # etcd has one to write to the system's journal with, and reads nothing from it.
+    # etcd only writes to this socket, for the system journal.
     assert sum(one.type != socket.SOCK_STREAM for one in named) <= 1
 
 
-def test_all_ports_are_of_those_who_ask_for_credentials(site: Site) -> None:
+def test_every_port_requires_credentials(site: Site) -> None:
     executors = site.cluster.view.records(Executor)
     known = {
         *site.etcd_ports(),
@@ -235,7 +237,7 @@ def test_all_ports_are_of_those_who_ask_for_credentials(site: Site) -> None:
         *(port_of(url) for url in site.cluster.gateway_urls),
         port_of(site.cluster.dashboard_url),
         *(port_of(executor.address) for executor in executors),
-        # Its pages are switched off: see `test_pages_and_metrics_tell_a_stranger_nothing`.
+        # Its pages are disabled. See `test_pages_and_metrics_require_token`.
         *(port for one in site.dask_workers().values() for port in one["services"].values()),
     }
     directory = site.cluster.directory
@@ -243,7 +245,7 @@ def test_all_ports_are_of_those_who_ask_for_credentials(site: Site) -> None:
     assert known == here.listening().keys()
 
 
-def test_pages_and_metrics_tell_a_stranger_nothing(started: Started) -> None:
+def test_pages_and_metrics_require_token(started: Started) -> None:
     for port in started.listening(STORE):
         speaks_http = http_get(port, "/metrics")[0] != 0
         for page in PAGES if speaks_http else ():
@@ -273,20 +275,18 @@ def test_the_printed_link_opens_the_dashboard(site: Site) -> None:
     connection.close()
 
 
-def test_dask_and_etcd_take_nobody_without_the_clusters_certificate(
-    site: Site, tmp_path: Path
-) -> None:
+def test_dask_and_etcd_require_cluster_certificate(site: Site, tmp_path: Path) -> None:
     own = site.cluster.settings.dask
     of_another_cluster = cluster_certificates(tmp_path / "tls")
     ports = site.etcd_ports() | {port_of(address) for address in site.dask_addresses()}
     assert len(ports) == 5
     for port in ports:
-        assert is_let_in(port, own), "the cluster's own certificate opens the port"
-        assert not is_let_in(port, None)
-        assert not is_let_in(port, of_another_cluster)
+        assert is_accepted(port, own), "the cluster's own certificate opens the port"
+        assert not is_accepted(port, None)
+        assert not is_accepted(port, of_another_cluster)
 
 
-def test_dask_runs_nothing_for_who_comes_without_tls(site: Site) -> None:
+def test_dask_rejects_plaintext(site: Site) -> None:
     addresses = [address.replace("tls://", "tcp://") for address in site.dask_addresses()]
 
     async def come() -> list[Any]:
@@ -296,7 +296,7 @@ def test_dask_runs_nothing_for_who_comes_without_tls(site: Site) -> None:
     assert [isinstance(answer, OSError) for answer in asyncio.run(come())] == [True] * 3
 
 
-def test_etcd_tells_nothing_without_a_certificate(site: Site) -> None:
+def test_etcd_requires_certificate(site: Site) -> None:
     settings = site.cluster.settings.store
     deadlines = Deadlines(read=1.0)
     strangers = (
@@ -308,7 +308,7 @@ def test_etcd_tells_nothing_without_a_certificate(site: Site) -> None:
             store.read("record/")
 
 
-def test_a_gateway_and_an_executor_answer_no_query_of_a_stranger(site: Site) -> None:
+def test_gateway_and_executor_reject_unauthenticated_queries(site: Site) -> None:
     with flight.FlightClient(site.cluster.gateway_urls[0]) as client:
         options = flight.FlightCallOptions(timeout=10)
         with pytest.raises(flight.FlightError):
@@ -339,7 +339,7 @@ def test_no_other_user_reads_a_file_of_a_cluster(started: Started) -> None:
     assert found.stdout.split() == [str(open_to_all)], found
 
 
-def test_no_secret_stands_in_a_process_list(started: Started) -> None:
+def test_process_list_contains_no_secret(started: Started) -> None:
     lines = started.of_each(lambda process: " ".join(process.cmdline()))
     assert any("flightsql_gateway" in line for line in lines)
     assert len(started.secrets) >= 4
@@ -349,7 +349,7 @@ def test_no_secret_stands_in_a_process_list(started: Started) -> None:
 
 
 def files_open_to_others(top: Path) -> list[Path]:
-    """Files that other users can come to and read, by the modes of all directories on the way."""
+    """Return the files that other users can read, given the modes of all parent directories."""
     found = []
     for directory, directories, files in os.walk(top):
         is_closed = Path(directory).stat().st_mode & 0o011 == 0
@@ -366,7 +366,7 @@ def port_of(address: str) -> int:
 
 
 def http_get(port: int, page: str) -> tuple[int, bytes]:
-    """Status and body; 0 if there is no HTTP to be had."""
+    """Return the status and body, or status 0 if the port does not serve HTTP."""
     connection = http.client.HTTPConnection("127.0.0.1", port, timeout=2)
     try:
         connection.request("GET", page)
@@ -378,20 +378,20 @@ def http_get(port: int, page: str) -> tuple[int, bytes]:
         connection.close()
 
 
-def is_let_in(port: int, shown: TlsFiles | None) -> bool:
-    """Whether a server that speaks TLS keeps a connection by which `shown` is shown."""
+def is_accepted(port: int, presented: TlsFiles | None) -> bool:
+    """Return whether a TLS server accepts a connection with the certificate `presented`."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE
-    if shown is not None:
-        context.load_cert_chain(shown.cert_file, shown.key_file)
+    if presented is not None:
+        context.load_cert_chain(presented.cert_file, presented.key_file)
     try:
         with (
             socket.create_connection(("127.0.0.1", port), timeout=1) as plain,
             context.wrap_socket(plain) as connection,
         ):
-            return connection.recv(1) != b""  # Dask greets first
+            return connection.recv(1) != b""  # Dask sends a greeting first.
     except TimeoutError:
-        return True  # it waits for what we have to say
+        return True  # The server is waiting for a request.
     except OSError:
         return False

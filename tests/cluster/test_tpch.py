@@ -1,5 +1,7 @@
-"""The 22 TPC-H queries through ADBC: each as plain DuckDB answers it, or refused with a reason.
-And the client's scripts of them in pandas, beside the specification's SQL."""
+"""Each of the 22 TPC-H queries over ADBC matches plain DuckDB or is rejected with a reason.
+
+The client's pandas versions of the queries are compared with the specification's SQL.
+"""
 
 from __future__ import annotations
 
@@ -48,21 +50,17 @@ def check(outcomes: list[Outcome], at_least: int) -> None:
 
 
 @pytest.mark.parametrize("hosts", [1, 4])
-def test_a_cluster_answers_tpch_as_plain_duckdb_does(
-    plain: duckdb.DuckDBPyConnection, hosts: int
-) -> None:
+def test_one_host_matches_duckdb(plain: duckdb.DuckDBPyConnection, hosts: int) -> None:
     with tpch_cluster(hosts, SCALE) as site:
         check(run_on(site, plain), AT_LEAST)
 
 
-def test_two_hosts_answer_tpch_as_plain_duckdb_does(
-    plain: duckdb.DuckDBPyConnection, two_hosts: TpchSite
-) -> None:
+def test_two_hosts_match_duckdb(plain: duckdb.DuckDBPyConnection, two_hosts: TpchSite) -> None:
     check(run_on(two_hosts, plain), AT_LEAST)
 
 
 @pytest.mark.parametrize("name", sorted(SCRIPTS))
-def test_a_script_of_tpch_answers_as_its_sql(
+def test_pandas_script_matches_sql(
     plain: duckdb.DuckDBPyConnection, session: Session, name: str
 ) -> None:
     ours = SCRIPTS[name](apd, {table: session.table(table) for table in TABLES})
@@ -92,12 +90,12 @@ def _as_pandas(column: Any) -> Any:
 
 @pytest.mark.chaos
 @pytest.mark.timeout(900)
-def test_facts_that_are_mostly_cold_answer_tpch_as_plain_duckdb_does() -> None:
+def test_mostly_cold_facts_match_duckdb() -> None:
     check(run(2, scale=0.1, hot_shards=4), AT_LEAST)
 
 
 @pytest.mark.chaos
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("hosts", [1, 2, 4])
-def test_tpch_at_scale_one_answers_as_plain_duckdb_does(hosts: int) -> None:
+def test_scale_one_matches_duckdb(hosts: int) -> None:
     check(run(hosts, scale=1), AT_LEAST)

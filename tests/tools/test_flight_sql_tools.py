@@ -1,4 +1,4 @@
-"""Tools that were made for other Flight SQL servers work unchanged: scripts/tools/flight.sh."""
+"""Tools built for other Flight SQL servers work unchanged. See scripts/tools/flight.sh."""
 
 from __future__ import annotations
 
@@ -77,7 +77,7 @@ print(json.dumps([
 """
 
 
-def test_gizmosqls_dialect_reflects_and_asks_in_a_transaction(login: dict[str, str]) -> None:
+def test_gizmosql_dialect_reflects_and_queries_in_transaction(login: dict[str, str]) -> None:
     seen = json.loads(run(login, PLACE / "sqlalchemy/bin/python", "-c", SQLALCHEMY))
     assert seen == [["acme"], ["flights"], ROWS.column_names, DELAYS]
 
@@ -125,7 +125,7 @@ NODE = {
 
 
 @pytest.mark.parametrize("client", NODE)
-def test_clients_of_node_read_small_and_large_answers(login: dict[str, str], client: str) -> None:
+def test_node_clients_read_small_and_large_results(login: dict[str, str], client: str) -> None:
     script = f"""(async () => {{
         const {{PORT, TOKEN, SQL}} = process.env;
         const login = {{host: '127.0.0.1', port: +PORT, username: 'acme', password: TOKEN}};

@@ -47,7 +47,7 @@ def mysql8():
 
 
 @pytest.mark.parametrize("subject", cases())
-def test_names_types_values_and_order_are_those_of_mysql(client, mysql8, subject):
+def test_names_types_values_and_order_match_mysql(client, mysql8, subject):
     assert "\n".join(differences(client, mysql8, cases()[subject])) == ""
 
 
@@ -60,7 +60,7 @@ def test_random_expressions_have_the_values_that_mysql_gives(client, mysql8):
         except pymysql.Error:
             continue
         compared += 1
-        if "NULL" in sql and float in map(type, theirs):  # to MySQL, NULL + 1 is a DOUBLE
+        if "NULL" in sql and float in map(type, theirs):  # In MySQL, NULL + 1 is a DOUBLE.
             ours = [value and float(value) for value in ours]
         if ours != [pytest.approx(v, rel=1e-9) if isinstance(v, float) else v for v in theirs]:
             wrong.append(sql)
@@ -68,7 +68,7 @@ def test_random_expressions_have_the_values_that_mysql_gives(client, mysql8):
     assert compared > 2300
 
 
-def test_mysqls_own_command_is_switched_to_our_login(gateway):
+def test_mysql_cli_switches_authentication_plugin(gateway):
     argv = [installed("server/bin/mysql"), "--no-defaults", "-h127.0.0.1", f"-P{gateway.port}"]
     argv += ["-uacme", "-psecret-of-acme", "--default-auth=caching_sha2_password"]
     assert subprocess.check_output([*argv, "-Ne", "SELECT COUNT(*) FROM u"]) == b"12\n"

@@ -1,4 +1,4 @@
-"""Clients of PostgreSQL that need an environment of their own: scripts/tools/postgres.sh."""
+"""PostgreSQL clients that need their own environment. See scripts/tools/postgres.sh."""
 
 from __future__ import annotations
 

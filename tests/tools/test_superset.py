@@ -83,7 +83,7 @@ def protocol() -> str:
 def added(
     shop: Shop, superset: Superset, protocol: str, request: pytest.FixtureRequest
 ) -> Iterator[Added]:
-    """A new database, and its `orders` as a dataset."""
+    """Create a Superset database, and add its `orders` table as a dataset."""
     if protocol == "accel":
         url = shop.cluster.gateway_urls[0].replace("grpc", "accel") + "/"
     else:
@@ -98,7 +98,7 @@ def added(
     table = {"database": database, "schema": "acme", "table_name": "orders"}
     dataset = superset.call("POST", "dataset/", **table)["id"]
     yield Added(database, dataset)
-    superset.call("DELETE", f"dataset/{dataset}")  # in SQLite its name is unique over databases
+    superset.call("DELETE", f"dataset/{dataset}")  # In SQLite, dataset names are globally unique.
 
 
 def test_superset_offers_the_dialect(superset: Superset) -> None:
@@ -171,9 +171,7 @@ def truncated(times: pd.Series, grain: str) -> pd.Series:
     return periods.end_time.dt.floor("D") if grain.startswith("P1W/") else periods.start_time
 
 
-def test_each_time_grain_of_each_kind_of_time_is_that_of_pandas(
-    shop: Shop, superset: Superset, added: Added
-) -> None:
+def test_time_grains_match_pandas(shop: Shop, superset: Superset, added: Added) -> None:
     dataset = superset.call("GET", f"dataset/{added.dataset}")["result"]
     columns = {column["column_name"]: column for column in dataset["columns"]}
     assert {name for name in columns if columns[name]["is_dttm"]} == {"ordered", "day"}
@@ -216,7 +214,7 @@ def test_sql_lab_speaks_duckdbs_sql(shop: Shop, superset: Superset, added: Added
 def test_sql_lab_estimates_a_cost(shop: Shop, superset: Superset, added: Added) -> None:
     page, sql = superset.page, "SELECT count(*) FROM orders WHERE day >= DATE '2025-10-01'"
     superset.open_sql_lab(added.database, sql)
-    # Superset learns that a database estimates costs when the list of databases is opened.
+    # Superset detects support for cost estimates when the list of databases is opened.
     page.locator("[data-test=DatabaseSelector]").click()
     page.get_by_role("button", name="Estimate cost").last.wait_for()
     page.get_by_role("button", name="Cancel", exact=True).click()
