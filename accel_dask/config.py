@@ -244,7 +244,7 @@ def load_settings(
         raise ConfigError(f"Invalid setting in {file or 'the environment'}: {error}") from error
 
 
-def content_of(file: str, description: str) -> bytes:
+def read_file_bytes(file: str, description: str) -> bytes:
     """Return the contents of a file that a setting names. `description` is used in errors.
 
     Raises:
@@ -256,14 +256,14 @@ def content_of(file: str, description: str) -> bytes:
         raise ConfigError(f"Cannot read {description}: {error}") from error
 
 
-def text_in(file: str, description: str) -> str:
+def read_file_text(file: str, description: str) -> str:
     """Return the text of a file that a setting names, without surrounding whitespace.
 
     Raises:
         ConfigError: If the file cannot be read or is not UTF-8 text.
     """
     try:
-        return content_of(file, description).decode().strip()
+        return read_file_bytes(file, description).decode().strip()
     except UnicodeDecodeError as error:
         raise ConfigError(f"Cannot read {description}: {file} is not a UTF-8 text file.") from error
 

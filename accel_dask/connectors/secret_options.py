@@ -11,7 +11,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import replace
 from typing import Final
 
-from accel_dask.config import text_in
+from accel_dask.config import read_file_text
 from accel_dask.errors import AccessRefused
 from accel_dask.model.datasets.dataset import Dataset
 
@@ -73,7 +73,7 @@ def resolved(
                 )
             values[name.removesuffix(ENV_SUFFIX)] = known
         elif name.endswith(FILE_SUFFIX) and name != _CA_FILE:
-            values[name.removesuffix(FILE_SUFFIX)] = text_in(place, f"{name} of {where}")
+            values[name.removesuffix(FILE_SUFFIX)] = read_file_text(place, f"{name} of {where}")
         else:
             continue
         del values[name]

@@ -9,7 +9,7 @@ import logging
 from dataclasses import dataclass
 from urllib.parse import urlsplit
 
-from accel_dask.config import text_in
+from accel_dask.config import read_file_text
 from accel_dask.errors import ConfigError
 
 
@@ -83,7 +83,7 @@ def read_token(file: str) -> str:
     """
     if not file:
         return ""
-    token = text_in(file, "the token")
+    token = read_file_text(file, "the token")
     if not token:
         raise ConfigError(f"Token file {file} is empty.")
     return token

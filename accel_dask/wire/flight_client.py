@@ -7,7 +7,7 @@ from typing import Final
 
 from pyarrow import flight
 
-from accel_dask.config import content_of
+from accel_dask.config import read_file_bytes
 from accel_dask.errors import AccelError, AuthError, ConfigError, ExecutorUnavailable
 from accel_dask.wire.flight_errors import FLIGHT_FAILURES, from_flight
 
@@ -28,7 +28,7 @@ def trusted_certificates(file: str | None = None) -> bytes:
     file = file or os.environ.get(TLS_CA_FILE)
     if not file:
         return b""
-    data = content_of(file, "tls_ca_file")
+    data = read_file_bytes(file, "tls_ca_file")
     if b"-----BEGIN CERTIFICATE-----" not in data:
         raise ConfigError(f"tls_ca_file {file} has no certificate in PEM form")
     return data

@@ -8,7 +8,7 @@ from typing import Any, Final
 
 import pyarrow as pa
 
-from accel_dask.config import text_in
+from accel_dask.config import read_file_text
 from accel_dask.connectors.olap.conform import conform_batch
 from accel_dask.connectors.olap.dbapi import (
     CONNECT_SECONDS,
@@ -104,7 +104,7 @@ class FlightSqlEngine(AdbcEngine):
         if settings.user:
             options |= {"username": settings.user, "password": settings.password()}
         if settings.tls_ca_file:
-            ca = text_in(settings.tls_ca_file, f"tls_ca_file for {settings}")
+            ca = read_file_text(settings.tls_ca_file, f"tls_ca_file for {settings}")
             options[DatabaseOptions.TLS_ROOT_CERTS.value] = ca
         scheme = "grpc+tls" if settings.is_tls else "grpc"
         uri = f"{scheme}://{settings.host}:{settings.port}"

@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from typing import Final
 from urllib.parse import SplitResult, urlsplit
 
-from accel_dask.config import text_in
+from accel_dask.config import read_file_text
 from accel_dask.errors import ConfigError
 from accel_dask.model.datasets.fallback import FallbackSpec
 from accel_dask.model.names import did_you_mean
@@ -88,7 +88,7 @@ class EngineSettings:
                 raise ConfigError(f"{self}: the environment has no {self.password_env}")
             return password
         if self.password_file:
-            return text_in(self.password_file, f"the password for {self}")
+            return read_file_text(self.password_file, f"the password for {self}")
         return ""
 
 

@@ -12,7 +12,7 @@ from typing import Any, Final
 
 import grpc
 
-from accel_dask.config import StoreSettings, content_of, text_in
+from accel_dask.config import StoreSettings, read_file_bytes, read_file_text
 from accel_dask.errors import ConfigError, OutcomeUnknown, StoreMismatch, StoreUnavailable
 from accel_dask.metastore.etcd import messages as pb
 from accel_dask.metastore.etcd.failures import Meaning, describe, details_of, meaning_of, refusal
@@ -359,8 +359,8 @@ def _credentials(settings: StoreSettings) -> Any:
 def _password(settings: StoreSettings) -> str:
     if not settings.password_file:
         return settings.password
-    return text_in(settings.password_file, "the metastore password")
+    return read_file_text(settings.password_file, "the metastore password")
 
 
 def _content(file: str) -> bytes | None:
-    return content_of(file, "a certificate or key for the metastore") if file else None
+    return read_file_bytes(file, "a certificate or key for the metastore") if file else None

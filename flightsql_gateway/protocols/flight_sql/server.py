@@ -13,7 +13,7 @@ from typing import Any, Final, NamedTuple, NoReturn, TypeVar
 import pyarrow as pa
 from pyarrow import flight
 
-from accel_dask.config import content_of
+from accel_dask.config import read_file_bytes
 from accel_dask.errors import ConfigError, InvalidQuery, UnsupportedQuery
 from accel_dask.model.ids import TenantId
 from accel_dask.model.serving.ticket import purpose_key
@@ -132,8 +132,8 @@ def serve(parts: GatewayParts) -> FlightSqlServer:
     if settings.tls_cert_file:
         address = replace(
             address,
-            certificate=content_of(settings.tls_cert_file, "tls_cert_file"),
-            private_key=content_of(settings.tls_key_file, "tls_key_file"),
+            certificate=read_file_bytes(settings.tls_cert_file, "tls_cert_file"),
+            private_key=read_file_bytes(settings.tls_key_file, "tls_key_file"),
         )
     try:
         return FlightSqlServer(
