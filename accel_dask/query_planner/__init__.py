@@ -1,1 +1,1 @@
-"""From SQL to a plan: who reads which shards, and what each one runs. Entry: `pipeline`."""
+"""The query planner, which turns SQL into a plan for the executors. Start at `pipeline`."""

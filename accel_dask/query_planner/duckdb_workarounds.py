@@ -1,6 +1,6 @@
-"""Pass 6: what the engine is known to answer wrongly is written in another way.
+"""Pass 6: rewrites expressions for which DuckDB is known to return wrong results.
 
-The faults themselves are in `accel_dask.model.duckdb_workarounds`.
+The bugs are described in `accel_dask.model.duckdb_workarounds`.
 """
 
 from __future__ import annotations
@@ -22,40 +22,40 @@ from accel_dask.query_planner.plan import Edit, ParsedQuery, PlanContext, QueryD
 _TIMES: Final = TYPES | {"TIMESTAMP", "TIMESTAMP WITH TIME ZONE"}
 _DATES: Final = frozenset(["DATE"])
 _NEEDS_PART: Final = re.compile(r"timestamp\s*[_(]", re.IGNORECASE)
-"""A cast, or a function, that makes one of `TYPES`."""
+"""Matches a cast or function call that produces one of `TYPES`."""
 
-_TRUNCATED: Final = (
-    "date_trunc is kept from the engine's optimiser, which errs where it is of a date"
+_DATE_TRUNC_REASON: Final = (
+    "date_trunc is hidden from DuckDB's optimizer, which mishandles it for dates"
 )
-_TAKEN: Final = (
-    "parts of times are taken by functions of their own: the engine errs on date_part where it "
-    "is of a TIMESTAMP_S, TIMESTAMP_MS or TIMESTAMP_NS"
+_DATE_PART_REASON: Final = (
+    "date_part is replaced with dedicated functions, because DuckDB mishandles it for "
+    "TIMESTAMP_S, TIMESTAMP_MS and TIMESTAMP_NS"
 )
 
 
 def work_around_engine_bugs(draft: QueryDraft, context: PlanContext) -> QueryDraft:  # noqa: ARG001
-    """Write calls that the engine answers wrongly so that it does not.
+    """Rewrite the calls that trigger known DuckDB bugs.
 
     Raises:
-        UnsupportedQuery: one is called in a way that is not understood here.
+        UnsupportedQuery: If such a call has a form that cannot be rewritten.
     """
     parsed = draft.parsed
     assert parsed is not None
     truncated, parts = _truncations(draft, parsed), _parts(draft, parsed)
-    faults: list[Truncation | PartOfTime | Average] = [
+    calls: list[Truncation | PartOfTime | Average] = [
         *truncated,
         *parts,
         *_averages(draft, parsed),
     ]
-    if not faults:
+    if not calls:
         return draft
-    if not all(fault.is_understood for fault in faults):
-        raise UnsupportedQuery(f"the query {duckdb_workarounds.refusal(parsed.text)}")
-    edits = [Edit(start=a, end=b, replacement=new) for fault in faults for a, b, new in fault.edits]
+    if not all(call.is_understood for call in calls):
+        raise UnsupportedQuery(f"The query {duckdb_workarounds.refusal(parsed.text)}.")
+    edits = [Edit(start=a, end=b, replacement=new) for call in calls for a, b, new in call.edits]
     check_field_names(parsed, edits)
     edits = [*edits, *kept_names(parsed, edits)]
     edited = replace(parsed, edits=(*parsed.edits, *edits))
-    reasons = [_TRUNCATED] * bool(truncated) + [_TAKEN] * bool(parts)
+    reasons = [_DATE_TRUNC_REASON] * bool(truncated) + [_DATE_PART_REASON] * bool(parts)
     return replace(draft, parsed=edited, reasons=(*draft.reasons, *reasons))
 
 
@@ -63,7 +63,7 @@ def _truncations(draft: QueryDraft, parsed: ParsedQuery) -> list[Truncation]:
     truncations = short_truncations(parsed.text)
     if not truncations or not all(truncation.is_understood for truncation in truncations):
         return truncations
-    # Of these the optimiser is right, and leaves out row groups.
+    # The optimizer is correct for timestamps and uses the call to skip row groups.
     times = Names(draft).bindings.names_of(_TIMES)
     return [truncation for truncation in truncations if truncation.column not in times]
 
@@ -77,7 +77,7 @@ def _averages(draft: QueryDraft, parsed: ParsedQuery) -> list[Average]:
         or (c.type not in _DATES and "DATE" in c.type)
         for c in columns
     ):
-        return []  # as a rule: the statement need not be looked through
+        return []  # the common case, which needs no name resolution
     dates = Names(draft).bindings.names_of(_DATES)
     return [average for average in averages if average.column in dates]
 

@@ -1,8 +1,9 @@
-"""Between passes 2 and 3: strings that meet an ENUM are cast to it, so that its order applies.
+"""Between passes 2 and 3: casts strings that are compared with an ENUM to the ENUM type.
 
-DuckDB sorts an ENUM by its labels, but converts it to VARCHAR wherever it meets a string:
-`priority >= 'medium'` would compare letters. As in PostgreSQL, a literal or a parameter takes the
-type of the ENUM here, and an ENUM is never ordered against any other type. Equality needs nothing.
+DuckDB sorts an ENUM in label order, but converts it to VARCHAR when it is compared with a string,
+so `priority >= 'medium'` would compare alphabetically. As in PostgreSQL, this pass gives a literal
+or parameter the type of the ENUM, and rejects ordering an ENUM against any other type. Equality
+needs no cast.
 """
 
 from __future__ import annotations
@@ -33,7 +34,7 @@ from accel_dask.query_planner.rewrite import rewritten
 _OTHER: Final = ""
 """The type of a value that contains no ENUM."""
 _UNKNOWN: Final = "?"
-"""The type of a value that may contain one."""
+"""The type of a value that may contain an ENUM."""
 
 _ORDERING: Final = (exp.GT, exp.GTE, exp.LT, exp.LTE, exp.Between, exp.Greatest, exp.Least)
 _COMBINING: Final = (exp.Coalesce, exp.Case, exp.If, exp.Array, exp.Greatest, exp.Least)
@@ -48,7 +49,7 @@ _ELEMENT: Final = (exp.Bracket, exp.Explode, exp.ArrayMax, exp.ArrayMin)
 _ELEMENT_NAMES: Final = frozenset(["array_extract", "list_element", "list_extract"])
 _NESTING: Final = (exp.ApproxTopK, exp.Dot, exp.Map, exp.Struct, exp.ToMap, exp.Tuple)
 _NESTING_NAMES: Final = re.compile(r"arbitrary|histogram|row|(array|list|map|struct)_\w+")
-"""With `_NESTING`: what can return an ENUM operand in some form."""
+"""The functions that, like the `_NESTING` nodes, can return an ENUM operand in some form."""
 _NEVER_ENUM: Final = (
     exp.Add, exp.ArraySize, exp.Avg, exp.Count, exp.Div, exp.Length, exp.Mul, exp.Predicate,
     exp.Sub, exp.Sum,
@@ -61,9 +62,9 @@ def keep_enum_order(draft: QueryDraft, context: PlanContext) -> QueryDraft:
     """Cast the literals and parameters that are ordered against, or combined with, an ENUM.
 
     Raises:
-        InvalidQuery: an ENUM is ordered against another type, or a string that is not a label.
-        UnsupportedQuery: a label is ordered against a value whose type cannot be determined.
-        TextLimit: the statement is too long with the casts.
+        InvalidQuery: If an ENUM is ordered against another type or a string that is not a label.
+        UnsupportedQuery: If a label is ordered against a value whose type cannot be determined.
+        TextLimit: If the casts make the statement too long.
     """
     assert draft.parsed is not None
     columns = (column for scan in draft.scans for column in scan.route.columns)
@@ -78,8 +79,9 @@ def keep_enum_order(draft: QueryDraft, context: PlanContext) -> QueryDraft:
         return rewritten(draft, [*edits, *kept_names(draft.parsed, edits)], context)
     except TextLimit as error:
         raise TextLimit(
-            "each string that is ordered against or combined with an ENUM adds all its labels to "
-            f"the query, and then {error}; use fewer such strings, or = and IN, which add nothing"
+            f"{error} Each string that is ordered against or combined with an ENUM adds all of "
+            "the ENUM's labels to the query. Use fewer such strings, or use = and IN, which "
+            "add nothing."
         ) from error
 
 
@@ -87,7 +89,7 @@ def filter_with_enum_order(dataset: DatasetId, row_filter: str, columns: Sequenc
     """Return a dataset's row filter with the casts that `keep_enum_order` adds to a query.
 
     Raises:
-        QueryError: as `keep_enum_order`, or the gate refuses the filter.
+        QueryError: If `keep_enum_order` or the gate rejects the filter.
     """
     names = (folded(column.name) for column in columns if "ENUM(" in column.type)
     if not (any(name in folded(row_filter) for name in names) and _MAY_ORDER.search(row_filter)):
@@ -119,7 +121,7 @@ class _Casts:
         self._types: dict[int, str] = {}
         self._casts: dict[int, tuple[exp.Expr, str]] = {}
         self.depends_on_values = False
-        """Whether the statement could be refused if its literals had other values."""
+        """Whether the statement could be rejected if its literals had other values."""
 
     def edits(self) -> list[Edit]:
         for node in self._parsed.tree.find_all(*_ORDERING, *_COMBINING, exp.SetOperation):
@@ -148,8 +150,8 @@ class _Casts:
             span = text.span(node) if isinstance(node, exp.Cast) else text.name_span(node)
         if span is None:
             raise UnsupportedQuery(
-                f"{node.sql('duckdb')[:60]} cannot be converted to an ENUM here; write a plain "
-                "string literal, or cast the ENUM to VARCHAR"
+                f"{node.sql('duckdb')[:60]} cannot be converted to an ENUM here. Use a plain "
+                "string literal, or cast the ENUM to VARCHAR."
             )
         return span
 
@@ -171,8 +173,8 @@ class _Casts:
         enums = sorted(kinds - {_OTHER, _UNKNOWN})
         if enums and len(kinds - {_UNKNOWN}) > 1 and is_ordered:
             raise InvalidQuery(
-                f"a value of type {abbreviated(enums[0])} cannot be ordered against another type; "
-                "cast the other value to this type, or both to VARCHAR"
+                f"A value of type {abbreviated(enums[0])} cannot be ordered against another "
+                "type. Cast the other value to this type, or cast both to VARCHAR."
             )
         if not kinds or _OTHER in kinds or len(enums) > 1:
             return _OTHER
@@ -186,8 +188,8 @@ class _Casts:
             if not is_ordered:
                 return _OTHER
             raise InvalidQuery(
-                f"{node.name[:60]!r} is not a label of {abbreviated(enums[0])}; to compare "
-                "strings, cast the value to VARCHAR"
+                f"{node.name[:60]!r} is not a label of {abbreviated(enums[0])}. To compare "
+                "strings, cast the value to VARCHAR."
             )
         self._casts.update({id(node): (node, enums[0]) for node in strings})
         return _UNKNOWN if _UNKNOWN in kinds else enums[0]
@@ -197,14 +199,14 @@ class _Casts:
             self.depends_on_values = True
             if isinstance(node, exp.Placeholder) or (node.is_string and node.name in self._labels):
                 raise UnsupportedQuery(
-                    f"{node.sql('duckdb')[:60]} is used with a value that may be an ENUM, but "
-                    "whose type cannot be determined; cast that value to its type, such as "
-                    "VARCHAR or ENUM('low', 'high')"
+                    f"{node.sql('duckdb')[:60]} is used with a value that may be an ENUM but "
+                    "whose type cannot be determined. Cast that value to its type, such as "
+                    "VARCHAR or ENUM('low', 'high')."
                 )
 
     def _type(self, node: exp.Expr) -> str:
         if id(node) not in self._types:
-            self._types[id(node)] = _UNKNOWN  # for a name that is defined by itself
+            self._types[id(node)] = _UNKNOWN  # ends the recursion for a self-referencing name
             self._types[id(node)] = self._infer(node)
         return self._types[id(node)]
 
@@ -213,7 +215,7 @@ class _Casts:
             case exp.Column():
                 return self._of_column(node)
             case exp.Identifier() if node.parent is not None and column_at(node.parent):
-                kind = self._bindings.type_of(node.parent)  # of `x` in `x.max()`
+                kind = self._bindings.type_of(node.parent)  # the type of `x` in `x.max()`
                 return _relevant(kind) if kind else self._of_any_column()
             case exp.Identifier():  # a lambda's parameter
                 return _UNKNOWN if self._has_lists else _OTHER
@@ -268,7 +270,7 @@ class _Casts:
             column = key[0].columns[key[1]]
             if column.expressions:
                 return self._of_output([column])
-        # By name alone, if every column and alias of that name has the same type.
+        # Infer the type from the name if every column and alias of that name has the same type.
         kinds = {_relevant(column.type) for column in self._columns if folded(column.name) == name}
         for alias in self._aliases.get(name, ()):
             if isinstance(alias, exp.TableAlias):
@@ -281,7 +283,7 @@ class _Casts:
 
     @cached_property
     def _aliases(self) -> dict[str, list[exp.Expr]]:
-        """The aliases that give a column each name."""
+        """The alias nodes that define each column name."""
         found: dict[str, list[exp.Expr]] = {}
         for alias in self._parsed.tree.find_all(exp.Alias, exp.TableAlias):
             is_list = isinstance(alias, exp.TableAlias)
@@ -346,7 +348,7 @@ def _unwrapped(node: exp.Expr) -> exp.Expr:
 
 def _is_untyped(node: exp.Expr) -> bool:
     """Return whether `node` is a string literal, a parameter, or a NULL of type VARCHAR."""
-    if isinstance(node, exp.Cast):  # how translators write a NULL beside a string
+    if isinstance(node, exp.Cast):  # the dialect translators write NULL this way next to a string
         return isinstance(node.this, exp.Null) and node.to.is_type("text") and SPAN in node.meta
     return isinstance(node, exp.Placeholder) or node.is_string
 

@@ -1,12 +1,12 @@
-"""Unexpected errors in logs, without what users wrote: their values belong in no log."""
+"""Redacts unexpected errors for logging, because users' values must never appear in logs."""
 
 from __future__ import annotations
 
 
-class Fault(Exception):
-    """Stands for an error whose text may quote the statement."""
+class RedactedError(Exception):
+    """A substitute for an error whose message may quote the statement."""
 
 
-def without_text(error: Exception) -> Fault:
-    """What to log in place of `error`: its type and where it came from."""
-    return Fault(type(error).__name__).with_traceback(error.__traceback__)
+def without_text(error: Exception) -> RedactedError:
+    """Return an exception with the type name and traceback of `error`, but not its message."""
+    return RedactedError(type(error).__name__).with_traceback(error.__traceback__)

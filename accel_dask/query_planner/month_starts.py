@@ -1,7 +1,8 @@
-"""Pass 10: groups by the month or year of a date are computed in the cheaper way.
+"""Pass 10: replaces `date_trunc` of a date to its month or year with cheaper arithmetic.
 
-DuckDB 2.0 casts each date to a timestamp, takes it apart and puts it together again: grouping a
-million dates by `date_trunc('month', d)` takes 8 ms on two cores, by the date less its days 5.
+DuckDB 2.0 casts each date to a timestamp, decomposes it and reassembles it. On two cores, grouping
+a million dates by `date_trunc('month', d)` takes 8 ms, and subtracting the day of the month takes 5
+ms.
 """
 
 from __future__ import annotations
@@ -20,9 +21,9 @@ from accel_dask.query_planner.gate.implicit_names import is_part_of_name
 from accel_dask.query_planner.plan import Fragment, ParsedQuery, PlanContext, QueryDraft
 
 _DAY_OF: Final = {"month": "day", "year": "dayofyear"}
-"""The function that counts a date's days from the start of each unit, from 1."""
+"""The function that returns a date's 1-based day number within each unit."""
 _CALLS: Final = (exp.DateTrunc, exp.TimestampTrunc)
-_REASON: Final = "date_trunc of a date is computed by its day"
+_REASON: Final = "date_trunc of a date is computed by subtracting days"
 
 _CALL: Final = re.compile(
     r"""
@@ -33,8 +34,9 @@ _CALL: Final = re.compile(
     """,
     re.VERBOSE | re.IGNORECASE,
 )
-"""Also matches texts and quoted names, as the gate lets them through, so that nothing within one
-is taken for a call."""
+"""Matches a `date_trunc` call. It also matches strings and quoted names, so that their contents are
+not mistaken for a call.
+"""
 
 
 @dataclass(slots=True)
@@ -45,9 +47,9 @@ class _CachedColumns:
 
 
 def optimize_date_trunc(draft: QueryDraft, context: PlanContext) -> QueryDraft:  # noqa: ARG001
-    """The plan with fragments that say the same, the engine's faster way."""
+    """Return the draft with equivalent, faster expressions in its fragments."""
     assert draft.parsed is not None
-    listed = _listed(draft.parsed)
+    listed = _replaceable_columns(draft.parsed)
     columns = listed and listed & Names(draft).bindings.names_of({"DATE"})
     if not columns:
         return draft
@@ -58,18 +60,21 @@ def optimize_date_trunc(draft: QueryDraft, context: PlanContext) -> QueryDraft: 
     return replace(draft, fragments=fragments, reasons=(*draft.reasons, _REASON))
 
 
-def _listed(parsed: ParsedQuery) -> frozenset[str]:
-    """Columns of calls that may be replaced, in lower case: where one stands in another place
-    than a list, DuckDB may have a better use for it, or the two no longer match."""
+def _replaceable_columns(parsed: ParsedQuery) -> frozenset[str]:
+    """Return the lowercase names of the columns whose `date_trunc` calls can be replaced.
+
+    All calls must be in a select list, GROUP BY or ORDER BY. Elsewhere, DuckDB may optimize the
+    original call, or the rewritten expression may no longer match its other occurrences.
+    """
     if "trunc" not in parsed.text.lower():
         return frozenset()
     cached = parsed.facts.of(_CachedColumns)
     if cached.names is None:
-        cached.names = frozenset(_found(parsed))
+        cached.names = frozenset(_find_replaceable(parsed))
     return cached.names
 
 
-def _found(parsed: ParsedQuery) -> Iterator[str]:
+def _find_replaceable(parsed: ParsedQuery) -> Iterator[str]:
     compared = {
         folded(column.name)
         for where in parsed.tree.find_all(exp.Where, exp.Having, exp.Join)
@@ -77,7 +82,7 @@ def _found(parsed: ParsedQuery) -> Iterator[str]:
     }
     calls = [call for call in parsed.tree.find_all(*_CALLS) if _unit(call) in _DAY_OF]
     if len(calls) == sum(1 for match in _CALL.finditer(parsed.text) if match["unit"]) and all(
-        isinstance(call.this, exp.Column) and _is_listed(call, compared) for call in calls
+        isinstance(call.this, exp.Column) and _is_replaceable(call, compared) for call in calls
     ):
         yield from (folded(call.this.name) for call in calls)
 
@@ -86,9 +91,10 @@ def _unit(call: exp.Expr) -> str:
     return str(call.args["unit"].name).lower() if call.args.get("unit") else ""
 
 
-def _is_listed(call: exp.Expr, compared: Set[str]) -> bool:
-    """Whether it is an item of a SELECT with a name that is not `compared` with anything, or one
-    that it groups or orders by."""
+def _is_replaceable(call: exp.Expr, compared: Set[str]) -> bool:
+    """Return whether `call` is a grouping key, a sort key, or an item whose alias is not
+    `compared`.
+    """
     parent = call.parent
     if is_part_of_name(call):
         return False
@@ -111,5 +117,5 @@ def _replaced(call: re.Match[str], columns: frozenset[str]) -> str:
     if not call["unit"] or folded(call["name"].strip('"')) not in columns:
         return call[0]
     date, days = call["column"], _DAY_OF[call["unit"].lower()]
-    # An infinite date has no day, and is its own start.
+    # An infinite date has no day number and truncates to itself.
     return f"CAST(coalesce({date} - CAST({days}({date}) - 1 AS INTEGER), {date}) AS TIMESTAMP)"

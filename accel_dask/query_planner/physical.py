@@ -1,5 +1,7 @@
-"""Physical SQL: the user's own text, cut and spliced. Nothing is written anew from a tree, so that
-DuckDB runs what the user wrote."""
+"""Builds physical SQL by splicing edits into the user's SQL text.
+
+SQL is never regenerated from the syntax tree, so that DuckDB runs what the user wrote.
+"""
 
 from __future__ import annotations
 
@@ -24,21 +26,21 @@ from accel_dask.query_planner.plan import (
 )
 
 SPAN: Final = "span"
-"""Key in the `meta` of expressions and clauses: the first and last token."""
+"""The `meta` key that stores the first and last token of an expression or clause."""
 FIRST_TOKEN: Final = "first_token"  # noqa: S105 - a token of SQL
-"""Key in the `meta` of each SELECT: its first token, `SELECT` or `FROM`."""
+"""The `meta` key that stores the first token of a SELECT, which is `SELECT` or `FROM`."""
 _MARK: Final = re.compile("\0([0-9]+)\0")
 
 
 class SplicedText:
-    """A statement's text and what is put into it."""
+    """A statement's SQL text together with the edits to apply to it."""
 
     def __init__(self, parsed: ParsedQuery, edits: Iterable[Edit]) -> None:
         self.parsed: Final = parsed
         self.edits: Final = list(edits)
 
     def span(self, node: exp.Expr) -> tuple[int, int] | None:
-        """Start and end of `node`, if the parser noted them."""
+        """Return the start and end of `node`, or None if the parser did not record them."""
         tokens = node.meta.get(SPAN)
         spans = self.parsed.token_spans
         if tokens is not None and tokens[0] <= tokens[1] < len(spans):
@@ -50,7 +52,7 @@ class SplicedText:
         return None
 
     def start_of(self, select: exp.Select) -> int | None:
-        """Where `select` begins: at `SELECT` or `FROM`, behind any WITH."""
+        """Return the offset of the `SELECT` or `FROM` that starts `select`, after any WITH clause."""
         token = select.meta.get(FIRST_TOKEN)
         return None if token is None else self.parsed.token_spans[token][0]
 
@@ -68,8 +70,10 @@ class SplicedText:
         return self.parsed.token_spans[token] if is_there else None
 
     def cut(self, start: int, end: int, more: Iterable[Edit] = ()) -> str:
-        """The text from `start` to `end` with the edits that lie in it. `more` take the place of
-        edits inside of them."""
+        """Return the text from `start` to `end` with the edits in that range applied.
+
+        The edits in `more` override the edits that they contain.
+        """
         more = [edit for edit in more if start <= edit.start and edit.end <= end]
         within = [
             edit
@@ -82,7 +86,7 @@ class SplicedText:
         return apply_edits(self.parsed.text[:end], _outermost([*within, *more]), start)
 
     def all(self) -> str:
-        """The whole statement."""
+        """Return the whole statement with all edits applied."""
         return apply_edits(self.parsed.text, _outermost(self.edits))
 
 
@@ -99,7 +103,9 @@ def _is_inside(edit: Edit, outer: Edit) -> bool:
 
 
 def apply_edits(text: str, edits: list[Edit], at: int = 0) -> str:
-    """`text` from `at` with every edit applied; edits that insert at one place go in as listed."""
+    """Return `text` from offset `at` with `edits` applied. Insertions at one offset keep their
+    order.
+    """
     pieces: list[str] = []
     for edit in sorted(edits, key=lambda edit: (edit.start, edit.end)):
         pieces += (text[at : edit.start], edit.replacement)
@@ -108,7 +114,7 @@ def apply_edits(text: str, edits: list[Edit], at: int = 0) -> str:
 
 
 def placeholders(parsed: ParsedQuery) -> list[tuple[exp.Placeholder, int]]:
-    """The parameters in the tree, each with its number; none if it has them several times."""
+    """Return each parameter node with its number, or [] if the nodes do not match the markers."""
     nodes = list(parsed.tree.find_all(exp.Placeholder)) if parsed.marks else []
     if len(nodes) != len(parsed.marks):
         return []
@@ -117,7 +123,7 @@ def placeholders(parsed: ParsedQuery) -> list[tuple[exp.Placeholder, int]]:
 
 
 def numbered_marks(parsed: ParsedQuery) -> list[Edit]:
-    """Parameters by their numbers, so that one may be left out or come twice."""
+    """Return edits that number the parameters, so that each can be omitted or repeated."""
     return [
         Edit(start=mark.start, end=mark.end, replacement=f"${mark.number + 1}")
         for mark in parsed.marks
@@ -125,7 +131,7 @@ def numbered_marks(parsed: ParsedQuery) -> list[Edit]:
 
 
 def parameter_edits(parsed: ParsedQuery) -> list[Edit]:
-    """Edits that put a mark of our own in place of each parameter; see `number_parameters`."""
+    """Return edits that replace each parameter with a marker for `number_parameters`."""
     return [
         Edit(start=mark.start, end=mark.end, replacement=f"\0{mark.number}\0")
         for mark in parsed.marks
@@ -133,7 +139,7 @@ def parameter_edits(parsed: ParsedQuery) -> list[Edit]:
 
 
 def number_parameters(sql: str) -> tuple[str, tuple[int, ...]]:
-    """`sql` with `$1`, `$2`, ... for our marks, and which of the query's parameters these are."""
+    """Replace the markers in `sql` with `$1`, `$2`, ..., and return the original number of each."""
     order: dict[str, int] = {}
 
     def numbered(match: re.Match[str]) -> str:
@@ -144,7 +150,7 @@ def number_parameters(sql: str) -> tuple[str, tuple[int, ...]]:
 
 
 def table_edit(reference: TableReference, relation: str) -> Edit:
-    """`relation` in place of a table's name."""
+    """Return the edit that replaces a table name with `relation`."""
     if not reference.has_alias:
         relation = f"{relation} AS {quoted(reference.table)}"
     return Edit(start=reference.start, end=reference.end, replacement=relation)
@@ -155,8 +161,10 @@ def relation_of(
     shards: Sequence[ShardId],
     columns: Sequence[Column] | None = None,
 ) -> str:
-    """The union of `shards` as a relation; of no more than some columns where they
-    must be listed, if given: the engine binds each column of each shard."""
+    """Return the SQL for the union of `shards`.
+
+    Pass `columns` to restrict the select lists, because DuckDB binds every column of every shard.
+    """
     if len(shards) == 1:
         return shard_relation(shards[0], route.table)
     selected = ", ".join(quoted(column.name) for column in columns or route.columns)
@@ -175,7 +183,7 @@ def _no_rows(columns: Sequence[Column]) -> str:
 
 
 def kind_at(executors: Sequence[ExecutorRoute]) -> FragmentKind:
-    """The kind of what is run by the first of `executors`."""
+    """Return the kind of fragment that the first of `executors` runs."""
     return FragmentKind.COLD if executors and executors[0].is_cold else FragmentKind.HOT
 
 
@@ -184,7 +192,7 @@ def shard_ids(scan: Scan) -> list[ShardId]:
 
 
 def tokens_of(reads: Iterable[tuple[DatasetRoute, Iterable[ShardId]]]) -> tuple[EpochToken, ...]:
-    """What a fragment reads, by dataset."""
+    """Return one epoch token per dataset for the shards that a fragment reads."""
     shards: dict[DatasetId, set[ShardId]] = {}
     routes: dict[DatasetId, DatasetRoute] = {}
     for route, ids in reads:

@@ -1,4 +1,4 @@
-"""SQL to plan: the passes, in order."""
+"""Lists the passes that turn SQL into a plan, in order."""
 
 from __future__ import annotations
 
@@ -41,20 +41,20 @@ PASSES: Final[tuple[Pass, ...]] = (
 
 
 def plan_query(sql: str, context: PlanContext) -> QueryPlan:
-    """The plan for `sql`.
+    """Return the plan for `sql`.
 
     Raises:
-        QueryError: the gate refuses it, or it names an unknown table.
-        NotResident: nothing can run it now.
+        QueryError: If the gate rejects the statement, or it refers to an unknown table.
+        NotResident: If no executor can run it at the moment.
     """
     return plan_of(drafted(parse(QueryDraft(sql=sql), context), context), context)
 
 
 def drafted(draft: QueryDraft, context: PlanContext) -> QueryDraft:
-    """All passes behind the gate.
+    """Run all passes that follow the gate.
 
     Raises:
-        QueryError, NotResident: as `plan_query`.
+        QueryError, NotResident: See `plan_query`.
     """
     if not context.seed:
         context = replace(context, seed=draft.sql)
@@ -64,7 +64,7 @@ def drafted(draft: QueryDraft, context: PlanContext) -> QueryDraft:
 
 
 def plan_of(draft: QueryDraft, context: PlanContext) -> QueryPlan:
-    """The plan that `draft` has become."""
+    """Return the plan for a draft that has been through all passes."""
     assert draft.parsed is not None
     assert draft.verdict is not None
     return QueryPlan(
@@ -85,10 +85,10 @@ def plan_of(draft: QueryDraft, context: PlanContext) -> QueryPlan:
 
 
 def shards_to_read(sql: str, context: PlanContext) -> tuple[Scan, ...]:
-    """The scans of `sql` with their shards; nothing about limits or executors.
+    """Return the scans of `sql` with their shards, without checking limits or executors.
 
     Raises:
-        QueryError, NotResident: as `plan_query`.
+        QueryError, NotResident: See `plan_query`.
     """
     draft = QueryDraft(sql=sql)
     for step in (parse, resolve, prune):
@@ -100,19 +100,19 @@ def result_lineage(sql: str, context: PlanContext) -> Lineage:
     """Return the dataset columns that the result columns of `sql` are copies of.
 
     Raises:
-        QueryError, NotResident: as `plan_query`.
+        QueryError, NotResident: See `plan_query`.
     """
     return lineage_of(resolve(parse(QueryDraft(sql=sql), context), context))
 
 
 def warm_up() -> None:
-    """Parse one statement: the first costs a hundred times the second."""
+    """Parse one statement, because the first parse is a hundred times slower than later ones."""
     context = PlanContext(tenant=TenantId("warm_up"), routing=build_routing(ClusterView(0, {})))
     parse(QueryDraft(sql="WITH a AS (SELECT x FROM t) SELECT count(*) FROM a GROUP BY x"), context)
 
 
 def explain(plan: QueryPlan) -> str:
-    """The plan for people, pass by pass."""
+    """Return a readable description of the plan, pass by pass."""
     limits = plan.limits
     lines = [f"tenant {plan.tenant}"]
     lines += [
@@ -121,7 +121,7 @@ def explain(plan: QueryPlan) -> str:
         + (f", {used.cold_shards} of them cold" if used.cold_shards else "")
         for used in plan.datasets
     ]
-    lines += [f"rollup: {told}" for told in plan.rollups]
+    lines += [f"rollup: {note}" for note in plan.rollups]
     lines += [
         f"bound: {plan.verdict}",
         (

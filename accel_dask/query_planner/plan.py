@@ -1,4 +1,4 @@
-"""What planning takes and gives: context, draft, plan, fragment. All frozen."""
+"""The inputs and outputs of planning: contexts, drafts, plans and fragments."""
 
 from __future__ import annotations
 
@@ -21,49 +21,50 @@ from accel_dask.model.tenant import Quota
 _T = TypeVar("_T")
 
 CATALOG = "accel"
-"""The catalog that clients see; its schemas are the tenants' names."""
+"""The name of the catalog that clients see. Its schemas are named after the tenants."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PlanContext:
-    """The tenant that asks, and the routing table to plan its query on."""
+    """The tenant that sends a query, and the routing table on which the query is planned."""
 
     tenant: TenantId
     routing: RoutingTable
     quota: Quota = field(default_factory=Quota)
     asked: tuple[tuple[str, int], ...] = ()
-    """Limits that the query's client set itself; `quota` has them already."""
+    """The limits that the client set for this query. `quota` already includes them."""
     seed: str = ""
-    """Varies the order of a plan's candidates; the same seed gives the same order."""
+    """Determines the order of a plan's candidate executors. Equal seeds give equal orders."""
     avoid: frozenset[str] = frozenset()
-    """Addresses of executors that did not answer just now."""
+    """The addresses of executors that have just failed to respond."""
     only: ShardRef | None = None
-    """The one shard of its dataset to read; None: all that the query needs."""
+    """The single shard to read from its dataset, or None to read all shards that the query needs.
+    """
 
 
 class FragmentKind(StrEnum):
     """Where a fragment runs."""
 
     HOT = "hot"
-    """On resident shards, in an executor."""
+    """The fragment runs in an executor, on shards in memory."""
     COLD = "cold"
-    """On the snapshot's own files."""
+    """The fragment runs on the snapshot's source files."""
     OLAP = "olap"
-    """In the source engine."""
+    """The fragment runs in a fallback engine."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Verdict:
-    """What is known of a query's cost before it runs. Every figure is an upper bound."""
+    """The estimated cost of a query before it runs. Every number is an upper bound."""
 
     shape: str
-    """The kind of query: `aggregate` or `join, group by, top-n`."""
+    """The kind of query, such as `aggregate` or `join, group by, top-n`."""
     scan_rows: int | None
-    """None: the source does not say."""
+    """The number of rows scanned, or None if the source provides no row counts."""
     scan_bytes: int
-    """Bytes of the source's files."""
+    """The size in bytes of the source files behind the scanned shards."""
     result_rows: int | None
-    """None: no bound is known; `reason` and `clause` say why."""
+    """The number of result rows, or None if no bound is known; see `reason` and `clause`."""
     reason: str = ""
     clause: str = ""
 
@@ -83,101 +84,100 @@ class Verdict:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class UsedDataset:
-    """A dataset that a query reads, and the one epoch of it that it is planned on."""
+    """A dataset that a query reads, and the epoch on which the query is planned."""
 
     dataset_id: DatasetId
     epoch: EpochNumber
     snapshot_id: SnapshotId | None
     shards: int
-    """Shards read, of `total_shards`."""
+    """The number of shards read, out of `total_shards`."""
     total_shards: int
     rollup: str = ""
-    """The rollup that was read of it, or several; empty: its rows alone."""
+    """The names of the rollups that are read, or an empty string if only base rows are read."""
     cold_shards: int = 0
-    """How many of the shards read are read from the source's files."""
+    """The number of shards that are read from the source files."""
     reads: ShardReads | None = None
-    """For its heat; None: the dataset is never read cold, so its heat decides nothing."""
+    """The reads to record as heat, or None if the dataset never allows cold reads."""
     same_rows_as: EpochNumber | None = None
-    """As in `Epoch`."""
+    """See `Epoch.same_rows_as`."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Part:
-    """One peer's share of an input."""
+    """The portion of an input that one peer computes."""
 
     kind: FragmentKind
     sql: str
-    """Physical SQL: every table is an attached shard."""
+    """The physical SQL, in which every table is an attached shard."""
     tokens: tuple[EpochToken, ...]
     parameters: tuple[int, ...]
-    """As in `Fragment`."""
+    """See `Fragment.parameters`."""
     candidates: tuple[ExecutorRoute, ...]
-    """Executors that can run it, in the order to try them."""
+    """The executors that can run the SQL, in order of preference."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PartInput:
-    """A relation that a fragment's SQL names, made of the rows of all its parts."""
+    """A relation that a fragment reads, consisting of the rows of all its parts."""
 
     name: str
     parts: tuple[Part, ...]
     max_rows: int
-    """The most rows of all inputs of the fragment together, as `max_bytes`."""
+    """The row limit for all inputs of the fragment together. `max_bytes` is likewise a total."""
     max_bytes: int
     rows: int | None
-    """An upper bound from statistics."""
+    """An upper bound on the number of rows, derived from statistics."""
     because: str
-    """What it holds, for people."""
+    """A description of the input's contents for EXPLAIN."""
     enough_rows: int | None = None
-    """Any parts that together have this many rows are sufficient. None: all parts are needed."""
+    """The number of arbitrary rows that suffice, or None if all parts are needed."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Fragment:
-    """The part of a plan that one executor runs, with what it fetches from its peers first."""
+    """The SQL that one executor runs, with the inputs that it first fetches from its peers."""
 
     kind: FragmentKind
     sql: str
-    """Physical SQL: every table is an attached shard or an input."""
+    """The physical SQL, in which every table is an attached shard or an input."""
     tokens: tuple[EpochToken, ...]
     candidates: tuple[ExecutorRoute, ...]
-    """Executors that can run it, in the order to try them."""
+    """The executors that can run the SQL, in order of preference."""
     inputs: tuple[PartInput, ...] = ()
     parameters: tuple[int, ...] | None = None
-    """Which of the query's parameters, from 0, its own are, in order; None: all of them."""
+    """The 0-based indexes of the query parameters that `sql` uses, in order, or None for all."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class QueryPlan:
-    """How one query is answered."""
+    """The execution plan of one query."""
 
     tenant: TenantId
     sql: str
     """The statement as the user wrote it."""
     datasets: tuple[UsedDataset, ...]
     fragments: tuple[Fragment, ...]
-    """Now exactly one."""
+    """The fragments, of which there is currently always exactly one."""
     limits: Quota
-    """What the tenant may, less what the client asked to be held to."""
+    """The tenant's quota, lowered by any limits that the client set."""
     verdict: Verdict
     reasons: tuple[str, ...]
-    """What was decided and why, one sentence per pass that has something to say."""
+    """The planner's decisions and their reasons, for EXPLAIN."""
     routes: tuple[DatasetRoute, ...]
-    """What it was planned on: the plan holds for as long as these do."""
+    """The routes on which the plan is based. The plan is valid while they are unchanged."""
     parameters: tuple[str, ...] = ()
-    """For each value that must be bound the type of the column that it is compared with; empty: not
-    known."""
+    """For each parameter, the type of the column that it is compared with, or '' if unknown."""
     rollups: tuple[str, ...] = ()
-    """As in `QueryDraft`."""
+    """See `QueryDraft.rollups`."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TableReference:
-    """A table's name in the text, where a dataset must be put in."""
+    """A table name in the SQL text that must be replaced with a dataset's shards."""
 
     start: int
     end: int
-    """Offsets into `ParsedQuery.text`."""
+    """`start` and `end` are offsets into `ParsedQuery.text`."""
     parts: tuple[str, ...]
     """`table`, `schema.table` or `catalog.schema.table`, without quotes."""
     has_alias: bool
@@ -204,7 +204,7 @@ class ParameterMark:
     start: int
     end: int
     number: int
-    """Number of the parameter, from 0."""
+    """The 0-based number of the parameter."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -240,19 +240,19 @@ class FormFacts:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ParsedQuery:
-    """One statement that passed the gate. `text` is the user's own, without comments."""
+    """A statement that passed the gate. `text` is the user's SQL text without comments."""
 
     text: str
     tables: tuple[TableReference, ...]
     edits: tuple[Edit, ...]
     marks: tuple[ParameterMark, ...]
-    """In the order of the text."""
+    """The parameter markers in order of appearance."""
     tree: exp.Expr
-    """Never changed."""
+    """The syntax tree, which passes must not modify."""
     token_spans: tuple[tuple[int, int], ...]
-    """Start and end in `text` of each token of the parser."""
+    """The start and end in `text` of each parser token."""
     token_starts: tuple[int, ...]
-    """Where each token begins in the statement as it was sent."""
+    """The offset of each token in the statement as the client sent it."""
     joins: int = 0
     set_operations: int = 0
     series: tuple[exp.Expr, ...] = ()
@@ -266,22 +266,22 @@ class ParsedQuery:
 
     @property
     def parameters(self) -> int:
-        """How many values must be bound."""
+        """The number of parameter values that must be bound."""
         return max((mark.number + 1 for mark in self.marks), default=0)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Scan:
-    """A table reference, resolved: which shards of which epoch it reads."""
+    """A resolved table reference, with the epoch and the shards that it reads."""
 
     reference: TableReference
     route: DatasetRoute
     shards: tuple[int, ...]
-    """Indexes into the route's shards."""
+    """The indexes of the shards in `route.shards`."""
 
     @property
     def attachments(self) -> dict[Attachment, ShardSummary]:
-        """These shards, as executors have them attached."""
+        """The scan's shards, keyed by their attachments on executors."""
         name, epoch = self.route.dataset_id.name, self.route.epoch
         shards = (self.route.shards[index] for index in self.shards)
         return {Attachment(name, epoch, shard.shard_id): shard for shard in shards}
@@ -289,55 +289,56 @@ class Scan:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Series:
-    """A call of `range` or `generate_series`, counted."""
+    """A call of `range` or `generate_series` with its row count."""
 
     call: exp.Expr
     rows: int
-    """An upper bound."""
+    """An upper bound on the number of rows."""
     refusal: str = ""
-    """What the engine says if it finds more; empty: the text shows that there are no more."""
+    """The error that DuckDB raises if there are more rows. It is empty if the bounds are constant.
+    """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Share:
-    """Shards that are read together from one of the peers that have all of them."""
+    """A set of shards that is read from one of the peers that have all of them."""
 
     shards: frozenset[Attachment]
     executors: tuple[ExecutorRoute, ...]
-    """In the order to try them; all of them have `SpreadRoute.everywhere` too."""
+    """The peers in order of preference. Each also has the datasets in `SpreadRoute.everywhere`."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SpreadRoute:
-    """Who reads what of a query that no executor has whole."""
+    """The assignment of shards to executors when no single executor has all of them."""
 
     coordinator: ExecutorRoute
     shares: tuple[Share, ...]
-    """Together all the shards that the coordinator lacks, each once."""
+    """A partition of the shards that the coordinator lacks."""
     everywhere: frozenset[DatasetId]
-    """Datasets of which every executor here has all shards that the query reads."""
+    """The datasets whose required shards are all present on every participating executor."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class QueryDraft:
-    """A plan in the making: each pass fills in its part."""
+    """An unfinished plan. Each pass fills in some of its fields."""
 
     sql: str
     parsed: ParsedQuery | None = None
     is_rewritten: bool = False
-    """Whether `parsed` is of another text than `sql`."""
+    """Whether `parsed` is a rewritten statement rather than `sql`."""
     parameters: tuple[str, ...] = ()
-    """As in `QueryPlan`."""
+    """See `QueryPlan.parameters`."""
     scans: tuple[Scan, ...] = ()
     verdict: Verdict | None = None
     series: tuple[Series, ...] = ()
     candidates: tuple[ExecutorRoute, ...] = ()
-    """Executors that have every shard of the query."""
+    """The executors that have every shard that the query reads."""
     spread: SpreadRoute | None = None
-    """If there are no candidates."""
+    """The distributed route, which is set if there are no candidates."""
     cold: frozenset[Attachment] = frozenset()
-    """Shards that no hot executor has, to be read from the source's files."""
+    """The shards that no hot executor has, which are read from the source files."""
     fragments: tuple[Fragment, ...] = ()
     rollups: tuple[str, ...] = ()
-    """Which rollups are read, and why declared ones are not."""
+    """Notes on which rollups are read, and why other declared rollups are not."""
     reasons: tuple[str, ...] = ()

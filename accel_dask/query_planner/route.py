@@ -1,4 +1,4 @@
-"""Pass 8: which executors can run the query, whole or in parts, from memory or from files."""
+"""Pass 8: chooses the executors that run the query, and the shards that are read cold."""
 
 from __future__ import annotations
 
@@ -24,43 +24,45 @@ _NONE: Final[_Shards] = frozenset()
 
 
 def route(draft: QueryDraft, context: PlanContext) -> QueryDraft:
-    """Find the executors that have every shard of the query attached. If there is none, choose
-    one that answers and peers that give it what it lacks. What no hot executor has is read cold,
-    where its dataset allows it; cold executors also stand in, last of all, for hot ones.
+    """Find the executors that have every shard of the query attached.
+
+    If there is none, choose a coordinator and the peers that supply its missing shards. Shards that
+    no hot executor has are read cold if their dataset allows it. Cold executors are also the last
+    resort when hot executors fail.
 
     Raises:
-        NotResident: a shard is on no executor, and may or can not be read cold now.
-        ScanLimit: more must be read cold than the tenant may.
+        NotResident: If a shard is on no executor and cannot be read cold at the moment.
+        ScanLimit: If the cold read would exceed the tenant's limit.
     """
-    scene = _scene(draft, context)
-    if not scene.hot and not scene.cold:
-        message = "".join(f"; {_why_missing(dataset)}" for dataset in scene.routes.values())
-        raise NotResident(f"tenant {context.tenant} has no executor at the moment{message}")
-    able = scene.able(scene.hot)
-    if able:
+    placement = _placement(draft, context)
+    if not placement.hot and not placement.cold:
+        message = "".join(f"; {_why_missing(dataset)}" for dataset in placement.routes.values())
+        raise NotResident(f"Tenant {context.tenant} has no executor at the moment{message}.")
+    capable = placement.capable(placement.hot)
+    if capable:
         reason = (
-            f"hot: {_named(draft.scans) or 'no table'} on {len(able)} of {len(scene.hot)} "
+            f"hot: {_named(draft.scans) or 'no table'} on {len(capable)} of {len(placement.hot)} "
             f"executors of tenant {context.tenant}"
         )
-        candidates = (*able, *scene.stand_ins(scene.wanted))
+        candidates = (*capable, *placement.cold_substitutes(placement.required))
         return replace(draft, candidates=candidates, reasons=(*draft.reasons, reason))
-    missing = scene.wanted - scene.hot_shards
+    missing = placement.required - placement.hot_shards
     try:
-        _check_cold(scene, missing, context)
+        _check_cold(placement, missing, context)
     except ScanLimit as error:
         error.reads = tuple(shard_reads(draft.scans, missing, context).values())
         raise
-    reasons = (*draft.reasons, *_cold_reasons(scene, missing))
-    if missing == scene.wanted and (able := scene.able(scene.cold)):
-        return replace(draft, candidates=tuple(able), cold=missing, reasons=reasons)
-    # With a LIMIT, another coordinator may find enough rows without the executors to avoid.
+    reasons = (*draft.reasons, *_cold_reasons(placement, missing))
+    if missing == placement.required and (capable := placement.capable(placement.cold)):
+        return replace(draft, candidates=tuple(capable), cold=missing, reasons=reasons)
+    # With a LIMIT, another coordinator may find enough rows without the avoided executors.
     avoid = context.avoid if context.avoid and may_skip_parts(draft) else frozenset()
-    spread = _spread(scene, missing, avoid)
+    spread = _spread(placement, missing, avoid)
     peers = len({share.executors[0].address for share in spread.shares})
     reason = (
         f"hot: no single executor of tenant {context.tenant} has all of {_named(draft.scans)}; "
-        f"{spread.coordinator.worker}/{spread.coordinator.generation} asks "
-        f"{counted(peers, 'other')}"
+        f"{spread.coordinator.worker}/{spread.coordinator.generation} coordinates "
+        f"{counted(peers, 'peer')}"
     )
     return replace(draft, spread=spread, cold=missing, reasons=(*reasons, reason))
 
@@ -68,11 +70,11 @@ def route(draft: QueryDraft, context: PlanContext) -> QueryDraft:
 def shard_reads(
     scans: Iterable[Scan], cold: _Shards, context: PlanContext
 ) -> dict[DatasetId, ShardReads]:
-    """What `scans` read of each dataset that may be read cold."""
+    """Return the shards that `scans` read from each dataset that allows cold reads."""
     sizes: dict[DatasetId, dict[Attachment, int]] = {}
     for scan in scans:
         if scan.route.cold is ColdPolicy.ALLOW:
-            # A scan of a rollup has the rollup's sizes.
+            # Use the dataset's own route, because a rollup scan has the rollup's sizes.
             rows = replace(scan, route=context.routing.datasets[scan.route.dataset_id])
             sizes.setdefault(scan.route.dataset_id, {}).update(
                 (attached, shard.source_bytes) for attached, shard in rows.attachments.items()
@@ -89,45 +91,49 @@ def shard_reads(
 
 
 @dataclass(frozen=True, slots=True)
-class _Scene:
-    """What the query reads, and who has it."""
+class _Placement:
+    """The shards that a query reads and the executors that have them."""
 
     needed: dict[DatasetId, _Shards]
-    """What it reads of each dataset."""
-    wanted: _Shards
+    """The required shards of each dataset."""
+    required: _Shards
     routes: dict[DatasetId, DatasetRoute]
     sizes: dict[Attachment, int]
-    """Bytes of the source's files."""
+    """The size in bytes of each shard's source files."""
     hot: list[ExecutorRoute]
-    """In the order to try them, as `cold`."""
+    """The hot executors in order of preference. `cold` is ordered likewise."""
     cold: list[ExecutorRoute]
-    held: dict[str, _Shards]
-    """Shards of what is wanted that each executor has, by its address."""
+    attached: dict[str, _Shards]
+    """The required shards that each executor has, by executor address."""
     max_cold_bytes: int
 
     @property
     def hot_shards(self) -> _Shards:
-        return _NONE.union(*(self.held[executor.address] for executor in self.hot))
+        return _NONE.union(*(self.attached[executor.address] for executor in self.hot))
 
     @property
     def cold_shards(self) -> _Shards:
-        return _NONE.union(*(self.held[executor.address] for executor in self.cold))
+        return _NONE.union(*(self.attached[executor.address] for executor in self.cold))
 
-    def able(self, executors: Iterable[ExecutorRoute]) -> list[ExecutorRoute]:
-        """Executors that have everything."""
-        return [executor for executor in executors if self.wanted <= self.held[executor.address]]
+    def capable(self, executors: Iterable[ExecutorRoute]) -> list[ExecutorRoute]:
+        """Return those `executors` that have all required shards."""
+        return [
+            executor for executor in executors if self.required <= self.attached[executor.address]
+        ]
 
     def bytes_of(self, shards: Iterable[Attachment]) -> int:
         return sum(self.sizes[shard] for shard in shards)
 
-    def stand_ins(self, shards: _Shards) -> tuple[ExecutorRoute, ...]:
-        """Cold executors that can read all of `shards`, if the tenant may."""
+    def cold_substitutes(self, shards: _Shards) -> tuple[ExecutorRoute, ...]:
+        """Return the cold executors that can read all of `shards` within the tenant's limit."""
         if not self.cold or self.bytes_of(shards) > self.max_cold_bytes:
             return ()
-        return tuple(executor for executor in self.cold if shards <= self.held[executor.address])
+        return tuple(
+            executor for executor in self.cold if shards <= self.attached[executor.address]
+        )
 
 
-def _scene(draft: QueryDraft, context: PlanContext) -> _Scene:
+def _placement(draft: QueryDraft, context: PlanContext) -> _Placement:
     routes = {scan.route.dataset_id: scan.route for scan in draft.scans}
     needed: dict[DatasetId, set[Attachment]] = {dataset: set() for dataset in routes}
     sizes: dict[Attachment, int] = {}
@@ -136,42 +142,42 @@ def _scene(draft: QueryDraft, context: PlanContext) -> _Scene:
         found = {attached: shard.source_bytes for attached, shard in scan.attachments.items()}
         sizes |= {shard: max(size, sizes.get(shard, 0)) for shard, size in found.items()}
         needed[scan.route.dataset_id].update(found)
-        if scan.route.table != DATA_TABLE:  # rollups are in shard files alone
+        if scan.route.table != DATA_TABLE:  # rollups exist only in shard files
             hot_only.update(found)
-    wanted = frozenset(sizes)
+    required = frozenset(sizes)
     ordered = in_order(executors_of(context), context.seed)
-    held = {
-        executor.address: (executor.attachments & wanted)
+    attached = {
+        executor.address: (executor.attachments & required)
         - (hot_only if executor.is_cold else _NONE)
         for executor in ordered
     }
-    scene = _Scene(
+    placement = _Placement(
         needed={dataset: frozenset(found) for dataset, found in needed.items()},
-        wanted=wanted,
+        required=required,
         routes=routes,
         sizes=sizes,
         hot=[executor for executor in ordered if not executor.is_cold],
         cold=[executor for executor in ordered if executor.is_cold],
-        held=held,
+        attached=attached,
         max_cold_bytes=context.quota.max_cold_scan_bytes,
     )
-    return _without(scene, context.avoid) if context.avoid else scene
+    return _without(placement, context.avoid) if context.avoid else placement
 
 
-def _without(scene: _Scene, avoid: frozenset[str]) -> _Scene:
-    """The scene without executors to avoid, if the others can answer."""
+def _without(placement: _Placement, avoid: frozenset[str]) -> _Placement:
+    """Return the placement without the executors in `avoid`, if the others can run the query."""
     others = replace(
-        scene,
-        hot=[executor for executor in scene.hot if executor.address not in avoid],
-        cold=[executor for executor in scene.cold if executor.address not in avoid],
+        placement,
+        hot=[executor for executor in placement.hot if executor.address not in avoid],
+        cold=[executor for executor in placement.cold if executor.address not in avoid],
     )
-    missing = others.wanted - others.hot_shards
+    missing = others.required - others.hot_shards
     can = missing <= others.cold_shards and others.bytes_of(missing) <= others.max_cold_bytes
-    return others if can and (others.hot or others.cold) else scene
+    return others if can and (others.hot or others.cold) else placement
 
 
 def executors_of(context: PlanContext) -> tuple[ExecutorRoute, ...]:
-    """All of the tenant's."""
+    """Return all executors of the tenant."""
     known = {
         (executor.worker, executor.generation): executor
         for dataset in context.routing.datasets_of(context.tenant)
@@ -181,8 +187,10 @@ def executors_of(context: PlanContext) -> tuple[ExecutorRoute, ...]:
 
 
 def in_order(executors: Iterable[ExecutorRoute], seed: str) -> list[ExecutorRoute]:
-    """Rendezvous order: each seed prefers another executor, and keeps to it. Of one host, the
-    newest generation first."""
+    """Sort executors by rendezvous hashing, so that each seed consistently prefers one host.
+
+    Among the executors of one host, the newest generation comes first.
+    """
 
     def rank(executor: ExecutorRoute) -> bytes:
         chosen = hashlib.sha256(f"{seed}|{executor.worker}".encode()).digest()
@@ -198,186 +206,208 @@ def _named(scans: tuple[Scan, ...]) -> str:
 
 def _why_missing(dataset: DatasetRoute) -> str:
     return (
-        f"{dataset.dataset_id}@{dataset.epoch}: {dataset.missing_because or 'it is being started'}"
+        f"{dataset.dataset_id}@{dataset.epoch}: "
+        f"{dataset.missing_because or 'its executor is starting'}"
     )
 
 
-def _check_cold(scene: _Scene, missing: _Shards, context: PlanContext) -> None:
-    """Whether all that no hot executor has may and can be read cold.
+def _check_cold(placement: _Placement, missing: _Shards, context: PlanContext) -> None:
+    """Check that the shards that no hot executor has can be read cold.
 
     Raises:
-        NotResident, ScanLimit: as `route`.
+        NotResident, ScanLimit: See `route`.
     """
-    absent = missing - scene.cold_shards
-    for dataset, wanted in scene.needed.items():
-        if wanted & absent:
-            dataset_route = scene.routes[dataset]
-            way_out = (
-                "no cold executor reads them either"
+    absent = missing - placement.cold_shards
+    for dataset, required in placement.needed.items():
+        if required & absent:
+            dataset_route = placement.routes[dataset]
+            remedy = (
+                "No cold executor can read them either"
                 if dataset_route.cold is ColdPolicy.ALLOW
-                else 'declared with cold = "allow", they would be read from the source\'s files'
+                else 'Set cold = "allow" to read them from the source files'
             )
             raise NotResident(
-                f"{len(wanted & absent)} of the {len(wanted)} shards of "
-                f"{dataset}@{dataset_route.epoch} "
-                f"that the query reads are on no executor of tenant {context.tenant} at the "
-                f"moment; {way_out}. {_why_missing(dataset_route)}"
+                f"{len(required & absent)} of the {len(required)} shards of "
+                f"{dataset}@{dataset_route.epoch} that the query reads are on no executor of "
+                f"tenant {context.tenant} at the moment ({_why_missing(dataset_route)}). "
+                f"{remedy}."
             )
-    size = scene.bytes_of(missing)
-    if size <= scene.max_cold_bytes:
+    size = placement.bytes_of(missing)
+    if size <= placement.max_cold_bytes:
         return
-    lasting = [
+    permanent = [
         attached
-        for dataset, wanted in scene.needed.items()
-        for attached in wanted & missing
-        if attached.shard_id in scene.routes[dataset].cold_shards
+        for dataset, required in placement.needed.items()
+        for attached in required & missing
+        if attached.shard_id in placement.routes[dataset].cold_shards
     ]
-    largest = max(scene.needed, key=lambda dataset: scene.bytes_of(scene.needed[dataset] & missing))
-    message = (
-        f"{len(missing)} shards that the query reads, most of them of {largest}, are not in memory "
-        f"{{}}and would have to be read from {size:,} bytes of the source's files; the limit of "
-        f"tenant {context.tenant} is {scene.max_cold_bytes:,} (max_cold_scan_bytes)"
+    largest = max(
+        placement.needed,
+        key=lambda dataset: placement.bytes_of(placement.needed[dataset] & missing),
     )
-    if scene.bytes_of(lasting) > scene.max_cold_bytes:
+    message = (
+        f"{len(missing)} shards that the query reads, mostly of {largest}, are {{}}not in "
+        f"memory. Reading them cold would scan {size:,} bytes of source files, but the limit of "
+        f"tenant {context.tenant} is {placement.max_cold_bytes:,} (max_cold_scan_bytes)."
+    )
+    if placement.bytes_of(permanent) > placement.max_cold_bytes:
         raise ScanLimit(
-            f"{message.format('')}; filter by a column that the table is sorted by, or hold more "
-            "of it in memory"
+            f"{message.format('')} Filter on a column that the table is sorted by, or load more "
+            "of the table into memory."
         )
-    raise NotResident(f"{message.format('at the moment ')}; try again")
+    raise NotResident(f"{message.format('temporarily ')} Retry later.")
 
 
-def _cold_reasons(scene: _Scene, missing: _Shards) -> Iterable[str]:
-    """What is read cold and why, a sentence a dataset."""
-    for dataset, wanted in scene.needed.items():
-        cold = wanted & missing
+def _cold_reasons(placement: _Placement, missing: _Shards) -> Iterable[str]:
+    """Yield one note per dataset that explains which shards are read cold and why."""
+    for dataset, required in placement.needed.items():
+        cold = required & missing
         if not cold:
             continue
-        dataset_route = scene.routes[dataset]
-        lasting = sum(1 for attached in cold if attached.shard_id in dataset_route.cold_shards)
+        dataset_route = placement.routes[dataset]
+        permanent = sum(1 for attached in cold if attached.shard_id in dataset_route.cold_shards)
         why = []
-        if lasting:
-            why.append(f"{lasting} stay at the source: {dataset_route.cold_because}")
-        if len(cold) > lasting:
-            why.append(f"{len(cold) - lasting} are on no hot executor at the moment")
+        if permanent:
+            why.append(f"{permanent} stay at the source: {dataset_route.cold_because}")
+        if len(cold) > permanent:
+            why.append(f"{len(cold) - permanent} are on no hot executor at the moment")
         yield (
-            f"cold: {len(cold)} of the {len(wanted)} shards of {dataset}@{dataset_route.epoch}, "
-            f"{scene.bytes_of(cold):,} bytes of files ({'; '.join(why)})"
+            f"cold: {len(cold)} of the {len(required)} shards of {dataset}@{dataset_route.epoch}, "
+            f"{placement.bytes_of(cold):,} bytes of files ({'; '.join(why)})"
         )
 
 
-def _spread(scene: _Scene, missing: _Shards, avoid: frozenset[str]) -> SpreadRoute:
-    """The coordinator that needs the fewest peers, then has the most itself. Hot executors
-    coordinate if they have anything, and those to `avoid` only if no other can."""
-    executors = scene.hot if missing != scene.wanted else [*scene.cold, *scene.hot]
+def _spread(placement: _Placement, missing: _Shards, avoid: frozenset[str]) -> SpreadRoute:
+    """Choose the coordinator that needs the fewest peers, and then the one with the most shards.
+
+    A hot executor coordinates unless all shards are cold. Executors in `avoid` are the last resort.
+    """
+    executors = (
+        placement.hot if missing != placement.required else [*placement.cold, *placement.hot]
+    )
     best: tuple[tuple[bool, int, int], ExecutorRoute, list[ExecutorRoute]] | None = None
     for coordinator in executors:
-        lacking = scene.wanted - scene.held[coordinator.address]
+        lacking = placement.required - placement.attached[coordinator.address]
         peers = [
-            *_cover(lacking - missing, scene.held, _but(scene.hot, coordinator)),
-            *_cover(lacking & missing, scene.held, _but(scene.cold, coordinator)),
+            *_cover(lacking - missing, placement.attached, _excluding(placement.hot, coordinator)),
+            *_cover(lacking & missing, placement.attached, _excluding(placement.cold, coordinator)),
         ]
         rank = (coordinator.address in avoid, len(peers), len(lacking))
         if best is None or rank < best[0]:
             best = (rank, coordinator, peers)
     assert best is not None
     _, coordinator, peers = best
-    everywhere = _everywhere(scene, missing, coordinator, peers)
-    whole = _NONE.union(*(scene.needed[dataset] for dataset in everywhere))
-    lacking = scene.wanted - scene.held[coordinator.address]
+    everywhere = _everywhere(placement, missing, coordinator, peers)
+    whole = _NONE.union(*(placement.needed[dataset] for dataset in everywhere))
+    lacking = placement.required - placement.attached[coordinator.address]
     return SpreadRoute(
         coordinator=coordinator,
-        shares=_all_shares(scene, lacking, missing, whole, _but(peers, coordinator), coordinator),
+        shares=_all_shares(
+            placement, lacking, missing, whole, _excluding(peers, coordinator), coordinator
+        ),
         everywhere=everywhere,
     )
 
 
-def _but(executors: list[ExecutorRoute], excluded: ExecutorRoute) -> list[ExecutorRoute]:
+def _excluding(executors: list[ExecutorRoute], excluded: ExecutorRoute) -> list[ExecutorRoute]:
     return [other for other in executors if other is not excluded]
 
 
 def _cover(
-    missing: _Shards, held: dict[str, _Shards], others: list[ExecutorRoute]
+    missing: _Shards, attached: dict[str, _Shards], others: list[ExecutorRoute]
 ) -> list[ExecutorRoute]:
-    """Few executors that have all that is missing: whoever has most of the rest, each time."""
+    """Return a small set of executors that together have all `missing` shards, chosen greedily."""
     chosen = []
     while missing:
-        peer = max(others, key=lambda executor: len(missing & held[executor.address]))
+        peer = max(others, key=lambda executor: len(missing & attached[executor.address]))
         chosen.append(peer)
-        missing -= held[peer.address]
+        missing -= attached[peer.address]
     return chosen
 
 
 def _everywhere(
-    scene: _Scene, missing: _Shards, coordinator: ExecutorRoute, peers: list[ExecutorRoute]
+    placement: _Placement, missing: _Shards, coordinator: ExecutorRoute, peers: list[ExecutorRoute]
 ) -> frozenset[DatasetId]:
-    """Datasets that every executor involved has, for joins. A cold one reads them anew, so there
-    only as much as the tenant may read cold."""
+    """Return the datasets that every participating executor has, so that parts can join them.
+
+    Each cold executor reads such a dataset again, so they are limited by `max_cold_scan_bytes`.
+    """
     common = [
         dataset
-        for dataset, shards in scene.needed.items()
-        if all(shards <= scene.held[peer.address] for peer in (coordinator, *peers))
+        for dataset, shards in placement.needed.items()
+        if all(shards <= placement.attached[peer.address] for peer in (coordinator, *peers))
     ]
     cold_peers = sum(peer.is_cold for peer in peers)
-    left = scene.max_cold_bytes - scene.bytes_of(missing)
+    left = placement.max_cold_bytes - placement.bytes_of(missing)
     chosen = []
-    for dataset in sorted(common, key=lambda dataset: scene.bytes_of(scene.needed[dataset])):
-        left -= cold_peers * scene.bytes_of(scene.needed[dataset])
+    for dataset in sorted(
+        common, key=lambda dataset: placement.bytes_of(placement.needed[dataset])
+    ):
+        left -= cold_peers * placement.bytes_of(placement.needed[dataset])
         if not cold_peers or left >= 0:
             chosen.append(dataset)
     return frozenset(chosen)
 
 
 def _all_shares(
-    scene: _Scene,
+    placement: _Placement,
     lacking: _Shards,
     missing: _Shards,
     whole: _Shards,
     peers: list[ExecutorRoute],
     coordinator: ExecutorRoute,
 ) -> tuple[Share, ...]:
-    """Hot shares, for which cold executors stand in last, and cold ones."""
-    held = scene.held
-    hot_able = [
-        executor for executor in _but(scene.hot, coordinator) if whole <= held[executor.address]
+    """Return the hot shares, with cold executors as their last resort, and the cold shares."""
+    attached = placement.attached
+    hot_capable = [
+        executor
+        for executor in _excluding(placement.hot, coordinator)
+        if whole <= attached[executor.address]
     ]
-    cold_able = [
-        executor for executor in _but(scene.cold, coordinator) if whole <= held[executor.address]
+    cold_capable = [
+        executor
+        for executor in _excluding(placement.cold, coordinator)
+        if whole <= attached[executor.address]
     ]
     hot_peers = [peer for peer in peers if not peer.is_cold]
     cold_peers = [peer for peer in peers if peer.is_cold]
-    hot = _shares(lacking - missing, held, hot_peers, hot_able)
-    with_stand_ins = (
-        replace(share, executors=(*share.executors, *scene.stand_ins(share.shards | whole)))
+    hot = _shares(lacking - missing, attached, hot_peers, hot_capable)
+    with_substitutes = (
+        replace(
+            share, executors=(*share.executors, *placement.cold_substitutes(share.shards | whole))
+        )
         for share in hot
     )
-    return (*with_stand_ins, *_shares(lacking & missing, held, cold_peers, cold_able))
+    return (*with_substitutes, *_shares(lacking & missing, attached, cold_peers, cold_capable))
 
 
 def _shares(
     missing: _Shards,
-    held: dict[str, _Shards],
+    attached: dict[str, _Shards],
     peers: list[ExecutorRoute],
-    able: list[ExecutorRoute],
+    capable: list[ExecutorRoute],
 ) -> tuple[Share, ...]:
-    """A share per peer, or several where its shards have their other replicas on different
-    executors, so that each share has someone else to turn to."""
+    """Return one share per peer, or several if its shards have replicas on different executors.
+
+    Splitting gives each share an alternative executor to fail over to.
+    """
     shares: list[Share] = []
     for peer in peers:
-        mine = missing & held[peer.address]
-        missing -= mine
+        peer_shards = missing & attached[peer.address]
+        missing -= peer_shards
         by_holders: dict[tuple[str, ...], set[Attachment]] = {}
-        for shard in mine:
+        for shard in peer_shards:
             holders = tuple(
-                executor.address for executor in able if shard in held[executor.address]
+                executor.address for executor in capable if shard in attached[executor.address]
             )
             by_holders.setdefault(holders, set()).add(shard)
         if len(by_holders) > _MAX_SHARES_PER_PEER:
             common = set.intersection(*(set(holders) for holders in by_holders))
-            by_holders = {tuple(common): set(mine)}
+            by_holders = {tuple(common): set(peer_shards)}
         for holders, shards in sorted(by_holders.items()):
             rest = [
                 executor
-                for executor in able
+                for executor in capable
                 if executor is not peer and executor.address in holders
             ]
             shares.append(Share(shards=frozenset(shards), executors=(peer, *rest)))

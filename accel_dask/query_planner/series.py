@@ -1,7 +1,7 @@
-"""How many values `range` and `generate_series` make.
+"""Bounds the number of values that `range` and `generate_series` produce.
 
-A series between constants is counted here. Plans know neither the clock nor parameters, so any
-other gets an allowance, and the engine checks it before it makes the first row.
+A series with constant bounds is counted exactly. A plan depends on neither the clock nor parameter
+values, so any other series gets an allowance, which DuckDB checks before it produces the first row.
 """
 
 from __future__ import annotations
@@ -19,37 +19,42 @@ from accel_dask.query_planner.plan import Edit, Series
 from accel_dask.query_planner.prune.constants import constant_of, least_length
 
 MAX_OPEN_SERIES: Final = 1_000_000
-"""Rows of a series in FROM whose bounds are no constants."""
+"""The maximum number of rows of a series in FROM whose bounds are not constant."""
 MAX_UNNESTED: Final = 100_000
-"""Values of all series in `unnest` together: the engine holds each as one list."""
+"""The maximum total length of all series inside `unnest`. DuckDB materializes each as a list."""
 
 
 def counted_series(calls: Sequence[exp.Expr], spare_rows: int) -> tuple[Series, ...]:
-    """`calls` with their bounds. `spare_rows`: what the tables leave of `max_scan_rows`.
+    """Return `calls` with their row bounds.
+
+    `spare_rows` is the part of `max_scan_rows` that the query's tables do not use.
 
     Raises:
-        TextLimit: a list is too long.
-        UnsupportedQuery: a list for each row has no constant bounds.
+        TextLimit: If a list is too long.
+        UnsupportedQuery: If a list that is generated per row has bounds that are not constant.
     """
     counts = [_count(call) for call in calls]
     share = max(spare_rows - sum(filter(None, counts)), 0) // max(counts.count(None), 1)
     unnested = MAX_UNNESTED // max(sum(map(_is_unnested, calls)), 1)
     series = []
     for call, count in zip(calls, counts, strict=True):
-        most = MAX_OPEN_SERIES
+        max_values = MAX_OPEN_SERIES
         if not isinstance(call.parent, exp.Table | exp.Lateral):
-            most = unnested if _is_unnested(call) else MAX_LIST
-            _check_list(call, count, most)
-        series.append(_open(call, most, share) if count is None else Series(call=call, rows=count))
+            max_values = unnested if _is_unnested(call) else MAX_LIST
+            _check_list(call, count, max_values)
+        series.append(
+            _open(call, max_values, share) if count is None else Series(call=call, rows=count)
+        )
     return tuple(series)
 
 
 def guard_edits(series: Sequence[Series], text: SplicedText) -> list[Edit]:
-    """Edits that make a series fail if it exceeds its allowance. They repeat its arguments, so
-    parameters in `text` must have numbers.
+    """Return edits that make a series fail if it exceeds its allowance.
+
+    The edits repeat the arguments, so the parameters in `text` must be numbered.
 
     Raises:
-        UnsupportedQuery: the parser did not note where it stands.
+        UnsupportedQuery: If the parser did not record the position of a call.
     """
     return [_guard(one, text) for one in series if one.refusal]
 
@@ -64,9 +69,9 @@ def _guard(series: Series, text: SplicedText) -> Edit:
 
 
 def _typed_arguments(arguments: list[exp.Expr], text: SplicedText) -> list[str]:
-    """Beside a subquery the engine no longer takes a string for a number, a time or an interval."""
+    """Return the arguments with explicit casts, which DuckDB needs once one contains a subquery."""
     spans = (_span(argument, text) for argument in arguments)
-    # One character more, for what an edit puts directly behind the argument.
+    # Include one more character to capture an edit that inserts directly after the argument.
     typed = [text.cut(start, end + 1)[:-1] for start, end in spans]
     for place in reversed(range(len(arguments))):
         argument = arguments[place].unnest()
@@ -76,7 +81,7 @@ def _typed_arguments(arguments: list[exp.Expr], text: SplicedText) -> list[str]:
             typed[place] = f"CAST({typed[place]} AS BIGINT)"
         elif place == 2:
             typed[place] = f"CAST({typed[place]} AS INTERVAL)"
-        else:  # with a time zone if the other bound has one
+        else:  # take the time zone from the other bound, if it has one
             typed[place] = f"if(true, {typed[place]}, ({typed[1 - place]}) + INTERVAL 0 DAY)"
     return typed
 
@@ -85,34 +90,41 @@ def _span(node: exp.Expr, text: SplicedText) -> tuple[int, int]:
     span = text.span(node) or text.name_span(node)
     if span is None:
         raise UnsupportedQuery(
-            "a series is not served in this form; write range(start, stop, step)"
+            "A series is not supported in this form. Use range(start, stop, step)."
         )
     return span
 
 
-def _open(call: exp.Expr, most: int, share: int) -> Series:
-    rows = min(most, share)
-    limit = "what is left of max_scan_rows" if share < most else "the limit for such bounds"
+def _open(call: exp.Expr, max_values: int, share: int) -> Series:
+    rows = min(max_values, share)
+    limit = (
+        "the remainder of max_scan_rows"
+        if share < max_values
+        else "the limit for bounds that are not constant"
+    )
     refusal = (
-        f"{called(call)} makes more than {rows:,} values, which is {limit}; take a longer step or "
-        "nearer bounds"
+        f"{called(call)} produces more than {rows:,} values, which is {limit}. Use a larger "
+        "step or narrower bounds."
     )
     return Series(call=call, rows=rows, refusal=refusal)
 
 
-def _check_list(call: exp.Expr, count: int | None, most: int) -> None:
+def _check_list(call: exp.Expr, count: int | None, max_values: int) -> None:
     name = called(call)
-    instead = f"write FROM {name}(...) AS s(value)"
+    instead = f"Use FROM {name}(...) AS s(value) instead."
     if count is None and not _is_unnested(call):
-        raise UnsupportedQuery(f"{name}() as a list is served with literal bounds; {instead}")
-    if count is not None and count > most:
+        raise UnsupportedQuery(
+            f"{name}() requires literal bounds when it is used as a list. {instead}"
+        )
+    if count is not None and count > max_values:
         raise TextLimit(
-            f"{name}() makes a list of up to {count:,} values; the limit is {most:,}; {instead}"
+            f"{name}() produces a list of up to {count:,} values, which exceeds the limit of "
+            f"{max_values:,}. {instead}"
         )
 
 
 def _is_unnested(call: exp.Expr) -> bool:
-    """Whether the list becomes rows at once, and is not made for each row of a table."""
+    """Return whether the list is unnested once, rather than generated for each row of a table."""
     parent, select = call.parent, call.parent_select
     if not isinstance(parent, exp.Unnest | exp.Explode) or select is None:
         return False
@@ -121,7 +133,7 @@ def _is_unnested(call: exp.Expr) -> bool:
 
 
 def _count(call: exp.Expr) -> int | None:
-    """Its values, of months a few more; None: the text does not say."""
+    """Return the number of values, overestimated for months, or None if it is not constant."""
     numbers = [number for number in map(_number, call.expressions) if number is not None]
     if len(numbers) != len(call.expressions):
         return None
@@ -133,7 +145,7 @@ def _count(call: exp.Expr) -> int | None:
 
 
 def _number(argument: exp.Expr) -> int | None:
-    """An integer, or microseconds."""
+    """Return a constant argument as an integer or in microseconds, or None if it is not constant."""
     if isinstance(argument, exp.Interval):
         return least_length(argument)
     constant = constant_of(argument)

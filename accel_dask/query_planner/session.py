@@ -1,6 +1,7 @@
-"""Pass 4: who asks, and where. The engine's session is not the user's, so the gateway answers.
+"""Pass 4: replaces `current_user` and similar words with the values of the client's session.
 
-`current_user` and the like mean the session only where no column has that name.
+DuckDB's session is not the client's. These words refer to the session only if no column has their
+name.
 """
 
 from __future__ import annotations
@@ -27,14 +28,14 @@ _ANY_WORD: Final = re.compile(rf"\b(?:{'|'.join(_WORDS)})\b", re.IGNORECASE)
 
 
 def answer_for_session(draft: QueryDraft, context: PlanContext) -> QueryDraft:
-    """Put the tenant's own names in place of words that ask the session for them."""
+    """Replace the words that refer to the session's user, schema or catalog with their values."""
     parsed = draft.parsed
     assert parsed is not None
     if _ANY_WORD.search(parsed.text) is None:
         return draft
     text = SplicedText(parsed, ())
     edits = []
-    for column in _asked(parsed.tree, Names(draft)):
+    for column in _session_references(parsed.tree, Names(draft)):
         span = text.span(column)
         if span is not None:
             value = session_value(folded(column.name), context.tenant)
@@ -44,7 +45,7 @@ def answer_for_session(draft: QueryDraft, context: PlanContext) -> QueryDraft:
     return rewritten(draft, [*edits, *kept_names(parsed, edits)], context)
 
 
-def _asked(tree: exp.Expr, names: Names) -> Iterator[exp.Column]:
+def _session_references(tree: exp.Expr, names: Names) -> Iterator[exp.Column]:
     given = {folded(column.name) for scan in names.scans.values() for column in scan.route.columns}
     given.update(
         folded(word.name)
@@ -53,7 +54,7 @@ def _asked(tree: exp.Expr, names: Names) -> Iterator[exp.Column]:
     )
     for node in tree.find_all(exp.Column, exp.Dot):
         column, parent = column_at(node), node.parent
-        # In EXCLUDE and RENAME a name is a column's.
+        # In EXCLUDE and RENAME, a name always refers to a column.
         is_of_star = isinstance(parent, exp.Star) or (parent and parent.arg_key == "rename")
         if column is None or column.table or is_of_star:
             continue

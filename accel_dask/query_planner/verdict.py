@@ -1,4 +1,4 @@
-"""What statistics say of a query's cost before it runs: shape, rows read, rows returned."""
+"""Estimates a query's shape and its maximum rows scanned and returned from statistics."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from accel_dask.query_planner.gate.sized_calls import is_generated
 from accel_dask.query_planner.plan import FormFacts, ParsedQuery, Scan, Series, Verdict
 
 _MAX_ROWS: Final = 10**15
-"""Above this a bound says nothing."""
+"""Bounds above this value are treated as unbounded."""
 _MAX_DEPTH: Final = 64
 
 
@@ -33,7 +33,7 @@ class _CachedAnalysis:
 
 
 class _Unbounded(Exception):
-    """Carries why the rows of a part are not bounded, and its clause."""
+    """Raised with the reason and the clause that make a row count unbounded."""
 
     def __init__(self, reason: str, clause: str) -> None:
         super().__init__(reason)
@@ -44,7 +44,7 @@ class _Unbounded(Exception):
 def verdict_of(
     parsed: ParsedQuery, scans: tuple[Scan, ...], series: Sequence[Series] = ()
 ) -> Verdict:
-    """The verdict on a statement whose tables are `scans`."""
+    """Return the cost estimate for a statement whose tables are `scans`."""
     tree = parsed.tree
     rows = {id(scan.reference.node): rows_of(scan) for scan in scans}
     rows.update((id(one.call), one.rows) for one in series)
@@ -74,13 +74,13 @@ def verdict_of(
         scan_rows=None,
         scan_bytes=size,
         result_rows=result_rows,
-        reason="the source does not say how many rows a shard has",
+        reason="the source provides no row count for a shard",
         clause=f"FROM {unknown.reference.table}",
     )
 
 
 def rows_of(scan: Scan) -> int | None:
-    """Rows of the shards that it reads; None: the source does not say."""
+    """Return the number of rows in the scan's shards, or None if the source provides no count."""
     counts = [scan.route.shards[index].rows for index in scan.shards]
     known = [count for count in counts if count is not None]
     return sum(known) if len(known) == len(counts) else None
@@ -103,7 +103,7 @@ _WORK: Final[tuple[tuple[str, tuple[type[exp.Expr], ...]], ...]] = (
 
 @lru_cache(maxsize=1000)
 def _shape(nodes: frozenset[type[exp.Expr]]) -> str:
-    """The kinds of work in a statement of `nodes`, in words."""
+    """Describe the operations of a statement that contains the node types `nodes`."""
     found = [name for name, kinds in _WORK if any(issubclass(node, kinds) for node in nodes)]
     if {"sort", "limit"} <= set(found):
         found = [*(name for name in found if name not in {"sort", "limit"}), "top-n"]
@@ -111,7 +111,7 @@ def _shape(nodes: frozenset[type[exp.Expr]]) -> str:
 
 
 class _Rows:
-    """Upper bounds for the rows of queries."""
+    """Computes upper bounds on the row counts of queries."""
 
     def __init__(self, tables: dict[int, int | None], facts: FormFacts) -> None:
         self._tables = tables
@@ -120,13 +120,13 @@ class _Rows:
         self._bindings = facts.of(CachedBindings).bindings
 
     def of(self, node: exp.Expr, depth: int) -> int:
-        """Rows of a query at most.
+        """Return the maximum number of rows of a query.
 
         Raises:
-            _Unbounded: no bound is known.
+            _Unbounded: If no bound is known.
         """
         if depth > _MAX_DEPTH:
-            raise _Unbounded("it is nested too deep to tell", "subqueries")
+            raise _Unbounded("the query is nested too deeply to estimate", "subqueries")
         with_ = node.args.get("with_")
         for cte in with_.expressions if with_ is not None else ():
             self._ctes[id(cte)] = self._count(cte, depth)
@@ -139,11 +139,13 @@ class _Rows:
         elif isinstance(node, exp.Select):
             rows = self._select(node, depth)
         else:
-            raise _Unbounded("its rows are not counted", type(node).__name__)
+            raise _Unbounded("its row count cannot be estimated", type(node).__name__)
         return min(rows, _limit_of(node))
 
     def _count(self, cte: exp.CTE, depth: int) -> int:
-        """Its rows; -1: it is recursive, -2: no other bound is known."""
+        """Return the CTE's maximum row count, -1 if it is recursive, or -2 if it is otherwise
+        unbounded.
+        """
         if is_recursive(cte) and isinstance(cte.this, exp.Union):
             return -1
         try:
@@ -191,10 +193,10 @@ class _Rows:
             rows = self._tables.get(id(source)) if cte is None else self._ctes.get(id(cte), -2)
             if rows is None:
                 raise _Unbounded(
-                    "the source does not say how many rows a shard has", f"FROM {source.name}"
+                    "the source provides no row count for a shard", f"FROM {source.name}"
                 )
             if rows < 0:
-                why = "a recursive CTE has any number of rows"
+                why = "a recursive CTE can return any number of rows"
                 other = "the rows of a CTE are not bounded"
                 raise _Unbounded(why if rows == -1 else other, f"WITH {source.name}")
         elif isinstance(source, exp.Subquery):
@@ -204,34 +206,34 @@ class _Rows:
                 else self.of(source.this, depth + 1)
             )
         else:
-            raise _Unbounded("its rows are not counted", type(source).__name__.upper())
+            raise _Unbounded("its row count cannot be estimated", type(source).__name__.upper())
         for pivot in source.args.get("pivots") or ():
             rows = rows * _unpivoted(pivot) if pivot.unpivot else max(rows, 1)
         return self._joined(rows, source.args.get("joins") or (), depth)
 
     def _width(self, query: exp.Expr) -> int:
-        """How many columns it has."""
+        """Return the number of columns of `query`."""
         output = self._bindings.outputs.get(id(query.unnest())) if self._bindings else None
         if output is None or not output.are_all:
-            raise _Unbounded("its columns are not counted", "SUMMARIZE")
+            raise _Unbounded("its number of columns is unknown", "SUMMARIZE")
         return len(output.columns)
 
 
 def _unpivoted(pivot: exp.Pivot) -> int:
-    """How many rows it makes of one."""
+    """Return the number of rows that UNPIVOT produces per input row."""
     if pivot.find(exp.Columns, exp.Star):
-        raise _Unbounded("its columns are not counted", "UNPIVOT")
+        raise _Unbounded("its number of columns is unknown", "UNPIVOT")
     return len((pivot.fields[0] if pivot.fields else pivot).expressions)
 
 
 def _kind_of(select: exp.Select) -> tuple[tuple[str, str] | None, bool]:
-    """Why and in which clause it has no bound, if it has none; whether it gives one row."""
+    """Return the reason and clause that make `select` unbounded, and whether it has one row."""
     group = select.args.get("group")
     if group is not None and group.find(exp.Cube, exp.Rollup, exp.GroupingSets):
-        return ("several groupings repeat rows", "GROUP BY"), False
+        return ("grouping sets repeat rows", "GROUP BY"), False
     for node in (node for item in select.expressions for node in own_nodes(item)):
         if isinstance(node, exp.Unnest | exp.Explode):
-            return ("an unnested list has any length", "UNNEST"), False
+            return ("an unnested list can have any length", "UNNEST"), False
     calls = (call for item in select.expressions for call in calls_in(item))
     return None, group is None and bool(select.args.get("having") or any(calls))
 

@@ -1,1 +1,1 @@
-"""What the names in a query refer to, worked out once for all that ask. Entry: `scopes.Names`."""
+"""Name resolution, performed once per statement for all passes. Start at `scopes.Names`."""

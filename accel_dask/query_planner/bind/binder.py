@@ -1,11 +1,12 @@
-"""What the names in a query stand for, and which conditions certainly filter which of its tables.
+"""Resolves the names in a query and determines which conditions filter which tables.
 
-A condition may be used to leave out rows of a table if every row of the result that would need
-them is rejected by that very condition. For a table under the null-supplying side of an outer
-join this holds only of conditions that its row of NULLs does not pass either: without its match,
-a row would come back with NULLs. Conditions on a column of a subquery or CTE are followed to the
-table that the column is taken from, where nothing between them (LIMIT, windows, grouping by other
-columns, ...) sees the rows first. What is not understood filters nothing. Pure.
+A condition can be pushed down to a table if it rejects every result row that the skipped table rows
+would have produced. On the null-supplying side of an outer join, this holds only for conditions
+that also reject a row of NULLs, because a row that loses its match is returned padded with NULLs.
+
+A condition on a column of a subquery or CTE is traced to the underlying table, provided that no
+operator in between (LIMIT, a window function, grouping by other columns) depends on the unfiltered
+rows. Constructs that are not recognized filter nothing. This module performs no I/O.
 """
 
 from __future__ import annotations
@@ -64,9 +65,12 @@ from accel_dask.query_planner.plan import FormFacts
 logger = logging.getLogger(__name__)
 
 _MAX_QUERIES: Final = 400
-"""CTEs are followed from each place that names them; beyond this, nothing is pruned."""
+"""The maximum number of queries to bind, counting a CTE once per reference. Larger statements are
+not pruned.
+"""
 _MAX_COLUMNS: Final = 100_000
-"""Of all queries together, as `_MAX_QUERIES`."""
+"""The maximum number of output columns of all queries together. Larger statements are not pruned.
+"""
 
 
 _EXPRESSION_ARGS: Final = (
@@ -79,51 +83,55 @@ _TAIL_ARGS: Final = ("order", "limit", "offset")
 
 
 class Filter(NamedTuple):
-    """A condition, put to all tables that it may filter."""
+    """A condition together with the tables that it may filter."""
 
     expression: exp.Expr
     resolver: Resolver
     tables: frozenset[int]
-    """Readings that have no row if it is about no column and not TRUE."""
+    """The table instances that contribute no rows if the condition is constant and not TRUE."""
 
 
 class Bindings(NamedTuple):
-    """What the names in a query stand for, and which of its conditions filter which of its
-    readings: the same whatever values the conditions compare with."""
+    """The resolved names of a query, and the conditions that filter each table instance.
+
+    A table instance is one use of a dataset: a table in a CTE that is referenced twice has two
+    instances. Bindings do not depend on the values of literals.
+    """
 
     nodes: tuple[exp.Table, ...] = ()
-    """The table of each reading."""
+    """The table node of each table instance."""
     links: tuple[tuple[Link, ...], ...] = ()
-    """Of each reading."""
+    """The join equalities of each table instance."""
     filters: tuple[Filter, ...] = ()
     scopes: Mapping[int, Joined] = MappingProxyType({})
-    """By the id of each SELECT, what its FROM joins."""
+    """The join tree of each SELECT, by node ID."""
     columns: Mapping[int, tuple[exp.Column, Joined]] = MappingProxyType({})
-    """By the id of each column's node: itself, and the joins that it stands over."""
+    """Each column reference and the join tree in which it is resolved, by node ID."""
     item_names: Set[int] = frozenset()
-    """The ids of what in ORDER BY stands for an item of its query, by position or alias, and for
-    no column of a table."""
+    """The node IDs of ORDER BY elements that refer to a select-list item by position or alias."""
     whole: Set[int] = frozenset()
-    """The ids of tables all of whose columns are used, by a star or such."""
+    """The node IDs of tables whose columns are all used, for example by a star."""
     sources: Mapping[int, Source] = MappingProxyType({})
-    """By the id of what stands in FROM."""
+    """The source for each FROM item, by node ID."""
     outputs: Mapping[int, Output] = MappingProxyType({})
-    """By the id of each SELECT and set operation, its columns."""
+    """The output columns of each SELECT and set operation, by node ID."""
     is_complete: bool = False
-    """False: the query has a part whose meaning for pruning is not known."""
+    """False if the query contains a construct whose effect on pruning is unknown."""
 
     def find(self, column: exp.Expr) -> Key | None:
-        """Which source's column the node `column` certainly is."""
+        """Return the source column that `column` refers to, or None if that is uncertain."""
         known = self.columns.get(id(column))
         return known[1].find(known[0]) if known is not None else None
 
     def type_of(self, column: exp.Expr) -> str:
-        """DuckDB's name of the type of a column, or of a field of one; empty: not known."""
+        """Return the DuckDB type of a column or struct field, or an empty string if it is unknown."""
         known = self.columns.get(id(column))
         return known[1].type_of(known[0]) if known is not None else ""
 
     def names_of(self, types: Set[str]) -> frozenset[str]:
-        """Names, in lower case, that are of columns or fields of `types` wherever they stand."""
+        """Return the lowercase names that refer to a column or field of one of `types` wherever
+        they occur.
+        """
         found: dict[str, bool] = {}
         for column, joined in self.columns.values() if self.is_complete else ():
             name = folded(column.name)
@@ -131,31 +139,35 @@ class Bindings(NamedTuple):
         return frozenset(name for name, are_all in found.items() if are_all)
 
     def keeps_rows(self, table: exp.Table, select: exp.Select) -> bool:
-        """Whether each row that `select` looks at is made of one row of `table`, in its own FROM:
-        no join adds rows without one, or chooses among its rows."""
+        """Return whether every input row of `select` derives from one row of `table` in its FROM.
+
+        This is false if a join null-extends the table or chooses among its rows.
+        """
         joined = self.scopes.get(id(select), Joined())
         return any(member.source.node is table and member.is_certain for member in joined.members)
 
 
 def bindings_of(tree: exp.Expr, tables: Iterable[tuple[exp.Table, DatasetRoute]]) -> Bindings:
-    """What the names in `tree` stand for, of which `tables` are nodes. It holds for other routes of
-    the same columns, too."""
-    walk = _Walk({id(node): route for node, route in tables})
+    """Resolve the names in `tree`, given the dataset of each of its table nodes.
+
+    The result is also valid for other routes that have the same columns.
+    """
+    binder = _Binder({id(node): route for node, route in tables})
     try:
-        walk.read(tree)
+        binder.read(tree)
     except RecursionError:
-        walk.is_complete = False
+        binder.is_complete = False
     return Bindings(
-        nodes=tuple(walk.nodes),
-        links=tuple(map(tuple, walk.links)),
-        filters=tuple(walk.filters),
-        scopes=walk.scopes,
-        columns=walk.columns,
-        item_names=walk.item_names,
-        whole=walk.whole,
-        sources=walk.sources,
-        outputs=walk.outputs,
-        is_complete=walk.is_complete,
+        nodes=tuple(binder.nodes),
+        links=tuple(map(tuple, binder.links)),
+        filters=tuple(binder.filters),
+        scopes=binder.scopes,
+        columns=binder.columns,
+        item_names=binder.item_names,
+        whole=binder.whole,
+        sources=binder.sources,
+        outputs=binder.outputs,
+        is_complete=binder.is_complete,
     )
 
 
@@ -170,7 +182,7 @@ class CachedBindings:
 def bind(
     tree: exp.Expr, tables: Sequence[tuple[exp.Table, DatasetRoute]], facts: FormFacts
 ) -> Bindings:
-    """As `bindings_of`, found out once per `facts`; none if that fails."""
+    """Return the result of `bindings_of`, cached in `facts`, or empty bindings if it fails."""
     cached = facts.of(CachedBindings)
     if cached.bindings is not None and all(
         columns is route.columns
@@ -181,7 +193,7 @@ def bind(
         bindings = bindings_of(tree, tables)
     except Exception as error:
         logger.exception(
-            "what the names of a query stand for is not known, all shards are read: %s",
+            "Name resolution failed for a query on %s, so all shards are read.",
             datasets_of(tables),
             exc_info=without_text(error),
         )
@@ -191,12 +203,12 @@ def bind(
 
 
 def datasets_of(tables: Sequence[tuple[exp.Table, DatasetRoute]]) -> str:
-    """Which they are, for people."""
+    """Return the datasets and epochs of `tables`, formatted for a log message."""
     return ", ".join(sorted({f"{route.dataset_id}@{route.epoch}" for _, route in tables}))
 
 
-class _Walk:
-    """Goes through a query, FROM before WHERE, and collects the readings."""
+class _Binder:
+    """Traverses a query, visiting FROM before WHERE, and collects its table instances."""
 
     def __init__(self, routes: Mapping[int, DatasetRoute]) -> None:
         self._routes = routes
@@ -226,18 +238,18 @@ class _Walk:
             self.is_complete = False
 
     def _check(self, node: exp.Expr, *names: str) -> None:
-        """Let nothing be pruned where `node` says more than is understood."""
+        """Disable pruning if `node` has arguments other than `names`."""
         if not has_only(node, *names):
             self.is_complete = False
 
-    def _unclear(self) -> Output:
+    def _mark_unknown(self) -> Output:
         self.is_complete = False
         return UNKNOWN_OUTPUT
 
     def _query(self, node: exp.Expr) -> Output:
         self._queries += 1
         if self._queries > _MAX_QUERIES or self._columns > _MAX_COLUMNS:
-            return self._unclear()
+            return self._mark_unknown()
         match node:
             case exp.Select():
                 return self._select(node)
@@ -248,17 +260,19 @@ class _Walk:
             case exp.Values():
                 return self._generated(node)
             case _:
-                return self._unclear()
+                return self._mark_unknown()
 
     def _cte_output(self, cte: exp.Expr) -> Output:
-        """Read where it is named, for what each place asks of it; a recursive one once."""
+        """Bind a CTE once per reference, because each has its own filters, or only once if it is
+        recursive.
+        """
         alias, body = cte.args.get("alias"), cte.this
-        with self._seeing(None):
+        with self._with_outer(None):
             if not is_recursive(cte):
                 self._used.add(id(cte))
                 return self._query(body).behind(alias)
             if id(cte) not in self._recursive:
-                self._recursive[id(cte)] = UNKNOWN_OUTPUT  # to itself
+                self._recursive[id(cte)] = UNKNOWN_OUTPUT  # the output that self-references see
                 self._recursive[id(cte)] = self._query(body).sealed().behind(alias)
         return self._recursive[id(cte)]
 
@@ -270,9 +284,9 @@ class _Walk:
 
     def _set_operation(self, node: exp.SetOperation) -> Output:
         left, right = self._query(node.this), self._query(node.expression)
-        self._note_items(node, (*left.names, *right.names))
+        self._record_order_items(node, (*left.names, *right.names))
         self._nested(node, _TAIL_ARGS, Joined())
-        output = self._noted(node, combined(node, left, right))
+        output = self._record_output(node, combined(node, left, right))
         is_plain = has_only(node, "this", "expression", "distinct", "with_", *_TAIL_ARGS)
         return output if is_plain and not _is_limited(node) else output.sealed()
 
@@ -285,50 +299,52 @@ class _Walk:
         where = node.args.get("where")
         conjuncts = conjuncts_of(where.this) if where is not None else ()
         self._apply([*joined.certain, *(Condition(part, joined) for part in conjuncts)], joined)
-        self._note_items(node, joined.aliases)
+        self._record_order_items(node, joined.aliases)
         self._nested(node, _EXPRESSION_ARGS, joined)
-        output = self._noted(node, selected(node, joined, self._types_of))
+        output = self._record_output(node, selected(node, joined, self._types_of))
         return output if _is_transparent(node) else output.sealed()
 
-    def _note_items(self, query: exp.Expr, names: Iterable[str]) -> None:
+    def _record_order_items(self, query: exp.Expr, names: Iterable[str]) -> None:
         order = query.args.get("order")
         elements = [ordered.this for ordered in order.expressions] if order is not None else []
         self.item_names.update(id(by) for by in elements if ordered_by(by, names))
 
-    def _noted(self, query: exp.Expr, output: Output) -> Output:
+    def _record_output(self, query: exp.Expr, output: Output) -> Output:
         self._columns += len(output.columns)
         self.outputs[id(query)] = output
         return output
 
     def _types_of(self, name: str) -> list[str]:
-        """Those of all tables' columns that are called so."""
+        """Return the types of the columns called `name` in all tables."""
         columns = (column for route in self._routes.values() for column in route.columns)
         return [column.type for column in columns if folded(column.name) == name]
 
     def _nested(self, node: exp.Expr, names: Iterable[str], joined: Joined) -> None:
-        """Read the subqueries in expressions over `joined`; those in FROM are read as sources."""
+        """Bind the columns and subqueries in the expressions of `node`. Subqueries in FROM are
+        bound as sources.
+        """
         for part in names_in(node.args.get(name) for name in names):
             column = column_at(part)
             if column is not None:
                 if id(part) not in self.item_names:
                     self.columns[id(part)] = column, joined
             elif isinstance(part, exp.Query):
-                with self._seeing(joined):
+                with self._with_outer(joined):
                     self._query(part)
-            elif not _is_no_row(part):
-                self._take_whole(joined)
+            elif not _reads_no_columns(part):
+                self._use_all_columns(joined)
 
     @contextmanager
-    def _seeing(self, outer: Joined | None) -> Iterator[None]:
-        """While SELECTs are read that may name columns of `outer`."""
+    def _with_outer(self, outer: Joined | None) -> Iterator[None]:
+        """Make the columns of `outer` visible to the SELECTs that are bound inside this context."""
         before, self._outer = self._outer, outer
         yield
         self._outer = before
 
-    def _take_whole(self, joined: Joined) -> None:
+    def _use_all_columns(self, joined: Joined) -> None:
         self.whole.update(id(member.source.node) for member in joined.members)
 
-    # What stands in FROM
+    # FROM items
 
     def _item(self, item: exp.Expr) -> Joined:
         match item:
@@ -339,7 +355,7 @@ class _Walk:
                 found = _named(item, UNKNOWN_OUTPUT)
             case exp.Table():
                 found = Joined.of(self._table(item))
-            case exp.Subquery() if _holds_joins(item):
+            case exp.Subquery() if _is_parenthesized_join(item):
                 found = self._parenthesized_joins(item)
             case exp.Subquery():
                 found = _named(item, self._query(item))
@@ -362,14 +378,14 @@ class _Walk:
         return generated(item)
 
     def _pivoted(self, source: Joined, pivot: exp.Pivot) -> Joined:
-        """Its columns may be called like those of `source`, and hold other values."""
+        """Bind a PIVOT, whose columns may have the names of `source`'s columns but other values."""
         self._nested(pivot, pivot.args, source.inside(self._outer))
-        if not pivot.args.get("group"):  # then it keeps all columns that it does not name
-            self._take_whole(source)
+        if not pivot.args.get("group"):  # all columns that the PIVOT does not name are retained
+            self._use_all_columns(source)
         return _named(pivot, UNKNOWN_OUTPUT)
 
     def _elements(self, item: exp.Expr) -> Output:
-        """The column of `unnest(list) AS u(element)`, and its place WITH ORDINALITY."""
+        """Return the columns of `unnest(list) AS u(element)`, including WITH ORDINALITY."""
         unnest = item.this if isinstance(item, exp.Lateral) else item
         if not isinstance(unnest, exp.Unnest) or len(unnest.expressions) != 1:
             return UNKNOWN_OUTPUT
@@ -386,20 +402,20 @@ class _Walk:
         self._seen.add(id(node))
         alias, name = node.args.get("alias"), folded(node.alias or node.name)
         if not has_only(node, "this", "db", "catalog", "alias", *_SOURCE_ARGS):
-            return Source(name, self._unclear())
+            return Source(name, self._mark_unknown())
         route = self._routes.get(id(node))
         if route is not None:
-            output = self._reading(node, route)
+            output = self._table_instance(node, route)
             if alias is not None and alias.args.get("columns"):
                 output = output.behind(alias)
                 self.whole.add(id(node))
             tenant = "" if alias is not None else route.dataset_id.tenant
             return Source(name, output, folded(tenant), node)
         cte = cte_of(node)
-        output = self._unclear() if cte is None else self._cte_output(cte)
+        output = self._mark_unknown() if cte is None else self._cte_output(cte)
         return Source(name, output.behind(alias))
 
-    def _reading(self, node: exp.Table, route: DatasetRoute) -> Output:
+    def _table_instance(self, node: exp.Table, route: DatasetRoute) -> Output:
         number = len(self.nodes)
         self.nodes.append(node)
         self.links.append([])
@@ -410,13 +426,15 @@ class _Walk:
         )
 
     def _parenthesized_joins(self, item: exp.Subquery) -> Joined:
-        """`(a JOIN b ON ...)`, whose names are seen outside unless it has an alias."""
+        """Bind `(a JOIN b ON ...)`, whose table names remain visible outside unless it has an
+        alias.
+        """
         self._check(item, "this", "alias", *_SOURCE_ARGS)
         found = self._item(item.this)
         if item.args.get("alias") is None:
             return found
         self._apply(found.certain, found)
-        self._take_whole(found)
+        self._use_all_columns(found)
         return _named(item, all_columns(found))
 
     # Joins
@@ -424,13 +442,13 @@ class _Walk:
     def _joins(self, left: Joined, joins: Sequence[exp.Join]) -> Joined:
         has_comma = False
         for join in joins:
-            with self._seeing(left.inside(self._outer)):
+            with self._with_outer(left.inside(self._outer)):
                 right = self._item(join.this)
             both = Joined((*left.members, *right.members), merged={**left.merged, **right.merged})
             both = both.inside(self._outer)
             self._nested(join, ("on",), both)
             if join.method == "NATURAL":
-                self._take_whole(both)
+                self._use_all_columns(both)
             left = self._join(left, right, both, join, has_comma=has_comma)
             has_comma = has_comma or not (join.args.get("on") or join.args.get("using"))
         return left
@@ -438,8 +456,8 @@ class _Walk:
     def _join(
         self, left: Joined, right: Joined, both: Joined, join: exp.Join, *, has_comma: bool
     ) -> Joined:
-        how = _how(join)
-        self.is_complete &= how != "POSITIONAL"
+        join_type = _join_type(join)
+        self.is_complete &= join_type != "POSITIONAL"
         on = join.args.get("on")
         conditions = [Condition(part, both) for part in conjuncts_of(on)] if on is not None else []
         names = _shared(left, right, join)
@@ -447,47 +465,49 @@ class _Walk:
             "INNER": both.members,
             "LEFT": right.members,
             "ANTI": right.members,
-            # Behind a comma, ON may be about the tables after it alone.
+            # After a comma, ON may refer only to the tables that follow the comma.
             "RIGHT": () if has_comma else left.members,
             "SEMI": both.members,
         }
         for condition in conditions:
-            self._put(condition, targets.get(how, ()))
-        if how in {"RIGHT", "FULL"}:
+            self._push_down(condition, targets.get(join_type, ()))
+        if join_type in {"RIGHT", "FULL"}:
             self._apply(left.certain, left)
-        if how not in {"INNER", "RIGHT"}:
+        if join_type not in {"INNER", "RIGHT"}:
             self._apply(right.certain, right)
         return Joined(
-            _members_of(how, left, right),
+            _members_of(join_type, left, right),
             certain={
                 "INNER": (*left.certain, *right.certain, *conditions),
                 "RIGHT": right.certain,
                 "FULL": (),
                 "POSITIONAL": (),
-            }.get(how, left.certain),
+            }.get(join_type, left.certain),
             equal={
                 "INNER": (*left.equal, *right.equal, *equal_columns(names or (), left, right)),
                 "RIGHT": right.equal,
                 "FULL": (),
                 "POSITIONAL": (),
-            }.get(how, left.equal),
-            merged={**both.merged, **merged_columns(names or (), left, right, how)},
-            star=star_of(left, right, names, how),
+            }.get(join_type, left.equal),
+            merged={**both.merged, **merged_columns(names or (), left, right, join_type)},
+            star=star_of(left, right, names, join_type),
         )
 
     # Conditions
 
     def _apply(self, conditions: Sequence[Condition], joined: Joined) -> None:
-        """Put `conditions`, all of which hold for each row of `joined` that counts, to all
-        members, also by way of columns that equal those that they name."""
+        """Push `conditions` down to all members of `joined`, also through column equalities.
+
+        The conditions must hold for every row of `joined` that contributes to the result.
+        """
         classes = EqualColumns(joined)
         for condition in conditions:
             classes.add(condition)
         for condition in conditions:
-            self._put(condition, joined.members, classes)
+            self._push_down(condition, joined.members, classes)
         self._link(classes, joined)
 
-    def _put(
+    def _push_down(
         self,
         condition: Condition,
         targets: Iterable[Member],
@@ -515,16 +535,15 @@ class _Walk:
 
 
 def _sampled(joined: Joined, node: exp.Expr) -> Joined:
-    """`joined` behind the sample that `node` may have: so many rows are drawn of all that there
-    are, before any condition."""
+    """Block pushdown into `joined` if `node` samples a fixed number of its unfiltered rows."""
     sample = node.args.get("sample")
     if sample is None or is_by_chance(sample):
         return joined
     return replace(joined, members=joined.blocked())
 
 
-def _is_no_row(star: exp.Expr) -> bool:
-    """Whether it stands for no column: in `count(*)` and `EXISTS (SELECT * ...)`."""
+def _reads_no_columns(star: exp.Expr) -> bool:
+    """Return whether a star reads no columns, as in `count(*)` and `EXISTS (SELECT * ...)`."""
     if not isinstance(star, exp.Star):
         return False
     select = star.parent
@@ -534,9 +553,11 @@ def _is_no_row(star: exp.Expr) -> bool:
     return is_plain and isinstance(select.parent, exp.Exists)
 
 
-def _how(join: exp.Join) -> str:
-    """INNER, LEFT, RIGHT, FULL, SEMI, ANTI or ASOF; POSITIONAL stands for all that are not
-    understood."""
+def _join_type(join: exp.Join) -> str:
+    """Return the join type: INNER, LEFT, RIGHT, FULL, SEMI, ANTI, ASOF or POSITIONAL.
+
+    Unrecognized joins are treated as POSITIONAL, which allows no pushdown.
+    """
     side, kind, method = (str(join.args.get(name) or "") for name in ("side", "kind", "method"))
     is_known = has_only(join, "this", "on", "using", "side", "kind", "method")
     if not is_known or method not in {"", "ASOF", "NATURAL"}:
@@ -551,7 +572,7 @@ def _how(join: exp.Join) -> str:
 
 
 def _shared(left: Joined, right: Joined, join: exp.Join) -> list[str] | None:
-    """The columns that USING or NATURAL make one of; None: not known."""
+    """Return the columns that USING or NATURAL merges, or None if they are unknown."""
     if join.args.get("method") != "NATURAL":
         return [folded(name.name) for name in join.args.get("using") or ()]
     ours, theirs = all_columns(left), all_columns(right)
@@ -560,8 +581,8 @@ def _shared(left: Joined, right: Joined, join: exp.Join) -> list[str] | None:
     return [name for name in ours.names if name in theirs.names]
 
 
-def _members_of(how: str, left: Joined, right: Joined) -> tuple[Member, ...]:
-    match how:
+def _members_of(join_type: str, left: Joined, right: Joined) -> tuple[Member, ...]:
+    match join_type:
         case "INNER":
             return (*left.members, *right.members)
         case "LEFT":
@@ -570,17 +591,19 @@ def _members_of(how: str, left: Joined, right: Joined) -> tuple[Member, ...]:
             return (*left.nullable(), *right.members)
         case "FULL":
             return (*left.nullable(), *right.nullable())
-        case "POSITIONAL":  # the order of rows counts
+        case "POSITIONAL":  # the result depends on the row order
             return (*left.blocked(), *right.blocked())
-        case "ASOF":  # which row of the right side is nearest depends on the others
+        case "ASOF":  # the nearest row on the right side depends on all of its rows
             return (*left.members, *right.blocked())
         case _:
             return left.members
 
 
 def _is_transparent(node: exp.Select) -> bool:
-    """Whether a condition on a column that `node` takes unchanged from a table may as well be put
-    to the table. Grouped queries only take unchanged what they group by."""
+    """Return whether conditions on columns that `node` passes through can be pushed below it.
+
+    A grouped query passes through only its grouping columns.
+    """
     distinct, group = node.args.get("distinct"), node.args.get("group")
     if _is_limited(node) or node.args.get("qualify"):
         return False
@@ -606,12 +629,12 @@ def _alias_of(item: exp.Expr) -> str:
 
 
 def _named(item: exp.Expr, output: Output) -> Joined:
-    """A source with `output`, which `item` gives a name."""
+    """Return a source with the columns of `output` under the alias of `item`."""
     return Joined.of(Source(_alias_of(item), output.behind(item.args.get("alias"))))
 
 
-def _holds_joins(item: exp.Subquery) -> bool:
-    """`(a JOIN b ...)`, not a query."""
+def _is_parenthesized_join(item: exp.Subquery) -> bool:
+    """Return whether `item` is a parenthesized join, `(a JOIN b ...)`, rather than a query."""
     inner = item.this
     while isinstance(inner, exp.Subquery):
         if any(inner.args.get(name) for name in ("alias", *_SOURCE_ARGS)):

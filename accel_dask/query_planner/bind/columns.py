@@ -1,4 +1,4 @@
-"""Which columns of a table a query can possibly use."""
+"""Determines which columns of a table a query may use."""
 
 from __future__ import annotations
 
@@ -25,17 +25,17 @@ class _CachedColumns(dict[tuple[int, str], tuple[tuple[Column, ...], tuple[Colum
 
 
 class UsedColumns:
-    """Reads the statement once for all of its tables. Errs on the side of too many."""
+    """Finds the used columns of all tables of a statement. When in doubt, a column counts as used."""
 
     def __init__(self, names: Names, without: Sequence[tuple[int, int]] = ()) -> None:
-        """`without`: places in the text that do not count."""
+        """Analyze the statement, ignoring the spans of SQL text in `without`."""
         self._parsed = names.parsed
         self._bindings = names.bindings
         self._without = without
 
     @cached_property
     def _words(self) -> Counter[str]:
-        """How often each name is in the text."""
+        """The number of occurrences of each name in the SQL text."""
         text = self._parsed.text
         for start, end in self._without:
             text = text[:start] + " " * (end - start) + text[end:]
@@ -44,9 +44,12 @@ class UsedColumns:
         )
 
     @cached_property
-    def _known(self) -> dict[str, Counter[int]]:
-        """Of each column's name, how often it certainly is one of each table, by its node's id.
-        Where it is none for certain, it may be a table's row: then 0 is there, too."""
+    def _resolved_counts(self) -> dict[str, Counter[int]]:
+        """For each column name, the number of references that resolve to each table, by node ID.
+
+        The key 0 is present if a reference is unresolved and could therefore be a whole-row
+        reference.
+        """
         text = SplicedText(self._parsed, ())
         seen: set[tuple[int, int] | None] = set()
         known: dict[str, Counter[int]] = {}
@@ -61,37 +64,37 @@ class UsedColumns:
         return known
 
     def of(self, scan: Scan) -> tuple[Column, ...]:
-        """Columns of the scan's table, in its order; never none."""
+        """Return the used columns of the scan's table in table order. There is always at least one."""
         if self._without:
-            return self._found(scan)
-        # Words in values only ever add columns, so what one statement found holds for all of its
+            return self._find_used(scan)
+        # Words inside literals can only add columns, so the result is valid for the whole statement
         # form.
         columns, key = scan.route.columns, (scan.reference.start, scan.route.table)
         known = self._parsed.facts.of(_CachedColumns).get(key)
         if known is not None and known[0] is columns:
             return known[1]
-        used = self._found(scan)
+        used = self._find_used(scan)
         self._parsed.facts.of(_CachedColumns)[key] = columns, used
         return used
 
-    def _found(self, scan: Scan) -> tuple[Column, ...]:
+    def _find_used(self, scan: Scan) -> tuple[Column, ...]:
         columns, node = scan.route.columns, scan.reference.node
-        if scan.route.table != DATA_TABLE:  # its columns are not what the text names
+        if scan.route.table != DATA_TABLE:  # a rollup's columns differ from those in the SQL text
             return columns
-        is_row = 0 in self._known.get(folded(node.alias_or_name), ())
+        is_row = 0 in self._resolved_counts.get(folded(node.alias_or_name), ())
         if is_row or id(node) in self._bindings.whole or not self._bindings.is_complete:
             return columns
         used = tuple(column for column in columns if self._is_used(folded(column.name), id(node)))
         return used or (min(columns, key=lambda column: least_width(column.type)),)
 
     def _is_used(self, name: str, table: int) -> bool:
-        known = self._known.get(name, Counter[int]())
-        # Where each of them certainly is a table's, it is that table's.
+        known = self._resolved_counts.get(name, Counter[int]())
+        # A column is unused only if every occurrence of its name resolves to another table.
         return self._words[name] > known.total() or known[table] > 0
 
 
 def least_width(kind: str) -> int:
-    """Bytes of Arrow buffers that a value of this type has at least."""
+    """Return the minimum size of a value of this type in Arrow buffers, in bytes."""
     if kind.startswith("DECIMAL"):
         return 16
     if fields := fields_of(kind):

@@ -1,4 +1,4 @@
-"""Which dataset columns the columns of a result are unchanged copies of."""
+"""Traces result columns to the dataset columns that they copy unchanged."""
 
 from __future__ import annotations
 
@@ -15,11 +15,12 @@ from accel_dask.query_planner.plan import QueryDraft
 
 @dataclass(frozen=True, slots=True)
 class Lineage:
-    """Where the columns of a result come from."""
+    """The origin of a result's columns."""
 
     columns: tuple[tuple[Column, ...], ...] = ()
-    """The dataset columns of each result column: several for a union, none if it is computed or
-    not known. The result may have more columns than are listed."""
+    """The dataset columns behind each result column. A union has several, and a computed or unknown
+    column has none. The result may have more columns than are listed.
+    """
     rows_of: DatasetRoute | None = None
     """The dataset whose rows the statement only filters and projects, if there is one."""
 

@@ -1,4 +1,4 @@
-"""What nodes of a parsed statement are made of."""
+"""Helpers for inspecting the nodes of a syntax tree."""
 
 from __future__ import annotations
 
@@ -9,17 +9,17 @@ from sqlglot import exp
 
 
 def has_only(node: exp.Expr, *names: str) -> bool:
-    """Whether `node` says nothing beyond `names`: what we do not know may change its meaning."""
+    """Return whether `node` has only the arguments `names`. Any other could change its meaning."""
     return all(name in names for name, value in node.args.items() if value)
 
 
 def conjuncts_of(node: exp.Expr) -> list[exp.Expr]:
-    """The parts of a condition that all must be TRUE."""
+    """Return the operands of a condition's top-level AND."""
     return flat(node, exp.And)
 
 
 def flat(node: exp.Expr, connector: type[exp.Connector]) -> list[exp.Expr]:
-    """The operands of a chain of one connector, which may be long, in order."""
+    """Return the operands of a chain of ANDs or ORs in order, without recursion."""
     found: list[exp.Expr] = []
     pending = [node]
     while pending:
@@ -34,7 +34,7 @@ def flat(node: exp.Expr, connector: type[exp.Connector]) -> list[exp.Expr]:
 
 
 def count_of(clause: exp.Expr) -> int | None:
-    """The number in a LIMIT or OFFSET; None: it has another expression, or PERCENT or TIES."""
+    """Return the count of a LIMIT or OFFSET, or None if it is not a plain integer literal."""
     value = clause.args.get("expression")
     if not isinstance(value, exp.Literal) or value.is_string or clause.args.get("limit_options"):
         return None
@@ -42,12 +42,12 @@ def count_of(clause: exp.Expr) -> int | None:
 
 
 def bare(item: exp.Expr) -> exp.Expr:
-    """An item of a SELECT without the name that it is given."""
+    """Return a select-list item without its alias."""
     return item.this if isinstance(item, exp.Alias) else item
 
 
 def own_select(table: exp.Expr) -> exp.Select | None:
-    """The SELECT in whose FROM or JOIN `table` stands itself, with its own rows."""
+    """Return the SELECT that reads `table` directly, without a PIVOT or sample, or None."""
     if table.args.get("pivots") or table.args.get("sample"):
         return None
     parent = table.parent
@@ -57,7 +57,7 @@ def own_select(table: exp.Expr) -> exp.Select | None:
 
 
 def own_nodes(node: exp.Expr) -> Iterator[exp.Expr]:
-    """`node` and what is below it, without subqueries."""
+    """Yield `node` and its descendants, excluding subqueries."""
     pending = [node]
     while pending:
         found = pending.pop()
@@ -66,8 +66,10 @@ def own_nodes(node: exp.Expr) -> Iterator[exp.Expr]:
 
 
 def is_joined_list(node: exp.Expr) -> bool:
-    """Whether `node` is `unnest(...) AS u(element)` behind other tables: each of its rows is made
-    of one of theirs."""
+    """Return whether `node` is `unnest(...) AS u(element)` joined to preceding tables.
+
+    Each row of such a join derives from one row of those tables.
+    """
     if isinstance(node, exp.Lateral):
         return isinstance(node.this, exp.Unnest) and is_joined_list(node.this)
     around = node.parent
@@ -76,14 +78,14 @@ def is_joined_list(node: exp.Expr) -> bool:
 
 
 def hides_columns(node: exp.Expr) -> bool:
-    """Whether only the engine knows which columns `node` reads."""
+    """Return whether only DuckDB can determine which columns `node` reads."""
     if isinstance(node, exp.Lambda):
         return node.find(exp.Column) is not None
     return isinstance(node, exp.Columns)
 
 
 def passes_collation(node: exp.Expr) -> bool:
-    """Whether `node` is a COLLATE that changes more than one comparison."""
+    """Return whether `node` is a COLLATE that affects more than a single comparison."""
     if not isinstance(node, exp.Collate):
         return False
     around = node.parent
@@ -93,10 +95,11 @@ def passes_collation(node: exp.Expr) -> bool:
 
 
 def opaque_part(select: exp.Select) -> str:
-    """What in `select` forbids writing it anew over partial results or a rollup; empty: nothing.
+    """Return the construct that prevents rewriting `select` over partial results or a rollup.
 
-    A collation does not travel with values, a sample is another one on each executor, and the
-    others take columns that the text does not name.
+    The result is empty if there is none. A collation is lost when values are transferred, a sample
+    differs between executors, and the other constructs read columns that the SQL text does not
+    name.
     """
     for node in select.walk(prune=lambda part: part is select.args.get("with_")):
         name = _OPAQUE.get(type(node))
@@ -112,7 +115,7 @@ def opaque_part(select: exp.Select) -> str:
 _OPAQUE: Final[dict[type[exp.Expr], str]] = {
     exp.Collate: "COLLATE",
     exp.Columns: "COLUMNS()",
-    exp.Lambda: "a lambda over columns",
+    exp.Lambda: "a lambda that refers to columns",
     exp.Pivot: "PIVOT or UNPIVOT",
     exp.Summarize: "SUMMARIZE",
     exp.TableSample: "a sample",
@@ -120,21 +123,20 @@ _OPAQUE: Final[dict[type[exp.Expr], str]] = {
 
 
 def is_by_chance(sample: exp.Expr) -> bool:
-    """Whether a row's chance to be in `sample` is the same whichever other rows there are."""
+    """Return whether `sample` selects each row independently of the other rows."""
     method = sample.text("method").lower()
     return sample.args.get("percent") is not None and method in {"system", "bernoulli"}
 
 
 def column_at(node: exp.Expr) -> exp.Column | None:
-    """The column that `node` is. In `name.upper()` the name has no such node: one is made of it."""
+    """Return `node` as a column, or None. For `name.upper()`, create a column node for `name`."""
     if isinstance(node, exp.Dot) and isinstance(node.this, exp.Identifier):
         return exp.Column(this=node.this.copy())
     return node if isinstance(node, exp.Column) else None
 
 
 def names_in(parts: Iterable[Any]) -> list[exp.Expr]:
-    """The outermost queries in arguments of a node, and beside them stars, what `column_at` takes
-    for a column, and what `hides_columns`."""
+    """Return the outermost subqueries, stars, columns and `hides_columns` nodes within `parts`."""
     found: list[exp.Expr] = []
     pending = [*parts]
     while pending:
@@ -159,7 +161,7 @@ def names_in(parts: Iterable[Any]) -> list[exp.Expr]:
 
 
 def parts_of(tree: exp.Expr, *kinds: type[exp.Expr]) -> list[exp.Expr]:
-    """All nodes of some kinds, from the outside in."""
+    """Return all nodes of the given types, outermost first."""
     found: list[exp.Expr] = []
     pending: list[Any] = [tree]
     while pending:
@@ -180,4 +182,4 @@ _LEAVES: Final[frozenset[type]] = frozenset(
         str, bool, type(None),
     ]
 )  # fmt: skip
-"""What has no query or table in it; of literals there may be thousands."""
+"""Node types that cannot contain a query or table. A statement may have thousands of literals."""

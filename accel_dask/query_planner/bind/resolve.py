@@ -1,4 +1,4 @@
-"""Pass 2: table names to datasets of the tenant, each at one epoch."""
+"""Pass 2: resolves table names to the tenant's datasets, each at one epoch."""
 
 from __future__ import annotations
 
@@ -28,13 +28,14 @@ _LAMBDA: Final = "lambda"
 
 
 def resolve(draft: QueryDraft, context: PlanContext) -> QueryDraft:
-    """Find each table's dataset.
+    """Find the dataset of each table.
 
     Raises:
-        InvalidQuery: two datasets have that name but for its case, rows are asked for by number, or
-            a lambda's parameter is called like a column.
-        UnknownTable: the tenant has no such dataset. Whether another has, is not told.
-        NotResident: the tenant has it, but no epoch of it is READY yet.
+        InvalidQuery: If two dataset names differ only in case, the query uses `rowid`, or a lambda
+            parameter has the name of a column.
+        UnknownTable: If the tenant has no such dataset. Other tenants' datasets are not revealed.
+        NotResident: If the dataset exists but has no READY epoch yet.
+        TextLimit: If the statement exceeds the tenant's limit on joins or set operations.
     """
     parsed = draft.parsed
     assert parsed is not None
@@ -58,7 +59,7 @@ def resolve(draft: QueryDraft, context: PlanContext) -> QueryDraft:
 
 
 def _parameters(names: Names) -> tuple[str, ...]:
-    """For each parameter the type of the column that it is compared with; empty: not certain."""
+    """Return the type of the column that each parameter is compared with, or '' if unknown."""
     types = [""] * names.parsed.parameters
     for placeholder, number in placeholders(names.parsed):
         parent = placeholder.parent
@@ -69,38 +70,42 @@ def _parameters(names: Names) -> tuple[str, ...]:
 
 
 def _check_row_ids(bindings: Bindings) -> None:
-    """A shard numbers its rows, and the engine would show that where a query reads one alone."""
-    asked = [
+    """Reject `rowid`, which would expose a shard's internal row numbers in single-shard queries."""
+    references = [
         (folded(column.table), joined)
         for column, joined in bindings.columns.values()
         if folded(column.name) == _ROW_ID and joined.find(column) is None
     ]
-    asked += [("", joined) for joined in bindings.scopes.values() if _ROW_ID in joined.merged]
+    references += [("", joined) for joined in bindings.scopes.values() if _ROW_ID in joined.merged]
     if not bindings.is_complete or any(
         source.node is not None and _ROW_ID not in source.columns and table in {"", source.name}
-        for table, joined in asked
+        for table, joined in references
         for source in joined.sources()
     ):
         raise InvalidQuery(
-            "rows of a dataset have no rowid; order and choose them by columns of theirs"
+            "Datasets have no rowid column. Order and filter rows by the dataset's own columns."
         )
 
 
 def _check_lambdas(tree: exp.Expr, bindings: Bindings) -> None:
-    """To the engine `x.k` is a field of a column x before it is one of the parameter: the column's
-    value would be there once for each element."""
+    """Reject lambda parameters whose fields could be confused with those of a column or table.
+
+    DuckDB resolves `x.k` against a column x before the parameter x, and would then copy the
+    column's value once per list element.
+    """
     sources = {source for joined in bindings.scopes.values() for source in joined.sources()}
     for dot in (dot for node in tree.find_all(exp.Lambda) for dot in node.find_all(exp.Dot)):
         name = folded(dot.this.name) if isinstance(dot.this, exp.Identifier) else ""
         if any(name == source.name or name in source.columns for source in sources if name):
             raise InvalidQuery(
-                f"the lambda's parameter {name} is also the name of a column or table, which "
-                f"{name}.{dot.expression.name} would mean; give the parameter another name"
+                f"The lambda parameter {name} has the same name as a column or table, so "
+                f"{name}.{dot.expression.name} would not refer to the parameter. Rename the "
+                "parameter."
             )
 
 
 def own_name(reference: TableReference, tenant: TenantId) -> str | None:
-    """The name in lower case, if it may be of a dataset of `tenant`."""
+    """Return the lowercase table name, or None if it cannot refer to a dataset of `tenant`."""
     qualifiers, own = [folded(part) for part in reference.parts[:-1]], folded(tenant)
     return folded(reference.table) if qualifiers in ([], [own], [CATALOG, own]) else None
 
@@ -111,7 +116,7 @@ def _route_of(
     name = own_name(reference, context.tenant)
     route = own.get(name) if name is not None else None
     if route is not None:
-        _check_alone(route, context)
+        _check_unambiguous(route, context)
         return route
     declared = {
         folded(dataset.name): dataset for dataset in context.routing.declared.of(context.tenant)
@@ -121,27 +126,29 @@ def _route_of(
         failure = context.routing.failures.get(dataset)
         why = f"its last publish failed ({failure})" if failure else "it has no READY epoch yet"
         raise NotResident(
-            f"dataset {dataset} is not in memory: {why}; it is answered as soon as a publish has "
-            "been loaded"
+            f"Dataset {dataset} is not in memory because {why}. It can be queried as soon as a "
+            "publish has finished loading."
         )
-    raise UnknownTable(_unknown(reference, own, context))
+    raise UnknownTable(_unknown_table_message(reference, own, context))
 
 
-def _check_alone(route: DatasetRoute, context: PlanContext) -> None:
-    """SQL does not tell names apart by their case, and the wrong table must not be read."""
+def _check_unambiguous(route: DatasetRoute, context: PlanContext) -> None:
+    """Reject a name that matches several datasets, because SQL names are case-insensitive."""
     alike = context.routing.alike.get((context.tenant, folded(route.dataset_id.name)))
     if alike:
         raise InvalidQuery(
-            f"tenant {context.tenant} has datasets {', '.join(alike)}, which SQL does not tell "
-            "apart; one of them must be declared under another name"
+            f"Tenant {context.tenant} has the datasets {', '.join(alike)}, whose names differ "
+            "only in case and are ambiguous in SQL. Declare one of them under another name."
         )
 
 
-def _unknown(reference: TableReference, own: dict[str, DatasetRoute], context: PlanContext) -> str:
+def _unknown_table_message(
+    reference: TableReference, own: dict[str, DatasetRoute], context: PlanContext
+) -> str:
     known = sorted(own)
     hint = did_you_mean(folded(reference.table), known)
     listed = ", ".join(known[:20]) + (", ..." if len(known) > 20 else "")
     return (
-        f"tenant {context.tenant} has no table {'.'.join(reference.parts)[:200]!r}{hint} "
-        f"(tables: {listed or 'none'})"
+        f"Tenant {context.tenant} has no table {'.'.join(reference.parts)[:200]!r}{hint or '.'} "
+        f"Available tables: {listed or 'none'}."
     )

@@ -1,5 +1,4 @@
-"""The columns of a query's result, in order, as far as they are plain to see: their names, and
-where their values are taken from."""
+"""Derives the names and origins of a query's result columns, where this is possible statically."""
 
 from __future__ import annotations
 
@@ -29,12 +28,14 @@ from accel_dask.query_planner.gate.statement import position_of
 Types = Callable[[str], list[str]]
 
 _WITHOUT_PLAIN_NAME: Final = (exp.AggFunc, exp.Binary, exp.Literal, exp.Cast, exp.TimestampTrunc)
-"""The engine names these by their text, which is no plain word."""
+"""Expressions that DuckDB names after their SQL text, which is never a plain identifier."""
 
 
 def selected(select: exp.Select, joined: Joined, types: Types) -> Output:
-    """The columns of `select`, which takes them from `joined`. `types` says those of all
-    tables' columns of a name."""
+    """Return the output columns of `select`, whose FROM clause is `joined`.
+
+    `types` returns the types of the columns with a given name in all tables.
+    """
     columns: list[OutputColumn] = []
     is_complete = True
     for item in select.expressions:
@@ -47,14 +48,14 @@ def selected(select: exp.Select, joined: Joined, types: Types) -> Output:
 
 
 def combined(operation: exp.SetOperation, left: Output, right: Output) -> Output:
-    """The columns of a UNION, INTERSECT or EXCEPT."""
+    """Return the output columns of a UNION, INTERSECT or EXCEPT."""
     is_complete = left.is_complete and right.is_complete
     is_paired = is_complete and len(left.columns) == len(right.columns)
     if operation.args.get("by_name") or not is_paired:  # the right side may supply other values
         left = replace(left, columns=tuple(one._replace(copy_of=()) for one in left.columns))
     if operation.args.get("by_name") and left.are_all:
         names = {*left.names, *right.names}
-        if "" in names or not right.are_all:  # one may be the same as another
+        if "" in names or not right.are_all:  # two columns may have the same name
             return Output(left.columns, is_complete=False, are_all=False)
         more = [
             OutputColumn(column.name, spelling=column.spelling)
@@ -65,12 +66,13 @@ def combined(operation: exp.SetOperation, left: Output, right: Output) -> Output
     if not is_paired:
         return Output(left.columns, is_complete=False, are_all=left.are_all)
     return output_of(
-        _either(ours, theirs) for ours, theirs in zip(left.columns, right.columns, strict=True)
+        _union_column(first, second)
+        for first, second in zip(left.columns, right.columns, strict=True)
     )
 
 
 def generated(source: exp.Expr) -> Output:
-    """The columns of VALUES or of a series in FROM, before its alias lists others."""
+    """Return the columns of VALUES or a series in FROM, before any column aliases are applied."""
     rows = source if isinstance(source, exp.Values) else source.this
     if isinstance(rows, exp.Values):
         width = len(rows.expressions[0].expressions) if rows.expressions else 0
@@ -79,17 +81,18 @@ def generated(source: exp.Expr) -> Output:
     if source.args.get("ordinality"):
         is_named = len(source.alias_column_names) == 2
         return Output((OutputColumn(), OutputColumn())) if is_named else UNKNOWN_OUTPUT
-    # An alias names the column as well, which still answers to the function's name.
+    # A table alias also names the column, but the function's name remains valid for it.
     words = source.root().find_all(exp.Identifier) if alias else ()
     has_one_name = all(folded(word.name) != function or is_series(word.parent) for word in words)
     return Output((OutputColumn.named(source.alias or function),), is_complete=has_one_name)
 
 
 def ordered_by(by: exp.Expr, names: Iterable[str]) -> list[int]:
-    """Which columns of a result an element of its ORDER BY stands for, by position or name, from 1:
-    there they come before those of tables. Several: they have one name. None: it is an expression.
+    """Return the 1-based positions of the result columns that an ORDER BY element refers to.
 
-    `names`: of the result's columns, folded; a position may lie beyond them.
+    In ORDER BY, result columns take precedence over table columns. There are several positions if
+    columns share the name, and none if the element is an expression. `names` are the case-folded
+    result column names. An explicit position may exceed their number.
     """
     position = position_of(by)
     if position is not None:
@@ -100,27 +103,27 @@ def ordered_by(by: exp.Expr, names: Iterable[str]) -> list[int]:
 
 
 def is_by_all(by: exp.Expr) -> bool:
-    """ORDER BY ALL or *, and not by a column of that name."""
+    """Return whether `by` is ORDER BY ALL or *, as opposed to a column of that name."""
     is_star = type(by) is exp.Star and not any(by.args.values())
     return is_star or (isinstance(by, exp.Var) and by.name.upper() == "ALL")
 
 
-def _either(ours: OutputColumn, theirs: OutputColumn) -> OutputColumn:
-    are_known = bool(ours.expressions and theirs.expressions)
-    expressions = (*ours.expressions, *theirs.expressions) if are_known else ()
-    if ours.type != theirs.type:
-        return OutputColumn(ours.name, expressions=expressions, spelling=ours.spelling)
-    is_known = bool(ours.origins and theirs.origins)
-    return ours._replace(
+def _union_column(first: OutputColumn, second: OutputColumn) -> OutputColumn:
+    are_known = bool(first.expressions and second.expressions)
+    expressions = (*first.expressions, *second.expressions) if are_known else ()
+    if first.type != second.type:
+        return OutputColumn(first.name, expressions=expressions, spelling=first.spelling)
+    is_known = bool(first.origins and second.origins)
+    return first._replace(
         is_field=False,
-        origins=(*ours.origins, *theirs.origins) if is_known else (),
+        origins=(*first.origins, *second.origins) if is_known else (),
         expressions=expressions,
-        copy_of=(*ours.copy_of, *theirs.copy_of) if ours.copy_of and theirs.copy_of else (),
+        copy_of=(*first.copy_of, *second.copy_of) if first.copy_of and second.copy_of else (),
     )
 
 
 def all_columns(joined: Joined) -> Output:
-    """What `*` is."""
+    """Return the columns that `*` expands to."""
     if joined.star is None or not all(source.output.are_all for source, _ in joined.star):
         return UNKNOWN_OUTPUT
     is_complete = all(source.output.is_complete for source, _ in joined.star)
@@ -131,9 +134,9 @@ def all_columns(joined: Joined) -> Output:
 
 def _columns_of(item: exp.Expr, joined: Joined, types: Types) -> Output:
     if isinstance(item, exp.Star):
-        return _changed(item, all_columns(joined))
+        return _apply_star_modifiers(item, all_columns(joined))
     if isinstance(item, exp.Column) and isinstance(item.this, exp.Star):
-        return _changed(item.this, _behind_dot(item, joined))
+        return _apply_star_modifiers(item.this, _qualified_star(item, joined))
     name = item.alias if isinstance(item, exp.Alias) else ""
     inner = item.this if isinstance(item, exp.Alias) else item
     while isinstance(inner, exp.Paren) and IS_PLUS not in inner.meta:
@@ -161,7 +164,7 @@ def _columns_of(item: exp.Expr, joined: Joined, types: Types) -> Output:
 
 
 def _may_be_several(unnested: exp.Expr, types: Types) -> bool:
-    """`unnest` makes as many columns as a struct has fields."""
+    """Return whether `unnest` may produce several columns, as it does for a struct."""
     if is_series(unnested.this):
         return False
     if isinstance(unnested.this, exp.Array):
@@ -171,8 +174,8 @@ def _may_be_several(unnested: exp.Expr, types: Types) -> bool:
     return not found or any("STRUCT" in kind or not kind.endswith("]") for kind in found)
 
 
-def _behind_dot(item: exp.Column, joined: Joined) -> Output:
-    """The columns of a table, or the fields of a column."""
+def _qualified_star(item: exp.Column, joined: Joined) -> Output:
+    """Return the expansion of `name.*`: the columns of a table or the fields of a struct."""
     name = folded(item.table)
     sources = [member.source for member in joined.members if member.source.name == name]
     if sources:
@@ -188,8 +191,8 @@ def _of_source(source: Source, joined: Joined) -> Output:
     return Output(columns, source.output.is_complete, source.output.are_all)
 
 
-def _changed(star: exp.Expr, columns: Output) -> Output:
-    """What `*` with its EXCLUDE, RENAME or REPLACE makes of `columns`."""
+def _apply_star_modifiers(star: exp.Expr, columns: Output) -> Output:
+    """Apply the EXCLUDE, RENAME and REPLACE clauses of `star` to `columns`."""
     if has_only(star):
         return columns
     without, renamed, replaced = (

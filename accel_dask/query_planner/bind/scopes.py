@@ -1,4 +1,4 @@
-"""What the columns of a statement refer to: enough to say that none of them comes from outside."""
+"""Resolves the column references of a statement and detects correlated ones."""
 
 from __future__ import annotations
 
@@ -18,27 +18,28 @@ from accel_dask.query_planner.physical import SplicedText
 from accel_dask.query_planner.plan import CATALOG, Edit, QueryDraft, Scan
 
 Key = tuple[str, str]
-"""A column: its source's name and its own, in lower case. A source without a name: several. Of a
-field of a struct, the column's name and the field's are joined by NUL."""
+"""A column, identified by the lowercase names of its source and itself. The source name is empty if
+several sources share the column. For a struct field, the column and field names are joined by NUL.
+"""
 
 
 class Names:
-    """What the names in one statement refer to."""
+    """The resolved names of one statement."""
 
     def __init__(self, draft: QueryDraft) -> None:
         assert draft.parsed is not None
         self.parsed = draft.parsed
         self.scans = {id(scan.reference.node): scan for scan in draft.scans}
-        """By the ids of their tables' nodes."""
+        """The scans, by the ID of their table node."""
         tables = [(scan.reference.node, scan.route) for scan in draft.scans]
         self.bindings = bind(draft.parsed.tree, tables, draft.parsed.facts)
 
     def columns_of(self, query: exp.Expr) -> Output:
-        """The columns of a SELECT or set operation."""
+        """Return the output columns of a SELECT or set operation."""
         return self.bindings.outputs.get(id(query), UNKNOWN_OUTPUT)
 
     def table_column(self, column: exp.Expr) -> tuple[Scan, Column] | None:
-        """The dataset and its column that the node `column` certainly is."""
+        """Return the scan and dataset column that `column` refers to, or None if uncertain."""
         key = self.bindings.find(column)
         scan = self.scans.get(id(key[0].node)) if key is not None else None
         if key is None or scan is None:
@@ -47,11 +48,12 @@ class Names:
         return scan, scan.route.columns[origin.place.column]
 
     def own_prefixes(self, text: SplicedText, tenant: TenantId) -> Iterator[Edit]:
-        """Edits that leave out `tenant.` (or `accel.tenant.`) before a table's own name: shards
-        are in no schema of that name.
+        """Yield edits that remove `tenant.` or `accel.tenant.` from qualified column names.
+
+        Executors have no schema with the tenant's name.
 
         Raises:
-            UnsupportedQuery: without it, the name would be another table's.
+            UnsupportedQuery: If the unqualified name would refer to another table.
         """
         own = folded(tenant)
         for column, joined in self.bindings.columns.values():
@@ -64,19 +66,19 @@ class Names:
                 continue
             if not sources[0].tenant:
                 raise UnsupportedQuery(
-                    f"{'.'.join(words)} is ambiguous here; give the table an alias"
+                    f"The column reference {'.'.join(words)} is ambiguous. Give the table an alias."
                 )
             first, table = (text.name_span(column.parts[at]) for at in (0, place))
             if first is not None and table is not None:
                 yield Edit(start=first[0], end=table[0], replacement="")
 
     def is_closed(self, query: exp.Expr) -> bool:
-        """Whether all columns in `query` are certainly of sources within it."""
-        pending: list[tuple[exp.Expr, tuple[Scope, ...]]] = [(query, ())]
+        """Return whether `query` is certainly uncorrelated, so that all its columns are its own."""
+        pending: list[tuple[exp.Expr, tuple[SelectScope, ...]]] = [(query, ())]
         while pending:
             node, scopes = pending.pop()
             if isinstance(node, exp.Select):
-                scope = Scope(node, self)
+                scope = SelectScope(node, self)
                 if not scope.is_plain:
                     return False
                 scopes = (scope, *scopes)
@@ -86,13 +88,13 @@ class Names:
             is_name = column is not None and isinstance(column.this, exp.Identifier)
             if column is not None and is_name and not _is_known(column, scopes):
                 return False
-            if not isinstance(node, exp.Lambda):  # for columns in one, see `opaque_part`
+            if not isinstance(node, exp.Lambda):  # `opaque_part` handles columns inside lambdas
                 pending += [(child, scopes) for child in node.iter_expressions()]
         return True
 
 
-class Scope:
-    """The sources of one SELECT."""
+class SelectScope:
+    """The sources in the FROM clause of one SELECT."""
 
     def __init__(self, select: exp.Select, names: Names) -> None:
         self.select = select
@@ -111,14 +113,14 @@ class Scope:
             for source, node in zip(self.sources, self._nodes, strict=True)
             if id(node) in names.scans
         }
-        """By their names in FROM."""
+        """The scans, by their name or alias in FROM."""
         self.aliases = frozenset(
             folded(item.alias) for item in select.expressions if isinstance(item, exp.Alias)
         )
 
     @property
     def is_plain(self) -> bool:
-        """Whether every source is one that is understood here, each with a name of its own."""
+        """Whether every source is of a recognized kind and has a unique name."""
         return len({source.name for source in self.sources}) == len(self._nodes) and all(
             node.alias_or_name
             and not any(node.args.get(name) for name in ("joins", "pivots", "sample"))
@@ -136,21 +138,23 @@ class Scope:
         return all(source.output.is_complete for source in self.sources)
 
     def is_alias(self, column: exp.Column) -> bool:
-        """Whether `column`, where no source has it, is a name that the SELECT itself gives: a
-        table's name stands for its row, but in ORDER BY an alias comes first."""
+        """Return whether `column`, which no source has, refers to an alias in the select list.
+
+        A table name is a whole-row reference, except in ORDER BY, where an alias takes precedence.
+        """
         name = folded(column.name)
         is_row = any(source.name == name for source in self.sources)
         is_row = is_row and not isinstance(column.parent, exp.Ordered)
         return not column.table and name in self.aliases and not is_row
 
     def is_own_alias(self, column: exp.Expr) -> bool:
-        """Whether a name that the SELECT gives is that of the very column that it hides."""
+        """Return whether a select-list alias names the same column that it shadows."""
         name, key = folded(column.name), self.resolve(column)
         named = [item.this for item in self.select.expressions if folded(item.alias) == name]
         return key is not None and len(named) == 1 and self.resolve(named[0]) == key
 
     def column(self, column: exp.Expr) -> Column | None:
-        """The table's column that it certainly is."""
+        """Return the dataset column that `column` refers to, or None if that is uncertain."""
         found = self._names.table_column(column)
         return found[1] if found is not None else None
 
@@ -160,7 +164,7 @@ class Scope:
         return (known[1] if known is not None else self._all).spelling_of(column)
 
     def type_of(self, column: exp.Expr) -> str:
-        """DuckDB's name of the type of a table's column, or of a field of one; empty: not known."""
+        """Return the DuckDB type of a dataset column or struct field, or '' if it is unknown."""
         known = self.column(column)
         if known is not None:
             return known.type
@@ -168,7 +172,7 @@ class Scope:
         return field.type if field is not None else ""
 
     def resolve(self, column: exp.Expr) -> Key | None:
-        """Which source's column it certainly is."""
+        """Return the source column that `column` refers to, or None if that is uncertain."""
         if not isinstance(column, exp.Column):
             return None
         key = self._all.key_of(column)
@@ -179,18 +183,18 @@ class Scope:
             return field.column[0].name, "\0".join((field.column[1], *field.way))
         name = folded(column.name)
         is_shared = not column.table and self.is_known
-        # Of two, as with USING, it is neither's own.
+        # A column that two sources share, as with USING, belongs to neither of them.
         is_shared = is_shared and any(name in source.columns for source in self.sources)
         return ("", name) if is_shared else None
 
 
 def _is_constant(source: exp.Expr) -> bool:
-    """Whether it is a series, or VALUES that take nothing from other rows."""
+    """Return whether `source` is a series or VALUES list that refers to no other rows."""
     return is_generated(source) and not source.find(exp.Column, exp.Dot, exp.Query)
 
 
-def _is_known(column: exp.Column, scopes: tuple[Scope, ...]) -> bool:
+def _is_known(column: exp.Column, scopes: tuple[SelectScope, ...]) -> bool:
     if any(scope.resolve(column) for scope in scopes):
         return True
-    # An alias of the SELECT itself, where such may stand: no column of that name hides it.
+    # The name may be an alias in the select list that no column shadows.
     return bool(scopes) and scopes[0].is_alias(column)

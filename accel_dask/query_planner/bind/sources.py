@@ -1,4 +1,4 @@
-"""What the names in a query's FROM stand for: from a column to the tables it is taken from."""
+"""Models the sources in a FROM clause and traces columns to the tables that they come from."""
 
 from __future__ import annotations
 
@@ -30,11 +30,11 @@ _KINDS: Final = {
     "TIMESTAMP WITH TIME ZONE": "timestamptz",
 }
 OPAQUE: Final = "opaque"
-"""The kind of columns whose values we do not compare; only their NULLs count."""
+"""The kind of columns whose values are not compared. Only their null counts are used."""
 
 
 def kind_of(column_type: str) -> tuple[str, int]:
-    """The kind of a column's values, and of decimals the digits behind the point."""
+    """Return the comparison kind of a column type, and its scale if it is a decimal."""
     if column_type in INTEGERS:
         return "integer", 0
     if column_type.startswith("DECIMAL(") and column_type.endswith(")"):
@@ -43,66 +43,70 @@ def kind_of(column_type: str) -> tuple[str, int]:
 
 
 class Place(NamedTuple):
-    """A column of one table that the query reads."""
+    """A column of one table instance."""
 
     table: int
-    """The number of the reading: a table that is named twice is two tables."""
+    """The number of the table instance. A table that is referenced twice has two instances."""
     column: int
-    """Index into the columns of its dataset."""
+    """The index of the column in its dataset."""
 
 
 Step = tuple[str, ...]
-"""A function over a column: `("year",)`, `("trunc", "month")`, `("date",)`. Before all
-others may be `(FIELD, "address", "city")`: a field of a struct, by its way."""
+"""A function applied to a column, such as `("year",)` or `("trunc", "month")`. The first step may
+select a struct field by its path, as in `(FIELD, "address", "city")`.
+"""
 FIELD: Final = "field"
 
 
 class Operand(NamedTuple):
-    """A column, or functions of it. Several places: the condition holds for each of them."""
+    """A column with optional functions applied. A condition on it holds for each of its `places`."""
 
     places: tuple[Place, ...]
     kind: str
-    """What its values are; see `operands`."""
+    """The comparison kind of the values; see `kind_of`."""
     scale: int = 0
-    """Of a decimal: digits behind the point."""
+    """The scale, if the values are decimals."""
     steps: tuple[Step, ...] = ()
 
 
 class Link(NamedTuple):
-    """Rows count only where `column` equals a value of one of `others`."""
+    """A join equality: a row matters only if `column` equals a value of one of `others`."""
 
     column: int
     others: tuple[Place, ...]
 
 
 class Origin(NamedTuple):
-    """Where a column's values are taken from, unchanged."""
+    """The table column from which a column's values are copied unchanged."""
 
     place: Place
     is_nullable: bool = False
-    """An outer join may have put in NULL instead."""
+    """Whether an outer join may have replaced the value with NULL."""
 
 
 Origins = tuple[Origin, ...]
-"""None: not known. Several, all of one type: each value is from one of them, and a condition on
-the column may be put to each of them."""
+"""The origins of a column, empty if unknown. If there are several, they have the same type, each
+value comes from one of them, and a condition on the column can be pushed down to each.
+"""
 
 
 class OutputColumn(NamedTuple):
     """A column of a query or table."""
 
     name: str = ""
-    """Folded; '' where only the engine knows it."""
+    """The case-folded name, or '' if only DuckDB can determine it."""
     type: str = ""
-    """As DuckDB calls it; '' where only the engine knows it."""
+    """The DuckDB type, or '' if only DuckDB can determine it."""
     origins: Origins = ()
     is_field: bool = False
-    """`s.x` of a struct, without a name of its own: ORDER BY x does not mean it."""
+    """Whether this is a struct field `s.x` without an alias, which ORDER BY x does not refer to."""
     expressions: tuple[exp.Expr, ...] = ()
-    """What computes it, in each branch of a set operation; empty: not known."""
+    """The expression that computes the column in each branch of a set operation, empty if unknown.
+    """
     copy_of: tuple[Place, ...] = ()
-    """The table columns that its values are copied from. Unlike `origins`, it is also known where
-    conditions must not be pushed down, as behind a LIMIT."""
+    """The table columns that the values are copied from. Unlike `origins`, this is also known where
+    conditions must not be pushed down, such as above a LIMIT.
+    """
     spelling: str = ""
     """`name` in the letter case that DuckDB shows; '' if that is not known."""
 
@@ -121,11 +125,11 @@ class Output:
     """The columns of a query or table."""
 
     columns: tuple[OutputColumn, ...] = ()
-    """In order."""
+    """The columns in output order."""
     is_complete: bool = True
-    """False: a plain word may name one of which that is not known here."""
+    """False if a plain identifier could refer to a column whose name is unknown."""
     are_all: bool = True
-    """False: there may be more behind them."""
+    """False if unknown columns may follow the listed ones."""
 
     @property
     def names(self) -> tuple[str, ...]:
@@ -133,17 +137,19 @@ class Output:
 
     @property
     def order_names(self) -> tuple[str, ...]:
-        """As `names`, without those that an ORDER BY behind the query does not find."""
+        """The column names, with '' for those that the query's ORDER BY cannot refer to."""
         return tuple("" if column.is_field else column.name for column in self.columns)
 
     def sealed(self) -> Output:
-        """Without origins: conditions must not be followed further in."""
+        """Return the output without origins, so that conditions are not pushed down through it."""
         columns = tuple(column._replace(origins=()) for column in self.columns)
         return Output(columns, self.is_complete, self.are_all)
 
     def behind(self, alias: object) -> Output:
-        """As a table, behind `AS t(x, y)`. Of columns with one name, the engine numbers all but the
-        first."""
+        """Return the output as a table with the alias `AS t(x, y)`.
+
+        DuckDB appends a number to every duplicate column name after the first.
+        """
         given = alias.args.get("columns") if isinstance(alias, exp.TableAlias) else None
         if not self.are_all or len(given or ()) > len(self.columns):
             return UNKNOWN_OUTPUT
@@ -165,7 +171,7 @@ UNKNOWN_OUTPUT: Final = Output(is_complete=False, are_all=False)
 
 
 def output_of(columns: Iterable[OutputColumn], *, is_complete: bool = True) -> Output:
-    """An output with `columns`."""
+    """Return an output that consists of `columns`."""
     found = tuple(columns)
     names = [column.name for column in found if column.name]
     if len(names) < len(found) and not all(map(_PLAIN_NAME.fullmatch, names)):
@@ -175,17 +181,17 @@ def output_of(columns: Iterable[OutputColumn], *, is_complete: bool = True) -> O
 
 @dataclass(eq=False, slots=True)
 class Source:
-    """A name in FROM."""
+    """A table, subquery or function in FROM."""
 
     name: str
     output: Output
     tenant: str = ""
-    """Folded; of a dataset that carries its own name."""
+    """The case-folded tenant, if the source is a dataset without an alias."""
     node: exp.Table | None = None
-    """The table, of a dataset."""
+    """The table node, if the source is a dataset."""
     columns: dict[str, OutputColumn] = field(init=False)
     tables: frozenset[int] = field(init=False)
-    """The readings that its columns are taken from."""
+    """The table instances that the source's columns come from."""
 
     def __post_init__(self) -> None:
         known = self.output.columns if self.output.is_complete else ()
@@ -203,23 +209,24 @@ class Field(NamedTuple):
     """A field of a struct."""
 
     column: Key
-    way: tuple[str, ...]
-    """Its name behind those of the fields that it is in."""
+    path: tuple[str, ...]
+    """The path of field names from the column to this field."""
     type: str
 
 
 class Member(NamedTuple):
-    """A source in a tree of joins."""
+    """A source within a join tree."""
 
     source: Source
     is_nullable: bool = False
     is_blocked: bool = False
-    """Which of its rows are there decides about others: no condition from further out may leave
-    out any."""
+    """Whether the join's result depends on all rows of this source, so that no outer condition may
+    be pushed down to it.
+    """
 
     @property
     def is_certain(self) -> bool:
-        """Whether a row of it that a condition further out rejects might as well not be there."""
+        """Whether a row that an outer condition rejects can be dropped before the join."""
         return not self.is_nullable and not self.is_blocked
 
     def origins(self, name: str) -> Origins:
@@ -233,42 +240,45 @@ class Member(NamedTuple):
 
 
 class Merged(NamedTuple):
-    """A column that USING made of several."""
+    """A column that USING merges from several sources."""
 
     key: Key | None
-    """Whose value it has; None: that depends on the row."""
+    """The source column that supplies the value, or None if that depends on the row."""
     sources: frozenset[Source]
     spelling: str = ""
-    """As in `OutputColumn`; '' after a FULL JOIN, where DuckDB names it as it is written."""
+    """See `OutputColumn.spelling`. It is '' after a FULL JOIN, where DuckDB uses the query's
+    spelling.
+    """
 
 
 class Condition(NamedTuple):
-    """An expression and the joins whose names it sees."""
+    """A condition and the join tree in which its names are resolved."""
 
     expression: exp.Expr
     scope: Joined
 
 
 Star = tuple[tuple[Source, frozenset[str]], ...] | None
-"""What `*` is: the columns of each source but those that it shares with one before, by USING. None:
-not known."""
+"""The expansion of `*`: each source with the columns to omit because USING merges them with earlier
+ones. None if the expansion is unknown.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class Joined:
-    """A tree of joins."""
+    """A join tree."""
 
     members: tuple[Member, ...] = ()
     certain: tuple[Condition, ...] = ()
-    """Conditions that are TRUE of each of its rows."""
+    """The conditions that are TRUE for every row of the join."""
     equal: tuple[tuple[Key, Key], ...] = ()
-    """Columns that are equal in each of its rows, by USING."""
+    """The pairs of columns that USING makes equal in every row."""
     merged: Mapping[str, Merged] = field(default_factory=dict)
     star: Star = None
     outer: Joined | None = None
-    """What SELECTs around this one join, whose columns may be named here too."""
+    """The join tree of the enclosing SELECT, whose columns are also visible here."""
     aliases: frozenset[str] = frozenset()
-    """Names that the SELECT itself gives, if there is one around it: they come before its."""
+    """The aliases of the select list, which take precedence over the columns of `outer`."""
 
     @classmethod
     def of(cls, source: Source) -> Joined:
@@ -286,7 +296,7 @@ class Joined:
         return tuple(member._replace(is_blocked=True) for member in self.members)
 
     def key_of(self, column: exp.Column) -> Key | None:
-        """The source's column that `column` names, if that is certain."""
+        """Return the source column that `column` refers to, or None if that is uncertain."""
         if not isinstance(column.this, exp.Identifier) or column.args.get("join_mark"):
             return None
         name = folded(column.name)
@@ -301,46 +311,50 @@ class Joined:
         return owners[0], name
 
     def field_of(self, column: exp.Column) -> Field | None:
-        """The field of a struct that `column` is, such as `s.x` or `t.s.x.y`, if that is certain.
-        Columns of a table come before fields, and fields of a table's columns before those of a
-        column that is called like the table."""
+        """Return the struct field that `s.x` or `t.s.x.y` refers to, or None if that is uncertain.
+
+        A table's columns take precedence over struct fields. The fields of a table's columns take
+        precedence over those of a column that has the table's name.
+        """
         if not isinstance(column.this, exp.Identifier) or column.args.get("join_mark"):
             return None
-        first, *way = (folded(part.name) for part in column.parts)
+        first, *path = (folded(part.name) for part in column.parts)
         owners = [member.source for member in self.members if member.source.name == first]
-        if not way or len(owners) > 1 or any(self._may_be_tenant(first, m) for m in self.members):
+        if not path or len(owners) > 1 or any(self._may_be_tenant(first, m) for m in self.members):
             return None
         if owners and not owners[0].output.is_complete:
             return None
         key = self.unqualified(first)
-        if owners and way[0] in owners[0].columns:
-            key, way = (owners[0], way[0]), way[1:]
-        # What is no field may be a column of a table further out.
-        kind = field_type(type_of(key), way) if key is not None and way else ""
-        return Field(key, tuple(way), kind) if key is not None and kind else None
+        if owners and path[0] in owners[0].columns:
+            key, path = (owners[0], path[0]), path[1:]
+        # A name that is not a field may be a column of a table in an enclosing query.
+        kind = field_type(type_of(key), path) if key is not None and path else ""
+        return Field(key, tuple(path), kind) if key is not None and kind else None
 
     @staticmethod
     def _may_be_tenant(name: str, member: Member) -> bool:
         return bool(member.source.tenant) and name in {member.source.tenant, CATALOG}
 
     def find(self, column: exp.Column) -> Key | None:
-        """As `key_of`, for columns of SELECTs around this one too."""
+        """Resolve `column` like `key_of`, but also search the enclosing SELECTs."""
         key, outer = self.key_of(column), self.outer
         if key is not None or outer is None or column.args.get("db") is not None:
             return key
-        # A table's name may also be that of a column of which it is a field.
+        # The qualifier may name a struct column instead of a table.
         is_own = self.may_have(folded(column.table or column.name))
         return None if is_own else outer.find(column)
 
     def type_of(self, column: exp.Column) -> str:
-        """The type of what `find` finds, or of a field; empty: not known."""
+        """Return the type of a column or struct field, or an empty string if it is unknown."""
         key = self.find(column)
         field = self.field_of(column) if key is None else None
         return type_of(key) if key is not None else field.type if field is not None else ""
 
     def may_have(self, name: str) -> bool:
-        """Whether `name` alone may stand for an alias, a column or a table's row here, and so for
-        nothing of SELECTs around this one, nor of the session."""
+        """Return whether the unqualified `name` may refer to an alias, column or table here.
+
+        Such a name shadows the columns of enclosing SELECTs and the session's variables.
+        """
         return name in self.aliases or any(
             not member.source.output.is_complete
             or name == member.source.name
@@ -349,17 +363,17 @@ class Joined:
         )
 
     def sources(self) -> Iterator[Source]:
-        """Its own and those of SELECTs around it, innermost first."""
+        """Yield the sources of this SELECT and of the enclosing ones, innermost first."""
         yield from (member.source for member in self.members)
         if self.outer is not None:
             yield from self.outer.sources()
 
     def named(self, name: str) -> list[Source]:
-        """As `sources`, those of one name."""
+        """Return the visible sources called `name`, innermost first."""
         return [source for source in self.sources() if source.name == name]
 
     def unqualified(self, name: str) -> Key | None:
-        """The column that `name` alone stands for, if that is certain."""
+        """Return the column that the unqualified `name` refers to, or None if that is uncertain."""
         if not all(member.source.output.is_complete for member in self.members):
             return None
         owners = [m.source for m in self.members if name in m.source.columns]
@@ -369,7 +383,9 @@ class Joined:
         return (owners[0], name) if len(owners) == 1 else None
 
     def column(self, name: str, key: Key | None) -> OutputColumn:
-        """What a SELECT gives as `name` that takes a source's column."""
+        """Return the output column called `name` that results from selecting the source column
+        `key`.
+        """
         spelling = self._spelling(name, key)
         if key is None:
             return OutputColumn(name, spelling=spelling)
@@ -392,7 +408,7 @@ class Joined:
         return self.merged[name].spelling if name in self.merged else ""
 
     def starred(self) -> Iterator[tuple[str, Key | None]]:
-        """The names of `*`, if it is known, and whose columns they are, if that is certain."""
+        """Yield each name that `*` expands to with its source column, or None if that is uncertain."""
         for source, shared in self.star or ():
             for name in source.output.names:
                 if name not in shared:
@@ -400,7 +416,7 @@ class Joined:
                     yield name, self.unqualified(name) if is_merged else (source, name)
 
     def is_own(self, column: exp.Column, source: Source) -> bool:
-        """`tenant.table.column`, and not a field of something called like the tenant."""
+        """Return whether `column` is `tenant.table.column` rather than a struct field."""
         if not source.tenant:
             return False
         tenant, catalog = folded(column.text("db")), folded(column.text("catalog"))
@@ -412,25 +428,33 @@ class Joined:
 
 
 def merged_columns(
-    names: Iterable[str], left: Joined, right: Joined, how: str
+    names: Iterable[str], left: Joined, right: Joined, join_type: str
 ) -> dict[str, Merged]:
-    """What USING makes of `names`."""
+    """Return the merged columns that USING creates for `names`."""
     found = {}
     for name in names:
-        ours, theirs = left.unqualified(name), right.unqualified(name)
-        key = {"INNER": ours, "LEFT": ours, "SEMI": ours, "ANTI": ours, "RIGHT": theirs}.get(how)
+        first_key, second_key = left.unqualified(name), right.unqualified(name)
+        key = {
+            "INNER": first_key,
+            "LEFT": first_key,
+            "SEMI": first_key,
+            "ANTI": first_key,
+            "RIGHT": second_key,
+        }.get(join_type)
         spelling = _spelling_of(key) if key is not None else ""
-        if how == "INNER" and (ours is None or theirs is None or not _is_one_type(ours, theirs)):
+        if join_type == "INNER" and (
+            first_key is None or second_key is None or not _have_same_type(first_key, second_key)
+        ):
             key = None
-        members = left.members if how in {"SEMI", "ANTI"} else (*left.members, *right.members)
+        members = left.members if join_type in {"SEMI", "ANTI"} else (*left.members, *right.members)
         sources = frozenset(m.source for m in members if name in m.source.columns)
         found[name] = Merged(key, sources, spelling)
     return found
 
 
-def star_of(left: Joined, right: Joined, shared: Collection[str] | None, how: str) -> Star:
-    """What `*` is behind a join."""
-    if how in {"SEMI", "ANTI"}:
+def star_of(left: Joined, right: Joined, shared: Collection[str] | None, join_type: str) -> Star:
+    """Return the expansion of `*` after a join."""
+    if join_type in {"SEMI", "ANTI"}:
         return left.star
     if left.star is None or right.star is None or shared is None:
         return None
@@ -440,13 +464,15 @@ def star_of(left: Joined, right: Joined, shared: Collection[str] | None, how: st
 
 
 def equal_columns(names: Iterable[str], left: Joined, right: Joined) -> tuple[tuple[Key, Key], ...]:
-    """The pairs that USING compares."""
+    """Return the pairs of columns that USING compares."""
     pairs = ((left.unqualified(name), right.unqualified(name)) for name in names)
-    return tuple((ours, theirs) for ours, theirs in pairs if ours and theirs)
+    return tuple(
+        (first_key, second_key) for first_key, second_key in pairs if first_key and second_key
+    )
 
 
 def type_of(key: Key) -> str:
-    """Empty: not known."""
+    """Return the type of a source column, or an empty string if it is unknown."""
     column = key[0].columns.get(key[1])
     return column.type if column is not None else ""
 
@@ -459,12 +485,12 @@ def _spelling_of(key: Key) -> str:
     return column.spelling
 
 
-def _is_one_type(one: Key, other: Key) -> bool:
+def _have_same_type(one: Key, other: Key) -> bool:
     return type_of(one) != "" and type_of(one) == type_of(other)
 
 
 class EqualColumns:
-    """Classes of columns that are equal, and not NULL, in each row that counts."""
+    """Equivalence classes of columns that are equal and not NULL in every row that is retained."""
 
     def __init__(self, joined: Joined) -> None:
         self._class_of: dict[Key, list[Key]] = {}
@@ -472,7 +498,7 @@ class EqualColumns:
             self._unite(one, other)
 
     def add(self, condition: Condition) -> None:
-        """If `condition` is `column = column`."""
+        """Merge two classes if `condition` has the form `column = column`."""
         node = condition.expression
         if not isinstance(node, exp.EQ):
             return
@@ -483,17 +509,17 @@ class EqualColumns:
             self._unite(one, other)
 
     def _unite(self, one: Key, other: Key) -> None:
-        if not _is_one_type(one, other):
+        if not _have_same_type(one, other):
             return
-        ours, theirs = self.of(one), self.of(other)
-        if ours is theirs:
+        first_key, second_key = self.of(one), self.of(other)
+        if first_key is second_key:
             return
-        joined = [*ours, *theirs]
+        joined = [*first_key, *second_key]
         for key in joined:
             self._class_of[key] = joined
 
     def of(self, key: Key) -> list[Key]:
-        """All that equal `key`, and itself."""
+        """Return the equivalence class of `key`, including `key` itself."""
         return self._class_of.get(key) or [key]
 
     def __iter__(self) -> Iterator[list[Key]]:
@@ -501,7 +527,7 @@ class EqualColumns:
 
 
 class Resolver:
-    """Finds the operands of one condition, among the tables that it may filter."""
+    """Resolves the operands of one condition against the tables that the condition may filter."""
 
     def __init__(
         self, scope: Joined, targets: Iterable[Member], classes: EqualColumns | None = None
@@ -511,22 +537,22 @@ class Resolver:
         self._classes = classes
         self._known: dict[int, Operand | None] = {}
         self.nullable: set[int] = set()
-        """Tables found that an outer join may fill with NULLs."""
+        """The table instances found so far that an outer join may pad with NULLs."""
 
     def source_of(self, table: exp.Table) -> Source | None:
-        """`table`, if the condition rejects rows of it whatever they are joined with."""
+        """Return the source for `table` if the condition can be applied to it before the joins."""
         return next(
             (m.source for m in self._targets.values() if m.source.node is table and m.is_certain),
             None,
         )
 
     def type_in(self, source: Source, column: exp.Expr) -> str:
-        """The type of a column of `source`; empty: it is none."""
+        """Return the type of `column`, or an empty string if it is not a column of `source`."""
         key = self._scope.key_of(column) if isinstance(column, exp.Column) else None
         return type_of(key) if key is not None and key[0] is source else ""
 
     def operand(self, column: exp.Column) -> Operand | None:
-        """What `column`, a node of the condition, stands for; None: that is not known."""
+        """Return the operand for a column node of the condition, or None if it is unknown."""
         if id(column) not in self._known:
             self._known[id(column)] = self._operand(column)
         return self._known[id(column)]
@@ -549,5 +575,5 @@ class Resolver:
         if not places:
             return None
         kind, scale = kind_of(type_of(key) if field is None else field.type)
-        steps = ((FIELD, *field.way),) if field is not None else ()
+        steps = ((FIELD, *field.path),) if field is not None else ()
         return Operand(tuple(dict.fromkeys(places)), kind, scale, steps)

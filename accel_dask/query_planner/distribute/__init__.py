@@ -1,2 +1,1 @@
-"""A query over several executors: what each computes, and how the parts are put together. Entry:
-`split`."""
+"""Splits a query into parts for several executors and merges their results. Start at `split`."""

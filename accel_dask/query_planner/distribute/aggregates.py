@@ -1,7 +1,7 @@
-"""Aggregates in two steps: what each executor computes, and how the results are put together.
+"""Two-phase aggregation: the partial aggregate that each executor computes, and the final merge.
 
-Where DuckDB can say no simpler way, an executor gives the aggregate's own state, and the states
-are combined as DuckDB combines those of its threads.
+Where no simpler decomposition exists, each executor exports the aggregate's internal state, and the
+coordinator combines the states as DuckDB combines those of its threads.
 """
 
 from __future__ import annotations
@@ -20,14 +20,13 @@ from accel_dask.query_planner.gate.functions import AGGREGATES
 
 _SAME_LIST: Final = "any_value bit_and bit_or bit_xor bool_and bool_or max min product sum"
 _SAME: Final = frozenset(_SAME_LIST.split())
-"""The aggregate of the parts' results is the result."""
+"""Aggregates that are merged by applying the same function to the partial results."""
 
 _EXTREMES: Final = {
     **dict.fromkeys(["arg_max", "argmax", "max_by"], "max"),
     **dict.fromkeys(["arg_min", "argmin", "min_by"], "min"),
 }
-"""Aggregates whose result is the value of the part that has the largest or smallest of what they go
-by."""
+"""Aggregates that are merged by taking the value of the part with the largest or smallest key."""
 
 _OF_DOUBLES: Final = {
     "corr": 2,
@@ -56,11 +55,10 @@ _OF_DOUBLES: Final = {
     "var_samp": 1,
     "variance": 1,
 }
-"""Aggregates that take DOUBLEs whatever the type of their arguments, and how many arguments they
-have."""
+"""Aggregates that convert their arguments to DOUBLE, with their numbers of arguments."""
 
 NUMBER: Final = "a number"
-"""The type of an argument of which no more is known."""
+"""The placeholder type of an argument that is only known to be numeric."""
 
 _HASHED_LIST: Final = "TINYINT SMALLINT INTEGER BIGINT HUGEINT DATE TIMESTAMP VARCHAR"
 _HASHED: Final = frozenset(_HASHED_LIST.split())
@@ -74,52 +72,58 @@ _COUNTS: Final = {
     ("countif", 1): "sum({0})",
     ("regr_count", 2): "CAST(coalesce(sum({0}), 0) AS UINTEGER)",
 }
-"""By name and number of arguments."""
+"""The merge expressions of counting aggregates, by name and number of arguments."""
 _DISTINCT_LIST: Final = """
 avg bit_and bit_or bit_xor bool_and bool_or count max median min product stddev stddev_pop
 stddev_samp sum var_pop var_samp variance
 """
 _DISTINCT: Final = frozenset(_DISTINCT_LIST.split())
-"""With DISTINCT, these are computed over the distinct values of all parts."""
-_LAYERS: Final = (exp.Filter, exp.IgnoreNulls, exp.RespectNulls, exp.WithinGroup)
-"""What may be around a function."""
-_LIKE: Final = "{call}"
+"""Aggregates whose DISTINCT form is computed over the distinct values of all parts."""
+_WRAPPERS: Final = (exp.Filter, exp.IgnoreNulls, exp.RespectNulls, exp.WithinGroup)
+"""Nodes that can wrap a function call."""
+_SAME_CALL: Final = "{call}"
 
 
 @dataclass(frozen=True, slots=True)
 class Aggregate:
-    """How one aggregate of a query is computed."""
+    """The two phases of one aggregate call."""
 
     final: str
-    """With `{0}`, `{1}` for the parts' results."""
-    parts: tuple[str, ...] = (_LIKE,)
-    """What a part computes. `{call}` is the aggregate's own text, `{rest}` what is behind its
-    name, `{0}` and `{1}` its arguments and `{and}` its FILTER's condition behind an AND."""
+    """The merge expression, in which `{0}` and `{1}` stand for the partial results."""
+    parts: tuple[str, ...] = (_SAME_CALL,)
+    """The expressions that each part computes. `{call}` is the SQL text of the call, `{rest}` is
+    the text after the function name, `{0}` and `{1}` are the arguments, and `{and}` is the FILTER
+    condition preceded by AND.
+    """
     state: str = ""
-    """What makes a peer's result of what arrives, with `{}` for it; empty: it is that."""
+    """The expression that restores an aggregate state from the received value `{}`. It is empty if
+    the value needs no conversion.
+    """
 
 
 def call_name(text: str) -> str:
-    """The function that an expression's text calls first, in lower case."""
+    """Return the lowercase name of the function call that `text` starts with, or ''."""
     match = _CALL.match(text)
     return match[1].lower() if match else ""
 
 
 def function_of(call: exp.Expr) -> exp.Expr:
-    """The function that is called, without FILTER and the like around it."""
-    while isinstance(call, _LAYERS):
+    """Return the function node of `call`, without FILTER and similar wrappers."""
+    while isinstance(call, _WRAPPERS):
         call = call.this
     return call
 
 
 def arguments_of(function: exp.Expr) -> list[exp.Expr]:
-    """What stands in its parentheses."""
+    """Return the arguments of a function call."""
     return list(function.iter_expressions())
 
 
 def aggregate_of(call: exp.Expr, text: str, argument_type: str) -> Aggregate | None:
-    """How to compute `call`, whose text is `text`, in two steps; None: that is not known here.
-    `argument_type` is empty where it is not known."""
+    """Return the two phases of `call`, or None if it cannot be decomposed.
+
+    `text` is the SQL text of the call. `argument_type` is empty if the type is unknown.
+    """
     function, name = function_of(call), call_name(text)
     arguments = _arguments(function)
     if arguments is None or not _is_plain(call):
@@ -129,19 +133,19 @@ def aggregate_of(call: exp.Expr, text: str, argument_type: str) -> Aggregate | N
     if (name, len(arguments)) in _COUNTS or name == "count":
         return Aggregate(_COUNTS.get((name, len(arguments)), _COUNT))
     if name in _EXTREMES and len(arguments) == 2:
-        # Rows whose value is NULL do not count.
+        # Rows whose value is NULL are ignored.
         by = _EXTREMES[name] + "({1}) FILTER (WHERE ({0}) IS NOT NULL{and})"
-        return Aggregate(name + "({0}, {1})", (_LIKE, by))
+        return Aggregate(name + "({0}, {1})", (_SAME_CALL, by))
     kinds = _state_types(name, len(arguments), argument_type)
     if kinds:
         signature = ", ".join(f"'{kind}'" for kind in kinds)
         return Aggregate(
             "finalize(combine_aggr({0}))",
-            (_LIKE + " EXPORT_STATE",),
+            (_SAME_CALL + " EXPORT_STATE",),
             f"to_aggregate_state({{}}, '{name}', [{signature}])",
         )
     if name == "avg" and argument_type == NUMBER and len(arguments) == 1:
-        # As DuckDB itself does where it knows that no sum overflows.
+        # DuckDB uses the same formula when it knows that the sum cannot overflow.
         return Aggregate(
             "CAST(sum({0}) AS DOUBLE) / nullif(CAST(sum({1}) AS DOUBLE), 0)",
             ("sum{rest}", "count{rest}"),
@@ -150,7 +154,7 @@ def aggregate_of(call: exp.Expr, text: str, argument_type: str) -> Aggregate | N
 
 
 def _state_types(name: str, arguments: int, argument_type: str) -> list[str]:
-    """The types of the arguments whose state is sent; empty: its state is not known."""
+    """Return the argument types of the aggregate's exported state, or [] if they are unknown."""
     if name == "avg" and arguments == 1 and _AVG_TYPES.fullmatch(argument_type):
         return [argument_type]
     if name == "approx_count_distinct" and arguments == 1 and argument_type in _HASHED:
@@ -159,13 +163,12 @@ def _state_types(name: str, arguments: int, argument_type: str) -> list[str]:
 
 
 def may_average(kind: str) -> bool:
-    """Whether the state of an average of this type is known."""
+    """Return whether the state of `avg` can be exported for an argument of this type."""
     return bool(_AVG_TYPES.fullmatch(kind))
 
 
 def distinct_argument(call: exp.Expr, text: str) -> exp.Expr | None:
-    """x of `count(DISTINCT x)` and the like: where a value counts once, it does so over all
-    parts."""
+    """Return the x of a call such as `count(DISTINCT x)`, which is deduplicated across all parts."""
     argument = getattr(call, "this", None)
     if not isinstance(argument, exp.Distinct) or argument.args.get("on"):
         return None
@@ -174,7 +177,7 @@ def distinct_argument(call: exp.Expr, text: str) -> exp.Expr | None:
 
 
 def is_aggregate(node: exp.Expr) -> bool:
-    """Whether `node` makes one value of many rows, unless it is a window's function."""
+    """Return whether `node` is an aggregate call. The caller must exclude window functions."""
     function = function_of(node)
     if isinstance(function, exp.Anonymous):
         return folded(function.name) in AGGREGATES and not is_grouping(function)
@@ -184,22 +187,24 @@ def is_aggregate(node: exp.Expr) -> bool:
 
 
 def is_grouping(node: exp.Expr) -> bool:
-    """Whether it asks which of several groupings a row is of."""
+    """Return whether `node` is a call of `grouping` or `grouping_id`."""
     if isinstance(node, exp.Anonymous):
         return str(node.name).lower() in {"grouping", "grouping_id"}
     return isinstance(node, exp.Grouping)
 
 
 def below(node: exp.Expr, is_windowed: bool = False) -> Iterator[tuple[exp.Expr, bool]]:
-    """What is directly below `node`, and whether it is a window's function, which is no
-    aggregate. `is_windowed`: `node` itself is one."""
-    is_around = isinstance(node, exp.Window) or (is_windowed and isinstance(node, _LAYERS))
+    """Yield each child of `node` and whether it is the function of a window expression.
+
+    Such a function is not an aggregate. `is_windowed` is this flag for `node` itself.
+    """
+    is_around = isinstance(node, exp.Window) or (is_windowed and isinstance(node, _WRAPPERS))
     for child in node.iter_expressions():
         yield child, is_around and child is node.this
 
 
 def calls_in(part: exp.Expr) -> Iterator[exp.Expr]:
-    """The aggregates of `part`, without those in subqueries."""
+    """Yield the aggregate calls in `part`, excluding those in subqueries."""
     pending = [(part, False)]
     while pending:
         node, is_windowed = pending.pop()
@@ -228,7 +233,7 @@ def aggregates_in_subquery(select: exp.Select, names: Names) -> bool:
 
 
 def _arguments(function: exp.Expr) -> list[exp.Expr] | None:
-    """Arguments of a call, if it has them in a plain list."""
+    """Return the arguments of a call, or None if it has DISTINCT, ORDER BY or another modifier."""
     arguments = arguments_of(function)
     kinds = exp.Distinct | exp.Order | exp.Limit | exp.HavingMax
     return None if any(isinstance(argument, kinds) for argument in arguments) else arguments
@@ -236,8 +241,8 @@ def _arguments(function: exp.Expr) -> list[exp.Expr] | None:
 
 def _is_plain(call: exp.Expr) -> bool:
     known = {"this", "expression", "expressions", "big_int"}
-    while isinstance(call, _LAYERS):
-        # DuckDB's any_value leaves out NULLs, and the parser says so of it.
+    while isinstance(call, _WRAPPERS):
+        # DuckDB's any_value ignores NULLs, so the parser wraps it in IgnoreNulls.
         is_any = isinstance(call, exp.IgnoreNulls) and isinstance(call.this, exp.AnyValue)
         if not isinstance(call, exp.Filter) and not is_any:
             return False

@@ -1,8 +1,8 @@
-"""Which SELECTs of a query can be answered part by part, and what stands in the way.
+"""Determines which SELECTs of a query can be computed in parts, and why others cannot.
 
-A block reads one table that is spread over executors; everything else that it reads, each of them
-has. Every row of the result of its FROM and WHERE comes from one row of the spread table, so that
-the rows of all executors together are the block's.
+A block is a SELECT that reads one table that is spread over several executors. All of its other
+tables must be present on every executor. Each row produced by its FROM and WHERE clauses derives
+from one row of the spread table, so the block's rows are the union of the executors' rows.
 """
 
 from __future__ import annotations
@@ -49,11 +49,11 @@ _MAX_DISTINCT: Final = 2
 _NUMBERS: Final = re.compile(
     r"U?(?:TINY|SMALL|BIG|HUGE)?INT|U?INTEGER|DOUBLE|DECIMAL\(\d+,\d+\)|a number"
 )
-_ONE_ANSWER: Final = frozenset(
+_ORDER_INDEPENDENT: Final = frozenset(
     ["avg", "bit_and", "bit_or", "bool_and", "bool_or", "count", "max", "median", "min", "sum"]
 )
-"""Aggregates whose value does not depend on the order of the rows."""
-_NOT_BY_PART: Final = (
+"""Aggregates whose result does not depend on the order of the rows."""
+_NOT_DISTRIBUTABLE: Final = (
     exp.Unnest,
     exp.Explode,
     exp.WithinGroup,
@@ -63,54 +63,54 @@ _SETS: Final = (exp.Cube, exp.Rollup, exp.GroupingSets, exp.Tuple)
 
 
 class NotMergeable(Exception):
-    """Why a SELECT cannot be answered part by part."""
+    """Raised with the reason why a SELECT cannot be computed in parts."""
 
 
 class BlockKind(Enum):
-    """What the parts of a block are, in words."""
+    """The kind of rows that the parts of a block return. The values appear in EXPLAIN."""
 
-    ROWS = "chosen rows"
-    """Rows of the result."""
+    ROWS = "selected rows"
+    """Each part returns rows of the result."""
     GROUPS = "partial results"
-    """Of each group what the part has of it."""
+    """Each part returns partial aggregates for the groups in its shards."""
     COMPLETE = "complete results"
-    """Rows of the result; each group and each window's partition is in one part."""
+    """Each part returns rows of the result, because no group or window partition spans parts."""
     SOURCE = "rows joined and filtered"
-    """What FROM and WHERE give; the rest is done by the coordinator."""
+    """Each part evaluates only FROM and WHERE, and the coordinator evaluates the rest."""
 
 
 @dataclass(frozen=True, slots=True)
-class Call:
-    """An aggregate in the block."""
+class AggregateCall:
+    """An aggregate call in a block."""
 
     node: exp.Expr
-    how: Aggregate | None
-    """None: its distinct values are keys, and it is computed over them."""
+    phases: Aggregate | None
+    """The two phases, or None for a DISTINCT aggregate, whose argument becomes a grouping key."""
     argument: int = -1
-    """Which key its distinct values are."""
+    """The index of the grouping key that is the argument of a DISTINCT aggregate."""
 
 
 @dataclass(slots=True)
 class Block:
-    """A SELECT that can be answered part by part."""
+    """A SELECT that can be computed in parts."""
 
     select: exp.Select
     scope: Scope
     spread: Scan
     others: tuple[Scan, ...]
-    """The other tables of the rows."""
+    """The block's tables other than the spread table."""
     kind: BlockKind = BlockKind.ROWS
     keys: list[exp.Expr] = field(default_factory=list)
-    """What the rows are grouped by."""
+    """The grouping keys."""
     hidden: int = 0
-    """So many of the last keys are there for DISTINCT aggregates only."""
-    calls: list[Call] = field(default_factory=list)
+    """The number of trailing keys that exist only for DISTINCT aggregates."""
+    calls: list[AggregateCall] = field(default_factory=list)
     limit: int | None = None
-    """Rows that are needed of each part at most, OFFSET included."""
+    """The maximum number of rows needed from each part, including the OFFSET."""
 
     @property
     def has_sets(self) -> bool:
-        """Whether it groups in several ways at once."""
+        """Whether the block uses GROUPING SETS, ROLLUP or CUBE."""
         group = self.select.args.get("group")
         return group is not None and any(
             isinstance(expression, _SETS) for expression in group.expressions
@@ -118,7 +118,7 @@ class Block:
 
 
 class BlockReader:
-    """Looks at the SELECTs of one statement."""
+    """Analyzes the SELECTs of one statement."""
 
     def __init__(
         self,
@@ -128,9 +128,16 @@ class BlockReader:
         everywhere: AbstractSet[int],
         disjoint: Callable[[Scan, AbstractSet[str]], frozenset[str]],
     ) -> None:
-        """By the ids of their tables' nodes: all scans, those that the coordinator does not have
-        whole, and those that every executor has. `disjoint` says of which of some columns of a
-        scan, in lower case, no value is in the shards of two parts."""
+        """Create a reader for one statement.
+
+        Args:
+            text: The statement's SQL text.
+            names: The statement's resolved names.
+            spread: The node IDs of the tables of which the coordinator lacks some shards.
+            everywhere: The node IDs of the tables that every executor has completely.
+            disjoint: Returns those of a scan's lowercase column names whose values never occur in
+                two parts.
+        """
         self._text = text
         self._names = names
         self._spread = spread
@@ -138,98 +145,98 @@ class BlockReader:
         self._disjoint = disjoint
 
     def read(self, select: exp.Select) -> Block:
-        """A block whose parts are rows of the result, or partial results.
+        """Return a block whose parts are result rows or partial aggregates.
 
         Raises:
-            NotMergeable: why not.
+            NotMergeable: If `select` cannot be computed in this way.
         """
         block = self._rows_of(select, _CLAUSES, _row_parts(select))
-        self._check_words(_clauses(select))
+        self._check_deterministic(_clauses(select))
         self._check_functions(select)
         self._check_subqueries(_row_parts(select))
         self._check_columns(block, _row_parts(select))
         if aggregates_in_subquery(select, self._names):
-            raise NotMergeable("a subquery aggregates its rows")
+            raise NotMergeable("a subquery aggregates rows of the outer query")
         self._read_groups(block)
         self._read_limit(block)
         return block
 
     def read_complete(self, select: exp.Select) -> Block:
-        """A block whose groups and windows are each in one part.
+        """Return a block in which each group and window partition lies within one part.
 
         Raises:
-            NotMergeable: why not.
+            NotMergeable: If `select` cannot be computed in this way.
         """
         parts = _clauses(select)
         block = self._rows_of(select, _CLAUSES, parts)
         if not self._is_complete(block):
-            raise NotMergeable("a group of it has rows on several executors")
-        self._check_words(parts)
+            raise NotMergeable("a group has rows on several executors")
+        self._check_deterministic(parts)
         self._check_subqueries(parts)
         if not self._names.is_closed(select):
-            raise NotMergeable("the table of one of its columns is not certain")
+            raise NotMergeable("a column cannot be attributed to a table")
         if not select.args.get("group") and (
             any(call for part in value_parts(select) for call in calls_in(part))
             or aggregates_in_subquery(select, self._names)
         ):
-            raise NotMergeable("it aggregates all rows")
+            raise NotMergeable("the query aggregates all rows")
         block.kind = BlockKind.COMPLETE
         self._read_limit(block)
         return block
 
     def read_source(self, select: exp.Select) -> Block:
-        """A block whose FROM and WHERE alone are answered part by part.
+        """Return a block of which only FROM and WHERE are computed in parts.
 
         Raises:
-            NotMergeable: why not.
+            NotMergeable: If `select` cannot be computed in this way.
         """
         parts = source_parts(select)
         block = self._rows_of(select, _SOURCE_CLAUSES, parts)
-        self._check_words(parts)
+        self._check_deterministic(parts)
         self._check_functions(*parts)
         self._check_subqueries(parts)
         self._check_columns(block, parts)
-        if any(not _is_keyed(join, block.scope) for join in select.args.get("joins") or ()):
-            raise NotMergeable("its join may make more rows than the tables have")
+        if any(not _is_equi_join(join, block.scope) for join in select.args.get("joins") or ()):
+            raise NotMergeable("a join may produce more rows than its tables have")
         block.kind = BlockKind.SOURCE
         return block
 
     def _rows_of(self, select: exp.Select, clauses: frozenset[str], parts: list[exp.Expr]) -> Block:
-        """The block, if its clauses are among these, and the tables in `parts` are its own."""
+        """Return the block for `select`, which may use only `clauses` and the tables in `parts`."""
         for clause, value in select.args.items():
             if value and clause not in clauses:
-                raise NotMergeable(f"it has {clause.rstrip('_').upper()}")
+                raise NotMergeable(f"the query uses {clause.rstrip('_').upper()}")
         distinct = select.args.get("distinct")
         if distinct is not None and distinct.args.get("on") and "windows" not in clauses:
-            raise NotMergeable("it has DISTINCT ON")
+            raise NotMergeable("the query uses DISTINCT ON")
         if self._text.start_of(select) is None or select.args.get("from_") is None:
-            raise NotMergeable("it is written in an unusual way")
+            raise NotMergeable("the query uses syntax that cannot be rewritten")
         scope = Scope(select, self._names)
         if not scope.is_plain:
-            raise NotMergeable("its FROM has more than tables and subqueries joined in a row")
+            raise NotMergeable("the FROM clause is not a simple join of tables and subqueries")
         spread = [scan for scan in scope.scans.values() if id(scan.reference.node) in self._spread]
         if len(spread) != 1:
-            raise NotMergeable("it joins tables that are spread")
+            raise NotMergeable("the query joins several tables that are spread over executors")
         scan = spread[0]
         if not self._names.bindings.keeps_rows(scan.reference.node, select):
-            raise NotMergeable("its join needs all rows of the spread table at once")
+            raise NotMergeable("a join needs all rows of the spread table at once")
         return Block(select, scope, scan, tuple(self._others(parts, scan)))
 
     def _others(self, parts: list[exp.Expr], spread: Scan) -> Iterator[Scan]:
-        """The other tables in `parts`."""
+        """Yield the scans in `parts` other than `spread`."""
         for table in (table for part in parts for table in part.find_all(exp.Table)):
             if is_generated(table):
                 continue
             scan = self._names.scans.get(id(table))
             if scan is None:
-                raise NotMergeable(f"it reads the CTE {table.name}")
+                raise NotMergeable(f"the query reads the CTE {table.name}")
             if scan is not spread and id(table) not in self._everywhere:
-                raise NotMergeable(f"{table.name} is spread as well")
+                raise NotMergeable(f"{table.name} is also spread over executors")
             if scan is not spread:
                 yield scan
 
     def _is_complete(self, block: Block) -> bool:
-        """Whether rows of a group, or of a window's partition, are all in one part."""
+        """Return whether each group and window partition lies within one part."""
         group = block.select.args.get("group")
         windows = [
             node
@@ -255,8 +262,8 @@ class BlockReader:
         whole = self._disjoint(block.spread, set().union(*columns))
         return all(column & whole for column in columns)
 
-    def _check_words(self, parts: list[exp.Expr]) -> None:
-        """Every clause must be found in the text, and say the same wherever it runs."""
+    def _check_deterministic(self, parts: list[exp.Expr]) -> None:
+        """Check that every clause can be located in the SQL text and is deterministic."""
         for node in parts:
             if isinstance(node, exp.Distinct):
                 continue
@@ -269,18 +276,18 @@ class BlockReader:
 
     def _check_functions(self, *parts: exp.Expr) -> None:
         for node in (node for part in parts for node in own_nodes(part)):
-            if isinstance(node, _NOT_BY_PART) and not is_joined_list(node):
-                raise NotMergeable(f"it has {type(node).__name__.upper()}")
+            if isinstance(node, _NOT_DISTRIBUTABLE) and not is_joined_list(node):
+                raise NotMergeable(f"the query uses {type(node).__name__.upper()}")
             if isinstance(node, exp.Dot) and not isinstance(node.expression, exp.Identifier):
-                raise NotMergeable("it calls a function behind a dot")
+                raise NotMergeable("the query calls a function with dot syntax")
             if isinstance(node, exp.Func) and not is_aggregate(node) and not is_grouping(node):
                 span = self._text.span(node)
                 name = call_name(self._text.text[slice(*span)]) if span else ""
                 if name in AGGREGATES or (span is None and isinstance(node, exp.Anonymous)):
-                    raise NotMergeable(f"{name or 'a function'} is computed over all rows at once")
+                    raise NotMergeable(f"{name or 'a function'} needs all rows at once")
 
     def _check_subqueries(self, parts: list[exp.Expr]) -> None:
-        """Each executor runs them for itself, so they must have one answer only."""
+        """Check that the subqueries are deterministic, because each executor runs them separately."""
         for part in parts:
             for query in part.find_all(exp.Query):
                 distinct = query.args.get("distinct")
@@ -290,22 +297,24 @@ class BlockReader:
                     or query.find(exp.Window)
                     or (isinstance(distinct, exp.Distinct) and distinct.args.get("on"))
                 ):
-                    raise NotMergeable("a subquery's rows depend on their order")
+                    raise NotMergeable("the result of a subquery depends on the row order")
                 for node in query.find_all(exp.Func):
                     span = self._text.span(node)
                     name = call_name(self._text.text[slice(*span)]) if span else ""
-                    if (is_aggregate(node) or name in AGGREGATES) and name not in _ONE_ANSWER:
-                        raise NotMergeable(f"{name or 'an aggregate'} depends on the rows' order")
+                    if (
+                        is_aggregate(node) or name in AGGREGATES
+                    ) and name not in _ORDER_INDEPENDENT:
+                        raise NotMergeable(f"{name or 'an aggregate'} depends on the row order")
 
     def _check_columns(self, block: Block, parts: list[exp.Expr]) -> None:
-        """No column may come from outside the block, nor one of its rows from an alias."""
+        """Check that the block is uncorrelated and that `parts` refer to no select-list alias."""
         if not self._names.is_closed(block.select):
-            raise NotMergeable("the table of one of its columns is not certain")
+            raise NotMergeable("a column cannot be attributed to a table")
         for part in parts:
             for node in own_nodes(part):
                 is_column = isinstance(node, exp.Column) and not isinstance(node.this, exp.Star)
                 if is_column and block.scope.resolve(node) is None:
-                    raise NotMergeable(f"{node.name} is not a column of its tables")
+                    raise NotMergeable(f"{node.name} is not a column of the query's tables")
 
     def _read_groups(self, block: Block) -> None:
         select = block.select
@@ -315,7 +324,7 @@ class BlockReader:
         group = select.args.get("group")
         if group is None and not calls and not select.args.get("having"):
             if windows:
-                raise NotMergeable("its windows are computed over all rows at once")
+                raise NotMergeable("a window function needs all rows at once")
             if select.args.get("distinct") is None:
                 return
             block.keys = [bare(item) for item in select.expressions]
@@ -323,23 +332,23 @@ class BlockReader:
             block.keys = self._group_keys(block, group)
         block.kind = BlockKind.GROUPS
         if any(key.find(exp.Star, exp.Window) for key in block.keys):
-            raise NotMergeable("it has a * or a window beside its groups")
+            raise NotMergeable("a grouping key contains * or a window function")
         if any(key.find(exp.Placeholder) for key in block.keys):
-            raise NotMergeable("it groups by a parameter")
+            raise NotMergeable("the query groups by a parameter")
         for node in calls:
             self._read_call(block, node)
 
     def _group_keys(self, block: Block, group: exp.Expr) -> list[exp.Expr]:
-        """What its rows are grouped by; of several groupings, all of it."""
+        """Return the grouping keys, including those of all grouping sets."""
         items = block.select.expressions
         if any(value for key, value in group.args.items() if key not in {"expressions", "all"}):
-            raise NotMergeable("its GROUP BY is written in an unusual way")
+            raise NotMergeable("the GROUP BY clause uses syntax that cannot be rewritten")
         if group.args.get("all"):
             if group.expressions or block.select.args.get("qualify"):
-                raise NotMergeable("it has GROUP BY ALL with more behind it")
+                raise NotMergeable("GROUP BY ALL is combined with other keys or with QUALIFY")
             keys = [bare(item) for item in items if not any(calls_in(item))]
             if not all(key.find(exp.Column) for key in keys):
-                raise NotMergeable("it groups by a constant")
+                raise NotMergeable("the query groups by a constant")
             return keys
         keys = []
         for element in group_elements(group):
@@ -356,18 +365,18 @@ class BlockReader:
                 block.keys.append(argument)
                 block.hidden += 1
             if block.hidden > _MAX_DISTINCT:
-                raise NotMergeable("it counts the distinct values of many expressions")
+                raise NotMergeable("the query has DISTINCT aggregates over too many expressions")
             hidden = block.keys[len(block.keys) - block.hidden :]
             place = len(block.keys) - block.hidden + hidden.index(argument)
-            block.calls.append(Call(node, None, place))
+            block.calls.append(AggregateCall(node, None, place))
             return
         kind = type_of(function_of(node).this, block.scope)
         if kind not in {"", NUMBER} and call_name(text) == "avg":
             kind = kind if may_average(kind) else (NUMBER if _NUMBERS.fullmatch(kind) else "")
-        how = aggregate_of(node, text, kind)
-        if how is None:
-            raise NotMergeable(f"{call_name(text)} is computed over all rows at once")
-        block.calls.append(Call(node, how))
+        phases = aggregate_of(node, text, kind)
+        if phases is None:
+            raise NotMergeable(f"{call_name(text)} needs all rows at once")
+        block.calls.append(AggregateCall(node, phases))
 
     def _read_limit(self, block: Block) -> None:
         total = 0
@@ -377,42 +386,42 @@ class BlockReader:
                 continue
             count = count_of(node)
             if count is None:
-                raise NotMergeable(f"its {clause.upper()} is not a plain number")
+                raise NotMergeable(f"{clause.upper()} is not an integer literal")
             total += count
         if block.select.args.get("limit") is not None:
             block.limit = total
 
 
 def span_of(node: exp.Expr, text: SplicedText) -> tuple[int, int]:
-    """Start and end of `node` in the text.
+    """Return the start and end of `node` in the SQL text.
 
     Raises:
-        NotMergeable: the parser did not note them.
+        NotMergeable: If the parser did not record them.
     """
     span = text.span(node)
     if span is None:
-        raise NotMergeable("it is written in an unusual way")
+        raise NotMergeable("the query uses syntax that cannot be rewritten")
     return span
 
 
 def group_key(block: Block, element: exp.Expr) -> exp.Expr:
-    """What an element of GROUP BY stands for: a position, an alias or itself."""
+    """Return the expression for a GROUP BY element, resolving positions and aliases."""
     items = block.select.expressions
     position = position_of(element)
     if position is not None or isinstance(element, exp.Literal):
         if position is None or not 1 <= position <= len(items):
-            raise NotMergeable("it groups by a constant")
+            raise NotMergeable("the query groups by a constant")
         return bare(items[position - 1])
     if isinstance(element, exp.Column) and block.scope.resolve(element) is None:
         named = [i for i in items if folded(i.alias) == folded(element.name)]
         if element.table or len(named) != 1:
-            raise NotMergeable(f"{element.name} is not a column of its tables")
+            raise NotMergeable(f"{element.name} is not a column of the query's tables")
         return bare(named[0])
     return element
 
 
 def type_of(node: exp.Expr | None, scope: Scope) -> str:
-    """The DuckDB type of a column or cast, or that it is a number; empty: not known."""
+    """Return the DuckDB type of a column or cast, `NUMBER` for arithmetic, or '' if unknown."""
     if isinstance(node, exp.Add | exp.Sub | exp.Mul | exp.Div | exp.Neg):
         return NUMBER if _is_number(node, scope) else ""
     while isinstance(node, exp.Paren):
@@ -435,15 +444,15 @@ def _is_number(node: exp.Expr, scope: Scope) -> bool:
 
 
 def same_column(node: exp.Expr, key: exp.Expr, scope: Scope) -> bool:
-    """Whether both are the same column or expression of the block's rows."""
+    """Return whether `node` and `key` are the same column or expression."""
     if isinstance(node, exp.Column) and isinstance(key, exp.Column):
         column: Key | None = scope.resolve(node)
         return column is not None and column == scope.resolve(key)
     return node == key
 
 
-def _is_keyed(join: exp.Join, scope: Scope) -> bool:
-    """Whether a row finds its partners by a value: then they are few, as a rule."""
+def _is_equi_join(join: exp.Join, scope: Scope) -> bool:
+    """Return whether `join` is an equi-join, in which a row usually has few matches."""
     if join.args.get("using") or join.method or join.kind.upper() in {"SEMI", "ANTI"}:
         return True
     on = join.args.get("on")
@@ -460,32 +469,32 @@ def _is_keyed(join: exp.Join, scope: Scope) -> bool:
 
 
 def source_parts(select: exp.Select) -> list[exp.Expr]:
-    """What makes the rows that the rest is about."""
+    """Return the FROM, JOIN and WHERE clauses of `select`."""
     where = select.args.get("where")
     parts = [select.args["from_"], *(select.args.get("joins") or ())]
     return [*parts, where] if where is not None else parts
 
 
 def _row_parts(select: exp.Select) -> list[exp.Expr]:
-    """What makes the rows, before they are grouped, ordered or cut, and the values of them."""
+    """Return the FROM, JOIN and WHERE clauses and the select list."""
     return [*source_parts(select), *select.expressions]
 
 
 def _clauses(select: exp.Select) -> list[exp.Expr]:
-    """All of it."""
+    """Return the select list and all clauses of `select`."""
     clauses = [value for value in select.args.values() if isinstance(value, exp.Expr)]
     return [*select.expressions, *(select.args.get("joins") or ()), *clauses]
 
 
 def value_parts(select: exp.Select) -> list[exp.Expr]:
-    """Where aggregates may stand."""
+    """Return the parts of `select` that can contain aggregates."""
     names = ("having", "qualify", "order")
     clauses = [select.args[name] for name in names if select.args.get(name)]
     return [*select.expressions, *clauses]
 
 
 def group_elements(group: exp.Expr) -> Iterator[exp.Expr]:
-    """What GROUP BY names, within its groupings too."""
+    """Yield the elements of GROUP BY, including those inside grouping sets."""
     pending = list(group.expressions)
     while pending:
         element = pending.pop(0)

@@ -1,4 +1,4 @@
-"""Columns by whose values the shards of one part differ from those of all other parts."""
+"""Finds columns whose value ranges do not overlap between the parts of a query."""
 
 from __future__ import annotations
 
@@ -20,9 +20,11 @@ _MAX_SHARDS: Final = 4096
 def disjoint_columns(
     route: DatasetRoute, parts: Sequence[Sequence[ShardId]], names: AbstractSet[str]
 ) -> frozenset[str]:
-    """Columns of `names` no value of which, NULL included, is in two of `parts`; names are in lower
-    case. What statistics do not say for certain is not so."""
-    if route.table != DATA_TABLE:  # statistics are of the data
+    """Return the lowercase `names` of columns in which no value, or NULL, occurs in two `parts`.
+
+    A column is included only if the statistics prove this.
+    """
+    if route.table != DATA_TABLE:  # rollups have no statistics
         return frozenset()
     places = {shard: place for place, part in enumerate(parts) for shard in part}
     if len(places) > _MAX_SHARDS:
@@ -36,7 +38,7 @@ def disjoint_columns(
         folded(column.name)
         for number, column in enumerate(route.columns)
         if folded(column.name) in names
-        and column.type not in FLOATS  # NaN is in no bounds
+        and column.type not in FLOATS  # the bounds do not cover NaN
         and _is_disjoint(BOUNDS.bounds(route, number), shards)
     )
 
@@ -47,16 +49,16 @@ def _is_disjoint(bounds: Bounds, shards: Sequence[tuple[int, int]]) -> bool:
     ranges: list[tuple[Any, Any, int]] = [
         (lowers[index], uppers[index], place)
         for index, place in shards
-        if lowers[index] is not HIGHEST  # no values
+        if lowers[index] is not HIGHEST  # the shard has only NULLs
     ]
     ranges.sort(key=lambda found: (found[0], found[1]))
     return len(with_nulls) <= 1 and _are_apart(ranges)
 
 
 def _are_apart(ranges: Sequence[tuple[Any, Any, int]]) -> bool:
-    """Whether ranges of different places, in order of their lower bounds, never touch."""
+    """Return whether ranges of different parts never overlap. They must be sorted by lower bound."""
     reach: dict[int, Any] = {}
-    """By place: the largest upper bound so far."""
+    """The largest upper bound seen so far for each part."""
     for lower, upper, place in ranges:
         if any(other != place and lower <= bound for other, bound in reach.items()):
             return False

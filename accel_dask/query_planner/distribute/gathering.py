@@ -1,8 +1,8 @@
-"""What of a table that is spread is moved: which columns of which rows.
+"""Determines which rows and columns of a spread table must be sent to the coordinator.
 
-Conditions that hold for every row that the query uses go along. Those over the table alone are
-left out of the query's own text then, and with them the columns that only they need. A join with a
-table that every executor has, of which only some rows count, leaves rows out as well.
+Conditions that hold for every row that the query uses are pushed down to the executors. Conditions
+on the table alone are then removed from the coordinator's query, along with the columns that only
+they need. A join with a filtered table that every executor has is pushed down as a semi-join.
 """
 
 from __future__ import annotations
@@ -29,17 +29,17 @@ _AGGREGATED: Final = ("group", "having", "qualify", "limit", "offset")
 
 @dataclass(frozen=True, slots=True)
 class Condition:
-    """What holds for every row of a table that counts."""
+    """A condition that holds for every row of a table that contributes to the result."""
 
     sql: str
     reads: tuple[Scan, ...] = ()
-    """Other tables that it reads."""
+    """The other tables that the condition reads."""
     span: tuple[int, int] | None = None
-    """Where it stands in the query, which need not check it again; None: it stays."""
+    """The span of SQL text to remove from the coordinator's query, or None if it must remain."""
 
 
 class Conditions:
-    """Reads one statement; `everywhere` are the ids of the nodes of tables that all have."""
+    """Finds the conditions to push down. `everywhere` has the node IDs of tables on all executors."""
 
     def __init__(
         self,
@@ -52,7 +52,7 @@ class Conditions:
         self._everywhere = everywhere
 
     def of(self, scan: Scan) -> list[Condition]:
-        """Conditions on the rows of `scan`, for its own columns under its name in the query."""
+        """Return the conditions on `scan`, which refer to the table by its name in the query."""
         return [*self._own(scan), *self._joined(scan, frozenset([id(scan.reference.node)]))]
 
     def _own(self, scan: Scan) -> Iterator[Condition]:
@@ -63,7 +63,7 @@ class Conditions:
                 yield Condition(self._text.cut(*span), span=None if stays else span)
 
     def _joined(self, scan: Scan, seen: frozenset[int]) -> Iterator[Condition]:
-        """That a row has a partner in a table of which only some rows count."""
+        """Yield semi-join conditions that require a row to have a match in a filtered table."""
         select = own_select(scan.reference.node)
         if select is None or len(seen) > _MAX_DEPTH:
             return
@@ -86,7 +86,7 @@ class Conditions:
                     yield condition
 
     def _equal_columns(self, select: exp.Select) -> Iterator[tuple[exp.Column, exp.Column]]:
-        """Columns that are equal in every row of `select`."""
+        """Yield the pairs of columns that are equal in every row of `select`."""
         where = select.args.get("where")
         conditions = [
             condition.expression for condition in self._names.bindings.scopes[id(select)].certain
@@ -117,7 +117,7 @@ class Conditions:
 
 
 def is_for_existence(scan: Scan, names: Names) -> bool:
-    """Whether it makes no difference how often a row is there."""
+    """Return whether duplicate rows of `scan` have no effect on the result."""
     table = scan.reference.node
     select = own_select(table)
     if select is None or select.args.get("sample"):
@@ -140,15 +140,14 @@ def is_for_existence(scan: Scan, names: Names) -> bool:
 
 
 def may_be_distinct(types: Iterator[str]) -> bool:
-    """Whether equal values of these types are the same ones."""
+    """Return whether equal values of these types are identical, so that DISTINCT loses nothing."""
     return not any(
         kind in _INEXACT or "[" in kind or ("(" in kind and "DECIMAL" not in kind) for kind in types
     )
 
 
 def _outer(select: exp.Select) -> Iterator[exp.Select]:
-    """The SELECTs that `select` is in, as long as a row of them that does not count needs no
-    right value from it."""
+    """Yield the enclosing SELECTs for whose discarded rows the value of `select` is irrelevant."""
     node: exp.Expr = select
     while node.parent is not None:
         parent = node.parent

@@ -1,4 +1,4 @@
-"""The columns of a SELECT's result: their names, and what they are made of."""
+"""Names and rewrites the select list of a SELECT that is computed in parts."""
 
 from __future__ import annotations
 
@@ -31,23 +31,23 @@ _COLUMN: Final = "accel_c"
 
 
 def is_star(item: exp.Expr) -> bool:
-    """Whether it is a plain `*`."""
+    """Return whether `item` is an unqualified `*`."""
     return type(item) is exp.Star
 
 
 def star_names(block: Block) -> list[str]:
-    """The columns that `*` stands for, in quotes."""
+    """Return the quoted names of the columns that `*` expands to."""
     stars = [item for item in block.select.expressions if is_star(item)]
     if len(block.scope.sources) != 1 or any(any(star.args.values()) for star in stars):
-        raise NotMergeable("it has a * over several tables")
+        raise NotMergeable("* covers several tables or has modifiers")
     return [quoted(column.name) for column in block.spread.route.columns]
 
 
 def item_name(item: exp.Expr, block: Block, text: SplicedText) -> str:
-    """The name of a column of the result, in quotes.
+    """Return the quoted name of a result column.
 
     Raises:
-        NotMergeable: only the engine knows it.
+        NotMergeable: If only DuckDB can determine the name.
     """
     if isinstance(item, exp.Alias):
         return quoted(item.alias)
@@ -62,16 +62,17 @@ def item_name(item: exp.Expr, block: Block, text: SplicedText) -> str:
         return given.removeprefix(" AS ")
     name = derived_name(text.cut(*span))
     if name is None:
-        raise NotMergeable("a column of it has a name that only DuckDB knows; name it with AS")
+        raise NotMergeable("the name of a result column is unknown (add an alias with AS)")
     return quoted(name)
 
 
 def check_order(block: Block, names: Sequence[str]) -> None:
-    """ORDER BY must not go by a name that several columns of the result have, which are `names`,
-    in quotes: all of them are aliases where the parts are put together, and were not before.
+    """Check that ORDER BY uses no name that occurs more than once in the quoted column `names`.
+
+    The merging query gives every column an alias, which would change how such a name resolves.
 
     Raises:
-        NotMergeable: it does.
+        NotMergeable: If ORDER BY uses such a name.
     """
     order, items = block.select.args.get("order"), block.select.expressions
     for by in (ordered.this for ordered in order.expressions) if order is not None else ():
@@ -85,11 +86,11 @@ def check_order(block: Block, names: Sequence[str]) -> None:
             same_column(item, same[0], block.scope) for item in same
         )
         if not same or not is_one:
-            raise NotMergeable("it is ordered by a name that several of its columns have")
+            raise NotMergeable("ORDER BY uses a name that several result columns share")
 
 
 def _given_name(end: int, text: SplicedText) -> str:
-    """What puts a name behind the item that ends there."""
+    """Return the alias that an edit appends to the item ending at `end`, or ''."""
     return next(
         (e.replacement for e in text.edits
          if e.start == e.end == end and e.replacement.startswith(" AS ")), ""
@@ -97,7 +98,7 @@ def _given_name(end: int, text: SplicedText) -> str:
 
 
 class SourceWriter:
-    """Puts columns of parts in place of the columns that a SELECT takes from its FROM."""
+    """Replaces a SELECT's references to its FROM clause with the columns that the parts return."""
 
     def __init__(self, block: Block, text: SplicedText, names: Names) -> None:
         self._block = block
@@ -105,13 +106,14 @@ class SourceWriter:
         self._names = names
         self._known: dict[Key, str] = {}
         self.columns: list[tuple[str, tuple[int, int]]] = []
-        """Of a part: name, and where its expression is."""
+        """The columns of a part, each with its name and the span of its expression."""
         self.edits: list[Edit] = []
 
     def write(self) -> None:
-        """
+        """Collect the columns of the parts and the edits to the SELECT.
+
         Raises:
-            NotMergeable: a column or a name cannot be kept as it is.
+            NotMergeable: If a column or its name cannot be preserved.
         """
         items = self._block.select.expressions
         check_order(self._block, [self._write_item(item) for item in items])
@@ -119,11 +121,11 @@ class SourceWriter:
             self._replace(clause, is_item=isinstance(clause, exp.Group | exp.Distinct))
         fields = [key for key in self._known if "\0" in key[1]]
         if any((source, name.partition("\0")[0]) in self._known for source, name in fields):
-            raise NotMergeable("it uses a struct and a field of it")
+            raise NotMergeable("the query uses both a struct and one of its fields")
 
     @property
     def width(self) -> int:
-        """Bytes that the spread table's columns in a row have at least."""
+        """The minimum size in bytes of the spread table's columns in one row."""
         spread = self._block.spread
         name = folded(spread.reference.node.alias_or_name)
         names = {column for source, column in self._known if source == name}
@@ -131,7 +133,7 @@ class SourceWriter:
         return sum(least_width(column.type) for column in used)
 
     def _clauses(self) -> Iterator[exp.Expr]:
-        """What stands behind WHERE, and DISTINCT ON."""
+        """Yield DISTINCT ON and the clauses that follow WHERE."""
         select, before = self._block.select, source_parts(self._block.select)
         for name, value in select.args.items():
             if name in {"expressions", "joins"}:
@@ -141,7 +143,7 @@ class SourceWriter:
                     yield clause
 
     def _write_item(self, item: exp.Expr) -> str:
-        """The item's name, in quotes."""
+        """Rewrite a select-list item and return its quoted name."""
         count = len(self.edits)
         name = item_name(item, self._block, self._text)
         self._replace(item, is_item=True)
@@ -165,22 +167,25 @@ class SourceWriter:
                 raise NotMergeable(UNNAMED_FIELD)
             if isinstance(node, exp.Query):
                 if not self._names.is_closed(node):
-                    raise NotMergeable("a subquery uses columns of its rows")
+                    raise NotMergeable("the query has a correlated subquery")
             elif isinstance(node, exp.Star) and not isinstance(node.parent, exp.Count):
-                raise NotMergeable("it has a *")
+                raise NotMergeable("the query uses *")
             elif isinstance(node, exp.Dot) and isinstance(node.expression, exp.Func):
-                raise NotMergeable("it calls a function behind a dot")  # of columns without a node
+                # its column has no node to replace
+                raise NotMergeable("it calls a function behind a dot")
             elif isinstance(node, exp.Column):
                 key = scope.resolve(node)
                 is_alias = not node.table and folded(node.name) in scope.aliases
                 if key is None and not is_alias:
-                    raise NotMergeable(f"{node.name} is not a column of its tables")
+                    raise NotMergeable(f"{node.name} is not a column of the query's tables")
                 if key is not None and is_alias and not is_item and not scope.is_own_alias(node):
-                    raise NotMergeable(f"{node.name} is a column and another one's alias")
+                    raise NotMergeable(
+                        f"{node.name} is both a column and the alias of another expression"
+                    )
                 if key is not None:
-                    self._put(node, key)
+                    self._replace_column(node, key)
 
-    def _put(self, node: exp.Column, key: Key) -> None:
+    def _replace_column(self, node: exp.Column, key: Key) -> None:
         span = span_of(node, self._text)
         if key not in self._known:
             # The executor removes the prefix from error messages, which then name the column.
@@ -190,7 +195,7 @@ class SourceWriter:
 
 
 def _nodes_outside(root: exp.Expr) -> Iterator[exp.Expr]:
-    """As `own_nodes`, and subqueries themselves."""
+    """Yield the nodes of `own_nodes` and the root node of each subquery."""
     for node in own_nodes(root):
         yield node
         yield from (child for child in node.iter_expressions() if isinstance(child, exp.Query))

@@ -1,4 +1,4 @@
-"""LIMIT without ORDER BY: any rows are a correct result, so not all parts are needed."""
+"""Handles LIMIT without ORDER BY, where any rows are correct and not all parts are needed."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ def may_skip_parts(draft: QueryDraft) -> bool:
 
 
 def is_projection(select: exp.Select, text: SplicedText) -> bool:
-    """Return whether `select` makes one result row of each row that its FROM and WHERE give."""
+    """Return whether `select` produces one result row for each row of its FROM and WHERE."""
     if not has_only(select, "expressions", "from_", "joins", "where", *_TAIL):
         return False
     return all(_is_per_row(node, text) for item in select.expressions for node in item.walk())
@@ -68,7 +68,7 @@ def _reader_of(node: exp.Expr, text: SplicedText) -> exp.Expr | None:
 
 
 def _is_per_row(node: exp.Expr, text: SplicedText) -> bool:
-    # A subquery may aggregate the rows of the query around it.
+    # A subquery may aggregate the rows of the enclosing query.
     if isinstance(node, exp.Query | exp.Window | exp.Unnest | exp.Explode) or is_aggregate(node):
         return False
     if isinstance(node, exp.Anonymous):

@@ -1,5 +1,4 @@
-"""A block's SQL in two steps: what each executor computes of its own rows, and what the coordinator
-makes of all the parts."""
+"""Generates a block's SQL in two phases: the part for each executor and the coordinator's merge."""
 
 from __future__ import annotations
 
@@ -24,9 +23,9 @@ from accel_dask.query_planner.distribute.aggregates import (
     is_aggregate,
 )
 from accel_dask.query_planner.distribute.blocks import (
+    AggregateCall,
     Block,
     BlockKind,
-    Call,
     NotMergeable,
     group_elements,
     group_key,
@@ -51,62 +50,66 @@ _KEY, _PARTIAL, _ITEM, _ORDER = "accel_k", "accel_p", "accel_c", "accel_o"
 
 @dataclass(frozen=True, slots=True)
 class PartColumn:
-    """A column of a part."""
+    """An output column of a part."""
 
     name: str
     template: str
-    """What a part computes, with names in braces for what it takes of the statement's text."""
+    """The expression that a part computes. Names in braces stand for spans of the SQL text."""
     spans: tuple[tuple[str, tuple[int, int]], ...] = ()
-    """Where the text for each name lies."""
+    """The span of SQL text for each name in `template`."""
     state: str = ""
-    """What makes a value of it of what arrives, with `{}` for it; empty: it is that."""
+    """The expression that converts the received value `{}`. It is empty if none is needed."""
 
     @classmethod
     def of(cls, name: str, span: tuple[int, int]) -> PartColumn:
-        """A column with the text's own expression."""
+        """Return a column whose expression is a span of the SQL text."""
         return cls(name, "{own}", (("own", span),))
 
     def text(self, spliced: SplicedText) -> str:
-        """Its expression and name in a part."""
+        """Return the column as a select-list item of a part."""
         cut = {name: spliced.cut(*span) for name, span in self.spans}
         return f"{self.template.format(**cut)} AS {self.name}"
 
 
 @dataclass(slots=True)
 class Merge:
-    """A block, ready to be written."""
+    """A block with everything needed to generate its SQL."""
 
     block: Block
     why: str = ""
-    """Why its parts are not partial results, if they could be thought to be."""
+    """The reason why the parts cannot return partial aggregates, if one applies."""
     is_distinct: bool = False
-    """Whether it makes no difference how often a row of a part is there."""
+    """Whether duplicate rows in a part have no effect on the result."""
     enough_rows: int | None = None
-    """How many arbitrary rows of its parts are sufficient. None: all parts are needed."""
+    """The number of arbitrary rows that suffice, or None if all parts are needed."""
     width: int = 0
-    """Bytes that a row of the spread table's columns has at least, for a block of rows."""
+    """The minimum size in bytes of the spread table's columns in one row of a part."""
     columns: list[PartColumn] = field(default_factory=list)
     items: list[tuple[str, str]] = field(default_factory=list)
-    """Of the result of rows: text over the parts' columns, and name in quotes."""
+    """For an ungrouped result, each item's expression over the parts' columns and its quoted name.
+    """
     names: list[str] = field(default_factory=list)
-    """Of a grouped result's items, in quotes."""
+    """For a grouped result, the quoted names of the items."""
     ties: list[int] = field(default_factory=list)
-    """Positions that a grouped result is ordered by in the end."""
+    """For a grouped result, the positions that are appended to ORDER BY to break ties."""
     edits: list[Edit] = field(default_factory=list)
-    """Of the clauses behind WHERE: keys, aggregates and columns as the parts have them."""
+    """The edits that replace keys, aggregates and columns with the columns of the parts."""
     first: FirstRows | None = None
-    """Of the result of rows: by what its first ones are chosen."""
+    """For an ungrouped result, the filter that preselects the top rows."""
     order: list[tuple[str, str, str]] = field(default_factory=list)
-    """Of the result of rows: what a part, and what the result is ordered by, and how."""
+    """For an ungrouped result, each sort key in a part, the same key in the merge, and its
+    direction.
+    """
 
 
 def prepare(block: Block, text: SplicedText, names: Names) -> Merge:
-    """
+    """Prepare the SQL of the parts and the merge for `block`.
+
     Raises:
-        NotMergeable: a name or an expression of it cannot be kept as it is.
+        NotMergeable: If a name or expression cannot be preserved.
     """
     if "accel_" in text.text.lower():
-        raise NotMergeable("it has a name that is needed here")
+        raise NotMergeable("the query contains the reserved prefix accel_")
     writer = _Writer(block, text, names)
     write = {
         BlockKind.ROWS: writer.rows,
@@ -122,7 +125,7 @@ def prepare(block: Block, text: SplicedText, names: Names) -> Merge:
 def part_sql(
     merge: Merge, text: SplicedText, shards: Sequence[ShardId], columns: UsedColumns
 ) -> str:
-    """What one executor computes of some of the spread table's shards."""
+    """Return the SQL that one executor runs on `shards` of the spread table."""
     block, select = merge.block, merge.block.select
     reads = [(block.spread, shards), *((scan, shard_ids(scan)) for scan in block.others)]
     edits = [
@@ -157,7 +160,10 @@ def part_sql(
 
 
 def merge_edits(merge: Merge, text: SplicedText, own: str, input_name: str) -> list[Edit]:
-    """The block over its parts: `own`, the coordinator's, which may be empty, and the input."""
+    """Return the edits that make the block read its parts.
+
+    These are the input `input_name` and the coordinator's own part `own`, which may be empty.
+    """
     block, select = merge.block, merge.block.select
     arrived = ", ".join(
         f"{column.state.format(column.name)} AS {column.name}" if column.state else column.name
@@ -188,7 +194,7 @@ def merge_edits(merge: Merge, text: SplicedText, own: str, input_name: str) -> l
 
 
 def _source_edits(block: Block, text: SplicedText, source: str) -> list[Edit]:
-    """FROM and WHERE give what the parts gave."""
+    """Return the edits that replace FROM and WHERE with the rows of the parts."""
     start, end = _from_span(block.select, text)
     edits = [Edit(start=start, end=end, replacement=f"FROM {source}")]
     if (where := block.select.args.get("where")) is not None:
@@ -220,12 +226,12 @@ def _grouped_clauses(merge: Merge, spliced: SplicedText, source: str) -> list[st
 
 
 def block_span(block: Block, text: SplicedText) -> tuple[int, int]:
-    """Start and end of the whole SELECT, without its WITH."""
+    """Return the start and end of the SELECT, excluding its WITH clause."""
     return _span_of(block.select, text, frozenset())
 
 
 def _body_span(block: Block, text: SplicedText) -> tuple[int, int]:
-    """As `block_span`, without ORDER BY, LIMIT and OFFSET, which come last."""
+    """Return the span of `block_span` without the trailing ORDER BY, LIMIT and OFFSET."""
     return _span_of(block.select, text, frozenset(["order", "limit", "offset"]))
 
 
@@ -243,7 +249,7 @@ def _span_of(select: exp.Select, text: SplicedText, without: frozenset[str]) -> 
 
 
 class _Writer:
-    """Says how the parts and the whole of one block are written."""
+    """Builds the `Merge` for one block."""
 
     def __init__(self, block: Block, text: SplicedText, names: Names) -> None:
         self._block = block
@@ -255,7 +261,7 @@ class _Writer:
         items = self._block.select.expressions
         if is_star(items[0]) and len(items) == 1:
             table = self._block.spread.reference.node
-            # EXISTS (SELECT * ...) asks for no column.
+            # EXISTS (SELECT * ...) reads no columns.
             is_whole = id(table) in self._names.bindings.whole
             for number, name in enumerate(star_names(self._block) if is_whole else ["1"]):
                 merge.columns.append(
@@ -265,7 +271,7 @@ class _Writer:
         else:
             for number, item in enumerate(items):
                 if isinstance(item, exp.Star) or item.find(exp.Star):
-                    raise NotMergeable("it has a * beside other columns")
+                    raise NotMergeable("* is combined with other columns")
                 column = f"{_ITEM}{number}"
                 merge.columns.append(PartColumn.of(column, span_of(bare(item), self._text)))
                 merge.items.append((column, item_name(item, self._block, self._text)))
@@ -282,7 +288,7 @@ class _Writer:
             if is_star(item):
                 names += star_names(self._block)
             elif isinstance(item, exp.Column) and isinstance(item.this, exp.Star):
-                raise NotMergeable("it has a * of one of its tables")
+                raise NotMergeable("the query uses a qualified *")
             else:
                 names.append(item_name(item, self._block, self._text))
         merge.columns += [PartColumn(f"{_ITEM}{n}", "") for n in range(len(names))]
@@ -294,33 +300,32 @@ class _Writer:
         return merge
 
     def _break_ties(self, merge: Merge) -> None:
-        """Let rows that tie come in the same order from every part."""
+        """Add sort keys so that every part orders tied rows in the same way."""
         places = map(str, more_places(self._block.select, self._names))
         merge.order += [(place, place, "") for place in places]
 
     def _selected(self, by: exp.Expr, count: int) -> str:
-        """What it is ordered by, if that is one of the result's `count` columns, or all of them;
-        empty: it is an expression.
+        """Return `by` as a position among `count` result columns, as ALL, or '' for an expression.
 
         Raises:
-            NotMergeable: the engine refuses it.
+            NotMergeable: If DuckDB would reject the sort key.
         """
         if is_by_all(by):
             return "ALL"
         places = ordered_by(by, self._names.columns_of(self._block.select).order_names)
         if isinstance(by, exp.Literal) and not places:
-            raise NotMergeable("it is ordered by a constant")
+            raise NotMergeable("the query is ordered by a constant")
         if places and not 1 <= places[0] <= count:
-            raise NotMergeable("it is ordered by a column that it does not have")
+            raise NotMergeable("an ORDER BY position is not in the select list")
         return str(places[0]) if places else ""
 
     def _place_of(self, by: exp.Expr) -> str:
-        """The position of an expression that it is ordered by."""
+        """Return the select-list position of the sort expression `by`."""
         items = self._block.select.expressions
         for place, item in enumerate(items, 1):
             if not any(map(is_star, items)) and same_column(bare(item), by, self._block.scope):
                 return str(place)
-        raise NotMergeable("it is ordered by what it does not select")
+        raise NotMergeable("an ORDER BY expression is not in the select list")
 
     def source(self) -> Merge:
         merge = Merge(self._block)
@@ -334,19 +339,19 @@ class _Writer:
         return merge
 
     def _row_order(self, merge: Merge, by: exp.Expr) -> tuple[str, str]:
-        """By what a part and the whole are ordered."""
+        """Return the sort key for the parts and the sort key for the merge."""
         if place := self._selected(by, len(merge.items)):
             return place, place
         if by.find(exp.Query, exp.Star):
-            raise NotMergeable("it is ordered by a subquery or a *")
+            raise NotMergeable("ORDER BY contains a subquery or *")
         for node in own_nodes(by):
             is_alias = isinstance(node, exp.Column) and folded(node.name) in self._aliases()
             if is_alias or (
                 isinstance(node, exp.Column) and self._block.scope.resolve(node) is None
             ):
-                raise NotMergeable("it is ordered by an expression over its own columns")
+                raise NotMergeable("an ORDER BY expression refers to select-list aliases")
         if self._block.select.args.get("distinct") is not None:
-            raise NotMergeable("it is ordered by what it does not select")
+            raise NotMergeable("an ORDER BY expression is not in the select list")
         name = f"{_ORDER}{len(merge.columns)}"
         merge.columns.append(PartColumn.of(name, span_of(by, self._text)))
         return str(len(merge.columns)), name
@@ -357,13 +362,15 @@ class _Writer:
         group = block.select.args.get("group")
         for part in (*block.select.expressions, *([group] if group is not None else [])):
             if part.find(exp.Query):
-                raise NotMergeable("it has a subquery beside its aggregates")
+                raise NotMergeable(
+                    "the select list or GROUP BY of an aggregation contains a subquery"
+                )
         for number, key in enumerate(block.keys):
             merge.columns.append(PartColumn.of(f"{_KEY}{number}", span_of(key, self._text)))
         for number in range(len(block.calls)):
             self._add_call(merge, number)
         if not merge.columns:
-            raise NotMergeable("it has neither groups nor aggregates")
+            raise NotMergeable("the query has neither grouping keys nor aggregates")
         merge.ties = more_places(block.select, self._names)
         for item in block.select.expressions:
             merge.names.append(item_name(item, block, self._text))
@@ -383,32 +390,32 @@ class _Writer:
         call = self._block.calls[number]
         start, end = span_of(call.node, self._text)
         if call.node.find(exp.Query):
-            raise NotMergeable("it has a subquery in an aggregate")
-        if call.how is None:
+            raise NotMergeable("an aggregate contains a subquery")
+        if call.phases is None:
             inside = self._text.span(function_of(call.node).this.expressions[0])
             if inside is None or not start < inside[0] <= inside[1] < end:
-                raise NotMergeable("it is written in an unusual way")
+                raise NotMergeable("the query uses syntax that cannot be rewritten")
             edit = Edit(start=inside[0], end=inside[1], replacement=f"{_KEY}{call.argument}")
             merge.edits.append(edit)
             return
         names = []
-        for place, template in enumerate(call.how.parts):
-            name = f"{_PARTIAL}{number}" + f"_{place}" * (len(call.how.parts) > 1)
+        for place, template in enumerate(call.phases.parts):
+            name = f"{_PARTIAL}{number}" + f"_{place}" * (len(call.phases.parts) > 1)
             names.append(name)
             merge.columns.append(self._part_column(name, template, call))
-        merge.edits.append(Edit(start=start, end=end, replacement=call.how.final.format(*names)))
+        merge.edits.append(Edit(start=start, end=end, replacement=call.phases.final.format(*names)))
 
-    def _part_column(self, name: str, template: str, call: Call) -> PartColumn:
-        """What a part computes for an aggregate."""
-        assert call.how is not None
+    def _part_column(self, name: str, template: str, call: AggregateCall) -> PartColumn:
+        """Return the column that a part computes for an aggregate."""
+        assert call.phases is not None
         condition = call.node.expression.this if isinstance(call.node, exp.Filter) else None
         template = template.replace("{and}", "" if condition is None else " AND ({filter})")
         words = dict.fromkeys(_BRACED.findall(template))
         spans = tuple((f"of_{word}", self._piece(call.node, word)) for word in words)
-        return PartColumn(name, _BRACED.sub(r"{of_\1}", template), spans, call.how.state)
+        return PartColumn(name, _BRACED.sub(r"{of_\1}", template), spans, call.phases.state)
 
     def _piece(self, call: exp.Expr, word: str) -> tuple[int, int]:
-        """Where the piece of an aggregate's text is that `Aggregate.parts` calls so."""
+        """Return the span of SQL text that the placeholder `word` of `Aggregate.parts` stands for."""
         start, end = span_of(call, self._text)
         if word == "call":
             return start, end
@@ -419,7 +426,7 @@ class _Writer:
         return span_of(arguments_of(function_of(call))[int(word)], self._text)
 
     def _replace_groups(self, merge: Merge, group: exp.Expr) -> None:
-        """Several groupings, as the user wrote them, of the parts' keys."""
+        """Rewrite the grouping sets to refer to the key columns of the parts."""
         for element in group_elements(group):
             key = group_key(self._block, element)
             place = next(
@@ -431,7 +438,7 @@ class _Writer:
             merge.edits.append(Edit(start=start, end=end, replacement=f"{_KEY}{place}"))
 
     def _replace(self, merge: Merge, root: exp.Expr, aliases: frozenset[str]) -> None:
-        """Put the parts' columns in place of the keys in an expression over groups."""
+        """Replace the grouping keys in an expression with the key columns of the parts."""
         block = self._block
         shown = block.keys[: len(block.keys) - block.hidden]
         pending = [(root, False)]
@@ -442,7 +449,7 @@ class _Writer:
                 continue
             if isinstance(node, exp.Query):
                 if not self._names.is_closed(node):
-                    raise NotMergeable("a subquery uses columns of its groups")
+                    raise NotMergeable("a subquery refers to the grouping columns")
                 continue
             is_alias = (
                 isinstance(node, exp.Column) and not node.table and folded(node.name) in aliases
@@ -452,7 +459,9 @@ class _Writer:
             )
             if is_alias and not block.scope.is_own_alias(node):
                 if place is not None or block.scope.resolve(node) is not None:
-                    raise NotMergeable(f"{node.name} is a column and another one's alias")
+                    raise NotMergeable(
+                        f"{node.name} is both a column and the alias of another expression"
+                    )
                 continue
             if place is not None:
                 start, end = span_of(node, self._text)
@@ -461,14 +470,14 @@ class _Writer:
                 )
                 continue
             if isinstance(node, exp.Column):
-                raise NotMergeable(f"{node.name} is not one of its groups")
+                raise NotMergeable(f"{node.name} is not a grouping key")
             pending += below(node, is_windowed)
 
     def _field_name(self, argument: exp.Expr) -> str:
         """Return the explicit name for a `struct_pack` argument that is evaluated per group.
 
         Raises:
-            NotMergeable: it is not a plain column. DuckDB names only that as it is written.
+            NotMergeable: If the argument is not a plain column, so that its name is unknown.
         """
         scope = self._block.scope
         if scope.column(argument) is None or folded(argument.name) in scope.aliases:
@@ -479,7 +488,7 @@ class _Writer:
         return self._block.scope.aliases
 
     def _ordered(self) -> Iterator[tuple[exp.Expr, str]]:
-        """The elements of ORDER BY, each with the words behind it."""
+        """Yield each element of ORDER BY with its direction, such as ` DESC`."""
         order = self._block.select.args.get("order")
         if order is None:
             return
@@ -490,7 +499,7 @@ class _Writer:
             return
         found = directions(order, self._text)
         if found is None:
-            raise NotMergeable("its ORDER BY is written in an unusual way")
+            raise NotMergeable("the ORDER BY clause uses syntax that cannot be rewritten")
         yield from zip(order.expressions, found, strict=True)
 
 

@@ -1,7 +1,7 @@
-"""Conditions that certainly hold for every row of a table that a query uses, as text.
+"""Finds the conditions that hold for every row of a table that a query uses.
 
-Only those count that are over columns of this table alone and constants. What is found here may
-only leave out rows that the query would drop itself.
+Only conditions on the table's own columns and constants qualify. They must never remove a row that
+the query would retain.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ _TIME_TYPES: Final = frozenset([exp.DType.DATE, exp.DType.TIMESTAMP, exp.DType.T
 
 
 def row_filters(scan: Scan, bindings: Bindings) -> list[exp.Expr]:
-    """Conjuncts that name columns as the query does; `bindings` are the query's."""
+    """Return the conjuncts of the query that can be applied to `scan` without being rewritten."""
     table = scan.reference.node
     alias = table.args.get("alias")
     if alias is not None and alias.args.get("columns"):
@@ -55,24 +55,24 @@ def row_filters(scan: Scan, bindings: Bindings) -> list[exp.Expr]:
         source = condition.resolver.source_of(table)
         if source is not None:
             reader = _Reader(partial(condition.resolver.type_in, source))
-            if reader.is_certain(condition.expression):
+            if reader.can_push_down(condition.expression):
                 filters[id(condition.expression)] = condition.expression
     return list(filters.values())
 
 
 class _Reader:
-    """Reads conditions over one table."""
+    """Checks whether conditions refer to a single table."""
 
     def __init__(self, type_of: Callable[[exp.Expr], str]) -> None:
-        """`type_of` says the type of a column of this table, and is empty for all else."""
+        """Create a reader. `type_of` returns the type of a column of the table, or '' otherwise."""
         self._type = type_of
 
-    def is_certain(self, node: exp.Expr) -> bool:
-        """Whether `node` is over this table alone, and cannot fail where it did not before."""
+    def can_push_down(self, node: exp.Expr) -> bool:
+        """Return whether `node` refers only to this table and cannot fail when it is pushed down."""
         if isinstance(node, exp.And | exp.Or):
-            return self.is_certain(node.this) and self.is_certain(node.expression)
+            return self.can_push_down(node.this) and self.can_push_down(node.expression)
         if isinstance(node, exp.Paren | exp.Not):
-            return self.is_certain(node.this)
+            return self.can_push_down(node.this)
         if isinstance(node, exp.Is):
             return bool(self._type(node.this)) and isinstance(node.expression, exp.Null)
         if isinstance(node, _COMPARISONS):
@@ -111,7 +111,7 @@ def _class_of(kind: str) -> str:
 
 
 def _constant_class(node: exp.Expr) -> str:
-    """Empty: no constant that is understood here."""
+    """Return the type class of a constant, or '' if `node` is not a recognized constant."""
     if not all(isinstance(part, _CONSTANT_PARTS) for part in node.walk()):
         return ""
     while isinstance(node, exp.Paren | exp.Neg | exp.Add | exp.Sub):

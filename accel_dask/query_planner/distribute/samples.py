@@ -1,8 +1,8 @@
-"""A sample of a table that is spread is drawn where the rows are, so that few of them are moved.
+"""Samples a spread table on its executors, so that few rows are transferred.
 
-For a percentage each executor keeps each row with that chance. For a number of rows each row draws
-a random key, and the lowest keys of all win: every row has the same chance, however unequal the
-executors' shares are.
+For a percentage, each executor retains each row with that probability. For a row count, each row
+gets a random key and the lowest keys overall are selected. Every row therefore has the same
+probability, however unevenly the rows are distributed.
 """
 
 from __future__ import annotations
@@ -19,24 +19,25 @@ from accel_dask.query_planner.plan import Edit, Scan
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Sample:
-    """A sample of one table alone."""
+    """A sample of a single table."""
 
     removal: Edit
-    """Takes its clause out of the query."""
+    """The edit that removes the sample clause from the query."""
     key: str
-    """A name that no column and no other sample has: equal parts would share their rows."""
+    """A name that no column or other sample has. Identical parts would otherwise share their rows.
+    """
     size: str
-    """The number, as it is written."""
+    """The sample size as written in the query."""
     is_percent: bool
 
     def of_part(self, rows: str) -> str:
-        """The candidates among the rows of the query `rows`."""
+        """Return SQL that selects a part's candidate rows from the query `rows`."""
         if self.is_percent:
             return f"FROM ({rows}) AS {self.key} USING SAMPLE {self.size} PERCENT (bernoulli)"
         return f"FROM ({rows}) SELECT *, random() AS {self.key} {self._lowest}"
 
     def of_all(self, parts: list[str]) -> str:
-        """The sample, of queries for all candidates."""
+        """Return SQL that selects the final sample from the candidates of all `parts`."""
         rows = " UNION ALL ".join(f"({part})" for part in parts)
         if self.is_percent:
             return rows
@@ -48,7 +49,7 @@ class Sample:
 
 
 def sample_of(scan: Scan, text: SplicedText) -> Sample | None:
-    """None: it has none, or one that only the coordinator can draw."""
+    """Return the sample of `scan`, or None if it has none or only the coordinator can draw it."""
     clause = _clause_of(scan.reference.node)
     span = text.span(clause) if clause is not None else None
     if clause is None or span is None:

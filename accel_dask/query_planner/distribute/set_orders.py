@@ -1,7 +1,7 @@
-"""ORDER BY behind a UNION, INTERSECT or EXCEPT whose SELECTs are put together from parts.
+"""Rewrites the ORDER BY of a set operation whose branches are computed in parts.
 
-DuckDB finds an expression there among the items of each SELECT. Where these were replaced, only
-their names are left, so that the expression becomes the item's position.
+DuckDB matches an ORDER BY expression against the select list of each branch. A rewritten branch
+retains only the column names, so the expression is replaced with its position.
 """
 
 from __future__ import annotations
@@ -20,11 +20,13 @@ from accel_dask.query_planner.plan import Edit
 def order_edits(
     tree: exp.Expr, text: SplicedText, names: Names, replaced: frozenset[int]
 ) -> Iterator[Edit]:
-    """Positions for what set operations are ordered by; `replaced` are the ids of the SELECTs whose
-    items are no longer what they were."""
+    """Yield edits that replace the sort expressions of set operations with positions.
+
+    `replaced` has the node IDs of the SELECTs whose select lists were rewritten.
+    """
     words = text.text.lower()
     if not any(word in words for word in ("union", "intersect", "except")):
-        return  # walking the tree takes its time
+        return  # avoid the cost of walking the tree
     for operation in tree.find_all(exp.SetOperation):
         order, selects = operation.args.get("order"), list(_selects(operation))
         if order is None or not any(id(select) in replaced for select in selects):
@@ -38,7 +40,7 @@ def order_edits(
 
 
 def _selects(node: exp.Expr) -> Iterator[exp.Select]:
-    """SELECTs that a set operation is made of, from left to right."""
+    """Yield the SELECTs of a set operation from left to right."""
     if isinstance(node, exp.SetOperation):
         yield from _selects(node.this)
         yield from _selects(node.expression)
@@ -49,7 +51,7 @@ def _selects(node: exp.Expr) -> Iterator[exp.Select]:
 
 
 def _place_of(by: exp.Expr, selects: list[exp.Select], names: Names) -> int | None:
-    """The position of what is ordered by, from 1; None: it says it itself, or nothing does."""
+    """Return the 1-based position of `by`, or None if it needs no rewrite or matches no item."""
     if ordered_by(by, [folded(item.alias_or_name) for one in selects for item in one.expressions]):
         return None
     for select in selects:
@@ -62,7 +64,7 @@ def _place_of(by: exp.Expr, selects: list[exp.Select], names: Names) -> int | No
 
 
 def _items(select: exp.Select, scope: Scope) -> Iterator[exp.Expr | Key | None]:
-    """What the items are, with the columns of a plain `*`; up to one whose columns are unknown."""
+    """Yield the resolved select-list items with `*` expanded, stopping at unknown columns."""
     for item in select.expressions:
         if type(item) is exp.Star and not any(item.args.values()):
             for source in scope.sources:
@@ -76,7 +78,7 @@ def _items(select: exp.Select, scope: Scope) -> Iterator[exp.Expr | Key | None]:
 
 
 def _resolved(node: exp.Expr, scope: Scope) -> exp.Expr | Key | None:
-    """A column's key, or an expression whose columns are named by their keys."""
+    """Return the key of a column, or an expression with all of its columns fully qualified."""
     if isinstance(node, exp.Column):
         return scope.resolve(node)
 

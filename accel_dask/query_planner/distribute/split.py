@@ -1,4 +1,4 @@
-"""Pass 9: the physical SQL of each fragment."""
+"""Pass 9: generates the physical SQL of each fragment."""
 
 from __future__ import annotations
 
@@ -23,11 +23,13 @@ from accel_dask.query_planner.series import guard_edits
 
 
 def split(draft: QueryDraft, context: PlanContext) -> QueryDraft:
-    """Splice the shards into the user's own text: nothing else of it changes, so that DuckDB
-    runs what the user wrote. Where no executor has everything, see `spread_fragment`.
+    """Replace the table names in the user's SQL text with their shards.
+
+    The rest of the text is preserved, so that DuckDB runs what the user wrote. If no single
+    executor has all shards, `spread_fragment` builds the fragment.
 
     Raises:
-        ScanLimit: more would be gathered than the limits allow.
+        ScanLimit: If the query would gather more data than the tenant's limits allow.
     """
     if draft.spread is not None:
         return spread_fragment(draft, context)

@@ -1,9 +1,9 @@
-"""The fragment of a query whose shards are on several executors.
+"""Builds the fragment for a query whose shards are on several executors.
 
-The coordinator runs the user's query. SELECTs that can be answered part by part (see `blocks`) are
-put in place of themselves over an input of their parts. Any other table is the union of the shards
-that the coordinator has and an input with the rows of the others, of which only the columns that
-the query names and the rows that its conditions may keep are moved.
+The coordinator runs the user's query. Each SELECT that can be computed in parts (see `blocks`) is
+rewritten to read an input that consists of those parts. Every other table becomes the union of the
+coordinator's shards and an input with the remaining rows. Only the columns that the query uses and
+the rows that may satisfy its conditions are transferred.
 """
 
 from __future__ import annotations
@@ -73,11 +73,11 @@ _MAX_OWN_PART_ROWS: Final = 20_000
 
 
 def spread_fragment(draft: QueryDraft, context: PlanContext) -> QueryDraft:
-    """The coordinator's fragment and what it fetches.
+    """Return the draft with the coordinator's fragment and its inputs.
 
     Raises:
-        ScanLimit: statistics say already that more rows would be gathered than allowed.
-        UnsupportedQuery: the answer depends on the order of rows.
+        ScanLimit: If the statistics show that the query would gather more data than allowed.
+        UnsupportedQuery: If the result depends on the order of the rows.
     """
     splitter = _Splitter(draft, context)
     splitter.split()
@@ -90,7 +90,7 @@ def spread_fragment(draft: QueryDraft, context: PlanContext) -> QueryDraft:
 
 @dataclass(frozen=True, slots=True)
 class _PartSql:
-    """A part before it is made an order."""
+    """A part whose parameters have not been numbered yet."""
 
     executors: tuple[ExecutorRoute, ...]
     sql: str
@@ -98,7 +98,7 @@ class _PartSql:
 
 
 class _Splitter:
-    """Collects the edits of the query's text and the inputs that they name."""
+    """Collects the edits to the SQL text and the inputs that the edited text reads."""
 
     def __init__(self, draft: QueryDraft, context: PlanContext) -> None:
         assert draft.parsed is not None
@@ -124,24 +124,24 @@ class _Splitter:
         edits.extend(kept_names(draft.parsed, edits[len(draft.parsed.edits) :]))
         self._columns = UsedColumns(self._names)
         self._merges: list[Merge] = []
-        self._why_not: dict[int, str] = {}
-        """By the table's node: why its SELECT is not answered part by part."""
+        self._gather_reasons: dict[int, str] = {}
+        """The reason why each table's SELECT is not computed in parts, by table node ID."""
         self._reads: _Reads = []
-        self._known: dict[tuple[_PartSql, ...], str] = {}
+        self._input_names: dict[tuple[_PartSql, ...], str] = {}
         self._gathered: dict[
             tuple[DatasetId, tuple[tuple[ShardId, ...], ...]], tuple[int, int]
         ] = {}
-        """Rows and bytes that are gathered for certain, of each dataset's shares."""
+        """The minimum rows and bytes that are gathered, by dataset and remote shards."""
         self.inputs: list[PartInput] = []
 
     def split(self) -> None:
-        """Find what can be answered part by part, then gather the other tables."""
+        """Find the SELECTs that can be computed in parts, then gather the remaining tables."""
         self._find_blocks()
         merged = set()
         for merge in self._merges:
             merged |= {id(scan) for scan in (merge.block.spread, *merge.block.others)}
         self._add_tables([scan for scan in self._all_scans if id(scan) not in merged])
-        # What is inside of another was found after it, and is written before it.
+        # Inner blocks are found after their enclosing blocks but must be rewritten first.
         for merge in reversed(self._merges):
             self._add_merge(merge)
         replaced = frozenset(id(merge.block.select) for merge in self._merges)
@@ -167,28 +167,30 @@ class _Splitter:
             node = pending.pop()
             if isinstance(node, exp.Join) and node.method.upper() == "POSITIONAL":
                 raise UnsupportedQuery(
-                    "POSITIONAL JOIN is not served over tables that are spread over several "
-                    "executors: their rows have no order"
+                    "POSITIONAL JOIN is not supported for tables that are spread over several "
+                    "executors, because their rows have no defined order. Join on a key "
+                    "instead."
                 )
             if isinstance(node, exp.Select) and self._has_spread(node, spread):
                 try:
                     merge = self._merge(reader, node)
                 except NotMergeable as reason:
-                    self._note_why_not(node, str(reason))
+                    self._record_reason(node, str(reason))
                 else:
                     self._merges.append(merge)
-                    pending += _left_over(merge.block)
+                    pending += _coordinator_clauses(merge.block)
                     continue
             pending += node.iter_expressions()
 
     def _merge(self, reader: BlockReader, select: exp.Select) -> Merge:
-        """The best way to answer `select` part by part.
+        """Return the cheapest way to compute `select` in parts.
 
         Raises:
-            NotMergeable: there is none; why its parts are not partial results.
+            NotMergeable: If there is none. The reason explains why partial results are not
+                possible.
         """
         if part := opaque_part(select):
-            raise NotMergeable(f"it has {part}")
+            raise NotMergeable(f"the query uses {part}")
         reasons: list[NotMergeable] = []
         for read in (reader.read_complete, reader.read, reader.read_source):
             try:
@@ -238,25 +240,25 @@ class _Splitter:
         sources += [join.this for join in select.args.get("joins") or ()]
         return any(id(source) in spread for source in sources)
 
-    def _note_why_not(self, select: exp.Select, why: str) -> None:
+    def _record_reason(self, select: exp.Select, why: str) -> None:
         for part in (select.args.get("from_"), *(select.args.get("joins") or ())):
             for table in part.find_all(exp.Table) if part is not None else ():
-                self._why_not.setdefault(id(table), why)
+                self._gather_reasons.setdefault(id(table), why)
 
     def _add_merge(self, merge: Merge) -> None:
-        """Put a SELECT over an input of its parts in place of itself."""
+        """Rewrite a SELECT to read an input that consists of its parts."""
         spread = merge.block.spread
         own, shares = self._shares_of(spread, merge.enough_rows)
         others = [(scan.route, tuple(shard_ids(scan))) for scan in merge.block.others]
         if merge.block.kind is BlockKind.SOURCE:
             select = merge.block.select
-            self._why_not[id(spread.reference.node)] = merge.why
+            self._gather_reasons[id(spread.reference.node)] = merge.why
             is_whole = not select.args.get("where") and not select.args.get("joins")
             if is_whole and merge.enough_rows is None:
-                self._check(spread, merge.width, [shards for _, shards in shares])
-        what = f"{merge.block.kind.value} of {spread.route.dataset_id}"
+                self._check_gather_limits(spread, merge.width, [shards for _, shards in shares])
+        description = f"{merge.block.kind.value} of {spread.route.dataset_id}"
         if merge.why:
-            what += f", because {merge.why}"
+            description += f", because {merge.why}"
         name = self._input(
             spread,
             tuple(
@@ -267,7 +269,7 @@ class _Splitter:
                 )
                 for executors, shards in shares
             ),
-            what,
+            description,
             merge.enough_rows,
         )
         own_sql = part_sql(merge, self._text, own, self._columns) if own else ""
@@ -278,7 +280,7 @@ class _Splitter:
         self._text.edits.extend(merge_edits(merge, self._text, own_sql, name))
 
     def _add_tables(self, scans: list[Scan]) -> None:
-        """Gather what others have of these tables."""
+        """Rewrite the tables of `scans`, gathering the rows that are on other executors."""
         reader = Conditions(self._text, self._names, self._everywhere)
         gathered = {id(scan): reader.of(scan) for scan in scans if self._by_executor(scan)[1]}
         spans = [one.span for found in gathered.values() for one in found if one.span is not None]
@@ -291,22 +293,22 @@ class _Splitter:
                 self._reads.append((scan.route, own))
                 relation = relation_of(scan.route, own, left.of(scan))
                 self._text.edits.append(table_edit(scan.reference, relation))
-        # What the rows were chosen by already need not be asked again.
+        # Conditions that were pushed down need not be evaluated again.
         self._text.edits.extend(Edit(start=a, end=b, replacement="true") for a, b in spans)
 
     def _add_gathered(
         self, scan: Scan, columns: tuple[Column, ...], conditions: list[Condition]
     ) -> None:
-        """Put the coordinator's own shards and an input with the others in place of a table."""
+        """Replace a table with the coordinator's own shards and an input for the other shards."""
         enough = self._enough_gathered(scan, conditions)
         own, shares = self._shares_of(scan, enough)
         sample = sample_of(scan, self._text)
         if not conditions and sample is None and enough is None:
             width = sum(least_width(column.type) for column in columns)
-            self._check(scan, width, [shards for _, shards in shares])
-        why = self._why_not.get(id(scan.reference.node), "")
+            self._check_gather_limits(scan, width, [shards for _, shards in shares])
+        why = self._gather_reasons.get(id(scan.reference.node), "")
         named = self._columns.of(scan)
-        if not set(columns) <= set(named):  # nothing but rows is wanted: any column will do
+        if not set(columns) <= set(named):  # only the row count matters, so any column will do
             columns = (min(named, key=lambda column: least_width(column.type)),)
         others = tuple(
             (read.route, tuple(shard_ids(read)))
@@ -357,25 +359,27 @@ class _Splitter:
         count toward the LIMIT before the statement runs, so that it need not wait for any peer.
         """
         own, shares = self._by_executor(scan)
-        most = min(_MAX_OWN_PART_ROWS, self._limits.max_gather_rows // (len(shares) + 1))
-        if not own or enough is None or enough > most:
+        max_rows = min(_MAX_OWN_PART_ROWS, self._limits.max_gather_rows // (len(shares) + 1))
+        if not own or enough is None or enough > max_rows:
             return own, shares
         return (), [((self._spread.coordinator,), own), *shares]
 
     def _by_executor(self, scan: Scan) -> tuple[tuple[ShardId, ...], _Shares]:
-        """The scan's shards that the coordinator has, and the others with who has them."""
-        held = self._spread.coordinator.attachments
-        own = tuple(shard.shard_id for shard in scan.attachments if shard in held)
-        others = [shard for shard in scan.attachments if shard not in held]
+        """Return the scan's shards on the coordinator, and the remaining shards by executor."""
+        attached = self._spread.coordinator.attachments
+        own = tuple(shard.shard_id for shard in scan.attachments if shard in attached)
+        others = [shard for shard in scan.attachments if shard not in attached]
         shares = [
             (share.executors, tuple(shard.shard_id for shard in others if shard in share.shards))
             for share in self._spread.shares
         ]
         return own, [(executors, found) for executors, found in shares if found]
 
-    def _input(self, scan: Scan, parts: tuple[_PartSql, ...], what: str, enough: int | None) -> str:
-        """The name of the input of these parts, which two references may share."""
-        known = self._known.get(parts)
+    def _input(
+        self, scan: Scan, parts: tuple[_PartSql, ...], description: str, enough: int | None
+    ) -> str:
+        """Return the name of the input for `parts`, reusing an identical input if one exists."""
+        known = self._input_names.get(parts)
         if known is not None:
             return known
         name = self._free_input_name()
@@ -384,15 +388,15 @@ class _Splitter:
         self.inputs.append(
             PartInput(
                 name=name,
-                parts=tuple(_order(part) for part in parts),
+                parts=tuple(_build_part(part) for part in parts),
                 max_rows=self._limits.max_gather_rows,
                 max_bytes=self._limits.max_gather_bytes,
-                rows=_count(scan.route, shards) if what.startswith("rows of") else None,
-                because=f"{name}: {what} from {counted(count, 'executor')}",
+                rows=_count(scan.route, shards) if description.startswith("rows of") else None,
+                because=f"{name}: {description} from {counted(count, 'executor')}",
                 enough_rows=enough,
             )
         )
-        self._known[parts] = name
+        self._input_names[parts] = name
         return name
 
     def _free_input_name(self) -> str:
@@ -403,9 +407,13 @@ class _Splitter:
         names = (f"input_{number}" for number in range(len(taken) + 1))
         return next(name for name in names if name not in taken)
 
-    def _check(self, scan: Scan, width: int, shares: list[tuple[ShardId, ...]]) -> None:
-        """Refuse what cannot fit, if that is certain: all rows of these shares, of which each
-        has `width` bytes at least."""
+    def _check_gather_limits(
+        self, scan: Scan, width: int, shares: list[tuple[ShardId, ...]]
+    ) -> None:
+        """Reject the query if gathering all rows of `shares` certainly exceeds the tenant's limits.
+
+        Each row occupies at least `width` bytes.
+        """
         rows = _count(scan.route, [shard for shards in shares for shard in shards])
         # Two references may share one input.
         known = self._gathered.get((scan.route.dataset_id, tuple(shares)), (0, 0))
@@ -417,18 +425,20 @@ class _Splitter:
         limits = self._limits
         if rows <= limits.max_gather_rows and size <= limits.max_gather_bytes:
             return
-        why = self._why_not.get(id(scan.reference.node), "it is not aggregated by itself")
+        why = self._gather_reasons.get(
+            id(scan.reference.node), "the table cannot be aggregated on its executors"
+        )
         raise ScanLimit(
-            f"the query must gather {rows:,} rows ({size:,} bytes or more), the last of them of "
-            f"{scan.reference.table} (FROM {scan.reference.table}) from several executors, "
-            f"because {why}; the limits of tenant {self._tenant} are {limits.max_gather_rows:,} "
-            f"rows (max_gather_rows) and {limits.max_gather_bytes:,} bytes (max_gather_bytes); "
-            "filter it, or aggregate it in a subquery"
+            f"The query must gather {rows:,} rows (at least {size:,} bytes) from several "
+            f"executors, which exceeds the limits of tenant {self._tenant}: "
+            f"{limits.max_gather_rows:,} rows (max_gather_rows) and {limits.max_gather_bytes:,} "
+            f"bytes (max_gather_bytes). The rows of {scan.reference.table} are gathered because "
+            f"{why}. Filter that table, or aggregate it in a subquery."
         )
 
 
-def _left_over(block: Block) -> list[exp.Expr]:
-    """What of a block the coordinator does itself, and may have SELECTs in it."""
+def _coordinator_clauses(block: Block) -> list[exp.Expr]:
+    """Return the clauses of a block that the coordinator evaluates, which may have subqueries."""
     select = block.select
     if block.kind is BlockKind.GROUPS:
         names = ("having", "qualify", "order")
@@ -440,14 +450,14 @@ def _left_over(block: Block) -> list[exp.Expr]:
 
 
 def _count(route: DatasetRoute, shards: list[ShardId]) -> int | None:
-    """Rows of these shards; None: not known."""
+    """Return the total number of rows in `shards`, or None if it is unknown."""
     rows = {shard.shard_id: shard.rows for shard in route.shards}
     counts = [rows[shard] for shard in shards]
     known = [count for count in counts if count is not None]
     return sum(known) if len(known) == len(counts) else None
 
 
-def _order(part: _PartSql) -> Part:
+def _build_part(part: _PartSql) -> Part:
     sql, parameters = number_parameters(part.sql)
     return Part(
         kind=kind_at(part.executors),
@@ -468,8 +478,10 @@ def _rows_sql(
     sample: Sample | None,
     is_distinct: bool = False,
 ) -> str:
-    """`columns` of the rows of some shards that the query may use, under the table's name in the
-    query, of whose columns it uses those `named`."""
+    """Return SQL that selects `columns` from the rows of `shards` that satisfy `conditions`.
+
+    The table has its name in the query, and `named` are all of its columns that the query uses.
+    """
     name = quoted(scan.reference.node.alias_or_name)
     where = " AND ".join(f"({condition.sql})" for condition in conditions)
     relation = relation_of(scan.route, shards, named)

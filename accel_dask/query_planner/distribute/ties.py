@@ -1,9 +1,9 @@
-"""Rows that tie in `ORDER BY ... LIMIT`, so that answers and pages are the same from call to call.
+"""Breaks ties in `ORDER BY ... LIMIT`, so that results and pages are repeatable.
 
-Which of several rows with the same key come first would depend on threads, executors and replicas.
-Behind what the query is ordered by, it is ordered by all columns of its result: rows that still tie
-are equal. So that this does not cost the engine its short way to the first rows, plain rows of a
-table are chosen by their first key before.
+The order of rows with equal sort keys would otherwise depend on threads, executors and replicas.
+All result columns are therefore appended to ORDER BY, and rows that still tie are identical. The
+extra keys would defeat DuckDB's top-N optimization, so the rows of a single table are preselected
+by their first sort key.
 """
 
 from __future__ import annotations
@@ -28,26 +28,25 @@ from accel_dask.query_planner.plan import Edit, Scan
 
 _WORDS: Final = re.compile(r"[^\W\d][\w$]*")
 _OTHER_QUERIES: Final = re.compile("summarize|pivot|values")
-_HOW: Final = frozenset(["asc", "desc", "nulls", "first", "last"])
+_DIRECTION_WORDS: Final = frozenset(["asc", "desc", "nulls", "first", "last"])
 _NOT_ROWS: Final = ("distinct", "group", "having", "joins", "qualify", "sample", "windows")
 
 
 class FirstRows(NamedTuple):
-    """Plain rows of one table, of which the first by a column are wanted."""
+    """A top-N query on the rows of one table whose first sort key is a column."""
 
     scan: Scan
     column: str
-    """The column as it is called in the query, in quotes."""
+    """The quoted, qualified name of the sort column."""
     key: str
-    """The column's name alone, in lower case."""
-    how: str
-    """What stands behind it in ORDER BY."""
+    """The lowercase, unqualified name of the sort column."""
+    direction: str
+    """The sort direction as written in ORDER BY."""
     rows: int
     where: exp.Expr | None
 
     def condition(self, text: SplicedText, shards: Sequence[ShardId]) -> str:
-        """What holds for the first rows of some shards, and for few others: that their key is one
-        of the first rows' keys."""
+        """Return a condition that retains the top rows of `shards` and the rows that tie with them."""
         where = self.where
         names = {self.key}
         if where is not None:
@@ -60,13 +59,13 @@ class FirstRows(NamedTuple):
         filtered = f" WHERE {text.cut(*span)}" if span else ""
         keys = (
             f"SELECT {self.column} FROM {relation} AS {name}{filtered} "  # noqa: S608 - quoted names
-            f"ORDER BY 1{self.how} LIMIT {self.rows}"
+            f"ORDER BY 1{self.direction} LIMIT {self.rows}"
         )
         return f"({self.column} IN ({keys}) OR {self.column} IS NULL)"
 
 
 def tie_edits(tree: exp.Expr, text: SplicedText, names: Names) -> Iterator[Edit]:
-    """What is put behind each ORDER BY with a LIMIT."""
+    """Yield edits that append tie-breaking keys to each ORDER BY that has a LIMIT."""
     for query in _queries(tree, text.text.lower()):
         more = "".join(f", {place}" for place in more_places(query, names))
         if _may_have_more(query, names):
@@ -77,7 +76,7 @@ def tie_edits(tree: exp.Expr, text: SplicedText, names: Names) -> Iterator[Edit]
 
 
 def _queries(tree: exp.Expr, text: str) -> Iterator[exp.Expr]:
-    """Queries in `tree` that may have a LIMIT."""
+    """Yield the queries in `tree` that may have a LIMIT."""
     if not any(word in text for word in ("limit", "offset", "fetch")):
         return
     if (
@@ -86,13 +85,13 @@ def _queries(tree: exp.Expr, text: str) -> Iterator[exp.Expr]:
         and text.count("from") == 1
         and not _OTHER_QUERIES.search(text)
     ):
-        yield tree  # there is no other, and walking the tree takes its time
+        yield tree  # this is the only query, so avoid walking the tree
     else:
         yield from tree.find_all(exp.Select, exp.SetOperation)
 
 
 def first_rows_edits(tree: exp.Expr, text: SplicedText, names: Names) -> Iterator[Edit]:
-    """What chooses the rows of a whole statement by their first key."""
+    """Yield edits that preselect the top rows of the outermost query by its first sort key."""
     first = first_rows(tree, text, names) if isinstance(tree, exp.Select) else None
     if first is None:
         return
@@ -109,9 +108,11 @@ def first_rows_edits(tree: exp.Expr, text: SplicedText, names: Names) -> Iterato
 
 
 def more_places(query: exp.Expr, names: Names) -> list[int]:
-    """Positions of the columns that a SELECT or set operation is to be ordered by, behind what it
-    says itself; none where it has no LIMIT or is ordered by all of them."""
-    if not _is_cut(query) or _is_by_all(query):
+    """Return the positions of the result columns to append to the query's ORDER BY.
+
+    The list is empty if the query has no LIMIT or is already ordered by all columns.
+    """
+    if not _is_top_n(query) or _is_by_all(query):
         return []
     columns = names.columns_of(query).order_names
     given = [ordered_by(ordered.this, columns) for ordered in query.args["order"].expressions]
@@ -119,9 +120,8 @@ def more_places(query: exp.Expr, names: Names) -> list[int]:
 
 
 def _may_have_more(query: exp.Expr, names: Names) -> bool:
-    """Whether rows that tie must be told apart by the rows that they are made of: some columns of
-    the result are not known here."""
-    if not isinstance(query, exp.Select) or not _is_cut(query) or _is_by_all(query):
+    """Return whether ties must be broken by the input rows, as some result columns are unknown."""
+    if not isinstance(query, exp.Select) or not _is_top_n(query) or _is_by_all(query):
         return False
     is_of_rows = query.args.get("from_") is not None and not (
         query.args.get("group")
@@ -132,8 +132,8 @@ def _may_have_more(query: exp.Expr, names: Names) -> bool:
     return has_unknown and not aggregates_in_subquery(query, names)
 
 
-def _is_cut(query: exp.Expr) -> bool:
-    """Whether it is ordered and has a LIMIT or OFFSET."""
+def _is_top_n(query: exp.Expr) -> bool:
+    """Return whether `query` has ORDER BY together with LIMIT or OFFSET."""
     args = query.args
     return args.get("order") is not None and bool(args.get("limit") or args.get("offset"))
 
@@ -143,7 +143,7 @@ def _is_by_all(query: exp.Expr) -> bool:
 
 
 def first_rows(select: exp.Select, text: SplicedText, names: Names) -> FirstRows | None:
-    """None: `select` gives no plain rows of one table, or its first key is no column."""
+    """Return `select` as a top-N query on one table that is sorted by a column, or None."""
     args = select.args
     order, rows = args.get("order"), _rows(select)
     source = args["from_"].this if args.get("from_") is not None else None
@@ -158,7 +158,7 @@ def first_rows(select: exp.Select, text: SplicedText, names: Names) -> FirstRows
     start, from_ = text.start_of(select), text.span(args["from_"])
     if start is None or from_ is None or start == from_[0]:  # FROM t SELECT x
         return None
-    is_rowwise = "unnest" not in text.text.lower()  # the tree has several forms of it
+    is_rowwise = "unnest" not in text.text.lower()  # unnest has several node types
     if not is_rowwise or any(
         item.find(exp.Window) or any(calls_in(item)) for item in select.expressions
     ):
@@ -168,23 +168,23 @@ def first_rows(select: exp.Select, text: SplicedText, names: Names) -> FirstRows
         return None
     scope = Scope(select, names)
     if where is not None and not _is_of_table(where, scope):
-        return None  # where it is repeated, an alias would be that of the outer row
+        return None  # in the repeated condition, an alias would refer to the outer row
     ordered = order.expressions[0]
     result = names.columns_of(select)
     is_clear = scope.is_plain and result.are_all
     column = _column(ordered.this, scope, result) if is_clear else None
-    how = directions(order, text)
-    if column is None or how is None:
+    direction = directions(order, text)
+    if column is None or direction is None:
         return None
     if "[" in column.type or ("(" in column.type and not column.type.startswith("DECIMAL")):
-        return None  # a NULL within a value makes IN unknown
+        return None  # a NULL inside a nested value makes IN return NULL
     key = folded(column.name)
     name = f"{quoted(scan.reference.node.alias_or_name)}.{quoted(key)}"
-    return FirstRows(scan, name, key, how[0], rows, where)
+    return FirstRows(scan, name, key, direction[0], rows, where)
 
 
 def _rows(select: exp.Select) -> int | None:
-    """LIMIT and OFFSET together; None: they are no plain numbers."""
+    """Return the sum of LIMIT and OFFSET, or None if they are not integer literals."""
     clauses = [select.args[name] for name in ("limit", "offset") if select.args.get(name)]
     counts = [count for count in map(count_of, clauses) if count is not None]
     is_plain = select.args.get("limit") is not None and len(counts) == len(clauses)
@@ -200,14 +200,14 @@ def _is_repeatable(where: exp.Expr, text: SplicedText) -> bool:
 
 
 def _is_of_table(where: exp.Expr, scope: Scope) -> bool:
-    """Whether all names in it are plain columns. Those of `name.upper()` are not to be seen."""
+    """Return whether all names in `where` are plain columns. `name.upper()` has no column node."""
     return not where.find(exp.Dot, exp.Columns) and all(
         map(scope.resolve, where.find_all(exp.Column))
     )
 
 
 def _column(by: exp.Expr, scope: Scope, result: Output) -> Column | None:
-    """The table's column that rows are ordered by first: one of the result comes before others."""
+    """Return the table column of the sort key `by`. Result columns take precedence."""
     places = ordered_by(by, result.order_names)
     if not places:
         return scope.column(by)
@@ -218,7 +218,7 @@ def _column(by: exp.Expr, scope: Scope, result: Output) -> Column | None:
 
 
 def directions(order: exp.Expr, text: SplicedText) -> list[str] | None:
-    """What stands behind each element of ORDER BY, such as ` DESC`; None: nothing that is known."""
+    """Return the direction of each ORDER BY element, such as ` DESC`, or None if unrecognized."""
     whole, spans = text.span(order), [text.span(ordered.this) for ordered in order.expressions]
     known = [span for span in spans if span is not None]
     if whole is None or len(known) < len(spans):
@@ -228,6 +228,6 @@ def directions(order: exp.Expr, text: SplicedText) -> list[str] | None:
         text.text[end:start].rstrip().removesuffix(",").strip()
         for (_, end), start in zip(known, until, strict=True)
     ]
-    if any(set(how.lower().split()) - _HOW for how in words):
+    if any(set(direction.lower().split()) - _DIRECTION_WORDS for direction in words):
         return None
-    return [f" {how}" * bool(how) for how in words]
+    return [f" {direction}" * bool(direction) for direction in words]

@@ -1,1 +1,1 @@
-"""A gated statement in the dialects of OLAP engines. Entry: `compile`."""
+"""Compiles a gated statement into the SQL dialect of a fallback engine. Start at `compile`."""

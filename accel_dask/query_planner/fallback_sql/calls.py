@@ -1,4 +1,4 @@
-"""Functions of the subset: parts of dates, truncation, intervals, texts, abs."""
+"""The functions of the portable subset: date parts, truncation, intervals, strings and `abs`."""
 
 from __future__ import annotations
 
@@ -34,10 +34,10 @@ _COUNT: Final = re.compile(r"-?\d{1,6}")
 _COUNT_AND_UNIT: Final = re.compile(r"(-?\d{1,6}) +([A-Za-z]+)")
 
 
-def _moment(node: exp.Expr, read: Read) -> Node:
+def _date_or_timestamp(node: exp.Expr, read: Read) -> Node:
     value = read(node)
     if value.type not in {DATE, TIMESTAMP}:
-        refuse(describe(node), "it is not a date or timestamp")
+        refuse(describe(node), "the value is not a date or timestamp")
     return value
 
 
@@ -45,8 +45,8 @@ def _truncated(node: exp.Expr, read: Read) -> Node:
     check_arguments(node, "this", "unit")
     unit = node.args["unit"].name.upper()
     if unit not in _TRUNCATIONS:
-        refuse(f"date_trunc of {unit}")
-    value = _moment(node.this, read)
+        refuse(f"date_trunc to {unit}")
+    value = _date_or_timestamp(node.this, read)
     if value.type == DATE:
         value = Node("cast", TIMESTAMP, (value,))
     return Node("trunc", TIMESTAMP, (value,), text=unit)
@@ -58,13 +58,13 @@ def _extracted(node: exp.Expr, read: Read) -> Node:
 
 
 def date_parts(part: str, of: exp.Expr, read: Read) -> Node:
-    """`part` of a date or timestamp, as a BIGINT."""
+    """Return the node that extracts `part` from a date or timestamp as a BIGINT."""
     name = _PART_NAMES.get(part.upper(), part.upper())
-    value = _moment(of, read)
+    value = _date_or_timestamp(of, read)
     if name not in _DATE_PARTS | _TIME_PARTS:
-        refuse(f"the part {part} of a date")
+        refuse(f"the date part {part}")
     if name in _TIME_PARTS and value.type == DATE:
-        refuse(f"the part {part} of a date", "a date has no time of day")
+        refuse(f"the date part {part}", "a date has no time of day")
     return Node("part", BIGINT, (value,), text=name, size=14)
 
 
@@ -77,7 +77,7 @@ def _part(name: str) -> Callable[[exp.Expr, Read], Node]:
 
 
 def _day_of_week(node: exp.Expr, read: Read) -> Node:
-    """Sunday is 0 in DuckDB, which newer parsers say of the call itself."""
+    """Compile `dayofweek`. Sunday is 0 in DuckDB, which newer sqlglot versions record on the node."""
     check_arguments(node, "this", "zero_based")
     return date_parts("DOW", node.this, read)
 
@@ -95,7 +95,7 @@ def _days_between(node: exp.Expr, read: Read) -> Node:
     check_arguments(node, "this", "expression", "unit", "date_part_boundary")
     end, start = read(node.this), read(node.expression)
     if node.text("unit").upper() != "DAY" or not end.type == start.type == DATE:
-        refuse(describe(node), "only the days between two dates are supported")
+        refuse(describe(node), "only the number of days between two dates is supported")
     return Node("days_between", BIGINT, (end, start), size=32)
 
 
@@ -131,7 +131,7 @@ def _untruncated(node: exp.Expr) -> exp.Expr:
 
 
 def shift(value: Node, interval: exp.Interval, sign: str) -> Node:
-    """`value` moved by an interval that is written out. Always a TIMESTAMP."""
+    """Return `value` shifted by a literal interval. The result is always a TIMESTAMP."""
     check_arguments(interval, "this", "unit")
     if value.type not in {DATE, TIMESTAMP}:
         refuse(f"{value.type} {sign} an interval")
@@ -144,7 +144,10 @@ def shift(value: Node, interval: exp.Interval, sign: str) -> Node:
         text, unit = both[1], both[2].upper()
     unit = unit.removesuffix("S") if unit not in _SHIFTS else unit
     if not _COUNT.fullmatch(text) or unit not in _SHIFTS:
-        refuse(describe(interval), "write it as INTERVAL 3 DAY, with a whole number")
+        refuse(
+            describe(interval),
+            "the interval must be an integer literal with a unit, as in INTERVAL 3 DAY",
+        )
     if value.type == DATE:
         value = Node("cast", TIMESTAMP, (value,))
     count = int(text) * (-1 if sign == "-" else 1)
@@ -185,9 +188,9 @@ def _slice(value: Node, start: Node, length: Node | None, what: str) -> Node:
     if value.type != TEXT or any(
         number.op != "literal" or number.type.kind is not Kind.INT for number in numbers
     ):
-        refuse(what, "it takes a text, and positions that are written out")
+        refuse(what, "the arguments must be a string and literal positions")
     if int(start.text) < 1 or (length is not None and int(length.text) < 0):
-        refuse(what, "engines count backwards in ways of their own")
+        refuse(what, "databases treat zero and negative positions differently")
     text = start.text if length is None else f"{start.text},{length.text}"
     return Node("substring", TEXT, (value,), text=text)
 
@@ -196,18 +199,18 @@ def _concatenated(node: exp.Expr, read: Read) -> Node:
     check_arguments(node, "this", "expression", "safe")
     left, right = read(node.this), read(node.expression)
     if left.type != TEXT or right.type != TEXT:
-        refuse(describe(node), "|| joins texts only; cast to VARCHAR")
+        refuse(describe(node), "|| is supported only for strings; cast the operands to VARCHAR")
     return Node("concat", TEXT, (left, right))
 
 
-def _holds(before: str, after: str) -> Callable[[exp.Expr, Read], Node]:
-    """Whether a text begins, ends with or holds another that is written out: a LIKE."""
+def _like_call(before: str, after: str) -> Callable[[exp.Expr, Read], Node]:
+    """Return a compiler that turns a prefix, suffix or substring test into a LIKE."""
 
     def read_test(node: exp.Expr, read: Read) -> Node:
         check_arguments(node, "this", "expression")
         value, part = read(node.this), read(node.expression)
         if value.type != TEXT or part.type != TEXT or part.op != "literal":
-            refuse(describe(node), "it takes a text, and one that is written out")
+            refuse(describe(node), "the arguments must be a string and a string literal")
         plain = "".join("\\" + letter if letter in "%_\\" else letter for letter in part.text)
         return Node("like", BOOL, (value,), text=before + plain + after)
 
@@ -239,8 +242,8 @@ CALLS: Final[Mapping[type[exp.Expr], Callable[[exp.Expr, Read], Node]]] = Mappin
         exp.Substring: _substring,
         exp.Left: _left,
         exp.DPipe: _concatenated,
-        exp.StartsWith: _holds("", "%"),
-        exp.EndsWith: _holds("%", ""),
-        exp.Contains: _holds("%", "%"),
+        exp.StartsWith: _like_call("", "%"),
+        exp.EndsWith: _like_call("%", ""),
+        exp.Contains: _like_call("%", "%"),
     }
 )

@@ -1,4 +1,4 @@
-"""Bringing operands to one type, always by an explicit cast; and the user's own casts."""
+"""Converts operands to a common type with explicit casts, and compiles the user's casts."""
 
 from __future__ import annotations
 
@@ -22,12 +22,12 @@ from accel_dask.query_planner.fallback_sql.types import (
 )
 
 _EXACT_DIGITS = 15
-"""Decimals of so many digits become doubles by one rounding."""
+"""The maximum number of digits of a decimal that converts to a double with a single rounding."""
 _EXACT_BITS = 53
 
 
 def adapted(nodes: Sequence[Node]) -> list[Node]:
-    """Integer literals in the types that they take beside the other nodes."""
+    """Return `nodes` with each integer literal converted to the type of the other operands."""
     others = [node.type for node in nodes if not node.is_adaptable and node.type != NULL]
     if not others or any(kind.kind is not Kind.INT for kind in others):
         return list(nodes)
@@ -38,30 +38,33 @@ def adapted(nodes: Sequence[Node]) -> list[Node]:
         if node.is_adaptable and literals.fits(node, SqlType(Kind.INT, min(widths))):
             found.append(replace(node, type=base))
         elif node.is_adaptable and len(widths) > 1:
-            refuse(f"the number {node.text} among integers of several sizes")
+            refuse(f"the number {node.text} combined with integers of different widths")
         else:
             found.append(node)
     return found
 
 
 def unified(nodes: Sequence[Node], where: str) -> tuple[SqlType, list[Node]]:
-    """The common type of values, and all of them cast to it."""
+    """Return the common type of `nodes`, and the nodes cast to that type."""
     nodes = adapted(nodes)
     kind = common_of(node.type for node in nodes)
     if kind is None:
         types = ", ".join(dict.fromkeys(str(node.type) for node in nodes))
-        return refuse(f"{where} of {types}", "the types are joined only by a guess; add casts")
+        return refuse(
+            f"{where} of {types}", "the values have no unambiguous common type; add casts"
+        )
     return kind, [coerced(node, kind) for node in nodes]
 
 
 def compared(left: Node, right: Node, sign: str) -> tuple[Node, Node]:
-    """Both sides of a comparison, so that each engine compares them alike."""
+    """Return the operands of a comparison, cast so that all databases compare them identically."""
     left, right = _read_text(left, right), _read_text(right, left)
     left, right = adapted([left, right])
     kind = common(left.type, right.type)
     if kind is None:
         return refuse(
-            f"{left.type} {sign} {right.type}", "engines compare these in ways of their own; cast"
+            f"{left.type} {sign} {right.type}",
+            "databases compare these types differently; add a cast",
         )
     if kind == NULL:
         return refuse(f"NULL {sign} NULL")
@@ -77,7 +80,7 @@ def _read_text(node: Node, other: Node) -> Node:
 
 
 def coerced(node: Node, kind: SqlType) -> Node:  # noqa: PLR0911 - a table of types
-    """`node` as a value of `kind`, which is wide enough for it."""
+    """Return `node` cast to `kind`, which must be wide enough for it."""
     if node.type == kind:
         return node
     if node.op == "null":
@@ -90,7 +93,10 @@ def coerced(node: Node, kind: SqlType) -> Node:  # noqa: PLR0911 - a table of ty
     if kind.kind is Kind.DECIMAL:
         digits = node.digits - node.type.scale + kind.scale
         if digits > MAX_DIGITS:
-            refuse(f"{node.type} as {kind}", f"it may have more than {MAX_DIGITS} digits")
+            refuse(
+                f"a cast from {node.type} to {kind}",
+                f"the result may have more than {MAX_DIGITS} digits",
+            )
         if node.op == "literal":
             return replace(
                 node, type=kind, text=_rescaled(node.text, kind.scale), size=digits,
@@ -103,7 +109,7 @@ def coerced(node: Node, kind: SqlType) -> Node:  # noqa: PLR0911 - a table of ty
         if node.op == "literal":
             return literals.timestamp_of(node.text)
         return Node("cast", TIMESTAMP, (node,))
-    return refuse(f"{node.type} as {kind}")
+    return refuse(f"a cast from {node.type} to {kind}")
 
 
 def _rescaled(number: str, scale: int) -> str:
@@ -112,11 +118,13 @@ def _rescaled(number: str, scale: int) -> str:
 
 
 def cast(node: Node, kind: SqlType) -> Node:  # noqa: PLR0911 - a table of types
-    """The user's CAST."""
+    """Compile an explicit CAST."""
     node = replace(node, is_adaptable=False)
     if node.op == "literal" and node.type == TEXT and kind != TEXT:
         constant = literals.of_type(node, kind)
-        return constant or refuse(f"a text as {kind}", "engines read texts in ways of their own")
+        return constant or refuse(
+            f"a cast from a string to {kind}", "databases parse strings differently"
+        )
     if node.type == kind:
         return node
     if node.op == "null" or (kind == DOUBLE and node.type.is_number):
@@ -128,11 +136,13 @@ def cast(node: Node, kind: SqlType) -> Node:  # noqa: PLR0911 - a table of types
         whole, scale = node.digits - node.type.scale, node.type.scale
         if kind.scale >= scale and kind.width - kind.scale >= whole:
             return coerced(node, kind)
-        return refuse(f"{node.type} as {kind}", "engines round it in ways of their own")
+        return refuse(f"a cast from {node.type} to {kind}", "databases round the value differently")
     if pair == (Kind.INT, Kind.TEXT) and not node.is_wide:
         return Node("cast", TEXT, (node,))
     if pair == (Kind.DATE, Kind.TIMESTAMP):
         return coerced(node, kind)
     if pair == (Kind.TIMESTAMP, Kind.DATE):
         return Node("cast", DATE, (node,))
-    return refuse(f"{node.type} as {kind}", "engines round or spell it in ways of their own")
+    return refuse(
+        f"a cast from {node.type} to {kind}", "databases round or format the value differently"
+    )

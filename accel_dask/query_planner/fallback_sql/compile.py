@@ -1,4 +1,4 @@
-"""From a statement that passed the gate to the portable query that every dialect writes."""
+"""Compiles a gated statement into the portable query from which each dialect's SQL is written."""
 
 from __future__ import annotations
 
@@ -27,12 +27,12 @@ from accel_dask.query_planner.plan import ParsedQuery
 
 @dataclass(frozen=True, slots=True)
 class PortableQuery:
-    """What is asked, and what its answer must look like."""
+    """A dialect-independent query with its scans and expected result columns."""
 
     query: Query
     scans: tuple[Scan, ...]
     parameters: int
-    """How many values must be bound."""
+    """The number of parameter values that must be bound."""
 
     @property
     def outputs(self) -> tuple[Output, ...]:
@@ -40,18 +40,21 @@ class PortableQuery:
 
     @property
     def max_rows(self) -> int | None:
-        """More rows than this no right answer has; None: any number."""
+        """The maximum number of rows in a correct result, or None if there is no bound."""
         return self.query.max_rows
 
 
 def compile_portable(
     parsed: ParsedQuery, tables: Mapping[int, Table], parameters: Sequence[Node] = ()
 ) -> PortableQuery:
-    """The portable query of `parsed`. `tables` has the dataset of each of its table references,
-    by the id of its node; `parameters` the values of its parameters.
+    """Compile `parsed` into a portable query.
+
+    `tables` has the dataset of each table reference by node ID, and `parameters` has the values of
+    the parameters.
 
     Raises:
-        NotPortable: some engine could answer it otherwise than we do. The message names what.
+        NotPortable: If a fallback engine could return a different result than DuckDB. The message
+            names the construct.
     """
     reader = QueryReader(
         tables=tables,
@@ -62,21 +65,21 @@ def compile_portable(
     try:
         query = reader.read(parsed.tree)
     except RecursionError as error:
-        raise NotPortable("the statement is nested too deep for the fallback engine") from error
+        raise NotPortable("The statement is nested too deeply for the fallback engine.") from error
     used = {node.text for node in _nodes(query) if node.op == "column"}
     query = _pruned(query, used)
     return PortableQuery(query, tuple(_scans(query)), parsed.parameters)
 
 
 def _name_of(parsed: ParsedQuery, item: exp.Expr) -> str:
-    """The name that DuckDB gives to an item without one."""
+    """Return the name that DuckDB gives to a select-list item without an alias."""
     span = SplicedText(parsed, ()).span(item)
     name = derived_name(parsed.text[slice(*span)]) if span is not None else None
-    return name or refuse(describe(item), "a column without a name; give it one with AS")
+    return name or refuse(describe(item), "the column has no name; add an alias with AS")
 
 
 def _parameters(parsed: ParsedQuery, values: Sequence[Node]) -> dict[int, Node]:
-    """Values by the id of their placeholder."""
+    """Return the parameter values by the ID of their placeholder node."""
     marks = placeholders(parsed)
     if len(marks) != len(parsed.marks):
         refuse("a parameter that is used several times")
@@ -116,7 +119,7 @@ def _inner(query: Query) -> Iterator[Query]:
 
 
 def _nodes(query: Query) -> Iterator[Node]:
-    """All expressions in `query`, whole."""
+    """Yield all expression nodes in `query`, including those of its subqueries."""
     pending = list(_own_nodes(query))
     while pending:
         node = pending.pop()
@@ -129,7 +132,7 @@ def _nodes(query: Query) -> Iterator[Node]:
 
 
 def _pruned(query: Query, used: set[str]) -> Query:
-    """`query` with only the columns of its scans that it names."""
+    """Return `query` with the unused columns removed from its scans."""
     if isinstance(query, UnionBlock):
         return replace(query, branches=tuple(_pruned(branch, used) for branch in query.branches))
     return replace(

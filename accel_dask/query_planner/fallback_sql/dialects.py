@@ -1,5 +1,8 @@
-"""One writer per engine. What each spells out is proven on the engine by the differential tests;
-those of engines that no test has are marked, and used only where the operator says so."""
+"""The SQL writers for the supported fallback engines.
+
+Differential tests compare each writer's results with DuckDB's. Writers that no test covers are
+marked as unverified and are used only if the operator opts in.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +17,7 @@ from accel_dask.query_planner.fallback_sql.write import Writer
 
 
 class PostgresWriter(Writer):
-    """PostgreSQL: NaN is equal to itself and greatest; texts compare by the database's locale."""
+    """Writes PostgreSQL, where NaN equals itself and sorts last, and strings compare by locale."""
 
     name = "postgres"
     division = "/"
@@ -54,8 +57,11 @@ class PostgresWriter(Writer):
 
 
 class SparkWriter(Writer):
-    """Spark SQL as Sail reads it: a doubled quote in a text is lost, a backslash escapes, integers
-    wrap around, TIMESTAMP has a time zone, -0.0 is less than 0.0."""
+    """Writes Spark SQL as Sail interprets it.
+
+    A doubled quote in a string is dropped, a backslash is an escape, integers wrap around,
+    TIMESTAMP has a time zone, and -0.0 is less than 0.0.
+    """
 
     name = "spark"
     as_of = "VERSION AS OF {}"
@@ -81,11 +87,13 @@ class SparkWriter(Writer):
 
     @staticmethod
     def _unsigned(number: str) -> str:
-        """A double without the sign of zero, by which Sail sorts and tells apart in NULLIF."""
+        """Return SQL that turns -0.0 into 0.0, because Sail distinguishes them in sorts and NULLIF."""
         return f"({number} + CAST(0e0 AS DOUBLE))"
 
     def in_list(self, node: Node) -> str:
-        """IN of anything but constants is wrong there for some of its texts."""
+        """Expand an IN list that is not constant into ORs, because Sail mishandles it for some
+        strings.
+        """
         value, *others = node.args
         if all(one.op == "literal" for one in others):
             return super().in_list(node)
@@ -130,8 +138,11 @@ _INT_CHARACTERS: Final = 40
 
 
 class MariaDbWriter(Writer):
-    """MariaDB: texts compare without case and trailing spaces unless told otherwise, truth values
-    are integers, NULLs come first."""
+    """Writes MariaDB's SQL.
+
+    By default, string comparisons ignore case and trailing spaces, booleans are integers, and NULLs
+    sort first.
+    """
 
     name = "mariadb"
     collation = "utf8mb4_nopad_bin"
@@ -155,7 +166,7 @@ class MariaDbWriter(Writer):
         return plain.get(kind.kind) or super().type_name(kind, size)
 
     def cast(self, text: str, kind: SqlType, size: int = 63) -> str:
-        if kind == TEXT:  # without a length it cuts off what it thinks is too long
+        if kind == TEXT:  # without a length, MariaDB truncates to its own estimate
             return self._plain_text(f"CAST({text} AS CHAR({_INT_CHARACTERS}))")
         return super().cast(text, kind, size)
 
@@ -180,7 +191,8 @@ class MariaDbWriter(Writer):
         return f"({left} <=> {right})"
 
     def narrowed(self, node: Node) -> str:
-        return self.expression(node.args[0])  # a cast would clamp; it computes with 65 digits
+        # a cast would clamp, and MariaDB computes with 65 digits
+        return self.expression(node.args[0])
 
     def concat(self, node: Node) -> str:
         left, right = (self.expression(argument) for argument in node.args)
@@ -224,7 +236,7 @@ class MariaDbWriter(Writer):
         return self._in_calendar(f"DATE_ADD({value}, INTERVAL ({node.text}) DAY)", value, node.type)
 
     def _in_calendar(self, moved: str, value: str, kind: SqlType) -> str:
-        """An error beyond the year 9999, or before 1, where it would say NULL."""
+        """Return SQL that raises an error outside the years 1 to 9999, where MariaDB returns NULL."""
         return f"COALESCE({moved}, {self.cast(f'EXP(1000 + YEAR({value}))', kind)})"
 
     def days_between(self, node: Node) -> str:
@@ -233,7 +245,7 @@ class MariaDbWriter(Writer):
 
 
 class MySqlWriter(MariaDbWriter):
-    """MySQL 8, from its documentation: another name for the collation that pads nothing."""
+    """Writes MySQL 8, based on its documentation. Only the name of the no-pad collation differs."""
 
     name = "mysql"
     is_verified = False
@@ -241,8 +253,11 @@ class MySqlWriter(MariaDbWriter):
 
 
 class StarRocksWriter(MariaDbWriter):
-    """StarRocks >= 3.4, from its documentation: texts compare byte by byte, LIKE escapes by a
-    backslash only, Iceberg tables are read as of a snapshot."""
+    """Writes the SQL of StarRocks 3.4 and later, based on its documentation.
+
+    Strings compare bytewise, LIKE escapes only with a backslash, and Iceberg tables can be read as
+    of a snapshot.
+    """
 
     name = "starrocks"
     is_verified = False
@@ -276,7 +291,10 @@ class StarRocksWriter(MariaDbWriter):
         return Writer.order_key(self, text, key)
 
     def narrowed(self, node: Node) -> str:
-        raise NotPortable(f"{self.name} makes NULL of {node.type} with too many digits")
+        raise NotPortable(
+            f"The query cannot be sent to {self.name}, which returns NULL when a {node.type} "
+            "value overflows."
+        )
 
     def like(self, node: Node) -> str:
         return f"({self.expression(node.args[0])} LIKE {self.text(node.text)})"
@@ -297,13 +315,13 @@ class StarRocksWriter(MariaDbWriter):
 
 
 class DorisWriter(StarRocksWriter):
-    """Apache Doris, from its documentation."""
+    """Writes the SQL of Apache Doris, based on its documentation."""
 
     name = "doris"
 
 
 class DremioWriter(Writer):
-    """Dremio, from its documentation: standard SQL, Iceberg tables as of a snapshot."""
+    """Writes Dremio's SQL, based on its documentation: standard SQL with Iceberg time travel."""
 
     name = "dremio"
     is_verified = False
@@ -332,12 +350,13 @@ DIALECTS: Final[Mapping[str, type[Writer]]] = MappingProxyType(
 
 
 def dialect_named(name: str) -> type[Writer]:
-    """
+    """Return the writer for the dialect `name`.
+
     Raises:
-        ConfigError: there is none of this name.
+        ConfigError: If there is no such dialect.
     """
     if name not in DIALECTS:
         raise ConfigError(
-            f"unknown dialect {name!r}; known dialects: {', '.join(sorted(DIALECTS))}"
+            f"Unknown dialect {name!r}. The supported dialects are {', '.join(sorted(DIALECTS))}."
         )
     return DIALECTS[name]

@@ -1,4 +1,4 @@
-"""Which dialect a dataset's fallback is written in, and where its rows are there."""
+"""Determines the dialect and the table name to use at a dataset's fallback engine."""
 
 from __future__ import annotations
 
@@ -19,27 +19,29 @@ DIALECTS_OF: Final[Mapping[str, tuple[str, ...]]] = MappingProxyType(
         "postgresql": ("postgres",),
     }
 )
-"""By kind of engine; the first is taken where none is named."""
+"""The dialects of each kind of fallback engine. The first is the default."""
 
 
 def writer_of(spec: FallbackSpec, dataset: DatasetId) -> type[Writer]:
-    """The writer of the fallback's dialect.
+    """Return the writer for the fallback's dialect.
 
     Raises:
-        ConfigError: there is none, or it is not for this kind of engine, or it was never compared
-            with a running engine and the operator has not accepted that.
+        ConfigError: If the dialect is unknown, does not match the kind of fallback engine, or is
+            unverified and the operator has not opted in.
     """
     known = DIALECTS_OF.get(spec.engine, ())
     dialect = spec.option("dialect") or next(iter(known), "")
     writer = dialect_named(dialect)
     if dialect not in known:
         raise ConfigError(
-            f"dataset {dataset}: a {spec.engine} engine speaks {', '.join(known)}, not {dialect}"
+            f"Dataset {dataset}: a {spec.engine} fallback engine does not support the dialect "
+            f"{dialect}. Use one of {', '.join(known)}."
         )
     if not writer.is_verified and spec.option("unverified_dialect") != "accept":
         raise ConfigError(
-            f"dataset {dataset}: the dialect {dialect} is written from its documentation and was "
-            "never compared with a running engine; set unverified_dialect=accept to use it"
+            f"Dataset {dataset}: the dialect {dialect} is implemented from its documentation "
+            "and has not been tested against a running server. Set unverified_dialect=accept "
+            "to use it."
         )
     return writer
 
@@ -47,14 +49,16 @@ def writer_of(spec: FallbackSpec, dataset: DatasetId) -> type[Writer]:
 def travels(
     spec: FallbackSpec, dataset: DatasetId, writer: type[Writer], *, has_iceberg_snapshots: bool
 ) -> bool:
-    """Whether the engine reads the dataset's own table, as of its snapshot.
+    """Return whether the fallback engine reads the dataset's table as of the served snapshot.
 
     Raises:
-        ConfigError: it cannot, but is declared to.
+        ConfigError: If time travel is configured but not possible.
     """
     travel = spec.option("time_travel", "never")
     if travel not in {"iceberg", "never"}:
-        raise ConfigError(f"dataset {dataset}: time_travel is iceberg or never, not {travel!r}")
+        raise ConfigError(
+            f"Dataset {dataset}: time_travel must be iceberg or never, not {travel!r}."
+        )
     if travel == "iceberg" and not (writer.as_of and has_iceberg_snapshots):
         raise ConfigError(
             f"Dataset {dataset}: time_travel=iceberg requires "
@@ -76,15 +80,15 @@ def engine_table(
     *,
     pins: bool,
 ) -> EngineTable:
-    """
-    Args:
-        renamed: columns that the snapshot's own schema calls otherwise.
+    """Return the dataset's table at the fallback engine, as of `snapshot` if `pins` is true.
+
+    `renamed` lists the columns that have other names in the snapshot's own schema.
 
     Raises:
-        NotPortable: it is to be read as of a snapshot that is not known.
+        NotPortable: If `pins` is true but the snapshot is unknown.
     """
     if pins and snapshot is None:
-        raise NotPortable(f"no snapshot of dataset {dataset} is known yet")
+        raise NotPortable(f"No snapshot of dataset {dataset} is known yet.")
     name = spec.option("table") or source_table or dataset.name
     if not pins:
         return EngineTable(tuple(name.split(".")))

@@ -1,4 +1,4 @@
-"""Whether an engine's column can be what memory holds of it, by the engine's own type name."""
+"""Checks that a fallback engine's column types are compatible with the dataset's types."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ _ARROW_INT: Final = re.compile(r"u?int(?:8|16|32)|int64")
 
 
 def _decimal(kind: SqlType, name: str) -> bool:
-    """Not wider in its fraction: its values would be others once loaded."""
+    """Return whether `name` is a decimal type whose scale fits, so that loading does not round it."""
     match = _NUMBER.fullmatch(name)
     return match is not None and int(match[2]) <= kind.scale
 
@@ -88,29 +88,36 @@ def check_columns(
     is_pinned: bool = False,
     renamed: Mapping[str, str | None] = MappingProxyType({}),
 ) -> None:
-    """Check that the engine's table has the columns of `scan`, each of a type whose values are
-    those that memory holds. `by_arrow`: types are told by Arrow's names. `is_pinned`: it reads our
-    own snapshot. `renamed`: as `EngineTable.renamed`.
+    """Check that the fallback engine's table has the columns of `scan` with compatible types.
+
+    Args:
+        scan: The scan whose columns are required.
+        listed: The column names and types that the fallback engine reports.
+        dialect: The name of the fallback engine's dialect.
+        table: The table name for error messages.
+        by_arrow: Whether `listed` uses Arrow's type names.
+        is_pinned: Whether the fallback engine reads the served snapshot.
+        renamed: See `EngineTable.renamed`.
 
     Raises:
-        EngineDisagrees: it has not; the message names column and types.
+        EngineDisagrees: If a column is missing or has an incompatible type.
     """
     accepts = _arrow if by_arrow else _ACCEPTS[dialect]
     types = dict(listed)
     for column in scan.columns:
-        name_there = renamed.get(column.name, column.name)
-        if name_there is None:
+        remote_name = renamed.get(column.name, column.name)
+        if remote_name is None:
             continue
-        name = types.get(name_there)
+        name = types.get(remote_name)
         if name is None:
             raise EngineDisagrees(
-                f"dataset {scan.dataset}: the engine's table {table} has no column "
-                f"{name_there!r}; its columns: {', '.join(sorted(types)[:20]) or 'none'}"
+                f"Dataset {scan.dataset}: the fallback engine's table {table} has no column "
+                f"{remote_name!r}. Its columns are: {', '.join(sorted(types)[:20]) or 'none'}."
             )
-        # The type of before the column was promoted: the values are the same.
+        # A pinned snapshot may have the type from before a promotion, with the same values.
         is_promoted = is_pinned and column.type.kind is Kind.DOUBLE and name.lower() == "float"
         if not (is_promoted or accepts(column.type, name.lower())):
             raise EngineDisagrees(
-                f"dataset {scan.dataset}: column {column.name} is {column.type} here, and "
-                f"{name} in the engine's table {table}: its answers would be others"
+                f"Dataset {scan.dataset}: column {column.name} is {column.type} in memory but "
+                f"{name} in the fallback engine's table {table}, so the results could differ."
             )

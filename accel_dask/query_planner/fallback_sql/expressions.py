@@ -1,7 +1,7 @@
-"""Expressions of DuckDB's dialect as portable ones, with DuckDB's types.
+"""Compiles DuckDB expressions into portable expressions that have DuckDB's result types.
 
-Only what is written here is let through, with the arguments that are read here. Whatever an
-engine could understand otherwise is spelled out or refused.
+Only the nodes and arguments that this module handles are accepted. Anything that a fallback engine
+could interpret differently is either made explicit or rejected.
 """
 
 from __future__ import annotations
@@ -55,7 +55,7 @@ _ARITHMETIC: Final[dict[type[exp.Expr], tuple[str, str]]] = {
     exp.Mul: ("mul", "*"),
 }
 _AGGREGATES: Final = frozenset({exp.Count, exp.Sum, exp.Avg, exp.Min, exp.Max})
-_TRUTHS: Final = frozenset({exp.LogicalOr, exp.LogicalAnd})
+_BOOL_AGGREGATES: Final = frozenset({exp.LogicalOr, exp.LogicalAnd})
 _KNOWN: Final = _AGGREGATES | {
     exp.Column, exp.Literal, exp.Boolean, exp.Null, exp.Paren, exp.Placeholder, exp.And, exp.Or,
     exp.Not, exp.Is, exp.Between, exp.In, exp.NullSafeEQ, exp.NullSafeNEQ, exp.Neg, exp.Div,
@@ -63,28 +63,29 @@ _KNOWN: Final = _AGGREGATES | {
     exp.Escape, exp.Filter, exp.Subquery,
 }  # fmt: skip
 _SUM_BITS: Final = 34
-"""A sum of at most 17 billion rows has so many bits more than its values."""
+"""The number of extra bits that a sum of up to 17 billion values needs."""
 _SUM_DIGITS: Final = 10
 
 
 @dataclass(frozen=True, slots=True)
 class Reader:
-    """Reads expressions in one scope."""
+    """Compiles the expressions of one scope."""
 
     scope: Scope
     query_of: Callable[[exp.Expr], Query]
-    """Reads a subquery that sees nothing of this scope."""
+    """Compiles an uncorrelated subquery."""
     parameters: Mapping[int, Node] = field(default_factory=dict)
-    """By the id of their placeholder."""
+    """The parameter values, by the ID of their placeholder node."""
     aliases: Mapping[str, exp.Expr] = field(default_factory=dict)
-    """Aliases of the SELECT's items: names that DuckDB resolves where no column has them."""
+    """The select-list aliases, which DuckDB resolves when no column has the name."""
     is_grouped: bool = False
-    """Where `count(*)` is never 0."""
+    """Whether the SELECT has GROUP BY, so that `count(*)` is never 0."""
 
     def read(self, node: exp.Expr) -> Node:  # noqa: C901, PLR0911, PLR0912 - a table of nodes
-        """
+        """Compile an expression.
+
         Raises:
-            NotPortable: it is not in the subset.
+            NotPortable: If the expression is outside the portable subset.
         """
         if type(node) in _COMPARISONS:
             return self._comparison(node)
@@ -94,9 +95,9 @@ class Reader:
             return self._divided("intdiv", node, *node.expressions)
         if type(node) in CALLS:
             return CALLS[type(node)](node, self.read)
-        if type(node) in _TRUTHS:
-            return self._truth(node)
-        if type(node) not in _KNOWN:  # not a kind of one of these either
+        if type(node) in _BOOL_AGGREGATES:
+            return self._bool_aggregate(node)
+        if type(node) not in _KNOWN:  # subclasses are rejected too
             return refuse(describe(node))
         match node:
             case exp.Column():
@@ -154,23 +155,32 @@ class Reader:
                 return refuse(describe(node))
 
     def condition(self, node: exp.Expr) -> Node:
-        """A WHERE, HAVING or ON."""
+        """Compile the condition of a WHERE, HAVING or ON clause."""
         found = self.read(node)
         if found.type == NULL:
             return literals.null(BOOL)
-        return found if found.type == BOOL else refuse(describe(node), "it is not a truth value")
+        return (
+            found
+            if found.type == BOOL
+            else refuse(describe(node), "the condition is not a boolean")
+        )
 
     def _column(self, node: exp.Column) -> Node:
         found = self.scope.find(node)
         if found is not None and found[1].op == "unread":
-            refuse(f"the column {found[1].text}", "engines keep this type in ways of their own")
+            refuse(f"the column {found[1].text}", "databases represent this type differently")
         if found is not None:
             return found[1]
         alias = self.aliases.get(folded(node.name)) if not node.table else None
         if alias is None:
-            return refuse(f"the column {describe(node)}", "no table in this SELECT has it")
+            return refuse(
+                f"the column {describe(node)}", "no table in this SELECT has such a column"
+            )
         if self.scope.joined.named(folded(node.name)):
-            refuse(f"the column {describe(node)}", "it is a table too, whose row it would be")
+            refuse(
+                f"the column {describe(node)}",
+                "the name is also a table, so it would be a whole-row reference",
+            )
         left = {name: item for name, item in self.aliases.items() if item is not alias}
         return replace(self, aliases=left).read(alias)
 
@@ -191,7 +201,7 @@ class Reader:
     def _is(self, node: exp.Is) -> Node:
         check_arguments(node, "this", "expression")
         if not isinstance(node.expression, exp.Null):
-            refuse(describe(node), "write x = true or x = false")
+            refuse(describe(node), "only IS NULL is supported; use x = true or x = false")
         return Node("is_null", BOOL, (self.read(node.this),))
 
     def _between(self, node: exp.Between) -> Node:
@@ -207,7 +217,7 @@ class Reader:
         query = node.args.get("query")
         if query is not None:
             return self._in_query(value, query)
-        # One comparison each: some engines bring the whole list to one type.
+        # Coerce each element separately, because some databases convert the whole list to one type.
         pairs = [compared(value, self.read(expression), "IN") for expression in node.expressions]
         for left, right in pairs:
             _check_equality(left, right)
@@ -218,10 +228,13 @@ class Reader:
     def _in_query(self, value: Node, query: exp.Expr) -> Node:
         found = self.query_of(query)
         if len(found.outputs) != 1 or found.limit is not None:
-            refuse(describe(query), "IN takes a subquery of one column and no LIMIT")
+            refuse(describe(query), "an IN subquery must have one column and no LIMIT")
         kind = found.outputs[0].type
         if kind != value.type:
-            refuse(f"{value.type} IN (SELECT {kind})", "cast them to one type")
+            refuse(
+                f"{value.type} IN (SELECT {kind})",
+                "the types differ; cast both sides to the same type",
+            )
         _check_equality(value, value)
         return Node("in_query", BOOL, (value,), query=found)
 
@@ -229,7 +242,7 @@ class Reader:
         check_arguments(node, "this")
         found = self.query_of(node)
         if len(found.outputs) != 1 or found.max_rows != 1:
-            refuse(describe(node), "a subquery as a value must be one aggregate without GROUP BY")
+            refuse(describe(node), "a scalar subquery must be a single aggregate without GROUP BY")
         kind = found.outputs[0].type
         return Node("scalar", kind, size=_full_size(kind), is_exact=kind != DOUBLE, query=found)
 
@@ -260,7 +273,7 @@ class Reader:
         if DATE in {left.type, right.type}:
             return _day_arithmetic(op, left, right, describe(node))
         if not (left.type.is_number and right.type.is_number):
-            refuse(describe(node), f"{left.type} {sign} {right.type} is not arithmetic of numbers")
+            refuse(describe(node), f"{left.type} {sign} {right.type} is not numeric arithmetic")
         return _number_arithmetic(op, sign, left, right, describe(node))
 
     def _division(self, node: exp.Div) -> Node:
@@ -271,7 +284,7 @@ class Reader:
         if not self._is_never_zero(divisor):
             refuse(
                 describe(node),
-                "engines differ on division by zero; write x / nullif(y, 0)",
+                "databases handle division by zero differently; use x / nullif(y, 0)",
             )
         left, right = coerced(value, DOUBLE), coerced(divisor, DOUBLE)
         exact = left.is_exact and right.is_exact
@@ -295,7 +308,10 @@ class Reader:
         value, divisor = adapted([self.read(side) for side in sides])
         is_whole = value.type.kind is Kind.INT and divisor.type.kind is Kind.INT
         if not is_whole or divisor.op != "literal" or int(divisor.text) == 0 or value.is_wide:
-            refuse(describe(node), "only integers are divided so, by a number other than 0")
+            refuse(
+                describe(node),
+                "the dividend must be an integer, and the divisor a nonzero integer literal",
+            )
         kind = arithmetic_type("+", value.type, divisor.type)
         assert kind is not None
         size = min(value.size, divisor.size) if op == "mod" else value.size
@@ -304,7 +320,7 @@ class Reader:
     def _cast(self, node: exp.Cast) -> Node:
         check_arguments(node, "this", "to")
         if type(node) is not exp.Cast:
-            refuse(describe(node), "only plain CAST is")
+            refuse(describe(node), "only plain CAST is supported")
         kind = type_named(node.to.sql(dialect="duckdb").replace(" ", ""))
         if kind is None or node.to.args.get("nested"):
             return refuse(f"CAST to {node.to.sql(dialect='duckdb')}")
@@ -338,7 +354,7 @@ class Reader:
         left, right = compared(value, self.read(node.expression), "nullif")
         _check_equality(left, right)
         if left.type != value.type:
-            refuse(describe(node), "both sides must be of one type")
+            refuse(describe(node), "both arguments must have the same type")
         return replace(
             left, op="nullif", args=(left, right), text="", query=None, is_adaptable=False
         )
@@ -354,7 +370,7 @@ class Reader:
         check_arguments(node, "this", "expression", "negate")
         value, pattern = self.read(node.this), self.read(node.expression)
         if value.type != TEXT or pattern.type != TEXT or pattern.op != "literal":
-            refuse(describe(node), "LIKE takes a text and a pattern that is written out")
+            refuse(describe(node), "LIKE requires a string and a literal pattern")
         found = Node("like", BOOL, (value,), text=plain_pattern(pattern.text, escape))
         return Node("not", BOOL, (found,)) if node.args.get("negate") else found
 
@@ -364,8 +380,8 @@ class Reader:
             refuse(describe(node))
         return self._aggregate(node.this, self.condition(node.expression.this))
 
-    def _truth(self, node: exp.Expr) -> Node:
-        """bool_or and bool_and, by counting; NULL of no values."""
+    def _bool_aggregate(self, node: exp.Expr) -> Node:
+        """Compile `bool_or` or `bool_and` as a count. The result is NULL if there are no values."""
         check_arguments(node, "this")
         value = self.condition(node.this)
         if contains_aggregate(value) or not reads_column(value):
@@ -373,10 +389,10 @@ class Reader:
         deciding = value if isinstance(node, exp.LogicalOr) else Node("not", BOOL, (value,))
         one, zero = literals.integer(1), literals.integer(0)
         found = Node("count", BIGINT, (_case_of([deciding], [one]),), size=63)
-        there = Node("count", BIGINT, (value,), size=63)
+        non_null = Node("count", BIGINT, (value,), size=63)
         op = "gt" if isinstance(node, exp.LogicalOr) else "eq"
         result = Node(op, BOOL, compared(found, zero, "="))
-        return _case_of([Node("gt", BOOL, compared(there, zero, ">"))], [result])
+        return _case_of([Node("gt", BOOL, compared(non_null, zero, ">"))], [result])
 
     def _aggregate(self, node: exp.Expr, where: Node | None) -> Node:
         check_arguments(node, "this", "big_int")
@@ -390,25 +406,28 @@ class Reader:
         if is_distinct:
             check_arguments(argument, "expressions")
             if len(argument.expressions) != 1:
-                refuse(describe(node), "it takes one value")
+                refuse(describe(node), "DISTINCT must have exactly one argument")
             argument = argument.expressions[0]
         if argument is None:
             return refuse(describe(node))
         value = replace(inner.read(argument), is_adaptable=False)
         if contains_aggregate(value):
-            refuse(describe(node), "an aggregate of an aggregate is no SQL")
+            refuse(describe(node), "aggregate calls cannot be nested")
         if is_distinct:
             _check_equality(value, value)
         if where is not None:
             value = _case_of([where], [value])
         if not reads_column(value) and (is_distinct or not isinstance(node, exp.Count)):
-            refuse(describe(node), "of a constant in no rows some engine makes a value")
+            refuse(
+                describe(node),
+                "some databases return a value when a constant is aggregated over no rows",
+            )
         return _aggregate_of(node, value, is_distinct)
 
 
 def _keep_ids(original: exp.Expr, copied: exp.Expr) -> None:
     if any(isinstance(node, exp.Placeholder) for node in original.walk()):
-        refuse(describe(copied), "a parameter is compared several times")
+        refuse(describe(copied), "a parameter would be compared several times")
 
 
 def contains_aggregate(node: Node) -> bool:
@@ -416,8 +435,10 @@ def contains_aggregate(node: Node) -> bool:
 
 
 def check_subqueries(condition: Node | None) -> None:
-    """Let IN (SELECT ...) stand only where UNKNOWN is as good as FALSE: as one of a WHERE's
-    conjuncts. Elsewhere some engine forgets the subquery's NULLs."""
+    """Allow IN (SELECT ...) only as a conjunct of WHERE, where NULL is equivalent to FALSE.
+
+    In other positions, some databases ignore the subquery's NULLs.
+    """
     if condition is None:
         return
     if condition.op == "and":
@@ -426,7 +447,10 @@ def check_subqueries(condition: Node | None) -> None:
     elif condition.op == "in_query":
         check_no_subquery(*condition.args)
         if not reads_column(condition.args[0]):
-            refuse("a constant IN a subquery", "some engine forgets the subquery's NULLs")
+            refuse(
+                "an IN subquery with a constant on its left side",
+                "some databases ignore the subquery's NULLs",
+            )
     else:
         check_no_subquery(condition)
 
@@ -437,22 +461,23 @@ def check_no_subquery(*nodes: Node | None) -> None:
             continue
         if node.op == "in_query":
             refuse(
-                "IN a subquery anywhere but as a condition of WHERE by itself, or NOT IN",
-                "some engine forgets the subquery's NULLs there",
+                "NOT IN (SELECT ...), or IN (SELECT ...) that is not a top-level condition of "
+                "WHERE",
+                "some databases ignore the subquery's NULLs in that position",
             )
         check_no_subquery(*node.args)
 
 
 def reads_column(node: Node) -> bool:
-    """Whether its value may differ from row to row."""
+    """Return whether the value of `node` may differ between rows."""
     return (node.op == "column" and not node.is_constant) or any(map(reads_column, node.args))
 
 
 def _check_equality(left: Node, right: Node) -> None:
     if not (left.is_exact and right.is_exact):
         refuse(
-            "equality of doubles that were summed up or rounded",
-            "their last digits depend on the engine",
+            "an equality test on doubles that were summed or rounded",
+            "their last digits depend on the database",
         )
 
 
@@ -467,12 +492,12 @@ def _joined(op: str, kind: SqlType, values: list[Node], args: list[Node]) -> Nod
 
 
 def _case_of(conditions: list[Node], values: list[Node]) -> Node:
-    """CASE with each condition's value; one more value is that of ELSE."""
+    """Return a CASE with one value per condition. An additional value is the ELSE branch."""
     if len(values) == len(conditions):
         values = [*values, literals.null()]
     kind, values = unified(values, "CASE")
     if kind == NULL:
-        refuse("a CASE of nothing but NULL")
+        refuse("a CASE whose branches are all NULL")
     args = [part for pair in zip(conditions, values, strict=False) for part in pair]
     return _joined("case", kind, values, [*args, values[-1]])
 
@@ -485,7 +510,7 @@ def _aggregate_of(node: exp.Expr, value: Node, is_distinct: bool) -> Node:
         return Node("count", BIGINT, (value,), text=text, size=63)
     if isinstance(node, exp.Min | exp.Max):
         if value.type == BOOL:
-            refuse(describe(node), "not every engine has it of truth values")
+            refuse(describe(node), "not all databases support this aggregate for booleans")
         return replace(value, op=type(node).__name__.lower(), args=(value,), text="", query=None)
     if not value.type.is_number:
         refuse(describe(node))
@@ -493,8 +518,8 @@ def _aggregate_of(node: exp.Expr, value: Node, is_distinct: bool) -> Node:
     if isinstance(node, exp.Sum):
         return total
     count = Node("count", BIGINT, (value,), text=text, size=63)
-    # Every engine has an average of its own type and scale.
-    # One divides even NULL by 0 with an error.
+    # Databases differ in the type and scale of avg, so it is computed as sum / count. One of them
+    # raises an error even for NULL / 0.
     some = replace(count, op="nullif", args=(count, literals.integer(0)), text="")
     parts = (coerced(total, DOUBLE), coerced(some, DOUBLE))
     return Node("div", DOUBLE, parts, is_exact=False)
@@ -509,32 +534,34 @@ def _sum(value: Node, text: str) -> Node:
     size = value.size + (_SUM_BITS if kind.kind is Kind.INT else _SUM_DIGITS)
     digits = digits_of_bits(size) if kind.kind is Kind.INT else size
     if digits > MAX_DIGITS:
-        refuse(f"a sum of {value.type}", f"it may have more than {MAX_DIGITS} digits")
+        refuse(f"a sum of {value.type}", f"the result may have more than {MAX_DIGITS} digits")
     return Node("sum", kind, (value,), text=text, size=size)
 
 
-def _number_arithmetic(op: str, sign: str, left: Node, right: Node, what: str) -> Node:
+def _number_arithmetic(op: str, sign: str, left: Node, right: Node, construct: str) -> Node:
     kind = arithmetic_type(sign, left.type, right.type)
     if kind is None:
-        return refuse(what, f"it may have more than {MAX_DIGITS} digits")
+        return refuse(construct, f"the result may have more than {MAX_DIGITS} digits")
     if kind == DOUBLE:
         left, right = coerced(left, DOUBLE), coerced(right, DOUBLE)
         return Node(op, DOUBLE, (left, right), is_exact=left.is_exact and right.is_exact)
     if kind.kind is Kind.INT:
         size = left.size + right.size if op == "mul" else max(left.size, right.size) + 1
         if digits_of_bits(size) > MAX_DIGITS:
-            refuse(what, f"it may have more than {MAX_DIGITS} digits")
+            refuse(construct, f"the result may have more than {MAX_DIGITS} digits")
         return Node(op, kind, (left, right), size=size)
     if _decimal_digits(op, left, right) > MAX_DIGITS:
         left, right = _narrowed(left), _narrowed(right)
     size = _decimal_digits(op, left, right)
     if size > MAX_DIGITS:
-        refuse(what, f"an engine may need more than {MAX_DIGITS} digits for it")
+        refuse(
+            construct, f"a fallback engine may need more than {MAX_DIGITS} digits for the result"
+        )
     return Node(op, kind, (_decimal_operand(left), _decimal_operand(right)), size=size)
 
 
 def _decimal_digits(op: str, left: Node, right: Node) -> int:
-    """Digits that an engine may need for the result."""
+    """Return the number of digits that a fallback engine may need for the result."""
     if op == "mul":
         return left.digits + right.digits + 1
     scales = left.type.scale, right.type.scale
@@ -543,8 +570,10 @@ def _decimal_digits(op: str, left: Node, right: Node) -> int:
 
 
 def _narrowed(node: Node) -> Node:
-    """A decimal with no more digits than DuckDB gives it: it fails on larger values, so that the
-    engine may, but must not answer."""
+    """Restrict a decimal to the precision of its DuckDB type.
+
+    DuckDB fails on larger values, so the fallback engine is allowed to fail on them too.
+    """
     if node.type.kind is not Kind.DECIMAL or node.size <= node.type.width:
         return node
     return Node("narrow", node.type, (node,), size=node.type.width)
@@ -556,13 +585,13 @@ def _decimal_operand(node: Node) -> Node:
     return coerced(node, decimal(min(max(node.digits, 1), MAX_DIGITS), 0))
 
 
-def _day_arithmetic(op: str, left: Node, right: Node, what: str) -> Node:
+def _day_arithmetic(op: str, left: Node, right: Node, construct: str) -> Node:
     if op == "sub" and left.type == right.type == DATE:
         return Node("days_between", BIGINT, (left, right), size=32)
     day, days = (left, right) if left.type == DATE else (right, left)
     is_plain = days.op == "literal" and days.type.kind is Kind.INT and abs(int(days.text)) < 10**6
     if op == "mul" or not is_plain or (op == "sub" and day is right):
-        refuse(what)
+        refuse(construct)
     count = int(days.text) * (-1 if op == "sub" else 1)
     return Node("add_days", DATE, (day,), text=str(count))
 
@@ -574,14 +603,16 @@ def _full_size(kind: SqlType) -> int:
 
 
 def plain_pattern(pattern: str, escape: str) -> str:
-    """A LIKE pattern in which a backslash makes the next character plain."""
+    """Convert a LIKE pattern to the form in which a backslash is the escape character."""
     found = []
     characters = iter(pattern)
     for character in characters:
         if escape and character == escape:
             following = next(characters, "")
             if following not in {"%", "_", escape}:
-                refuse(f"the pattern {pattern!r}", "its escape character escapes nothing")
+                refuse(
+                    f"the pattern {pattern!r}", "the escape character must precede %, _ or itself"
+                )
             found.append("\\" + following)
         elif character == "\\":
             found.append("\\\\")

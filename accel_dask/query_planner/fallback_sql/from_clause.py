@@ -1,4 +1,4 @@
-"""FROM and JOIN: which relations a SELECT reads, and the names that they give."""
+"""Compiles FROM and JOIN clauses into relations and the scope of their column names."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ class FromClause:
 
 @dataclass(frozen=True, slots=True)
 class Table:
-    """A dataset as a query sees it."""
+    """A dataset with its columns and row filter."""
 
     dataset: DatasetId
     columns: tuple[Column, ...]
@@ -52,7 +52,7 @@ class Table:
 
 
 class Queries(Protocol):
-    """What reads a whole query."""
+    """The interface of the compiler for whole queries."""
 
     @property
     def tenant(self) -> str: ...
@@ -69,18 +69,18 @@ class Queries(Protocol):
 
 
 def full_size(kind: SqlType) -> int:
-    """The largest size of values of a column of this type."""
+    """Return the largest `Node.size` of a value of this type."""
     return kind.width - 1 if kind.kind is Kind.INT else kind.width
 
 
 class FromReader:
-    """Reads the FROM of one SELECT."""
+    """Compiles the FROM clause of one SELECT."""
 
     def __init__(self, queries: Queries, reader_of: Callable[[Scope], Reader]) -> None:
         self._queries = queries
         self._reader_of = reader_of
         self._scope = Scope(Joined(), {})
-        """The scope of what was read last."""
+        """The scope of the most recently compiled relation or join."""
 
     def read(self, select: exp.Select) -> FromClause:
         from_ = select.args["from_"]
@@ -147,7 +147,7 @@ class FromReader:
         check_arguments(join, "this", "side", "kind", "on", "using")
         side, kind = join.side.upper(), _KINDS.get(join.kind.upper())
         if kind is None or side not in {"", "LEFT"} or join.this.args.get("joins"):
-            refuse(f"{side or join.kind} JOIN", "only inner, left and cross joins are")
+            refuse(f"{side or join.kind} JOIN", "only inner, left and cross joins are supported")
         if side == "LEFT":
             kind = "LEFT"
         assert kind is not None
@@ -176,7 +176,10 @@ class FromReader:
                 return refuse(f"USING ({name})", "both sides must have the column")
             ours, theirs = pair[0][1], pair[1][1]
             if not (ours.is_exact and theirs.is_exact) or ours.type != theirs.type:
-                refuse(f"USING ({name})", "the columns must be of one type, and no rounded doubles")
+                refuse(
+                    f"USING ({name})",
+                    "the columns must have the same type and must not be rounded doubles",
+                )
             equal = Node("eq", BOOL, compared(ours, theirs, "="))
             condition = equal if condition is None else Node("and", BOOL, (condition, equal))
         return condition

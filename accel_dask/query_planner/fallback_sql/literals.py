@@ -1,4 +1,4 @@
-"""Constants: what a literal of DuckDB's dialect is, as a node."""
+"""Converts DuckDB literals into portable nodes."""
 
 from __future__ import annotations
 
@@ -45,21 +45,21 @@ def boolean(value: bool) -> Node:
 
 def text(value: str) -> Node:
     if "\0" in value:
-        refuse("a text with a NUL character")
+        refuse("a string with a NUL character")
     return Node("literal", TEXT, text=value)
 
 
 def integer(value: int) -> Node:
-    """An integer literal; `value` may be negative."""
+    """Return the node for an integer literal, which may be negative."""
     bits = (value if value >= 0 else ~value).bit_length()
     if bits > _MAX_BITS:
-        refuse(f"the number {value}", "it does not fit 64 bits")
+        refuse(f"the number {value}", "the value does not fit in 64 bits")
     kind = int_of_bits(bits)
     return Node("literal", kind, text=str(value), size=max(bits, 1), is_adaptable=True)
 
 
 def number(spelling: str) -> Node:
-    """A literal that the SQL text has; never negative."""
+    """Return the node for a numeric literal in the SQL text, which is never negative."""
     spelling = spelling.replace("_", "")
     if _INTEGER.fullmatch(spelling):
         return integer(int(spelling))
@@ -67,7 +67,7 @@ def number(spelling: str) -> Node:
         whole, fraction = spelling.split(".")
         width = len(whole) + len(fraction)
         if width > MAX_DIGITS:
-            refuse(f"the number {spelling}", f"it has more than {MAX_DIGITS} digits")
+            refuse(f"the number {spelling}", f"the value has more than {MAX_DIGITS} digits")
         return Node("literal", decimal(width, len(fraction)), text=spelling, size=width)
     if _DOUBLE.fullmatch(spelling):
         return double(float(spelling))
@@ -76,26 +76,26 @@ def number(spelling: str) -> Node:
 
 def double(value: float) -> Node:
     if value - value != 0:
-        refuse(f"the number {value}", "not every engine has it")
+        refuse(f"the number {value}", "not all databases support infinity and NaN")
     return Node("literal", DOUBLE, text=repr(value))
 
 
 def negated(node: Node) -> Node:
-    """`node`, a literal number, with the other sign."""
+    """Return the negation of the numeric literal `node`."""
     opposite = node.text[1:] if node.text.startswith("-") else "-" + node.text
     if node.type.kind is Kind.INT:
         constant = integer(int(opposite))
         if not fits(constant, node.type):
-            refuse(f"-({node.text}) as {node.type}", "it does not fit")
-        # DuckDB gives the digits their type before it sees the sign.
+            refuse(f"-({node.text}) as {node.type}", "the value does not fit the type")
+        # DuckDB infers the type from the digits before it applies the sign.
         return replace(constant, type=node.type, is_adaptable=node.is_adaptable)
     if node.type == DOUBLE:
-        return double(float(opposite) + 0.0)  # no engine is asked what it makes of -0.0
+        return double(float(opposite) + 0.0)  # never send -0.0 to a fallback engine
     return Node("literal", node.type, text=opposite, size=node.size, is_adaptable=node.is_adaptable)
 
 
 def date_of(value: str) -> Node:
-    """The date that the text `value` certainly is."""
+    """Return the date literal for an ISO date string, and reject any other format."""
     value = value.strip()
     try:
         if _DATE.fullmatch(value):
@@ -103,11 +103,11 @@ def date_of(value: str) -> Node:
             return Node("literal", DATE, text=value)
     except ValueError:
         pass
-    return refuse(f"the date {value!r}", "write dates as 2023-01-31")
+    return refuse(f"the date {value!r}", "dates must have the format 2023-01-31")
 
 
 def timestamp_of(value: str) -> Node:
-    """The timestamp that the text `value` certainly is, with six digits of a second."""
+    """Return the timestamp literal, with microsecond precision, for an ISO timestamp string."""
     match = _TIMESTAMP.fullmatch(value.strip())
     try:
         if match:
@@ -116,18 +116,17 @@ def timestamp_of(value: str) -> Node:
             return Node("literal", TIMESTAMP, text=read.isoformat(" ", "microseconds"))
     except ValueError:
         pass
-    return refuse(f"the timestamp {value!r}", "write timestamps as 2023-01-31 12:00:00")
+    return refuse(f"the timestamp {value!r}", "timestamps must have the format 2023-01-31 12:00:00")
 
 
 def of_type(value: Node, kind: SqlType) -> Node | None:
-    """A text literal beside something of another type, as DuckDB then reads it; None: this is
-    not one of the types for which that is the same everywhere."""
+    """Convert a string literal to `kind` as DuckDB does, or return None if that is not portable."""
     if kind == DATE:
         return date_of(value.text)
     return timestamp_of(value.text) if kind == TIMESTAMP else None
 
 
 def fits(value: Node, kind: SqlType) -> bool:
-    """Whether an integer literal is a value of `kind`, an integer type."""
+    """Return whether an integer literal is within the range of the integer type `kind`."""
     least = -(1 << (kind.width - 1))
     return least <= int(value.text) < -least

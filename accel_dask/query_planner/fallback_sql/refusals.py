@@ -1,4 +1,4 @@
-"""How the portable subset refuses: one error, which names the construct."""
+"""Raises the error for constructs outside the portable subset."""
 
 from __future__ import annotations
 
@@ -10,21 +10,22 @@ from accel_dask.errors import NotPortable
 
 
 def refuse(construct: str, because: str = "") -> NoReturn:
-    """
+    """Reject `construct` for the given reason.
+
     Raises:
-        NotPortable: always.
+        NotPortable: Always.
     """
-    reason = because or "it is not among what is proven to mean the same everywhere"
-    raise NotPortable(f"{construct[:200]} is not sent to the fallback engine: {reason}")
+    reason = because or "it is not verified to behave identically in all databases"
+    raise NotPortable(f"The fallback engine cannot be used for {construct[:200]}: {reason}.")
 
 
 def describe(node: exp.Expr) -> str:
-    """A construct as the user may have written it."""
+    """Return the SQL of `node`, shortened for an error message."""
     return node.sql(dialect="duckdb")[:120]
 
 
 def check_arguments(node: exp.Expr, *known: str) -> None:
-    """Refuse a node that carries more than is read here."""
+    """Reject a node that has arguments other than the `known` ones."""
     for key, value in node.args.items():
         if key not in known and value not in (None, False, []):
-            refuse(describe(node), f"its {key.strip('_')} is not read here")
+            refuse(describe(node), f"its {key.strip('_')} option is not supported")

@@ -1,4 +1,4 @@
-"""A gated statement as a portable query: FROM, grouping, items, order, one SELECT after another."""
+"""Compiles each SELECT and UNION of a gated statement into a portable query."""
 
 from __future__ import annotations
 
@@ -53,8 +53,8 @@ _SELECT_PARTS: Final = (
 
 
 @dataclass(slots=True)
-class Numbers:
-    """Gives every relation a name of its own."""
+class AliasGenerator:
+    """Generates a unique alias for each relation."""
 
     last: int = -1
 
@@ -65,20 +65,21 @@ class Numbers:
 
 @dataclass(frozen=True, slots=True)
 class QueryReader:
-    """Reads one statement."""
+    """Compiles one statement."""
 
     tables: Mapping[int, Table]
-    """By the id of their node."""
+    """The datasets, by the ID of their table node."""
     name_of: NameOf
-    """The name that DuckDB derives for an item without one."""
+    """Returns the name that DuckDB derives for a select-list item without an alias."""
     tenant: str = ""
     parameters: Mapping[int, Node] = field(default_factory=dict)
-    numbers: Numbers = field(default_factory=Numbers)
+    numbers: AliasGenerator = field(default_factory=AliasGenerator)
 
     def read(self, node: exp.Expr) -> Query:
-        """
+        """Compile a query.
+
         Raises:
-            NotPortable: it is not in the subset.
+            NotPortable: If the query is outside the portable subset.
         """
         _check_ctes(node.args.get("with_"))
         if isinstance(node, exp.Select):
@@ -91,7 +92,7 @@ class QueryReader:
         return refuse(type(node).__name__.upper())
 
     def cte(self, node: exp.Table) -> Query | None:
-        """A CTE's query, read anew where it is named."""
+        """Return the query of the CTE that `node` refers to, compiled again for each reference."""
         cte = cte_of(node)
         return None if cte is None else self.read(cte.this)
 
@@ -102,7 +103,7 @@ class QueryReader:
         return self.numbers.next()
 
     def row_filter(self, table: Table, scope: Scope) -> Node | None:
-        """The dataset's row filter, over its columns."""
+        """Compile the dataset's row filter against the dataset's columns."""
         if table.row_filter is None:
             return None
         try:
@@ -124,7 +125,7 @@ class QueryReader:
 
     @staticmethod
     def _no_subquery(node: exp.Expr) -> Query:
-        return refuse(describe(node), "a row filter has no subquery")
+        return refuse(describe(node), "a row filter cannot contain a subquery")
 
     def select(self, node: exp.Select) -> Block:
         check_arguments(node, *_SELECT_PARTS)
@@ -167,9 +168,12 @@ class QueryReader:
                 items.append(self._item(expression, reader))
         for name, node in items:
             if node.op == "unread":
-                refuse(f"the column {node.text}", "engines keep this type in ways of their own")
+                refuse(f"the column {node.text}", "databases represent this type differently")
             if node.type == NULL:
-                refuse(f"the column {name} of nothing but NULL", "cast it to a type")
+                refuse(
+                    f"the column {name}, which is an untyped NULL",
+                    "its type is unknown; add a cast",
+                )
         return items
 
     def _item(self, one: exp.Expr, reader: Reader) -> tuple[str, Node]:
@@ -186,24 +190,27 @@ class QueryReader:
         branches = [self.read(node.this), self.read(node.expression)]
         counts = {len(branch.outputs) for branch in branches}
         if len(counts) > 1:
-            refuse("UNION of queries with different numbers of columns")
+            refuse("a UNION of queries with different numbers of columns")
         outputs = []
         for columns in zip(*(branch.outputs for branch in branches), strict=True):
             kind = common_of(column.type for column in columns)
             if kind is None or (kind.kind is Kind.DECIMAL and len({c.type for c in columns}) > 1):
-                refuse("UNION of columns of different types", "cast them to one")
+                refuse(
+                    "a UNION of columns with different types",
+                    "databases convert them differently; cast them to the same type",
+                )
             assert kind is not None
             outputs.append(Output(columns[0].name, kind))
         is_distinct = bool(node.args.get("distinct"))
         if is_distinct and any(output.type.kind is Kind.DOUBLE for output in outputs):
-            refuse("UNION of doubles", "it compares them for equality; use UNION ALL")
+            refuse("a UNION of doubles", "it compares doubles for equality; use UNION ALL")
         casted = tuple(self._cast(branch, outputs) for branch in branches)
         block = UnionBlock(casted, tuple(outputs), is_distinct)
         limit, offset = limits(node)
         return replace(block, order=_union_order(node, block), limit=limit, offset=offset)
 
     def _cast(self, query: Query, outputs: Sequence[Output]) -> Query:
-        """`query` with its columns in the types of `outputs`."""
+        """Return `query` with its columns cast to the types of `outputs`."""
         if all(ours.type == to.type for ours, to in zip(query.outputs, outputs, strict=True)):
             return query
         alias = self.next_alias()
@@ -231,7 +238,8 @@ def _union_order(node: exp.Union, block: UnionBlock) -> tuple[OrderKey, ...]:
         places = ordered_by(expression.this, [folded(output.name) for output in block.outputs])
         if len(places) != 1 or not 1 <= places[0] <= len(block.outputs):
             return refuse(
-                f"ORDER BY {describe(expression.this)} behind UNION", "name a column of the result"
+                f"ORDER BY {describe(expression.this)} after a UNION",
+                "the sort key must be a result column",
             )
         keys.append(_key(expression, _output(block, places[0] - 1)))
     if keys and (node.args.get("limit") or node.args.get("offset")):
@@ -246,7 +254,7 @@ def _output(block: UnionBlock, position: int) -> Node:
 
 
 def limits(node: exp.Expr) -> tuple[int | None, int]:
-    """LIMIT and OFFSET."""
+    """Return the LIMIT and OFFSET of a query."""
     numbers: list[int | None] = []
     for name in ("limit", "offset"):
         part = node.args.get(name)
@@ -256,7 +264,7 @@ def limits(node: exp.Expr) -> tuple[int | None, int]:
         check_arguments(part, "this", "expression")
         value = part.expression if part.expression is not None else part.this
         if not isinstance(value, exp.Literal) or value.is_string or not value.this.isdigit():
-            refuse(f"{name.upper()} {describe(value)}", "write a number")
+            refuse(f"{name.upper()} {describe(value)}", "the value must be an integer literal")
         numbers.append(int(value.this))
     return numbers[0], numbers[1] or 0
 
@@ -268,7 +276,7 @@ def _key(ordered: exp.Ordered, node: Node) -> OrderKey:
 
 
 class _Clauses:
-    """GROUP BY, HAVING, ORDER BY and DISTINCT of one SELECT, whose items are read."""
+    """Compiles the GROUP BY, HAVING, ORDER BY and DISTINCT of a SELECT, given its select list."""
 
     def __init__(
         self, select: exp.Select, reader: Reader, items: Sequence[tuple[str, Node]]
@@ -324,9 +332,9 @@ class _Clauses:
             return False
         check_arguments(distinct, "expressions")
         if distinct.args.get("on") or any(not node.is_exact for node in self._nodes):
-            refuse("DISTINCT of doubles that were summed up or rounded")
+            refuse("DISTINCT ON, or DISTINCT on doubles that were summed or rounded")
         if any(key.node not in self._nodes for key in order):
-            refuse("ORDER BY of something that SELECT DISTINCT does not have")
+            refuse("an ORDER BY expression that is not in the SELECT DISTINCT list")
         return True
 
     def _order(self) -> list[OrderKey]:
@@ -338,7 +346,7 @@ class _Clauses:
             _key(expression, self._order_node(expression.this)) for expression in order.expressions
         ]
         if self._select.args.get("limit") or self._select.args.get("offset"):
-            # As in memory, rows that tie come in the order of the result's own columns.
+            # Break ties by the result columns, as the in-memory route does.
             known = {key.node for key in keys}
             more = (
                 node for node in dict.fromkeys(self._nodes) if node not in known and node.is_exact
@@ -355,7 +363,7 @@ class _Clauses:
         for column in node.find_all(exp.Column):
             is_alias = not column.table and folded(column.name) in self._reader.aliases
             if is_alias and self._reader.scope.find(column) is not None:
-                refuse(f"ORDER BY {describe(node)}", f"{column.name} is a column and an alias")
+                refuse(f"ORDER BY {describe(node)}", f"{column.name} is both a column and an alias")
         return self._computed(node, "ORDER BY")
 
     def _at(self, number: int, clause: str) -> Node:
@@ -371,10 +379,13 @@ class _Clauses:
         if group.args.get("all"):
             nodes = [node for node in self._nodes if not contains_aggregate(node)]
             if not all(map(reads_column, nodes)):
-                refuse("GROUP BY ALL with a constant", "name what to group by")
+                refuse(
+                    "GROUP BY ALL with a constant",
+                    "databases treat it differently; list the grouping keys",
+                )
         for node in dict.fromkeys(nodes):
             if contains_aggregate(node) or not node.is_exact:
-                refuse("GROUP BY of an aggregate, or of doubles that were rounded")
+                refuse("GROUP BY on an aggregate or on doubles that were rounded")
             self._keys.append(Item(f"k{len(self._keys)}", node))
 
     def _key_node(self, node: exp.Expr) -> Node:
@@ -383,14 +394,14 @@ class _Clauses:
         return self._computed(node, "GROUP BY")
 
     def _computed(self, node: exp.Expr, clause: str) -> Node:
-        """What the clause says by an expression: `+1` would be a position elsewhere."""
+        """Compile a key expression. A constant such as `+1` is a position in other databases."""
         found = self._reader.read(node)
         if found.op == "literal":
-            refuse(f"{clause} {describe(node)}", "it is a constant")
+            refuse(f"{clause} {describe(node)}", "the key is a constant")
         return found
 
     def _split(self, node: Node) -> Node:
-        """`node` over the grouping's keys and aggregates."""
+        """Rewrite `node` in terms of the grouping keys and aggregates."""
         for key in self._keys:
             if key.node == node or _same_but_type(key.node, node):
                 return self._reference(key, node)
@@ -402,7 +413,7 @@ class _Clauses:
             self._aggregates.append(item)
             return self._reference(item, node)
         if node.op == "column":
-            refuse(f"a column that is neither grouped by nor aggregated ({node.type})")
+            refuse(f"a column that is neither grouped nor aggregated ({node.type})")
         return replace(node, args=tuple(self._split(argument) for argument in node.args))
 
     def _reference(self, item: Item, node: Node) -> Node:
@@ -416,6 +427,6 @@ class _Clauses:
 
 
 def _same_but_type(key: Node, node: Node) -> bool:
-    """Integers of another width are the same value."""
+    """Return whether two integer expressions differ only in their width."""
     both_ints = key.type.kind is Kind.INT and node.type.kind is Kind.INT
     return both_ints and replace(key, type=node.type) == node

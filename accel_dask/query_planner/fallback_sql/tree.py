@@ -1,6 +1,6 @@
-"""The portable query: what every dialect writes, with every choice already made.
+"""The portable query: a fully resolved tree from which each dialect's SQL is written.
 
-Names are our own (`t0`, `c1`), all types are known, stars and USING are gone.
+All names are generated (`t0`, `c1`), all types are known, and stars and USING are expanded.
 """
 
 from __future__ import annotations
@@ -13,44 +13,44 @@ from accel_dask.query_planner.fallback_sql.types import Kind, SqlType
 
 AGGREGATES: Final = frozenset({"count_star", "count", "sum", "min", "max"})
 NARROW_BITS: Final = 63
-"""Integers of at most so many bits are computed as 64-bit ones, others as decimals."""
+"""Integers of up to this many bits are computed as BIGINT, and wider ones as decimals."""
 
 
 @dataclass(frozen=True, slots=True)
 class Node:
-    """An expression. What `op` may be is told by `write.py`, where each is written."""
+    """An expression. `write.py` lists the possible values of `op`."""
 
     op: str
     type: SqlType
     args: tuple[Node, ...] = ()
     text: str = ""
-    """A literal's value, a column's name, a unit."""
+    """The value of a literal, the name of a column, or a unit."""
     size: int = 0
-    """For INT the most bits that a value has, for DECIMAL the most digits."""
+    """The maximum number of bits of an integer value, or of digits of a decimal value."""
     is_exact: bool = True
-    """False: a double that depends on the order in which it was summed up."""
+    """False for a double whose value depends on the order of summation."""
     is_adaptable: bool = False
-    """An integer literal, which takes the type of what it is computed with."""
+    """Whether this is an integer literal, which takes the type of the other operand."""
     query: Query | None = None
     is_constant: bool = False
-    """A column of a subquery that has one value in all rows, whatever they are."""
+    """Whether this is a subquery column that has the same value in every row."""
 
     @property
     def is_wide(self) -> bool:
-        """An integer that engines must compute as a decimal."""
+        """Whether this is an integer that fallback engines must compute as a decimal."""
         return self.type.kind is Kind.INT and self.size > NARROW_BITS
 
     @property
     def digits(self) -> int:
-        """The most decimal digits of a number other than DOUBLE."""
+        """The maximum number of decimal digits of an integer or decimal value."""
         return digits_of_bits(self.size) if self.type.kind is Kind.INT else self.size
 
 
 def signed(value: Node, op: str) -> Node:
-    """`neg` or `abs` of a number."""
+    """Return the node that applies `neg` or `abs` to a number."""
     size = value.size
     if value.type.kind is Kind.INT and size >= NARROW_BITS:
-        size += 1  # of the least integer there is no opposite
+        size += 1  # the minimum integer has no negation of the same width
     return replace(value, op=op, args=(value,), text="", query=None, size=size, is_adaptable=False)
 
 
@@ -60,7 +60,7 @@ def digits_of_bits(bits: int) -> int:
 
 @dataclass(frozen=True, slots=True)
 class Output:
-    """A column of an answer."""
+    """A result column."""
 
     name: str
     type: SqlType
@@ -70,18 +70,18 @@ class Output:
 class ScannedColumn:
     alias: str
     name: str
-    """In the source, and so in the engine's table."""
+    """The column's name in the source, which is also its name at the fallback engine."""
     type: SqlType
 
 
 @dataclass(frozen=True, slots=True)
 class Scan:
-    """A dataset's rows as memory would hold them: its columns, its row filter."""
+    """A scan of a dataset that applies its row filter, so that it matches the rows in memory."""
 
     alias: str
     dataset: DatasetId
     columns: tuple[ScannedColumn, ...]
-    """Columns that are used; never none."""
+    """The columns that the query uses. There is always at least one."""
     row_filter: Node | None
 
 
@@ -114,7 +114,7 @@ class OrderKey:
 
 @dataclass(frozen=True, slots=True)
 class Grouping:
-    """What is computed before the items, whose expressions then read `alias`."""
+    """The aggregation that precedes the select list, whose expressions refer to it as `alias`."""
 
     alias: str
     keys: tuple[Item, ...]
@@ -139,7 +139,7 @@ class Block:
 
     @property
     def max_rows(self) -> int | None:
-        """More rows than this no right answer has."""
+        """The maximum number of rows in a correct result, or None if there is no bound."""
         if self.grouping is not None and not self.grouping.keys:
             return 1 if self.limit is None else min(self.limit, 1)
         return self.limit
@@ -147,7 +147,7 @@ class Block:
 
 @dataclass(frozen=True, slots=True)
 class UnionBlock:
-    """`branches` one after the other; their columns are cast to `outputs`."""
+    """The union of `branches`, whose columns are cast to the types of `outputs`."""
 
     branches: tuple[Query, ...]
     outputs: tuple[Output, ...]

@@ -1,4 +1,4 @@
-"""The types that the portable subset knows, and how DuckDB joins and computes with them."""
+"""The types of the portable subset, with DuckDB's rules for common and result types."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from typing import Final
 
 MAX_DIGITS: Final = 38
 _SMALL_DIGITS: Final = 18
-"""DuckDB keeps a product in 64 bits where its factors are."""
+"""DuckDB stores a product in 64 bits if both factors have at most this many digits."""
 
 
 class Kind(StrEnum):
@@ -26,7 +26,7 @@ class Kind(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class SqlType:
-    """A DuckDB type. `width` is of INT its bits, of DECIMAL its digits."""
+    """A DuckDB type. `width` is the number of bits of an INT or of digits of a DECIMAL."""
 
     kind: Kind
     width: int = 0
@@ -65,7 +65,7 @@ def decimal(width: int, scale: int) -> SqlType:
 
 
 def type_named(name: str) -> SqlType | None:
-    """The type of a column as its epoch declares it; None: it is not in the subset."""
+    """Return the type with the DuckDB name `name`, or None if it is not in the portable subset."""
     name = name.strip().upper()
     name = _ALIASES.get(name, name)
     for width, spelling in _INT_NAMES.items():
@@ -79,18 +79,20 @@ def type_named(name: str) -> SqlType | None:
 
 
 def int_of_bits(bits: int) -> SqlType:
-    """The type of an integer literal of so many bits, without its sign."""
+    """Return the type of an integer literal that has `bits` bits, excluding the sign."""
     return SqlType(Kind.INT, 32 if bits <= 31 else 64 if bits <= 63 else 128)
 
 
 def as_decimal(kind: SqlType) -> SqlType:
-    """The decimal that DuckDB makes of an integer or decimal."""
+    """Return the decimal type to which DuckDB converts an integer or decimal type."""
     return decimal(_INT_DIGITS[kind.width], 0) if kind.kind is Kind.INT else kind
 
 
 def common(left: SqlType, right: SqlType) -> SqlType | None:
-    """The type that both are cast to in CASE, COALESCE, UNION and comparisons; None: they are
-    not compared without a cast that could mean several things."""
+    """Return the type to which CASE, COALESCE, UNION and comparisons convert both operands.
+
+    Return None if the operands have no unambiguous common type.
+    """
     if left == right or right.kind is Kind.NULL:
         return left
     if left.kind is Kind.NULL:
@@ -107,7 +109,7 @@ def common(left: SqlType, right: SqlType) -> SqlType | None:
     one, other = as_decimal(left), as_decimal(right)
     scale = max(one.scale, other.scale)
     whole = max(one.width - one.scale, other.width - other.scale)
-    # Where they have no room DuckDB rounds the fraction.
+    # DuckDB rounds the fraction if the digits do not fit.
     return decimal(whole + scale, scale) if whole + scale <= MAX_DIGITS else None
 
 
@@ -119,14 +121,14 @@ def common_of(types: Iterable[SqlType]) -> SqlType | None:
 
 
 def sum_type(kind: SqlType) -> SqlType:
-    """The type of sum(x)."""
+    """Return the result type of `sum` for an argument of type `kind`."""
     if kind.kind is Kind.INT:
         return HUGEINT
     return decimal(MAX_DIGITS, kind.scale) if kind.kind is Kind.DECIMAL else DOUBLE
 
 
 def arithmetic_type(sign: str, left: SqlType, right: SqlType) -> SqlType | None:
-    """The type of `left + right`, `-` or `*`, for numbers; None: more digits than DuckDB has."""
+    """Return the result type of numeric `+`, `-` or `*`, or None if it exceeds DuckDB's precision."""
     if Kind.DOUBLE in {left.kind, right.kind}:
         return DOUBLE
     if left.kind is Kind.INT and right.kind is Kind.INT:

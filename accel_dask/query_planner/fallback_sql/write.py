@@ -1,7 +1,7 @@
-"""The portable query as SQL. Every dialect is a `Writer`; `dialects.py` has them all.
+"""Writes a portable query as SQL. Each dialect in `dialects.py` is a subclass of `Writer`.
 
-Each level of the SQL is of one plain shape, with names of our own, so that no engine has to
-resolve an alias, an ordinal, a star or a name in another case.
+Every level of the SQL has a fixed, simple form and uses generated names, so that the fallback
+engine never has to resolve an alias, a position, a star or a difference in letter case.
 """
 
 # ruff: noqa: S608 - what is put together here is typed, quoted and of our own naming
@@ -32,41 +32,42 @@ _INFIX: Final = {
     "or": "OR", "div": "/", "mod": "%",
 }  # fmt: skip
 _ARITHMETIC: Final = {"add": "+", "sub": "-", "mul": "*"}
-_MOST_DIGITS: Final = 38
+_MAX_DIGITS: Final = 38
 _ESCAPES: Final = "!|~^#"
 
 
 @dataclass(frozen=True, slots=True)
 class EngineTable:
-    """Where an engine has a dataset."""
+    """The table that stores a dataset's rows at a fallback engine."""
 
     name: tuple[str, ...]
-    """The parts of a table's name, unquoted."""
+    """The unquoted parts of the table's name."""
     snapshot: str | None = None
-    """The snapshot to read; None: whatever the engine has now."""
+    """The snapshot to read, or None to read the table's current state."""
     renamed: tuple[tuple[str, str | None], ...] = ()
-    """Columns that are called otherwise there, or are not there (None): they hold NULL."""
+    """The columns that have another name in this table, or None if they are absent and read as
+    NULL.
+    """
 
     def name_of(self, column: str) -> str | None:
         return dict(self.renamed).get(column, column)
 
 
 class Writer:
-    """Standard SQL, as far as engines agree on it."""
+    """Writes the standard SQL on which fallback engines agree."""
 
     name: ClassVar[str] = ""
     is_verified: ClassVar[bool] = True
-    """Whether its answers are compared with ours by the project's own tests."""
+    """Whether the project's tests compare this dialect's results with DuckDB's."""
     as_of: ClassVar[str] = ""
-    """What stands behind a table that is read as of the Iceberg snapshot `{}`; empty: it cannot be
-    read so."""
+    """The clause that reads a table as of the Iceberg snapshot `{}`, or '' if there is none."""
     division: ClassVar[str] = "DIV"
-    """The operator for a division of whole numbers."""
+    """The operator for integer division."""
 
     def __init__(self, tables: Mapping[DatasetId, EngineTable]) -> None:
         self._tables = tables
 
-    # Words
+    # Identifiers, literals and types
 
     def quote(self, name: str) -> str:
         return quoted(name)
@@ -75,7 +76,7 @@ class Writer:
         return quoted_text(value)
 
     def type_name(self, kind: SqlType, size: int) -> str:
-        """Wide enough for values of `kind` that have `size` digits or bits."""
+        """Return a type name that is wide enough for values of `kind` with `size` digits or bits."""
         if kind.kind is Kind.DECIMAL:
             return f"DECIMAL({max(size, kind.scale, 1)},{kind.scale})"
         return {
@@ -91,9 +92,10 @@ class Writer:
     # Queries
 
     def write(self, query: Query) -> str:
-        """
+        """Return the SQL for a query or expression.
+
         Raises:
-            NotPortable: this dialect has no certain way to say it.
+            NotPortable: If this dialect cannot express it exactly.
         """
         if isinstance(query, UnionBlock):
             return self._union(query)
@@ -138,7 +140,7 @@ class Writer:
         return f"{text} {'DESC' if key.is_descending else 'ASC'} NULLS {nulls}"
 
     def _rows(self, block: Block) -> str:
-        """FROM and WHERE, and the grouping."""
+        """Return the FROM and WHERE clauses, wrapped in the aggregation if there is one."""
         rows = self._relation(block.relation)
         rows += "".join(self._join(join) for join in block.joins)
         if block.where is not None:
@@ -159,13 +161,15 @@ class Writer:
         grouped = (
             f"SELECT {', '.join(outputs) or '1 AS one'} FROM (SELECT {inner} FROM {rows}) AS p"
         )
-        grouped_rows = f"({grouped}{group}{self.kept_group(bool(outputs))}) AS {grouping.alias}"
+        grouped_rows = (
+            f"({grouped}{group}{self.single_group_clause(bool(outputs))}) AS {grouping.alias}"
+        )
         if grouping.having is not None:
             grouped_rows += f" WHERE {self.expression(grouping.having)}"
         return grouped_rows
 
-    def kept_group(self, has_outputs: bool) -> str:
-        """What makes one row of a grouping without keys or aggregates."""
+    def single_group_clause(self, has_outputs: bool) -> str:
+        """Return the clause that makes an aggregation without keys or aggregates return one row."""
         return "" if has_outputs else " HAVING COUNT(*) >= 0"
 
     def _join(self, join: Join) -> str:
@@ -191,7 +195,7 @@ class Writer:
 
     def _read(self, column: ScannedColumn, name: str | None) -> str:
         if name is None:
-            return self.cast("NULL", column.type, _MOST_DIGITS)
+            return self.cast("NULL", column.type, _MAX_DIGITS)
         return self.scanned(replace(column, name=name))
 
     def table(self, table: EngineTable) -> str:
@@ -199,21 +203,22 @@ class Writer:
         if table.snapshot is None:
             return name
         if not self.as_of:
-            raise NotPortable(f"{self.name} cannot read a table as of a snapshot")
+            raise NotPortable(f"The {self.name} dialect cannot read a table as of a snapshot.")
         if not table.snapshot.isdecimal():
-            raise NotPortable(f"{table.snapshot!r} is not a snapshot of an Iceberg table")
+            raise NotPortable(f"{table.snapshot!r} is not an Iceberg snapshot ID.")
         return f"{name} {self.as_of.format(table.snapshot)}"
 
     def scanned(self, column: ScannedColumn) -> str:
-        """A column as memory has it: no NaN, texts compared byte by byte."""
+        """Return SQL that reads a column as it is stored in memory: without NaN, compared bytewise."""
         return self.quote(column.name)
 
     # Expressions
 
     def expression(self, node: Node) -> str:
-        """
+        """Return the SQL for a query or expression.
+
         Raises:
-            NotPortable: this dialect has no certain way to say it.
+            NotPortable: If this dialect cannot express it exactly.
         """
         write = _WRITERS.get(node.op)
         if write is not None:
@@ -221,7 +226,7 @@ class Writer:
         if node.op in _INFIX:
             sign = f" {_INFIX[node.op]} "
             return f"({sign.join(self.expression(argument) for argument in node.args)})"
-        raise NotPortable(f"{node.op} has no spelling in {self.name}")
+        raise NotPortable(f"The operation {node.op} is not supported in the {self.name} dialect.")
 
     def column(self, node: Node) -> str:
         return node.text
@@ -256,11 +261,11 @@ class Writer:
         return self.cast(self.expression(node.args[0]), node.type, node.size)
 
     def narrowed(self, node: Node) -> str:
-        """A decimal that has no more than so many digits; the engine fails where it has more."""
+        """Return a decimal restricted to its precision. The fallback engine fails if it overflows."""
         return self.casted(node)
 
     def number(self, node: Node, of: Node) -> str:
-        """`node` as an operand of `of`, wide enough that nothing wraps around."""
+        """Return `node` as an operand of `of`, widened so that the operation cannot overflow."""
         text = self.expression(node)
         if of.type.kind is not Kind.INT:
             return text
@@ -317,7 +322,7 @@ class Writer:
         return f"CASE{whens} ELSE {self.value(default, node)} END"
 
     def value(self, node: Node, of: Node) -> str:
-        """`node` as one of the values of `of`."""
+        """Return `node` as one of the possible result values of `of`, cast to its width."""
         if of.type.kind is Kind.INT and node.op != "null":
             return self.cast_int(self.expression(node), node, is_wide=of.is_wide)
         return self.expression(node)
@@ -331,7 +336,10 @@ class Writer:
     def like(self, node: Node) -> str:
         mark = next((sign for sign in _ESCAPES if sign not in node.text), None)
         if mark is None:
-            raise NotPortable(f"the pattern {node.text!r} has every escape character")
+            raise NotPortable(
+                f"The pattern {node.text!r} cannot be sent to the fallback engine, because it "
+                "contains every available escape character."
+            )
         pattern = _escaped_by(node.text, mark)
         value = self.expression(node.args[0])
         return f"({value} LIKE {self.text_literal(pattern)} ESCAPE {self.text_literal(mark)})"
@@ -350,20 +358,20 @@ class Writer:
         return f"DATE_TRUNC('{node.text}', {self.expression(node.args[0])})"
 
     def part(self, node: Node) -> str:  # noqa: ARG002 - dialects read it
-        raise NotPortable(f"parts of dates have no certain spelling in {self.name}")
+        raise NotPortable(f"Date parts are not supported in the {self.name} dialect.")
 
     def shifted(self, node: Node) -> str:
         count, unit = node.text.split()
         return f"({self.expression(node.args[0])} + INTERVAL '{count}' {unit})"
 
     def add_days(self, node: Node) -> str:  # noqa: ARG002 - dialects read it
-        raise NotPortable(f"dates plus days have no certain spelling in {self.name}")
+        raise NotPortable(f"Adding days to a date is not supported in the {self.name} dialect.")
 
     def days_between(self, node: Node) -> str:  # noqa: ARG002 - dialects read it
-        raise NotPortable(f"days between dates have no certain spelling in {self.name}")
+        raise NotPortable(f"Subtracting dates is not supported in the {self.name} dialect.")
 
     def aggregated(self, node: Node) -> str:
-        """What an aggregate is of."""
+        """Return the SQL for the argument of an aggregate."""
         (value,) = node.args
         text = self.expression(value)
         if node.op == "sum" and node.type.kind is Kind.INT:
@@ -382,7 +390,7 @@ def _with_exponent(number: str) -> str:
 
 
 def _escaped_by(pattern: str, mark: str) -> str:
-    """A pattern whose plain characters follow `mark`."""
+    """Return `pattern` with `mark` as its escape character."""
     pieces = []
     characters = iter(pattern)
     for character in characters:

@@ -1,1 +1,1 @@
-"""The gate: one read-only statement, read as DuckDB reads it, or a refusal. Entry: `parse`."""
+"""The gate, which accepts one read-only statement and rejects all else. Start at `parse`."""

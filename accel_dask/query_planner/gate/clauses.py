@@ -1,4 +1,4 @@
-"""Which forms of PIVOT, sampling and COLLATE are served."""
+"""Checks that PIVOT, sample and COLLATE clauses have a supported form."""
 
 from __future__ import annotations
 
@@ -15,17 +15,18 @@ _COLLATIONS: Final = frozenset(["nocase", "noaccent", "nfc", "c", "posix", "bina
 
 
 def check_pivot(pivot: exp.Pivot) -> None:
-    """
+    """Check a PIVOT or UNPIVOT clause.
+
     Raises:
-        UnsupportedQuery: the data would decide about its columns, or it stands behind a join.
-        TextLimit: it makes too many columns.
+        UnsupportedQuery: If its columns depend on the data, or it follows a join.
+        TextLimit: If it produces too many columns.
     """
     source = pivot.parent
-    # Behind a join, the parser and DuckDB differ in how much of the join it turns.
+    # After a join, the parser and DuckDB disagree about which tables are pivoted.
     if source is None or isinstance(source, exp.Join) or isinstance(source.parent, exp.Join):
         raise UnsupportedQuery(
-            "PIVOT and UNPIVOT are not served behind a join; write FROM (SELECT ... FROM a JOIN b "
-            "...) PIVOT (...), or JOIN (FROM b PIVOT (...))"
+            "PIVOT and UNPIVOT are not supported directly after a join. Use FROM (SELECT ... "
+            "FROM a JOIN b ...) PIVOT (...), or JOIN (FROM b PIVOT (...))."
         )
     if pivot.unpivot:
         return
@@ -33,55 +34,60 @@ def check_pivot(pivot: exp.Pivot) -> None:
         is_listed = isinstance(field, exp.In) and field.expressions
         if not is_listed or field.find(exp.Query, exp.Values, exp.PivotAny):
             raise UnsupportedQuery(
-                "PIVOT is served with a list of the values that become columns; write "
-                "PIVOT t ON year IN (2025, 2026) USING sum(x)"
+                "PIVOT requires an explicit list of the values that become columns. For "
+                "example, use PIVOT t ON year IN (2025, 2026) USING sum(x)."
             )
     values = math.prod(len(field.expressions) for field in pivot.fields)
     check_pivot_width(values * max(len(pivot.expressions), 1))
 
 
 def check_pivot_width(columns: int) -> None:
-    """
+    """Check the number of columns of a PIVOT or UNPIVOT.
+
     Raises:
-        TextLimit: they are too many.
+        TextLimit: If there are too many.
     """
     if columns > MAX_PIVOT_COLUMNS:
         raise TextLimit(
-            f"a PIVOT or UNPIVOT lists more than the limit of {MAX_PIVOT_COLUMNS:,} columns; list "
-            "fewer values, or write GROUP BY"
+            f"A PIVOT or UNPIVOT exceeds the limit of {MAX_PIVOT_COLUMNS:,} columns. List fewer "
+            "values, or use GROUP BY."
         )
 
 
 def check_sample(sample: exp.TableSample) -> None:
-    """
+    """Check a sample clause.
+
     Raises:
-        UnsupportedQuery: it has a seed, or its size is no plain number.
+        UnsupportedQuery: If it has a seed, or its size is not a numeric literal.
     """
     if sample.args.get("seed"):
         raise UnsupportedQuery(
-            "a sample with a seed is not served here: rows of shards come in no fixed order; for "
-            "the same rows each time write WHERE hash(id) % 100 < 10, or "
-            "ORDER BY hash(id) LIMIT 100"
+            "A sample with a seed is not supported, because shards are read in no fixed order. "
+            "For a repeatable sample, use WHERE hash(id) % 100 < 10, or ORDER BY hash(id) "
+            "LIMIT 100."
         )
     size = sample.args.get("percent") or sample.args.get("size")
     if not isinstance(size, exp.Literal) or size.is_string:
         raise UnsupportedQuery(
-            "the size of a sample must be a number; write USING SAMPLE 100 ROWS, or "
-            "ORDER BY random() LIMIT ?"
+            "The sample size must be a numeric literal. Use USING SAMPLE 100 ROWS, or ORDER BY "
+            "random() LIMIT ? with a parameter."
         )
     if not isinstance(sample.parent, exp.Select | exp.Table | exp.Subquery):
-        raise UnsupportedQuery("a sample is not served there; write FROM (...) USING SAMPLE 100")
+        raise UnsupportedQuery(
+            "A sample clause is not supported in this position. Use FROM (...) USING SAMPLE 100."
+        )
 
 
 def check_collation(collate: exp.Collate) -> None:
-    """
+    """Check a COLLATE clause.
+
     Raises:
-        UnsupportedQuery: it is that of a language, or unknown.
+        UnsupportedQuery: If the collation is language-specific or unknown.
     """
     name = collate.expression
     parts = name.parts if isinstance(name, exp.Column) else [name]
     if not all(part.name.lower() in _COLLATIONS for part in parts):
         raise UnsupportedQuery(
-            f"COLLATE {name.name[:40]} is not served here; write COLLATE NOCASE, NOACCENT or "
-            "NOCASE.NOACCENT"
+            f"COLLATE {name.name[:40]} is not supported. Use COLLATE NOCASE, NOACCENT or "
+            "NOCASE.NOACCENT."
         )

@@ -1,4 +1,4 @@
-"""Which tables in a statement are CTEs of it: all others are datasets."""
+"""Determines which table names refer to CTEs. All other table names refer to datasets."""
 
 from __future__ import annotations
 
@@ -11,11 +11,11 @@ from accel_dask.errors import UnsupportedQuery
 from accel_dask.model.names import folded
 
 _CTE: Final = "cte"
-"""Key in the `meta` of a table that names one."""
+"""The key in a table node's `meta` that stores the CTE it refers to."""
 
 
 def cte_of(table: exp.Table) -> exp.CTE | None:
-    """What `table` names, after `find_ctes`; None: a dataset."""
+    """Return the CTE that `find_ctes` recorded for `table`, or None if it is a dataset."""
     found: exp.CTE | None = table.meta.get(_CTE)
     return found
 
@@ -25,10 +25,10 @@ def is_recursive(cte: exp.Expr) -> bool:
 
 
 def find_ctes(tree: exp.Expr) -> None:
-    """Note of each table in `tree` which CTE it names.
+    """Record the CTE that each table in `tree` refers to.
 
     Raises:
-        UnsupportedQuery: a recursive CTE whose parts do not tell.
+        UnsupportedQuery: If a reference within a recursive CTE is ambiguous.
     """
     pending: list[tuple[exp.Expr, Mapping[str, exp.CTE | None]]] = [(tree, {})]
     while pending:
@@ -41,13 +41,13 @@ def find_ctes(tree: exp.Expr) -> None:
             while isinstance(layers[-1], exp.Subquery):
                 layers.append(layers[-1].this)
             body = layers[-1]
-            # To DuckDB, a UNION in parentheses is recursive too, but a UNION BY NAME is not.
+            # DuckDB treats a parenthesized UNION as recursive, but not a UNION BY NAME.
             if not is_recursive(cte) or not isinstance(body, exp.Union) or body.args.get("by_name"):
                 pending.append((cte.this, before))
                 continue
             if any(layer.args.get("with_") is not None for layer in layers):
-                raise UnsupportedQuery("WITH inside a recursive CTE is not served here")
-            # Its first branch does not see the CTE yet.
+                raise UnsupportedQuery("WITH inside a recursive CTE is not supported.")
+            # The CTE is not visible in its own first branch.
             pending.append((body.this, {**before, name: None}))
             others = (
                 child
@@ -60,7 +60,7 @@ def find_ctes(tree: exp.Expr) -> None:
             node.meta[_CTE] = visible[folded(node.name)]
             if cte_of(node) is None:
                 raise UnsupportedQuery(
-                    f"the recursive CTE {node.name} is named in its own first branch; give it a "
-                    "name that no table has"
+                    f"The recursive CTE {node.name} is referenced in its own first branch. Give "
+                    "the CTE a name that no table has."
                 )
         pending += [(child, visible) for child in node.iter_expressions() if child is not with_]

@@ -1,10 +1,10 @@
-"""The functions that a query may call, and the words that may stand before a parenthesis.
+"""The allowlist of functions, and the keywords that may precede a parenthesis.
 
-An allow-list: what is not named here is refused at the gate. Left out on purpose are functions
-whose result grows with an argument instead of with the data, in memory that the engine does not
-count; those whose cost is more than linear, such as those that take a lambda for several elements;
-and those that read files, settings, the catalog or the running statement. Some of the first kind
-are `SIZED`.
+The gate rejects every function that is not listed here. Three kinds are deliberately omitted:
+functions whose result size depends on an argument and uses memory that DuckDB does not track;
+functions with more than linear cost, such as those that apply a lambda to several elements at once;
+and functions that read files, settings, the catalog or the running statement. Some functions of the
+first kind are allowed with extra checks; see `SIZED`.
 """
 
 from __future__ import annotations
@@ -97,22 +97,22 @@ GROUPS: Final[Mapping[str, tuple[str, ...]]] = MappingProxyType(
         "Aggregates": tuple(_AGGREGATES.split()),
         "Windows": tuple(_WINDOW.split()),
         "Numbers": tuple(_NUMBERS.split()),
-        "Texts": tuple(_TEXT.split()),
+        "Strings": tuple(_TEXT.split()),
         "Dates and times": tuple(_TIME.split()),
         "Lists, structs, maps and JSON": tuple(_NESTED.split()),
         "Others": tuple(_OTHER.split()),
     }
 )
-"""All functions, as the reference of SQL lists them."""
+"""All functions, grouped as in the SQL reference."""
 FUNCTIONS: Final = frozenset(name for group in GROUPS.values() for name in group)
-"""Lower-case names."""
+"""The lowercase names of all allowed functions."""
 SERIES: Final = frozenset(["generate_series", "range"])
 SIZED: Final = SERIES | {"format", "lpad", "printf", "rpad"}
-"""Not among `FUNCTIONS`: each call must pass `sized_calls`."""
+"""Functions that are not in `FUNCTIONS` because each call must pass the checks in `sized_calls`."""
 AGGREGATES: Final = frozenset(_AGGREGATES.split())
-"""All of them that make one value of many rows."""
+"""The names of the aggregate functions."""
 UNREPEATABLE: Final = frozenset(_UNREPEATABLE.split())
-"""Two executors may give different values for these, or one executor at two times."""
+"""Volatile functions, whose results may differ between executors or between calls."""
 
 TYPES_WITH_ARGUMENTS: Final = frozenset(
     [
@@ -196,7 +196,9 @@ KEYWORDS_BEFORE_PARENTHESIS: Final = frozenset(
     ]
 )
 
-"""None of them is a function that is not allowed: some may be read as one."""
+"""Keywords that may precede a parenthesis. The list must not contain the name of a forbidden
+function, because DuckDB may read some keywords as calls.
+"""
 
 KEYWORDS_BEFORE_TEXT: Final = KEYWORDS_BEFORE_PARENTHESIS | frozenset(
     [
@@ -219,8 +221,9 @@ KEYWORDS_BEFORE_TEXT: Final = KEYWORDS_BEFORE_PARENTHESIS | frozenset(
         "zone",
     ]
 )
-"""Words that may stand directly before a string: `x LIKE 'a%'`, `DATE '2013-01-01'`. Any other
-word there would be a literal of a type that the gate does not know, or an escape prefix."""
+"""Keywords that may directly precede a string, as in `x LIKE 'a%'` and `DATE '2013-01-01'`. Any
+other word would be an escape prefix or a type that the gate does not know.
+"""
 
 _SYSTEM_VIEWS = """
 character_sets check_constraints constraint_column_usage constraint_table_usage
@@ -230,5 +233,6 @@ sqlite_temp_master sqlite_temp_schema information_schema pg_catalog
 
 SYSTEM_NAMES: Final = frozenset(_SYSTEM_VIEWS.split())
 SYSTEM_PREFIXES: Final = ("duckdb_", "pragma_", "pg_")
-"""No dataset or column may be called like the engine's own views, so that none is reached by a
-reading of the text that differs from the gate's."""
+"""Prefixes of DuckDB's system views. No dataset or column may use them, so that the views are
+unreachable even if DuckDB parses a statement differently from the gate.
+"""

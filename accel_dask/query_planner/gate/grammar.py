@@ -1,7 +1,7 @@
-"""sqlglot's parser, made to note where things stand and to give every query one kind of tree.
+"""Extends sqlglot's parser to record source positions and to normalize every query to a SELECT.
 
-`VALUES`, `PIVOT`, `UNPIVOT` and `SUMMARIZE` as queries become `SELECT * FROM ...`, as they do in
-DuckDB. Such a SELECT is in the tree only: its star and its FROM have no place in the text.
+`VALUES`, `PIVOT`, `UNPIVOT` and `SUMMARIZE` statements become `SELECT * FROM ...`, as they do in
+DuckDB. Such a SELECT exists only in the tree, so its star and FROM have no position in the text.
 """
 
 from __future__ import annotations
@@ -18,99 +18,99 @@ from accel_dask.query_planner.gate.functions import SIZED
 from accel_dask.query_planner.physical import FIRST_TOKEN, SPAN
 
 IS_PLUS: Final = "is_plus"
-"""Key in the `meta` of an expression in parentheses that is written `+x` instead."""
+"""The `meta` key that marks a parenthesis node that was written as the unary plus `+x`."""
 LACKS_FROM: Final = "lacks_from"
-"""Key in the `meta` of the table in `SUMMARIZE t`, where nothing but a name may stand."""
+"""The `meta` key that marks the table in `SUMMARIZE t`, where only a name is allowed."""
 
 _Node = TypeVar("_Node", bound=exp.Expr | None)
 
 
 class Parser(DuckDBParser):
-    """Notes of every expression and clause between which tokens it lies."""
+    """A parser that records the first and last token of every expression and clause."""
 
     UNARY_PARSERS: ClassVar = {
         **DuckDBParser.UNARY_PARSERS,
         TokenType.PLUS: lambda self: self._parse_plus(),
     }
 
-    # Their arguments are checked as they are written; sqlglot's own nodes add and drop some.
+    # Sized calls are checked as written, but sqlglot's dedicated nodes add and drop arguments.
     FUNCTIONS: ClassVar = {
         name: build for name, build in DuckDBParser.FUNCTIONS.items() if name.lower() not in SIZED
     }
 
     _pivot_width = 1
-    """Combinations of values in the PIVOT that is being read."""
+    """The number of value combinations in the PIVOT that is being parsed."""
 
     def _parse_plus(self) -> exp.Expr:
-        """The parser itself leaves the sign out, but `ORDER BY +1` is no position."""
+        """Preserve a unary plus, which sqlglot drops, because `ORDER BY +1` is not a position."""
         node: exp.Expr = self.expression(exp.Paren(this=self._parse_unary()))
         node.meta[IS_PLUS] = True
         return node
 
-    def _noted(self, first: int, node: _Node) -> _Node:
+    def _with_span(self, first: int, node: _Node) -> _Node:
         if node is not None:
             node.meta[SPAN] = (first, self._index - 1)
         return node
 
     def _parse_expression(self) -> exp.Expr | None:
-        return self._noted(self._index, super()._parse_expression())
+        return self._with_span(self._index, super()._parse_expression())
 
     def _parse_disjunction(self) -> exp.Expr | None:
-        return self._noted(self._index, super()._parse_disjunction())
+        return self._with_span(self._index, super()._parse_disjunction())
 
     def _parse_equality(self, parse_is: bool = True) -> exp.Expr | None:
-        return self._noted(self._index, super()._parse_equality(parse_is))
+        return self._with_span(self._index, super()._parse_equality(parse_is))
 
     def _parse_function(self, *args: Any, **kwargs: Any) -> exp.Expr | None:
-        return self._noted(self._index, super()._parse_function(*args, **kwargs))
+        return self._with_span(self._index, super()._parse_function(*args, **kwargs))
 
     def _parse_placeholder(self) -> exp.Expr | None:
-        return self._noted(self._index, super()._parse_placeholder())
+        return self._with_span(self._index, super()._parse_placeholder())
 
     def _parse_from(self, *args: Any, **kwargs: Any) -> exp.From | None:
-        return self._noted(self._index, super()._parse_from(*args, **kwargs))
+        return self._with_span(self._index, super()._parse_from(*args, **kwargs))
 
     def _parse_join(self, *args: Any, **kwargs: Any) -> exp.Join | None:
-        return self._noted(self._index, super()._parse_join(*args, **kwargs))
+        return self._with_span(self._index, super()._parse_join(*args, **kwargs))
 
     def _parse_where(self, *args: Any, **kwargs: Any) -> exp.Where | None:
-        return self._noted(self._index, super()._parse_where(*args, **kwargs))
+        return self._with_span(self._index, super()._parse_where(*args, **kwargs))
 
     def _parse_group(self, *args: Any, **kwargs: Any) -> exp.Group | None:
-        return self._noted(self._index, super()._parse_group(*args, **kwargs))
+        return self._with_span(self._index, super()._parse_group(*args, **kwargs))
 
     def _parse_having(self, *args: Any, **kwargs: Any) -> exp.Having | None:
-        return self._noted(self._index, super()._parse_having(*args, **kwargs))
+        return self._with_span(self._index, super()._parse_having(*args, **kwargs))
 
     def _parse_qualify(self) -> exp.Qualify | None:
-        return self._noted(self._index, super()._parse_qualify())
+        return self._with_span(self._index, super()._parse_qualify())
 
     def _parse_order(self, *args: Any, **kwargs: Any) -> exp.Expr | None:
         first = self._index
         node = super()._parse_order(*args, **kwargs)
-        return self._noted(first, node) if isinstance(node, exp.Order) else node
+        return self._with_span(first, node) if isinstance(node, exp.Order) else node
 
     def _parse_limit(self, *args: Any, **kwargs: Any) -> exp.Expr | None:
         first = self._index
         found = super()._parse_limit(*args, **kwargs)
         if isinstance(found, exp.Fetch):
             found = _limit_of(found)
-        return self._noted(first, found) if isinstance(found, exp.Limit) else found
+        return self._with_span(first, found) if isinstance(found, exp.Limit) else found
 
     def _parse_offset(self, *args: Any, **kwargs: Any) -> exp.Expr | None:
         first = self._index
         node = super()._parse_offset(*args, **kwargs)
-        return self._noted(first, node) if isinstance(node, exp.Offset) else node
+        return self._with_span(first, node) if isinstance(node, exp.Offset) else node
 
     def _parse_table_sample(self, *args: Any, **kwargs: Any) -> exp.TableSample | None:
-        return self._noted(self._index, super()._parse_table_sample(*args, **kwargs))
+        return self._with_span(self._index, super()._parse_table_sample(*args, **kwargs))
 
     def _parse_statement(self) -> exp.Expr | None:
         node = super()._parse_statement()
         return self._values_to_select(node) if isinstance(node, exp.Values) else node
 
     def _values_to_select(self, values: exp.Values) -> exp.Select:
-        select = _all_of(values)
+        select = _select_all_from(values)
         for name in exp.QUERY_MODIFIERS:
             select.set(name, values.args.pop(name, None))
         return select
@@ -121,17 +121,17 @@ class Parser(DuckDBParser):
             table = self._parse_table_parts()
             assert table is not None
             table.meta[LACKS_FROM] = True
-            query = _all_of(table)
-        return _all_of(exp.Summarize(this=self._parse_tail(query)))
+            query = _select_all_from(table)
+        return _select_all_from(exp.Summarize(this=self._parse_tail(query)))
 
     def _parse_simplified_pivot(self, is_unpivot: bool | None = None) -> Any:
         pivot = super()._parse_simplified_pivot(is_unpivot) if is_unpivot else self._parse_wide()
         source = pivot.this.pop()
         source.append("pivots", pivot)
-        return self._parse_tail(_all_of(source))
+        return self._parse_tail(_select_all_from(source))
 
     def _parse_wide(self) -> exp.Pivot:
-        """`t ON fields USING aggregates`, with the parts of `t PIVOT (aggregates FOR fields)`."""
+        """Parse `t ON fields USING aggregates` into the node for `t PIVOT (aggregates FOR fields)`."""
         source = self._parse_table()
         fields = self._parse_csv(self._parse_wide_field) if self._match(TokenType.ON) else []
         values = self._parse_expressions() if self._match(TokenType.USING) else []
@@ -152,14 +152,14 @@ class Parser(DuckDBParser):
             self._pivot_width = outer
 
     def _parse_pivot_in(self) -> exp.In:
-        """The parser goes on to name every combination, so they are counted first."""
+        """Check the number of value combinations before sqlglot generates a name for each."""
         field = super()._parse_pivot_in()
         self._pivot_width *= len(field.expressions) or 1
         check_pivot_width(self._pivot_width)
         return field
 
     def _pivot_column_names(self, aggregations: list[exp.Expr]) -> list[str]:  # noqa: ARG002
-        return []  # the engine names them
+        return []  # DuckDB names the columns
 
     def _parse_select_query(self, *args: Any, **kwargs: Any) -> exp.Expr | None:
         first = self._index
@@ -170,20 +170,21 @@ class Parser(DuckDBParser):
         while isinstance(innermost, exp.SetOperation):
             innermost = innermost.this
         if isinstance(innermost, exp.Select):
-            # A SELECT behind WITH was noted already when it was parsed itself.
+            # A SELECT that follows WITH already has its position.
             innermost.meta.setdefault(FIRST_TOKEN, first)
         return node
 
 
 def _limit_of(fetch: exp.Fetch) -> exp.Limit:
-    """`FETCH FIRST 5 ROWS ONLY` says the same as `LIMIT 5`."""
+    """Convert `FETCH FIRST 5 ROWS ONLY` to the equivalent `LIMIT 5`."""
     options = fetch.args.get("limit_options")
     if options is not None and (options.args.get("percent") or options.args.get("with_ties")):
         raise UnsupportedQuery(
-            "FETCH FIRST is served with a number of ROWS ONLY; write LIMIT 10% for a share of them"
+            "FETCH FIRST supports only a row count with ROWS ONLY, not PERCENT or WITH TIES. "
+            "For a percentage, use LIMIT 10%."
         )
     return exp.Limit(expression=fetch.args.get("count") or exp.Literal.number(1))
 
 
-def _all_of(source: exp.Expr) -> exp.Select:
+def _select_all_from(source: exp.Expr) -> exp.Select:
     return exp.Select(expressions=[exp.Star()], from_=exp.From(this=source))

@@ -22,8 +22,8 @@ from accel_dask.query_planner.gate.names import derived_name, has_columns_call
 from accel_dask.query_planner.physical import SplicedText, numbered_marks
 from accel_dask.query_planner.plan import Edit, ParsedQuery
 
-UNNAMED_FIELD: Final = "struct_pack has an argument without a name; write struct_pack(name := ...)"
-"""Why a rewrite does not apply."""
+UNNAMED_FIELD: Final = "struct_pack has an unnamed argument (use struct_pack(name := ...))"
+"""The reason that is reported when such an argument prevents a rewrite."""
 
 _UNNAMED_SUBQUERY: Final = "unnamed_subquery"
 _AROUND_RELATIONS: Final = (exp.From, exp.Join, exp.CTE, exp.Lateral, exp.Summarize)
@@ -55,10 +55,10 @@ def is_part_of_name(node: exp.Expr) -> bool:
 def kept_names(parsed: ParsedQuery, edits: Sequence[Edit]) -> Iterator[Edit]:
     """Yield aliases for the columns whose derived names `edits` would change.
 
-    A column whose derived name is not known is named by its text as written.
+    A column whose derived name is unknown is named after its SQL text.
 
     Raises:
-        UnsupportedQuery: such a name is not known, and the query may use it as a value.
+        UnsupportedQuery: If such a name is unknown and the query may use it as a value.
     """
     text = SplicedText(parsed, numbered_marks(parsed))
     given = {
@@ -82,19 +82,19 @@ def kept_names(parsed: ParsedQuery, edits: Sequence[Edit]) -> Iterator[Edit]:
             name = last.name if last is not None else derived_name(written)
             if name is None and _may_use_names(owner):
                 raise UnsupportedQuery(
-                    f"the column {written[:80]} has no alias, and the query uses column names as "
-                    "values or to match columns; name the column with AS"
+                    f"The column {written[:80]} has no alias, but the query uses column names "
+                    "as values or to match columns. Name the column with AS."
                 )
             if name is None and all((edit.start, edit.end) in marks for edit in inside):
-                continue  # DuckDB's own name is wrong at most in the number of a parameter
+                continue  # at most a parameter number differs in DuckDB's own name
             yield Edit(start=span[1], end=span[1], replacement=f" AS {quoted(name or written)}")
 
 
 def check_field_names(parsed: ParsedQuery, edits: Sequence[Edit]) -> None:
-    """Check that `edits` change no expression that names a field of a struct.
+    """Check that `edits` change no expression from which a struct field takes its name.
 
     Raises:
-        UnsupportedQuery: they do.
+        UnsupportedQuery: If they change such an expression.
     """
     text = SplicedText(parsed, ())
     for field in filter(is_unnamed_field, parsed.tree.walk()):
@@ -102,8 +102,8 @@ def check_field_names(parsed: ParsedQuery, edits: Sequence[Edit]) -> None:
         if span is not None and any(span[0] <= e.start and e.end <= span[1] for e in edits):
             written = parsed.text[slice(*span)][:80]
             raise UnsupportedQuery(
-                f"the field name that struct_pack derives from {written} is not supported; "
-                f"write struct_pack(name := {written})"
+                f"struct_pack cannot derive a field name from {written} here. Use "
+                f"struct_pack(name := {written})."
             )
 
 

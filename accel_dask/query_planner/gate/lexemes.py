@@ -1,8 +1,8 @@
-"""The statement as a row of lexemes that the gate and DuckDB certainly read alike.
+"""Splits a statement into lexemes that the gate and DuckDB are certain to interpret identically.
 
-sqlglot's tokens are checked one by one against a strict spelling; comments and whatever else lies
-between them are blanked. What is sent to DuckDB is rendered from these lexemes, so nothing that
-the gate did not see reaches it.
+Each of sqlglot's tokens is checked against a strict spelling. Comments and anything else between
+tokens become spaces. The SQL that is sent to DuckDB is rendered from these lexemes, so DuckDB
+receives nothing that the gate has not checked.
 """
 
 from __future__ import annotations
@@ -47,15 +47,15 @@ class Kind(Enum):
 class Lexeme(NamedTuple):
     text: str
     start: int
-    """Offset into the user's text."""
+    """The offset in the user's SQL text."""
     end: int
     kind: Kind
 
     @property
     def word(self) -> str:
-        """Lower-case name of a word or quoted identifier; else empty."""
+        """The lowercase name of a word or quoted identifier, or '' for any other lexeme."""
         if self.kind is Kind.WORD:
-            text = self.text  # asked for often
+            text = self.text  # this property is on a hot path
             return text.lower() if text.isascii() else folded(text)
         if self.kind is Kind.QUOTED:
             return folded(self.text[1:-1].replace('""', '"'))
@@ -78,37 +78,40 @@ _SPELLINGS: Final = (
 _OPERATOR_CHARACTERS: Final = frozenset("+-*/<>=~@#%^&|?!")
 _SHARD_DATABASE: Final = re.compile(r"s_[0-9a-f]{32}")
 _JOINED: Final = frozenset(["<<", ">>", "!~", "!~*", "!~~", "!~~*"])
-"""Two tokens to sqlglot's tokenizer, one operator to its parser and to DuckDB."""
+"""Operators that sqlglot's tokenizer splits in two but its parser and DuckDB treat as one."""
 _ENDS: Final = frozenset(")]}?$")
-"""Symbols that end an expression: what follows one is not an operand."""
+"""Symbols that end an expression, so that no operand can follow them."""
 _KEYWORDS_BEHIND: Final = {
     "next": ("fetch",),
     "nulls": ("include", "exclude"),
     "sample": ("using",),
     **dict.fromkeys(["bernoulli", "reservoir", "system"], ("sample", "tablesample")),
 }
-"""Words before a parenthesis that are no calls behind these."""
+"""Words that are keywords rather than calls when they follow one of the listed words."""
 _OPENING: Final = {"(": ")", "[": "]", "{": "}"}
 
 
 def tokenize(sql: str) -> tuple[list[Token], list[Lexeme], list[int]]:
-    """sqlglot's tokens of `sql`, their lexemes, and for each token the index of its first
-    lexeme (a token such as `GROUP BY` is two lexemes).
+    """Return sqlglot's tokens for `sql`, their lexemes, and each token's first lexeme index.
+
+    A token such as `GROUP BY` consists of two lexemes.
 
     Raises:
-        TextLimit: the text, its nesting or a run of operators is too long.
-        InvalidQuery: it does not tokenize.
-        UnsupportedQuery: a spelling outside what is served here.
+        TextLimit: If the text is too long, too deeply nested, or has too long a run of operators.
+        InvalidQuery: If the text cannot be tokenized.
+        UnsupportedQuery: If a token has an unsupported spelling.
     """
     size = len(sql.encode())
     if size > MAX_TEXT_BYTES:
-        raise TextLimit(f"the SQL text has {size:,} bytes; the limit is {MAX_TEXT_BYTES:,}")
+        raise TextLimit(
+            f"The SQL text has {size:,} bytes, which exceeds the limit of {MAX_TEXT_BYTES:,}."
+        )
     if "\0" in sql:
-        raise InvalidQuery("the SQL text contains a NUL character")
+        raise InvalidQuery("The SQL text contains a NUL character.")
     try:
         tokens = _DIALECT.tokenize(sql)
     except TokenError as error:
-        raise InvalidQuery(f"the SQL text does not tokenize: {_first_line(error)}") from error
+        raise InvalidQuery(f"The SQL text cannot be tokenized: {_first_line(error)}") from error
     lexemes: list[Lexeme] = []
     first_lexemes: list[int] = []
     for token in tokens:
@@ -125,20 +128,20 @@ def tokenize(sql: str) -> tuple[list[Token], list[Lexeme], list[int]]:
 
 
 def _check_after_number(sql: str, number: Lexeme, following: Lexeme) -> None:
-    """`0x1F` would be read as 0 with the name x1F."""
+    """Reject a word that touches a number, because `0x1F` would be read as 0 with the alias x1F."""
     if following.kind is not Kind.SYMBOL:
         line, column = position(sql, number.start)
         raise UnsupportedQuery(
             f"{(number.text + following.text)[:40]!r} at line {line}, column {column} is not "
-            "served here; write numbers in decimal"
+            "supported. Write numbers in decimal notation."
         )
 
 
 def _check_is_name(token: Token) -> None:
-    """The parser takes `aſc` for ASC, by upper case; to DuckDB it is a name."""
+    """Reject a name such as `aſc`, which sqlglot uppercases to a keyword but DuckDB does not."""
     if token.token_type is not TokenType.VAR:
         raise UnsupportedQuery(
-            f"{token.text[:40]!r} looks like a keyword; write the name in double quotes"
+            f"The name {token.text[:40]!r} resembles a keyword. Put it in double quotes."
         )
 
 
@@ -162,13 +165,13 @@ def _lexemes_of(sql: str, token: Token) -> list[Lexeme]:
         return words
     line, column = position(sql, token.start)
     raise UnsupportedQuery(
-        f"{text[:40]!r} at line {line}, column {column} is not served here; write strings as "
-        "'...', identifiers plain or as \"...\", numbers in decimal"
+        f"{text[:40]!r} at line {line}, column {column} is not supported. Write strings as "
+        "'...', identifiers unquoted or as \"...\", and numbers in decimal notation."
     )
 
 
 def position(sql: str, offset: int) -> tuple[int, int]:
-    """Line and column of `offset`, from 1."""
+    """Return the 1-based line and column of `offset`."""
     before = sql[:offset]
     return before.count("\n") + 1, offset - (before.rfind("\n") + 1) + 1
 
@@ -188,19 +191,21 @@ def _check_nesting(lexemes: list[Lexeme]) -> None:
         if text == "[":
             subscripts = subscripts + 1 if previous == "]" else 0
         if depth + cases > MAX_NESTING:
-            raise TextLimit(f"the SQL text is nested deeper than {MAX_NESTING}")
+            raise TextLimit(f"The SQL text exceeds the nesting limit of {MAX_NESTING} levels.")
         if unary > MAX_UNARY_RUN or subscripts > MAX_SUBSCRIPT_RUN:
-            raise TextLimit("the SQL text has too long a run of unary operators or subscripts")
+            raise TextLimit("The SQL text has too many consecutive unary operators or subscripts.")
         previous = text
 
 
 def check_calls(lexemes: list[Lexeme], declared: frozenset[int]) -> None:
-    """Check everything that is called, by its raw spelling: whatever stands before a parenthesis
-    must be an allowed function, a type, a keyword, or one of `declared`, the lexemes where the
-    statement itself names something with a column list, or makes a call that has been checked.
+    """Check every function call by its spelling in the SQL text.
+
+    A word before a parenthesis must be an allowed function, a type, a keyword, or listed in
+    `declared`. `declared` has the indexes of aliases with a column list and of calls that were
+    checked separately.
 
     Raises:
-        UnsupportedQuery: a function that is not allowed, or a name of the engine's own.
+        UnsupportedQuery: If a function is not allowed, or a name is reserved by DuckDB.
     """
     for index, lexeme in enumerate(lexemes):
         name = lexeme.word
@@ -209,7 +214,9 @@ def check_calls(lexemes: list[Lexeme], declared: frozenset[int]) -> None:
             or name.startswith(SYSTEM_PREFIXES)
             or _SHARD_DATABASE.fullmatch(name)
         ):
-            raise UnsupportedQuery(f"{name!r} is a name of the engine itself; it is not served")
+            raise UnsupportedQuery(
+                f"The name {name!r} is reserved for DuckDB's system objects and cannot be used."
+            )
         following = lexemes[index + 1] if index + 1 < len(lexemes) else None
         if following is None:
             continue
@@ -233,21 +240,23 @@ def _check_call(lexeme: Lexeme, name: str, before: str) -> None:
         if name in {"percent", "rows"} and before[:1].isdigit():  # SAMPLE 5 PERCENT (bernoulli)
             return
     if name in SIZED:
-        raise UnsupportedQuery(f"{name}() is not served in this form; write {name}(x, ...)")
-    raise UnsupportedQuery(f"the function {name}() is not served here")
+        raise UnsupportedQuery(f"{name}() is not supported in this form. Use {name}(x, ...).")
+    raise UnsupportedQuery(f"The function {name}() is not supported.")
 
 
 def _check_before_text(lexeme: Lexeme, name: str) -> None:
     is_end = lexeme.kind not in {Kind.WORD, Kind.SYMBOL} or lexeme.text in _ENDS
     if is_end or (name and name not in KEYWORDS_BEFORE_TEXT):
         raise UnsupportedQuery(
-            f"{lexeme.text[:40]} directly before a string literal is not served here"
+            f"{lexeme.text[:40]} is not supported directly before a string literal."
         )
 
 
 def render(lexemes: list[Lexeme]) -> tuple[str, list[int]]:
-    """The statement's text with everything between lexemes blanked, and each lexeme's offset
-    in it. Operators that touch are set apart, so that no reader joins them."""
+    """Return the SQL text without comments, and the offset of each lexeme in that text.
+
+    Adjacent operators are separated by a space, so that no parser reads them as one.
+    """
     pieces: list[str] = []
     offsets: list[int] = []
     length = 0

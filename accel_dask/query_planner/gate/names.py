@@ -1,7 +1,7 @@
-"""The name that DuckDB gives to a column of a SELECT that has none.
+"""Derives the name that DuckDB gives to a select-list item without an alias.
 
-It is the expression as DuckDB would write it. Where an expression is replaced by one over partial
-results, its name must not change with it. Only plain expressions and subqueries are named here.
+The name is the expression as DuckDB would print it. It must be preserved when the expression is
+rewritten over partial results. Only simple expressions and subqueries are supported.
 """
 
 from __future__ import annotations
@@ -60,12 +60,12 @@ xmlelement xmlexists xmlforest xmlnamespaces xmlparse xmlpi xmlroot xmlserialize
 years yes zone
 """
 KEYWORDS: Final = frozenset(_KEYWORD_LIST.split())
-"""DuckDB puts names that are one of its keywords in quotes."""
+"""DuckDB's keywords, which it quotes when it prints them as names."""
 
 _SHOWN: Final = {"coalesce": "COALESCE", "grouping": "GROUPING", "ifnull": "COALESCE", "try": "TRY"}
-"""Functions that are not called as they are written."""
+"""Functions that DuckDB prints under a different spelling."""
 _CALLED_OTHERWISE: Final = frozenset(["date", "position", "unnest"])
-"""A cast, `position(x IN y)`, and what gives several columns of a struct."""
+"""Calls whose names are not derived: a cast, `position(x IN y)`, and `unnest` of a struct."""
 _INTERVALS: Final = {
     "centuries": "CENTURY",
     "century": "CENTURY",
@@ -80,7 +80,7 @@ _INTERVALS: Final = {
     for unit in ("day", "decade", "hour", "minute", "month", "quarter", "second", "week", "year")
     for plural in ("", "s")
 }
-"""How `extract(days FROM t)` shows its part. Any other is shown as it is written."""
+"""The printed form of the part in `extract(days FROM t)`. Other parts are printed as written."""
 _COMPARISONS: Final = {
     "=": "=", "==": "=", "<>": "!=", "!=": "!=", "<": "<", "<=": "<=", ">": ">", ">=": ">=",
 }  # fmt: skip
@@ -122,7 +122,7 @@ class _Unnamed(Exception):
 
 
 def derived_name(text: str) -> str | None:
-    """The name of the expression `text`; None: not known here."""
+    """Return DuckDB's name for the expression `text`, or None if it cannot be derived."""
     try:
         reader = _Reader(_tokens(text))
         name = reader.expression()
@@ -132,7 +132,7 @@ def derived_name(text: str) -> str | None:
 
 
 def has_columns_call(item: exp.Expr) -> bool:
-    """Whether COLUMNS() makes several of an item of a SELECT, each with its column's name."""
+    """Return whether COLUMNS() expands a select-list item into several named columns."""
     own = item.walk(prune=lambda node: isinstance(node, exp.Query))
     return any(isinstance(node, exp.Columns) for node in own)
 
@@ -150,13 +150,13 @@ def _tokens(text: str) -> list[tuple[str, str]]:
 
 
 class _Reader:
-    """Reads an expression and writes it as DuckDB does."""
+    """Parses an expression and prints it as DuckDB does."""
 
     def __init__(self, tokens: list[tuple[str, str]]) -> None:
         self._tokens = tokens
         self._at = 0
         self._parts: dict[tuple[str, str], list[str]] = {}
-        """Of what is joined by AND or OR, by that word and the whole."""
+        """The operands of each AND or OR expression, by its operator and printed form."""
 
     @property
     def is_done(self) -> bool:
@@ -171,7 +171,7 @@ class _Reader:
             found.append(read())
         if len(found) == 1:
             return found[0]
-        # Of (a OR b) OR c the engine makes one.
+        # DuckDB flattens (a OR b) OR c into one expression.
         parts = [part for one in found for part in self._parts.get((word, one), [one])]
         name = f"({f' {word.upper()} '.join(parts)})"
         self._parts[word, name] = parts
@@ -217,7 +217,7 @@ class _Reader:
         return ", ".join(items)
 
     def _query(self) -> str:
-        """A plain SELECT."""
+        """Parse a simple SELECT."""
         self._expect("select")
         name = "SELECT " + "DISTINCT " * self._skip("distinct") + self._listed(self._item)
         if self._skip("from"):
@@ -273,10 +273,10 @@ class _Reader:
         return _column(text)
 
     def _with_alias(self, name: str) -> str:
-        is_told = self._skip("as")
+        has_as = self._skip("as")
         kind, text = self._tokens[self._at] if not self.is_done else ("", "")
-        if kind != "name" or (not is_told and text.lower() in KEYWORDS):
-            if is_told:
+        if kind != "name" or (not has_as and text.lower() in KEYWORDS):
+            if has_as:
                 raise _Unnamed
             return name
         self._at += 1
@@ -374,7 +374,7 @@ class _Reader:
         name = self._factor()
         if sign == "-" and _NUMBER.fullmatch(name):
             return f"-{name}"
-        if sign == "-" and name[0] == "-":  # the engine computes it
+        if sign == "-" and name[0] == "-":  # DuckDB folds the double negation
             raise _Unnamed
         return f"({sign}({name}))"
 
@@ -421,7 +421,7 @@ class _Reader:
         return f"{shown}({head}{arguments})"
 
     def _extracted(self) -> str:
-        """`extract(part FROM value)` is a call of `date_part`."""
+        """Parse `extract(part FROM value)`, which DuckDB prints as a call of `date_part`."""
         kind, part = self._tokens[self._at]
         self._at += 1
         if kind not in {"name", "text"} or '"' in part:
@@ -436,7 +436,7 @@ class _Reader:
         return self._tokens[self._at][1] if self._at < len(self._tokens) else ""
 
     def _skip(self, word: str) -> bool:
-        """Whether `word` comes next, which is then behind."""
+        """Consume `word` if it is the next token, and return whether it was."""
         is_next = self._next().lower() == word
         self._at += is_next
         return is_next
@@ -468,7 +468,7 @@ show some summarize symmetric table then to trailing true union unique unpivot u
 where window with
 """
 RESERVED: Final = frozenset(_RESERVED_LIST.split())
-"""Words that are no names without quotes, and one that may be more than that."""
+"""Words that cannot be unquoted names, and `interval`, which may start a literal."""
 
 
 def _quoted_if_needed(name: str) -> str:

@@ -1,4 +1,4 @@
-"""Pass 1, the gate: one read-only statement, and where its text names tables."""
+"""Pass 1, the gate: parses one read-only statement and locates its table names."""
 
 from __future__ import annotations
 
@@ -31,13 +31,13 @@ from accel_dask.query_planner.plan import (
 
 
 def parse(draft: QueryDraft, context: PlanContext) -> QueryDraft:
-    """Parse and gate the statement.
+    """Parse the statement and check that it is allowed.
 
     Raises:
-        InvalidQuery: it does not parse.
-        ReadOnly: it would change something.
-        UnsupportedQuery: a statement, construct or function that is not served.
-        TextLimit: it is larger than the gate accepts.
+        InvalidQuery: If it has a syntax error.
+        ReadOnly: If it would modify data or settings.
+        UnsupportedQuery: If it uses an unsupported statement, construct or function.
+        TextLimit: If it exceeds a limit on size or complexity.
     """
     return replace(draft, parsed=_parse(draft.sql, context))
 
@@ -46,7 +46,7 @@ def _parse(sql: str, context: PlanContext) -> ParsedQuery:
     tokens, all_lexemes, first_lexemes = tokenize(sql)
     tree, lexemes = parse_statement(sql, tokens, all_lexemes)
     joins, set_operations = check_tree(tree, lexemes, context.quota)
-    if "with" in sql.lower():  # walking the tree takes its time
+    if "with" in sql.lower():  # avoid the cost of walking the tree
         find_ctes(tree)
     text, offsets = render(lexemes)
     ends = [offset + len(lexeme.text) for offset, lexeme in zip(offsets, lexemes, strict=True)]
@@ -95,11 +95,11 @@ def _parse(sql: str, context: PlanContext) -> ParsedQuery:
 
 
 def _parameters(lexemes: list[Lexeme]) -> list[tuple[int, int]]:
-    """For each parameter mark in the text, in order, its lexeme and number.
+    """Return the lexeme index and number of each parameter marker, in order of appearance.
 
     Raises:
-        UnsupportedQuery: named parameters.
-        InvalidQuery: marks and numbers mixed, or numbers with a gap.
+        UnsupportedQuery: If a parameter is named.
+        InvalidQuery: If `?` and `$1` are mixed, or the numbering has a gap.
     """
     found: list[tuple[int, int]] = []
     kinds: set[str] = set()
@@ -112,13 +112,13 @@ def _parameters(lexemes: list[Lexeme]) -> list[tuple[int, int]]:
             continue
         following = lexemes[index + 1] if index + 1 < len(lexemes) else None
         if following is None or not following.text.isdigit() or following.start != lexeme.end:
-            raise UnsupportedQuery("named parameters are not served here; use ?")
+            raise UnsupportedQuery("Named parameters are not supported. Use ? instead.")
         found.append((index, int(following.text)))
     if len(kinds) > 1:
-        raise InvalidQuery("the query mixes ? and $1 parameters; use one kind")
+        raise InvalidQuery("The query mixes ? and $1 parameters. Use only one style.")
     numbers = {number for _, number in found}
     if numbers != set(range(1, len(numbers) + 1)):
-        raise InvalidQuery("parameters must be numbered $1, $2, ... without a gap")
+        raise InvalidQuery("Parameters must be numbered $1, $2, ... without gaps.")
     return found
 
 
@@ -128,7 +128,7 @@ _SESSION_CALLS: Final = frozenset(
 
 
 class _Names:
-    """Finds names in the text, whose lexemes begin and end at these offsets."""
+    """Locates names in the SQL text, given the start and end offsets of its lexemes."""
 
     def __init__(self, lexemes: list[Lexeme], offsets: list[int], ends: list[int]) -> None:
         self._lexemes, self._offsets, self._ends = lexemes, offsets, ends
@@ -139,7 +139,9 @@ class _Names:
         first, last = self.index_of(parts[0]), self.index_of(parts[-1])
         between = self._lexemes[first + 1 : last : 2]
         if last - first != 2 * (len(parts) - 1) or any(lexeme.text != "." for lexeme in between):
-            raise UnsupportedQuery("a qualified name is spelled in a way that is not served here")
+            raise UnsupportedQuery(
+                "A qualified name has an unsupported form. Write it as schema.table."
+            )
         return TableReference(
             start=self._offsets[first],
             end=self._ends[last],
@@ -152,19 +154,19 @@ class _Names:
         index = self._at.get(identifier.meta.get("start", -1))
         if index is None or not self._lexemes[index].word:
             raise UnsupportedQuery(
-                f"{identifier.name[:60]!r} is not a name as it is served here; write names plain "
-                "or in double quotes"
+                f"{identifier.name[:60]!r} is not a supported identifier. Write names without "
+                "quotes or in double quotes."
             )
         return index
 
     def plain_call(self, call: exp.Expr) -> Iterator[int]:
-        """The lexeme of its name, unless a dot puts another argument before those of `call`."""
+        """Yield the lexeme index of the call's name, unless dot syntax supplies its first argument."""
         index = self._at.get(call.meta.get("start", -1))
         if index and self._lexemes[index - 1].text != ".":
             yield index
 
     def session_calls(self, tenant: TenantId) -> Iterator[Edit]:
-        """Where the session is asked for its database, schema and user, answer for the gateway."""
+        """Yield edits that replace calls such as `current_schema()` with the gateway's values."""
         for index, lexeme in enumerate(self._lexemes):
             if lexeme.word not in _SESSION_CALLS:
                 continue
@@ -177,7 +179,9 @@ class _Names:
 
 
 def session_value(word: str, tenant: str) -> str:
-    """SQL for what a session of `tenant` answers to `current_user` and the like. No plain literal:
-    nothing can be grouped or ordered by one."""
+    """Return the SQL for the value of `current_user` or a similar function in a tenant's session.
+
+    The value is wrapped in a cast, because GROUP BY and ORDER BY reject a plain literal.
+    """
     text = CATALOG if word in {"current_database", "current_catalog"} else tenant
     return f"CAST({quoted_text(text)} AS VARCHAR)"

@@ -1,4 +1,4 @@
-"""Words that the parser takes for names and DuckDB does not, unless they are in double quotes."""
+"""Rejects unquoted words that sqlglot accepts as names but DuckDB does not."""
 
 from __future__ import annotations
 
@@ -26,19 +26,20 @@ _NO_BARE_ALIASES: Final = """
     within without year years
 """
 _NEED_AS: Final = _NO_NAMES | frozenset(_NO_BARE_ALIASES.split())
-"""What is no name of a result's column where AS is left out."""
+"""Words that cannot be a column alias unless AS precedes them."""
 _NAMED: Final = (exp.Alias, exp.Column, exp.Join, exp.Table, exp.TableAlias)
 
 
 def may_be_reserved(name: exp.Identifier) -> bool:
-    """Whether `name` must be looked at by `check_names`."""
+    """Return whether `check_names` must check `name`."""
     return not name.args.get("quoted") and str(name.this).lower() in _NEED_AS
 
 
 def check_names(names: Sequence[exp.Identifier], lexemes: Sequence[Lexeme]) -> None:
-    """
+    """Check that no keyword is used as a name.
+
     Raises:
-        InvalidQuery: a word of SQL stands for a name. Says where, and how to write it.
+        InvalidQuery: If one is. The message gives its position and the correct spelling.
     """
     before = {lexeme.start: previous.text.lower() for previous, lexeme in pairwise(lexemes)}
     for name in names:
@@ -51,7 +52,7 @@ def check_names(names: Sequence[exp.Identifier], lexemes: Sequence[Lexeme]) -> N
         if is_alias or word.lower() in _NO_NAMES:
             written = f"AS {word}" if is_alias else f'it as "{word}"'
             raise InvalidQuery(
-                f"syntax error at line {name.meta['line']}, column "
-                f"{name.meta['col'] - len(word) + 1}, near {word!r}: a word of SQL stands where a "
-                f"name is expected; if {word} is a name, write {written}"
+                f"Syntax error at line {name.meta['line']}, column "
+                f"{name.meta['col'] - len(word) + 1}, near {word!r}: expected a name but found "
+                f"a keyword. If {word} is a name, write {written}."
             )

@@ -1,7 +1,8 @@
-"""A statement's shape: its text without its values, so that queries of one dashboard count as one.
+"""Computes a statement's shape: its SQL text without values, used to group similar queries.
 
-It still parses. What decides whether a rollup can answer it is kept: parts of times, formats,
-places in ORDER BY, and of a time whether it begins a minute, hour, day, month, quarter or year.
+A shape is still valid SQL. It retains what determines whether a rollup can be used: date parts,
+format strings, ORDER BY positions, and whether a timestamp is the start of a minute, hour, day,
+month, quarter or year.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ from typing import Final
 from accel_dask.model.names import folded
 
 MAX_CHARACTERS: Final = 2000
-"""The most characters of a statement that has a shape."""
+"""The maximum length of a statement for which a shape is computed."""
 
 _TOKEN: Final = re.compile(
     r"""(?P<space>(?:\s|--[^\n]*|/\*.*?\*/)+)|(?P<text>'(?:[^']|'')*')|(?P<quoted>"(?:[^"]|"")*")
@@ -28,12 +29,12 @@ _LIST: Final = re.compile(r"\bin \((0|'[^']*')(?:,\s?(?:0|'[^']*'))+\)")
 
 
 def shape_of(sql: str) -> str | None:
-    """None: it is too long to have one."""
+    """Return the shape of `sql`, or None if the statement is too long."""
     if len(sql) > MAX_CHARACTERS:
         return None
     pieces: list[str] = []
     words: list[str] = [""] * 4
-    """The tokens before, newest last."""
+    """The preceding tokens, most recent last."""
     depth, placed_at = 0, -1
     for match in _TOKEN.finditer(sql.strip().rstrip(";")):
         kind, piece = match.lastgroup, match[0]
@@ -54,14 +55,18 @@ def shape_of(sql: str) -> str | None:
             piece = piece if is_place or is_size else "0"
         elif kind == "text":
             is_part = words[-1] in _PART_WORDS or (words[-1] == "(" and words[-2] in _PART_WORDS)
-            piece = piece if is_part or _FORMAT.fullmatch(piece[1:-1]) else _any_text(piece[1:-1])
+            piece = (
+                piece
+                if is_part or _FORMAT.fullmatch(piece[1:-1])
+                else _placeholder_string(piece[1:-1])
+            )
         pieces.append(piece)
         words = [*words[1:], piece]
     return _LIST.sub(r"in (\1)", "".join(pieces))
 
 
-def _any_text(text: str) -> str:
-    """A text literal in place of another: of a time, the same beginning of the same unit."""
+def _placeholder_string(text: str) -> str:
+    """Return a placeholder for a string literal. A timestamp retains its calendar alignment."""
     if not _TIME.fullmatch(text):
         return "''"
     try:
@@ -75,7 +80,8 @@ def _any_text(text: str) -> str:
     if at.hour:
         return "'2000-01-01 01:00:00'"
     if at.day > 1:
-        return "'2000-01-03'" if at.weekday() == 0 else "'2000-01-02'"  # a Monday, or none
+        # preserves whether it is a Monday
+        return "'2000-01-03'" if at.weekday() == 0 else "'2000-01-02'"
     if at.month > 1:
         return "'2000-04-01'" if at.month in {4, 7, 10} else "'2000-02-01'"
     return "'2000-01-01'"

@@ -1,6 +1,6 @@
-"""Calls whose result grows with an argument: they are served where the text bounds it.
+"""Checks calls whose result size depends on an argument, which the SQL text must bound.
 
-How many values a series has is counted later, against the tenant's limits: see `series`.
+The length of a series is checked later against the tenant's limits; see `series`.
 """
 
 from __future__ import annotations
@@ -14,18 +14,19 @@ from accel_dask.errors import InvalidQuery, TextLimit, UnsupportedQuery
 from accel_dask.query_planner.gate.functions import SERIES, SIZED
 
 MAX_WIDTH: Final = 1000
-"""Characters that one call pads to; of a format, all widths and precisions together."""
+"""The maximum padding width, and the maximum sum of the widths and precisions in a format."""
 MAX_LAMBDA_SIZE: Final = 50
-"""Names, values and operators."""
+"""The maximum number of names, values and operators in a lambda."""
 MAX_LIST: Final = 1000
-"""Elements of a list that is made for each row."""
+"""The maximum number of elements in a list that is generated for each row."""
 
 _FIELDS: Final = {
     "format": re.compile(r"\{\{|\{((?:t\}|[^}])*)"),
     "printf": re.compile(r"%%|%([^A-Za-z%]*)"),
 }
-"""An escaped sign, or what a field says of its width. Behind `t` any character separates
-thousands."""
+"""Patterns that match an escaped delimiter or capture a field's width specification. Any character
+after `t` is a thousands separator.
+"""
 _NUMBER: Final = re.compile(r"[0-9]+")
 _VARYING: Final = (
     exp.Column, exp.Columns, exp.Dot, exp.Query, exp.Values, exp.Star, exp.Lambda, exp.Explode,
@@ -35,7 +36,7 @@ _VARYING_CALLS: Final = SERIES | {"gen_random_uuid", "uuidv4", "uuidv7"}
 
 
 def called(node: object) -> str:
-    """The name, in lower case, of a function that the parser has no node for; else empty."""
+    """Return the lowercase name of a function that sqlglot has no node type for, or ''."""
     return node.name.lower() if isinstance(node, exp.Anonymous) else ""
 
 
@@ -44,31 +45,34 @@ def is_series(node: object) -> bool:
 
 
 def is_generated(source: exp.Expr) -> bool:
-    """Whether something in FROM is VALUES or a series: its rows come from the text."""
+    """Return whether a FROM item is VALUES or a series, whose rows the SQL text defines."""
     rows = source.this if isinstance(source, exp.Table | exp.Lateral) else source
     return isinstance(rows, exp.Values) or is_series(rows)
 
 
 def check_sized_call(call: exp.Anonymous) -> None:
-    """Other functions than those of `SIZED` pass.
+    """Check a call of one of the `SIZED` functions, and ignore other calls.
 
     Raises:
-        InvalidQuery: it has no arguments, or named ones.
-        UnsupportedQuery: its size depends on the data.
-        TextLimit: it is too wide.
+        InvalidQuery: If the call has no arguments, or named ones.
+        UnsupportedQuery: If the result size depends on the data.
+        TextLimit: If the requested width exceeds the limit.
     """
     name, arguments = called(call), call.expressions
     if name not in SIZED:
         return
     if not arguments or any(_moves_arguments(argument) for argument in arguments):
-        raise InvalidQuery(f"{name}() takes plain arguments; write them one by one, without names")
+        raise InvalidQuery(
+            f"{name}() requires positional arguments. List them individually, without names."
+        )
     if name in SERIES:
         _check_series(call)
         return
     width = _format_width(name, arguments[0]) if name in _FIELDS else _pad_width(name, arguments)
     if width > MAX_WIDTH:
         raise TextLimit(
-            f"{name}() asks for a width of {width:,.0f} characters; the limit is {MAX_WIDTH:,}"
+            f"{name}() requests a width of {width:,.0f} characters, which exceeds the limit of "
+            f"{MAX_WIDTH:,}."
         )
 
 
@@ -83,9 +87,10 @@ def _check_series(call: exp.Anonymous) -> None:
         isinstance(part, _VARYING) or called(part) in _VARYING_CALLS for part in parts
     ):
         raise UnsupportedQuery(
-            "a series is served outside of lambdas, with bounds of constants, parameters, "
-            "current_date and now(); for bounds from the data write a series that is long enough, "
-            "and WHERE d BETWEEN (SELECT min(day) FROM t) AND (SELECT max(day) FROM t)"
+            "A series is supported only outside lambdas, and its bounds may use only "
+            "constants, parameters, current_date and now(). For bounds that depend on the "
+            "data, generate a series that is long enough and add WHERE d BETWEEN (SELECT "
+            "min(day) FROM t) AND (SELECT max(day) FROM t)."
         )
 
 
@@ -94,8 +99,8 @@ def _format_width(name: str, pattern: exp.Expr) -> float:
     from_argument = "{" if name == "format" else "*"
     if not pattern.is_string or from_argument in fields:
         raise UnsupportedQuery(
-            f"{name}() is served with a literal format that holds its widths; write "
-            "format('{:8.2f}', x) or printf('%8.2f', x)"
+            f"{name}() requires a literal format string that includes its widths, as in "
+            "format('{:8.2f}', x) or printf('%8.2f', x)."
         )
     return sum(map(float, _NUMBER.findall(fields)))
 
@@ -103,34 +108,39 @@ def _format_width(name: str, pattern: exp.Expr) -> float:
 def _pad_width(name: str, arguments: list[exp.Expr]) -> float:
     width = arguments[1] if len(arguments) > 1 else None
     if not isinstance(width, exp.Literal) or not _NUMBER.fullmatch(width.name):
-        raise UnsupportedQuery(f"{name}() is served with a literal width; write {name}(x, 2, '0')")
+        raise UnsupportedQuery(f"{name}() requires a literal width, as in {name}(x, 2, '0').")
     return float(width.name)
 
 
 def check_lambda(node: exp.Lambda) -> None:
-    """A column that it names is there once for each element, so then the text must bound these.
+    """Check that the memory that a lambda needs is bounded.
+
+    DuckDB copies each column that a lambda refers to once per element, so such a lambda needs a
+    list whose length the SQL text bounds.
 
     Raises:
-        UnsupportedQuery: nothing bounds what it makes.
-        TextLimit: it is too large.
+        UnsupportedQuery: If the size of the result is unbounded.
+        TextLimit: If the lambda is too large.
     """
     call = node.parent
     if not isinstance(call, exp.ArrayFilter | exp.Transform | exp.Columns):
         raise UnsupportedQuery(
-            "a lambda is served in list_filter, list_transform and COLUMNS only; to make one value "
-            "of a list write list_sum, list_max or array_to_string"
+            "Lambdas are supported only in list_filter, list_transform and COLUMNS. To reduce "
+            "a list to one value, use list_sum, list_max or array_to_string."
         )
     if node.this.find(exp.Query, exp.Values, exp.Star, exp.Columns, exp.Lambda) or (
         node.find(exp.Column) and not _is_short_list(call.this)
     ):
         raise UnsupportedQuery(
-            "a lambda is served over its own parameters and constants, and over columns where its "
-            "list is [a, b] or a series; otherwise write FROM t, unnest(t.items) AS u(item)"
+            "A lambda may use only its parameters and constants. It may also use columns if "
+            "its list is written as [a, b] or is a series. Otherwise, use FROM t, "
+            "unnest(t.items) AS u(item)."
         )
     size = sum(1 for _ in node.walk())
     if size > MAX_LAMBDA_SIZE:
         raise TextLimit(
-            f"a lambda has {size} names, values and operators; the limit is {MAX_LAMBDA_SIZE}"
+            f"A lambda has {size} names, values and operators, which exceeds the limit of "
+            f"{MAX_LAMBDA_SIZE}."
         )
 
 

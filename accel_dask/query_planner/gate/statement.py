@@ -1,4 +1,4 @@
-"""Text to one statement's tree; refuses what is not a query, by its first word or its tree."""
+"""Parses one statement and rejects it unless its first word and syntax tree form a query."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from accel_dask.query_planner.gate.sized_calls import check_lambda, check_sized_
 
 MAX_IN_LIST: Final = 10_000
 MAX_TREE_DEPTH: Final = 600
-"""Below DuckDB's own limit for expressions."""
+"""The maximum depth of the syntax tree, which is below DuckDB's own expression depth limit."""
 
 _DIALECT = DuckDB()
 
@@ -32,9 +32,9 @@ _QUERY_WORDS: Final = frozenset(
 )
 NOT_SERVED: Final = {
     "table": "write SELECT * FROM ... instead",
-    "explain": "use the action accel.explain, or `accel-dask query --explain`",
+    "explain": "use the action accel.explain or `accel-dask query --explain`",
 }
-"""Statements that are refused, and what to do in their place."""
+"""Unsupported statements, each with its alternative."""
 _CHANGE_WORDS: Final = """
     alter analyze attach begin call checkpoint comment commit connect copy create deallocate
     delete detach disconnect drop execute export force grant import insert install kill load
@@ -47,33 +47,33 @@ _CHANGES: Final = frozenset(_CHANGE_WORDS.split())
 class Statement(NamedTuple):
     tree: exp.Expr
     lexemes: list[Lexeme]
-    """Without the semicolons at the end."""
+    """The lexemes without trailing semicolons."""
 
 
 def parse_statement(sql: str, tokens: list[Token], lexemes: list[Lexeme]) -> Statement:
-    """The one query in `sql`.
+    """Parse the single query in `sql`.
 
     Raises:
-        InvalidQuery: empty, or a syntax error, with its line and column.
-        ReadOnly: a statement that would change something.
-        UnsupportedQuery: several statements, or one of another kind.
-        TextLimit: nested too deep to parse.
+        InvalidQuery: If the text is empty or has a syntax error, whose position is reported.
+        ReadOnly: If the statement would modify data or settings.
+        UnsupportedQuery: If there are several statements, or the statement is not a query.
+        TextLimit: If the statement is nested too deeply to parse.
     """
     while lexemes and lexemes[-1].text == ";":
         lexemes = lexemes[:-1]
         tokens = tokens[:-1]
     if not lexemes:
-        raise InvalidQuery("the SQL text holds no statement")
+        raise InvalidQuery("The SQL text contains no statement.")
     _check_first_word(lexemes[0])
     if any(lexeme.text == ";" for lexeme in lexemes):
-        raise UnsupportedQuery("the SQL text holds several statements; send one at a time")
+        raise UnsupportedQuery("The SQL text contains several statements. Send one at a time.")
     if any(
         lexeme.kind is Kind.WORD
         and lexeme.word == "table"
         and before.text.lower() not in {".", "as"}
         for before, lexeme in pairwise(lexemes)
     ):
-        raise UnsupportedQuery(f"TABLE is not served here; {NOT_SERVED['table']}")
+        raise UnsupportedQuery(f"TABLE is not supported; {NOT_SERVED['table']}.")
     _check_nested_with(lexemes)
     _check_commas(sql, lexemes)
     try:
@@ -81,13 +81,13 @@ def parse_statement(sql: str, tokens: list[Token], lexemes: list[Lexeme]) -> Sta
     except ParseError as error:
         raise InvalidQuery(_syntax_error(error)) from error
     except RecursionError as error:
-        raise TextLimit("the SQL text is nested too deep") from error
+        raise TextLimit("The SQL text is nested too deeply.") from error
     except (AttributeError, TypeError, ValueError, KeyError, IndexError) as error:
-        # The parser trips over some texts that are no SQL.
-        raise InvalidQuery("the SQL text does not parse") from error
+        # sqlglot raises these exceptions for some malformed input.
+        raise InvalidQuery("The SQL text cannot be parsed.") from error
     trees = [tree for tree in parsed if tree is not None]
     if len(trees) != 1:
-        raise UnsupportedQuery("the SQL text must hold exactly one statement")
+        raise UnsupportedQuery("The SQL text must contain exactly one statement.")
     tree = trees[0]
     if not isinstance(tree, exp.Select | exp.SetOperation | exp.Subquery):
         _refuse(tree)
@@ -99,23 +99,28 @@ _STRUCTURE: Final = frozenset([
     "all", "and", "as", "by", "distinct", "from", "group", "having", "in", "is", "join", "limit",
     "not", "null", "on", "or", "order", "select", "union", "using", "where", "with",
 ])  # fmt: skip
-"""Keywords that are hardly ever meant as a name."""
+"""Keywords that are rarely intended as names."""
 
 
 def _check_nested_with(lexemes: list[Lexeme]) -> None:
-    """`WITH a AS (...) (WITH b AS (...) SELECT ...)`: DuckDB loses the inner WITH, sqlglot joins
-    the two."""
-    is_behind, last = False, ""
+    """Reject `WITH a AS (...) (WITH b AS (...) SELECT ...)`.
+
+    DuckDB drops the inner WITH clause, whereas sqlglot merges the two.
+    """
+    follows_parenthesis, last = False, ""
     for lexeme, following in pairwise(lexemes):
         is_ordinality = last == ")" and following.word == "ordinality"
-        if lexeme.word == "with" and is_behind and not is_ordinality:
-            raise UnsupportedQuery("put all CTEs into one WITH, not into parentheses behind it")
+        if lexeme.word == "with" and follows_parenthesis and not is_ordinality:
+            raise UnsupportedQuery(
+                "A parenthesized WITH query cannot follow a WITH clause. Put all CTEs into one "
+                "WITH clause."
+            )
         last = lexeme.text
-        is_behind = last == ")" or (is_behind and last == "(")
+        follows_parenthesis = last == ")" or (follows_parenthesis and last == "(")
 
 
 def _check_commas(sql: str, lexemes: list[Lexeme]) -> None:
-    """The parser passes over an item that is missing before a comma, DuckDB does not."""
+    """Reject a missing item before a comma, which sqlglot accepts but DuckDB does not."""
     last = before = ""
     for lexeme in lexemes:
         text = lexeme.text
@@ -124,8 +129,8 @@ def _check_commas(sql: str, lexemes: list[Lexeme]) -> None:
         ):
             line, column = position(sql, lexeme.start)
             raise InvalidQuery(
-                f"syntax error at line {line}, column {column}, near ',': something is missing "
-                "before the comma"
+                f"Syntax error at line {line}, column {column}, near ',': an item is missing "
+                "before the comma."
             )
         last, before = before, text
 
@@ -135,17 +140,24 @@ def _check_first_word(first: Lexeme) -> None:
     if word in _QUERY_WORDS:
         return
     if word in {"describe", "show"}:
-        raise UnsupportedQuery(f"{word.upper()} has no plan; send it as a statement of its own")
+        raise UnsupportedQuery(
+            f"{word.upper()} has no query plan. Send it as a separate statement."
+        )
     if word in NOT_SERVED:
-        raise UnsupportedQuery(f"{word.upper()} is not served here; {NOT_SERVED[word]}")
+        raise UnsupportedQuery(f"{word.upper()} is not supported; {NOT_SERVED[word]}.")
     if word == "set":
         raise ReadOnly(
-            "SET is refused: queries share their engine's settings. For the days and hours of a "
-            "place write x AT TIME ZONE 'Europe/Berlin'"
+            "SET is not allowed, because all queries share the same DuckDB settings. To "
+            "convert to a local time zone, use x AT TIME ZONE 'Europe/Berlin'."
         )
     if word in _CHANGES:
-        raise ReadOnly(f"{word.upper()} is refused: this is a read-only cache; send a SELECT")
-    raise InvalidQuery(f"syntax error at {first.text[:40]!r}: a query begins with SELECT or WITH")
+        raise ReadOnly(
+            f"{word.upper()} is not allowed, because accel-dask is read-only. Send a SELECT "
+            "statement."
+        )
+    raise InvalidQuery(
+        f"Syntax error at {first.text[:40]!r}: a query must begin with SELECT or WITH."
+    )
 
 
 _COMPREHENSION: Final = re.compile(r"\[.*\bfor\b.+\bin\b", re.IGNORECASE | re.DOTALL)
@@ -153,29 +165,32 @@ _COMPREHENSION: Final = re.compile(r"\[.*\bfor\b.+\bin\b", re.IGNORECASE | re.DO
 
 def _syntax_error(error: ParseError) -> str:
     if not error.errors:
-        return "the SQL text does not parse"
+        return "The SQL text cannot be parsed."
     first = error.errors[0]
     words = _LAST_WORD.findall(str(first.get("start_context", "")).rstrip())
     words.append(str(first.get("highlight", "")))
     names = [word for word in words if word.lower() in KEYWORDS - _STRUCTURE]
-    hint = f'; if {names[-1]} is a name, write it as "{names[-1]}"' if names else ""
+    hint = f' If {names[-1]} is a name, write it as "{names[-1]}".' if names else ""
     description = str(first.get("description", "")).splitlines()[0].rstrip(".")
     if "<class" in description:
-        description = "something is missing"
+        description = "the expression or clause is incomplete"
     near = str(first.get("highlight", ""))
     if near.lower() == "if" and _COMPREHENSION.search(str(first.get("start_context", ""))):
-        return f"{REFUSED[exp.Comprehension]} is not served here; {_INSTEAD[exp.Comprehension]}"
-    column = int(first.get("col") or 0) - max(len(near) - 1, 0)  # it tells the last character's
+        return (
+            f"The query uses {REFUSED[exp.Comprehension]}, which is not supported. "
+            f"{_INSTEAD[exp.Comprehension]}"
+        )
+    column = int(first.get("col") or 0) - max(len(near) - 1, 0)  # sqlglot reports the token's end
     return (
-        f"syntax error at line {first.get('line')}, column {column}, near {near[:60]!r}: "
-        f"{description}{hint}"
+        f"Syntax error at line {first.get('line')}, column {column}, near {near[:60]!r}: "
+        f"{description}.{hint}"
     )
 
 
 _CHANGING: Final = (exp.DML, exp.DDL, exp.Command, exp.Into, exp.Lock, exp.Merge, exp.Set)
 
-# Only what is in this list, or a function or operator, may occur in a tree. Which functions,
-# the lexemes decide.
+# A tree may contain only these nodes, functions and operators. Function names are checked on the
+# lexemes.
 _ALLOWED_NODES: Final = """
     Alias All Any AtTimeZone Bracket CTE Case Column ColumnDef Cube DataType DataTypeParam
     Distinct Dot Except Filter From Group GroupingSets Having HavingMax Identifier IgnoreNulls
@@ -197,24 +212,24 @@ REFUSED: Final = {
     exp.Comprehension: "a list comprehension",
     exp.HistoricalData: "AT (time travel)",
     exp.Describe: "DESCRIBE",
-    exp.PositionalColumn: "a column by position (#1)",
+    exp.PositionalColumn: "a positional column reference (#1)",
 }
-"""Parts of a query that are refused, and their names for people."""
+"""Unsupported constructs, with their names for error messages."""
 _INSTEAD: Final[dict[type[exp.Expr], str]] = {
     exp.Comprehension: (
-        "write list_filter(items, lambda i: i > 3) and list_transform(items, lambda i: 2 * i)"
+        "Use list_filter(items, lambda i: i > 3) and list_transform(items, lambda i: 2 * i)."
     ),
-    exp.HistoricalData: "end the statement with AS OF dataset@epoch",
-    exp.PositionalColumn: "write the column's name",
+    exp.HistoricalData: "End the statement with AS OF dataset@epoch instead.",
+    exp.PositionalColumn: "Use the column's name.",
 }
-"""What to do in place of some of them."""
+"""The alternatives to some of the unsupported constructs."""
 TYPE_NAMES: Final = """
     ARRAY BIGINT BIT BLOB BOOLEAN BPCHAR CHAR DATE DATETIME DECIMAL DOUBLE ENUM FLOAT INT INT128
     INTERVAL JSON LIST MAP NCHAR NULL NVARCHAR SMALLINT STRUCT TEXT TIME TIMESTAMP TIMESTAMPLTZ
     TIMESTAMPNTZ TIMESTAMPTZ TIMESTAMP_MS TIMESTAMP_NS TIMESTAMP_S TIMETZ TINYINT UBIGINT UINT
     UINT128 USMALLINT UTINYINT UUID VARBINARY VARCHAR
 """
-"""Types that a query may name."""
+"""The types that a query may use."""
 _ALLOWED_TYPES: Final = frozenset(exp.DType[name] for name in TYPE_NAMES.split())
 _CHECKS: Final[dict[type[exp.Expr], Callable[[Any], None]]] = {
     exp.Anonymous: check_sized_call,
@@ -241,8 +256,10 @@ _REFUSED_TABLE_ARGS: Final = (
 
 
 def position_of(element: exp.Expr) -> int | None:
-    """The position that an element of GROUP BY or ORDER BY is to the engine, which takes `-(-1)`
-    for 1, but not `+1`; None: it is an expression."""
+    """Return the position that a GROUP BY or ORDER BY element denotes, or None for an expression.
+
+    DuckDB treats `-(-1)` as position 1, but `+1` as an expression.
+    """
     sign = 1
     while isinstance(element, exp.Paren | exp.Neg) and IS_PLUS not in element.meta:
         sign = -sign if isinstance(element, exp.Neg) else sign
@@ -273,11 +290,14 @@ def check_tree(tree: exp.Expr, lexemes: list[Lexeme], quota: Quota) -> tuple[int
         set_operations += isinstance(node, exp.SetOperation)
         if isinstance(node, exp.In) and len(node.expressions) > MAX_IN_LIST:
             raise TextLimit(
-                f"an IN list has {len(node.expressions):,} values; the limit is {MAX_IN_LIST:,}"
+                f"An IN list has {len(node.expressions):,} values, which exceeds the limit of "
+                f"{MAX_IN_LIST:,}."
             )
     check_complexity(joins, set_operations, quota)
     if lambdas and lambdas > sum(lexeme.word == "lambda" for lexeme in lexemes):
-        raise UnsupportedQuery("x -> ... is not served here; write lambda x: ...")
+        raise UnsupportedQuery(
+            "The lambda syntax x -> ... is not supported. Use lambda x: ... instead."
+        )
     if words:
         check_names(words, lexemes)
     return joins, set_operations
@@ -305,7 +325,7 @@ def _nodes(tree: exp.Expr) -> Iterator[exp.Expr]:
     while pending:
         node, depth = pending.pop()
         if depth > MAX_TREE_DEPTH:
-            raise TextLimit(f"the query is nested deeper than {MAX_TREE_DEPTH} expressions")
+            raise TextLimit(f"The query exceeds the expression depth limit of {MAX_TREE_DEPTH}.")
         yield node
         pending.extend((child, depth + 1) for child in node.iter_expressions())
 
@@ -322,23 +342,23 @@ def _check_node(node: exp.Expr) -> None:
         _CHECKS[kind](node)
     elif isinstance(node, exp.Lateral):
         if not isinstance(node.this, exp.Subquery | exp.Unnest) and not is_generated(node):
-            raise UnsupportedQuery("LATERAL is served over a subquery, a series or UNNEST only")
+            raise UnsupportedQuery("LATERAL is supported only with a subquery, a series or UNNEST.")
     elif isinstance(node, exp.DataType) and not isinstance(node, exp.IntervalSpan):
         if node.this not in _ALLOWED_TYPES or node.args.get("collate"):
-            raise UnsupportedQuery(f"the type {str(node)[:40]} is not served here")
+            raise UnsupportedQuery(f"The type {str(node)[:40]} is not supported.")
         if node.this is exp.DType.ENUM and not all(label.is_string for label in node.expressions):
-            raise UnsupportedQuery("the labels of an ENUM must be string literals")
+            raise UnsupportedQuery("The labels of an ENUM must be string literals.")
     elif isinstance(node, exp.CTE) and node.args.get("key_expressions"):
-        raise UnsupportedQuery("USING KEY is not served here")
+        raise UnsupportedQuery("USING KEY is not supported.")
     elif isinstance(node, exp.Placeholder) and node.this and not str(node.this).isdigit():
-        raise UnsupportedQuery("named parameters are not served here; use ?")
+        raise UnsupportedQuery("Named parameters are not supported. Use ? instead.")
 
 
 def _check_table(node: exp.Table) -> None:
     if not isinstance(node.this, exp.Identifier) and not is_generated(node):
         raise UnsupportedQuery(
-            "table functions are not served here, but for range, generate_series and unnest; "
-            "to read files, make a dataset of them"
+            "Table functions other than range, generate_series and unnest are not supported. "
+            "To query files, declare a dataset for them."
         )
     for name in _REFUSED_TABLE_ARGS:
         argument = node.args.get(name)
@@ -346,18 +366,19 @@ def _check_table(node: exp.Table) -> None:
             part = argument[0] if isinstance(argument, list) else argument
             if type(part) in REFUSED:
                 _refuse(part)
-            raise UnsupportedQuery(f"{name.upper()} on a table is not served here")
+            raise UnsupportedQuery(f"{name.upper()} is not supported on a table.")
     alias = node.args.get("alias")
     if alias is not None and alias.this is None:
-        raise UnsupportedQuery("a column list needs a table alias: FROM t AS a(x, y)")
+        raise UnsupportedQuery("A column list requires a table alias, as in FROM t AS a(x, y).")
 
 
 def _refuse(node: exp.Expr) -> NoReturn:
     if isinstance(node, _CHANGING):
         raise ReadOnly(
-            f"{type(node).__name__.upper()} is refused: this is a read-only cache; send a SELECT"
+            f"{type(node).__name__.upper()} is not allowed, because accel-dask is read-only. "
+            "Send a SELECT statement."
         )
     what = next((name for kind, name in REFUSED.items() if type(node) is kind), None)
     what = what or type(node).__name__
-    instead = f"; {_INSTEAD[type(node)]}" if type(node) in _INSTEAD else ""
-    raise UnsupportedQuery(f"{what} is not served here{instead}")
+    instead = f" {_INSTEAD[type(node)]}" if type(node) in _INSTEAD else ""
+    raise UnsupportedQuery(f"The query uses {what}, which is not supported.{instead}")

@@ -1,7 +1,7 @@
-"""Words that are names to DuckDB where the parser would read a keyword or a type.
+"""Marks words that DuckDB reads as names but sqlglot would read as keywords or types.
 
-The parser serves many dialects. Of the words that only it knows, and of those that mean something
-in some places only, it is told here where they are names.
+sqlglot supports many dialects. This module corrects the token type of keywords that DuckDB lacks,
+and of keywords that are special only in certain positions.
 """
 
 from __future__ import annotations
@@ -17,14 +17,16 @@ _NEVER_KEYWORDS: Final = frozenset([
     _T.NULLABLE, _T.OBJECT, _T.REF, _T.REVOKE, _T.RLIKE, _T.ROLLBACK, _T.STRAIGHT_JOIN,
     _T.TINYTEXT, _T.UNCACHE, _T.UNKNOWN, _T.VARIANT, _T.VECTOR, _T.XOR,
 ])  # fmt: skip
-"""Neither a type that is served nor anything else behind the first word of a query. Of the types
-among them a cast is refused, whatever they are read as."""
+"""Tokens that have no meaning inside a query and are not supported types. A cast to one of these
+types is rejected however the word is tokenized.
+"""
 _CALLED: Final = frozenset([
     _T.CUBE, _T.CURRENT_CATALOG, _T.CURRENT_ROLE, _T.CURRENT_SCHEMA, _T.CURRENT_USER, _T.ROLLUP,
     _T.SESSION_USER, _T.VALUES,
 ])  # fmt: skip
-"""Without parentheses they are names; that some mean the session where no column has them, is told
-in `session`."""
+"""Tokens that are names unless a parenthesis follows. `session` handles those that refer to the
+session when no column has their name.
+"""
 _NESTED_TYPES: Final = frozenset([_T.LIST, _T.STRUCT])
 _BEFORE_TYPES: Final = frozenset([_T.ALIAS, _T.DCOLON])
 _OPERATORS: Final = frozenset([_T.DIV, _T.MOD, _T.SLASH, _T.STAR])
@@ -37,7 +39,7 @@ _BEFORE_OPERANDS: Final = frozenset([
 _BEGIN_FRAMES: Final = frozenset([_T.BETWEEN, _T.INTERVAL, _T.L_PAREN, _T.NUMBER, _T.VAR])
 
 _Rule = Callable[[TokenType | None, TokenType | None], bool]
-"""Whether a word is a name, by the tokens before and behind it."""
+"""A function that decides from the previous and next token whether a word is a name."""
 
 _RULES: Final[dict[TokenType, _Rule]] = {
     **dict.fromkeys(_NEVER_KEYWORDS, lambda before, after: True),  # noqa: ARG005
@@ -48,7 +50,7 @@ _RULES: Final[dict[TokenType, _Rule]] = {
             after is _T.LT or (after is _T.L_BRACKET and before not in _BEFORE_TYPES)
         ),
     ),
-    # Behind a dot or AS any word is a name.
+    # After a dot or AS, any word is a name.
     **dict.fromkeys(
         [_T.NOT, _T.SELECT, _T.TABLE],
         lambda before, after: before is _T.DOT or (before is _T.ALIAS and after is not _T.VAR),
@@ -64,7 +66,7 @@ _RULES: Final[dict[TokenType, _Rule]] = {
 
 
 def mark_names(tokens: list[Token]) -> None:
-    """Make such words in `tokens` the names that they are to DuckDB."""
+    """Change the tokens that DuckDB reads as names into identifiers, in place."""
     last = len(tokens) - 1
     for index, token in enumerate(tokens):
         rule = _RULES.get(token.token_type)

@@ -1,1 +1,1 @@
-"""Which shards a query has to read. Entry: `prune`."""
+"""Shard pruning, which determines the shards that a query must read. Start at `prune`."""

@@ -1,4 +1,4 @@
-"""The bounds of shards as values that compare, parsed once per epoch and column."""
+"""Parses shard statistics into comparable bounds, once per epoch and column."""
 
 from __future__ import annotations
 
@@ -19,30 +19,32 @@ from accel_dask.query_planner.prune.predicates import HIGHEST, LOWEST, NULL, Bou
 from accel_dask.query_planner.recently_used import RecentlyUsed
 
 _Parse = Callable[[str], tuple[Value, Value] | None]
-"""A text to the bounds that it is: lower and upper differ where we hold it less exactly."""
+"""Parses a bound into a lower and an upper value, which differ if precision is lost."""
 
-_KEPT: Final = 256
-"""Datasets whose bounds are kept; a column takes about 50 KiB for 500 shards."""
+_MAX_DATASETS: Final = 256
+"""The number of datasets whose bounds are cached. A column takes about 50 KiB for 500 shards."""
 
 
 class _Entry(NamedTuple):
     shards: tuple[ShardSummary, ...]
-    """Of the dataset's latest epoch that was asked for."""
+    """The shards of the dataset's most recently queried epoch."""
     bounds: dict[tuple[int, tuple[Step, ...]], Bounds]
 
 
 class BoundsCache:
-    """Bounds of columns, of one epoch a dataset. Safe to use from several threads: bounds that are
-    parsed twice are only wasted work."""
+    """Caches column bounds for one epoch per dataset.
 
-    def __init__(self, capacity: int = _KEPT) -> None:
+    This class is thread-safe, because a race only causes bounds to be parsed twice.
+    """
+
+    def __init__(self, capacity: int = _MAX_DATASETS) -> None:
         self._entries: RecentlyUsed[DatasetId, _Entry] = RecentlyUsed(capacity)
 
     def __len__(self) -> int:
         return len(self._entries)
 
     def bounds(self, route: DatasetRoute, column: int, steps: tuple[Step, ...] = ()) -> Bounds:
-        """The bounds of a column of `route`, or of functions of it."""
+        """Return the bounds of a column of `route` after applying the functions in `steps`."""
         known = self._of(route)
         bounds = known.get((column, steps))
         if bounds is not None:
@@ -51,7 +53,7 @@ class BoundsCache:
             bounds = _stepped(self.bounds(route, column, steps[:-1]), steps[-1])
         else:
             bounds = _column_bounds(route, column, steps[0][1:] if steps else ())
-        if len(steps) <= 1:  # of nested functions there is no end
+        if len(steps) <= 1:  # nested functions are not cached, as their number is unbounded
             known[column, steps] = bounds
         return bounds
 
@@ -65,7 +67,7 @@ class BoundsCache:
 
 
 class TableShards(NamedTuple):
-    """The shards of one reading of a dataset; see `predicates.Shards`."""
+    """The shards of one table instance; see `predicates.Shards`."""
 
     table: int
     route: DatasetRoute
@@ -86,7 +88,7 @@ _ALL_NULL: Final = Bounds((HIGHEST,), (LOWEST,), (NULL,))
 
 
 class NullRow(NamedTuple):
-    """The row that an outer join puts in for a table without a match, as a shard."""
+    """The row of NULLs that an outer join supplies for a table, modeled as a shard."""
 
     table: int
 
@@ -99,10 +101,10 @@ class NullRow(NamedTuple):
         return _ALL_NULL if is_here else None
 
 
-def _column_bounds(route: DatasetRoute, column: int, way: Sequence[str]) -> Bounds:
-    """The bounds of a column, or of a field of its structs."""
-    name = field_name(route.columns[column].name, way)
-    column_type = field_type(route.columns[column].type, way)
+def _column_bounds(route: DatasetRoute, column: int, path: Sequence[str]) -> Bounds:
+    """Return the bounds of a column, or of the struct field at the given path."""
+    name = field_name(route.columns[column].name, path)
+    column_type = field_type(route.columns[column].type, path)
     parse = _INSTANTS.get(kind_of(column_type)[0]) or partial(_plain, column_type)
     lowers: list[Bound] = []
     uppers: list[Bound] = []
@@ -170,14 +172,14 @@ _INSTANTS: Final[dict[str, _Parse]] = {
 
 
 def _stepped(bounds: Bounds, step: Step) -> Bounds:
-    """The bounds of a function of what `bounds` are of."""
+    """Return the bounds that result from applying the function `step` to values within `bounds`."""
     pairs = [
         (lower, upper)
-        if lower is HIGHEST  # no values
+        if lower is HIGHEST  # the shard has only NULLs
         else _step_range(step, lower, upper)
         for lower, upper in zip(bounds.lowers, bounds.uppers, strict=True)
     ]
-    # Parts of an infinite date are NULL, and only unknown bounds may hide one.
+    # Parts of an infinite date are NULL, and only unknown bounds can conceal such a date.
     nulls = tuple(
         NULL if lower is LOWEST or upper is HIGHEST else null
         for lower, upper, null in zip(*bounds, strict=True)
@@ -218,10 +220,11 @@ _UNIT_MICROSECONDS: Final = {
 
 
 def truncated(at: int, unit: str) -> int:
-    """The beginning of the second, ..., year in which an instant is.
+    """Truncate an instant to the start of its second, minute, hour, day, week, month, quarter or
+    year.
 
     Raises:
-        ValueError, OverflowError: outside the years 1 to 9999.
+        ValueError, OverflowError: If the instant is outside the years 1 to 9999.
     """
     size = _UNIT_MICROSECONDS.get(unit)
     if size is not None:
@@ -242,7 +245,7 @@ _CYCLES: Final = {"quarter": (1, 4), "month": (1, 12), "day": (1, 31)}
 
 
 def _cyclic(part: str, lower: Bound, upper: Bound) -> tuple[Bound, Bound]:
-    """Parts of a date that begin again: bounded only within one cycle."""
+    """Return the bounds of a cyclic date part, which are tight only within a single cycle."""
     if not isinstance(lower, int) or not isinstance(upper, int):
         return _CYCLES[part]
     first, last = calendar_day(lower), calendar_day(upper)

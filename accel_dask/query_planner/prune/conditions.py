@@ -1,6 +1,6 @@
-"""Expressions of a query to predicates over columns; what is not surely understood is UNKNOWN.
+"""Converts a query's conditions into column predicates for shard pruning.
 
-Pure; used by shard pruning.
+Any expression that is not recognized with certainty becomes UNKNOWN. This module performs no I/O.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ from accel_dask.query_planner.prune.predicates import (
 )
 
 Resolve = Callable[[exp.Column], Operand | None]
-"""Where a column's values come from; None: not surely known."""
+"""Returns the operand for a column reference, or None if its origin is uncertain."""
 
 OPERATORS: Final[dict[type[exp.Expr], str]] = {
     exp.EQ: "=",
@@ -54,7 +54,7 @@ FLIPPED: Final = {"=": "=", "<>": "<>", "<": ">", "<=": ">=", ">": "<", ">=": "<
 
 
 def predicate_of(node: exp.Expr, resolve: Resolve) -> Predicate:
-    """What `node` says of columns."""
+    """Return the predicate that the condition `node` imposes on columns."""
     convert = _CONVERSIONS.get(type(node))
     return UNKNOWN if convert is None else convert(node, resolve)
 
@@ -108,14 +108,14 @@ def _comparison(node: exp.Expr, resolve: Resolve) -> Predicate:
 
 
 def _constants_compared(operator: str, left: Constant, right: Constant) -> Predicate:
-    """Such as `1 = 0`, which tools send to learn a table's columns."""
+    """Evaluate a comparison such as `1 = 0`, which tools send to discover a table's columns."""
     if left.kind != "integer" or right.kind != "integer" or operator not in {"=", "<>"}:
         return UNKNOWN
     return Known(TRUE if (left.value == right.value) is (operator == "=") else FALSE)
 
 
 def _compared(operand: Operand | None, operator: str, constants: list[Constant]) -> Predicate:
-    """`operand operator constant`; further constants only matter for how they are compared."""
+    """Compare `operand` with the first constant. The others affect only the comparison type."""
     if operand is None:
         return UNKNOWN
     if constants[0].kind == "null":
@@ -131,7 +131,7 @@ def _compared(operand: Operand | None, operator: str, constants: list[Constant])
 def _between(node: exp.Expr, resolve: Resolve) -> Predicate:
     if not has_only(node, "this", "low", "high"):
         return UNKNOWN
-    # All three are compared as one type, so none of them may be unknown.
+    # All three operands are converted to one type, so all of them must be recognized.
     low, high = constant_of(node.args["low"]), constant_of(node.args["high"])
     subject = constant_of(node.this)
     if subject is not None:  # DATE '...' BETWEEN first_day AND last_day
@@ -244,7 +244,7 @@ _WITH_CALENDAR: Final = frozenset(["date", "truncated", "timestamp"])
 
 
 def operand_of(node: exp.Expr, resolve: Resolve) -> Operand | None:
-    """The column, or the function of a column, that `node` is."""
+    """Return `node` as a column or a function of a column, or None if it is neither."""
     if isinstance(node, exp.Paren):
         return operand_of(node.this, resolve)
     if isinstance(node, exp.Column):
@@ -260,7 +260,7 @@ def operand_of(node: exp.Expr, resolve: Resolve) -> Operand | None:
 
 
 def _step_of(node: exp.Expr) -> tuple[Step, str, exp.Expr] | None:
-    """The function that `node` is, the kind of what it gives, and its argument."""
+    """Return the function that `node` applies, the kind of its result, and its argument."""
     match node:
         case exp.Cast() if has_only(node, "this", "to", "safe"):
             if is_plain_type(node.to, DATE_TYPES):
@@ -286,7 +286,7 @@ def _step_of(node: exp.Expr) -> tuple[Step, str, exp.Expr] | None:
 
 
 def _word(node: object) -> str:
-    """The name of a unit, however it is written."""
+    """Return the lowercase name of a unit that is written as a keyword or a string."""
     if isinstance(node, exp.Var | exp.Literal) and isinstance(node.this, str):
         return folded(node.this)
     return ""

@@ -1,6 +1,6 @@
-"""Constants of a query as the engine reads them, and how a column is compared with them.
+"""Evaluates a query's constants as DuckDB does, so that they can be compared with shard bounds.
 
-Only what is surely understood becomes a constant; all else is None. Pure; used by shard pruning.
+Any expression that is not recognized with certainty yields None. This module performs no I/O.
 """
 
 from __future__ import annotations
@@ -31,21 +31,24 @@ _DECIMAL: Final = re.compile(r"(\d*)\.(\d*)", re.ASCII)
 _DOUBLE: Final = re.compile(r"\d+(?:\.\d*)?[eE][+-]?\d+", re.ASCII)
 _MAX_INTEGER: Final = 2**63
 _MAX_DECIMAL_DIGITS: Final = 18
-"""Beyond it a comparison may need more digits than a DECIMAL has."""
+"""With more digits, a comparison could exceed the precision of DECIMAL."""
 _DOUBLE_SLACK: Final = 1e-12
 _FLOAT_SLACK: Final = 1e-6
 
 
 class Constant(NamedTuple):
-    """`kind` is `integer`, `decimal`, `double`, `string` (a literal without a type yet), `text`,
-    `boolean`, `date`, `timestamp` or `null`. Dates and timestamps are microseconds since 1970."""
+    """A constant value and its kind.
+
+    `kind` is `integer`, `decimal`, `double`, `string` (an untyped literal), `text`, `boolean`,
+    `date`, `timestamp` or `null`. Dates and timestamps are in microseconds since 1970.
+    """
 
     kind: str
     value: Value
 
 
 def day_start(text: str) -> int | None:
-    """Microseconds since 1970 of an ISO date."""
+    """Return an ISO date in microseconds since 1970, or None if `text` is not such a date."""
     if not _DATE.fullmatch(text):
         return None
     try:
@@ -55,7 +58,7 @@ def day_start(text: str) -> int | None:
 
 
 def instant(text: str) -> int | None:
-    """Microseconds since 1970 of an ISO timestamp without time zone, or date."""
+    """Return an ISO date or timestamp without time zone in microseconds since 1970, or None."""
     match = _TIMESTAMP.fullmatch(text)
     if match is None:
         return day_start(text)
@@ -67,10 +70,10 @@ def instant(text: str) -> int | None:
 
 
 def calendar_day(microseconds: int) -> date:
-    """The day that an instant is in.
+    """Return the day that contains an instant.
 
     Raises:
-        ValueError, OverflowError: outside the years 1 to 9999.
+        ValueError, OverflowError: If the instant is outside the years 1 to 9999.
     """
     return date.fromordinal(_EPOCH_DAY + microseconds // DAY_MICROSECONDS)
 
@@ -80,7 +83,7 @@ def microseconds_of(day: date) -> int:
 
 
 def constant_of(node: exp.Expr) -> Constant | None:
-    """The constant that `node` is."""
+    """Return the value of `node`, or None if it is not a recognized constant."""
     try:
         return _constant_of(node)
     except (ValueError, OverflowError):
@@ -99,7 +102,7 @@ def _constant_of(node: exp.Expr) -> Constant | None:
             return Constant("null", 0)
         case exp.Neg():
             return _negative(_constant_of(node.this))
-        case exp.Cast() if has_only(node, "this", "to", "safe"):  # TRY_CAST, too
+        case exp.Cast() if has_only(node, "this", "to", "safe"):  # includes TRY_CAST
             inner = _constant_of(node.this)
             return None if inner is None else cast_constant(inner, node.to)
         case exp.Add() | exp.Sub() if has_only(node, "this", "expression"):
@@ -113,7 +116,7 @@ def _literal(node: exp.Literal) -> Constant | None:
 
 
 def literal_constant(text: str, *, is_string: bool) -> Constant | None:
-    """The constant of a literal: `text` is without its quotes."""
+    """Return the constant for a literal, whose `text` excludes the quotes."""
     if is_string:
         return Constant("string", text)
     if _INTEGER.fullmatch(text):
@@ -152,15 +155,15 @@ _TEXT_TYPES: Final = frozenset([exp.DType.VARCHAR, exp.DType.TEXT])
 
 
 def is_plain_type(to: exp.DataType, kinds: frozenset[exp.DType]) -> bool:
-    """Whether `to` is one of `kinds` without length, precision or nesting."""
+    """Return whether `to` is one of `kinds` and has no length, precision or nesting."""
     return to.this in kinds and not to.expressions and not to.args.get("nested")
 
 
 def cast_constant(inner: Constant, to: exp.DataType) -> Constant | None:
-    """`CAST(inner AS to)`.
+    """Evaluate `CAST(inner AS to)`, or return None if the cast is not recognized.
 
     Raises:
-        ValueError, OverflowError: it is outside the years 1 to 9999.
+        ValueError, OverflowError: If the result is outside the years 1 to 9999.
     """
     if is_plain_type(to, DATE_TYPES):
         return _cast_to_date(inner)
@@ -202,10 +205,10 @@ def _sum(node: exp.Add | exp.Sub) -> Constant | None:
 def sum_constant(
     node: exp.Add | exp.Sub, left: Constant | None, right: Constant | None
 ) -> Constant | None:
-    """`left` plus or minus `right`, or the interval that `node` has there.
+    """Add `right`, or the interval operand of `node`, to `left`, or subtract it.
 
     Raises:
-        ValueError, OverflowError: it is outside the years 1 to 9999.
+        ValueError, OverflowError: If the result is outside the years 1 to 9999.
     """
     if left is None or isinstance(left.value, str):
         return None
@@ -262,7 +265,7 @@ def _shifted(at: int, sign: int, interval: exp.Interval) -> Constant | None:
 
 
 def least_length(interval: exp.Interval) -> int | None:
-    """Microseconds that `interval` lasts at least, from whichever day; None: not understood."""
+    """Return the minimum length of `interval` in microseconds, or None if it is not recognized."""
     amount, name = interval.this, interval.text("unit").upper().removesuffix("S")
     if not isinstance(amount, exp.Literal) or not _INTEGER.fullmatch(amount.name):
         return None
@@ -271,7 +274,7 @@ def least_length(interval: exp.Interval) -> int | None:
 
 
 def _months_later(at: int, months: int) -> int:
-    """The same day of another month, or its last one."""
+    """Add `months` to an instant, clamping the day to the end of the month."""
     day = calendar_day(at)
     year, month = divmod(day.year * 12 + day.month - 1 + months, 12)
     last = calendar.monthrange(year, month + 1)[1]
@@ -280,8 +283,10 @@ def _months_later(at: int, months: int) -> int:
 
 
 def ranges_for(kind: str, scale: int, constants: Sequence[Constant]) -> list[Range] | None:
-    """What `constants` are where a column of `kind` is compared with all of them at once; None
-    where we are not sure how the engine compares them."""
+    """Return the range of each constant when a column of `kind` is compared with all of them.
+
+    Return None if it is uncertain how DuckDB compares them.
+    """
     if not constants:
         return []
     try:
@@ -305,7 +310,7 @@ def _plain(constants: Sequence[Constant], kinds: set[str]) -> list[Range] | None
 def _numbers(kind: str, scale: int, constants: Sequence[Constant]) -> list[Range] | None:
     kinds = {constant.kind for constant in constants}
     if kinds == {"string"}:
-        return _numbers_of_texts(kind, scale, constants)
+        return _numbers_of_strings(kind, scale, constants)
     if not kinds <= {"integer", "decimal", "double"}:
         return None
     is_inexact = (
@@ -317,8 +322,8 @@ def _numbers(kind: str, scale: int, constants: Sequence[Constant]) -> list[Range
     return [_number(kind, c.value, is_inexact=is_inexact) for c in constants]
 
 
-def _numbers_of_texts(kind: str, scale: int, constants: Sequence[Constant]) -> list[Range] | None:
-    """Texts are cast to the column's own type, which may round them: those are left out."""
+def _numbers_of_strings(kind: str, scale: int, constants: Sequence[Constant]) -> list[Range] | None:
+    """Return the ranges of numeric strings, or None if the cast to the column type may round."""
     ranges = []
     for constant in constants:
         match = _SIGNED_NUMBER.fullmatch(str(constant.value))
@@ -349,7 +354,7 @@ _INSTANT_SLACK: Final = {
     "truncated": 0,
     "timestamp": 0,
     "timestamp_ns": 2,
-    "timestamptz": DAY_MICROSECONDS,  # the session's time zone decides
+    "timestamptz": DAY_MICROSECONDS,  # the value depends on the session's time zone
 }
 
 

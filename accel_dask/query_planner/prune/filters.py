@@ -1,4 +1,4 @@
-"""The conditions that filter each table of a query, as predicates over its columns. Pure."""
+"""Collects the predicates that filter each table of a query. This module performs no I/O."""
 
 from __future__ import annotations
 
@@ -17,22 +17,20 @@ from accel_dask.query_planner.prune.predicates import TRUE, Predicate, operands
 
 @dataclass(eq=False, slots=True)
 class Reading:
-    """A dataset as one place of the query reads it. A table in a CTE that is named twice is
-    read twice."""
+    """One use of a dataset in a query. A table in a CTE that is referenced twice has two instances."""
 
     number: int
     node: exp.Table
     route: DatasetRoute
     conditions: list[Predicate] = field(default_factory=list)
-    """Rows that do not pass all of them change nothing."""
+    """The predicates that a row must satisfy to affect the result."""
     links: tuple[Link, ...] = ()
 
 
 def readings_of(
     bindings: Bindings, tables: Iterable[tuple[exp.Table, DatasetRoute]]
 ) -> tuple[Reading, ...]:
-    """Every reading of `tables`, each with the conditions that filter it; none if a part of the
-    query is not understood."""
+    """Return every instance of `tables` with its predicates, or () if the bindings are incomplete."""
     if not bindings.is_complete:
         return ()
     routes = {id(node): route for node, route in tables}
@@ -49,10 +47,10 @@ def readings_of(
 
 
 def filtered_by(condition: Filter, predicate: Predicate) -> Iterator[int]:
-    """The readings that `predicate`, which is what `condition` says, filters."""
+    """Yield the table instances that `predicate`, the converted form of `condition`, filters."""
     resolver = condition.resolver
     tables: Set[int] = {place.table for used in operands(predicate) for place in used.places}
-    if not tables and not predicate.truths(NullRow(-1))[0] & TRUE:  # such as WHERE false
+    if not tables and not predicate.truths(NullRow(-1))[0] & TRUE:  # for example, WHERE false
         tables = condition.tables
     for table in tables:
         if table in resolver.nullable and predicate.truths(NullRow(table))[0] & TRUE:

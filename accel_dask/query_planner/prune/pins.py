@@ -1,5 +1,4 @@
-"""The shards that a dataset's `pin_where` keeps in memory: those that a query with this condition
-would read."""
+"""Finds the shards that `pin_where` pins in memory: those that a query with that condition reads."""
 
 from __future__ import annotations
 
@@ -22,25 +21,27 @@ from accel_dask.query_planner.prune.shards import kept_shards
 
 
 def pin_condition(dataset: Dataset, columns: Sequence[Column]) -> exp.Expr:
-    """The dataset's `pin_where`, parsed. `columns`: the dataset's; none: they are not known yet.
+    """Parse the dataset's `pin_where`. `columns` is empty if the columns are not known yet.
 
     Raises:
-        ConfigError: it is not a condition on these columns and constants.
+        ConfigError: If it is not a condition on the dataset's columns and constants.
     """
-    text, subject = dataset.pin_where or "false", f"dataset {dataset.dataset_id}: pin_where"
-    example = "write a condition such as day >= '2025-01-01', or true for all shards"
+    text, subject = dataset.pin_where or "false", f"Dataset {dataset.dataset_id}: pin_where"
+    example = "Use a condition such as day >= '2025-01-01', or true to pin all shards."
     try:
         condition = sqlglot.condition(text, dialect="duckdb")
     except (SqlglotError, RecursionError) as error:
-        raise ConfigError(f"{subject} cannot be {text!r}; {example}") from error
+        raise ConfigError(f"{subject} is not a valid condition: {text!r}. {example}") from error
     if (part := unstable_part(text)) is not None:
-        raise ConfigError(f"{subject} has {part}, and takes only columns and constants; {example}")
+        raise ConfigError(
+            f"{subject} contains {part}, but may use only columns and constants. {example}"
+        )
     names = [column.name for column in columns]
     for named in condition.find_all(exp.Column):
         name = named.parts[0].name
         if names and folded(name) not in map(folded, names):
             raise ConfigError(
-                f"{subject} names {name!r}, which it does not hold{did_you_mean(name, names)}"
+                f"{subject} refers to the unknown column {name!r}{did_you_mean(name, names) or '.'}"
             )
     return condition
 
@@ -48,7 +49,11 @@ def pin_condition(dataset: Dataset, columns: Sequence[Column]) -> exp.Expr:
 def pinned_shards(
     dataset: Dataset, columns: tuple[Column, ...], shards: Sequence[ShardSummary]
 ) -> frozenset[ShardId]:
-    """Those of `shards` that may have a row for `pin_where`. Raises as `pin_condition`."""
+    """Return the `shards` that may contain a row that satisfies `pin_where`.
+
+    Raises:
+        ConfigError: See `pin_condition`.
+    """
     if not dataset.pin_where:
         return frozenset()
     tree = sqlglot.select("1").from_("pinned").where(pin_condition(dataset, columns))

@@ -1,8 +1,8 @@
-"""Conditions on one table's columns, and what they can be over the bounds of its shards.
+"""Predicates on one table's columns, evaluated against the bounds of its shards.
 
-Three-valued: of each shard a condition may be TRUE for some row, FALSE for some, NULL for some.
-What is not surely impossible counts as possible, so a shard that cannot be TRUE has no row that
-passes. Pure; used by shard pruning.
+For each shard, a predicate yields the set of truth values (TRUE, FALSE, NULL) that its rows may
+produce. A value is included unless it is provably impossible, so a shard without TRUE has no
+matching row. This module performs no I/O.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ ANY: Final = TRUE | FALSE | NULL
 
 
 class Extreme:
-    """Below (or above) every value of every type."""
+    """A value that sorts below, or above, every value of every type."""
 
     __slots__ = ("_is_highest",)
 
@@ -53,13 +53,15 @@ Bound = int | float | Decimal | str | Extreme
 
 
 class Bounds(NamedTuple):
-    """The bounds of each shard: all values that are not NULL lie in `lowers[i] .. uppers[i]`. Where
-    there are none, the lower bound is HIGHEST and the upper one LOWEST."""
+    """The bounds of each shard, whose non-null values all lie in `lowers[i] .. uppers[i]`.
+
+    If a shard has no such values, its lower bound is HIGHEST and its upper bound is LOWEST.
+    """
 
     lowers: tuple[Bound, ...]
     uppers: tuple[Bound, ...]
     nulls: tuple[int, ...]
-    """NULL where one may occur, else 0."""
+    """For each shard, `NULL` if it may contain a null value, and 0 otherwise."""
 
 
 class Shards(Protocol):
@@ -69,11 +71,11 @@ class Shards(Protocol):
     def count(self) -> int: ...
 
     def bounds(self, operand: Operand) -> Bounds | None:
-        """None: it is not a column of this table."""
+        """Return the bounds of `operand`, or None if it is not a column of this table."""
 
 
 class Range(NamedTuple):
-    """A constant as we know it: certainly in `low .. high`, which mostly are the same."""
+    """An interval that certainly contains a constant. Usually `low` equals `high`."""
 
     low: Value
     high: Value
@@ -81,7 +83,7 @@ class Range(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Known:
-    """The same whatever the row."""
+    """A predicate whose possible truth values do not depend on the row."""
 
     truth: int
 
@@ -94,7 +96,7 @@ UNKNOWN: Final = Known(ANY)
 
 @dataclass(frozen=True, slots=True)
 class Comparison:
-    """`operand operator constant`; the operator is one of `= < <= > >=`."""
+    """The predicate `operand operator constant`, where the operator is `=`, `<`, `<=`, `>` or `>=`."""
 
     operand: Operand
     operator: str
@@ -106,7 +108,7 @@ class Comparison:
             return [ANY] * shards.count
         low, high = self.constant
         rows = zip(*bounds, strict=True)
-        # Bounds of one column and the constants it is compared with are of types that compare.
+        # A column's bounds and the constants that it is compared with have comparable types.
         match self.operator:
             case "<":
                 return [n | (lo < high) | (up >= low) << 1 for lo, up, n in rows]  # type: ignore[operator]
@@ -127,7 +129,7 @@ class Comparison:
 
 @dataclass(frozen=True, slots=True)
 class Membership:
-    """`operand IN (constants)`, the constants in ascending order."""
+    """The predicate `operand IN (constants)`, with the constants in ascending order."""
 
     operand: Operand
     lows: tuple[Value, ...]
@@ -153,7 +155,7 @@ class Membership:
 
 @dataclass(frozen=True, slots=True)
 class Prefix:
-    """`operand LIKE 'prefix%'`; with `is_whole` false something follows the `%`."""
+    """The predicate `operand LIKE 'prefix%'`. If `is_whole` is false, the pattern continues."""
 
     operand: Operand
     prefix: str
@@ -179,7 +181,7 @@ class Prefix:
 
 @dataclass(frozen=True, slots=True)
 class IsNull:
-    """`operand IS NULL`."""
+    """The predicate `operand IS NULL`."""
 
     operand: Operand
 
@@ -195,7 +197,7 @@ class IsNull:
 
 @dataclass(frozen=True, slots=True)
 class IsTruth:
-    """`part IS TRUE`, or `IS FALSE`."""
+    """The predicate `part IS TRUE` or `part IS FALSE`."""
 
     part: Predicate
     truth: int
@@ -210,7 +212,7 @@ class IsTruth:
 
 @dataclass(frozen=True, slots=True)
 class Not:
-    """`NOT part`."""
+    """The predicate `NOT part`."""
 
     part: Predicate
 
@@ -220,7 +222,7 @@ class Not:
 
 @dataclass(frozen=True, slots=True)
 class And:
-    """All of `parts`."""
+    """The conjunction of `parts`."""
 
     parts: tuple[Predicate, ...]
 
@@ -230,7 +232,7 @@ class And:
 
 @dataclass(frozen=True, slots=True)
 class Or:
-    """Any of `parts`."""
+    """The disjunction of `parts`."""
 
     parts: tuple[Predicate, ...]
 
@@ -242,7 +244,7 @@ Predicate = Known | Comparison | Membership | Prefix | IsNull | IsTruth | Not | 
 
 
 def operands(predicate: Predicate) -> Iterator[Operand]:
-    """All that `predicate` compares."""
+    """Yield all operands of `predicate`."""
     pending = [predicate]
     while pending:
         part = pending.pop()

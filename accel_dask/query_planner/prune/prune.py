@@ -1,4 +1,4 @@
-"""Pass 3: which shards a query has to read."""
+"""Pass 3: chooses the shards that a query must read."""
 
 from __future__ import annotations
 
@@ -13,12 +13,13 @@ from accel_dask.query_planner.prune.shards import KeptShards, kept_shards
 
 
 def prune(draft: QueryDraft, context: PlanContext) -> QueryDraft:
-    """Choose the shards of each scan: those that may hold a row that the query's conditions
-    let pass, or the only one that the caller wants of a dataset.
+    """Choose the shards of each scan that may contain a row that satisfies the query's conditions.
+
+    If the caller requested a single shard of a dataset, choose only that shard.
 
     Raises:
-        EpochRetired: its dataset serves another epoch by now.
-        InvalidQuery: there is no such shard, or the query does not read its dataset.
+        EpochRetired: If the requested shard's epoch is no longer served.
+        InvalidQuery: If the requested shard does not exist, or the query does not read its dataset.
     """
     assert draft.parsed is not None
     if context.only is not None:
@@ -29,14 +30,16 @@ def prune(draft: QueryDraft, context: PlanContext) -> QueryDraft:
         replace(scan, shards=kept.shards or _fencing_shard(scan.route))
         for scan, kept in zip(draft.scans, filtered, strict=True)
     )
-    told = (_reason(scan, kept) for scan, kept in zip(scans, filtered, strict=True))
-    reasons = dict.fromkeys(reason for reason in told if reason)
+    notes = (_reason(scan, kept) for scan, kept in zip(scans, filtered, strict=True))
+    reasons = dict.fromkeys(reason for reason in notes if reason)
     return replace(draft, scans=scans, reasons=(*draft.reasons, *reasons))
 
 
 def _narrowed(draft: QueryDraft, only: ShardRef) -> QueryDraft:
     if not any(scan.route.dataset_id.name == only.dataset for scan in draft.scans):
-        raise InvalidQuery(f"the query does not read {only.dataset}, whose shard it is narrowed to")
+        raise InvalidQuery(
+            f"A shard of {only.dataset} was requested, but the query does not read that dataset."
+        )
     scans = tuple(
         replace(scan, shards=(_index_of(scan.route, only),))
         if scan.route.dataset_id.name == only.dataset
@@ -49,25 +52,29 @@ def _narrowed(draft: QueryDraft, only: ShardRef) -> QueryDraft:
 def _index_of(route: DatasetRoute, only: ShardRef) -> int:
     if route.epoch != only.epoch:
         raise EpochRetired(
-            f"{route.dataset_id.tenant}: the dataset {only.dataset} serves epoch {route.epoch} by "
-            f"now; a shard of {only.epoch} was asked for. Begin again on the new epoch"
+            f"A shard of epoch {only.epoch} was requested, but dataset {only.dataset} of tenant "
+            f"{route.dataset_id.tenant} now serves epoch {route.epoch}. Restart the read on the "
+            "new epoch."
         )
     for index, shard in enumerate(route.shards):
         if shard.shard_id == only.shard_id:
             return index
-    raise InvalidQuery(f"epoch {only.epoch} of {only.dataset} has no shard {only.shard_id!r}")
+    raise InvalidQuery(f"Epoch {only.epoch} of {only.dataset} has no shard {only.shard_id!r}.")
 
 
 def _fencing_shard(route: DatasetRoute) -> tuple[int, ...]:
-    """One shard, where none can match: an executor refuses a ticket of an epoch that is gone by
-    the shards that it names, so that an old routing table cannot answer from old bounds. The one
-    that most executors have, then the smallest."""
+    """Return one shard to read when no shard can match.
+
+    An executor rejects a ticket whose shards belong to a retired epoch, so reading a shard prevents
+    a stale routing table from producing a result from outdated bounds. The shard on the most
+    executors is preferred, and then the smallest.
+    """
     holders = Counter(
-        held.shard_id
+        attachment.shard_id
         for executor in route.executors
         if not executor.is_cold
-        for held in executor.attachments
-        if (held.dataset, held.epoch) == (route.dataset_id.name, route.epoch)
+        for attachment in executor.attachments
+        if (attachment.dataset, attachment.epoch) == (route.dataset_id.name, route.epoch)
     )
     ranked = (
         (-holders[shard.shard_id], shard.source_bytes, index)

@@ -1,7 +1,7 @@
-"""Which shards of its datasets a query has to read: those that may hold a row that counts.
+"""Determines which shards may contain a row that affects a query's result.
 
-From the conditions of the query and the bounds of the shards alone; never drops a shard that
-holds a matching row. Pure; the prune pass calls it.
+The decision uses only the query's conditions and the shards' bounds, and never drops a shard that
+contains a matching row. This module performs no I/O.
 """
 
 from __future__ import annotations
@@ -29,12 +29,12 @@ BOUNDS: Final = BoundsCache()
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class KeptShards:
-    """What is left of one table that a query names."""
+    """The shards of one table reference that remain after pruning."""
 
     shards: tuple[int, ...]
-    """Indexes into the route's shards, ascending."""
+    """The ascending indexes of the shards in the route."""
     columns: tuple[str, ...] = ()
-    """Columns whose bounds were looked at."""
+    """The columns whose bounds were used for pruning."""
 
 
 def kept_shards(
@@ -43,9 +43,9 @@ def kept_shards(
     cache: BoundsCache = BOUNDS,
     facts: FormFacts | None = None,
 ) -> tuple[KeptShards, ...]:
-    """For each of `tables`, which are nodes of `tree` that name a dataset, the shards to read.
+    """Return the shards to read for each of `tables`, the nodes of `tree` that refer to datasets.
 
-    All other tables in `tree` must be CTEs. `facts`: of the tree.
+    All other tables in `tree` must be CTEs. `facts` caches the bindings of the tree.
     """
     try:
         readings = readings_of(bind(tree, tables, facts or FormFacts()), tables)
@@ -55,28 +55,28 @@ def kept_shards(
             for reading in readings
         ]
     except RecursionError:
-        return tuple(_everything(route) for _, route in tables)
+        return tuple(_all_shards(route) for _, route in tables)
     except Exception as error:
         logger.exception(
-            "shard pruning failed, all shards are read: %s",
+            "Shard pruning failed for a query on %s, so all shards are read.",
             datasets_of(tables),
             exc_info=without_text(error),
         )
-        return tuple(_everything(route) for _, route in tables)
+        return tuple(_all_shards(route) for _, route in tables)
     found: dict[int, KeptShards] = {}
     for reading, shards in zip(readings, kept, strict=True):
         before = found.get(id(reading.node))
         here = KeptShards(shards=tuple(shards), columns=_columns(reading))
-        found[id(reading.node)] = here if before is None else _either(before, here)
-    return tuple(found.get(id(node)) or _everything(route) for node, route in tables)
+        found[id(reading.node)] = here if before is None else _union(before, here)
+    return tuple(found.get(id(node)) or _all_shards(route) for node, route in tables)
 
 
-def _everything(route: DatasetRoute) -> KeptShards:
+def _all_shards(route: DatasetRoute) -> KeptShards:
     return KeptShards(shards=tuple(range(len(route.shards))))
 
 
-def _either(one: KeptShards, other: KeptShards) -> KeptShards:
-    """A table in a CTE is read once for all that name the CTE."""
+def _union(one: KeptShards, other: KeptShards) -> KeptShards:
+    """Return the union of two results, because all references to a CTE share its table's shards."""
     return KeptShards(
         shards=tuple(sorted({*one.shards, *other.shards})),
         columns=tuple(sorted({*one.columns, *other.columns})),
@@ -96,7 +96,7 @@ def _columns(reading: Reading) -> tuple[str, ...]:
 
 
 def _matching(reading: Reading, cache: BoundsCache) -> list[int]:
-    """The shards that may hold a row that passes the conditions."""
+    """Return the shards that may contain a row that satisfies the conditions."""
     shards = reading.route.shards
     kept = [index for index, shard in enumerate(shards) if shard.rows != 0]
     table = TableShards(reading.number, reading.route, cache)
@@ -109,28 +109,28 @@ def _matching(reading: Reading, cache: BoundsCache) -> list[int]:
 def _linked(
     reading: Reading, readings: Sequence[Reading], kept: Sequence[list[int]], cache: BoundsCache
 ) -> list[int]:
-    """Shards of those kept that overlap what they are joined with."""
+    """Return the remaining shards whose bounds overlap those of the tables they are joined with."""
     found = kept[reading.number]
     for link in reading.links:
         if kind_of(reading.route.columns[link.column].type)[0] == "float":
-            continue  # its bounds may be texts of fewer digits than the values
-        least, most = _joined_range(link, readings, kept, cache)
+            continue  # FLOAT bounds may be stored with fewer digits than the values
+        lowest, highest = _joined_range(link, readings, kept, cache)
         bounds = cache.bounds(reading.route, link.column)
         lowers, uppers = bounds.lowers, bounds.uppers
-        # Bounds of two columns of one type compare.
-        found = [i for i in found if lowers[i] <= most and uppers[i] >= least]  # type: ignore[operator]
+        # The bounds of two columns of the same type are comparable.
+        found = [i for i in found if lowers[i] <= highest and uppers[i] >= lowest]  # type: ignore[operator]
     return found
 
 
 def _joined_range(
     link: Link, readings: Sequence[Reading], kept: Sequence[list[int]], cache: BoundsCache
 ) -> tuple[Bound, Bound]:
-    least: Bound = HIGHEST
-    most: Bound = LOWEST
+    lowest: Bound = HIGHEST
+    highest: Bound = LOWEST
     for table, column in link.others:
         bounds = cache.bounds(readings[table].route, column)
         for index in kept[table]:
             lower, upper = bounds.lowers[index], bounds.uppers[index]
-            least = min(least, lower)
-            most = max(most, upper)
-    return least, most
+            lowest = min(lowest, lower)
+            highest = max(highest, upper)
+    return lowest, highest

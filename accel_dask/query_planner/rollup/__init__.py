@@ -1,1 +1,1 @@
-"""Queries that a rollup answers instead of the table's rows. Entry: `rollups`."""
+"""Rewrites queries to read a rollup instead of a table's rows. Start at `rollups`."""

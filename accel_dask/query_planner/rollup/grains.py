@@ -1,7 +1,7 @@
-"""What of a time column is the same for all of its values in one grain, by the query's text.
+"""Recognizes expressions on a time column that are constant within one time grain.
 
-A rollup has the beginning of the grain under the column's own name, so whatever is said to be the
-same here may be left in the query as it is.
+A rollup stores the start of each grain under the column's own name, so such expressions can remain
+in the query unchanged.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ _DERIVED: Final = {
     "quarter": frozenset(["quarter", "year"]),
     "year": frozenset(["year"]),
 }
-"""The grains in which each grain lies."""
+"""For each grain, the grains that contain it completely."""
 
 _TRUNCATED: Final = {
     **{grain: grain for grain in _DERIVED},
@@ -41,7 +41,7 @@ _PARTS: Final = {
     "quarter": "quarter",
     **dict.fromkeys(["year", "decade", "century", "millennium"], "year"),
 }
-"""Parts of a time, each with the grain in which it does not change."""
+"""For each date part, the coarsest grain within which the part is constant."""
 _FUNCTIONS: Final = {
     **{part: grain for part, grain in _PARTS.items() if part not in {"dow", "doy"}},
     "dayname": "day",
@@ -55,14 +55,14 @@ _FORMATS: Final = {
     **dict.fromkeys("HIp", "hour"),
     "M": "minute",
 }
-"""Codes of strftime."""
+"""For each strftime code, the coarsest grain within which its output is constant."""
 
 _CALL_BEFORE: Final = r'(?<![\w.$"])(?:{})\s*\(\s*'
-"""A call of one of some functions, up to its first argument."""
+"""A pattern template that matches a function call up to its first argument."""
 
 
-def _before(functions: str, behind: str = "") -> re.Pattern[str]:
-    return re.compile(_CALL_BEFORE.format(functions) + behind + "$", re.IGNORECASE)
+def _before(functions: str, after: str = "") -> re.Pattern[str]:
+    return re.compile(_CALL_BEFORE.format(functions) + after + "$", re.IGNORECASE)
 
 
 _BEFORE: Final = (
@@ -73,26 +73,28 @@ _BEFORE: Final = (
 )
 _CLOSED: Final = re.compile(r"\s*\)")
 _CAST_BEFORE: Final = _before("cast")
-_CAST_BEHIND: Final = re.compile(r"\s*as\s+date\s*\)", re.IGNORECASE)
-_DATE_BEHIND: Final = re.compile(r"\s*::\s*date\b(?!\s*[\[(])", re.IGNORECASE)
+_CAST_AFTER: Final = re.compile(r"\s*as\s+date\s*\)", re.IGNORECASE)
+_DATE_AFTER: Final = re.compile(r"\s*::\s*date\b(?!\s*[\[(])", re.IGNORECASE)
 _FORMAT_BEFORE: Final = _before("strftime")
-_FORMAT_BEHIND: Final = re.compile(r"\s*,\s*'([^']*)'\s*\)")
-_LOOK_BACK: Final = 80
+_FORMAT_AFTER: Final = re.compile(r"\s*,\s*'([^']*)'\s*\)")
+_CONTEXT_CHARACTERS: Final = 80
 
 
 def is_derived(grain: str, text: str, start: int, end: int) -> bool:
-    """Whether what stands around the column's name at `start` to `end` of `text` is a function
-    of it that is the same for all values in one `grain`."""
-    before, behind = text[max(0, start - _LOOK_BACK) : start], text[end : end + _LOOK_BACK]
+    """Return whether the column at `text[start:end]` is wrapped in a function constant per `grain`."""
+    before, after = (
+        text[max(0, start - _CONTEXT_CHARACTERS) : start],
+        text[end : end + _CONTEXT_CHARACTERS],
+    )
     derived = _DERIVED[grain]
-    if _DATE_BEHIND.match(behind):
+    if _DATE_AFTER.match(after):
         return "day" in derived
-    if _CAST_BEFORE.search(before) and _CAST_BEHIND.match(behind):
+    if _CAST_BEFORE.search(before) and _CAST_AFTER.match(after):
         return "day" in derived
     if _FORMAT_BEFORE.search(before):
-        match = _FORMAT_BEHIND.match(behind)
+        match = _FORMAT_AFTER.match(after)
         return match is not None and _is_format_derived(match[1], derived)
-    if not _CLOSED.match(behind):
+    if not _CLOSED.match(after):
         return False
     for spelling, grains in _BEFORE:
         called = spelling.search(before)
@@ -107,8 +109,10 @@ def _is_format_derived(template: str, derived: frozenset[str]) -> bool:
 
 
 def is_aligned_comparison(grain: str, column: exp.Expr) -> bool:
-    """Whether `column` is compared in a way that is the same for all values in one `grain`:
-    `>=` or `<` the beginning of one, or with NULL."""
+    """Return whether the comparison of `column` has the same result throughout each `grain`.
+
+    This holds for IS NULL, and for `>=` or `<` with the start of a grain.
+    """
     parent = column.parent
     if isinstance(parent, exp.Is):
         return parent.this is column and isinstance(parent.expression, exp.Null)
@@ -120,7 +124,7 @@ def is_aligned_comparison(grain: str, column: exp.Expr) -> bool:
 
 
 def _begins(grain: str, constant: exp.Expr) -> bool:
-    """Whether `constant` is certainly the beginning of a `grain`."""
+    """Return whether `constant` is certainly the start of a `grain`."""
     while isinstance(constant, exp.Paren):
         constant = constant.this
     if isinstance(constant, exp.Sub | exp.Add) and _is_days(constant.expression):

@@ -1,12 +1,12 @@
-"""Whether a SELECT can be answered from a rollup instead of a table's rows, and how it reads then.
+"""Determines whether a SELECT can read a rollup instead of a table's rows, and rewrites it.
 
-In a rollup one row stands for all rows with the same dimensions. A SELECT that groups gives the
-same over either if it looks at nothing of the rows but the dimensions, which the rollup has under
-the same names, and aggregates that are put together from the rollup's. Only these aggregates are
-written anew; everything else of the user's text stays.
+One row of a rollup represents all rows with the same dimension values. An aggregating SELECT has
+the same result on either if it uses only the dimensions, which keep their names in the rollup, and
+aggregates that can be computed from the rollup's measures. Only those aggregates are rewritten, and
+the rest of the SQL text is preserved.
 
-Tables joined to it are other columns of the same rows: what they are joined by must be dimensions,
-and no join may add rows that have none of the rollup's.
+Joined tables are treated as additional columns of the same rows. The join keys must be dimensions,
+and no join may produce rows that do not derive from a row of the rollup.
 """
 
 from __future__ import annotations
@@ -44,8 +44,10 @@ _REFUSED: Final = (
     exp.IgnoreNulls,
     exp.RespectNulls,
 )
-_WHATEVER_THE_COUNT: Final = frozenset(["bit_and", "bit_or", "bool_and", "bool_or", "max", "min"])
-"""Aggregates whose value is the same however often a row is there."""
+_DUPLICATE_INSENSITIVE: Final = frozenset(
+    ["bit_and", "bit_or", "bool_and", "bool_or", "max", "min"]
+)
+"""Aggregates whose result is unaffected by duplicate rows."""
 _OF_DISTINCT: Final = frozenset(["avg", "count", "max", "min", "sum"])
 _MODIFIERS: Final = (exp.Order, exp.Ordered, exp.Limit, exp.HavingMax)
 _ARGUMENTS: Final = frozenset(["this", "expressions", "big_int"])
@@ -53,30 +55,32 @@ _RANDOM: Final = re.compile(r"\b(random|gen_random_uuid|uuid|uuidv4|uuidv7)\b", 
 
 
 class NoMatch(Exception):
-    """Why a SELECT cannot be answered from a rollup."""
+    """Raised with the reason why a SELECT cannot use a rollup."""
 
 
 @dataclass(frozen=True, slots=True)
 class Fact:
-    """A rollup in place of a table's rows."""
+    """A fact table with the dimensions and measures of the rollup that replaces it."""
 
     name: str
-    """The table's in the SELECT, in lower case."""
+    """The lowercase name or alias of the table in the SELECT."""
     columns: dict[str, Column]
-    """Columns of the rows, by their names in lower case."""
+    """The table's columns, by lowercase name."""
     dimensions: dict[str, Dimension] = field(default_factory=dict)
     measures: dict[tuple[str, str], str] = field(default_factory=dict)
-    """Columns of the measures, by function and the column's name in lower case; `count` of all rows
-    has the column ``."""
+    """The rollup's measure columns, by function and lowercase column name. For `count(*)`, the
+    column name is empty.
+    """
 
 
 class RollupMatch:
-    """One SELECT, of whose tables `scan` is to be read from a rollup."""
+    """Matches one SELECT against rollups of the table `scan`."""
 
     def __init__(self, select: exp.Select, scan: Scan, text: SplicedText, names: Names) -> None:
-        """
+        """Analyze `select`.
+
         Raises:
-            NoMatch: no rollup can answer it.
+            NoMatch: If the SELECT cannot use any rollup.
         """
         self._select = select
         self._scan = scan
@@ -84,19 +88,19 @@ class RollupMatch:
         self._bound = names
         self._scope = Scope(select, names)
         self._joined: frozenset[str] = frozenset()
-        """Columns of USING, in lower case."""
+        """The lowercase names of the columns in USING clauses."""
         self._check_shape()
         self._calls = [call for part in self._values() for call in _calls_in(part)]
         if not self._calls and select.args.get("group") is None and self._has_window():
-            raise NoMatch("it has a window over rows")
+            raise NoMatch("the query has a window function over individual rows")
         if not (self._calls or any(select.args.get(k) for k in ("group", "having", "distinct"))):
-            raise NoMatch("it asks for rows, not for groups")
+            raise NoMatch("the query returns individual rows rather than groups")
 
     def edits(self, rollup: RollupTable) -> list[Edit]:
-        """What to change in the text so that it reads `rollup`.
+        """Return the edits that make the SELECT read `rollup`.
 
         Raises:
-            NoMatch: why that would not be the same.
+            NoMatch: If the result could differ.
         """
         fact = self._fact(rollup)
         self._check_columns(fact)
@@ -104,7 +108,7 @@ class RollupMatch:
         return edits + list(self._names(edits))
 
     def is_answered_by(self, rollup: RollupTable) -> bool:
-        """Whether `edits` says how."""
+        """Return whether the SELECT can read `rollup`."""
         try:
             self.edits(rollup)
         except NoMatch:
@@ -127,20 +131,20 @@ class RollupMatch:
             },
         )
 
-    # What does not depend on the rollup
+    # Checks that do not depend on the rollup
 
     def _check_shape(self) -> None:
         select = self._select
         for clause, value in select.args.items():
             if value and clause not in _CLAUSES:
-                raise NoMatch(f"it has {clause.rstrip('_').upper()}")
+                raise NoMatch(f"the query uses {clause.rstrip('_').upper()}")
         if opaque := opaque_part(select):
-            raise NoMatch(f"it has {opaque}")
+            raise NoMatch(f"the query uses {opaque}")
         distinct = select.args.get("distinct")
         if distinct is not None and distinct.args.get("on"):
-            raise NoMatch("it has DISTINCT ON")
+            raise NoMatch("the query uses DISTINCT ON")
         if not self._scope.is_plain or _RANDOM.search(self._text.text):
-            raise NoMatch("its FROM or a random function is not understood")
+            raise NoMatch("the query has an unsupported FROM clause or a random function")
         self._check_joins()
         for node in self._own_nodes():
             self._check_node(node)
@@ -148,7 +152,7 @@ class RollupMatch:
             for node in own_nodes(part):
                 for query in node.iter_expressions():
                     if isinstance(query, exp.Query) and not self._is_closed(query):
-                        raise NoMatch("the source of a subquery's columns is not certain")
+                        raise NoMatch("a subquery may be correlated")
 
     def _is_closed(self, query: exp.Expr) -> bool:
         inner = query.this if isinstance(query, exp.Subquery) else query
@@ -156,30 +160,30 @@ class RollupMatch:
 
     def _check_joins(self) -> None:
         joins = self._select.args.get("joins") or ()
-        is_kept = self._bound.bindings.keeps_rows(self._scan.reference.node, self._select)
-        if not is_kept or any(join.method for join in joins):
-            raise NoMatch("a join of it may add rows or compare all columns")
+        preserves_rows = self._bound.bindings.keeps_rows(self._scan.reference.node, self._select)
+        if not preserves_rows or any(join.method for join in joins):
+            raise NoMatch("a join may add rows or compare all columns")
         self._joined = frozenset(
             folded(column.name) for join in joins for column in join.args.get("using") or ()
         )
 
     def _check_node(self, node: exp.Expr) -> None:
         if isinstance(node, _REFUSED):
-            raise NoMatch(f"it has {type(node).__name__.upper()}")
+            raise NoMatch(f"the query uses {type(node).__name__.upper()}")
         if isinstance(node, exp.Star) and not isinstance(node.parent, exp.Count):
-            raise NoMatch("it has a *")
+            raise NoMatch("the query uses *")
         if is_unnamed_field(node) and self._scope.resolve(node) is None:
-            raise NoMatch(UNNAMED_FIELD)  # dimensions keep their names, aggregates do not
+            raise NoMatch(UNNAMED_FIELD)  # dimensions keep their names, but aggregates do not
         if isinstance(node, exp.Dot):
-            raise NoMatch("it has a name after a dot that is not a column")
+            raise NoMatch("the query uses dot syntax for something other than a column")
         if isinstance(node, exp.Func) and not is_aggregate(node):
             span = self._text.span(node)
             name = call_name(self._text.text[slice(*span)]) if span else ""
             if name in AGGREGATES or (span is None and isinstance(node, exp.Anonymous)):
-                raise NoMatch(f"{name or 'a function'} needs the rows")
+                raise NoMatch(f"{name or 'a function'} needs the individual rows")
 
     def _parts(self) -> list[exp.Expr]:
-        """All that looks at rows or groups, without WITH."""
+        """Return the select list and all clauses that read rows or groups, excluding WITH."""
         args = self._select.args
         parts = [args["from_"], *(args.get("joins") or ()), *self._select.expressions]
         return parts + [args[k] for k in ("where", "group", "having", "order") if args.get(k)]
@@ -201,7 +205,7 @@ class RollupMatch:
         for name in self._joined & fact.columns.keys():
             dimension = fact.dimensions.get(name)
             if dimension is None or dimension.grain:
-                raise NoMatch(f"it is joined by {name}, which is not one of its dimensions")
+                raise NoMatch(f"the join key {name} is not a dimension of the rollup")
         for part in self._parts():
             pending = [part]
             while pending:
@@ -223,22 +227,20 @@ class RollupMatch:
         if found is None:
             is_alias = self._scope.is_alias(column)
             if not is_alias or not self._scope.is_known:
-                raise NoMatch(f"what {column.name} refers to is not certain")
+                raise NoMatch(f"the name {column.name} cannot be resolved")
             return
         name = found[1]
         if not found[0]:
             if name not in self._joined or name not in fact.dimensions:
-                raise NoMatch(f"{column.name} is a column of several of its tables")
+                raise NoMatch(f"{column.name} is a column of several tables")
             return
         if found[0] != fact.name:
             return
         dimension = fact.dimensions.get(name)
         if dimension is None:
-            raise NoMatch(f"{column.name} is not one of its dimensions")
+            raise NoMatch(f"{column.name} is not a dimension of the rollup")
         if dimension.grain and not self._is_in_grain(column, dimension.grain):
-            raise NoMatch(
-                f"{column.name} is used in another way than by {dimension.grain} or coarser"
-            )
+            raise NoMatch(f"{column.name} is used at a finer grain than {dimension.grain}")
 
     def _is_in_grain(self, column: exp.Column, grain: str) -> bool:
         start, end = self._span(column)
@@ -249,38 +251,38 @@ class RollupMatch:
     # Aggregates
 
     def _rewritten(self, call: exp.Expr, fact: Fact) -> Edit | None:
-        """The aggregate over the rollup; None: it is the same over it."""
+        """Return the edit that computes `call` from the rollup, or None if it needs no change."""
         start, end = self._span(call)
         name = call_name(self._text.text[start:end])
         close = _closing(self._text.text, start + len(name))
         if isinstance(call, exp.Filter):
             self._check_inside(call.expression, fact)
         elif close != end:
-            raise NoMatch("an aggregate of it is written in an unusual way")
+            raise NoMatch("an aggregate uses syntax that cannot be rewritten")
         if call.find(exp.Query) or close is None:
-            raise NoMatch("it has a subquery in an aggregate")
+            raise NoMatch("an aggregate contains a subquery")
         argument = _argument_of(call, name)
         if isinstance(argument, exp.Distinct):
             if name not in _OF_DISTINCT or argument.args.get("on"):
-                raise NoMatch(f"{name} of distinct values needs the rows")
+                raise NoMatch(f"{name} of distinct values needs the individual rows")
             self._check_inside(argument, fact)
             return None
-        behind = self._text.cut(close, end)
-        new = self._over_measures(name, argument, behind, fact)
-        if new is None and name in _WHATEVER_THE_COUNT and argument is not None:
+        suffix = self._text.cut(close, end)
+        new = self._over_measures(name, argument, suffix, fact)
+        if new is None and name in _DUPLICATE_INSENSITIVE and argument is not None:
             self._check_inside(argument, fact)
             return None
         if new is None and name == "count" and argument is not None:
-            new = self._counted(argument, behind, fact)
+            new = self._counted(argument, suffix, fact)
         if new is None:
             what = self._text.text[start:close]
-            raise NoMatch(f"{what[:60]} is not one of its measures")
+            raise NoMatch(f"{what[:60]} is not a measure of the rollup")
         return Edit(start=start, end=end, replacement=new)
 
     def _over_measures(
-        self, name: str, argument: exp.Expr | None, behind: str, fact: Fact
+        self, name: str, argument: exp.Expr | None, suffix: str, fact: Fact
     ) -> str | None:
-        """The aggregate of a column, from the rollup's own of it."""
+        """Return SQL that computes an aggregate of a column from the rollup's measures, or None."""
         while isinstance(argument, exp.Paren):
             argument = argument.this
         is_all = argument is None or isinstance(argument, exp.Literal | exp.Star)
@@ -291,40 +293,40 @@ class RollupMatch:
                 if known.nullable or known.type in {"FLOAT", "DOUBLE"}:  # NaN is loaded as NULL
                     return None
                 column = ""
-            return None if column is None else self._count(column, behind, fact)
+            return None if column is None else self._count(column, suffix, fact)
         if not column:
             return None
         if name == "avg":
             total, count = fact.measures.get(("sum", column)), fact.measures.get(("count", column))
             if total is None or count is None or fact.columns[column].type == "BOOLEAN":
                 return None
-            # As DuckDB itself does where it knows that no sum overflows.
+            # DuckDB uses the same formula when it knows that the sum cannot overflow.
             return (
-                f"(CAST(sum({self._measure(fact, total)}){behind} AS DOUBLE) / "
-                f"nullif(CAST(sum({self._measure(fact, count)}){behind} AS DOUBLE), 0))"
+                f"(CAST(sum({self._measure(fact, total)}){suffix} AS DOUBLE) / "
+                f"nullif(CAST(sum({self._measure(fact, count)}){suffix} AS DOUBLE), 0))"
             )
         measure = fact.measures.get((name, column))
-        return None if measure is None else f"{name}({self._measure(fact, measure)}){behind}"
+        return None if measure is None else f"{name}({self._measure(fact, measure)}){suffix}"
 
     def _own_column(self, node: exp.Expr | None, fact: Fact) -> str | None:
-        """The name of the column of the rows that `node` is, and no field of one."""
+        """Return the name of the fact table column that `node` is, or None for anything else."""
         found = self._scope.resolve(node) if node is not None else None
         is_own = found is not None and found[0] == fact.name and found[1] in fact.columns
         return found[1] if found is not None and is_own else None
 
-    def _count(self, column: str, behind: str, fact: Fact) -> str:
+    def _count(self, column: str, suffix: str, fact: Fact) -> str:
         measure = self._measure(fact, fact.measures["count", column])
-        return f"coalesce(CAST(sum({measure}){behind} AS BIGINT), 0)"
+        return f"coalesce(CAST(sum({measure}){suffix} AS BIGINT), 0)"
 
-    def _counted(self, argument: exp.Expr, behind: str, fact: Fact) -> str:
-        """`count` of what is the same for all rows of a group of the rollup."""
+    def _counted(self, argument: exp.Expr, suffix: str, fact: Fact) -> str:
+        """Return SQL for `count` of an expression that is constant within each rollup row."""
         own = self._own_column(argument, fact)
-        if own not in fact.dimensions:  # a time is NULL where its grain is
+        if own not in fact.dimensions:  # a time value is NULL exactly when its grain is NULL
             self._check_inside(argument, fact)
         measure = self._measure(fact, fact.measures["count", ""])
         value = self._text.cut(*self._span(argument))
         return (
-            f"coalesce(CAST(sum(CASE WHEN ({value}) IS NOT NULL THEN {measure} END){behind} "
+            f"coalesce(CAST(sum(CASE WHEN ({value}) IS NOT NULL THEN {measure} END){suffix} "
             "AS BIGINT), 0)"
         )
 
@@ -340,7 +342,7 @@ class RollupMatch:
     # Names
 
     def _names(self, edits: list[Edit]) -> Iterator[Edit]:
-        """Keep the names of columns that DuckDB would derive from text that is replaced."""
+        """Yield aliases that preserve the column names that DuckDB derives from rewritten text."""
         for item in self._select.expressions:
             if isinstance(item, exp.Alias | exp.Aliases | exp.Column):
                 continue
@@ -348,23 +350,23 @@ class RollupMatch:
             if not any(start <= edit.start and edit.end <= end for edit in edits):
                 continue
             if any(e.start == e.end == end for e in self._text.parsed.edits):
-                continue  # it is given its name already
+                continue  # another edit already adds an alias
             name = derived_name(self._text.text[start:end])
             if name is None:
-                raise NoMatch("a column of it has a name that only DuckDB knows; name it with AS")
+                raise NoMatch("the name of a result column is unknown (add an alias with AS)")
             if folded(name) in self._scope.aliases:
-                raise NoMatch("two columns of it have one name")
+                raise NoMatch("two result columns have the same name")
             yield Edit(start=end, end=end, replacement=f" AS {quoted(name)}")
 
     def _span(self, node: exp.Expr) -> tuple[int, int]:
         span = self._text.span(node)
         if span is None:
-            raise NoMatch("it is written in an unusual way")
+            raise NoMatch("the query uses syntax that cannot be rewritten")
         return span
 
 
 def _calls_in(part: exp.Expr) -> Iterator[exp.Expr]:
-    """The outermost aggregates in `part`, without those of subqueries."""
+    """Yield the outermost aggregates in `part`, excluding those in subqueries."""
     pending = [part]
     while pending:
         node = pending.pop()
@@ -378,7 +380,7 @@ def _calls_in(part: exp.Expr) -> Iterator[exp.Expr]:
 
 
 def _in_window(window: exp.Window) -> list[exp.Expr]:
-    """What a window over groups looks at: its function is of the groups, not of their rows."""
+    """Return the inputs of a window function, which operates on groups rather than on rows."""
     function = window.this
     parts = [child for child in window.iter_expressions() if child is not function]
     if isinstance(function, exp.Filter):
@@ -389,10 +391,10 @@ def _in_window(window: exp.Window) -> list[exp.Expr]:
 
 
 def _argument_of(call: exp.Expr, name: str) -> exp.Expr | None:
-    """The one argument of an aggregate; None: it has none.
+    """Return the single argument of an aggregate, or None if it has none.
 
     Raises:
-        NoMatch: it has others, or an order.
+        NoMatch: If the aggregate has further arguments or an ORDER BY.
     """
     function = call.this if isinstance(call, exp.Filter) else call
     argument = function.args.get("this")
@@ -407,12 +409,12 @@ def _argument_of(call: exp.Expr, name: str) -> exp.Expr | None:
             for node in own_nodes(argument)
         )
     if not is_plain or function.args.get("expressions"):
-        raise NoMatch(f"{name} is called with more than a column")
+        raise NoMatch(f"{name} has additional arguments or modifiers")
     return argument
 
 
 def _closing(text: str, start: int) -> int | None:
-    """Behind the parenthesis that closes the first one from `start` on."""
+    """Return the offset after the parenthesis that closes the first one at or after `start`."""
     depth, quote = 0, ""
     for at in range(start, len(text)):
         letter = text[at]

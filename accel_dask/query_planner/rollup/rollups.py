@@ -1,7 +1,7 @@
-"""Pass 5: SELECTs that a rollup answers are rewritten to read it in place of the table's rows.
+"""Pass 5: rewrites SELECTs to read a matching rollup instead of the table's rows.
 
-The rewritten statement goes through the gate again and on through the passes as if the user had
-written it, over datasets whose shards have the rollup's columns and rows.
+The rewritten statement passes through the gate again and then through the remaining passes, using
+routes whose shards have the rollup's columns and row counts.
 """
 
 from __future__ import annotations
@@ -30,12 +30,12 @@ from accel_dask.sql_text.literals import without_literals
 _table = lru_cache(maxsize=1000)(rollup_table)
 logger = logging.getLogger(__name__)
 
-_MOST_VALUE_BYTES = 16
+_MAX_VALUE_BYTES = 16
 
 
 @dataclass(frozen=True, slots=True)
 class _Chosen:
-    """A rollup that answers a SELECT, and what to change for it."""
+    """A rollup that matches a SELECT, with the edits that make the SELECT read it."""
 
     scan: Scan
     table: RollupTable
@@ -45,9 +45,10 @@ class _Chosen:
 
 
 def use_rollups(draft: QueryDraft, context: PlanContext) -> QueryDraft:
-    """Read the smallest rollup that gives the same answer, of every table that has one.
+    """Replace each table with its smallest rollup that gives the same result.
 
-    Only where all shards that the query reads are in memory: the source's files have no rollups.
+    A rollup is used only if all shards that the query reads are in memory, because the source files
+    contain no rollups.
     """
     if not any(scan.route.rollups for scan in draft.scans):
         return draft
@@ -55,47 +56,49 @@ def use_rollups(draft: QueryDraft, context: PlanContext) -> QueryDraft:
     text = SplicedText(draft.parsed, numbered_marks(draft.parsed))
     chosen: list[_Chosen] = []
     notes: list[str] = []
-    answered: set[int] = set()
+    rewritten_selects: set[int] = set()
     for select, scan in _candidates(draft):
-        if id(select) in answered:
-            continue  # a row of two rollups would stand for rows that were never joined
+        if id(select) in rewritten_selects:
+            continue  # joining two rollups would combine rows that do not match
         best, why_not = _best(select, scan, text, draft, context)
         if best is not None:
             chosen.append(best)
-            answered.add(id(select))
+            rewritten_selects.add(id(select))
         else:
-            notes.append(f"none of {scan.route.dataset_id}: {why_not}")
+            notes.append(f"none for {scan.route.dataset_id}: {why_not}")
     if chosen:
-        orders = order_edits(draft.parsed.tree, text, Names(draft), frozenset(answered))
+        orders = order_edits(draft.parsed.tree, text, Names(draft), frozenset(rewritten_selects))
         edits = [*(edit for rollup in chosen for edit in rollup.edits), *orders]
         try:
             changed = rewritten(draft, edits, context)
         except QueryError as error:
-            return replace(draft, rollups=(f"none: rewritten, the query is refused: {error}",))
+            return replace(draft, rollups=(f"none: the rewritten query was rejected: {error}",))
         routes = {id(rollup.scan): rollup.route for rollup in chosen}
         both = zip(draft.scans, changed.scans, strict=True)
         read = tuple(replace(new, route=routes.get(id(old), new.route)) for old, new in both)
         draft = replace(changed, scans=read)
-        told = [_describe(rollup) for rollup in chosen]
-        notes = [*told, *notes]
-        draft = replace(draft, reasons=(*draft.reasons, *(f"rollup {rollup}" for rollup in told)))
+        descriptions = [_describe(rollup) for rollup in chosen]
+        notes = [*descriptions, *notes]
+        draft = replace(
+            draft, reasons=(*draft.reasons, *(f"rollup {rollup}" for rollup in descriptions))
+        )
     return replace(draft, rollups=tuple(dict.fromkeys(notes)))
 
 
 def is_resident(scan: Scan, context: PlanContext) -> bool:
-    """Whether all shards of the scan are attached on executors that are not to be avoided."""
-    held = frozenset[Attachment]().union(
+    """Return whether all shards of the scan are attached to hot executors that are not avoided."""
+    attached = frozenset[Attachment]().union(
         *(
             executor.attachments
             for executor in scan.route.executors
             if not executor.is_cold and executor.address not in context.avoid
         )
     )
-    return scan.attachments.keys() <= held
+    return scan.attachments.keys() <= attached
 
 
 def _candidates(draft: QueryDraft) -> Iterator[tuple[exp.Select, Scan]]:
-    """The scans of datasets with rollups, each with the SELECT in whose FROM it stands."""
+    """Yield each scan of a dataset that has rollups, with the SELECT that reads it."""
     for scan in draft.scans:
         select = own_select(scan.reference.node)
         if scan.route.rollups and select is not None:
@@ -105,7 +108,7 @@ def _candidates(draft: QueryDraft) -> Iterator[tuple[exp.Select, Scan]]:
 def _best(
     select: exp.Select, scan: Scan, text: SplicedText, draft: QueryDraft, context: PlanContext
 ) -> tuple[_Chosen | None, str]:
-    """The smallest rollup that answers `select`; else why none does."""
+    """Return the smallest rollup that matches `select`, or None and the reason."""
     if not is_resident(scan, context):
         return None, "not all of its shards are in memory"
     try:
@@ -114,14 +117,14 @@ def _best(
     except (NoMatch, RecursionError) as reason:
         return None, str(reason)
     except Exception as error:
-        # The rows answer it as well: a form that was not thought of must not cost the answer.
+        # The base rows give the same result, so a bug in matching must not fail the query.
         logger.exception(
-            "rollups of %s are not used: %s",
+            "Rollup matching failed for %s, so no rollup is used for the query: %s",
             scan.route.dataset_id,
             without_literals(text.text),
             exc_info=without_text(error),
         )
-        return None, "of an error; see the gateway's log"
+        return None, "matching failed because of an error; see the gateway's log"
 
 
 def _smallest(match: RollupMatch, scan: Scan) -> tuple[_Chosen | None, str]:
@@ -133,7 +136,7 @@ def _smallest(match: RollupMatch, scan: Scan) -> tuple[_Chosen | None, str]:
         rows = sum(route.shards[index].rows or 0 for index in scan.shards) if route else 0
         try:
             if route is None:
-                raise NoMatch("it is not smaller than the rows")
+                raise NoMatch("the rollup is missing from a shard or is not smaller than the table")
             edits = tuple(match.edits(table))
         except NoMatch as reason:
             why_not.append(f"{declared.name}: {reason}")
@@ -144,8 +147,11 @@ def _smallest(match: RollupMatch, scan: Scan) -> tuple[_Chosen | None, str]:
 
 
 def _rollup_route(scan: Scan, table: RollupTable, number: int) -> DatasetRoute | None:
-    """The dataset as the rollup has it; None: not all shards that are read have it, or it is not
-    smaller than their rows."""
+    """Return the route for reading the rollup.
+
+    Return None if a required shard lacks the rollup, or the rollup has no fewer rows than the
+    table.
+    """
     route = scan.route
     counts = route.rollup_rows
     if len(counts) != len(route.shards) or any(
@@ -156,7 +162,7 @@ def _rollup_route(scan: Scan, table: RollupTable, number: int) -> DatasetRoute |
     rows = sum(counts[index][number] for index in scan.shards)
     if None not in known and rows >= sum(count or 0 for count in known):
         return None
-    width = _MOST_VALUE_BYTES * len(table.columns)
+    width = _MAX_VALUE_BYTES * len(table.columns)
     shards = tuple(
         replace(
             shard,

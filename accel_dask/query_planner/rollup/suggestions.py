@@ -1,4 +1,4 @@
-"""Which rollups the queries of a tenant ask for. Pure; `accel-dask suggest` measures and prints."""
+"""Derives candidate rollups from a tenant's queries, for `accel-dask suggest` to measure."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ _MAX_DIMENSIONS = 8
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AskedShape:
-    """Queries of one shape and the time that they took together."""
+    """The queries of one shape, with their count and total run time."""
 
     sql: str
     queries: int
@@ -42,7 +42,7 @@ class AskedShape:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Candidate:
-    """A rollup that would answer some of what is asked."""
+    """A rollup that some of the tenant's queries could use."""
 
     dataset: DatasetId
     rollup: Rollup
@@ -59,7 +59,7 @@ class Candidate:
 
 @dataclass
 class _Block:
-    """A SELECT of a shape, and what a rollup needs to answer it."""
+    """One SELECT of a shape, with the dimensions and measures that it needs from a rollup."""
 
     shape: AskedShape
     match: RollupMatch
@@ -68,15 +68,15 @@ class _Block:
 
 
 def candidates(shapes: Iterable[AskedShape], context: PlanContext) -> tuple[Candidate, ...]:
-    """Rollups that no dataset has yet, those whose queries took the most time first."""
+    """Return the rollups that do not exist yet, by descending run time of their queries."""
     blocks: dict[DatasetId, list[_Block]] = {}
     for shape in shapes:
         for route, block in _blocks(shape, context):
             blocks.setdefault(route.dataset_id, []).append(block)
     candidates_found = [
         candidate
-        for dataset, asked in blocks.items()
-        for candidate in _of_dataset(context.routing.datasets[dataset], asked)
+        for dataset, dataset_blocks in blocks.items()
+        for candidate in _of_dataset(context.routing.datasets[dataset], dataset_blocks)
     ]
     return tuple(sorted(candidates_found, key=lambda one: -one.total_ms))
 
@@ -85,7 +85,7 @@ def _blocks(shape: AskedShape, context: PlanContext) -> Iterable[tuple[DatasetRo
     try:
         draft = resolve(parse(QueryDraft(sql=shape.sql), context), context)
     except AccelError:
-        return  # of a dataset or a form that is no more
+        return  # the dataset no longer exists, or the statement is no longer valid
     assert draft.parsed is not None
     text = SplicedText(draft.parsed, ())
     names = Names(draft)
@@ -95,7 +95,7 @@ def _blocks(shape: AskedShape, context: PlanContext) -> Iterable[tuple[DatasetRo
             continue
         try:
             match = RollupMatch(select, scan, text, names)
-            dimensions, measures = _Wish(select, scan, text, names).wanted()
+            dimensions, measures = _Requirements(select, scan, text, names).required()
         except NoMatch:
             continue
         if dimensions and len(dimensions) <= _MAX_DIMENSIONS:
@@ -130,7 +130,7 @@ def _of_dataset(route: DatasetRoute, blocks: Sequence[_Block]) -> Iterable[Candi
 
 
 def _covers(dimensions: frozenset[Dimension], others: frozenset[Dimension]) -> bool:
-    """Whether each of `others` is there, maybe in a finer grain; matching says it for certain."""
+    """Return whether `dimensions` cover the columns of `others`. Grains are checked by matching."""
     columns = {dimension.column for dimension in dimensions}
     return all(dimension.column in columns for dimension in others)
 
@@ -149,31 +149,32 @@ def _name(dimensions: frozenset[Dimension], taken: set[str]) -> str:
 
 @dataclass
 class _Uses:
-    """How the SELECT uses one column outside of aggregates."""
+    """The ways in which a SELECT uses one column outside aggregates."""
 
     grains: set[str] = field(default_factory=lambda: {*GRAINS, ""})
-    """In which of them that is the same."""
+    """The grains within which all of these uses are constant."""
 
 
-class _Wish(RollupMatch):
-    """Notes what a rollup would need, in place of asking whether one has it."""
+class _Requirements(RollupMatch):
+    """Records the dimensions and measures that a SELECT needs, instead of checking a given rollup."""
 
     def __init__(self, select: exp.Select, scan: Scan, text: SplicedText, names: Names) -> None:
         super().__init__(select, scan, text, names)
         self._uses: dict[str, _Uses] = {}
         self._measures: set[Measure] = set()
 
-    def wanted(self) -> tuple[frozenset[Dimension], frozenset[Measure]]:
-        """
+    def required(self) -> tuple[frozenset[Dimension], frozenset[Measure]]:
+        """Return the required dimensions and measures.
+
         Raises:
-            NoMatch: no rollup could answer it.
+            NoMatch: If the SELECT cannot use any rollup.
         """
         columns = {folded(column.name): column for column in self._scan.route.columns}
         raw = {name: Dimension(column.name) for name, column in columns.items()}
         fact = replace(self._whole_fact(), dimensions=raw)
         self._check_columns(fact)
         for name in self._joined & columns.keys():
-            self._note(name, {""})
+            self._record_use(name, {""})
         for call in self._calls:
             self._rewritten(call, fact)
         dimensions = {
@@ -186,15 +187,15 @@ class _Wish(RollupMatch):
         super()._check_column(column, fact)
         own = self._own_column(column, fact)
         if own is not None:
-            self._note(own, {"", *(g for g in GRAINS if self._is_in_grain(column, g))})
+            self._record_use(own, {"", *(g for g in GRAINS if self._is_in_grain(column, g))})
 
-    def _note(self, name: str, grains: set[str]) -> None:
+    def _record_use(self, name: str, grains: set[str]) -> None:
         self._uses.setdefault(name, _Uses()).grains &= grains
 
     def _over_measures(
-        self, name: str, argument: exp.Expr | None, behind: str, fact: Fact
+        self, name: str, argument: exp.Expr | None, suffix: str, fact: Fact
     ) -> str | None:
-        del behind
+        del suffix
         while isinstance(argument, exp.Paren):
             argument = argument.this
         if argument is None or isinstance(argument, exp.Literal | exp.Star):

@@ -1,1 +1,1 @@
-"""Queries that memory does not answer, at the OLAP engine behind it. Entry: `governor`."""
+"""Runs queries at a fallback engine when they cannot run in memory. Start at `request`."""

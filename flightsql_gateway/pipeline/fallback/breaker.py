@@ -1,4 +1,4 @@
-"""When an engine that fails is left alone, and when it is tried again. Pure: time is passed in."""
+"""The circuit breaker for a failing fallback engine. Callers pass in the current time."""
 
 from __future__ import annotations
 
@@ -6,41 +6,44 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 FAILURES: Final = 5
-"""One after the other, until the breaker opens."""
+"""The number of consecutive failures that opens the breaker."""
 FIRST_REST_SECONDS: Final = 2.0
 MAX_REST_SECONDS: Final = 60.0
 
 
 @dataclass(frozen=True, slots=True)
 class Breaker:
-    """CLOSED while `rest_until` is None; else open until then, then one probe at a time."""
+    """A circuit breaker, which is closed while `rest_until` is None.
+
+    Otherwise, it is open until that time and then admits one probe query at a time.
+    """
 
     failures: int = 0
     rest_seconds: float = 0.0
     rest_until: float | None = None
     probe_until: float | None = None
-    """A probe is under way, and is believed to be until then."""
+    """The time until which the current probe is assumed to be running."""
     because: str = ""
-    """The last failure."""
+    """The message of the most recent failure."""
 
     def is_open(self, now: float) -> bool:
-        """Whether a query is refused now."""
+        """Return whether a query must be rejected at the time `now`."""
         if self.rest_until is None:
             return False
         return now < self.rest_until or (self.probe_until is not None and now < self.probe_until)
 
     def state(self, now: float) -> str:
-        """`closed`, `open` (left alone), or `probing` (the next query, or one, tries it)."""
+        """Return `closed`, `open`, or `probing` if the next query may test the fallback engine."""
         if self.rest_until is None:
             return "closed"
         return "open" if now < self.rest_until else "probing"
 
     def retry_after(self, now: float) -> float:
-        """Seconds until it is worth another try."""
+        """Return the number of seconds until a retry may succeed."""
         return max((self.rest_until or now) - now, 0.1)
 
     def began(self, now: float, seconds: float) -> Breaker:
-        """A query is let through that ends within `seconds`."""
+        """Return the state after admitting a query that ends within `seconds`."""
         if self.rest_until is None:
             return self
         return replace(self, probe_until=now + seconds)
@@ -49,7 +52,9 @@ class Breaker:
         return Breaker()
 
     def gave_no_sign(self) -> Breaker:
-        """A query ended in a way that says nothing of the engine, such as a cancel."""
+        """Return the state after an outcome, such as cancellation, that is neither success nor
+        failure.
+        """
         return replace(self, probe_until=None)
 
     def failed(self, now: float, because: str) -> Breaker:

@@ -1,4 +1,4 @@
-"""What one tenant's queries at one engine came to: counts, times, how many are there now."""
+"""Counts and latencies of one tenant's queries at one fallback engine."""
 
 from __future__ import annotations
 
@@ -13,23 +13,23 @@ from accel_dask.errors import AccelError
 from flightsql_gateway.observability.load_statistics import quantile
 
 BUCKETS: Final = (0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0, 2.0, 5.0, 10.0, 20.0, 30.0, 60.0)
-"""Upper bounds in seconds; beyond the last there is one more."""
+"""The upper bounds of the latency buckets in seconds. One more bucket counts slower queries."""
 _RECENT: Final = 200
 
 
 @dataclass(frozen=True, slots=True)
 class EngineCounts:
-    """Totals since the gateway started, and how long the last two hundred took."""
+    """Totals since the gateway started, and latency percentiles of the last 200 queries."""
 
     outcomes: tuple[tuple[str, int], ...]
-    """`OK` or the error's code, of queries that ended."""
+    """The number of finished queries by outcome, which is `OK` or an error code."""
     refused: int
-    """Not sent, because the engine was left alone."""
+    """The number of queries that were rejected because the circuit breaker was open."""
     running: int
     histogram: tuple[int, ...]
-    """Queries of each of `BUCKETS`, not added up, and of those beyond."""
+    """The non-cumulative query count for each of `BUCKETS`, followed by the overflow bucket."""
     seconds: float
-    """Time of all queries together."""
+    """The total run time of all queries."""
     p50_ms: float
     p99_ms: float
 
@@ -39,12 +39,12 @@ class EngineCounts:
 
     @property
     def failed(self) -> int:
-        """Neither answered nor cancelled."""
+        """The number of queries that neither succeeded nor were cancelled."""
         return sum(n for outcome, n in self.outcomes if outcome not in {"OK", "QUERY_CANCELLED"})
 
 
 class EngineFigures:
-    """Safe to use from several threads."""
+    """Accumulates the metrics. This class is thread-safe."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
@@ -55,7 +55,7 @@ class EngineFigures:
         self._recent: deque[float] = deque(maxlen=_RECENT)
 
     def began(self) -> float:
-        """When, for `ended`."""
+        """Record the start of a query, and return the start time to pass to `ended`."""
         with self._lock:
             self._running += 1
         return time.monotonic()

@@ -1,5 +1,8 @@
-"""The engines of one gateway: opened once each, with what they said of their tables; and each
-tenant's way to one, with a breaker and figures of its own."""
+"""Manages a gateway's connections to fallback engines.
+
+Each fallback engine is opened once and caches its tables' column types. Each tenant has its own
+handle on it, with a separate circuit breaker and metrics.
+"""
 
 from __future__ import annotations
 
@@ -31,14 +34,14 @@ log = logging.getLogger(__name__)
 
 _COLUMNS_SECONDS: Final = 60.0
 _MAX_TABLES: Final = 1000
-_BLAMED: Final = (EngineUnavailable, EngineDisagrees, DeadlineExceeded)
-"""What speaks against the engine, rather than against a query."""
+_ENGINE_FAILURES: Final = (EngineUnavailable, EngineDisagrees, DeadlineExceeded)
+"""The errors that count as failures of the fallback engine rather than of the query."""
 
 EngineKey = tuple[EngineSettings, str]
 
 
 class Engine:
-    """One engine and its connections, which tenants share."""
+    """One fallback engine and its connections, which all tenants share."""
 
     def __init__(self, settings: EngineSettings, dialect: str, opened: OlapEngine) -> None:
         self._opened: Final = opened
@@ -47,11 +50,11 @@ class Engine:
         self._columns: OrderedDict[str, tuple[float, tuple[tuple[str, str], ...]]] = OrderedDict()
 
     def run(self, target: Target, limits: RunLimits) -> EngineStream:
-        """Start the target's query, once the engine's tables were found to be what memory holds.
+        """Check the column types of the target's tables, then start its query.
 
         Raises:
-            EngineDisagrees: they are not.
-            EngineUnavailable, EngineFailed, DeadlineExceeded: it did not start.
+            EngineDisagrees: If the columns do not match those of the dataset.
+            EngineUnavailable, EngineFailed, DeadlineExceeded: If the query could not be started.
         """
         self._check_tables(target)
         return self._opened.run(target.sql, target.schema, limits)
@@ -60,18 +63,18 @@ class Engine:
         self._opened.close()
 
     def _check_tables(self, target: Target) -> None:
-        """Check that the engine's tables are what memory holds, as far as types tell.
+        """Check that the fallback engine's tables have the datasets' columns and types.
 
         Raises:
-            EngineDisagrees: they are not.
-            EngineUnavailable, EngineFailed: it did not say.
+            EngineDisagrees: If a column is missing or has an incompatible type.
+            EngineUnavailable, EngineFailed: If the columns could not be listed.
         """
         for route, table, quoted in target.tables:
             now = time.monotonic()
-            kept = self._columns.get(quoted)
-            if kept is None or now - kept[0] > _COLUMNS_SECONDS:
-                kept = (now, self._opened.columns(table.name, quoted))
-                self._columns[quoted] = kept
+            cached = self._columns.get(quoted)
+            if cached is None or now - cached[0] > _COLUMNS_SECONDS:
+                cached = (now, self._opened.columns(table.name, quoted))
+                self._columns[quoted] = cached
                 while len(self._columns) > _MAX_TABLES:
                     self._columns.popitem(last=False)
             for scan in target.query.scans:
@@ -79,82 +82,83 @@ class Engine:
                     continue
                 try:
                     check_columns(
-                        scan, kept[1], self.dialect, quoted,
+                        scan, cached[1], self.dialect, quoted,
                         by_arrow=self._opened.describes_by_arrow,
                         is_pinned=table.snapshot is not None, renamed=dict(table.renamed),
                     )  # fmt: skip
                 except EngineDisagrees:
-                    self._columns.pop(quoted, None)  # whoever corrects it need not wait
+                    # so that a corrected table is noticed immediately
+                    self._columns.pop(quoted, None)
                     raise
 
 
 class TenantEngine:
-    """One tenant's way to one engine: what its queries meet there closes it to nobody else."""
+    """One tenant's handle on a fallback engine. Its failures do not affect other tenants."""
 
     def __init__(self, tenant: TenantId, engine: Engine) -> None:
         self.tenant: Final = tenant
         self.engine: Final = engine
         self._lock = threading.Lock()
         self._breaker = Breaker()
-        self._figures = EngineFigures()
+        self._metrics = EngineFigures()
 
     def enter(self, seconds: float) -> float:
-        """Note that a query begins; what `leave` wants.
+        """Record the start of a query, and return the start time to pass to `leave`.
 
         Raises:
-            EngineUnavailable: the engine's circuit breaker is open.
+            EngineUnavailable: If the circuit breaker is open.
         """
         now = time.monotonic()
         with self._lock:
             breaker = self._breaker
             if breaker.is_open(now):
-                self._figures.refused()
+                self._metrics.refused()
                 raise EngineUnavailable(
-                    f"{self.engine.settings} has failed {breaker.failures} times in a row for "
-                    f"tenant {self.tenant}, and its circuit breaker is open; retry after "
-                    f"{round(breaker.retry_after(now) * 1000)} ms. The last failure: "
-                    f"{breaker.because}"
+                    f"The fallback engine {self.engine.settings} has failed {breaker.failures} "
+                    f"times in a row for tenant {self.tenant}, and its circuit breaker is open; "
+                    f"retry after {round(breaker.retry_after(now) * 1000)} ms. The last failure "
+                    f"was: {breaker.because}"
                 )
             self._breaker = breaker.began(now, seconds)
-        return self._figures.began()
+        return self._metrics.began()
 
     def run(self, target: Target, limits: RunLimits) -> EngineStream:
-        """Run a query as `Engine.run`; between `enter` and `leave`."""
+        """Run a query with `Engine.run`. Call this between `enter` and `leave`."""
         return self.engine.run(target, limits)
 
     def leave(self, began: float, error: AccelError | None) -> None:
-        """Note how it ended."""
-        self._figures.ended(began, error)
+        """Record the outcome of a query in the metrics and the circuit breaker."""
+        self._metrics.ended(began, error)
         with self._lock:
-            was = self._breaker
+            previous = self._breaker
             if error is None:
-                self._breaker = was.succeeded()
-            elif isinstance(error, _BLAMED):
-                self._breaker = was.failed(time.monotonic(), str(error)[:300])
+                self._breaker = previous.succeeded()
+            elif isinstance(error, _ENGINE_FAILURES):
+                self._breaker = previous.failed(time.monotonic(), str(error)[:300])
             else:
-                self._breaker = was.gave_no_sign()
+                self._breaker = previous.gave_no_sign()
             now = self._breaker
-        if now.rest_until is not None and now.rest_until != was.rest_until:
+        if now.rest_until is not None and now.rest_until != previous.rest_until:
             log.warning(
-                "the circuit breaker of %s is open for %.1f s, tenant %s: %s",
+                "The circuit breaker of %s is open for %.1f s for tenant %s: %s",
                 self.engine.settings, now.rest_seconds, self.tenant, error,
             )  # fmt: skip
 
     def counts(self) -> EngineCounts:
-        return self._figures.counts()
+        return self._metrics.counts()
 
     @property
     def name(self) -> str:
-        """Name of the engine, for people."""
+        """The display name of the fallback engine."""
         return f"{self.engine.settings}, {self.engine.dialect}"
 
     @property
     def state(self) -> str:
-        """State of the engine's circuit breaker."""
+        """The state of the circuit breaker."""
         return self._breaker.state(time.monotonic())
 
     def load(self) -> EngineLoad:
-        """For operators."""
+        """Return the metrics that the cluster status shows for this tenant and fallback engine."""
         counts, breaker = self.counts(), self._breaker
         return EngineLoad(
             tenant=self.tenant,

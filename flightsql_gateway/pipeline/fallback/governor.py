@@ -1,8 +1,8 @@
-"""Fallback: whether, and how, a query that memory does not answer goes to the engine behind it.
+"""Runs queries at fallback engines within the tenant's fallback limits.
 
-A second budget bounds it (slots, time, rows and bytes per tenant; connections and a breaker per
-engine), equal queries under way at the same time are one query at the engine, and what comes back
-is exactly what memory would give, or an error.
+Slots, time, rows and bytes are limited per tenant, and connections per fallback engine. Identical
+concurrent queries share one query at the fallback engine. The client receives either exactly the
+result that DuckDB would return, or an error.
 """
 
 from __future__ import annotations
@@ -53,7 +53,7 @@ _LATE_SECONDS: Final = 0.25
 
 
 class FallbackStream:
-    """An engine's answer in place of an executor's; see `record.BatchStream`."""
+    """The result stream of a fallback engine; see `record.BatchStream`."""
 
     executor: Final = None
     retries: Final = 0
@@ -62,7 +62,7 @@ class FallbackStream:
     def __init__(
         self, plan: QueryPlan, schema: pa.Schema, note: FallbackNote, reader: SharedReader | None
     ) -> None:
-        """Without a reader it has no rows: only the schema was asked for."""
+        """Create the stream. `reader` is None if only the schema was requested."""
         self.plan: Final = plan
         self.schema: Final = schema
         self.note: Final = note
@@ -70,9 +70,10 @@ class FallbackStream:
         self._first: pa.RecordBatch | None = None
 
     def wait_first(self) -> None:
-        """
+        """Wait for the first batch.
+
         Raises:
-            AccelError: the engine did not give a first batch.
+            AccelError: If the query fails before it returns a batch.
         """
         self._first = self.read()
 
@@ -168,7 +169,7 @@ class TenantFallback:
         return stream
 
     def _join(self, target: Target, quota: Quota) -> SharedReader:
-        """A reader of the query under way, or of a new one."""
+        """Return a reader for an identical running query, or start a new query."""
         key = (*target.key, quota.fallback_max_rows, quota.fallback_max_bytes)
         engine = self._engine((target.settings, target.dialect))
         with self._lock:
@@ -176,7 +177,7 @@ class TenantFallback:
             reader = running.join() if running is not None else None
             if reader is not None:
                 return reader
-            source = self._running[key] = self._new(key, engine, target, quota)
+            source = self._running[key] = self._create_query(key, engine, target, quota)
             reader = source.join()
             self.source_queries += 1
         assert reader is not None
@@ -189,10 +190,10 @@ class TenantFallback:
                 self._engines[key] = self._pool.acquire(self._tenant, key)
             return self._engines[key]
 
-    def _new(
+    def _create_query(
         self, key: tuple[object, ...], engine: TenantEngine, target: Target, quota: Quota
     ) -> SourceQuery:
-        # Its own time, not the first reader's: others may join who have more.
+        # The query has its own deadline, because readers with later deadlines may join it.
         ends_at = time.monotonic() + quota.fallback_deadline_ms / 1000
         source: SourceQuery
         entered: float | None = None
@@ -207,9 +208,10 @@ class TenantFallback:
             )
             if not has_slot:
                 raise ResourceExhausted(
-                    f"{quota.fallback_concurrency} queries of tenant {target.tenant} are at "
-                    "engines, its limit (fallback_concurrency), and none ended within "
-                    f"{quota.queue_wait_ms} ms; retry after {quota.queue_wait_ms} ms"
+                    f"Tenant {target.tenant} is at its limit of {quota.fallback_concurrency} "
+                    "concurrent fallback queries, and none finished within "
+                    f"{quota.queue_wait_ms} ms. Raise fallback_concurrency, or retry after "
+                    f"{quota.queue_wait_ms} ms."
                 )
             left = max(ends_at - time.monotonic(), 0.001)
             entered = engine.enter(left)
@@ -226,10 +228,15 @@ class TenantFallback:
                 if self._running.get(key) is source:
                     del self._running[key]
             if entered is not None:
-                engine.leave(entered, _as_late(error, ends_at))
+                engine.leave(entered, _breaker_error(error, ends_at))
             self._slots.release(source)
             if error is not None:
-                log.info("a query of tenant %s at %s: %s", target.tenant, target.settings, error)
+                log.info(
+                    "A fallback query of tenant %s at %s failed: %s",
+                    target.tenant,
+                    target.settings,
+                    error,
+                )
 
         source = SourceQuery(start, on_end, ends_at)
         return source
@@ -243,37 +250,43 @@ class TenantFallback:
 
 
 def _forbidden(memory: AccelError | None) -> FallbackForbidden:
-    """What to tell a client who will not have the engine's answer."""
+    """Return the error for a request that needs a fallback engine but forbids using one."""
     if memory is None:
         return FallbackForbidden(
-            "the policy of the dataset is to ask its OLAP engine, which the call forbids"
+            "The dataset's policy sends all queries to its fallback engine, but the request "
+            "forbids fallbacks."
         )
     return FallbackForbidden(
-        f"memory does not answer ({memory.code}: {memory}), and the call forbids asking the OLAP "
-        "engine behind it"
+        "The query cannot run in memory, and the request forbids fallbacks. The in-memory "
+        f"attempt failed with {memory.code}: {memory}"
     )
 
 
-def _as_late(error: AccelError | None, ends_at: float) -> AccelError | None:
-    """What the breaker is told: readers whose time is up leave just before the query's own is."""
+def _breaker_error(error: AccelError | None, ends_at: float) -> AccelError | None:
+    """Return the error to record in the circuit breaker.
+
+    Readers that time out cancel the query just before its own deadline, which counts as a timeout.
+    """
     if isinstance(error, QueryCancelled) and time.monotonic() >= ends_at - _LATE_SECONDS:
-        return DeadlineExceeded("no answer within the tenant's fallback_deadline_ms")
+        return DeadlineExceeded(
+            "The fallback engine did not respond within the tenant's fallback_deadline_ms."
+        )
     return error
 
 
 def combine_errors(memory: AccelError | None, engine: BaseException) -> BaseException:
-    """What to tell a client whom neither answered."""
+    """Return the error to report when both the in-memory attempt and the fallback failed."""
     if memory is None or isinstance(engine, FallbackForbidden):
         return engine
     if isinstance(engine, NotPortable | ConfigError):
-        return type(memory)(f"{memory}; its fallback was not asked: {engine}")
+        return type(memory)(f"{memory} The fallback was not attempted: {engine}")
     if isinstance(engine, AccelError):
-        return type(engine)(f"{engine}; memory had not answered: {memory}")
+        return type(engine)(f"{engine} The in-memory attempt had failed: {memory}")
     return engine
 
 
 def _plan_of(query: Query, target: Target, quota: Quota, note: FallbackNote) -> QueryPlan:
-    """The plan that a receipt and a front end see."""
+    """Return the plan that describes a fallback query in receipts and to the protocols."""
     parts = target.query
     because = f", because {note.because}" if note.because else ""
     return QueryPlan(
@@ -302,7 +315,7 @@ def _plan_of(query: Query, target: Target, quota: Quota, note: FallbackNote) -> 
             scan_rows=None,
             scan_bytes=0,
             result_rows=parts.max_rows,
-            reason="the engine says nothing of what it reads",
+            reason="the fallback engine does not report how much it reads",
             clause="fallback",
         ),
         reasons=(f"fallback ({note.reason}) to {note.engine}{because}",),

@@ -1,4 +1,4 @@
-"""Which errors are a reason to ask the engine. Pure."""
+"""Maps errors of the in-memory attempt to fallback reasons."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from accel_dask.model.datasets.fallback import FallbackReason
 
 
 def reason_of(error: AccelError) -> FallbackReason | None:
-    """None: the engine could not do better, or must not."""
+    """Return the fallback reason for `error`, or None if a fallback is useless or not allowed."""
     if isinstance(error, NotResident):
         return FallbackReason.MISS
     if not error.falls_back and not isinstance(error, RoutingError):

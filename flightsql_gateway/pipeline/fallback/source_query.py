@@ -1,7 +1,7 @@
-"""One query at an engine, for all who ask the same at the same time.
+"""One query at a fallback engine, shared by all clients that send it concurrently.
 
-A thread of its own pulls the answer; whoever asks reads it from the start, at a pace of their own.
-The rows are held until the last reader has gone, within the fallback's limits.
+A dedicated thread fetches the result, and each reader consumes it from the start at its own pace.
+The rows are buffered, within the fallback limits, until the last reader closes.
 """
 
 from __future__ import annotations
@@ -20,12 +20,12 @@ from accel_dask.errors import AccelError, DeadlineExceeded, EngineFailed, QueryC
 
 log = logging.getLogger(__name__)
 
-_LOOK_SECONDS: Final = 0.25
+_POLL_SECONDS: Final = 0.25
 _GRACE_SECONDS: Final = 2.0
 
 
 class SourceQuery:
-    """Safe to use from several threads."""
+    """A running query and its buffered result. This class is thread-safe."""
 
     def __init__(
         self,
@@ -33,15 +33,18 @@ class SourceQuery:
         on_end: Callable[[AccelError | None], None],
         ends_at: float,
     ) -> None:
-        """`on_end` is told once how it ended, before any reader is. A driver that does not end
-        by `ends_at` (monotonic seconds) is waited for no more."""
+        """Create the query without starting it.
+
+        `on_end` is called once with the outcome, before any reader sees it. A driver that is still
+        running shortly after the monotonic time `ends_at` is abandoned.
+        """
         self._ends_at = ends_at
         self._start = start
         self._on_end = on_end
         self._changed = threading.Condition()
         self._batches: list[pa.RecordBatch] = []
         self._error: AccelError | None = None
-        self._is_done = self._is_given_up = self._is_ended = False
+        self._is_done = self._is_abandoned = self._is_ended = False
         self._readers = 0
         self._stream: EngineStream | None = None
         self._thread = threading.Thread(target=self._run, name="source-query", daemon=True)
@@ -50,20 +53,23 @@ class SourceQuery:
         self._thread.start()
 
     def join(self) -> SharedReader | None:
-        """A reader of the whole answer; None: it is over, ask anew."""
+        """Return a new reader of the whole result, or None if the query has already ended."""
         with self._changed:
-            if self._is_done or self._is_given_up:
+            if self._is_done or self._is_abandoned:
                 return None
             self._readers += 1
             return SharedReader(self)
 
     def check_wanted(self) -> None:
-        """
+        """Check that the query still has a reader.
+
         Raises:
-            QueryCancelled: everyone who asked has gone.
+            QueryCancelled: If all readers have closed.
         """
-        if self._is_given_up:
-            raise QueryCancelled("nobody waits for the answer any more")
+        if self._is_abandoned:
+            raise QueryCancelled(
+                "The fallback query was cancelled because no client is waiting for its result."
+            )
 
     def _run(self) -> None:
         error: AccelError | None = None
@@ -71,9 +77,11 @@ class SourceQuery:
             self._pull()
         except AccelError as failure:
             error = failure
-        except Exception as failure:  # a driver's bug must reach the reader, not a dead thread
-            log.exception("a query at an engine failed unexpectedly")
-            error = EngineFailed(f"the engine's driver failed: {type(failure).__name__}")
+        except Exception as failure:  # report a driver's bug to the readers instead of losing it
+            log.exception("A fallback query failed unexpectedly.")
+            error = EngineFailed(
+                f"The fallback engine's driver failed with {type(failure).__name__}."
+            )
             error.__cause__ = failure
         finally:
             with contextlib.suppress(AccelError):
@@ -82,7 +90,7 @@ class SourceQuery:
             self._end(error)
 
     def _end(self, error: AccelError | None) -> None:
-        """Note how it ended, the first time."""
+        """Record the outcome. Only the first call has an effect."""
         with self._changed:
             if self._is_ended:
                 return
@@ -97,7 +105,7 @@ class SourceQuery:
 
     def _check_alive(self) -> None:
         if time.monotonic() > self._ends_at + _GRACE_SECONDS:
-            self._end(DeadlineExceeded("the engine did not respond within the deadline"))
+            self._end(DeadlineExceeded("The fallback engine did not respond within the deadline."))
 
     def _pull(self) -> None:
         self.check_wanted()
@@ -111,12 +119,12 @@ class SourceQuery:
                 self._changed.notify_all()
 
     def _read(self, reader: SharedReader, index: int) -> pa.RecordBatch | None:
-        """The batch of that number; None: there are no more, and the answer is whole."""
+        """Return the batch at `index`, or None if the result is complete and has no more batches."""
         while not self._wait(reader, index):
             self._check_alive()
         with self._changed:
             if reader.is_cancelled:
-                raise QueryCancelled("the query was given up")
+                raise QueryCancelled("The query was cancelled.")
             if index < len(self._batches):
                 return self._batches[index]
             if self._error is not None:
@@ -127,7 +135,7 @@ class SourceQuery:
         with self._changed:
             return self._changed.wait_for(
                 lambda: index < len(self._batches) or self._is_done or reader.is_cancelled,
-                _LOOK_SECONDS,
+                _POLL_SECONDS,
             )
 
     def _wake(self) -> None:
@@ -135,26 +143,30 @@ class SourceQuery:
             self._changed.notify_all()
 
     def _leave(self) -> None:
-        """A reader has gone; with the last one goes the query."""
+        """Remove a reader, and cancel the query if it was the last one."""
         with self._changed:
             self._readers -= 1
             if self._readers or self._is_done:
                 return
-            self._is_given_up = True
-        # Telling the engine may take a while, and the caller watches others too.
-        threading.Thread(target=self._give_up, name="source-cancel", daemon=True).start()
+            self._is_abandoned = True
+        # Cancellation can be slow, and the calling thread also monitors other requests.
+        threading.Thread(target=self._abandon, name="source-cancel", daemon=True).start()
 
-    def _give_up(self) -> None:
+    def _abandon(self) -> None:
         stream = self._stream
         if stream is not None:
             stream.cancel()
         if self._thread.is_alive():
             self._thread.join(_GRACE_SECONDS)
-        self._end(QueryCancelled("nobody waits for the answer any more"))
+        self._end(
+            QueryCancelled(
+                "The fallback query was cancelled because no client is waiting for its result."
+            )
+        )
 
 
 class SharedReader:
-    """One reader's place in a shared answer."""
+    """One reader's position in a shared result."""
 
     def __init__(self, query: SourceQuery) -> None:
         self._query: Final = query
@@ -164,17 +176,17 @@ class SharedReader:
         self._is_closed = False
 
     def read(self) -> pa.RecordBatch | None:
-        """The next batch; None: that was all.
+        """Return the next batch, or None at the end of the result.
 
         Raises:
-            AccelError: the answer will not be whole, or this reader was cancelled.
+            AccelError: If the query failed or this reader was cancelled.
         """
         batch = self._query._read(self, self._next)  # noqa: SLF001 - two halves of one thing
         self._next += 1
         return batch
 
     def cancel(self) -> None:
-        """From another thread: a blocked `read` fails."""
+        """Make a blocked `read` fail. This method may be called from another thread."""
         self.is_cancelled = True
         self._query._wake()  # noqa: SLF001
         self.close()

@@ -1,8 +1,4 @@
-"""What to ask of which engine: a gated statement and the datasets' fallbacks to one query there.
-
-Pure. Raises `NotPortable` where the engine might answer
-otherwise, and `ConfigError` where a dataset's fallback is declared wrongly.
-"""
+"""Compiles a gated statement into one query for its datasets' fallback engine, without I/O."""
 
 from __future__ import annotations
 
@@ -35,7 +31,7 @@ from flightsql_gateway.pipeline.requests.query import Query
 
 @dataclass(frozen=True, slots=True)
 class Target:
-    """One query at one engine."""
+    """A compiled query and the fallback engine that runs it."""
 
     tenant: TenantId
     settings: EngineSettings
@@ -44,13 +40,14 @@ class Target:
     schema: pa.Schema
     query: PortableQuery
     tables: tuple[tuple[FallbackRoute, EngineTable, str], ...]
-    """Each with its name as the dialect writes it."""
+    """Each dataset's route, its table at the fallback engine, and the table's SQL in the dialect.
+    """
     is_pinned: bool
     """Whether every table is read as of the snapshot that memory serves."""
 
     @property
     def key(self) -> tuple[object, ...]:
-        """Equal for queries that have the same answer."""
+        """A key that is equal for queries that have the same result."""
         return (
             self.tenant,
             self.settings,
@@ -61,8 +58,8 @@ class Target:
 
     @property
     def description(self) -> str:
-        """The engine and how it reads, for receipts."""
-        pinned = "as of the served snapshot" if self.is_pinned else "as it is there now, not pinned"
+        """A description of the fallback engine and the snapshot that it reads, for receipts."""
+        pinned = "as of the served snapshot" if self.is_pinned else "current data, not pinned"
         return f"{self.settings}, {self.dialect}; {pinned}"
 
 
@@ -76,12 +73,12 @@ def target_of(request: FallbackRequest, table: RoutingTable) -> Target:
     query, parsed = request.query, request.statement
     routes = fallback_routes(parsed, query.principal.tenant, table)
     if not routes:
-        raise NotPortable("a table of the query has no fallback engine")
+        raise NotPortable("A table of the query has no fallback engine.")
     parameters = _parameters(query, parsed)
     engines = {_engine_of(route) for route in routes}
     if len(engines) > 1:
         raise NotPortable(
-            "the query's datasets have different fallback engines: "
+            "The query's datasets have different fallback engines: "
             + ", ".join(sorted(f"{settings} ({dialect})" for settings, dialect in engines))
         )
     settings, dialect = engines.pop()
@@ -128,10 +125,10 @@ def _table_of(route: FallbackRoute, writer: type[Writer]) -> EngineTable:
 
 
 def _parameters(query: Query, parsed: ParsedQuery) -> list[Node]:
-    """The values of the query's parameters.
+    """Return the values of the query's parameters as nodes.
 
     Raises:
-        NotPortable: a value of a type that is not sent to engines.
+        NotPortable: If a value has a type that cannot be sent to a fallback engine.
     """
     if not query.parameters:
         return [literals.null()] * parsed.parameters if query.describe_only else []
@@ -159,7 +156,7 @@ def _value_node(value: Any, kind: pa.DataType) -> Node:
             sign = literals.negated if value < 0 else _same
             return sign(literals.number(f"{abs(value):f}"))
         case _:
-            raise NotPortable(f"a parameter of type {kind} is not sent to the fallback engine")
+            raise NotPortable(f"A parameter of type {kind} cannot be sent to the fallback engine.")
 
 
 def _same(node: Node) -> Node:
