@@ -24,7 +24,7 @@ from accel_dask.model.datasets.snapshot import Column, ColumnStats
 from accel_dask.model.ids import DatasetId, EpochNumber, ShardId, TenantId
 from accel_dask.model.routing import DatasetRoute
 from accel_dask.query_planner.prune.bounds import BoundsCache
-from accel_dask.query_planner.prune.shards import kept_shards
+from accel_dask.query_planner.prune.shards import prune_shards
 
 BAR_MS = 1.0
 BAR_ON = "day range"
@@ -103,9 +103,9 @@ def main() -> int:
         tree = sqlglot.parse_one(sql, dialect="duckdb")
         tables = [(node, route) for node in tree.find_all(exp.Table) if node.name == "flights"]
         cache = BoundsCache()
-        kept = kept_shards(tree, tables, cache)[0].shards
-        warm = times_ms(options.repeat, lambda: kept_shards(tree, tables, cache))  # noqa: B023 - run at once
-        cold = times_ms(10, lambda: kept_shards(tree, tables, BoundsCache()))  # noqa: B023 - run at once
+        kept = prune_shards(tree, tables, cache)[0].shards
+        warm = times_ms(options.repeat, lambda: prune_shards(tree, tables, cache))  # noqa: B023 - run at once
+        cold = times_ms(10, lambda: prune_shards(tree, tables, BoundsCache()))  # noqa: B023 - run at once
         p50, p99 = statistics.median(warm), warm[int(len(warm) * 0.99)]
         verdict = ""
         if name == BAR_ON:

@@ -221,12 +221,12 @@ def _check_fallback(dataset: Dataset) -> None:
         return
     # Imported lazily because these modules load the planner, which few commands need.
     from accel_dask.connectors.olap.settings import engine_settings
-    from accel_dask.query_planner.fallback_sql.engine_choice import travels, writer_of
+    from accel_dask.query_planner.fallback_sql.engine_choice import uses_time_travel, writer_of
 
     engine_settings(spec, f"Dataset {dataset.dataset_id}")
     writer = writer_of(spec, dataset.dataset_id)
     is_iceberg = capabilities_of(dataset.source.connector).has_iceberg_snapshots
-    is_pinned = travels(spec, dataset.dataset_id, writer, has_iceberg_snapshots=is_iceberg)
+    is_pinned = uses_time_travel(spec, dataset.dataset_id, writer, has_iceberg_snapshots=is_iceberg)
     ref = dataset.source.option("ref")
     if ref not in {None, "main"} and not is_pinned and not spec.option("table"):
         raise ConfigError(

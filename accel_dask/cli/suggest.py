@@ -19,7 +19,7 @@ from accel_dask.model.member import Gateway
 from accel_dask.model.names import quoted
 from accel_dask.model.routing import DatasetRoute, RoutingTable, build_routing
 from accel_dask.query_planner.plan import CATALOG, PlanContext
-from accel_dask.query_planner.rollup.suggestions import AskedShape, Candidate, candidates
+from accel_dask.query_planner.rollup.suggestions import Candidate, QueryShape, candidates
 from accel_dask.wire.flight_client import trusted_certificates
 
 log = logging.getLogger(__name__)
@@ -87,16 +87,16 @@ def fetch_suggestions(
         return suggest(shapes, tenant, build_routing(view), gateways[0].value, dataset)
 
 
-def collect_history(histories: Iterable[Iterable[Mapping[str, Any]]]) -> tuple[AskedShape, ...]:
+def collect_history(histories: Iterable[Iterable[Mapping[str, Any]]]) -> tuple[QueryShape, ...]:
     """Merge the gateways' histories, excluding queries that a rollup already served."""
-    totals: dict[str, AskedShape] = {}
+    totals: dict[str, QueryShape] = {}
     for history in histories:
         for entry in history:
             others = entry["queries"] - entry["from_rollups"]
             if others <= 0:
                 continue
             known = totals.setdefault(
-                entry["shape"], AskedShape(sql=entry["shape"], queries=0, total_ms=0.0)
+                entry["shape"], QueryShape(sql=entry["shape"], queries=0, total_ms=0.0)
             )
             totals[entry["shape"]] = replace(
                 known,
@@ -107,7 +107,7 @@ def collect_history(histories: Iterable[Iterable[Mapping[str, Any]]]) -> tuple[A
 
 
 def suggest(
-    shapes: Sequence[AskedShape],
+    shapes: Sequence[QueryShape],
     tenant: TenantId,
     routing: RoutingTable,
     run_query: ScalarQuery,

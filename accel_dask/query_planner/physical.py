@@ -52,7 +52,7 @@ class SplicedText:
         return None
 
     def start_of(self, select: exp.Select) -> int | None:
-        """Return the offset of the `SELECT` or `FROM` that starts `select`, after any WITH clause."""
+        """Return the offset of the `SELECT` or `FROM` that starts `select`, after any WITH."""
         token = select.meta.get(FIRST_TOKEN)
         return None if token is None else self.parsed.token_spans[token][0]
 

@@ -30,12 +30,12 @@ from accel_dask.query_planner.prune.prune import prune
 from accel_dask.query_planner.query_limits import bound
 from accel_dask.query_planner.rollup.rollups import use_rollups
 from accel_dask.query_planner.route import route, shard_reads
-from accel_dask.query_planner.session import answer_for_session
+from accel_dask.query_planner.session import replace_session_values
 
 Pass = Callable[[QueryDraft, PlanContext], QueryDraft]
 
 PASSES: Final[tuple[Pass, ...]] = (
-    parse, resolve, keep_enum_order, prune, answer_for_session, use_rollups,
+    parse, resolve, keep_enum_order, prune, replace_session_values, use_rollups,
     work_around_engine_bugs, bound, route, split, optimize_date_trunc,
 )  # fmt: skip
 

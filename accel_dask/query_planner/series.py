@@ -145,7 +145,7 @@ def _count(call: exp.Expr) -> int | None:
 
 
 def _number(argument: exp.Expr) -> int | None:
-    """Return a constant argument as an integer or in microseconds, or None if it is not constant."""
+    """Return a constant argument as an integer or in microseconds, or None for any other."""
     if isinstance(argument, exp.Interval):
         return least_length(argument)
     constant = constant_of(argument)

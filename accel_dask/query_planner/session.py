@@ -27,7 +27,7 @@ _WORDS: Final = frozenset([
 _ANY_WORD: Final = re.compile(rf"\b(?:{'|'.join(_WORDS)})\b", re.IGNORECASE)
 
 
-def answer_for_session(draft: QueryDraft, context: PlanContext) -> QueryDraft:
+def replace_session_values(draft: QueryDraft, context: PlanContext) -> QueryDraft:
     """Replace the words that refer to the session's user, schema or catalog with their values."""
     parsed = draft.parsed
     assert parsed is not None

@@ -100,7 +100,7 @@ def gateway_metrics() -> list[Any]:
 
 
 def refused_statements() -> str:
-    told = code.statement.NOT_SERVED.items()
+    told = code.statement.UNSUPPORTED_STATEMENTS.items()
     return entries(
         (f"`{word.upper()}`", sentence(text)) for word, text in told if word != "explain"
     )

@@ -110,7 +110,7 @@ def test_a_breaker_opens_after_failures_in_a_row_and_probes_one_at_a_time() -> N
     assert not breaker.is_open(2.1)
     probing = breaker.began(2.1, 10.0)
     assert probing.is_open(2.2)
-    assert not probing.gave_no_sign().is_open(2.2)
+    assert not probing.inconclusive().is_open(2.2)
     assert not probing.is_open(12.2)  # a probe that never ended
     assert not probing.succeeded().is_open(2.2)
     again = probing.failed(3.0, "still down")

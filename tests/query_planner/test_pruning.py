@@ -22,7 +22,7 @@ from accel_dask.query_planner.gate.ctes import find_ctes
 from accel_dask.query_planner.gate.parse import parse
 from accel_dask.query_planner.plan import PlanContext, QueryDraft
 from accel_dask.query_planner.prune.bounds import BoundsCache
-from accel_dask.query_planner.prune.shards import kept_shards
+from accel_dask.query_planner.prune.shards import prune_shards
 
 Bounds = tuple[str | None, str | None]
 FIRST = date(2013, 1, 1)
@@ -119,7 +119,7 @@ def kept(sql: str, datasets: dict[str, DatasetRoute] | None = None) -> list[list
     nodes = [node for node in tree.find_all(exp.Table) if node.name.lower() in datasets]
     nodes.sort(key=lambda node: node.this.meta["start"])
     tables = [(node, datasets[node.name.lower()]) for node in nodes]
-    return [list(one.shards) for one in kept_shards(tree, tables, BoundsCache())]
+    return [list(one.shards) for one in prune_shards(tree, tables, BoundsCache())]
 
 
 def kept_where(condition: str) -> list[int]:
@@ -264,7 +264,7 @@ def test_a_day_of_a_year_is_one_shard_and_the_report_names_the_column() -> None:
     tree = sqlglot.parse_one("SELECT * FROM flights WHERE day = '2013-07-01' AND at IS NOT NULL")
     node = tree.find(exp.Table)
     assert node is not None
-    (found,) = kept_shards(tree, [(node, FLIGHTS)])
+    (found,) = prune_shards(tree, [(node, FLIGHTS)])
     assert found.shards == (181,)
     assert found.columns == ("at", "day")
 
@@ -526,7 +526,7 @@ def test_a_condition_is_followed_into_a_subquery_only_where_nothing_sees_the_row
         (n for n in tree.find_all(exp.Table) if n.name == "flights"),
         key=lambda node: node.this.meta["start"],
     )
-    (found,) = kept_shards(tree, [(first, datasets["flights"])], BoundsCache())
+    (found,) = prune_shards(tree, [(first, datasets["flights"])], BoundsCache())
     assert list(found.shards) == expected
 
 
@@ -593,7 +593,7 @@ def test_the_gate_and_pruning_read_one_tree() -> None:
     parsed = parse(QueryDraft(sql=sql), context).parsed
     assert parsed is not None
     tables = [(named.node, DATASETS[named.table]) for named in parsed.tables]
-    flights, days = kept_shards(parsed.tree, tables)
+    flights, days = prune_shards(parsed.tree, tables)
     assert (flights.shards, days.shards) == (tuple(range(31, 59)), (1,))
 
 

@@ -25,7 +25,7 @@ from accel_dask.model.ids import DatasetId, EpochNumber, ShardId, TenantId
 from accel_dask.model.routing import DatasetRoute
 from accel_dask.query_planner.gate.ctes import find_ctes
 from accel_dask.query_planner.prune.bounds import BoundsCache
-from accel_dask.query_planner.prune.shards import kept_shards
+from accel_dask.query_planner.prune.shards import prune_shards
 
 pytestmark = pytest.mark.property
 
@@ -221,7 +221,7 @@ def check(world: World, sql: str) -> None:
         for node in tree.find_all(exp.Table)
         if re.fullmatch(r"[tu]__\d+", node.name)
     ]
-    found = kept_shards(tree, tables, CACHE)
+    found = prune_shards(tree, tables, CACHE)
     every = {node.name: range(len(route.shards)) for node, route in tables}
     kept = {node.name: one.shards for (node, _), one in zip(tables, found, strict=True)}
     dropped = sum(len(every[name]) - len(kept[name]) for name in every)

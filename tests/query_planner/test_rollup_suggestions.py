@@ -19,7 +19,7 @@ from accel_dask.model.ids import DatasetId, EpochNumber, ShardId, TenantId
 from accel_dask.model.routing import DatasetRoute, RoutingTable
 from accel_dask.query_planner.gate.shapes import shape_of
 from accel_dask.query_planner.plan import PlanContext
-from accel_dask.query_planner.rollup.suggestions import AskedShape, Candidate, candidates
+from accel_dask.query_planner.rollup.suggestions import Candidate, QueryShape, candidates
 from flightsql_gateway.observability.history import History
 
 ACME = TenantId("acme")
@@ -111,9 +111,9 @@ def routing(*rollups: str, days: bool = True) -> RoutingTable:
     return RoutingTable(1, {FLIGHTS: route}, {}, {}, b"")
 
 
-def asked(*queries: str) -> list[AskedShape]:
+def asked(*queries: str) -> list[QueryShape]:
     return [
-        AskedShape(sql=shape_of(sql) or "", queries=10, total_ms=100.0 + n)
+        QueryShape(sql=shape_of(sql) or "", queries=10, total_ms=100.0 + n)
         for n, sql in enumerate(queries)
     ]
 
@@ -206,7 +206,7 @@ def test_the_history_of_all_gateways_is_added_up() -> None:
     other = {"shape": "select 0", "queries": 2, "total_ms": 10.0, "from_rollups": 0}
     none = {"shape": "select b", "queries": 2, "total_ms": 10.0, "from_rollups": 2}
     found = collect_history([[one], [other, none]])
-    assert found == (AskedShape(sql="select 0", queries=5, total_ms=40.0),)
+    assert found == (QueryShape(sql="select 0", queries=5, total_ms=40.0),)
 
 
 def test_rollups_are_read_from_toml() -> None:

@@ -35,7 +35,7 @@ from accel_dask.model.serving.executor import (
 from accel_dask.model.serving.replica import Replica, replica_path
 from accel_dask.model.serving.ticket import shard_relation
 from accel_dask.model.tenant import MIB
-from accel_dask.query_planner.prune.shards import kept_shards
+from accel_dask.query_planner.prune.shards import prune_shards
 from accel_dask.scheduler_plugin.epochs.opening import (
     PlannedPublish,
     load_plan,
@@ -117,7 +117,7 @@ class ServingWorld(World):
         """Return the shards that the planner does not prune for the condition `where`."""
         route = build_routing(self.view).datasets[dataset.dataset_id]
         tree = sqlglot.parse_one(f"SELECT * FROM t WHERE {where}", dialect="duckdb")
-        (kept,) = kept_shards(tree, [(tree.find(exp.Table), route)])
+        (kept,) = prune_shards(tree, [(tree.find(exp.Table), route)])
         return [route.shards[index].shard_id for index in kept.shards]
 
     def ids(self, dataset: Dataset, where: str, select: str = "id") -> list[Any]:

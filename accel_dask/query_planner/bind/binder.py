@@ -124,7 +124,7 @@ class Bindings(NamedTuple):
         return known[1].find(known[0]) if known is not None else None
 
     def type_of(self, column: exp.Expr) -> str:
-        """Return the DuckDB type of a column or struct field, or an empty string if it is unknown."""
+        """Return the DuckDB type of a column or struct field, or '' if it is unknown."""
         known = self.columns.get(id(column))
         return known[1].type_of(known[0]) if known is not None else ""
 
@@ -270,10 +270,10 @@ class _Binder:
         with self._with_outer(None):
             if not is_recursive(cte):
                 self._used.add(id(cte))
-                return self._query(body).behind(alias)
+                return self._query(body).with_alias(alias)
             if id(cte) not in self._recursive:
                 self._recursive[id(cte)] = UNKNOWN_OUTPUT  # the output that self-references see
-                self._recursive[id(cte)] = self._query(body).sealed().behind(alias)
+                self._recursive[id(cte)] = self._query(body).sealed().with_alias(alias)
         return self._recursive[id(cte)]
 
     def _parenthesized(self, node: exp.Subquery) -> Output:
@@ -407,13 +407,13 @@ class _Binder:
         if route is not None:
             output = self._table_instance(node, route)
             if alias is not None and alias.args.get("columns"):
-                output = output.behind(alias)
+                output = output.with_alias(alias)
                 self.whole.add(id(node))
             tenant = "" if alias is not None else route.dataset_id.tenant
             return Source(name, output, folded(tenant), node)
         cte = cte_of(node)
         output = self._mark_unknown() if cte is None else self._cte_output(cte)
-        return Source(name, output.behind(alias))
+        return Source(name, output.with_alias(alias))
 
     def _table_instance(self, node: exp.Table, route: DatasetRoute) -> Output:
         number = len(self.nodes)
@@ -630,7 +630,7 @@ def _alias_of(item: exp.Expr) -> str:
 
 def _named(item: exp.Expr, output: Output) -> Joined:
     """Return a source with the columns of `output` under the alias of `item`."""
-    return Joined.of(Source(_alias_of(item), output.behind(item.args.get("alias"))))
+    return Joined.of(Source(_alias_of(item), output.with_alias(item.args.get("alias"))))
 
 
 def _is_parenthesized_join(item: exp.Subquery) -> bool:

@@ -25,7 +25,7 @@ class _CachedColumns(dict[tuple[int, str], tuple[tuple[Column, ...], tuple[Colum
 
 
 class UsedColumns:
-    """Finds the used columns of all tables of a statement. When in doubt, a column counts as used."""
+    """Finds the used columns of all tables of a statement. Doubtful columns count as used."""
 
     def __init__(self, names: Names, without: Sequence[tuple[int, int]] = ()) -> None:
         """Analyze the statement, ignoring the spans of SQL text in `without`."""
@@ -64,7 +64,7 @@ class UsedColumns:
         return known
 
     def of(self, scan: Scan) -> tuple[Column, ...]:
-        """Return the used columns of the scan's table in table order. There is always at least one."""
+        """Return the used columns of the scan's table in order. There is always at least one."""
         if self._without:
             return self._find_used(scan)
         # Words inside literals can only add columns, so the result is valid for the whole statement

@@ -180,7 +180,7 @@ class SelectScope:
             return key[0].name, key[1]
         field = self._all.field_of(column)
         if field is not None:
-            return field.column[0].name, "\0".join((field.column[1], *field.way))
+            return field.column[0].name, "\0".join((field.column[1], *field.path))
         name = folded(column.name)
         is_shared = not column.table and self.is_known
         # A column that two sources share, as with USING, belongs to neither of them.

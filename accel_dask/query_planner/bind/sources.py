@@ -59,7 +59,7 @@ FIELD: Final = "field"
 
 
 class Operand(NamedTuple):
-    """A column with optional functions applied. A condition on it holds for each of its `places`."""
+    """A column or a function of one. A condition on it holds for each of its `places`."""
 
     places: tuple[Place, ...]
     kind: str
@@ -145,7 +145,7 @@ class Output:
         columns = tuple(column._replace(origins=()) for column in self.columns)
         return Output(columns, self.is_complete, self.are_all)
 
-    def behind(self, alias: object) -> Output:
+    def with_alias(self, alias: object) -> Output:
         """Return the output as a table with the alias `AS t(x, y)`.
 
         DuckDB appends a number to every duplicate column name after the first.
@@ -408,7 +408,7 @@ class Joined:
         return self.merged[name].spelling if name in self.merged else ""
 
     def starred(self) -> Iterator[tuple[str, Key | None]]:
-        """Yield each name that `*` expands to with its source column, or None if that is uncertain."""
+        """Yield each name that `*` expands to with its source column, or None if uncertain."""
         for source, shared in self.star or ():
             for name in source.output.names:
                 if name not in shared:

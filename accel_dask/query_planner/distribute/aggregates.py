@@ -15,7 +15,7 @@ from sqlglot import exp
 
 from accel_dask.model.names import folded
 from accel_dask.query_planner.bind.nodes import own_nodes
-from accel_dask.query_planner.bind.scopes import Names, Scope
+from accel_dask.query_planner.bind.scopes import Names, SelectScope
 from accel_dask.query_planner.gate.functions import AGGREGATES
 
 _SAME_LIST: Final = "any_value bit_and bit_or bit_xor bool_and bool_or max min product sum"
@@ -168,7 +168,7 @@ def may_average(kind: str) -> bool:
 
 
 def distinct_argument(call: exp.Expr, text: str) -> exp.Expr | None:
-    """Return the x of a call such as `count(DISTINCT x)`, which is deduplicated across all parts."""
+    """Return x for a call such as `count(DISTINCT x)`, which is deduplicated across all parts."""
     argument = getattr(call, "this", None)
     if not isinstance(argument, exp.Distinct) or argument.args.get("on"):
         return None
@@ -224,7 +224,7 @@ def aggregates_in_subquery(select: exp.Select, names: Names) -> bool:
     clauses = (select.args.get(name) for name in ("having", "qualify", "order"))
     for part in (*select.expressions, *filter(None, clauses)):
         for inner in part.find_all(exp.Query):
-            scope = Scope(inner, names) if isinstance(inner, exp.Select) else None
+            scope = SelectScope(inner, names) if isinstance(inner, exp.Select) else None
             for call in (call for clause in inner.iter_expressions() for call in calls_in(clause)):
                 has_columns = isinstance(call.parent, exp.Dot) or call.find(exp.Column, exp.Dot)
                 if has_columns and not (scope and any(map(scope.resolve, own_nodes(call)))):

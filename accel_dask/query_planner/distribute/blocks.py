@@ -18,7 +18,7 @@ from sqlglot import exp
 
 from accel_dask.model.names import folded
 from accel_dask.query_planner.bind.nodes import bare, count_of, is_joined_list, own_nodes
-from accel_dask.query_planner.bind.scopes import Key, Names, Scope
+from accel_dask.query_planner.bind.scopes import Key, Names, SelectScope
 from accel_dask.query_planner.distribute.aggregates import (
     NUMBER,
     Aggregate,
@@ -95,7 +95,7 @@ class Block:
     """A SELECT that can be computed in parts."""
 
     select: exp.Select
-    scope: Scope
+    scope: SelectScope
     spread: Scan
     others: tuple[Scan, ...]
     """The block's tables other than the spread table."""
@@ -211,7 +211,7 @@ class BlockReader:
             raise NotMergeable("the query uses DISTINCT ON")
         if self._text.start_of(select) is None or select.args.get("from_") is None:
             raise NotMergeable("the query uses syntax that cannot be rewritten")
-        scope = Scope(select, self._names)
+        scope = SelectScope(select, self._names)
         if not scope.is_plain:
             raise NotMergeable("the FROM clause is not a simple join of tables and subqueries")
         spread = [scan for scan in scope.scans.values() if id(scan.reference.node) in self._spread]
@@ -287,7 +287,7 @@ class BlockReader:
                     raise NotMergeable(f"{name or 'a function'} needs all rows at once")
 
     def _check_subqueries(self, parts: list[exp.Expr]) -> None:
-        """Check that the subqueries are deterministic, because each executor runs them separately."""
+        """Check that the subqueries are deterministic, as each executor runs them separately."""
         for part in parts:
             for query in part.find_all(exp.Query):
                 distinct = query.args.get("distinct")
@@ -420,7 +420,7 @@ def group_key(block: Block, element: exp.Expr) -> exp.Expr:
     return element
 
 
-def type_of(node: exp.Expr | None, scope: Scope) -> str:
+def type_of(node: exp.Expr | None, scope: SelectScope) -> str:
     """Return the DuckDB type of a column or cast, `NUMBER` for arithmetic, or '' if unknown."""
     if isinstance(node, exp.Add | exp.Sub | exp.Mul | exp.Div | exp.Neg):
         return NUMBER if _is_number(node, scope) else ""
@@ -433,7 +433,7 @@ def type_of(node: exp.Expr | None, scope: Scope) -> str:
     return {"FLOAT": "DOUBLE"}.get(kind, kind)
 
 
-def _is_number(node: exp.Expr, scope: Scope) -> bool:
+def _is_number(node: exp.Expr, scope: SelectScope) -> bool:
     if isinstance(node, exp.Add | exp.Sub | exp.Mul | exp.Div):
         return _is_number(node.this, scope) and _is_number(node.expression, scope)
     if isinstance(node, exp.Paren | exp.Neg):
@@ -443,7 +443,7 @@ def _is_number(node: exp.Expr, scope: Scope) -> bool:
     return bool(_NUMBERS.fullmatch(type_of(node, scope)))
 
 
-def same_column(node: exp.Expr, key: exp.Expr, scope: Scope) -> bool:
+def same_column(node: exp.Expr, key: exp.Expr, scope: SelectScope) -> bool:
     """Return whether `node` and `key` are the same column or expression."""
     if isinstance(node, exp.Column) and isinstance(key, exp.Column):
         column: Key | None = scope.resolve(node)
@@ -451,7 +451,7 @@ def same_column(node: exp.Expr, key: exp.Expr, scope: Scope) -> bool:
     return node == key
 
 
-def _is_equi_join(join: exp.Join, scope: Scope) -> bool:
+def _is_equi_join(join: exp.Join, scope: SelectScope) -> bool:
     """Return whether `join` is an equi-join, in which a row usually has few matches."""
     if join.args.get("using") or join.method or join.kind.upper() in {"SEMI", "ANTI"}:
         return True

@@ -56,7 +56,7 @@ def _is_disjoint(bounds: Bounds, shards: Sequence[tuple[int, int]]) -> bool:
 
 
 def _are_apart(ranges: Sequence[tuple[Any, Any, int]]) -> bool:
-    """Return whether ranges of different parts never overlap. They must be sorted by lower bound."""
+    """Return whether ranges of different parts never overlap. Sort them by lower bound first."""
     reach: dict[int, Any] = {}
     """The largest upper bound seen so far for each part."""
     for lower, upper, place in ranges:

@@ -16,7 +16,7 @@ from sqlglot import exp
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.names import quoted
 from accel_dask.query_planner.bind.nodes import conjuncts_of, has_only, own_nodes, own_select
-from accel_dask.query_planner.bind.scopes import Names, Scope
+from accel_dask.query_planner.bind.scopes import Names, SelectScope
 from accel_dask.query_planner.distribute.aggregates import aggregates_in_subquery, calls_in
 from accel_dask.query_planner.distribute.row_filters import row_filters
 from accel_dask.query_planner.physical import SplicedText, relation_of, shard_ids
@@ -39,7 +39,7 @@ class Condition:
 
 
 class Conditions:
-    """Finds the conditions to push down. `everywhere` has the node IDs of tables on all executors."""
+    """Finds the conditions to push down. `everywhere` identifies the tables on all executors."""
 
     def __init__(
         self,
@@ -70,7 +70,7 @@ class Conditions:
         if not self._names.bindings.keeps_rows(scan.reference.node, select):
             return
         selects = {id(one): one for one in (select, *_outer(select))}
-        if not all(Scope(one, self._names).is_plain for one in selects.values()):
+        if not all(SelectScope(one, self._names).is_plain for one in selects.values()):
             return
         for left, right in self._equal_columns(select):
             for mine, other in ((left, right), (right, left)):

@@ -415,7 +415,7 @@ class _Writer:
         return PartColumn(name, _BRACED.sub(r"{of_\1}", template), spans, call.phases.state)
 
     def _piece(self, call: exp.Expr, word: str) -> tuple[int, int]:
-        """Return the span of SQL text that the placeholder `word` of `Aggregate.parts` stands for."""
+        """Return the span that the placeholder `word` of `Aggregate.parts` stands for."""
         start, end = span_of(call, self._text)
         if word == "call":
             return start, end

@@ -68,7 +68,7 @@ class _Reader:
         self._type = type_of
 
     def can_push_down(self, node: exp.Expr) -> bool:
-        """Return whether `node` refers only to this table and cannot fail when it is pushed down."""
+        """Return whether `node` refers only to this table and cannot fail if pushed down."""
         if isinstance(node, exp.And | exp.Or):
             return self.can_push_down(node.this) and self.can_push_down(node.expression)
         if isinstance(node, exp.Paren | exp.Not):

@@ -12,7 +12,7 @@ from sqlglot import exp
 
 from accel_dask.model.names import folded
 from accel_dask.query_planner.bind.result_columns import ordered_by
-from accel_dask.query_planner.bind.scopes import Key, Names, Scope
+from accel_dask.query_planner.bind.scopes import Key, Names, SelectScope
 from accel_dask.query_planner.physical import SplicedText
 from accel_dask.query_planner.plan import Edit
 
@@ -55,7 +55,7 @@ def _place_of(by: exp.Expr, selects: list[exp.Select], names: Names) -> int | No
     if ordered_by(by, [folded(item.alias_or_name) for one in selects for item in one.expressions]):
         return None
     for select in selects:
-        scope = Scope(select, names)
+        scope = SelectScope(select, names)
         wanted = _resolved(by, scope)
         for place, item in enumerate(_items(select, scope), 1):
             if item is not None and item == wanted:
@@ -63,7 +63,7 @@ def _place_of(by: exp.Expr, selects: list[exp.Select], names: Names) -> int | No
     return None
 
 
-def _items(select: exp.Select, scope: Scope) -> Iterator[exp.Expr | Key | None]:
+def _items(select: exp.Select, scope: SelectScope) -> Iterator[exp.Expr | Key | None]:
     """Yield the resolved select-list items with `*` expanded, stopping at unknown columns."""
     for item in select.expressions:
         if type(item) is exp.Star and not any(item.args.values()):
@@ -77,7 +77,7 @@ def _items(select: exp.Select, scope: Scope) -> Iterator[exp.Expr | Key | None]:
             yield _resolved(item.this if isinstance(item, exp.Alias) else item, scope)
 
 
-def _resolved(node: exp.Expr, scope: Scope) -> exp.Expr | Key | None:
+def _resolved(node: exp.Expr, scope: SelectScope) -> exp.Expr | Key | None:
     """Return the key of a column, or an expression with all of its columns fully qualified."""
     if isinstance(node, exp.Column):
         return scope.resolve(node)

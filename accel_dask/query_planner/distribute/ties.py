@@ -19,7 +19,7 @@ from accel_dask.model.ids import ShardId
 from accel_dask.model.names import folded, quoted
 from accel_dask.query_planner.bind.nodes import count_of
 from accel_dask.query_planner.bind.result_columns import is_by_all, ordered_by
-from accel_dask.query_planner.bind.scopes import Names, Scope
+from accel_dask.query_planner.bind.scopes import Names, SelectScope
 from accel_dask.query_planner.bind.sources import Output
 from accel_dask.query_planner.distribute.aggregates import aggregates_in_subquery, calls_in
 from accel_dask.query_planner.gate.functions import UNREPEATABLE
@@ -46,7 +46,7 @@ class FirstRows(NamedTuple):
     where: exp.Expr | None
 
     def condition(self, text: SplicedText, shards: Sequence[ShardId]) -> str:
-        """Return a condition that retains the top rows of `shards` and the rows that tie with them."""
+        """Return a condition that retains the top rows of `shards` and any that tie with them."""
         where = self.where
         names = {self.key}
         if where is not None:
@@ -166,7 +166,7 @@ def first_rows(select: exp.Select, text: SplicedText, names: Names) -> FirstRows
     where = args["where"].this if args.get("where") is not None else None
     if where is not None and not _is_repeatable(where, text):
         return None
-    scope = Scope(select, names)
+    scope = SelectScope(select, names)
     if where is not None and not _is_of_table(where, scope):
         return None  # in the repeated condition, an alias would refer to the outer row
     ordered = order.expressions[0]
@@ -199,14 +199,14 @@ def _is_repeatable(where: exp.Expr, text: SplicedText) -> bool:
     return not words & UNREPEATABLE
 
 
-def _is_of_table(where: exp.Expr, scope: Scope) -> bool:
+def _is_of_table(where: exp.Expr, scope: SelectScope) -> bool:
     """Return whether all names in `where` are plain columns. `name.upper()` has no column node."""
     return not where.find(exp.Dot, exp.Columns) and all(
         map(scope.resolve, where.find_all(exp.Column))
     )
 
 
-def _column(by: exp.Expr, scope: Scope, result: Output) -> Column | None:
+def _column(by: exp.Expr, scope: SelectScope, result: Output) -> Column | None:
     """Return the table column of the sort key `by`. Result columns take precedence."""
     places = ordered_by(by, result.order_names)
     if not places:

@@ -17,7 +17,7 @@ from accel_dask.query_planner.fallback_sql.types import (
     DATE,
     TEXT,
     TIMESTAMP,
-    Kind,
+    TypeKind,
 )
 
 Read = Callable[[exp.Expr], Node]
@@ -77,7 +77,7 @@ def _part(name: str) -> Callable[[exp.Expr, Read], Node]:
 
 
 def _day_of_week(node: exp.Expr, read: Read) -> Node:
-    """Compile `dayofweek`. Sunday is 0 in DuckDB, which newer sqlglot versions record on the node."""
+    """Compile `dayofweek`. Sunday is 0 in DuckDB, which newer sqlglot records on the node."""
     check_arguments(node, "this", "zero_based")
     return date_parts("DOW", node.this, read)
 
@@ -186,7 +186,7 @@ def _left(node: exp.Expr, read: Read) -> Node:
 def _slice(value: Node, start: Node, length: Node | None, what: str) -> Node:
     numbers = [start] if length is None else [start, length]
     if value.type != TEXT or any(
-        number.op != "literal" or number.type.kind is not Kind.INT for number in numbers
+        number.op != "literal" or number.type.kind is not TypeKind.INT for number in numbers
     ):
         refuse(what, "the arguments must be a string and literal positions")
     if int(start.text) < 1 or (length is not None and int(length.text) < 0):

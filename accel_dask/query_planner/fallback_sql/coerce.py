@@ -15,8 +15,8 @@ from accel_dask.query_planner.fallback_sql.types import (
     NULL,
     TEXT,
     TIMESTAMP,
-    Kind,
     SqlType,
+    TypeKind,
     common,
     common_of,
 )
@@ -29,13 +29,13 @@ _EXACT_BITS = 53
 def adapted(nodes: Sequence[Node]) -> list[Node]:
     """Return `nodes` with each integer literal converted to the type of the other operands."""
     others = [node.type for node in nodes if not node.is_adaptable and node.type != NULL]
-    if not others or any(kind.kind is not Kind.INT for kind in others):
+    if not others or any(kind.kind is not TypeKind.INT for kind in others):
         return list(nodes)
     widths = {kind.width for kind in others}
-    base = SqlType(Kind.INT, max(widths))
+    base = SqlType(TypeKind.INT, max(widths))
     found = []
     for node in nodes:
-        if node.is_adaptable and literals.fits(node, SqlType(Kind.INT, min(widths))):
+        if node.is_adaptable and literals.fits(node, SqlType(TypeKind.INT, min(widths))):
             found.append(replace(node, type=base))
         elif node.is_adaptable and len(widths) > 1:
             refuse(f"the number {node.text} combined with integers of different widths")
@@ -68,7 +68,7 @@ def compared(left: Node, right: Node, sign: str) -> tuple[Node, Node]:
         )
     if kind == NULL:
         return refuse(f"NULL {sign} NULL")
-    if kind.kind in {Kind.DOUBLE, Kind.TIMESTAMP} or NULL in {left.type, right.type}:
+    if kind.kind in {TypeKind.DOUBLE, TypeKind.TIMESTAMP} or NULL in {left.type, right.type}:
         left, right = coerced(left, kind), coerced(right, kind)
     return left, right
 
@@ -88,9 +88,9 @@ def coerced(node: Node, kind: SqlType) -> Node:  # noqa: PLR0911 - a table of ty
     if kind == DOUBLE:
         if node.op == "literal" and node.type.is_number:
             return literals.double(float(node.text))
-        exact = _EXACT_BITS if node.type.kind is Kind.INT else _EXACT_DIGITS
+        exact = _EXACT_BITS if node.type.kind is TypeKind.INT else _EXACT_DIGITS
         return Node("cast", DOUBLE, (node,), is_exact=node.size <= exact)
-    if kind.kind is Kind.DECIMAL:
+    if kind.kind is TypeKind.DECIMAL:
         digits = node.digits - node.type.scale + kind.scale
         if digits > MAX_DIGITS:
             refuse(
@@ -103,7 +103,7 @@ def coerced(node: Node, kind: SqlType) -> Node:  # noqa: PLR0911 - a table of ty
                 is_adaptable=False,
             )  # fmt: skip
         return Node("cast", kind, (node,), size=digits)
-    if kind.kind is Kind.INT:
+    if kind.kind is TypeKind.INT:
         return replace(node, type=kind, is_adaptable=False)
     if kind == TIMESTAMP and node.type == DATE:
         if node.op == "literal":
@@ -130,18 +130,18 @@ def cast(node: Node, kind: SqlType) -> Node:  # noqa: PLR0911 - a table of types
     if node.op == "null" or (kind == DOUBLE and node.type.is_number):
         return coerced(node, kind)
     pair = (node.type.kind, kind.kind)
-    if pair == (Kind.INT, Kind.INT):
+    if pair == (TypeKind.INT, TypeKind.INT):
         return coerced(node, kind)
-    if pair in {(Kind.INT, Kind.DECIMAL), (Kind.DECIMAL, Kind.DECIMAL)}:
+    if pair in {(TypeKind.INT, TypeKind.DECIMAL), (TypeKind.DECIMAL, TypeKind.DECIMAL)}:
         whole, scale = node.digits - node.type.scale, node.type.scale
         if kind.scale >= scale and kind.width - kind.scale >= whole:
             return coerced(node, kind)
         return refuse(f"a cast from {node.type} to {kind}", "databases round the value differently")
-    if pair == (Kind.INT, Kind.TEXT) and not node.is_wide:
+    if pair == (TypeKind.INT, TypeKind.TEXT) and not node.is_wide:
         return Node("cast", TEXT, (node,))
-    if pair == (Kind.DATE, Kind.TIMESTAMP):
+    if pair == (TypeKind.DATE, TypeKind.TIMESTAMP):
         return coerced(node, kind)
-    if pair == (Kind.TIMESTAMP, Kind.DATE):
+    if pair == (TypeKind.TIMESTAMP, TypeKind.DATE):
         return Node("cast", DATE, (node,))
     return refuse(
         f"a cast from {node.type} to {kind}", "databases round or format the value differently"

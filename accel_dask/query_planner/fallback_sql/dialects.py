@@ -12,7 +12,7 @@ from typing import Final
 
 from accel_dask.errors import ConfigError, NotPortable
 from accel_dask.query_planner.fallback_sql.tree import Node, OrderKey, ScannedColumn
-from accel_dask.query_planner.fallback_sql.types import TEXT, TIMESTAMP, Kind, SqlType
+from accel_dask.query_planner.fallback_sql.types import TEXT, TIMESTAMP, SqlType, TypeKind
 from accel_dask.query_planner.fallback_sql.write import Writer
 
 
@@ -23,7 +23,7 @@ class PostgresWriter(Writer):
     division = "/"
 
     def type_name(self, kind: SqlType, size: int) -> str:
-        plain = {Kind.DOUBLE: "DOUBLE PRECISION", Kind.TEXT: "TEXT"}
+        plain = {TypeKind.DOUBLE: "DOUBLE PRECISION", TypeKind.TEXT: "TEXT"}
         return plain.get(kind.kind) or super().type_name(kind, size)
 
     def text_literal(self, value: str) -> str:
@@ -35,9 +35,9 @@ class PostgresWriter(Writer):
 
     def scanned(self, column: ScannedColumn) -> str:
         name = self.quote(column.name)
-        if column.type.kind is Kind.TEXT:
+        if column.type.kind is TypeKind.TEXT:
             return f'({name} COLLATE "C")'
-        if column.type.kind is Kind.DOUBLE:
+        if column.type.kind is TypeKind.DOUBLE:
             return f"NULLIF({name}, CAST('NaN' AS DOUBLE PRECISION))"
         return name
 
@@ -73,7 +73,7 @@ class SparkWriter(Writer):
         return "'" + value.replace("\\", "\\\\").replace("'", "\\'") + "'"
 
     def type_name(self, kind: SqlType, size: int) -> str:
-        plain = {Kind.TEXT: "STRING", Kind.TIMESTAMP: "TIMESTAMP_NTZ"}
+        plain = {TypeKind.TEXT: "STRING", TypeKind.TIMESTAMP: "TIMESTAMP_NTZ"}
         return plain.get(kind.kind) or super().type_name(kind, size)
 
     def timestamp(self, value: str) -> str:
@@ -81,13 +81,13 @@ class SparkWriter(Writer):
 
     def scanned(self, column: ScannedColumn) -> str:
         name = self.quote(column.name)
-        if column.type.kind is Kind.DOUBLE:
+        if column.type.kind is TypeKind.DOUBLE:
             return f"CASE WHEN isnan({name}) THEN NULL ELSE {self._unsigned(name)} END"
         return name
 
     @staticmethod
     def _unsigned(number: str) -> str:
-        """Return SQL that turns -0.0 into 0.0, because Sail distinguishes them in sorts and NULLIF."""
+        """Return SQL that turns -0.0 into 0.0, as Sail distinguishes them in sorts and NULLIF."""
         return f"({number} + CAST(0e0 AS DOUBLE))"
 
     def in_list(self, node: Node) -> str:
@@ -102,7 +102,7 @@ class SparkWriter(Writer):
 
     def expression(self, node: Node) -> str:
         written = super().expression(node)
-        is_signed = node.op in {"neg", "mul", "div"} and node.type.kind is Kind.DOUBLE
+        is_signed = node.op in {"neg", "mul", "div"} and node.type.kind is TypeKind.DOUBLE
         return self._unsigned(written) if is_signed else written
 
     def part(self, node: Node) -> str:
@@ -131,7 +131,7 @@ class SparkWriter(Writer):
         return self.cast(f"datediff({left}, {right})", _BIGINT)
 
 
-_BIGINT: Final = SqlType(Kind.INT, 64)
+_BIGINT: Final = SqlType(TypeKind.INT, 64)
 
 
 _INT_CHARACTERS: Final = 40
@@ -158,10 +158,10 @@ class MariaDbWriter(Writer):
 
     def type_name(self, kind: SqlType, size: int) -> str:
         plain = {
-            Kind.INT: "SIGNED",
-            Kind.BOOL: "SIGNED",
-            Kind.TEXT: "CHAR",
-            Kind.TIMESTAMP: "DATETIME(6)",
+            TypeKind.INT: "SIGNED",
+            TypeKind.BOOL: "SIGNED",
+            TypeKind.TEXT: "CHAR",
+            TypeKind.TIMESTAMP: "DATETIME(6)",
         }
         return plain.get(kind.kind) or super().type_name(kind, size)
 
@@ -175,9 +175,9 @@ class MariaDbWriter(Writer):
 
     def scanned(self, column: ScannedColumn) -> str:
         name = self.quote(column.name)
-        if column.type.kind is Kind.TEXT:
+        if column.type.kind is TypeKind.TEXT:
             return self._plain_text(name)
-        return f"({name} <> 0)" if column.type.kind is Kind.BOOL else name
+        return f"({name} <> 0)" if column.type.kind is TypeKind.BOOL else name
 
     def order_key(self, text: str, key: OrderKey) -> str:
         nulls = "DESC" if key.nulls_first else "ASC"
@@ -236,7 +236,7 @@ class MariaDbWriter(Writer):
         return self._in_calendar(f"DATE_ADD({value}, INTERVAL ({node.text}) DAY)", value, node.type)
 
     def _in_calendar(self, moved: str, value: str, kind: SqlType) -> str:
-        """Return SQL that raises an error outside the years 1 to 9999, where MariaDB returns NULL."""
+        """Return SQL that fails outside the years 1 to 9999, where MariaDB returns NULL."""
         return f"COALESCE({moved}, {self.cast(f'EXP(1000 + YEAR({value}))', kind)})"
 
     def days_between(self, node: Node) -> str:
@@ -268,10 +268,10 @@ class StarRocksWriter(MariaDbWriter):
 
     def type_name(self, kind: SqlType, size: int) -> str:
         plain = {
-            Kind.INT: "BIGINT",
-            Kind.BOOL: "BOOLEAN",
-            Kind.TEXT: "VARCHAR",
-            Kind.TIMESTAMP: "DATETIME",
+            TypeKind.INT: "BIGINT",
+            TypeKind.BOOL: "BOOLEAN",
+            TypeKind.TEXT: "VARCHAR",
+            TypeKind.TIMESTAMP: "DATETIME",
         }
         return plain.get(kind.kind) or super().type_name(kind, size)
 
@@ -330,7 +330,7 @@ class DremioWriter(Writer):
 
     def scanned(self, column: ScannedColumn) -> str:
         name = self.quote(column.name)
-        if column.type.kind is Kind.DOUBLE:
+        if column.type.kind is TypeKind.DOUBLE:
             return f"CASE WHEN IS_NAN({name}) THEN NULL ELSE {self.cast(name, column.type)} END"
         return name
 

@@ -46,7 +46,7 @@ def writer_of(spec: FallbackSpec, dataset: DatasetId) -> type[Writer]:
     return writer
 
 
-def travels(
+def uses_time_travel(
     spec: FallbackSpec, dataset: DatasetId, writer: type[Writer], *, has_iceberg_snapshots: bool
 ) -> bool:
     """Return whether the fallback engine reads the dataset's table as of the served snapshot.

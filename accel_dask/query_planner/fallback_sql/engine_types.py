@@ -9,7 +9,7 @@ from typing import Final
 
 from accel_dask.errors import EngineDisagrees
 from accel_dask.query_planner.fallback_sql.tree import Scan
-from accel_dask.query_planner.fallback_sql.types import Kind, SqlType
+from accel_dask.query_planner.fallback_sql.types import SqlType, TypeKind
 
 _NUMBER: Final = re.compile(r"(?:decimal\d*|numeric)\((\d+), ?(\d+)\)")
 _INTS: Final = frozenset({"smallint", "integer", "bigint"})
@@ -19,49 +19,49 @@ _ARROW_INT: Final = re.compile(r"u?int(?:8|16|32)|int64")
 
 
 def _decimal(kind: SqlType, name: str) -> bool:
-    """Return whether `name` is a decimal type whose scale fits, so that loading does not round it."""
+    """Return whether `name` is a decimal type whose scale fits, so loading does not round it."""
     match = _NUMBER.fullmatch(name)
     return match is not None and int(match[2]) <= kind.scale
 
 
 def _postgres(kind: SqlType, name: str) -> bool:
     fits = {
-        Kind.INT: name in _INTS,
-        Kind.DOUBLE: name == "double precision",
-        Kind.TEXT: name == "text" or name.startswith("character varying"),
-        Kind.BOOL: name == "boolean",
-        Kind.DATE: name == "date",
-        Kind.TIMESTAMP: name == "timestamp without time zone",
+        TypeKind.INT: name in _INTS,
+        TypeKind.DOUBLE: name == "double precision",
+        TypeKind.TEXT: name == "text" or name.startswith("character varying"),
+        TypeKind.BOOL: name == "boolean",
+        TypeKind.DATE: name == "date",
+        TypeKind.TIMESTAMP: name == "timestamp without time zone",
     }
-    return fits.get(kind.kind, False) or (kind.kind is Kind.DECIMAL and _decimal(kind, name))
+    return fits.get(kind.kind, False) or (kind.kind is TypeKind.DECIMAL and _decimal(kind, name))
 
 
 def _mysql(kind: SqlType, name: str) -> bool:
     fits = {
-        Kind.INT: bool(_MYSQL_INT.fullmatch(name)),
-        Kind.DOUBLE: name == "double",
-        Kind.TEXT: bool(_MYSQL_TEXT.fullmatch(name)),
-        Kind.BOOL: name in {"tinyint(1)", "boolean"},
-        Kind.DATE: name == "date",
-        Kind.TIMESTAMP: name == "datetime(6)",
+        TypeKind.INT: bool(_MYSQL_INT.fullmatch(name)),
+        TypeKind.DOUBLE: name == "double",
+        TypeKind.TEXT: bool(_MYSQL_TEXT.fullmatch(name)),
+        TypeKind.BOOL: name in {"tinyint(1)", "boolean"},
+        TypeKind.DATE: name == "date",
+        TypeKind.TIMESTAMP: name == "datetime(6)",
     }
-    return fits.get(kind.kind, False) or (kind.kind is Kind.DECIMAL and _decimal(kind, name))
+    return fits.get(kind.kind, False) or (kind.kind is TypeKind.DECIMAL and _decimal(kind, name))
 
 
 def _starrocks(kind: SqlType, name: str) -> bool:
-    return _mysql(kind, name) or (kind.kind is Kind.TIMESTAMP and name == "datetime")
+    return _mysql(kind, name) or (kind.kind is TypeKind.TIMESTAMP and name == "datetime")
 
 
 def _arrow(kind: SqlType, name: str) -> bool:
     fits = {
-        Kind.INT: bool(_ARROW_INT.fullmatch(name)),
-        Kind.DOUBLE: name == "double",
-        Kind.TEXT: name in {"string", "large_string", "string_view"},
-        Kind.BOOL: name == "bool",
-        Kind.DATE: name == "date32[day]",
-        Kind.TIMESTAMP: name in {"timestamp[us]", "timestamp[ms]", "timestamp[s]"},
+        TypeKind.INT: bool(_ARROW_INT.fullmatch(name)),
+        TypeKind.DOUBLE: name == "double",
+        TypeKind.TEXT: name in {"string", "large_string", "string_view"},
+        TypeKind.BOOL: name == "bool",
+        TypeKind.DATE: name == "date32[day]",
+        TypeKind.TIMESTAMP: name in {"timestamp[us]", "timestamp[ms]", "timestamp[s]"},
     }
-    is_decimal = kind.kind is Kind.DECIMAL
+    is_decimal = kind.kind is TypeKind.DECIMAL
     return fits.get(kind.kind, False) or (is_decimal and _decimal(kind, name))
 
 
@@ -115,7 +115,7 @@ def check_columns(
                 f"{remote_name!r}. Its columns are: {', '.join(sorted(types)[:20]) or 'none'}."
             )
         # A pinned snapshot may have the type from before a promotion, with the same values.
-        is_promoted = is_pinned and column.type.kind is Kind.DOUBLE and name.lower() == "float"
+        is_promoted = is_pinned and column.type.kind is TypeKind.DOUBLE and name.lower() == "float"
         if not (is_promoted or accepts(column.type, name.lower())):
             raise EngineDisagrees(
                 f"Dataset {scan.dataset}: column {column.name} is {column.type} in memory but "

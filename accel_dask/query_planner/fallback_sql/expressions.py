@@ -33,8 +33,8 @@ from accel_dask.query_planner.fallback_sql.types import (
     MAX_DIGITS,
     NULL,
     TEXT,
-    Kind,
     SqlType,
+    TypeKind,
     arithmetic_type,
     decimal,
     sum_type,
@@ -306,7 +306,7 @@ class Reader:
         if len(sides) != 2:
             refuse(describe(node))
         value, divisor = adapted([self.read(side) for side in sides])
-        is_whole = value.type.kind is Kind.INT and divisor.type.kind is Kind.INT
+        is_whole = value.type.kind is TypeKind.INT and divisor.type.kind is TypeKind.INT
         if not is_whole or divisor.op != "literal" or int(divisor.text) == 0 or value.is_wide:
             refuse(
                 describe(node),
@@ -529,10 +529,10 @@ def _sum(value: Node, text: str) -> Node:
     kind = sum_type(value.type)
     if kind == DOUBLE:
         return Node("sum", DOUBLE, (value,), text=text, is_exact=False)
-    if kind.kind is Kind.DECIMAL and value.size + _SUM_DIGITS > MAX_DIGITS:
+    if kind.kind is TypeKind.DECIMAL and value.size + _SUM_DIGITS > MAX_DIGITS:
         value = _narrowed(value)
-    size = value.size + (_SUM_BITS if kind.kind is Kind.INT else _SUM_DIGITS)
-    digits = digits_of_bits(size) if kind.kind is Kind.INT else size
+    size = value.size + (_SUM_BITS if kind.kind is TypeKind.INT else _SUM_DIGITS)
+    digits = digits_of_bits(size) if kind.kind is TypeKind.INT else size
     if digits > MAX_DIGITS:
         refuse(f"a sum of {value.type}", f"the result may have more than {MAX_DIGITS} digits")
     return Node("sum", kind, (value,), text=text, size=size)
@@ -545,7 +545,7 @@ def _number_arithmetic(op: str, sign: str, left: Node, right: Node, construct: s
     if kind == DOUBLE:
         left, right = coerced(left, DOUBLE), coerced(right, DOUBLE)
         return Node(op, DOUBLE, (left, right), is_exact=left.is_exact and right.is_exact)
-    if kind.kind is Kind.INT:
+    if kind.kind is TypeKind.INT:
         size = left.size + right.size if op == "mul" else max(left.size, right.size) + 1
         if digits_of_bits(size) > MAX_DIGITS:
             refuse(construct, f"the result may have more than {MAX_DIGITS} digits")
@@ -574,13 +574,13 @@ def _narrowed(node: Node) -> Node:
 
     DuckDB fails on larger values, so the fallback engine is allowed to fail on them too.
     """
-    if node.type.kind is not Kind.DECIMAL or node.size <= node.type.width:
+    if node.type.kind is not TypeKind.DECIMAL or node.size <= node.type.width:
         return node
     return Node("narrow", node.type, (node,), size=node.type.width)
 
 
 def _decimal_operand(node: Node) -> Node:
-    if node.type.kind is Kind.DECIMAL:
+    if node.type.kind is TypeKind.DECIMAL:
         return node
     return coerced(node, decimal(min(max(node.digits, 1), MAX_DIGITS), 0))
 
@@ -589,7 +589,9 @@ def _day_arithmetic(op: str, left: Node, right: Node, construct: str) -> Node:
     if op == "sub" and left.type == right.type == DATE:
         return Node("days_between", BIGINT, (left, right), size=32)
     day, days = (left, right) if left.type == DATE else (right, left)
-    is_plain = days.op == "literal" and days.type.kind is Kind.INT and abs(int(days.text)) < 10**6
+    is_plain = (
+        days.op == "literal" and days.type.kind is TypeKind.INT and abs(int(days.text)) < 10**6
+    )
     if op == "mul" or not is_plain or (op == "sub" and day is right):
         refuse(construct)
     count = int(days.text) * (-1 if op == "sub" else 1)
@@ -597,7 +599,7 @@ def _day_arithmetic(op: str, left: Node, right: Node, construct: str) -> Node:
 
 
 def _full_size(kind: SqlType) -> int:
-    if kind.kind is Kind.INT:
+    if kind.kind is TypeKind.INT:
         return min(kind.width - 1, 120)
     return kind.width
 

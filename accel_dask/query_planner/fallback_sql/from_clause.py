@@ -29,7 +29,7 @@ from accel_dask.query_planner.fallback_sql.tree import (
     Scan,
     ScannedColumn,
 )
-from accel_dask.query_planner.fallback_sql.types import BOOL, NULL, Kind, SqlType, type_named
+from accel_dask.query_planner.fallback_sql.types import BOOL, NULL, SqlType, TypeKind, type_named
 
 Relation = Scan | Derived
 _KINDS: Final = {"": "INNER", "INNER": "INNER", "CROSS": "CROSS", "OUTER": "INNER"}
@@ -70,7 +70,7 @@ class Queries(Protocol):
 
 def full_size(kind: SqlType) -> int:
     """Return the largest `Node.size` of a value of this type."""
-    return kind.width - 1 if kind.kind is Kind.INT else kind.width
+    return kind.width - 1 if kind.kind is TypeKind.INT else kind.width
 
 
 class FromReader:

@@ -17,8 +17,8 @@ from accel_dask.query_planner.fallback_sql.types import (
     NULL,
     TEXT,
     TIMESTAMP,
-    Kind,
     SqlType,
+    TypeKind,
     decimal,
     int_of_bits,
 )
@@ -83,7 +83,7 @@ def double(value: float) -> Node:
 def negated(node: Node) -> Node:
     """Return the negation of the numeric literal `node`."""
     opposite = node.text[1:] if node.text.startswith("-") else "-" + node.text
-    if node.type.kind is Kind.INT:
+    if node.type.kind is TypeKind.INT:
         constant = integer(int(opposite))
         if not fits(constant, node.type):
             refuse(f"-({node.text}) as {node.type}", "the value does not fit the type")

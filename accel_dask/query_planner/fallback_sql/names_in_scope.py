@@ -25,9 +25,9 @@ class Scope:
 
     @classmethod
     def of(cls, name: str, columns: Sequence[Named], tenant: str = "") -> Scope:
-        """Return the scope of one table or subquery. Pass `tenant` for a dataset without an alias."""
+        """Return the scope of a table or subquery. Pass `tenant` for an unaliased dataset."""
         output = Output(tuple(OutputColumn(folded(own), str(node.type)) for own, node in columns))
-        source = Source(folded(name), output.behind(None), folded(tenant))
+        source = Source(folded(name), output.with_alias(None), folded(tenant))
         return cls(
             Joined.of(source),
             {

@@ -41,7 +41,7 @@ from accel_dask.query_planner.fallback_sql.tree import (
     Query,
     UnionBlock,
 )
-from accel_dask.query_planner.fallback_sql.types import NULL, Kind, common_of
+from accel_dask.query_planner.fallback_sql.types import NULL, TypeKind, common_of
 from accel_dask.query_planner.gate.ctes import cte_of
 from accel_dask.query_planner.gate.statement import position_of
 
@@ -194,7 +194,9 @@ class QueryReader:
         outputs = []
         for columns in zip(*(branch.outputs for branch in branches), strict=True):
             kind = common_of(column.type for column in columns)
-            if kind is None or (kind.kind is Kind.DECIMAL and len({c.type for c in columns}) > 1):
+            if kind is None or (
+                kind.kind is TypeKind.DECIMAL and len({c.type for c in columns}) > 1
+            ):
                 refuse(
                     "a UNION of columns with different types",
                     "databases convert them differently; cast them to the same type",
@@ -202,7 +204,7 @@ class QueryReader:
             assert kind is not None
             outputs.append(Output(columns[0].name, kind))
         is_distinct = bool(node.args.get("distinct"))
-        if is_distinct and any(output.type.kind is Kind.DOUBLE for output in outputs):
+        if is_distinct and any(output.type.kind is TypeKind.DOUBLE for output in outputs):
             refuse("a UNION of doubles", "it compares doubles for equality; use UNION ALL")
         casted = tuple(self._cast(branch, outputs) for branch in branches)
         block = UnionBlock(casted, tuple(outputs), is_distinct)
@@ -428,5 +430,5 @@ class _Clauses:
 
 def _same_but_type(key: Node, node: Node) -> bool:
     """Return whether two integer expressions differ only in their width."""
-    both_ints = key.type.kind is Kind.INT and node.type.kind is Kind.INT
+    both_ints = key.type.kind is TypeKind.INT and node.type.kind is TypeKind.INT
     return both_ints and replace(key, type=node.type) == node

@@ -9,7 +9,7 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from accel_dask.model.ids import DatasetId
-from accel_dask.query_planner.fallback_sql.types import Kind, SqlType
+from accel_dask.query_planner.fallback_sql.types import SqlType, TypeKind
 
 AGGREGATES: Final = frozenset({"count_star", "count", "sum", "min", "max"})
 NARROW_BITS: Final = 63
@@ -38,18 +38,18 @@ class Node:
     @property
     def is_wide(self) -> bool:
         """Whether this is an integer that fallback engines must compute as a decimal."""
-        return self.type.kind is Kind.INT and self.size > NARROW_BITS
+        return self.type.kind is TypeKind.INT and self.size > NARROW_BITS
 
     @property
     def digits(self) -> int:
         """The maximum number of decimal digits of an integer or decimal value."""
-        return digits_of_bits(self.size) if self.type.kind is Kind.INT else self.size
+        return digits_of_bits(self.size) if self.type.kind is TypeKind.INT else self.size
 
 
 def signed(value: Node, op: str) -> Node:
     """Return the node that applies `neg` or `abs` to a number."""
     size = value.size
-    if value.type.kind is Kind.INT and size >= NARROW_BITS:
+    if value.type.kind is TypeKind.INT and size >= NARROW_BITS:
         size += 1  # the minimum integer has no negation of the same width
     return replace(value, op=op, args=(value,), text="", query=None, size=size, is_adaptable=False)
 

@@ -13,7 +13,7 @@ _SMALL_DIGITS: Final = 18
 """DuckDB stores a product in 64 bits if both factors have at most this many digits."""
 
 
-class Kind(StrEnum):
+class TypeKind(StrEnum):
     NULL = "NULL"
     BOOL = "BOOLEAN"
     INT = "INTEGER"
@@ -28,20 +28,20 @@ class Kind(StrEnum):
 class SqlType:
     """A DuckDB type. `width` is the number of bits of an INT or of digits of a DECIMAL."""
 
-    kind: Kind
+    kind: TypeKind
     width: int = 0
     scale: int = 0
 
     def __str__(self) -> str:
-        if self.kind is Kind.INT:
+        if self.kind is TypeKind.INT:
             return _INT_NAMES[self.width]
-        if self.kind is Kind.DECIMAL:
+        if self.kind is TypeKind.DECIMAL:
             return f"DECIMAL({self.width},{self.scale})"
-        return '"NULL"' if self.kind is Kind.NULL else self.kind.value
+        return '"NULL"' if self.kind is TypeKind.NULL else self.kind.value
 
     @property
     def is_number(self) -> bool:
-        return self.kind in {Kind.INT, Kind.DECIMAL, Kind.DOUBLE}
+        return self.kind in {TypeKind.INT, TypeKind.DECIMAL, TypeKind.DOUBLE}
 
 
 _INT_NAMES: Final = {8: "TINYINT", 16: "SMALLINT", 32: "INTEGER", 64: "BIGINT", 128: "HUGEINT"}
@@ -49,19 +49,19 @@ _INT_DIGITS: Final = {8: 3, 16: 5, 32: 10, 64: 19, 128: 38}
 _ALIASES: Final = {"TEXT": "VARCHAR", "INT": "INTEGER", "BOOL": "BOOLEAN"}
 _DECIMAL: Final = re.compile(r"DECIMAL\((\d+),\s*(\d+)\)")
 
-NULL: Final = SqlType(Kind.NULL)
-BOOL: Final = SqlType(Kind.BOOL)
-INTEGER: Final = SqlType(Kind.INT, 32)
-BIGINT: Final = SqlType(Kind.INT, 64)
-HUGEINT: Final = SqlType(Kind.INT, 128)
-DOUBLE: Final = SqlType(Kind.DOUBLE)
-TEXT: Final = SqlType(Kind.TEXT)
-DATE: Final = SqlType(Kind.DATE)
-TIMESTAMP: Final = SqlType(Kind.TIMESTAMP)
+NULL: Final = SqlType(TypeKind.NULL)
+BOOL: Final = SqlType(TypeKind.BOOL)
+INTEGER: Final = SqlType(TypeKind.INT, 32)
+BIGINT: Final = SqlType(TypeKind.INT, 64)
+HUGEINT: Final = SqlType(TypeKind.INT, 128)
+DOUBLE: Final = SqlType(TypeKind.DOUBLE)
+TEXT: Final = SqlType(TypeKind.TEXT)
+DATE: Final = SqlType(TypeKind.DATE)
+TIMESTAMP: Final = SqlType(TypeKind.TIMESTAMP)
 
 
 def decimal(width: int, scale: int) -> SqlType:
-    return SqlType(Kind.DECIMAL, width, scale)
+    return SqlType(TypeKind.DECIMAL, width, scale)
 
 
 def type_named(name: str) -> SqlType | None:
@@ -70,22 +70,24 @@ def type_named(name: str) -> SqlType | None:
     name = _ALIASES.get(name, name)
     for width, spelling in _INT_NAMES.items():
         if name == spelling:
-            return SqlType(Kind.INT, width)
+            return SqlType(TypeKind.INT, width)
     match = _DECIMAL.fullmatch(name)
     if match:
         return decimal(int(match[1]), int(match[2]))
-    plain = {kind.value: SqlType(kind) for kind in Kind if kind not in {Kind.NULL, Kind.INT}}
-    return plain.get(name) if name != Kind.DECIMAL else None
+    plain = {
+        kind.value: SqlType(kind) for kind in TypeKind if kind not in {TypeKind.NULL, TypeKind.INT}
+    }
+    return plain.get(name) if name != TypeKind.DECIMAL else None
 
 
 def int_of_bits(bits: int) -> SqlType:
     """Return the type of an integer literal that has `bits` bits, excluding the sign."""
-    return SqlType(Kind.INT, 32 if bits <= 31 else 64 if bits <= 63 else 128)
+    return SqlType(TypeKind.INT, 32 if bits <= 31 else 64 if bits <= 63 else 128)
 
 
 def as_decimal(kind: SqlType) -> SqlType:
     """Return the decimal type to which DuckDB converts an integer or decimal type."""
-    return decimal(_INT_DIGITS[kind.width], 0) if kind.kind is Kind.INT else kind
+    return decimal(_INT_DIGITS[kind.width], 0) if kind.kind is TypeKind.INT else kind
 
 
 def common(left: SqlType, right: SqlType) -> SqlType | None:
@@ -93,18 +95,18 @@ def common(left: SqlType, right: SqlType) -> SqlType | None:
 
     Return None if the operands have no unambiguous common type.
     """
-    if left == right or right.kind is Kind.NULL:
+    if left == right or right.kind is TypeKind.NULL:
         return left
-    if left.kind is Kind.NULL:
+    if left.kind is TypeKind.NULL:
         return right
     kinds = {left.kind, right.kind}
-    if kinds == {Kind.DATE, Kind.TIMESTAMP}:
+    if kinds == {TypeKind.DATE, TypeKind.TIMESTAMP}:
         return TIMESTAMP
     if not (left.is_number and right.is_number):
         return None
-    if Kind.DOUBLE in kinds:
+    if TypeKind.DOUBLE in kinds:
         return DOUBLE
-    if kinds == {Kind.INT}:
+    if kinds == {TypeKind.INT}:
         return max(left, right, key=lambda one: one.width)
     one, other = as_decimal(left), as_decimal(right)
     scale = max(one.scale, other.scale)
@@ -122,16 +124,16 @@ def common_of(types: Iterable[SqlType]) -> SqlType | None:
 
 def sum_type(kind: SqlType) -> SqlType:
     """Return the result type of `sum` for an argument of type `kind`."""
-    if kind.kind is Kind.INT:
+    if kind.kind is TypeKind.INT:
         return HUGEINT
-    return decimal(MAX_DIGITS, kind.scale) if kind.kind is Kind.DECIMAL else DOUBLE
+    return decimal(MAX_DIGITS, kind.scale) if kind.kind is TypeKind.DECIMAL else DOUBLE
 
 
 def arithmetic_type(sign: str, left: SqlType, right: SqlType) -> SqlType | None:
-    """Return the result type of numeric `+`, `-` or `*`, or None if it exceeds DuckDB's precision."""
-    if Kind.DOUBLE in {left.kind, right.kind}:
+    """Return the result type of numeric `+`, `-` or `*`, or None if the scale is too large."""
+    if TypeKind.DOUBLE in {left.kind, right.kind}:
         return DOUBLE
-    if left.kind is Kind.INT and right.kind is Kind.INT:
+    if left.kind is TypeKind.INT and right.kind is TypeKind.INT:
         return max(left, right, key=lambda one: one.width)
     one, other = as_decimal(left), as_decimal(right)
     if sign == "*":

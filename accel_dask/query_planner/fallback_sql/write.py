@@ -25,7 +25,7 @@ from accel_dask.query_planner.fallback_sql.tree import (
     ScannedColumn,
     UnionBlock,
 )
-from accel_dask.query_planner.fallback_sql.types import BIGINT, Kind, SqlType
+from accel_dask.query_planner.fallback_sql.types import BIGINT, SqlType, TypeKind
 
 _INFIX: Final = {
     "eq": "=", "ne": "<>", "lt": "<", "le": "<=", "gt": ">", "ge": ">=", "and": "AND",
@@ -76,14 +76,14 @@ class Writer:
         return quoted_text(value)
 
     def type_name(self, kind: SqlType, size: int) -> str:
-        """Return a type name that is wide enough for values of `kind` with `size` digits or bits."""
-        if kind.kind is Kind.DECIMAL:
+        """Return a type name wide enough for values of `kind` with `size` digits or bits."""
+        if kind.kind is TypeKind.DECIMAL:
             return f"DECIMAL({max(size, kind.scale, 1)},{kind.scale})"
         return {
-            Kind.INT: "BIGINT",
-            Kind.DOUBLE: "DOUBLE",
-            Kind.TEXT: "VARCHAR",
-            Kind.BOOL: "BOOLEAN",
+            TypeKind.INT: "BIGINT",
+            TypeKind.DOUBLE: "DOUBLE",
+            TypeKind.TEXT: "VARCHAR",
+            TypeKind.BOOL: "BOOLEAN",
         }.get(kind.kind, kind.kind.value)
 
     def cast(self, text: str, kind: SqlType, size: int = 63) -> str:
@@ -209,7 +209,7 @@ class Writer:
         return f"{name} {self.as_of.format(table.snapshot)}"
 
     def scanned(self, column: ScannedColumn) -> str:
-        """Return SQL that reads a column as it is stored in memory: without NaN, compared bytewise."""
+        """Return SQL that reads a column as memory stores it: without NaN and compared bytewise."""
         return self.quote(column.name)
 
     # Expressions
@@ -233,17 +233,17 @@ class Writer:
 
     def literal(self, node: Node) -> str:
         match node.type.kind:
-            case Kind.TEXT:
+            case TypeKind.TEXT:
                 return self.text_literal(node.text)
-            case Kind.INT:
+            case TypeKind.INT:
                 return f"({node.text})" if node.text.startswith("-") else node.text
-            case Kind.DECIMAL:
+            case TypeKind.DECIMAL:
                 return self.cast(node.text, node.type, node.size)
-            case Kind.DOUBLE:
+            case TypeKind.DOUBLE:
                 return self.cast(_with_exponent(node.text), node.type)
-            case Kind.DATE:
+            case TypeKind.DATE:
                 return f"DATE '{node.text}'"
-            case Kind.TIMESTAMP:
+            case TypeKind.TIMESTAMP:
                 return self.timestamp(node.text)
             case _:
                 return node.text.upper()
@@ -261,19 +261,19 @@ class Writer:
         return self.cast(self.expression(node.args[0]), node.type, node.size)
 
     def narrowed(self, node: Node) -> str:
-        """Return a decimal restricted to its precision. The fallback engine fails if it overflows."""
+        """Return a decimal restricted to its precision. An overflow raises an error."""
         return self.casted(node)
 
     def number(self, node: Node, of: Node) -> str:
         """Return `node` as an operand of `of`, widened so that the operation cannot overflow."""
         text = self.expression(node)
-        if of.type.kind is not Kind.INT:
+        if of.type.kind is not TypeKind.INT:
             return text
         return self.cast_int(text, node, is_wide=of.is_wide)
 
     def cast_int(self, text: str, node: Node, *, is_wide: bool) -> str:
         if is_wide:
-            return self.cast(text, SqlType(Kind.DECIMAL, node.digits, 0), node.digits)
+            return self.cast(text, SqlType(TypeKind.DECIMAL, node.digits, 0), node.digits)
         return self.cast(text, BIGINT)
 
     def arithmetic(self, node: Node) -> str:
@@ -323,7 +323,7 @@ class Writer:
 
     def value(self, node: Node, of: Node) -> str:
         """Return `node` as one of the possible result values of `of`, cast to its width."""
-        if of.type.kind is Kind.INT and node.op != "null":
+        if of.type.kind is TypeKind.INT and node.op != "null":
             return self.cast_int(self.expression(node), node, is_wide=of.is_wide)
         return self.expression(node)
 
@@ -374,8 +374,8 @@ class Writer:
         """Return the SQL for the argument of an aggregate."""
         (value,) = node.args
         text = self.expression(value)
-        if node.op == "sum" and node.type.kind is Kind.INT:
-            return self.cast(text, SqlType(Kind.DECIMAL, value.digits, 0), value.digits)
+        if node.op == "sum" and node.type.kind is TypeKind.INT:
+            return self.cast(text, SqlType(TypeKind.DECIMAL, value.digits, 0), value.digits)
         return text
 
     def aggregate(self, node: Node, argument: str) -> str:

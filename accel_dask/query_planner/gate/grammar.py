@@ -131,7 +131,7 @@ class Parser(DuckDBParser):
         return self._parse_tail(_select_all_from(source))
 
     def _parse_wide(self) -> exp.Pivot:
-        """Parse `t ON fields USING aggregates` into the node for `t PIVOT (aggregates FOR fields)`."""
+        """Parse `t ON fields USING aggregates` like `t PIVOT (aggregates FOR fields)`."""
         source = self._parse_table()
         fields = self._parse_csv(self._parse_wide_field) if self._match(TokenType.ON) else []
         values = self._parse_expressions() if self._match(TokenType.USING) else []

@@ -36,7 +36,7 @@ MAX_SUBSCRIPT_RUN: Final = 20
 _DIALECT = DuckDB()
 
 
-class Kind(Enum):
+class LexemeKind(Enum):
     WORD = "word"
     QUOTED = "quoted identifier"
     TEXT = "string"
@@ -49,26 +49,26 @@ class Lexeme(NamedTuple):
     start: int
     """The offset in the user's SQL text."""
     end: int
-    kind: Kind
+    kind: LexemeKind
 
     @property
     def word(self) -> str:
         """The lowercase name of a word or quoted identifier, or '' for any other lexeme."""
-        if self.kind is Kind.WORD:
+        if self.kind is LexemeKind.WORD:
             text = self.text  # this property is on a hot path
             return text.lower() if text.isascii() else folded(text)
-        if self.kind is Kind.QUOTED:
+        if self.kind is LexemeKind.QUOTED:
             return folded(self.text[1:-1].replace('""', '"'))
         return ""
 
 
 _SPELLINGS: Final = (
-    (Kind.WORD, re.compile(r"[^\W\d][\w$]*")),
-    (Kind.NUMBER, re.compile(r"\d+(?:_\d+)*(?:\.(?:\d+(?:_\d+)*)?)?(?:[eE][+-]?\d+)?")),
-    (Kind.QUOTED, re.compile(r'"(?:[^"]|"")+"')),
-    (Kind.TEXT, re.compile(r"'(?:[^']|'')*'")),
+    (LexemeKind.WORD, re.compile(r"[^\W\d][\w$]*")),
+    (LexemeKind.NUMBER, re.compile(r"\d+(?:_\d+)*(?:\.(?:\d+(?:_\d+)*)?)?(?:[eE][+-]?\d+)?")),
+    (LexemeKind.QUOTED, re.compile(r'"(?:[^"]|"")+"')),
+    (LexemeKind.TEXT, re.compile(r"'(?:[^']|'')*'")),
     (
-        Kind.SYMBOL,
+        LexemeKind.SYMBOL,
         re.compile(
             r"->>|~\*|~~\*|\^@|@>|<@|->|::|:=|=>|<>|!=|<=|>=|==|\|\||//|\*\*|<<|>>|~~|&&"
             r"|[-+*/%^=<>&|~:,.;()\[\]{}?$]"
@@ -117,9 +117,9 @@ def tokenize(sql: str) -> tuple[list[Token], list[Lexeme], list[int]]:
     for token in tokens:
         first_lexemes.append(len(lexemes))
         pieces = _lexemes_of(sql, token)
-        if lexemes and lexemes[-1].kind is Kind.NUMBER and pieces[0].start == lexemes[-1].end:
+        if lexemes and lexemes[-1].kind is LexemeKind.NUMBER and pieces[0].start == lexemes[-1].end:
             _check_after_number(sql, lexemes[-1], pieces[0])
-        if pieces[0].kind is Kind.WORD and not pieces[0].text.isascii():
+        if pieces[0].kind is LexemeKind.WORD and not pieces[0].text.isascii():
             _check_is_name(token)
         lexemes.extend(pieces)
     _check_nesting(lexemes)
@@ -129,7 +129,7 @@ def tokenize(sql: str) -> tuple[list[Token], list[Lexeme], list[int]]:
 
 def _check_after_number(sql: str, number: Lexeme, following: Lexeme) -> None:
     """Reject a word that touches a number, because `0x1F` would be read as 0 with the alias x1F."""
-    if following.kind is not Kind.SYMBOL:
+    if following.kind is not LexemeKind.SYMBOL:
         line, column = position(sql, number.start)
         raise UnsupportedQuery(
             f"{(number.text + following.text)[:40]!r} at line {line}, column {column} is not "
@@ -152,12 +152,12 @@ def _first_line(error: Exception) -> str:
 def _lexemes_of(sql: str, token: Token) -> list[Lexeme]:
     text = sql[token.start : token.end + 1]
     if text == "!" and sql.startswith("!~", token.start):
-        return [Lexeme(text, token.start, token.end + 1, Kind.SYMBOL)]
+        return [Lexeme(text, token.start, token.end + 1, LexemeKind.SYMBOL)]
     for kind, spelling in _SPELLINGS:
         if spelling.fullmatch(text):
             return [Lexeme(text, token.start, token.end + 1, kind)]
     words = [
-        Lexeme(match[0], token.start + match.start(), token.start + match.end(), Kind.WORD)
+        Lexeme(match[0], token.start + match.start(), token.start + match.end(), LexemeKind.WORD)
         for match in re.finditer(r"\S+", text)
     ]
     word_spelling = _SPELLINGS[0][1]
@@ -180,12 +180,12 @@ def _check_nesting(lexemes: list[Lexeme]) -> None:
     depth = cases = unary = subscripts = 0
     previous = ""
     for lexeme in lexemes:
-        text = lexeme.word if lexeme.kind is Kind.WORD else lexeme.text
-        if lexeme.kind is Kind.SYMBOL and text in _OPENING:
+        text = lexeme.word if lexeme.kind is LexemeKind.WORD else lexeme.text
+        if lexeme.kind is LexemeKind.SYMBOL and text in _OPENING:
             depth += 1
-        elif lexeme.kind is Kind.SYMBOL and text in ")]}":
+        elif lexeme.kind is LexemeKind.SYMBOL and text in ")]}":
             depth -= 1
-        elif lexeme.kind is Kind.WORD:
+        elif lexeme.kind is LexemeKind.WORD:
             cases += (text == "case") - (text == "end" and cases > 0)
         unary = unary + 1 if text in {"not", "-", "+", "~"} else 0
         if text == "[":
@@ -223,14 +223,14 @@ def check_calls(lexemes: list[Lexeme], declared: frozenset[int]) -> None:
         before = lexemes[index - 1].text if index else ""
         if name and following.text == "(" and index not in declared:
             _check_call(lexeme, name, before)
-        if following.kind is Kind.TEXT:
+        if following.kind is LexemeKind.TEXT:
             _check_before_text(lexeme, name)
 
 
 def _check_call(lexeme: Lexeme, name: str, before: str) -> None:
     if name in FUNCTIONS:
         return
-    if lexeme.kind is Kind.WORD and before != ".":
+    if lexeme.kind is LexemeKind.WORD and before != ".":
         if name in KEYWORDS_BEFORE_PARENTHESIS or name in TYPES_WITH_ARGUMENTS:
             return
         if name in {"filter", "group"} and before == ")":
@@ -245,7 +245,7 @@ def _check_call(lexeme: Lexeme, name: str, before: str) -> None:
 
 
 def _check_before_text(lexeme: Lexeme, name: str) -> None:
-    is_end = lexeme.kind not in {Kind.WORD, Kind.SYMBOL} or lexeme.text in _ENDS
+    is_end = lexeme.kind not in {LexemeKind.WORD, LexemeKind.SYMBOL} or lexeme.text in _ENDS
     if is_end or (name and name not in KEYWORDS_BEFORE_TEXT):
         raise UnsupportedQuery(
             f"{lexeme.text[:40]} is not supported directly before a string literal."

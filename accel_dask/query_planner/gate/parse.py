@@ -16,7 +16,7 @@ from accel_dask.query_planner.gate.ctes import cte_of, find_ctes
 from accel_dask.query_planner.gate.functions import SIZED
 from accel_dask.query_planner.gate.grammar import LACKS_FROM
 from accel_dask.query_planner.gate.implicit_names import kept_names
-from accel_dask.query_planner.gate.lexemes import Kind, Lexeme, check_calls, render, tokenize
+from accel_dask.query_planner.gate.lexemes import Lexeme, LexemeKind, check_calls, render, tokenize
 from accel_dask.query_planner.gate.sized_calls import called, is_generated, is_series
 from accel_dask.query_planner.gate.statement import check_tree, parse_statement
 from accel_dask.query_planner.plan import (
@@ -104,7 +104,7 @@ def _parameters(lexemes: list[Lexeme]) -> list[tuple[int, int]]:
     found: list[tuple[int, int]] = []
     kinds: set[str] = set()
     for index, lexeme in enumerate(lexemes):
-        if lexeme.kind is not Kind.SYMBOL or lexeme.text not in {"?", "$"}:
+        if lexeme.kind is not LexemeKind.SYMBOL or lexeme.text not in {"?", "$"}:
             continue
         kinds.add(lexeme.text)
         if lexeme.text == "?":
@@ -160,7 +160,7 @@ class _Names:
         return index
 
     def plain_call(self, call: exp.Expr) -> Iterator[int]:
-        """Yield the lexeme index of the call's name, unless dot syntax supplies its first argument."""
+        """Yield the lexeme index of the call's name, unless the call uses dot syntax."""
         index = self._at.get(call.meta.get("start", -1))
         if index and self._lexemes[index - 1].text != ".":
             yield index

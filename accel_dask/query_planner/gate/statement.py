@@ -16,7 +16,7 @@ from accel_dask.errors import InvalidQuery, ReadOnly, TextLimit, UnsupportedQuer
 from accel_dask.model.tenant import Quota
 from accel_dask.query_planner.gate.clauses import check_collation, check_pivot, check_sample
 from accel_dask.query_planner.gate.grammar import IS_PLUS, Parser
-from accel_dask.query_planner.gate.lexemes import Kind, Lexeme, position
+from accel_dask.query_planner.gate.lexemes import Lexeme, LexemeKind, position
 from accel_dask.query_planner.gate.names import KEYWORDS
 from accel_dask.query_planner.gate.reserved import check_names, may_be_reserved
 from accel_dask.query_planner.gate.sized_calls import check_lambda, check_sized_call, is_generated
@@ -30,7 +30,7 @@ _DIALECT = DuckDB()
 _QUERY_WORDS: Final = frozenset(
     ["select", "with", "from", "(", "values", "pivot", "unpivot", "summarize"]
 )
-NOT_SERVED: Final = {
+UNSUPPORTED_STATEMENTS: Final = {
     "table": "write SELECT * FROM ... instead",
     "explain": "use the action accel.explain or `accel-dask query --explain`",
 }
@@ -68,12 +68,12 @@ def parse_statement(sql: str, tokens: list[Token], lexemes: list[Lexeme]) -> Sta
     if any(lexeme.text == ";" for lexeme in lexemes):
         raise UnsupportedQuery("The SQL text contains several statements. Send one at a time.")
     if any(
-        lexeme.kind is Kind.WORD
+        lexeme.kind is LexemeKind.WORD
         and lexeme.word == "table"
         and before.text.lower() not in {".", "as"}
         for before, lexeme in pairwise(lexemes)
     ):
-        raise UnsupportedQuery(f"TABLE is not supported; {NOT_SERVED['table']}.")
+        raise UnsupportedQuery(f"TABLE is not supported; {UNSUPPORTED_STATEMENTS['table']}.")
     _check_nested_with(lexemes)
     _check_commas(sql, lexemes)
     try:
@@ -143,8 +143,8 @@ def _check_first_word(first: Lexeme) -> None:
         raise UnsupportedQuery(
             f"{word.upper()} has no query plan. Send it as a separate statement."
         )
-    if word in NOT_SERVED:
-        raise UnsupportedQuery(f"{word.upper()} is not supported; {NOT_SERVED[word]}.")
+    if word in UNSUPPORTED_STATEMENTS:
+        raise UnsupportedQuery(f"{word.upper()} is not supported; {UNSUPPORTED_STATEMENTS[word]}.")
     if word == "set":
         raise ReadOnly(
             "SET is not allowed, because all queries share the same DuckDB settings. To "

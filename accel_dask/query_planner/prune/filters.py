@@ -16,8 +16,8 @@ from accel_dask.query_planner.prune.predicates import TRUE, Predicate, operands
 
 
 @dataclass(eq=False, slots=True)
-class Reading:
-    """One use of a dataset in a query. A table in a CTE that is referenced twice has two instances."""
+class TableInstance:
+    """One use of a dataset in a query. A table in a CTE has one instance per CTE reference."""
 
     number: int
     node: exp.Table
@@ -27,23 +27,23 @@ class Reading:
     links: tuple[Link, ...] = ()
 
 
-def readings_of(
+def table_instances(
     bindings: Bindings, tables: Iterable[tuple[exp.Table, DatasetRoute]]
-) -> tuple[Reading, ...]:
-    """Return every instance of `tables` with its predicates, or () if the bindings are incomplete."""
+) -> tuple[TableInstance, ...]:
+    """Return every instance of `tables` with its predicates, or () if binding was incomplete."""
     if not bindings.is_complete:
         return ()
     routes = {id(node): route for node, route in tables}
-    readings = tuple(
-        Reading(number, node, routes[id(node)], links=bindings.links[number])
+    instances = tuple(
+        TableInstance(number, node, routes[id(node)], links=bindings.links[number])
         for number, node in enumerate(bindings.nodes)
     )
     for condition in bindings.filters:
         predicate = predicate_of(condition.expression, condition.resolver.operand)
         for table in filtered_by(condition, predicate):
-            if predicate not in readings[table].conditions:
-                readings[table].conditions.append(predicate)
-    return readings
+            if predicate not in instances[table].conditions:
+                instances[table].conditions.append(predicate)
+    return instances
 
 
 def filtered_by(condition: Filter, predicate: Predicate) -> Iterator[int]:

@@ -1,4 +1,4 @@
-"""Finds the shards that `pin_where` pins in memory: those that a query with that condition reads."""
+"""Finds the shards that `pin_where` pins in memory: those that may satisfy the condition."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from accel_dask.model.ids import EpochNumber, ShardId
 from accel_dask.model.names import did_you_mean, folded
 from accel_dask.model.routing import DatasetRoute
 from accel_dask.query_planner.prune.bounds import BoundsCache
-from accel_dask.query_planner.prune.shards import kept_shards
+from accel_dask.query_planner.prune.shards import prune_shards
 
 
 def pin_condition(dataset: Dataset, columns: Sequence[Column]) -> exp.Expr:
@@ -65,5 +65,5 @@ def pinned_shards(
         shards=tuple(shards),
         executors=(),
     )
-    (kept,) = kept_shards(tree, [(next(tree.find_all(exp.Table)), route)], BoundsCache())
-    return frozenset(shards[index].shard_id for index in kept.shards)
+    (remaining,) = prune_shards(tree, [(next(tree.find_all(exp.Table)), route)], BoundsCache())
+    return frozenset(shards[index].shard_id for index in remaining.shards)

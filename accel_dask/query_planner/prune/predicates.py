@@ -96,7 +96,7 @@ UNKNOWN: Final = Known(ANY)
 
 @dataclass(frozen=True, slots=True)
 class Comparison:
-    """The predicate `operand operator constant`, where the operator is `=`, `<`, `<=`, `>` or `>=`."""
+    """The predicate `operand operator constant`, for the operators =, <, <=, > and >=."""
 
     operand: Operand
     operator: str

@@ -9,7 +9,7 @@ from accel_dask.errors import EpochRetired, InvalidQuery
 from accel_dask.model.routing import DatasetRoute
 from accel_dask.model.serving.shard_ref import ShardRef
 from accel_dask.query_planner.plan import PlanContext, QueryDraft, Scan
-from accel_dask.query_planner.prune.shards import KeptShards, kept_shards
+from accel_dask.query_planner.prune.shards import RemainingShards, prune_shards
 
 
 def prune(draft: QueryDraft, context: PlanContext) -> QueryDraft:
@@ -25,12 +25,12 @@ def prune(draft: QueryDraft, context: PlanContext) -> QueryDraft:
     if context.only is not None:
         return _narrowed(draft, context.only)
     tables = [(scan.reference.node, scan.route) for scan in draft.scans]
-    filtered = kept_shards(draft.parsed.tree, tables, facts=draft.parsed.facts)
+    filtered = prune_shards(draft.parsed.tree, tables, facts=draft.parsed.facts)
     scans = tuple(
-        replace(scan, shards=kept.shards or _fencing_shard(scan.route))
-        for scan, kept in zip(draft.scans, filtered, strict=True)
+        replace(scan, shards=remaining.shards or _fencing_shard(scan.route))
+        for scan, remaining in zip(draft.scans, filtered, strict=True)
     )
-    notes = (_reason(scan, kept) for scan, kept in zip(scans, filtered, strict=True))
+    notes = (_reason(scan, remaining) for scan, remaining in zip(scans, filtered, strict=True))
     reasons = dict.fromkeys(reason for reason in notes if reason)
     return replace(draft, scans=scans, reasons=(*draft.reasons, *reasons))
 
@@ -84,9 +84,9 @@ def _fencing_shard(route: DatasetRoute) -> tuple[int, ...]:
     return () if best is None else (best[2],)
 
 
-def _reason(scan: Scan, kept: KeptShards) -> str:
+def _reason(scan: Scan, remaining: RemainingShards) -> str:
     total = len(scan.route.shards)
-    if len(kept.shards) == total:
+    if len(remaining.shards) == total:
         return ""
-    by = f" by {', '.join(kept.columns)}" if kept.columns else ""
-    return f"pruned {scan.reference.table} to {len(kept.shards)} of {total} shards{by}"
+    by = f" by {', '.join(remaining.columns)}" if remaining.columns else ""
+    return f"pruned {scan.reference.table} to {len(remaining.shards)} of {total} shards{by}"

@@ -19,7 +19,7 @@ from accel_dask.query_planner.bind.sources import Link, kind_of
 from accel_dask.query_planner.log_privacy import without_text
 from accel_dask.query_planner.plan import FormFacts
 from accel_dask.query_planner.prune.bounds import BoundsCache, TableShards
-from accel_dask.query_planner.prune.filters import Reading, readings_of
+from accel_dask.query_planner.prune.filters import TableInstance, table_instances
 from accel_dask.query_planner.prune.predicates import HIGHEST, LOWEST, TRUE, Bound, operands
 
 logger = logging.getLogger(__name__)
@@ -28,7 +28,7 @@ BOUNDS: Final = BoundsCache()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class KeptShards:
+class RemainingShards:
     """The shards of one table reference that remain after pruning."""
 
     shards: tuple[int, ...]
@@ -37,22 +37,24 @@ class KeptShards:
     """The columns whose bounds were used for pruning."""
 
 
-def kept_shards(
+def prune_shards(
     tree: exp.Expr,
     tables: Sequence[tuple[exp.Table, DatasetRoute]],
     cache: BoundsCache = BOUNDS,
     facts: FormFacts | None = None,
-) -> tuple[KeptShards, ...]:
+) -> tuple[RemainingShards, ...]:
     """Return the shards to read for each of `tables`, the nodes of `tree` that refer to datasets.
 
     All other tables in `tree` must be CTEs. `facts` caches the bindings of the tree.
     """
     try:
-        readings = readings_of(bind(tree, tables, facts or FormFacts()), tables)
-        kept = [_matching(reading, cache) for reading in readings]
-        kept = [
-            _linked(reading, readings, kept, cache) if reading.links else kept[reading.number]
-            for reading in readings
+        instances = table_instances(bind(tree, tables, facts or FormFacts()), tables)
+        remaining = [_matching(instance, cache) for instance in instances]
+        remaining = [
+            _linked(instance, instances, remaining, cache)
+            if instance.links
+            else remaining[instance.number]
+            for instance in instances
         ]
     except RecursionError:
         return tuple(_all_shards(route) for _, route in tables)
@@ -63,59 +65,62 @@ def kept_shards(
             exc_info=without_text(error),
         )
         return tuple(_all_shards(route) for _, route in tables)
-    found: dict[int, KeptShards] = {}
-    for reading, shards in zip(readings, kept, strict=True):
-        before = found.get(id(reading.node))
-        here = KeptShards(shards=tuple(shards), columns=_columns(reading))
-        found[id(reading.node)] = here if before is None else _union(before, here)
+    found: dict[int, RemainingShards] = {}
+    for instance, shards in zip(instances, remaining, strict=True):
+        before = found.get(id(instance.node))
+        here = RemainingShards(shards=tuple(shards), columns=_columns(instance))
+        found[id(instance.node)] = here if before is None else _union(before, here)
     return tuple(found.get(id(node)) or _all_shards(route) for node, route in tables)
 
 
-def _all_shards(route: DatasetRoute) -> KeptShards:
-    return KeptShards(shards=tuple(range(len(route.shards))))
+def _all_shards(route: DatasetRoute) -> RemainingShards:
+    return RemainingShards(shards=tuple(range(len(route.shards))))
 
 
-def _union(one: KeptShards, other: KeptShards) -> KeptShards:
+def _union(one: RemainingShards, other: RemainingShards) -> RemainingShards:
     """Return the union of two results, because all references to a CTE share its table's shards."""
-    return KeptShards(
+    return RemainingShards(
         shards=tuple(sorted({*one.shards, *other.shards})),
         columns=tuple(sorted({*one.columns, *other.columns})),
     )
 
 
-def _columns(reading: Reading) -> tuple[str, ...]:
+def _columns(instance: TableInstance) -> tuple[str, ...]:
     places = {
         place.column
-        for condition in reading.conditions
+        for condition in instance.conditions
         for operand in operands(condition)
         for place in operand.places
-        if place.table == reading.number
+        if place.table == instance.number
     }
-    places |= {link.column for link in reading.links}
-    return tuple(sorted(reading.route.columns[place].name for place in places))
+    places |= {link.column for link in instance.links}
+    return tuple(sorted(instance.route.columns[place].name for place in places))
 
 
-def _matching(reading: Reading, cache: BoundsCache) -> list[int]:
+def _matching(instance: TableInstance, cache: BoundsCache) -> list[int]:
     """Return the shards that may contain a row that satisfies the conditions."""
-    shards = reading.route.shards
-    kept = [index for index, shard in enumerate(shards) if shard.rows != 0]
-    table = TableShards(reading.number, reading.route, cache)
-    for condition in reading.conditions:
+    shards = instance.route.shards
+    remaining = [index for index, shard in enumerate(shards) if shard.rows != 0]
+    table = TableShards(instance.number, instance.route, cache)
+    for condition in instance.conditions:
         truths = condition.truths(table)
-        kept = [index for index in kept if truths[index] & TRUE]
-    return kept
+        remaining = [index for index in remaining if truths[index] & TRUE]
+    return remaining
 
 
 def _linked(
-    reading: Reading, readings: Sequence[Reading], kept: Sequence[list[int]], cache: BoundsCache
+    instance: TableInstance,
+    instances: Sequence[TableInstance],
+    remaining: Sequence[list[int]],
+    cache: BoundsCache,
 ) -> list[int]:
     """Return the remaining shards whose bounds overlap those of the tables they are joined with."""
-    found = kept[reading.number]
-    for link in reading.links:
-        if kind_of(reading.route.columns[link.column].type)[0] == "float":
+    found = remaining[instance.number]
+    for link in instance.links:
+        if kind_of(instance.route.columns[link.column].type)[0] == "float":
             continue  # FLOAT bounds may be stored with fewer digits than the values
-        lowest, highest = _joined_range(link, readings, kept, cache)
-        bounds = cache.bounds(reading.route, link.column)
+        lowest, highest = _joined_range(link, instances, remaining, cache)
+        bounds = cache.bounds(instance.route, link.column)
         lowers, uppers = bounds.lowers, bounds.uppers
         # The bounds of two columns of the same type are comparable.
         found = [i for i in found if lowers[i] <= highest and uppers[i] >= lowest]  # type: ignore[operator]
@@ -123,13 +128,16 @@ def _linked(
 
 
 def _joined_range(
-    link: Link, readings: Sequence[Reading], kept: Sequence[list[int]], cache: BoundsCache
+    link: Link,
+    instances: Sequence[TableInstance],
+    remaining: Sequence[list[int]],
+    cache: BoundsCache,
 ) -> tuple[Bound, Bound]:
     lowest: Bound = HIGHEST
     highest: Bound = LOWEST
     for table, column in link.others:
-        bounds = cache.bounds(readings[table].route, column)
-        for index in kept[table]:
+        bounds = cache.bounds(instances[table].route, column)
+        for index in remaining[table]:
             lower, upper = bounds.lowers[index], bounds.uppers[index]
             lowest = min(lowest, lower)
             highest = max(highest, upper)

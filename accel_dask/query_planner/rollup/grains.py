@@ -81,7 +81,7 @@ _CONTEXT_CHARACTERS: Final = 80
 
 
 def is_derived(grain: str, text: str, start: int, end: int) -> bool:
-    """Return whether the column at `text[start:end]` is wrapped in a function constant per `grain`."""
+    """Return whether the function around the column at `start:end` is constant within a `grain`."""
     before, after = (
         text[max(0, start - _CONTEXT_CHARACTERS) : start],
         text[end : end + _CONTEXT_CHARACTERS],

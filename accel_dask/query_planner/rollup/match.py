@@ -22,7 +22,7 @@ from accel_dask.model.datasets.rollup import Dimension, RollupTable
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.names import folded, quoted
 from accel_dask.query_planner.bind.nodes import opaque_part, own_nodes
-from accel_dask.query_planner.bind.scopes import Names, Scope
+from accel_dask.query_planner.bind.scopes import Names, SelectScope
 from accel_dask.query_planner.distribute.aggregates import call_name, is_aggregate
 from accel_dask.query_planner.gate.functions import AGGREGATES
 from accel_dask.query_planner.gate.implicit_names import UNNAMED_FIELD, is_unnamed_field
@@ -86,7 +86,7 @@ class RollupMatch:
         self._scan = scan
         self._text = text
         self._bound = names
-        self._scope = Scope(select, names)
+        self._scope = SelectScope(select, names)
         self._joined: frozenset[str] = frozenset()
         """The lowercase names of the columns in USING clauses."""
         self._check_shape()
@@ -107,7 +107,7 @@ class RollupMatch:
         edits = [edit for call in self._calls if (edit := self._rewritten(call, fact)) is not None]
         return edits + list(self._names(edits))
 
-    def is_answered_by(self, rollup: RollupTable) -> bool:
+    def matches(self, rollup: RollupTable) -> bool:
         """Return whether the SELECT can read `rollup`."""
         try:
             self.edits(rollup)

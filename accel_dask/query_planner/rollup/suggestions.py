@@ -32,7 +32,7 @@ _MAX_DIMENSIONS = 8
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class AskedShape:
+class QueryShape:
     """The queries of one shape, with their count and total run time."""
 
     sql: str
@@ -46,7 +46,7 @@ class Candidate:
 
     dataset: DatasetId
     rollup: Rollup
-    answers: tuple[AskedShape, ...]
+    answers: tuple[QueryShape, ...]
 
     @property
     def total_ms(self) -> float:
@@ -61,13 +61,13 @@ class Candidate:
 class _Block:
     """One SELECT of a shape, with the dimensions and measures that it needs from a rollup."""
 
-    shape: AskedShape
+    shape: QueryShape
     match: RollupMatch
     dimensions: frozenset[Dimension]
     measures: frozenset[Measure]
 
 
-def candidates(shapes: Iterable[AskedShape], context: PlanContext) -> tuple[Candidate, ...]:
+def candidates(shapes: Iterable[QueryShape], context: PlanContext) -> tuple[Candidate, ...]:
     """Return the rollups that do not exist yet, by descending run time of their queries."""
     blocks: dict[DatasetId, list[_Block]] = {}
     for shape in shapes:
@@ -81,7 +81,7 @@ def candidates(shapes: Iterable[AskedShape], context: PlanContext) -> tuple[Cand
     return tuple(sorted(candidates_found, key=lambda one: -one.total_ms))
 
 
-def _blocks(shape: AskedShape, context: PlanContext) -> Iterable[tuple[DatasetRoute, _Block]]:
+def _blocks(shape: QueryShape, context: PlanContext) -> Iterable[tuple[DatasetRoute, _Block]]:
     try:
         draft = resolve(parse(QueryDraft(sql=shape.sql), context), context)
     except AccelError:
@@ -104,9 +104,7 @@ def _blocks(shape: AskedShape, context: PlanContext) -> Iterable[tuple[DatasetRo
 
 def _of_dataset(route: DatasetRoute, blocks: Sequence[_Block]) -> Iterable[Candidate]:
     declared = [rollup_table(route.dataset_id, one, route.columns) for one in route.rollups]
-    open_blocks = [
-        b for b in blocks if not any(b.match.is_answered_by(table) for table in declared)
-    ]
+    open_blocks = [b for b in blocks if not any(b.match.matches(table) for table in declared)]
     taken = {folded(rollup.name) for rollup in route.rollups}
     for dimensions in dict.fromkeys(block.dimensions for block in open_blocks):
         inside = [b for b in open_blocks if _covers(dimensions, b.dimensions)]
@@ -121,7 +119,7 @@ def _of_dataset(route: DatasetRoute, blocks: Sequence[_Block]) -> Iterable[Candi
             table = rollup_table(route.dataset_id, rollup, route.columns)
         except AccelError:
             continue
-        answers = {id(b.shape): b.shape for b in inside if b.match.is_answered_by(table)}
+        answers = {id(b.shape): b.shape for b in inside if b.match.matches(table)}
         if answers:
             taken.add(name)
             yield Candidate(
@@ -156,7 +154,7 @@ class _Uses:
 
 
 class _Requirements(RollupMatch):
-    """Records the dimensions and measures that a SELECT needs, instead of checking a given rollup."""
+    """Records the dimensions and measures that a SELECT needs, instead of checking a rollup."""
 
     def __init__(self, select: exp.Select, scan: Scan, text: SplicedText, names: Names) -> None:
         super().__init__(select, scan, text, names)

@@ -7,7 +7,7 @@ from functools import lru_cache
 from typing import Final
 
 from accel_dask.errors import QueryError
-from accel_dask.query_planner.gate.lexemes import Kind, tokenize
+from accel_dask.query_planner.gate.lexemes import LexemeKind, tokenize
 from flightsql_gateway.pipeline.requests.query import CatalogFlavor, Query
 
 DUCKDB: Final = CatalogFlavor("duckdb", lambda _tenant, _routes: ())
@@ -47,7 +47,7 @@ def _names_catalog(sql: str) -> bool:
         earlier, before, word, after = words[at : at + 4]
         begins = at == 0 or (before == "(" and earlier in {"from", "join", "as"})
         if (
-            (begins and lexeme.kind is Kind.WORD and word in {"show", "describe", "desc"})
+            (begins and lexeme.kind is LexemeKind.WORD and word in {"show", "describe", "desc"})
             or (after == "." and word in _SCHEMAS)
             or (after == "(" and _FUNCTION.fullmatch(word))
             or (before in {"from", "join"} and _VIEW.fullmatch(word))

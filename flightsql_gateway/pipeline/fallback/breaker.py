@@ -51,7 +51,7 @@ class Breaker:
     def succeeded(self) -> Breaker:
         return Breaker()
 
-    def gave_no_sign(self) -> Breaker:
+    def inconclusive(self) -> Breaker:
         """Return the state after an outcome, such as cancellation, that is neither success nor
         failure.
         """

@@ -43,7 +43,7 @@ class EngineCounts:
         return sum(n for outcome, n in self.outcomes if outcome not in {"OK", "QUERY_CANCELLED"})
 
 
-class EngineFigures:
+class EngineMetrics:
     """Accumulates the metrics. This class is thread-safe."""
 
     def __init__(self) -> None:

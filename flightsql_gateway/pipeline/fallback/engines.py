@@ -27,7 +27,7 @@ from accel_dask.model.ids import TenantId
 from accel_dask.model.member import EngineLoad
 from accel_dask.query_planner.fallback_sql.engine_types import check_columns
 from flightsql_gateway.pipeline.fallback.breaker import Breaker
-from flightsql_gateway.pipeline.fallback.engine_metrics import EngineCounts, EngineFigures
+from flightsql_gateway.pipeline.fallback.engine_metrics import EngineCounts, EngineMetrics
 from flightsql_gateway.pipeline.fallback.target import Target
 
 log = logging.getLogger(__name__)
@@ -100,7 +100,7 @@ class TenantEngine:
         self.engine: Final = engine
         self._lock = threading.Lock()
         self._breaker = Breaker()
-        self._metrics = EngineFigures()
+        self._metrics = EngineMetrics()
 
     def enter(self, seconds: float) -> float:
         """Record the start of a query, and return the start time to pass to `leave`.
@@ -136,7 +136,7 @@ class TenantEngine:
             elif isinstance(error, _ENGINE_FAILURES):
                 self._breaker = previous.failed(time.monotonic(), str(error)[:300])
             else:
-                self._breaker = previous.gave_no_sign()
+                self._breaker = previous.inconclusive()
             now = self._breaker
         if now.rest_until is not None and now.rest_until != previous.rest_until:
             log.warning(

@@ -119,7 +119,7 @@ class SourceQuery:
                 self._changed.notify_all()
 
     def _read(self, reader: SharedReader, index: int) -> pa.RecordBatch | None:
-        """Return the batch at `index`, or None if the result is complete and has no more batches."""
+        """Return the batch at `index`, or None at the end of a complete result."""
         while not self._wait(reader, index):
             self._check_alive()
         with self._changed:

@@ -17,7 +17,11 @@ from accel_dask.model.routing import FallbackRoute, RoutingTable
 from accel_dask.query_planner.fallback_sql import literals
 from accel_dask.query_planner.fallback_sql.compile import PortableQuery, compile_portable
 from accel_dask.query_planner.fallback_sql.dialects import dialect_named
-from accel_dask.query_planner.fallback_sql.engine_choice import engine_table, travels, writer_of
+from accel_dask.query_planner.fallback_sql.engine_choice import (
+    engine_table,
+    uses_time_travel,
+    writer_of,
+)
 from accel_dask.query_planner.fallback_sql.from_clause import Table
 from accel_dask.query_planner.fallback_sql.tree import Node
 from accel_dask.query_planner.fallback_sql.write import EngineTable, Writer
@@ -120,7 +124,9 @@ def _table_of(route: FallbackRoute, writer: type[Writer]) -> EngineTable:
         route.source_table,
         route.snapshot_id.snapshot if route.snapshot_id else None,
         route.names_in_snapshot,
-        pins=travels(route.spec, route.dataset_id, writer, has_iceberg_snapshots=is_iceberg),
+        pins=uses_time_travel(
+            route.spec, route.dataset_id, writer, has_iceberg_snapshots=is_iceberg
+        ),
     )
 
 
