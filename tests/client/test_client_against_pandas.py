@@ -70,7 +70,7 @@ class World:
 def _reason(error: NotPortable) -> str:
     """Without the values at hand."""
     return re.sub(
-        r"'[^']*'|\d+", "_", str(error).replace(" is not sent to the fallback engine", "")
+        r"'[^']*'|\d+", "_", str(error).replace("The fallback engine cannot be used for ", "")
     )
 
 

@@ -100,7 +100,7 @@ def test_rollup_is_added_and_dropped_by_publishes(shop: Shop) -> None:
     explained = shop.session.explain(QUERY)
     assert "rollup: daily of acme.sales (105 rows)" in explained
     assert '"main"."rollup_daily"' in explained
-    assert "rollup: none of acme.sales: daily: id is not one of its dimensions" in (
+    assert "rollup: none for acme.sales: daily: id is not a dimension" in (
         shop.session.explain("SELECT count(DISTINCT id) FROM sales")
     )
 

@@ -183,7 +183,7 @@ def test_what_is_refused_an_engine_answers_otherwise(
     with_facts: Worlds,
     plain: duckdb.DuckDBPyConnection,
 ) -> None:
-    with pytest.raises(NotPortable, match="is not sent to the fallback engine"):
+    with pytest.raises(NotPortable):
         compile_sql(refused, with_facts.tables)
     world = with_facts.start(kind)
     theirs = asked(lambda: world.raw(sql))

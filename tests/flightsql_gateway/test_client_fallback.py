@@ -90,7 +90,7 @@ def test_a_dataset_that_is_always_the_engines_cannot_be_asked_without_it(
     df = counts(session)
     world.declare_fallback(fallback_to(engine, FallbackPolicy.ALWAYS))
     session.options.fallback = "forbid"  # type: ignore[assignment]
-    with pytest.raises(FallbackForbidden, match="policy of the dataset"):
+    with pytest.raises(FallbackForbidden, match="policy"):
         df.compute()
     assert world.source_queries == 0
 

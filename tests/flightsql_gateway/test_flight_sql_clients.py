@@ -493,7 +493,7 @@ def test_a_clients_own_scan_limit_is_checked_before_the_query_runs(world: World)
     own = {"adbc.flight.sql.rpc.call_header.x-accel-max-scan-rows": "99"}
     with (
         world.connect("acme", "secret-of-acme", **own) as connection,
-        pytest.raises(Exception, match=r"100 rows, most of them of flights .*client's own limit"),
+        pytest.raises(Exception, match=r"100 rows.*client's own limit.*flights"),
     ):
         connection.cursor().execute("select count(*) from flights")
     assert world.executors[0].tickets == []

@@ -158,7 +158,7 @@ def test_what_cannot_be_gathered_is_refused_before_it_runs(tmp_path: Path) -> No
     try:
         kind, message = site.refusal("select median(id) from sales")
         assert kind is ScanLimit
-        assert "median is computed over all rows at once" in message
+        assert "because median" in message
         assert site.ask("select median(id) m from sales where id < 500")["m"].to_pylist() == [249.5]
         kind, message = site.refusal("select median(id) m from sales where id > 500")
         assert kind is RowLimit

@@ -1,5 +1,6 @@
-"""Calendars, VALUES, COLUMNS(), pivots, samples, collations and SUMMARIZE answer as DuckDB does,
-wherever the shards are, and keep to the limits."""
+"""Calendars, VALUES, COLUMNS(), pivots, samples, collations and SUMMARIZE return DuckDB's results
+on every shard placement and respect the limits.
+"""
 
 from __future__ import annotations
 
@@ -35,7 +36,7 @@ ROLLUPS: Final[dict[str, tuple[str, ...]]] = {
 
 @pytest.fixture(scope="module")
 def worlds() -> Iterator[Worlds]:
-    """On one executor and on three, both with rollups; and partly cold."""
+    """Yield clusters of one and three executors with rollups, and a partly cold cluster."""
     with plain_database() as plain:
         one, three = (spread_world(3, plain, hosts=hosts, rollups=ROLLUPS) for hosts in (1, 3))
         cold = cooled(spread_world(5, plain, hosts=4), 13)
@@ -60,7 +61,7 @@ def with_quota(world: SpreadWorld, quota: Quota) -> SpreadWorld:
 
 
 @pytest.mark.parametrize("sql", STATEMENTS)
-def test_a_statement_answers_as_duckdb_does(
+def test_statement_matches_duckdb(
     worlds: Worlds, sql: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     for world in worlds:
@@ -86,7 +87,7 @@ STEPS: Final = (
     "SELECT x, carrier, name FROM {t} TABLESAMPLE bernoulli(100%) WHERE {c}",
     "SELECT x, carrier, name FROM {t} WHERE {c} ORDER BY 1, 2, 3 FETCH FIRST 9 ROWS ONLY",
 )
-"""Each takes and gives the same three columns."""
+"""Subqueries that each read and return the same three columns."""
 CONDITIONS: Final = (
     "true", "x < 5", "x > 50", "x IS NULL", "carrier = 1", "name = 'N1'", "name !~ '[12]'",
     "name < 'N4' COLLATE NOCASE", "x IN (VALUES (1), (58))", "printf('%02d', x) LIKE '0%'",
@@ -114,7 +115,7 @@ def _stacked(draw: st.DrawFn) -> str:
 @pytest.mark.property
 @settings(max_examples=EXAMPLES, deadline=None, derandomize=True)
 @given(sql=_stacked())
-def test_they_answer_so_on_top_of_each_other(worlds: Worlds, sql: str) -> None:
+def test_nested_constructs_match_duckdb(worlds: Worlds, sql: str) -> None:
     for world in worlds:
         check(world, world.plan(sql))
 
@@ -134,7 +135,7 @@ _INTERVALS: Final = st.builds(
     name=st.sampled_from(["range", "generate_series"]),
     arguments=st.lists(_NUMBERS, min_size=1, max_size=3) | st.tuples(_DAYS, _DAYS, _INTERVALS),
 )
-def test_a_series_of_constants_is_counted_closely(
+def test_constant_series_has_tight_row_bound(
     worlds: Worlds, name: str, arguments: list[str]
 ) -> None:
     sql = f"SELECT count(*) FROM {name}({', '.join(arguments)})"
@@ -144,26 +145,24 @@ def test_a_series_of_constants_is_counted_closely(
     assert rows <= counted <= rows * 1.1 + 1
 
 
-def test_series_together_keep_to_the_rows_that_a_tenant_may_read(worlds: Worlds) -> None:
+def test_series_count_toward_max_scan_rows(worlds: Worlds) -> None:
     world = with_quota(worlds[0], Quota(max_scan_rows=100))
     world.plan("FROM range(60), range(40) b")
-    with pytest.raises(ScanLimit, match=r"101 rows.*series.*acme is 100 \(max_scan_rows\)"):
+    with pytest.raises(ScanLimit, match=r"101 rows.*series.*acme.* 100 .*max_scan_rows"):
         world.plan("FROM range(60), range(41) b")
 
 
 @pytest.mark.parametrize("series", ["range(?)", "unnest(range(?))", "(SELECT unnest(range(?)))"])
-def test_a_series_by_a_parameter_fails_whole_beyond_what_is_left(
-    worlds: Worlds, series: str
-) -> None:
+def test_parameterized_series_fails_when_over_allowance(worlds: Worlds, series: str) -> None:
     world = with_quota(worlds[0], Quota(max_scan_rows=100))
     plan = world.plan(f"SELECT count(*) FROM range(60), {series} b")
     check(world, plan, [40])
-    with pytest.raises(duckdb.Error, match=r"more than 40 values.*max_scan_rows"):
+    with pytest.raises(duckdb.Error, match=r"\b40\b.*max_scan_rows"):
         world.run(plan, [41])
 
 
 @pytest.mark.parametrize("join", ["JOIN", "LEFT JOIN"])
-def test_a_calendar_takes_parameters_among_others(worlds: Worlds, join: str) -> None:
+def test_calendar_with_several_parameters(worlds: Worlds, join: str) -> None:
     sql = (
         "SELECT d, count(x) + ? AS n FROM generate_series(?, ?, INTERVAL 1 DAY) c(d) "
         f"{join} flights ON day = d AND x > ? GROUP BY d"
@@ -183,15 +182,13 @@ def test_a_calendar_takes_parameters_among_others(worlds: Worlds, join: str) -> 
         "SUMMARIZE FROM flights WHERE x = 1",
     ],
 )
-def test_conditions_beside_them_still_leave_out_shards(worlds: Worlds, sql: str) -> None:
+def test_conditions_still_prune_shards(worlds: Worlds, sql: str) -> None:
     (used,) = worlds[0].plan(sql).datasets
     assert used.shards < used.total_shards
 
 
 @pytest.mark.parametrize("source", ["range(3)", "(VALUES (1), (2))"])
-def test_a_join_with_generated_rows_is_grouped_where_the_rows_are(
-    worlds: Worlds, source: str
-) -> None:
+def test_join_with_generated_rows_is_aggregated_on_executors(worlds: Worlds, source: str) -> None:
     plan = worlds[1].plan(
         f"SELECT k, sum(x) FROM flights JOIN {source} v(k) ON carrier = k GROUP BY k"
     )
@@ -210,15 +207,15 @@ def test_a_join_with_generated_rows_is_grouped_where_the_rows_are(
         "SELECT x FROM flights TABLESAMPLE bernoulli(2.8%)",
     ],
 )
-def test_a_sample_is_drawn_of_all_rows_before_conditions(worlds: Worlds, sql: str) -> None:
+def test_sample_precedes_conditions(worlds: Worlds, sql: str) -> None:
     for world in worlds:
         plan = world.plan(sql)
         assert plan.datasets[0].shards == world.plan("FROM flights").datasets[0].shards
-        # 25 are expected; chance leaves these bounds less than once in a billion runs.
+        # The expected count is 25. It falls outside these bounds less than once in a billion runs.
         assert 0 < sum(len(world.run(plan).rows) for _ in range(15)) < 70
 
 
-def test_only_the_sample_is_moved_between_executors(worlds: Worlds) -> None:
+def test_only_sampled_rows_are_gathered(worlds: Worlds) -> None:
     world = with_quota(worlds[1], Quota(max_gather_rows=6))
     (moved,) = world.plan("FROM flights USING SAMPLE 2").fragments[0].inputs
     assert all(len(world.sharded.sql(part.sql).fetchall()) <= 2 for part in moved.parts)
@@ -236,7 +233,7 @@ def test_only_the_sample_is_moved_between_executors(worlds: Worlds) -> None:
         "SUMMARIZE SELECT printf('%{0}d', x) FROM flights WHERE x > {1}",
     ],
 )
-def test_a_kept_plan_answers_for_the_literals_of_each_statement(worlds: Worlds, form: str) -> None:
+def test_cached_plan_uses_current_literals(worlds: Worlds, form: str) -> None:
     cache, world = PlanCache(), worlds[2]
     for literals in [(20, 10), (20, 11), (20, 12), (20, 13), (20, 55), (57, 13), (57, 55)]:
         check(world, cache.plan(form.format(*literals), world.context))
@@ -264,7 +261,7 @@ def test_a_kept_plan_answers_for_the_literals_of_each_statement(worlds: Worlds, 
         "SUMMARIZE hops",
     ],
 )
-def test_none_of_them_is_sent_to_a_fallback_engine(worlds: Worlds, sql: str) -> None:
+def test_constructs_are_not_portable(worlds: Worlds, sql: str) -> None:
     context, hops = worlds[0].context, DatasetId(ACME, "hops")
     parsed = parse(QueryDraft(sql=sql), context).parsed
     assert parsed is not None
@@ -277,38 +274,37 @@ _FORTY: Final = ", ".join(map(str, range(40)))
 
 
 @pytest.mark.parametrize(
-    ("sql", "told"),
+    ("sql", "pattern"),
     [
         ("FROM hops, range(x)", "WHERE d BETWEEN"),
         ("FROM range((SELECT max(x) FROM hops))", "WHERE d BETWEEN"),
-        ("FROM range((random() * 9)::INT)", "bounds of constants"),
-        ("SELECT list_transform([1], lambda i: range(i))", "outside of lambdas"),
-        ("SELECT range(1001)", "the limit is 1,000; write FROM range"),
-        ("SELECT range(?)", "write FROM range"),
-        ("SELECT unnest(range(100001))", "the limit is 100,000; write FROM range"),
-        ("SELECT x.range(3) FROM hops", "write range(x, ...)"),
-        ("SELECT label.printf('a') FROM hops", "write printf(x, ...)"),
+        ("FROM range((random() * 9)::INT)", "current_date"),
+        ("SELECT list_transform([1], lambda i: range(i))", "lambdas"),
+        ("SELECT range(1001)", "1,001.*1,000.*FROM range"),
+        ("SELECT range(?)", "FROM range"),
+        ("SELECT unnest(range(100001))", "100,001.*100,000.*FROM range"),
+        ("SELECT x.range(3) FROM hops", r"range\(x, "),
+        ("SELECT label.printf('a') FROM hops", r"printf\(x, "),
         ("SELECT printf(label, 1) FROM hops", "literal format"),
         ("SELECT printf('%*d', 2, 1)", "literal format"),
         ("SELECT format('{:{}}', 1, 2)", "literal format"),
-        ("SELECT format('{:600} {:.401f}', 1, 2.0)", "1,001 characters; the limit is 1,000"),
-        ("SELECT printf('%%%1001d', 1)", "the limit is 1,000"),
-        ("SELECT format('{:t}.1001f}', 1.0)", "the limit is 1,000"),
+        ("SELECT format('{:600} {:.401f}', 1, 2.0)", "1,001.*1,000"),
+        ("SELECT printf('%%%1001d', 1)", "1,001.*1,000"),
+        ("SELECT format('{:t}.1001f}', 1.0)", "1,001.*1,000"),
         ("SELECT lpad('a', x, ' ') FROM hops", "literal width"),
-        ("SELECT rpad('a', 1001, ' ')", "the limit is 1,000"),
-        ("SELECT list_transform(l, lambda i: i + x) FROM flights", "unnest(t.items)"),
-        ("PIVOT hops ON leg USING sum(x)", "ON year IN (2025, 2026)"),
-        ("PIVOT hops ON leg IN (SELECT 1)", "ON year IN (2025, 2026)"),
-        (f"PIVOT hops ON leg IN ({_FORTY}), x IN ({_FORTY})", "write GROUP BY"),
-        (f"FROM hops PIVOT (count(*) FOR leg IN ({_FORTY}) x IN ({_FORTY}))", "write GROUP BY"),
-        ("FROM hops CROSS JOIN airlines PIVOT (sum(x) FOR kind IN (1))", "write FROM (SELECT"),
-        ("FROM hops USING SAMPLE 10% (bernoulli, 0)", "hash(id)"),
-        ("FROM hops TABLESAMPLE reservoir(3 ROWS) REPEATABLE (1)", "hash(id)"),
-        ("SELECT label COLLATE de FROM hops", "write COLLATE NOCASE"),
+        ("SELECT rpad('a', 1001, ' ')", "1,001.*1,000"),
+        ("SELECT list_transform(l, lambda i: i + x) FROM flights", r"unnest\(t.items\)"),
+        ("PIVOT hops ON leg USING sum(x)", r"ON year IN \(2025, 2026\)"),
+        ("PIVOT hops ON leg IN (SELECT 1)", r"ON year IN \(2025, 2026\)"),
+        (f"PIVOT hops ON leg IN ({_FORTY}), x IN ({_FORTY})", "1,000.*GROUP BY"),
+        (f"FROM hops PIVOT (count(*) FOR leg IN ({_FORTY}) x IN ({_FORTY}))", "1,000.*GROUP BY"),
+        ("FROM hops CROSS JOIN airlines PIVOT (sum(x) FOR kind IN (1))", r"FROM \(SELECT"),
+        ("FROM hops USING SAMPLE 10% (bernoulli, 0)", r"hash\(id\)"),
+        ("FROM hops TABLESAMPLE reservoir(3 ROWS) REPEATABLE (1)", r"hash\(id\)"),
+        ("SELECT label COLLATE de FROM hops", "COLLATE NOCASE"),
     ],
     ids=lambda text: text[:50],
 )
-def test_what_stays_refused_says_what_to_write(worlds: Worlds, sql: str, told: str) -> None:
-    with pytest.raises(QueryError) as refused:
+def test_rejection_names_the_alternative(worlds: Worlds, sql: str, pattern: str) -> None:
+    with pytest.raises(QueryError, match=pattern):
         worlds[0].plan(sql)
-    assert told in str(refused.value)

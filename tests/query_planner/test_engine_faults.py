@@ -1,4 +1,4 @@
-"""What DuckDB's optimiser answers wrongly is planned so that it does not, and pruned rightly."""
+"""The planner works around known bugs in DuckDB's optimizer, and still prunes correctly."""
 
 from __future__ import annotations
 
@@ -50,16 +50,14 @@ def comparisons(unit: str, column: str, constant: str) -> list[str]:
 
 @pytest.mark.property
 @pytest.mark.parametrize("unit", UNITS)
-def test_truncated_times_are_compared_with_constants_as_without_the_optimiser(
-    site: Site, unit: str
-) -> None:
+def test_date_trunc_comparison_matches_unoptimized_result(site: Site, unit: str) -> None:
     for column, constant in product(COLUMNS, CONSTANTS):
         conditions = comparisons(unit, column, constant)
         items = ", ".join(f"{condition} AS c{n}" for n, condition in enumerate(conditions))
         assert site.differs(f"SELECT k, {items} FROM events e") == ""
 
 
-def test_truncated_dates_in_a_where_keep_their_rows_and_shards(site: Site) -> None:
+def test_date_trunc_filter_retains_rows_and_shards(site: Site) -> None:
     for constant in CONSTANTS[:3]:
         for condition in comparisons("hour", "d", constant):
             assert site.differs(f"SELECT k FROM events WHERE {condition}") == ""
@@ -104,20 +102,18 @@ SELECT max(k) FROM events GROUP BY ALL HAVING date_trunc('hour', max(d)) > DATE 
 
 
 @pytest.mark.parametrize("sql", FORMS.strip().splitlines())
-def test_dates_are_truncated_and_compared_rightly_wherever_that_stands(
-    site: Site, sql: str
-) -> None:
+def test_date_trunc_comparison_in_every_clause(site: Site, sql: str) -> None:
     assert site.differs(sql) == ""
     expected, found = site.names(sql)
     assert found == expected
 
 
-def test_parameters_are_constants_to_the_optimiser(site: Site) -> None:
+def test_workaround_applies_to_parameters(site: Site) -> None:
     sql = "SELECT k FROM events WHERE date_trunc('hour', d) = ? OR date_trunc('minute', d) < ?"
     assert site.differs(sql, ("2020-02-29", "2020-02-27 05:00:00")) == ""
 
 
-def test_truncated_timestamps_are_left_to_the_optimiser(site: Site) -> None:
+def test_date_trunc_of_timestamp_is_not_rewritten(site: Site) -> None:
     for column in ("ts", "tss", "tsm", "tsn", "tz", "events.TS"):
         sql = f"SELECT count(*) FROM events WHERE date_trunc('hour', {column}) = '2020-02-29'"
         assert "coalesce" not in site.physical(sql)
@@ -125,39 +121,39 @@ def test_truncated_timestamps_are_left_to_the_optimiser(site: Site) -> None:
     assert "coalesce" in site.physical("SELECT date_trunc('hour', d) FROM events")
 
 
-def test_columns_that_are_written_anew_keep_their_names(site: Site) -> None:
+def test_rewritten_columns_keep_their_names(site: Site) -> None:
     sql = "SELECT DATE_TRUNC('hour',d), k, date_trunc('minute', e.d) FROM events e"
     expected, found = site.names(sql)
     assert found == expected == ("date_trunc('hour', d)", "k", "date_trunc('minute', e.d)")
 
 
-def test_shards_without_a_row_are_pruned_by_truncated_dates(site: Site) -> None:
+def test_date_trunc_prunes_shards(site: Site) -> None:
     sql = "SELECT count(*) FROM events WHERE date_trunc('hour', d) = DATE '2020-02-27'"
     plan = plan_query(sql, site.context)
     assert plan.datasets[0].shards < CUTS
-    assert any("errs where it is of a date" in reason for reason in plan.reasons)
+    assert any("date_trunc" in reason and "optimizer" in reason for reason in plan.reasons)
     assert site.differs(sql) == ""
 
 
 @pytest.mark.parametrize("call", ["'hour'.date_trunc(d)", "date_trunc('hour', d, 1)"])
-def test_date_trunc_in_an_unusual_way_is_refused(site: Site, call: str) -> None:
+def test_unrecognized_date_trunc_is_rejected(site: Site, call: str) -> None:
     with pytest.raises(UnsupportedQuery, match="date_trunc"):
         site.physical(f"SELECT k FROM events WHERE {call} = DATE '2020-02-29'")
 
 
-def test_nan_is_compared_with_columns_themselves(site: Site) -> None:
+def test_nan_comparison_with_columns(site: Site) -> None:
     for condition in ("k < 'NaN'::DOUBLE", "-k < 'nan'::DOUBLE", "-k = 'nan'::DOUBLE", "-1 < k"):
         assert site.differs(f"SELECT k FROM events WHERE {condition}") == ""
 
 
-def test_the_engine_still_errs_on_truncated_dates(site: Site) -> None:
-    """If this fails, DuckDB has fixed it: `model.engine_faults.date_trunc` may go."""
+def test_duckdb_still_has_date_trunc_bug(site: Site) -> None:
+    """Detect a fix in DuckDB. If this fails, remove the `date_trunc` workaround."""
     sql = f"SELECT count(*) FROM ({EVENTS}) WHERE date_trunc('hour', d) = DATE '2020-02-29'"
     assert site.oracle.execute(sql).fetchall() == [(7,)]
     assert site.engine.execute(sql).fetchall() == [(0,)]
 
 
-def test_calls_are_found_between_texts_comments_and_other_calls() -> None:
+def test_calls_are_found_among_strings_and_comments() -> None:
     assert rewritten("date_trunc('hour', f(a, (b)) -- x, y)\n ) > 1") == (
         "date_trunc('hour', coalesce( f(a, (b)) -- x, y)\n , NULL)) > 1"
     )
@@ -183,7 +179,7 @@ def ends() -> Iterator[Site]:
         yield site
 
 
-def test_eras_are_compared_as_without_the_optimiser(ends: Site) -> None:
+def test_era_comparison_matches_unoptimized_result(ends: Site) -> None:
     sql = "SELECT k FROM events WHERE date_trunc('era', tz) = (SELECT date_trunc('era', now()))"
     assert ends.differs(sql) == ""
     (era,) = ends.oracle.execute("SELECT date_trunc('era', tz)::VARCHAR FROM events").fetchone()  # type: ignore[misc]
@@ -191,7 +187,7 @@ def test_eras_are_compared_as_without_the_optimiser(ends: Site) -> None:
 
 
 @pytest.mark.parametrize("call", ["avg(d)", "mean(DISTINCT e.D)", "avg(d) FILTER (WHERE k >= 0)"])
-def test_days_beyond_2262_have_an_average(ends: Site, call: str) -> None:
+def test_average_of_dates_after_2262(ends: Site, call: str) -> None:
     physical = ends.physical(f"SELECT {call} FROM events e")
     assert ends.engine.execute(physical).fetchall() == [(NEAR_THE_END,)]
 
@@ -201,8 +197,8 @@ def test_an_average_of_dates_keeps_its_name(site: Site) -> None:
     assert found == expected
 
 
-def test_the_engine_still_errs_on_eras_and_averages_of_dates() -> None:
-    """If this fails, DuckDB has fixed one of them: see `model.engine_faults`."""
+def test_duckdb_still_has_era_and_date_average_bugs() -> None:
+    """Detect a fix in DuckDB for either bug; see `model.duckdb_workarounds`."""
     with duckdb.connect() as engine:
         engine.execute(f"SET TimeZone = 'UTC'; CREATE TABLE ends AS {ENDS}")
         eras = (
@@ -214,7 +210,7 @@ def test_the_engine_still_errs_on_eras_and_averages_of_dates() -> None:
             engine.execute("SELECT avg(d) FROM ends")
 
 
-# Parts of times
+# Date parts
 
 PARTS = (*sorted(set(GROWING_PARTS.values())), "month", "doy", "week", "millisecond")
 STORED = ("d", "ts", "tss", "tsm", "tsn", "tz")
@@ -223,9 +219,7 @@ STORED = ("d", "ts", "tss", "tsm", "tsn", "tz")
 @pytest.mark.property
 @pytest.mark.parametrize("part", PARTS)
 @pytest.mark.parametrize("column", STORED)
-def test_parts_of_stored_times_are_grouped_compared_and_ordered_as_without_the_optimiser(
-    site: Site, part: str, column: str
-) -> None:
+def test_date_part_matches_unoptimized_result(site: Site, part: str, column: str) -> None:
     least = f"SELECT min(date_part('{part}', {column})) FROM events"
     (value,) = site.oracle.execute(least).fetchone()  # type: ignore[misc]
     for call in (f"date_part('{part}', {column})", f"extract({part} FROM e.{column})"):
@@ -255,26 +249,24 @@ SELECT y, count(*) FROM (SELECT extract(epoch FROM tsn) // 86400 AS y FROM event
 
 
 @pytest.mark.parametrize("sql", PART_FORMS.strip().splitlines())
-def test_parts_of_times_are_right_and_keep_their_names_wherever_they_stand(
-    site: Site, sql: str
-) -> None:
+def test_date_part_value_and_name_in_every_clause(site: Site, sql: str) -> None:
     assert site.differs(sql) == ""
     expected, found = site.names(sql)
     assert found == expected
 
 
-def test_parts_of_times_are_left_alone_where_the_engine_is_right(site: Site) -> None:
+def test_unaffected_date_part_is_not_rewritten(site: Site) -> None:
     assert "date_part('month'" in site.physical("SELECT date_part('month', tsn) FROM events")
     assert "year(" in site.physical("SELECT date_part('year', tsn) FROM events")
 
 
 @pytest.mark.parametrize("part", ["?", "'ye' || 'ar'"])
-def test_a_part_that_is_not_written_out_is_refused(site: Site, part: str) -> None:
+def test_non_literal_date_part_is_rejected(site: Site, part: str) -> None:
     with pytest.raises(UnsupportedQuery, match=r"date_part\('year', x\)"):
         site.physical(f"SELECT k FROM events WHERE date_part({part}, tsn) = 2020")
 
 
-def test_row_filters_take_parts_of_times_rightly() -> None:
+def test_date_part_in_row_filter() -> None:
     assert rewritten("extract(year FROM t) = 2024 AND date_part('month', t) = 1") == (
         "year( t) = 2024 AND date_part('month', t) = 1"
     )
@@ -283,8 +275,8 @@ def test_row_filters_take_parts_of_times_rightly() -> None:
 
 
 @pytest.mark.parametrize("kind", sorted(TYPES))
-def test_the_engine_still_errs_on_parts_of_stored_times(kind: str) -> None:
-    """If this fails, DuckDB has fixed it: `model.engine_faults.date_part` may go, or this part."""
+def test_duckdb_still_has_date_part_bug(kind: str) -> None:
+    """Detect a fix in DuckDB. If this fails, remove the type from the `date_part` workaround."""
     with duckdb.connect() as engine:
         engine.execute(
             f"CREATE TABLE events AS SELECT (TIMESTAMP '2024-05-06' + to_days(i))::{kind} AS t "

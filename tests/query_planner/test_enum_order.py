@@ -101,7 +101,7 @@ def postgres(worlds: Worlds) -> Iterator[psycopg.Connection]:
 
 @pytest.fixture(scope="module")
 def layouts(plain: duckdb.DuckDBPyConnection) -> list[SpreadWorld]:
-    """The table on one executor, and spread over three."""
+    """Return the table on one executor and spread over three."""
     rows = plain.sql("FROM tickets").to_arrow_table()
     cuts = {"tickets": [rows.slice(start, 2) for start in range(0, 7, 2)]}
     return [

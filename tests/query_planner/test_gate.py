@@ -1,4 +1,4 @@
-"""What the gate lets through, and what it refuses and how."""
+"""Tests which statements the gate accepts, and the errors with which it rejects the others."""
 
 from __future__ import annotations
 
@@ -96,7 +96,7 @@ SELECT x INTO y FROM t
 
 
 @pytest.mark.parametrize("sql", CHANGES.strip().splitlines()[:-1])
-def test_what_changes_something_is_read_only(sql: str) -> None:
+def test_writes_raise_read_only(sql: str) -> None:
     with pytest.raises(QueryError) as refused:
         gate(sql)
     assert isinstance(refused.value, ReadOnly), repr(refused.value)
@@ -216,7 +216,7 @@ SELECT x FROM t QUALIFY row_number() OVER (ORDER BY range(x)) = 1
 
 
 @pytest.mark.parametrize("sql", UNSUPPORTED.strip().splitlines())
-def test_what_is_not_served_is_refused(sql: str) -> None:
+def test_unsupported_sql_is_rejected(sql: str) -> None:
     with pytest.raises(QueryError) as refused:
         gate(sql)
     assert isinstance(refused.value, UnsupportedQuery | InvalidQuery), repr(refused.value)
@@ -224,7 +224,7 @@ def test_what_is_not_served_is_refused(sql: str) -> None:
 
 
 @pytest.mark.parametrize("condition", ["", " IF i.price > 3"])
-def test_who_writes_a_list_comprehension_is_told_what_does_the_same(condition: str) -> None:
+def test_list_comprehension_error_names_alternative(condition: str) -> None:
     with pytest.raises((UnsupportedQuery, InvalidQuery), match=r"comprehension.*list_filter\("):
         gate(f"SELECT [i.sku FOR i IN items{condition}] FROM t")
 
@@ -271,20 +271,20 @@ def test_plain_queries_pass(sql: str) -> None:
         ("SELECT x FROM t GROUP x", "line 1, column 23, near 'x'"),
         ("SELECT sum(x FROM t", "line 1, column 14, near 'FROM'"),
         ("SELECT x,\n  , y FROM t", "line 2, column 3, near ','"),
-        ("SELECT , y FROM t", "missing before the comma"),
-        ("SELECT x FROM t WHERE x IN (, 1)", "missing before the comma"),
+        ("SELECT , y FROM t", "near ','"),
+        ("SELECT x FROM t WHERE x IN (, 1)", "near ','"),
         ("SELECT 'abc", ""),
         ('SELECT "abc', ""),
         ("", "no statement"),
         ("  ;; -- nothing", "no statement"),
-        ("foo bar", "begins with SELECT"),
+        ("foo bar", "SELECT or WITH"),
         ("SELECT 1 FROM (SELECT 2", "line 1"),
         ("SELECT \0", "NUL"),
         ("SELECT ?, $1", "mixes"),
         ("SELECT $2", "gap"),
     ],
 )
-def test_a_syntax_error_says_where(sql: str, place: str) -> None:
+def test_syntax_error_reports_position(sql: str, place: str) -> None:
     with pytest.raises(InvalidQuery) as refused:
         gate(sql)
     assert place in str(refused.value)
@@ -315,7 +315,7 @@ def test_a_syntax_error_says_where(sql: str, place: str) -> None:
         "SELECT " + "x." * 700 + "x FROM t",
     ],
 )
-def test_what_is_too_large_is_refused(sql: str) -> None:
+def test_statement_over_limit_is_rejected(sql: str) -> None:
     with pytest.raises((TextLimit, UnsupportedQuery)):
         gate(sql)
 
@@ -330,11 +330,11 @@ def test_what_is_too_large_is_refused(sql: str) -> None:
         "SELECT " + ", ".join(f"x AS c{i}" for i in range(1000)) + " FROM t",
     ],
 )
-def test_what_is_just_within_the_limits_passes(sql: str) -> None:
+def test_statement_at_limit_is_accepted(sql: str) -> None:
     gate(sql)
 
 
-def test_the_allow_list_names_nothing_that_grows_with_an_argument() -> None:
+def test_allowlist_has_no_unbounded_function() -> None:
     dangerous = """
     repeat lpad rpad range generate_series printf format levenshtein list_resize array_resize
     bar bitstring bitstring_agg query query_table read_csv getvariable current_setting
@@ -343,14 +343,14 @@ def test_the_allow_list_names_nothing_that_grows_with_an_argument() -> None:
     assert not FUNCTIONS & set(dangerous.split())
 
 
-def test_every_allowed_function_is_one_of_the_engines() -> None:
+def test_allowed_functions_exist_in_duckdb() -> None:
     known = {
         name.lower()
         for (name,) in duckdb.sql(
             "SELECT DISTINCT function_name FROM duckdb_functions()"
         ).fetchall()
     }
-    # Spelled by the grammar, or window functions without an entry.
+    # These are part of the grammar, or window functions that the catalog does not list.
     grammar = """
     array cast coalesce date extract grouping grouping_id ifnull percentile_cont percentile_disc
     try try_cast current_timestamp rank_dense

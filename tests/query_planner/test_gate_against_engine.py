@@ -1,7 +1,7 @@
-"""Whatever passes the gate is read by DuckDB's own parser as the gate has read it.
+"""DuckDB's parser interprets every statement that passes the gate as the gate did.
 
-Statements are mangled at random. Those that the gate lets through are planned, and DuckDB's parse
-tree of the physical SQL may then name only attached shards, CTEs and allowed functions.
+Statements are mutated at random. Those that pass the gate are planned, and DuckDB's parse tree of
+the physical SQL must refer only to attached shards, CTEs and allowed functions.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ from accel_dask.query_planner.plan import PlanContext
 
 ACME, EPOCH = TenantId("acme"), EpochNumber(1)
 SHARDS = {"flights": ["a" * 32, "b" * 32], "airlines": ["c" * 32]}
-# What the grammar makes of syntax: lists, structs, operators, IN, EXTRACT and the like.
+# Functions that the grammar generates for lists, structs, operators, IN, EXTRACT and so on.
 SYNTAX_NAMES = """
 array_extract array_slice array_value ceil constant_or_null construct_array contains count_star
 date_part ilike_escape json_extract json_extract_string like_escape list_extract list_slice
@@ -45,7 +45,7 @@ struct_extract struct_pack timezone to_centuries to_days to_decades to_hours to_
 to_millennia to_milliseconds to_minutes to_months to_quarters to_seconds to_weeks to_years unnest
 """
 WORDS_BEFORE_PARENTHESIS = TYPES_WITH_ARGUMENTS | KEYWORDS_BEFORE_PARENTHESIS
-"""None of these is a function of the engine; a test below makes sure."""
+"""Names that are not DuckDB functions, as a test below verifies."""
 SYNTAX = frozenset(SYNTAX_NAMES.split()) | WORDS_BEFORE_PARENTHESIS
 SHORT_LISTS = SERIES | {"list_value"}
 OPERATORS = re.compile(r"[^a-z]+|~~~?\*?|!~~\*?|is distinct from|is not distinct from|xor")
@@ -76,7 +76,7 @@ ENGINE = duckdb.connect()
 
 
 def engine_reads(sql: str) -> list[str]:
-    """What DuckDB would do with `sql` that it must not; empty also if it does not parse."""
+    """Return the forbidden operations in `sql`, or [] if there are none or it does not parse."""
     (text,) = ENGINE.execute("SELECT json_serialize_sql(?)", [sql]).fetchone()  # type: ignore[misc]
     parsed = json.loads(text)
     if parsed["error"]:
@@ -134,7 +134,7 @@ def _check_node(node: dict[str, Any], ctes: frozenset[str], found: list[str]) ->
 
 
 def _check_arguments(name: str, arguments: list[dict[str, Any]], found: list[str]) -> None:
-    """No column may decide how large the result is."""
+    """Check that no column determines the size of the result."""
     sizes = arguments[:1] if name in {"format", "printf"} else arguments if name in SERIES else []
     found += [f"{column} sizes {name}" for column in _columns_in(sizes)]
     for node in arguments:
@@ -144,7 +144,7 @@ def _check_arguments(name: str, arguments: list[dict[str, Any]], found: list[str
 
 
 def _columns_in(node: Any) -> list[str]:
-    """The first part of each column's name, in lower case."""
+    """Return the lowercase first part of each column name."""
     if isinstance(node, list):
         return [name for child in node for name in _columns_in(child)]
     if not isinstance(node, dict):
@@ -201,7 +201,7 @@ TOKENS = re.compile(r"\w+|'[^']*'|\"[^\"]*\"|::|->>?|\|\||//|\s+|.", re.DOTALL)
 
 
 def mangled(rng: random.Random) -> str:
-    """A seed with a few parts dropped, doubled, swapped, spliced from another, or made nasty."""
+    """Return a seed statement with parts dropped, doubled, swapped, spliced in or corrupted."""
     parts = TOKENS.findall(rng.choice(SEEDS))
     for _ in range(rng.randint(1, 6)):
         at = rng.randrange(len(parts))
@@ -227,7 +227,7 @@ def mangled(rng: random.Random) -> str:
 
 
 def check(sql: str) -> bool:
-    """Whether the gate let it through; fails if DuckDB reads it otherwise."""
+    """Return whether the gate accepts `sql`, and fail if DuckDB interprets it differently."""
     try:
         plan = plan_query(sql, CONTEXT)
     except AccelError:
@@ -240,12 +240,12 @@ def check(sql: str) -> bool:
 @pytest.mark.property
 @settings(max_examples=int(os.environ.get("ACCEL_GATE_EXAMPLES", "300")), deadline=None)
 @given(seed=st.integers(0, 2**32))
-def test_what_passes_the_gate_is_read_alike_by_the_engine(seed: int) -> None:
+def test_duckdb_parses_accepted_statements_identically(seed: int) -> None:
     check(mangled(random.Random(seed)))
 
 
 @pytest.mark.parametrize("sql", SEEDS)
-def test_the_seeds_themselves_pass(sql: str) -> None:
+def test_seed_statements_pass(sql: str) -> None:
     assert check(sql)
 
 
@@ -266,10 +266,10 @@ def test_the_seeds_themselves_pass(sql: str) -> None:
         "SELECT (SELECT max(x) FROM main.flights)",
     ],
 )
-def test_the_oracle_notices(sql: str) -> None:
+def test_oracle_detects_violations(sql: str) -> None:
     assert engine_reads(sql)
 
 
-def test_no_type_or_keyword_is_a_function_that_the_list_does_not_allow() -> None:
+def test_no_keyword_names_a_forbidden_function() -> None:
     functions = ENGINE.execute("SELECT DISTINCT lower(function_name) FROM duckdb_functions()")
     assert {name for (name,) in functions.fetchall()} & WORDS_BEFORE_PARENTHESIS <= FUNCTIONS

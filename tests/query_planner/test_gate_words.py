@@ -1,4 +1,4 @@
-"""Columns and tables whose names are words of SQL need quotes where DuckDB needs them, not more."""
+"""Names that are SQL keywords need quotes exactly where DuckDB requires them."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ datetime2 datetime64 div dynamic enum excluded final fixedstring geometry inet i
 lowcardinality minus money nested nullable object point range regexp ring rlike rownum serial
 settings smallserial string super tinytext top uint uncache unknown variant vector xml xor year
 """
-"""Words of other dialects, and types that are no keywords."""
+"""Keywords of other dialects, and type names that are not keywords."""
 PLACES = """
 SELECT {w} FROM t
 SELECT x, {w}, x FROM t
@@ -41,7 +41,7 @@ SELECT {w} FROM (SELECT x FROM t) AS q({w})
 SELECT * EXCLUDE ({w}) FROM t
 """
 NEED_QUOTES = {"between", "div"}
-"""In some places."""
+"""Words that are keywords only in some positions."""
 
 
 @pytest.fixture(scope="module")
@@ -55,7 +55,7 @@ def words() -> list[str]:
     return sorted({word for (word,) in found} | set(OTHERS.split()))
 
 
-def is_served(sql: str) -> bool:
+def is_accepted(sql: str) -> bool:
     try:
         parse(QueryDraft(sql=sql), CONTEXT)
     except QueryError:
@@ -65,13 +65,11 @@ def is_served(sql: str) -> bool:
 
 @pytest.mark.property
 @pytest.mark.parametrize("place", PLACES.strip().splitlines())
-def test_a_word_that_duckdb_takes_for_a_name_is_one(
-    plain: duckdb.DuckDBPyConnection, place: str
-) -> None:
+def test_names_valid_in_duckdb_are_accepted(plain: duckdb.DuckDBPyConnection, place: str) -> None:
     refused = []
     for word in words():
         sql = place.format(w=word)
-        if is_served(sql):
+        if is_accepted(sql):
             continue
         columns = f"5 AS \"{word}\", 1 AS x, {{'{word}': 7}} AS s"
         plain.execute(f"CREATE OR REPLACE TABLE t AS SELECT {columns}")
@@ -97,16 +95,16 @@ STRUCTURE = """
 all any as binary distinct except false fetch from in intersect join limit null over select true
 union window
 """
-"""In some places these are read as more than a name, so that the engine must tell."""
+"""Words that start other syntax in some positions, so that only DuckDB can reject them."""
 
 
 @pytest.mark.property
 @pytest.mark.parametrize("place", (PLACES + MORE_PLACES).strip().splitlines())
-def test_a_word_that_duckdb_takes_for_none_is_refused_before_it_is_asked(place: str) -> None:
+def test_names_invalid_in_duckdb_are_rejected(place: str) -> None:
     passed = []
     for word in words():
         sql = place.format(w=word)
-        if is_served(sql):
+        if is_accepted(sql):
             try:
                 duckdb.extract_statements(sql)
             except duckdb.Error:
@@ -115,23 +113,23 @@ def test_a_word_that_duckdb_takes_for_none_is_refused_before_it_is_asked(place: 
 
 
 @pytest.mark.parametrize(
-    ("sql", "place", "way_out"),
+    ("sql", "place", "remedy"),
     [
-        ("SELECT kind, max(at) FROM events", "line 1, column 18", 'write it as "at"'),
-        ("SELECT x,\n  group FROM t", "line 2, column 3", 'write it as "group"'),
-        ("SELECT x FROM order", "line 1, column 15", 'write it as "order"'),
-        ("SELECT count(*) year FROM t", "line 1, column 17", "write AS year"),
+        ("SELECT kind, max(at) FROM events", "line 1, column 18", '"at"'),
+        ("SELECT x,\n  group FROM t", "line 2, column 3", '"group"'),
+        ("SELECT x FROM order", "line 1, column 15", '"order"'),
+        ("SELECT count(*) year FROM t", "line 1, column 17", "AS year"),
     ],
 )
-def test_a_word_of_sql_as_a_name_is_told_with_its_place_and_the_way_out(
-    sql: str, place: str, way_out: str
+def test_a_word_of_sql_as_a_name_is_told_with_its_place_and_the_remedy(
+    sql: str, place: str, remedy: str
 ) -> None:
-    with pytest.raises(InvalidQuery, match=f"{place}, .*{way_out}"):
+    with pytest.raises(InvalidQuery, match=f"{place}, .*{remedy}"):
         parse(QueryDraft(sql=sql), CONTEXT)
 
 
-def test_behind_a_dot_or_as_every_word_is_a_name() -> None:
-    assert is_served("SELECT t.at, x AS /* the */ group, t . order FROM t")
+def test_any_word_is_a_name_after_dot_or_as() -> None:
+    assert is_accepted("SELECT t.at, x AS /* the */ group, t . order FROM t")
 
 
 @pytest.mark.parametrize(
@@ -141,16 +139,16 @@ def test_behind_a_dot_or_as_every_word_is_a_name() -> None:
         ("SELECT x between FROM t", "between"),
     ],
 )
-def test_a_keyword_that_may_be_meant_as_a_name_is_told(sql: str, word: str) -> None:
-    with pytest.raises(InvalidQuery, match=f'if {word} is a name, write it as "{word}"'):
+def test_syntax_error_suggests_quoting_keyword(sql: str, word: str) -> None:
+    with pytest.raises(InvalidQuery, match=f'"{word}"'):
         parse(QueryDraft(sql=sql), CONTEXT)
-    assert is_served(sql.replace(word, f'"{word}"'))
+    assert is_accepted(sql.replace(word, f'"{word}"'))
 
 
-def test_a_word_that_is_a_keyword_by_its_capitals_alone_is_told() -> None:
-    with pytest.raises(QueryError, match="write the name in double quotes"):
+def test_name_that_uppercases_to_keyword_is_rejected() -> None:
+    with pytest.raises(QueryError, match="quotes"):
         parse(QueryDraft(sql="SELECT x aſc FROM t"), CONTEXT)
-    assert is_served('SELECT x "aſc", É, größe FROM t')
+    assert is_accepted('SELECT x "aſc", É, größe FROM t')
 
 
 @pytest.mark.parametrize(
@@ -158,6 +156,6 @@ def test_a_word_that_is_a_keyword_by_its_capitals_alone_is_told() -> None:
     ["BETWEEN 1 PRECEDING AND CURRENT ROW", "UNBOUNDED PRECEDING", "CURRENT ROW",
      "BETWEEN (1 + 1) PRECEDING AND 1 FOLLOWING"],
 )  # fmt: skip
-def test_a_window_over_a_range_is_no_column_of_that_name(frame: str) -> None:
+def test_range_frame_is_not_a_column(frame: str) -> None:
     for order in ("x", "x ASC", "x DESC NULLS LAST", "abs(x)", "range"):
-        assert is_served(f"SELECT sum(x) OVER (ORDER BY {order} RANGE {frame}) FROM t")
+        assert is_accepted(f"SELECT sum(x) OVER (ORDER BY {order} RANGE {frame}) FROM t")

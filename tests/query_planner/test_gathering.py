@@ -1,4 +1,4 @@
-"""What of a spread table is moved, for which query."""
+"""Tests which rows and columns of a spread table are gathered for each query."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def columns(name: str) -> tuple[Column, ...]:
 
 
 def routing() -> RoutingTable:
-    """Two executors: each has half of both facts, and all of the stores."""
+    """Return two executors that each have half of both fact tables and all stores."""
     held: list[set[Attachment]] = [set(), set()]
     routes = []
     for name in COLUMNS:
@@ -57,7 +57,7 @@ def routing() -> RoutingTable:
 
 
 def part_of(sql: str, table: str) -> str:
-    """The SQL of the part that reads `table`."""
+    """Return the SQL of the part that reads `table`."""
     plan = plan_query(sql, PlanContext(tenant=ACME, routing=routing()))
     found = [
         part.sql
@@ -69,7 +69,7 @@ def part_of(sql: str, table: str) -> str:
     return found[0]
 
 
-# Query | table | what its part says | what it does not. One a line.
+# One case per line: query | table | text that its part contains | text that it must not contain.
 # ruff: noqa: E501
 MOVED = """
 select s.note, r.reason from sales s join returns r on s.id = r.sale where s.price > 5|sales|WHERE (s.price > 5)|"day"
@@ -94,14 +94,14 @@ with c as (select 1 as store) select s.id from sales s, returns r where s.id = r
 
 
 @pytest.mark.parametrize("line", MOVED.splitlines())
-def test_no_more_is_moved_than_the_query_needs(line: str) -> None:
+def test_only_required_data_is_gathered(line: str) -> None:
     sql, table, has, lacks = line.split("|")
     found = part_of(sql, table)
     assert has in found
     assert lacks not in found
 
 
-def test_a_name_that_may_be_of_a_cte_is_not_taken_for_an_outer_column() -> None:
+def test_possible_cte_column_is_not_resolved_as_outer() -> None:
     sql = """with c as (select sale as city_id, reason from returns)
         select t.city from stores t where t.country = 'CH' and t.store in (
             select s.id from sales s, c where s.store = store)"""

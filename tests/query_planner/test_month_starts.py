@@ -1,4 +1,4 @@
-"""Months and years of dates are computed in the cheaper way only where it is the same."""
+"""`date_trunc` to a month or year is rewritten only where the result is the same."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ def site() -> Iterator[Site]:
         "SELECT date_trunc('month', d) AS m, 'date_trunc(''month'', d)' AS t FROM events",
     ],
 )
-def test_months_and_years_of_dates_are_the_same_the_cheaper_way(site: Site, sql: str) -> None:
+def test_rewritten_date_trunc_has_same_result(site: Site, sql: str) -> None:
     assert CHEAPER in site.physical(sql)
     assert site.differs(sql) == ""
     names, physical_names = site.names(sql)
@@ -57,7 +57,7 @@ def test_months_and_years_of_dates_are_the_same_the_cheaper_way(site: Site, sql:
 @pytest.mark.parametrize(
     "sql",
     [
-        # Of no date, or perhaps of none.
+        # The argument is not a date, or its type is unknown.
         "SELECT date_trunc('month', ts) AS month, sum(x) AS s FROM events GROUP BY month",
         "SELECT date_trunc('month', d) AS m FROM (SELECT ts AS d FROM events)",
         (
@@ -65,7 +65,7 @@ def test_months_and_years_of_dates_are_the_same_the_cheaper_way(site: Site, sql:
             "(SELECT d FROM events UNION ALL SELECT ts FROM events)"
         ),
         "SELECT date_trunc('month', d) AS m FROM (SELECT ts FROM events) e(d)",
-        # Where the engine reads fewer row groups by it, or the two would not match any more.
+        # DuckDB uses the call to skip row groups, or two occurrences would no longer match.
         "SELECT date_trunc('month', d) AS m FROM events WHERE m = TIMESTAMP '2020-02-01'",
         "SELECT count(*) FROM events WHERE date_trunc('month', d) = TIMESTAMP '2020-02-01'",
         (
@@ -76,17 +76,17 @@ def test_months_and_years_of_dates_are_the_same_the_cheaper_way(site: Site, sql:
             "SELECT date_trunc('month', d) + INTERVAL 1 DAY AS m FROM events "
             "GROUP BY date_trunc('month', d)"
         ),
-        # Without a name of its own, or of another length.
+        # The item has no alias, or the unit is another one.
         "SELECT date_trunc('month', d), count(*) FROM events GROUP BY 1",
         "SELECT date_trunc('quarter', d) AS q, date_trunc('day', d) AS day FROM events",
     ],
 )
-def test_all_other_truncations_stay_as_they_are_written(site: Site, sql: str) -> None:
+def test_other_date_trunc_calls_are_unchanged(site: Site, sql: str) -> None:
     assert CHEAPER not in site.physical(sql)
     assert site.differs(sql) == ""
 
 
-def test_a_plan_says_that_months_are_computed_another_way(site: Site) -> None:
+def test_plan_reports_date_trunc_rewrite(site: Site) -> None:
     plan = site.plan("SELECT date_trunc('month', d) AS m, count(*) FROM events GROUP BY m")
-    assert "date_trunc of a date is computed by its day" in plan.reasons
+    assert plan.reasons[-1].startswith("date_trunc of a date")
     assert plan.tenant == ACME

@@ -1,7 +1,6 @@
-"""Structs, lists, maps and JSON mean what they mean to DuckDB, over shards of one executor and of
-several."""
+"""Queries on structs, lists, maps and JSON return DuckDB's results on one or several executors."""
 
-# One a line.
+# One query per line.
 # ruff: noqa: E501
 
 from __future__ import annotations
@@ -30,7 +29,7 @@ TABLES = {
 
 @pytest.fixture(scope="module")
 def worlds() -> Iterator[tuple[SpreadWorld, SpreadWorld]]:
-    """All on one executor, and `trips` on three."""
+    """Yield all tables on one executor, and `trips` spread over three."""
     plain = duckdb.connect(config={"threads": "1"})
     without_rewrites(plain)
     plain.execute("CREATE SCHEMA acme; USE acme")
@@ -89,9 +88,7 @@ SELECT (SELECT count(*) FROM y WHERE y.y = t.s.y) FROM trips t
 
 
 @pytest.mark.parametrize("sql", QUERIES.strip().splitlines())
-def test_nested_columns_answer_as_in_duckdb(
-    worlds: tuple[SpreadWorld, SpreadWorld], sql: str
-) -> None:
+def test_nested_columns_match_duckdb(worlds: tuple[SpreadWorld, SpreadWorld], sql: str) -> None:
     expected = worlds[0].expected(sql)
     for world in worlds:
         found = world.answer(sql)
@@ -104,14 +101,14 @@ def test_nested_columns_answer_as_in_duckdb(
 @pytest.mark.parametrize(
     ("sql", "total"),
     [
-        # To DuckDB the column `y` is meant, and not the field that is selected.
+        # DuckDB resolves `y` to the column, not to the selected field.
         ("SELECT s.y, g FROM trips ORDER BY y LIMIT 9", "trips.y, 1, 2"),
         ("SELECT g, s.y FROM trips ORDER BY s.y LIMIT 9", "s.y, 1, 2"),
         ("SELECT s.y, g FROM trips WHERE s.z = 'q1' ORDER BY y DESC LIMIT 9", "trips.y DESC, 1, 2"),
         ("SELECT s.y, sum(g) FROM trips GROUP BY s.y, y ORDER BY y LIMIT 9", "trips.y, 1, 2"),
     ],
 )
-def test_rows_that_tie_are_told_apart_by_fields_too(
+def test_struct_fields_break_ties(
     worlds: tuple[SpreadWorld, SpreadWorld], sql: str, total: str
 ) -> None:
     start, _, limit = sql.partition(" ORDER BY ")
@@ -127,20 +124,20 @@ def test_rows_that_tie_are_told_apart_by_fields_too(
         "SELECT it.k, avg(it.k) FROM trips, unnest(items) AS u(it) WHERE it.v = 'w1' GROUP BY it.k",
     ],
 )
-def test_groups_of_fields_and_elements_are_made_where_the_rows_are(
+def test_nested_keys_are_grouped_on_executors(
     worlds: tuple[SpreadWorld, SpreadWorld], sql: str
 ) -> None:
     assert worlds[1].plan(sql).reasons[-1].startswith("input_0: partial results of acme.trips")
 
 
-def test_conditions_beside_elements_leave_out_shards(
+def test_conditions_prune_shards_with_unnest(
     worlds: tuple[SpreadWorld, SpreadWorld],
 ) -> None:
     plan = worlds[1].plan("SELECT id, e FROM trips, unnest(l) AS u(e) WHERE id = 3 AND e = 30")
     assert [used.shards for used in plan.datasets] == [1]
 
 
-def test_days_in_structs_have_an_average_as_those_in_columns_do(
+def test_average_of_date_field(
     worlds: tuple[SpreadWorld, SpreadWorld],
 ) -> None:
     expected = worlds[0].expected("SELECT avg(valid.day::TIMESTAMP) FROM trips")
@@ -148,14 +145,14 @@ def test_days_in_structs_have_an_average_as_those_in_columns_do(
         assert world.answer("SELECT avg(valid.day) FROM trips").rows == expected.rows
 
 
-def test_a_lambda_over_a_stored_list_sees_no_columns(
+def test_lambda_on_stored_list_cannot_use_columns(
     worlds: tuple[SpreadWorld, SpreadWorld],
 ) -> None:
-    with pytest.raises(UnsupportedQuery, match="its own parameters and constants"):
+    with pytest.raises(UnsupportedQuery, match=r"lambda.*unnest"):
         worlds[0].plan("SELECT list_filter(l, lambda x: x > g) FROM trips")
-    with pytest.raises(InvalidQuery, match="give the parameter another name"):
+    with pytest.raises(InvalidQuery, match="lambda parameter"):
         worlds[0].plan("SELECT list_transform(l, lambda s: s.z) FROM trips")
 
 
-def test_a_struct_is_as_wide_as_its_fields() -> None:
+def test_struct_width_is_sum_of_fields() -> None:
     assert least_width('STRUCT(a INTEGER, "b, c" STRUCT(d BIGINT, e VARCHAR[]))') == 4 + 8 + 4

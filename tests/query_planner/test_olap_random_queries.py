@@ -1,4 +1,4 @@
-"""Random queries: what the portable subset lets through, every engine answers as DuckDB does."""
+"""Every fallback engine returns DuckDB's result for random queries in the portable subset."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ LEAST_LET_THROUGH = 0.1
 
 
 def portable_queries(worlds: Worlds) -> tuple[list[tuple[str, bool, PortableQuery]], Counter[str]]:
-    """Queries that are let through and have an answer: SQL, whether its order is total."""
+    """Return the portable queries that succeed in DuckDB, each with whether its order is total."""
     found, refused = [], Counter[str]()
     for number in range(QUERIES):
         query = QueryWriter(SeededChoices(f"{SEED}.{number}"), worlds.random).query()
@@ -49,12 +49,12 @@ def check(world: EngineWorld, worlds: Worlds, sql: str, *, is_total: bool) -> No
     try:
         expected = plain_answer(worlds.duckdb, sql)
     except duckdb.Error:
-        return  # it has no answer
+        return  # DuckDB rejects the query
     try:
         found = world.ask(query)
     except EngineFailed as error:
         if world.name == "sail" and "plan error" in str(error):
-            return  # its planner trips over a few; an error is no wrong answer
+            return  # Sail fails to plan a few queries, which is not a wrong result
         raise
     told = difference(expected, found)
     if not told and is_total and not all(map(same_row, expected.rows, found.rows)):
@@ -63,7 +63,7 @@ def check(world: EngineWorld, worlds: Worlds, sql: str, *, is_total: bool) -> No
 
 
 @pytest.mark.timeout(280)
-def test_random_queries_answer_as_duckdb_does(worlds: Worlds) -> None:
+def test_random_queries_match_duckdb(worlds: Worlds) -> None:
     queries, refused = portable_queries(worlds)
     print(f"\n{len(queries)} let through; refused: {refused.most_common(12)}")
     assert len(queries) >= LEAST_LET_THROUGH * QUERIES
@@ -74,7 +74,7 @@ def test_random_queries_answer_as_duckdb_does(worlds: Worlds) -> None:
 
 
 def edge_queries(worlds: Worlds) -> list[tuple[str, bool]]:
-    """Queries over values at the edges of their types that are let through and have an answer."""
+    """Return the portable queries on extreme values that succeed in DuckDB."""
     found = []
     for number in range(EDGE_QUERIES):
         sql, is_total = EdgeQueries(SeededChoices(f"{SEED}.{number}")).query()
@@ -84,14 +84,14 @@ def edge_queries(worlds: Worlds) -> list[tuple[str, bool]]:
         except (NotPortable, QueryError, KeyError):
             continue
         except (duckdb.Error, OverflowError):
-            continue  # no answer, or none that Python's dates hold
+            continue  # the query fails, or Python cannot represent its dates
         found.append((sql, is_total))
     return found
 
 
 @pytest.mark.timeout(280)
-def test_random_queries_over_values_at_the_edges_answer_as_duckdb_does(worlds: Worlds) -> None:
-    """An engine may fail on such a value; it may not answer otherwise."""
+def test_random_queries_on_extreme_values_match_duckdb(worlds: Worlds) -> None:
+    """Check that a fallback engine either fails or returns DuckDB's result."""
     queries = edge_queries(worlds)
     assert len(queries) >= 0.2 * EDGE_QUERIES
     for world in (worlds.start(kind) for kind in KINDS):
@@ -101,7 +101,7 @@ def test_random_queries_over_values_at_the_edges_answer_as_duckdb_does(worlds: W
                 check(world, worlds, sql, is_total=is_total)
             except (EngineFailed, EngineDisagrees):
                 failed += 1
-            except UnsupportedQuery as error:  # memory refuses such a sum, too
+            except UnsupportedQuery as error:  # the in-memory route also rejects such a sum
                 if "more than 64 bits" not in str(error):
                     raise
         assert failed <= 0.1 * len(queries), world.name

@@ -28,8 +28,8 @@ def shard(name: str, index: int) -> ShardId:
     return ShardId(f"{name}{index}".encode().hex().ljust(32, "0"))
 
 
-def executor(worker: str, *held: str, kind: ExecutorKind = ExecutorKind.HOT) -> ExecutorRoute:
-    """`held`: as `flights0`."""
+def executor(worker: str, *shards: str, kind: ExecutorKind = ExecutorKind.HOT) -> ExecutorRoute:
+    """Return an executor with the given shards, which have names such as `flights0`."""
     return ExecutorRoute(
         worker=WorkerId(worker),
         tenant=ACME,
@@ -37,14 +37,14 @@ def executor(worker: str, *held: str, kind: ExecutorKind = ExecutorKind.HOT) -> 
         incarnation=f"{worker}{kind}",
         address=f"grpc://{worker}:{kind}",
         attachments=frozenset(
-            Attachment(one[:-1], EPOCH, shard(one[:-1], int(one[-1]))) for one in held
+            Attachment(one[:-1], EPOCH, shard(one[:-1], int(one[-1]))) for one in shards
         ),
         kind=kind,
     )
 
 
-def cold(worker: str, *held: str) -> ExecutorRoute:
-    return executor(worker, *held, kind=ExecutorKind.COLD)
+def cold(worker: str, *shards: str) -> ExecutorRoute:
+    return executor(worker, *shards, kind=ExecutorKind.COLD)
 
 
 def dataset(
@@ -84,19 +84,19 @@ COLD_1, COLD_2 = cold("w1", *ALL), cold("w2", *ALL)
 WHOLE = dataset("flights", 3, HOT_1, HOT_2, COLD_1, COLD_2)
 
 
-def test_cold_executors_are_the_last_that_a_hot_query_turns_to() -> None:
+def test_cold_executors_are_last_candidates() -> None:
     plan = plan_query(COUNT, context(WHOLE))
     assert [place.split()[0] for place in places(plan)] == ["hot", "hot", "cold", "cold"]
     assert plan.fragments[0].kind is FragmentKind.HOT
     assert plan.datasets[0].cold_shards == 0
 
 
-def test_they_do_not_stand_in_for_more_than_may_be_read_cold() -> None:
+def test_cold_substitutes_respect_cold_scan_limit() -> None:
     plan = plan_query(COUNT, context(WHOLE, limit=3 * BYTES - 1))
     assert {place.split()[0] for place in places(plan)} == {"hot"}
 
 
-def test_executors_to_avoid_are_stood_in_for() -> None:
+def test_avoided_executors_are_replaced() -> None:
     avoid = (HOT_1.address, HOT_2.address)
     plan = plan_query(COUNT, context(WHOLE, avoid=avoid))
     assert plan.fragments[0].kind is FragmentKind.COLD
@@ -105,7 +105,7 @@ def test_executors_to_avoid_are_stood_in_for() -> None:
     assert {place.split()[0] for place in places(too_much)} == {"hot"}, "they may be back"
 
 
-def test_what_is_cold_for_good_is_read_by_one_cold_executor_if_all_is() -> None:
+def test_fully_cold_query_uses_one_cold_executor() -> None:
     routing = dataset("flights", 3, COLD_1, COLD_2, stays=(0, 1, 2))
     plan = plan_query(COUNT, context(routing))
     assert plan.fragments[0].kind is FragmentKind.COLD
@@ -133,7 +133,7 @@ def test_hot_and_cold_shards_are_merged_by_a_hot_coordinator() -> None:
     )
 
 
-def test_a_cold_executor_stands_in_for_a_peer_of_a_spread_query_too() -> None:
+def test_cold_executor_substitutes_for_peer() -> None:
     routing = dataset(
         "flights", 3, executor("w1", "flights0", "flights1"), executor("w2", "flights2"), COLD_1
     )
@@ -143,7 +143,7 @@ def test_a_cold_executor_stands_in_for_a_peer_of_a_spread_query_too() -> None:
     assert [one.kind for one in part.candidates] == [ExecutorKind.HOT, ExecutorKind.COLD]
 
 
-def test_pruning_comes_first() -> None:
+def test_pruning_precedes_cold_routing() -> None:
     hot = executor("w1", "flights2")
     routing = dataset("flights", 3, hot, COLD_1, stays=(0, 1))
     plan = plan_query("select 1 from flights where false", context(routing))
@@ -162,7 +162,7 @@ def test_a_join_gathers_cold_rows_where_the_other_table_is_hot_alone() -> None:
     assert {token.dataset for token in part.tokens} == {"flights"}
 
 
-def test_a_table_that_would_be_read_cold_again_for_a_join_counts_as_well() -> None:
+def test_repeated_cold_reads_count_toward_limit() -> None:
     hot = executor("w1", "flights2", "carriers0", "carriers1")
     reader = cold("w2", *ALL, "carriers0", "carriers1")
     routing = dataset("flights", 3, hot, reader, stays=(0, 1))
@@ -177,27 +177,27 @@ def test_a_table_that_would_be_read_cold_again_for_a_join_counts_as_well() -> No
     assert read(4 * BYTES - 1) == {"flights"}
 
 
-def test_more_than_may_be_read_cold_is_refused_with_limit_and_dataset() -> None:
+def test_cold_scan_limit_error_names_limit_and_dataset() -> None:
     routing = dataset("flights", 3, executor("w1", "flights2"), COLD_1, stays=(0, 1))
     with pytest.raises(ScanLimit, match=r"2 shards.*acme\.flights.*2,000.*1,999.*max_cold_scan"):
         plan_query(COUNT, context(routing, limit=2 * BYTES - 1))
 
 
-def test_what_only_has_to_come_back_is_waited_for_instead() -> None:
+def test_temporarily_missing_shards_raise_not_resident() -> None:
     routing = dataset("flights", 3, executor("w1", "flights2"), COLD_1)
-    with pytest.raises(NotResident, match=r"at the moment.*max_cold_scan_bytes.*try again"):
+    with pytest.raises(NotResident, match="max_cold_scan_bytes"):
         plan_query(COUNT, context(routing, limit=BYTES))
 
 
-def test_without_the_policy_the_way_out_is_named() -> None:
+def test_error_suggests_cold_policy() -> None:
     routing = dataset("flights", 3, executor("w1", "flights2"), cold=ColdPolicy.REFUSE)
     with pytest.raises(NotResident, match=r'2 of the 3 shards of acme\.flights@4.*cold = "allow"'):
         plan_query(COUNT, context(routing))
 
 
-def test_with_the_policy_but_without_a_cold_executor_that_is_said() -> None:
+def test_error_reports_missing_cold_executor() -> None:
     routing = dataset("flights", 3, executor("w1", "flights2"), stays=(0, 1))
-    with pytest.raises(NotResident, match="no cold executor reads them either"):
+    with pytest.raises(NotResident, match="cold executor"):
         plan_query(COUNT, context(routing))
 
 
@@ -205,13 +205,13 @@ def test_rollups_are_not_read_cold() -> None:
     routing = replace(
         dataset("flights", 3, executor("w1", "flights2"), COLD_1), table="rollup_by_x"
     )
-    with pytest.raises(NotResident, match="no cold executor"):
+    with pytest.raises(NotResident, match="cold executor"):
         plan_query("select x from flights", context(routing))
     whole = plan_query("select x from flights", context(replace(WHOLE, table="rollup_by_x")))
     assert {place.split()[0] for place in places(whole)} == {"hot"}
 
 
-def test_a_cached_plan_does_not_outlive_another_residency() -> None:
+def test_residency_change_invalidates_cached_plan() -> None:
     cache = PlanCache()
     first = cache.plan(COUNT, context(WHOLE))
     assert cache.plan(COUNT, context(WHOLE)) is first

@@ -1,4 +1,4 @@
-"""Names of columns, and what the planner believes of the engine's functions."""
+"""Checks derived column names and the planner's function lists against DuckDB."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ import pytest
 from accel_dask.query_planner.gate.functions import AGGREGATES, FUNCTIONS
 from accel_dask.query_planner.gate.names import KEYWORDS, RESERVED, derived_name
 
-# One a line.
+# One query per line.
 EXPRESSIONS = """
 X
 f.x
@@ -99,11 +99,9 @@ def engine() -> Iterator[duckdb.DuckDBPyConnection]:
 
 
 @pytest.mark.parametrize("text", EXPRESSIONS.strip().splitlines())
-def test_a_derived_name_is_the_one_that_duckdb_gives(
-    engine: duckdb.DuckDBPyConnection, text: str
-) -> None:
+def test_derived_name_matches_duckdb(engine: duckdb.DuckDBPyConnection, text: str) -> None:
     names = engine.sql(f"SELECT {text} FROM f GROUP BY ALL").columns
-    # A plain column is named by the table; see `merge`.
+    # A plain column takes its name from the table; see `merge`.
     expected = {"x": "X"}.get(names[0], names[0]) if text == "X" else names[0]
     if text.startswith("f.") or text == '"Y y"':
         assert derived_name(text) is not None
@@ -133,7 +131,7 @@ def test_a_derived_name_is_the_one_that_duckdb_gives(
         "t + interval 1 day",
     ],
 )
-def test_what_is_not_plain_has_no_derived_name(text: str) -> None:
+def test_complex_expression_has_no_derived_name(text: str) -> None:
     assert derived_name(text) is None
 
 
@@ -170,19 +168,19 @@ def test_every_type_is_named_as_duckdb_names_it() -> None:
             assert derived_name(text) in {duckdb.SQLExpression(text).get_name(), None}
 
 
-def test_the_reserved_words_are_the_engines() -> None:
+def test_reserved_words_match_duckdb() -> None:
     found = duckdb.sql(
         "SELECT keyword_name FROM duckdb_keywords() WHERE keyword_category = 'reserved'"
     ).fetchall()
     assert {name for (name,) in found} == RESERVED - {"interval"}
 
 
-def test_the_keywords_are_the_engines() -> None:
+def test_keywords_match_duckdb() -> None:
     found = duckdb.sql("SELECT keyword_name FROM duckdb_keywords()").fetchall()
     assert {name for (name,) in found} == KEYWORDS
 
 
-def test_every_aggregate_that_may_be_called_is_known_as_one() -> None:
+def test_allowed_aggregates_are_recognized() -> None:
     found = duckdb.sql(
         "SELECT DISTINCT function_name FROM duckdb_functions() WHERE function_type = 'aggregate'"
     ).fetchall()

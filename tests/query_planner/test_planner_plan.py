@@ -127,7 +127,7 @@ def test_a_query_without_tables_runs_on_any_executor_of_the_tenant() -> None:
     plan = plan_query("select 1", context(ROUTING))
     assert {found.worker for found in plan.fragments[0].candidates} == {"w1", "w2", "w3"}
     assert plan.fragments[0].tokens == ()
-    with pytest.raises(NotResident, match="has no executor"):
+    with pytest.raises(NotResident, match=r"newcomer.*executor"):
         plan_query("select 1", context(ROUTING, TenantId("newcomer")))
 
 
@@ -156,7 +156,7 @@ def test_a_typing_error_is_answered_with_the_tenants_own_names_only() -> None:
 def test_names_that_differ_in_their_case_only_are_never_guessed_at() -> None:
     flights = route(ACME, "flights", 3, 2, BOTH)
     routing = table(flights, declared=(DatasetId(ACME, "Flights"),))
-    with pytest.raises(InvalidQuery, match="datasets Flights, flights, which SQL does not tell"):
+    with pytest.raises(InvalidQuery, match="Flights, flights"):
         plan_query("select count(*) from FLIGHTS", context(routing))
     others = table(flights, declared=(DatasetId(RIVAL, "FLIGHTS"),))
     assert plan_query("select count(*) from FLIGHTS", context(others)).datasets
@@ -164,7 +164,7 @@ def test_names_that_differ_in_their_case_only_are_never_guessed_at() -> None:
 
 def test_a_declared_dataset_without_an_epoch_is_not_resident() -> None:
     routing = table(declared=(DatasetId(ACME, "coming"), DatasetId(RIVAL, "theirs")))
-    with pytest.raises(NotResident, match=r"acme\.coming .* has no READY epoch yet"):
+    with pytest.raises(NotResident, match=r"acme\.coming .*READY"):
         plan_query("select * from coming", context(routing))
     with pytest.raises(UnknownTable):
         plan_query("select * from theirs", context(routing))

@@ -1,4 +1,4 @@
-"""What the planner splices gives what DuckDB gives on plain tables."""
+"""Spliced SQL returns the same result as DuckDB on unsharded tables."""
 
 from __future__ import annotations
 
@@ -28,14 +28,14 @@ EPOCH = EpochNumber(7)
 
 @dataclass
 class Twin:
-    """The same rows as plain tables of a schema `acme`, and cut into shards."""
+    """The same rows as ordinary tables in the schema `acme` and as shards."""
 
     plain: duckdb.DuckDBPyConnection
     sharded: duckdb.DuckDBPyConnection
     context: PlanContext
 
     def rows(self, sql: str) -> tuple[list[str], list[str]]:
-        """Rows on the plain tables and through the planner, sorted."""
+        """Return the sorted rows from the ordinary tables and from the planner."""
         physical = plan_query(sql, self.context).fragments[0].sql
         return _rows(self.plain, sql), _rows(self.sharded, physical)
 
@@ -125,7 +125,7 @@ def _attach(
     return ShardSummary(shard_id=shard, rows=rows.num_rows, source_bytes=0)
 
 
-# One a line.
+# One query per line.
 # ruff: noqa: E501
 QUERIES = """
 select count(*) from flights
@@ -208,12 +208,12 @@ select exists(from flights where x = 100), not exists (select 1 from nothing)
 
 
 @pytest.mark.parametrize("sql", QUERIES.strip().splitlines())
-def test_a_spliced_query_answers_as_on_plain_tables(twin: Twin, sql: str) -> None:
+def test_spliced_query_matches_duckdb(twin: Twin, sql: str) -> None:
     plain, planned = twin.rows(sql)
     assert planned == plain
 
 
-def test_text_around_table_names_is_left_as_it_was_written(twin: Twin) -> None:
+def test_text_around_table_names_is_preserved(twin: Twin) -> None:
     sql = "SELECT  \"x\" ,\n name || 'flights' FROM Flights AS flights WHERE flights.x<5"
     physical = plan_query(sql, twin.context).fragments[0].sql
     head, _, tail = physical.partition("(SELECT")
@@ -242,8 +242,8 @@ def test_a_dataset_of_one_shard_is_read_without_a_subquery(twin: Twin) -> None:
         "select label, (select rowid from (select 1 as one) t) as n from airlines",
     ],
 )
-def test_numbers_of_rows_within_a_shard_are_not_shown(twin: Twin, sql: str) -> None:
-    with pytest.raises(InvalidQuery, match="no rowid"):
+def test_rowid_is_rejected(twin: Twin, sql: str) -> None:
+    with pytest.raises(InvalidQuery, match="rowid"):
         plan_query(sql, twin.context)
 
 
@@ -258,7 +258,7 @@ def test_numbers_of_rows_within_a_shard_are_not_shown(twin: Twin, sql: str) -> N
         "select carrier as rowid from airlines union all select x from flights order by rowid",
     ],
 )
-def test_a_query_may_call_its_own_columns_rowid(twin: Twin, sql: str) -> None:
+def test_rowid_is_allowed_as_alias(twin: Twin, sql: str) -> None:
     plain, planned = twin.rows(sql)
     assert planned == plain
 
@@ -269,7 +269,7 @@ def test_no_column_is_named_by_physical_text(twin: Twin) -> None:
         assert not [name for name in names if "s_0" in name or '"data"' in name], sql
 
 
-def test_a_parameter_is_called_by_its_number_in_a_columns_name(twin: Twin) -> None:
+def test_column_name_has_parameter_number(twin: Twin) -> None:
     sql = "select x + ? as y, (select max(x) from flights where x < ?) from flights limit 1"
     expected = twin.plain.sql(sql, params=[1, 5]).columns
     physical = plan_query(sql, twin.context).fragments[0].sql
@@ -285,7 +285,7 @@ def test_plain_columns_keep_their_names(twin: Twin) -> None:
     assert planned == plain
 
 
-def test_the_session_is_asked_for_the_gateways_names(twin: Twin) -> None:
+def test_session_functions_return_gateway_values(twin: Twin) -> None:
     sql = "select current_database(), current_schema() as s, current_user() || '!' as u"
     physical = plan_query(sql, twin.context).fragments[0].sql
     cursor = twin.sharded.execute(physical)
@@ -316,8 +316,8 @@ select user from (select max(x) as x from flights) as "user"
 
 
 @pytest.mark.parametrize("sql", SESSION.strip().splitlines())
-def test_words_for_the_session_tell_the_tenants_own(twin: Twin, sql: str) -> None:
-    """And are called as the engine calls them, wherever it is told here."""
+def test_session_keywords_return_tenant_values(twin: Twin, sql: str) -> None:
+    """Also check that the column names match DuckDB's wherever they can be derived."""
     cursor = twin.sharded.execute(plan_query(sql, twin.context).fragments[0].sql)
     (row,) = cursor.fetchall()
     assert {str(value).strip("!").lower() for value in row} <= {"acme", "accel"}
@@ -328,12 +328,12 @@ def test_words_for_the_session_tell_the_tenants_own(twin: Twin, sql: str) -> Non
 
 
 @pytest.mark.parametrize("sql", COLUMNS.strip().splitlines())
-def test_a_column_that_is_called_like_the_session_is_that_column(twin: Twin, sql: str) -> None:
+def test_column_shadows_session_keyword(twin: Twin, sql: str) -> None:
     plain, planned = twin.rows(sql)
     assert planned == plain
 
 
-# Random queries: every part that may hold a subquery does, to a small depth.
+# Random queries, with shallow subqueries in every position that allows one.
 
 _columns = st.sampled_from(["x", "carrier", "gap", "delay"])
 _tables = st.sampled_from(["flights", "acme.flights", '"flights"', "Flights"])
@@ -415,7 +415,7 @@ def _queries(draw: st.DrawFn) -> str:
     max_examples=150, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture]
 )
 @given(sql=_queries())
-def test_random_queries_answer_as_on_plain_tables(twin: Twin, sql: str) -> None:
+def test_random_queries_match_duckdb(twin: Twin, sql: str) -> None:
     physical = plan_query(sql, twin.context).fragments[0].sql
     try:
         plain = _rows(twin.plain, sql)

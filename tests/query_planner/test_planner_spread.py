@@ -1,4 +1,4 @@
-"""Queries over datasets that are spread on several executors answer as plain DuckDB does."""
+"""Queries on datasets that are spread over several executors return DuckDB's results."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ def worlds() -> Iterator[list[SpreadWorld]]:
 def check(
     world: SpreadWorld, sql: str, *, is_ordered: bool = False, is_random: bool = False
 ) -> None:
-    """The same names, types and rows as in plain DuckDB; or an error there and here."""
+    """Check that the names, types and rows match DuckDB's, or that both raise an error."""
     try:
         expected = world.expected(sql)
     except duckdb.Error as error:
@@ -66,7 +66,7 @@ def check(
 
 
 def _normal(result: Result) -> list[str]:
-    """Sums of floats depend on the order of the rows in the last digits; -0.0 equals 0.0."""
+    """Round floats, whose sums depend on the row order, and normalize -0.0 to 0.0."""
     return [_FLOAT.sub(_rounded, row) for row in result.rows]
 
 
@@ -74,7 +74,7 @@ def _rounded(found: re.Match[str]) -> str:
     return "0.0" if found[0] == "-0.0" else f"{float(found[0]):.11g}"
 
 
-# One a line.
+# One query per line.
 # ruff: noqa: E501
 ORDERED = """
 select carrier, count(*), sum(x), min(name), max(delay), avg(price), avg(x) as ax from flights group by carrier order by carrier
@@ -401,7 +401,7 @@ _SOURCES = [
 
 @st.composite
 def _blocks(draw: st.DrawFn, shapes: tuple[str, ...]) -> tuple[str, int]:
-    """A SELECT and how many columns it has."""
+    """Return a SELECT and its number of columns."""
     source, other = draw(st.sampled_from(_SOURCES))
     q = draw(st.sampled_from(["f.", "f."] if other else ["f.", ""]))
     conditions = draw(st.lists(st.sampled_from(_CONDITIONS), max_size=2, unique=True))
@@ -464,9 +464,7 @@ def _statements(draw: st.DrawFn) -> str:
     suppress_health_check=[HealthCheck.function_scoped_fixture],
 )
 @given(sql=_statements(), number=st.integers(0, WORLDS - 1))
-def test_random_queries_answer_as_on_plain_tables(
-    worlds: list[SpreadWorld], sql: str, number: int
-) -> None:
+def test_random_queries_match_duckdb(worlds: list[SpreadWorld], sql: str, number: int) -> None:
     world = worlds[number]
     inputs = world.plan(sql).fragments[0].inputs
     kinds = sorted({one.because.split(": ")[1].split(" of ")[0] for one in inputs})
@@ -501,7 +499,7 @@ def test_parameters_reach_every_part_that_uses_them(worlds: list[SpreadWorld], l
         assert (got.types, Counter(got.rows)) == (expected.types, Counter(expected.rows))
 
 
-def test_most_plain_aggregates_move_no_rows(worlds: list[SpreadWorld]) -> None:
+def test_most_aggregates_gather_no_base_rows(worlds: list[SpreadWorld]) -> None:
     for world in worlds:
         for sql in ORDERED.strip().splitlines()[:8]:
             for one in world.plan(sql).fragments[0].inputs:
@@ -523,7 +521,7 @@ rows joined and filtered|select row_number() over (order by "at", x) as r, x fro
 
 
 @pytest.mark.parametrize("line", SHAPES.strip().splitlines())
-def test_shapes_move_no_more_than_they_must(worlds: list[SpreadWorld], line: str) -> None:
+def test_query_shapes_gather_minimal_data(worlds: list[SpreadWorld], line: str) -> None:
     wanted, _, sql = line.partition("|")
     found = [one.because for world in worlds for one in world.plan(sql).fragments[0].inputs]
     assert found
@@ -539,9 +537,7 @@ select f.x, a.label, rank() over (partition by f.x, f.day order by f."at") as r 
 
 
 @pytest.mark.parametrize("sql", COMPLETE.strip().splitlines())
-def test_whole_groups_and_partitions_are_computed_where_they_are(
-    worlds: list[SpreadWorld], sql: str
-) -> None:
+def test_complete_groups_are_computed_on_executors(worlds: list[SpreadWorld], sql: str) -> None:
     kinds = set()
     for world in worlds:
         route = world.context.routing.datasets[DatasetId(ACME, "flights")]

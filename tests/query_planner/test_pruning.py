@@ -1,4 +1,4 @@
-"""Shard pruning: it prunes what it should, and keeps what it must."""
+"""Shard pruning drops shards that cannot match and retains all that can."""
 
 # ruff: noqa: E501 - a statement is easier to read in one line
 
@@ -112,7 +112,7 @@ DATASETS = {"flights": FLIGHTS, "days": DAYS, "planes": PLANES}
 
 
 def kept(sql: str, datasets: dict[str, DatasetRoute] | None = None) -> list[list[int]]:
-    """For each table of `sql`, in order of the text, the shards that are kept."""
+    """Return the remaining shards of each table of `sql`, in order of appearance."""
     datasets = datasets or DATASETS
     tree = sqlglot.parse_one(sql, dialect="duckdb")
     find_ctes(tree)
@@ -208,7 +208,7 @@ def test_a_condition_keeps_exactly_the_shards_that_can_match(
         ("FROM nested WHERE date_trunc('month', a.q.day) > '2013-01-01'", []),
         ("FROM nested WHERE a.q.day IS NULL", [0]),
         ("FROM nested WHERE a IS NULL OR a.q IS NULL", list(range(10))),
-        ("FROM nested WHERE n.b = 3", list(range(10))),  # its shards do not know
+        ("FROM nested WHERE n.b = 3", list(range(10))),  # these shards have no statistics
         ("FROM nested AS n WHERE n.a.b = 3", [3]),
         ("FROM (SELECT a AS n FROM nested) WHERE n.b = 3", [3]),
         ("FROM (SELECT {'b': 3} AS a FROM nested) WHERE a.b = 3", list(range(10))),
@@ -218,9 +218,7 @@ def test_a_condition_keeps_exactly_the_shards_that_can_match(
         ("FROM (SELECT 1) LEFT JOIN nested AS x ON true WHERE x.a.b IS NULL", list(range(10))),
     ],
 )
-def test_conditions_on_fields_of_structs_leave_out_shards_too(
-    sql: str, expected: list[int]
-) -> None:
+def test_struct_field_conditions_prune_shards(sql: str, expected: list[int]) -> None:
     assert kept(f"SELECT count(*) {sql}", {"nested": NESTED}) == [expected]
 
 
@@ -229,8 +227,8 @@ def test_conditions_on_fields_of_structs_leave_out_shards_too(
     [
         "day = ?",
         "day BETWEEN ? AND '2013-01-02'",
-        "day = '2013-1-2'",  # the engine reads it, we do not
-        "day = '2013-01-02 12:00:00'",  # cast to a date by the engine
+        "day = '2013-1-2'",  # DuckDB parses this format, but pruning does not
+        "day = '2013-01-02 12:00:00'",  # DuckDB casts the string to a date
         "number = '5.4'",
         "price = '7.999'",
         "number = true",
@@ -256,11 +254,11 @@ def test_conditions_on_fields_of_structs_leave_out_shards_too(
         "day = number",
     ],
 )
-def test_what_is_not_surely_understood_keeps_every_shard(condition: str) -> None:
+def test_unrecognized_condition_keeps_every_shard(condition: str) -> None:
     assert kept_where(condition) == ALL
 
 
-def test_a_day_of_a_year_is_one_shard_and_the_report_names_the_column() -> None:
+def test_single_day_selects_one_shard_and_reports_column() -> None:
     tree = sqlglot.parse_one("SELECT * FROM flights WHERE day = '2013-07-01' AND at IS NOT NULL")
     node = tree.find(exp.Table)
     assert node is not None
@@ -317,7 +315,7 @@ def test_bounds_of_floats_are_compared_with_slack() -> None:
         assert kept(sql, {"flights": floats}) == [[]], condition
 
 
-def test_a_text_that_begins_like_the_prefix_is_above_it() -> None:
+def test_string_sorts_after_its_prefix() -> None:
     texts = dataset("flights", {"s": "VARCHAR"}, [[stats("s", ("abc", "abd"))]])
     for pattern, expected in {"ab%": [0], "abcd%": [0], "abe%": [], "a": [], "abd_": [0]}.items():
         sql = f"SELECT 1 FROM flights WHERE s LIKE '{pattern}'"
@@ -378,16 +376,15 @@ def test_the_parts_of_a_date_that_may_be_infinite_may_be_null() -> None:
         ("days d, planes p RIGHT JOIN flights f ON d.day = '2013-01-05'", ALL),
         ("flights f, planes p RIGHT JOIN days d ON f.day = '2013-01-05'", ALL),
         ("flights f JOIN planes p USING (tail) WHERE tail IS NULL", []),
-        ("flights f JOIN days d ON true WHERE day = '2013-01-05'", ALL),  # an error to the engine
+        # DuckDB rejects this query
+        ("flights f JOIN days d ON true WHERE day = '2013-01-05'", ALL),
         ("(flights f JOIN planes p ON f.day = '2013-01-05') AS j", [4]),
         ("flights AS f(a, b) WHERE a = '2013-01-05' AND number < 100", [4]),
         ("flights AS f(a, day) WHERE day < '2013-01-02'", [0]),
         ("flights AS f(a, b) WHERE day = '2013-01-05'", ALL),
     ],
 )
-def test_a_join_prunes_the_side_whose_rows_the_condition_certainly_drops(
-    from_where: str, flights: list[int]
-) -> None:
+def test_join_prunes_only_filtered_side(from_where: str, flights: list[int]) -> None:
     sql = f"SELECT count(*) FROM {from_where}"
     datasets = ["flights", "planes", "days"]
     present = sorted((n for n in datasets if f"{n} " in sql), key=sql.index)
@@ -402,7 +399,7 @@ def test_a_condition_on_one_side_of_an_equal_key_prunes_the_other() -> None:
     flights, days = kept(
         "SELECT count(*) FROM flights JOIN days USING (day) WHERE day < '2013-02-01'"
     )
-    assert (flights, days) == (JANUARY[:28], [0])  # the range of the one that is left
+    assert (flights, days) == (JANUARY[:28], [0])  # the key range of the remaining shard
 
 
 def test_a_filtered_dimension_prunes_the_fact_by_the_range_of_its_keys() -> None:
@@ -427,7 +424,7 @@ def test_only_the_keys_of_an_inner_join_bound_the_other_side(join: str, days: li
     assert kept(f"SELECT 1 FROM {january} f {join} days d ON f.day = d.day")[1] == days
 
 
-def test_a_disjunction_over_two_tables_prunes_each_by_what_it_says_of_it() -> None:
+def test_disjunction_prunes_both_tables() -> None:
     flights, planes = kept(
         "SELECT 1 FROM flights f JOIN planes p ON f.tail = p.tail WHERE (f.day = '2013-01-05' AND p.seats = 4) OR (f.day = '2013-01-07' AND p.number = 500)"
     )
@@ -479,8 +476,9 @@ def test_a_disjunction_over_two_tables_prunes_each_by_what_it_says_of_it() -> No
             ALL,
         ),
         ("SELECT day, sum(number) OVER () FROM flights WHERE day = '2013-01-05' LIMIT 3", [4]),
-        ("SELECT day FROM flights GROUP BY day HAVING day = '2013-01-05'", ALL),  # not followed
-        ("SELECT number AS day FROM flights WHERE day = '2013-01-05'", [4]),  # the column wins
+        ("SELECT day FROM flights GROUP BY day HAVING day = '2013-01-05'", ALL),  # not pushed down
+        # the column takes precedence
+        ("SELECT number AS day FROM flights WHERE day = '2013-01-05'", [4]),
         ("WITH c AS (SELECT * FROM flights) SELECT * FROM c WHERE day = '2013-01-05'", [4]),
         (
             "WITH c(x) AS (SELECT day FROM flights) SELECT * FROM c AS c(y) WHERE y = '2013-01-05'",
@@ -516,9 +514,7 @@ def test_a_disjunction_over_two_tables_prunes_each_by_what_it_says_of_it() -> No
         ),
     ],
 )
-def test_a_condition_is_followed_into_a_subquery_only_where_nothing_sees_the_rows_first(
-    sql: str, expected: list[int]
-) -> None:
+def test_pushdown_into_subquery_only_when_safe(sql: str, expected: list[int]) -> None:
     datasets = {"flights": FLIGHTS}
     tree = sqlglot.parse_one(sql, dialect="duckdb")
     find_ctes(tree)
@@ -541,7 +537,7 @@ def test_a_set_operation_is_pruned_in_both_branches_where_the_types_are_the_same
     assert kept(mixed)[0] == ALL
 
 
-def test_a_table_that_was_not_understood_makes_everything_read() -> None:
+def test_unrecognized_table_disables_pruning() -> None:
     sql = "SELECT * FROM flights AT (VERSION => 1) WHERE day = '2013-01-05'"
     assert kept(sql) == [ALL]
     sql = "SELECT * FROM flights, elsewhere WHERE day = '2013-01-05'"
@@ -569,10 +565,10 @@ def test_long_chains_and_long_lists_are_read_in_full() -> None:
     assert kept_where(f"number IN ({listed})") == list(range(2, 365))
     ctes = ", ".join(f"c{i + 1} AS (SELECT a.* FROM c{i} a, c{i} b)" for i in range(12))
     sql = f"WITH c0 AS (SELECT * FROM flights WHERE day = '2013-01-05'), {ctes} SELECT * FROM c12"
-    assert kept(sql) == [ALL]  # followed from 4,096 places: too much
+    assert kept(sql) == [ALL]  # 4,096 references exceed the limit
 
 
-def test_bounds_are_parsed_once_and_those_of_an_older_epoch_are_forgotten() -> None:
+def test_bounds_are_cached_per_epoch() -> None:
     cache = BoundsCache(capacity=2)
     first = cache.bounds(FLIGHTS, 0)
     assert cache.bounds(FLIGHTS, 0) is first
@@ -597,7 +593,7 @@ def test_the_gate_and_pruning_read_one_tree() -> None:
     assert (flights.shards, days.shards) == (tuple(range(31, 59)), (1,))
 
 
-def test_a_list_of_decimals_does_not_hide_what_other_columns_tell() -> None:
+def test_decimal_list_column_does_not_disable_pruning() -> None:
     days = [[stats("day", (day(i), day(i))), stats("prices", (None, None))] for i in range(3)]
     sales = dataset("sales", {"day": "DATE", "prices": "DECIMAL(9,2)[]"}, days)
     sql = f"SELECT 1 FROM sales WHERE prices IS NOT NULL AND day = '{day(1)}'"

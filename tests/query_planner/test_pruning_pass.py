@@ -1,4 +1,4 @@
-"""Pruning as a pass of the planner: what it leaves of a plan."""
+"""Tests the effect of the pruning pass on a plan."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ SHARDS = [ShardId(f"{index:032d}") for index in range(len(DAYS))]
 
 
 def planned(sql: str, resident: range = range(len(DAYS))) -> QueryPlan:
-    """The plan of `sql` over one shard a day, some of which are on an executor."""
+    """Plan `sql` on one shard per day, of which those in `resident` are on an executor."""
     executor = executor_route(
         Attachment("flights", EpochNumber(1), SHARDS[index]) for index in resident
     )
@@ -60,7 +60,7 @@ def test_a_shard_that_is_pruned_need_not_be_resident() -> None:
         planned(sql, resident=range(2))
 
 
-def test_where_no_shard_can_match_one_is_read_so_that_the_executor_checks_the_epoch() -> None:
+def test_one_shard_is_read_to_verify_epoch_when_none_match() -> None:
     plan = planned("SELECT * FROM flights WHERE 1 = 0", resident=range(7, 9))
     (fragment,) = plan.fragments
     assert fragment.tokens[0].shards == (SHARDS[7],)
@@ -69,7 +69,7 @@ def test_where_no_shard_can_match_one_is_read_so_that_the_executor_checks_the_ep
     assert "pruned flights to 0 of 10 shards" in explain(plan)
 
 
-def test_a_query_without_a_usable_condition_says_nothing_of_pruning() -> None:
+def test_explain_omits_pruning_without_condition() -> None:
     plan = planned("SELECT sum(n) FROM flights WHERE n = ?")
     assert plan.datasets[0].shards == 10
     assert "pruned" not in explain(plan)

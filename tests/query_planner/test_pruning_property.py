@@ -1,4 +1,4 @@
-"""Random queries over random shardings: the kept shards alone give the same rows as all shards."""
+"""Random queries on random shardings return the same rows with and without pruning."""
 
 # ruff: noqa: E501 - a statement is easier to read in one line
 
@@ -52,7 +52,7 @@ COLUMNS = {
     "r": 'STRUCT(i INTEGER, "Day" DATE, q STRUCT(s VARCHAR))',
 }
 NAMES = [*list(COLUMNS)[:-1], "r.i", "r.day", "r.q.s"]
-"""What conditions are about. Tables may be called q and r, too."""
+"""The columns that conditions refer to. Tables may also be called q and r."""
 TEXTS = ["", "a", "A", "ab", "abc", "abd", "b", "ba", "z", "Ä", "äb", "é", "日本", "😀x", "\uffff", "a%", "a_b", "o''k", "a\\b"]  # fmt: skip
 DAYS = [f"2013-{month:02d}-{day:02d}" for month in (1, 2, 3) for day in (1, 2, 15, 28)]
 DAYS += ["1969-12-31", "1970-01-01", "2012-02-29", "2012-12-31", "2014-01-01"]
@@ -68,7 +68,7 @@ def sorted_days() -> list[str]:
 
 @dataclass(repr=False)
 class World:
-    """Two tables, each in shards, in one DuckDB."""
+    """Two sharded tables in one DuckDB database."""
 
     engine: duckdb.DuckDBPyConnection
     name: str
@@ -120,7 +120,7 @@ def random_row(rng: random.Random, center: float, null_rate: float) -> list[str]
 
 
 def random_struct(rng: random.Random, center: float) -> str:
-    """Of values that the same row's columns do not have."""
+    """Return a struct whose values differ from those of the row's columns."""
     text = f"{{'s': '{near(rng, sorted(TEXTS), 1 - center)}'}}"
     values = [str(12 - round(center * 12)), f"DATE '{near(rng, sorted_days(), 1 - center)}'", text]
     i, day, q = ("NULL" if rng.random() < 0.1 else value for value in values)
@@ -128,7 +128,7 @@ def random_struct(rng: random.Random, center: float) -> str:
 
 
 def loosened(rng: random.Random, kind: str, low: str | None, high: str | None) -> list[str | None]:
-    """Bounds as sources give them: cut, moved outwards, or missing."""
+    """Return bounds as sources report them: truncated, widened or missing."""
     if kind == "VARCHAR" and low and high and rng.random() < 0.4:
         low = low[: rng.randint(0, len(low))]
         cut = high[: rng.randint(1, len(high))]
@@ -206,8 +206,11 @@ SEEN: Counter[str] = Counter()
 
 
 def note_fault(error: duckdb.Error) -> None:
-    """DuckDB 2.0.0 fails to plan some outer joins whose condition compares a column with itself
-    (plain tables will do): an error, not a wrong row. Any other error is raised again."""
+    """Tolerate one known DuckDB error, and raise any other error again.
+
+    DuckDB 2.0.0 fails to plan some outer joins whose condition compares a column with itself, even
+    on ordinary tables. This is an error, not a wrong result.
+    """
     if not any(fault in str(error) for fault in ENGINE_FAULTS):
         raise error
     SEEN["the engine failed"] += 1
@@ -227,7 +230,7 @@ def check(world: World, sql: str) -> None:
     dropped = sum(len(every[name]) - len(kept[name]) for name in every)
     try:
         expected = world.rows(sql, every)
-    except duckdb.ConversionException as error:  # of a column's values to a constant's type
+    except duckdb.ConversionException as error:  # converting a column to a constant's type
         SEEN[f"refused by the engine: {type(error).__name__}"] += 1
         return
     except duckdb.Error as error:
@@ -239,8 +242,8 @@ def check(world: World, sql: str) -> None:
         try:
             answer = world.rows(sql, kept)
         except duckdb.ConversionException:
-            # Fewer rows can make the engine take a join's conditions in another order, and one
-            # that compares texts with a number first.
+            # With fewer rows, DuckDB may reorder the join conditions and first evaluate one that
+            # compares strings with a number.
             SEEN["refused by the engine on the kept shards alone"] += 1
             return
         except duckdb.Error as error:
@@ -284,7 +287,7 @@ PATTERNS = ["a%", "ab%", "%", "a_%", "abc", "a%b", "日%", "%b", "ab%%", "Ä%", 
 
 @st.composite
 def conditions(draw: st.DrawFn, names: Sequence[str], depth: int = 2, unknown: bool = True) -> str:
-    """A condition over the columns `names`, such as `x.day`."""
+    """Return a condition on the columns `names`, such as `x.day`."""
     if depth and draw(st.integers(0, 9)) < 5:
         inner = conditions(names, depth - 1, unknown)
         form = draw(st.sampled_from(["{} AND {}", "{} OR {}", "NOT ({})", "({}) AND NOT ({})", "({} OR {})", "({}) IS TRUE", "({}) IS NOT FALSE"]))  # fmt: skip
@@ -359,7 +362,7 @@ KEYS = ["i", "day", "s", "m", "ok", "ok", "d", "f", "b"]
 
 @st.composite
 def sources(draw: st.DrawFn, alias: str, number: int) -> str:
-    """What may stand in FROM under `alias`, with all columns."""
+    """Return a FROM item with the given alias and all columns."""
     table = f"{draw(st.sampled_from('tu'))}__{number}"
     columns = ", ".join(COLUMNS)
     where = f"WHERE {draw(conditions(NAMES, depth=1))}"
@@ -399,7 +402,7 @@ def joins(draw: st.DrawFn) -> str:
         on = f"{on} AND {draw(conditions(of('x') + of('y'), depth=1))}"
     visible = of("x") if is_hidden else of("x") + of("y")
     shown = "x.i, x.s, x.day" if is_hidden else "x.i, x.s, y.i, y.s, y.day, x.day"
-    if "ASOF" in how:  # of rows that are equally near, any may be taken
+    if "ASOF" in how:  # any of several equally near rows may match
         visible, shown = [*of("x"), "y.i"], "x.i, x.s, y.i"
     text = f"{first} {how} {second} ON {on}"
     if draw(st.integers(0, 3)) == 0:
@@ -473,7 +476,7 @@ def test_nested_queries_give_the_same_rows_from_the_kept_shards(
 
 
 def test_the_random_queries_did_prune() -> None:
-    """Runs last; else the tests above could pass without a shard dropped."""
+    """Check, after the other tests, that they dropped shards and so were not vacuous."""
     if sum(SEEN.values()) < 1000:
         pytest.skip("the tests above did not run")
     total = SEEN["pruned"] + SEEN["all shards kept"]

@@ -1,5 +1,6 @@
-"""Random queries in which the same few names are columns, aliases, fields and tables at once answer
-as DuckDB does, over shards of one executor and of several."""
+"""Random queries that reuse a few names for columns, aliases, fields and tables return DuckDB's
+results on one or several executors.
+"""
 
 # ruff: noqa: E501 - a form is easier to read in one line
 
@@ -32,7 +33,7 @@ pytestmark = [pytest.mark.property, pytest.mark.timeout(120 + QUERIES // 4)]
 
 
 class Names:
-    """Writes queries; many have no answer."""
+    """Generates queries, many of which are invalid."""
 
     def __init__(self, seed: str) -> None:
         self._draw = random.Random(seed)
@@ -116,7 +117,7 @@ class Names:
         return f"{self._value(tables, depth + 1)} {self._pick('=', '<', '<>')} {self._pick('1', '3', '6', self._column(tables))}"
 
     def _rest(self, table: str, tables: Sequence[str], depth: int) -> str:
-        """A subquery's FROM and WHERE, which may name what is around it."""
+        """Return a subquery's FROM and WHERE clauses, which may be correlated."""
         where = self._condition([table, *tables], depth + 1)
         return f"FROM {self._source(table, depth + 1)} WHERE {where}"
 
@@ -149,11 +150,11 @@ class Names:
 
 
 MAY_FAIL: Final = duckdb.ConversionException
-"""Of a row compared with a number, say: the plan decides whether any is."""
+"""Errors that depend on the plan, such as from comparing a row with a number."""
 
 
-def asked(plain: duckdb.DuckDBPyConnection, kind: str) -> Iterator[tuple[str, list[str]]]:
-    """Queries that have an answer, and its rows."""
+def valid_queries(plain: duckdb.DuckDBPyConnection, kind: str) -> Iterator[tuple[str, list[str]]]:
+    """Yield the queries that succeed in DuckDB, with their rows."""
     for number in range(QUERIES):
         sql = Names(f"{kind} {SEED} {number}").query()
         try:
@@ -172,11 +173,11 @@ def site() -> Iterator[Site]:
 
 def test_names_mean_the_same_over_shards(site: Site) -> None:
     answered = 0
-    for sql, expected in asked(site.oracle, "cut"):
+    for sql, expected in valid_queries(site.oracle, "cut"):
         try:
             physical = site.physical(sql)
         except UnsupportedQuery:
-            assert "to_json(whole)" in sql  # a derived name that only DuckDB knows
+            assert "to_json(whole)" in sql  # the derived name is unknown to the planner
             continue
         try:
             found = site.engine.execute(physical).fetchall()
@@ -207,7 +208,7 @@ def worlds() -> Iterator[list[SpreadWorld]]:
 
 def test_names_mean_the_same_over_executors(worlds: list[SpreadWorld]) -> None:
     answered = 0
-    for number, (sql, expected) in enumerate(asked(worlds[0].plain, "spread")):
+    for number, (sql, expected) in enumerate(valid_queries(worlds[0].plain, "spread")):
         try:
             found = worlds[number % len(worlds)].answer(sql)
         except (QueryError, MAY_FAIL):

@@ -1,7 +1,6 @@
-"""Random SELECTs with ORDER BY and LIMIT give the rows that DuckDB puts first, however items,
-stars and aliases name them, and wherever their rows are.
+"""Random top-N queries return DuckDB's rows for any mix of stars, aliases and shard placement.
 
-`ACCEL_RANDOM_ORDERS` says how many, `ACCEL_RANDOM_SEED` which.
+`ACCEL_RANDOM_ORDERS` sets the number of queries, and `ACCEL_RANDOM_SEED` selects them.
 """
 
 from __future__ import annotations
@@ -74,14 +73,14 @@ class Writer:
         self._draw = random.Random(f"orders {seed}")
 
     def query(self) -> tuple[str, str]:
-        """Without its LIMIT, and that."""
+        """Return a query without its LIMIT clause, and that clause."""
         pick = self._draw.choice
         items = ", ".join(self._item() for _ in range(pick([1, 1, 2, 3])))
         where = f" where {pick(CONDITIONS)}" if self._draw.random() < 0.4 else ""
         by = pick([pick(COLUMNS), pick(ALIASES), self._value(), "1", "2", "+1", "- -1"])
         more = f", {pick([*COLUMNS, '1'])}{pick(WAYS)}" if self._draw.random() < 0.3 else ""
         source = pick(SOURCES)
-        if source.startswith("("):  # what fields a subquery's column has is not known
+        if source.startswith("("):  # the fields of a subquery's column are unknown
             items = items.replace("s.*", "s")
         sql = f"select {items} from {source}{where} order by {by}{pick(WAYS)}{more}"
         return sql, pick(LIMITS)
@@ -106,10 +105,10 @@ def test_the_first_rows_are_those_of_duckdb(worlds: list[SpreadWorld]) -> None:
             places = "".join(f", {place}" for place in range(1, columns + 1))
             expected = plain.sql(f"{sql}{places} {limit}").fetchall()
         except duckdb.Error:
-            continue  # the writer does not know which names are ambiguous
+            continue  # the generator does not know which names are ambiguous
         plan = worlds[asked % WORLDS].plan(f"{sql} {limit}")
         found = worlds[asked % WORLDS].relation(plan).fetchall()
-        # Of -0.0 and 0.0, which are equal, either may be there.
+        # Either of the equal values -0.0 and 0.0 may appear.
         same = repr(found).replace("-0.0", "0.0") == repr(expected).replace("-0.0", "0.0")
         assert same, f"{sql} {limit}\n{found[:5]}\n{expected[:5]}\n{plan.fragments[0].sql}"
         asked += 1

@@ -1,8 +1,8 @@
-"""Random queries over random tables, cut at random over executors, answer as plain DuckDB does.
+"""Random queries on random tables that are spread randomly over executors return DuckDB's results.
 
-Executors are simulated (see `planner_spread_world`), so that there can be many queries; the same
-writer's queries go through a whole cluster in `test_distributed_queries`.
-`ACCEL_RANDOM_SPREAD_QUERIES` says how many, `ACCEL_RANDOM_SEED` which.
+Executors are simulated (see `planner_spread_world`) so that many queries can run.
+`test_distributed_queries` sends queries from the same generator to a real cluster.
+`ACCEL_RANDOM_SPREAD_QUERIES` sets the number of queries, and `ACCEL_RANDOM_SEED` selects them.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from accel_dask.errors import QueryError
 QUERIES: Final = int(os.environ.get("ACCEL_RANDOM_SPREAD_QUERIES", "2000"))
 SEED: Final = int(os.environ.get("ACCEL_RANDOM_SEED", "1"))
 BATCHES: Final = 20
-"""Each in a world of its own."""
+"""The batches of queries, each of which runs on its own random tables."""
 KNOWN: Final = frozenset(
     ["id", "k", "n", "d", "s", "moment", "m", "É", "é", "ns", "range", "Index"]
 )
@@ -35,7 +35,7 @@ KNOWN: Final = frozenset(
 REFUSED: Final = "refused"
 ROLLUP: Final = "from a rollup"
 ASKED: Final[Counter[str]] = Counter()
-"""What all batches needed."""
+"""The plan kinds that all batches used."""
 
 pytestmark = [pytest.mark.property, pytest.mark.timeout(120 + QUERIES // 4)]
 
@@ -47,13 +47,13 @@ def plain() -> Iterator[duckdb.DuckDBPyConnection]:
 
 
 def spread(plain: duckdb.DuckDBPyConnection, number: int) -> tuple[SpreadWorld, World]:
-    """A random world of its own, on two to four executors; of each second one parts are cold."""
+    """Return random tables on two to four executors. Every second set has cold shards."""
     seed = SEED * 10_000 + number
     draw = random.Random(seed)
     world = make_world(plain, f"w{number}", seed)
     whole = {layout.table for layout in world.layouts if layout.spread == "everywhere"}
     cuts = {layout.table: _cut(plain, layout.table, layout.split_by) for layout in world.layouts}
-    if len(cuts[world.table("fact")]) < 3:  # then nothing would be spread
+    if len(cuts[world.table("fact")]) < 3:  # too few shards to spread
         cuts[world.table("fact")] = _cut(plain, world.table("fact"), "id % 5")
     for layout in world.layouts:
         cuts[layout.table] += [cuts[layout.table][0].slice(0, 0)] * layout.empty
@@ -76,7 +76,7 @@ def _cut(plain: duckdb.DuckDBPyConnection, table: str, split_by: str) -> list[pa
 
 @st.composite
 def _queries(draw: st.DrawFn) -> RandomQuery:
-    """For a world that is called `WORLD`: all have tables of the same columns."""
+    """Return a query on the tables of `WORLD`. All worlds have tables with the same columns."""
     return QueryWriter(DrawnChoices(draw), World("WORLD", (), ())).query()
 
 
@@ -97,7 +97,7 @@ def test_random_queries_over_simulated_executors(
         print_blob=False,
     )
     @given(_queries())
-    def ask(query: RandomQuery) -> None:
+    def run_query(query: RandomQuery) -> None:
         query = query.in_world(world)
         sql = query.sql
         try:
@@ -106,7 +106,7 @@ def test_random_queries_over_simulated_executors(
             raise AssertionError(f"{sql}\n{error}") from error
 
     try:
-        ask()
+        run_query()
     finally:
         simulated.sharded.close()
     print(batch, dict(kinds))
@@ -120,18 +120,18 @@ def test_random_queries_over_simulated_executors(
     assert is_whole or sum(kinds.values()) > kinds[REFUSED]
 
 
-def test_many_of_them_were_answered_from_rollups() -> None:
+def test_many_random_queries_used_rollups() -> None:
     assert not ASKED or ASKED[ROLLUP] > QUERIES // 100
 
 
 def check(simulated: SpreadWorld, query: RandomQuery) -> list[str]:
-    """Ask both; what was moved between executors, or `REFUSED`."""
+    """Compare the result with DuckDB's, and return the kinds of gathered input or `REFUSED`."""
     try:
         expected = plain_answer(simulated.plain, query.oracle)
     except MAY_ANSWER:
         return [REFUSED]
     except duckdb.Error:
-        # The writer does not know all that DuckDB does not do.
+        # The generator does not know all of DuckDB's restrictions.
         with pytest.raises((duckdb.Error, QueryError)):
             simulated.relation(simulated.plan(query.sql)).fetchall()
         return [REFUSED]

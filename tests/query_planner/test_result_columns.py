@@ -1,4 +1,4 @@
-"""The columns of a result are those that DuckDB gives it, as far as the planner knows them."""
+"""The result columns that the planner derives match DuckDB's."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ def known(plain: duckdb.DuckDBPyConnection, sql: str) -> Output:
     return Names(draft).columns_of(draft.parsed.tree)
 
 
-# One a line.
+# One query per line.
 WHOLE = """
 select * from f
 from f
@@ -114,7 +114,7 @@ select * from (f join d on f.k = d.k) q
 
 
 @pytest.mark.parametrize("sql", NUMBERED.strip().splitlines())
-def test_columns_of_one_name_are_numbered_as_duckdb_does(
+def test_duplicate_names_are_numbered_like_duckdb(
     plain: duckdb.DuckDBPyConnection, sql: str
 ) -> None:
     output = known(plain, sql)
@@ -132,9 +132,7 @@ select k, count(*) from d group by k union all by name select count(*), 1 as k f
 
 
 @pytest.mark.parametrize("sql", PARTLY.strip().splitlines())
-def test_columns_of_which_only_the_engine_knows_are_not_made_up(
-    plain: duckdb.DuckDBPyConnection, sql: str
-) -> None:
+def test_unknown_columns_are_not_guessed(plain: duckdb.DuckDBPyConnection, sql: str) -> None:
     output = known(plain, sql)
     names, are_all = output.names, output.are_all
     expected = [folded(name) for name in plain.sql(sql).columns]

@@ -1,4 +1,4 @@
-"""Random queries over random rollups and shardings answer as plain DuckDB does."""
+"""Random queries on random rollups and shardings return DuckDB's results."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from planner_spread_world import SpreadWorld, cooled, plain_database, spread_wor
 
 WORLDS: Final = int(os.environ.get("ACCEL_ROLLUP_WORLDS", "5"))
 QUERIES: Final = 60
-"""Of each world."""
+"""The number of queries for each world."""
 
 pytestmark = [pytest.mark.property, pytest.mark.timeout(120 + 4 * WORLDS)]
 
@@ -41,11 +41,11 @@ _LITERALS = {
 
 @dataclass
 class Writer:
-    """Writes rollups, and queries that mostly ask for what one of them has."""
+    """Generates rollups, and queries that mostly match one of them."""
 
     draw: random.Random
     known: list[tuple[list[str], list[str]]] = field(default_factory=list)
-    """Columns of the dimensions, and measures, of each rollup."""
+    """The dimension columns and the measures of each rollup."""
     names: list[str] = field(default_factory=list)
     measures: list[str] = field(default_factory=list)
 
@@ -175,7 +175,7 @@ _DOUBLE = re.compile(r"(?<![\w.'])-?\d+\.\d+(?:e[-+]\d+)?(?![\w.'])")
 
 
 def _rounded(rows: list[str]) -> list[str]:
-    """The last digits of an average depend on how it is put together; 0.0 is also -0.0."""
+    """Round averages, whose last digits depend on the merge order, and normalize -0.0."""
     return sorted(_DOUBLE.sub(lambda found: f"{float(found[0]) + 0.0:.12g}", row) for row in rows)
 
 
@@ -197,7 +197,7 @@ def test_random_queries_over_random_rollups() -> None:
 
 
 def _check(world: SpreadWorld, sql: str) -> bool:
-    """Compare with plain DuckDB; whether a rollup was used."""
+    """Compare the result with DuckDB's, and return whether a rollup was used."""
     plan = world.plan(sql)
     assert "of an error" not in str(plan.rollups)
     found, expected = world.run(plan), world.expected(sql)

@@ -1,4 +1,4 @@
-"""Which queries a rollup answers, and that they are answered as without it."""
+"""Tests which queries use a rollup, and that the rollup does not change their results."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ ROLLUPS = {
 
 @pytest.fixture(scope="module")
 def worlds() -> Iterator[tuple[SpreadWorld, ...]]:
-    """On one executor, and on three."""
+    """Yield the tables on one executor and on three."""
     plain = plain_database()
     worlds = tuple(spread_world(3, plain, hosts=hosts, rollups=ROLLUPS) for hosts in (1, 3))
     yield worlds
@@ -48,7 +48,7 @@ def used(plan: QueryPlan) -> str:
     return ", ".join(one.rollup for one in plan.datasets if one.rollup)
 
 
-# One a line.
+# One query per line.
 # ruff: noqa: E501
 ANSWERED = """
 weekly | select count(*) from flights
@@ -90,52 +90,52 @@ monthly | select small, last_day(day), count(*) from flights group by all
 """
 
 REFUSED = """
-it asks for rows | select carrier from flights
-gap is not one of its dimensions | select count(*) from flights where gap > 3
-at is used in another way than by day or coarser | select "at", count(*) from flights group by "at"
-at is used in another way than by day or coarser | select count(*) from flights where "at" > '2013-01-01' and carrier = 1
-at is used in another way than by day or coarser | select count(*) from flights where "at" <= '2013-01-01' and carrier = 1
-at is used in another way than by day or coarser | select count(*) from flights where "at" = '2013-01-01' and carrier = 1
-at is used in another way than by day or coarser | select count(*) from flights where "at" between '2013-01-01' and '2013-01-02'
-at is used in another way than by day or coarser | select count(*) from flights where "at" >= '2013-01-01 10:00:00'
-at is used in another way than by day or coarser | select hour("at"), count(*) from flights group by 1
-at is used in another way than by day or coarser | select strftime("at", '%H'), count(*) from flights group by 1
-at is used in another way than by day or coarser | select count(*) from flights where "at" >= carrier::varchar::timestamp
-at is used in another way than by week or coarser | select date_trunc('month', "at"), avg(fee) from flights group by all
-day is used in another way than by month or coarser | select year(day), week(day), sum(price) from flights group by all
-day is used in another way than by month or coarser | select sum(price) from flights where day < '2013-01-07'
-a column of it has a name that only DuckDB knows | select rank() over (order by sum(price)), carrier from flights group by carrier
-it has a window over rows | select count(*) over () as n, carrier from flights
-it has a window over rows | select distinct carrier, rank() over (order by carrier) as r from flights
-x is not one of its dimensions | select carrier, max(x) over () as m, count(*) from flights group by carrier, x
-it has QUALIFY | select carrier, count(*) from flights group by carrier qualify rank() over (order by carrier) < 3
-it has a * | select distinct * from flights
-it has DISTINCT ON | select distinct on (carrier) carrier, count(*) from flights group by all
-stddev(x) is not one of its measures | select stddev(x) from flights group by carrier
-sum(x + 1) is not one of its measures | select sum(x + 1) from flights
-sum(carrier) is not one of its measures | select sum(carrier) from flights
-at is used in another way than by day or coarser | select min("at") from flights
-it has IGNORENULLS | select any_value(carrier) from flights
-string_agg is called with more than a column | select string_agg(name, ',' order by name) from flights
-max is called with more than a column | select max(name, 2) from flights
-x is not one of its dimensions | select count(distinct x) from flights
-delay is not one of its dimensions | select sum(price) filter (where delay > 2) as s from flights
-a column of it has a name that only DuckDB knows | select count(*) filter (where flag IS TRUE) from flights
-a join of it may add rows | select count(*) from flights full join airlines using (carrier)
-a join of it may add rows | select count(*) from flights right join airlines using (carrier)
-a join of it may add rows | select count(*) from airlines left join flights using (carrier)
-a join of it may add rows | select count(*) from flights natural join airlines
-a join of it may add rows | select label, count(*) from airlines semi join flights using (carrier) group by label
-it is joined by x, which is not one of its dimensions | select count(*) from flights join hops using (x)
-sum(a.kind) is not one of its measures | select sum(a.kind) from flights f join airlines a using (carrier)
-the source of a subquery's columns is not certain | select count(*) from flights f where exists (select 1 from airlines a where a.carrier = f.carrier)
-carrier is a column of several of its tables | select carrier, count(*) from flights f, airlines a where f.carrier = a.carrier group by f.carrier, 1
-random function is not understood | select count(*) from flights where random() < 2
-what nope refers to is not certain | select nope, count(*) from flights group by 1
-what nope refers to is not certain | select f.nope, count(*) from flights f group by 1
-y is not one of its dimensions | select s.y, count(*) from flights group by 1
-it has a name after a dot | select (s).y, count(*) from flights group by 1
-count is called with more than a column | select count(distinct carrier order by carrier) from flights
+individual rows | select carrier from flights
+gap is not a dimension | select count(*) from flights where gap > 3
+at is used at a finer grain than day | select "at", count(*) from flights group by "at"
+at is used at a finer grain than day | select count(*) from flights where "at" > '2013-01-01' and carrier = 1
+at is used at a finer grain than day | select count(*) from flights where "at" <= '2013-01-01' and carrier = 1
+at is used at a finer grain than day | select count(*) from flights where "at" = '2013-01-01' and carrier = 1
+at is used at a finer grain than day | select count(*) from flights where "at" between '2013-01-01' and '2013-01-02'
+at is used at a finer grain than day | select count(*) from flights where "at" >= '2013-01-01 10:00:00'
+at is used at a finer grain than day | select hour("at"), count(*) from flights group by 1
+at is used at a finer grain than day | select strftime("at", '%H'), count(*) from flights group by 1
+at is used at a finer grain than day | select count(*) from flights where "at" >= carrier::varchar::timestamp
+at is used at a finer grain than week | select date_trunc('month', "at"), avg(fee) from flights group by all
+day is used at a finer grain than month | select year(day), week(day), sum(price) from flights group by all
+day is used at a finer grain than month | select sum(price) from flights where day < '2013-01-07'
+alias with AS | select rank() over (order by sum(price)), carrier from flights group by carrier
+window function | select count(*) over () as n, carrier from flights
+window function | select distinct carrier, rank() over (order by carrier) as r from flights
+x is not a dimension | select carrier, max(x) over () as m, count(*) from flights group by carrier, x
+QUALIFY | select carrier, count(*) from flights group by carrier qualify rank() over (order by carrier) < 3
+uses * | select distinct * from flights
+DISTINCT ON | select distinct on (carrier) carrier, count(*) from flights group by all
+stddev(x) is not a measure | select stddev(x) from flights group by carrier
+sum(x + 1) is not a measure | select sum(x + 1) from flights
+sum(carrier) is not a measure | select sum(carrier) from flights
+at is used at a finer grain than day | select min("at") from flights
+IGNORENULLS | select any_value(carrier) from flights
+string_agg has additional arguments | select string_agg(name, ',' order by name) from flights
+max has additional arguments | select max(name, 2) from flights
+x is not a dimension | select count(distinct x) from flights
+delay is not a dimension | select sum(price) filter (where delay > 2) as s from flights
+alias with AS | select count(*) filter (where flag IS TRUE) from flights
+join may add rows | select count(*) from flights full join airlines using (carrier)
+join may add rows | select count(*) from flights right join airlines using (carrier)
+join may add rows | select count(*) from airlines left join flights using (carrier)
+join may add rows | select count(*) from flights natural join airlines
+join may add rows | select label, count(*) from airlines semi join flights using (carrier) group by label
+join key x | select count(*) from flights join hops using (x)
+sum(a.kind) is not a measure | select sum(a.kind) from flights f join airlines a using (carrier)
+correlated | select count(*) from flights f where exists (select 1 from airlines a where a.carrier = f.carrier)
+carrier is a column of several tables | select carrier, count(*) from flights f, airlines a where f.carrier = a.carrier group by f.carrier, 1
+random function | select count(*) from flights where random() < 2
+name nope | select nope, count(*) from flights group by 1
+name nope | select f.nope, count(*) from flights f group by 1
+y is not a dimension | select s.y, count(*) from flights group by 1
+dot syntax | select (s).y, count(*) from flights group by 1
+count has additional arguments | select count(distinct carrier order by carrier) from flights
 """
 
 
@@ -144,9 +144,7 @@ def listed(text: str) -> list[tuple[str, str]]:
 
 
 @pytest.mark.parametrize(("rollup", "sql"), listed(ANSWERED))
-def test_a_rollup_gives_the_same_answer(
-    worlds: tuple[SpreadWorld, ...], rollup: str, sql: str
-) -> None:
+def test_rollup_gives_same_result(worlds: tuple[SpreadWorld, ...], rollup: str, sql: str) -> None:
     for world in worlds:
         plan = world.plan(sql)
         assert used(plan) == rollup, plan.rollups
@@ -160,12 +158,12 @@ _DOUBLE = re.compile(r"(?<![\w.'])-?\d+\.\d+(?:e[-+]\d+)?(?![\w.'])")
 
 
 def _rounded(rows: list[str]) -> list[str]:
-    """An average may differ in its last digit."""
+    """Round averages, which may differ in their last digit."""
     return sorted(_DOUBLE.sub(lambda found: f"{float(found[0]):.14g}", row) for row in rows)
 
 
 @pytest.mark.parametrize(("why", "sql"), listed(REFUSED))
-def test_what_a_rollup_cannot_prove_is_answered_from_the_rows(
+def test_unmatched_query_reads_base_rows(
     worlds: tuple[SpreadWorld, ...], why: str, sql: str
 ) -> None:
     plan = worlds[0].plan(sql)
@@ -196,7 +194,10 @@ def test_explain_names_the_rollup_or_why_there_is_none(worlds: tuple[SpreadWorld
     text = explain(worlds[0].plan("select carrier, count(*) from flights group by 1"))
     assert "\nrollup: daily of acme.flights (" in text
     text = explain(worlds[0].plan("select x, count(*) from flights group by 1"))
-    assert "\nrollup: none of acme.flights: daily: x is not one of its dimensions; byday: " in text
+    assert (
+        "\nrollup: none for acme.flights: daily: x is not a dimension of the rollup; byday: "
+        in text
+    )
     assert "rollup" not in explain(worlds[0].plan("select count(*) from airlines"))
 
 
@@ -208,7 +209,7 @@ def with_route(world: SpreadWorld, **changes: object) -> SpreadWorld:
     return replace(world, context=replace(world.context, routing=routing))
 
 
-def test_only_a_rollup_that_all_shards_have_and_that_is_smaller_is_read(
+def test_rollup_must_be_complete_and_smaller(
     worlds: tuple[SpreadWorld, ...],
 ) -> None:
     world, sql = worlds[0], "select carrier, count(*) from flights group by 1"
@@ -219,7 +220,7 @@ def test_only_a_rollup_that_all_shards_have_and_that_is_smaller_is_read(
     large = tuple((60,) * 5 for _ in rows)
     plan = with_route(world, rollup_rows=large).plan(sql)
     if all(shard.rows is not None for shard in route.shards):
-        assert "not smaller than the rows" in plan.rollups[0]
+        assert "not smaller" in plan.rollups[0]
 
 
 def test_shards_that_are_not_in_memory_have_no_rollup(worlds: tuple[SpreadWorld, ...]) -> None:
@@ -242,7 +243,7 @@ def test_bounds_are_those_of_the_rollup(worlds: tuple[SpreadWorld, ...]) -> None
     assert plan.verdict.scan_rows <= 40
 
 
-def test_a_cached_plan_goes_with_its_rollup(worlds: tuple[SpreadWorld, ...]) -> None:
+def test_dropping_rollup_invalidates_cached_plan(worlds: tuple[SpreadWorld, ...]) -> None:
     world, sql = worlds[0], "select carrier, count(*) from flights group by 1"
     cache = PlanCache()
     first = cache.plan(sql, world.context)
@@ -261,7 +262,7 @@ def _same(world: SpreadWorld, revision: int) -> RoutingTable:
     return RoutingTable(revision, dict(world.context.routing.datasets), {}, {}, b"")
 
 
-def test_values_are_looked_at_anew_where_the_statement_is_known(
+def test_rollup_choice_depends_on_current_literals(
     worlds: tuple[SpreadWorld, ...],
 ) -> None:
     sql = (

@@ -1,4 +1,4 @@
-"""What is asked becomes shapes, and shapes become rollups that would answer them."""
+"""Tests the derivation of shapes from queries, and of suggested rollups from shapes."""
 
 # ruff: noqa: E501 - SQL, one a line
 from __future__ import annotations
@@ -111,7 +111,7 @@ def routing(*rollups: str, days: bool = True) -> RoutingTable:
     return RoutingTable(1, {FLIGHTS: route}, {}, {}, b"")
 
 
-def asked(*queries: str) -> list[QueryShape]:
+def shapes_of(*queries: str) -> list[QueryShape]:
     return [
         QueryShape(sql=shape_of(sql) or "", queries=10, total_ms=100.0 + n)
         for n, sql in enumerate(queries)
@@ -120,10 +120,10 @@ def asked(*queries: str) -> list[QueryShape]:
 
 def found_for(*queries: str, known: tuple[str, ...] = ()) -> list[Candidate]:
     context = PlanContext(tenant=ACME, routing=routing(*known))
-    return list(candidates(asked(*queries), context))
+    return list(candidates(shapes_of(*queries), context))
 
 
-def test_queries_of_one_kind_share_a_rollup_in_the_coarsest_grain_that_does() -> None:
+def test_similar_queries_share_coarsest_rollup() -> None:
     (one,) = found_for(
         "select date_trunc('day', ts) d, carrier, count(*) n from flights "
         "where ts >= '2024-01-05' and ts < '2024-02-01' group by all",
@@ -136,7 +136,7 @@ def test_queries_of_one_kind_share_a_rollup_in_the_coarsest_grain_that_does() ->
     assert one.total_ms == 201.0
 
 
-def test_a_finer_rollup_also_answers_for_the_coarser() -> None:
+def test_finer_rollup_covers_coarser_queries() -> None:
     found = found_for(
         "select year(ts), count(*) n from flights group by 1",
         "select date_trunc('month', ts) m, origin, sum(delay) from flights group by 1, 2",
@@ -147,7 +147,7 @@ def test_a_finer_rollup_also_answers_for_the_coarser() -> None:
     assert by_name["by_year_ts"].queries == 10
 
 
-def test_what_no_rollup_answers_or_one_answers_already_is_left_out() -> None:
+def test_unmatchable_and_covered_queries_are_omitted() -> None:
     assert not found_for("select * from flights", "select ts, delay from flights where delay > 5")
     assert not found_for("select stddev(delay) from flights where carrier = 'x'")
     assert not found_for("select delay, count(*) from flights group by 1")
@@ -161,18 +161,18 @@ def test_what_no_rollup_answers_or_one_answers_already_is_left_out() -> None:
 
 
 def test_the_gain_is_measured_and_the_best_comes_first() -> None:
-    def ask(sql: str) -> int:
+    def count_rows(sql: str) -> int:
         questions.append(sql)
         if "DISTINCT" not in sql:
             return 4000
         return {"carrier": 16, "origin": 3900}["carrier" if '"carrier"' in sql else "origin"]
 
     questions: list[str] = []
-    shapes = asked(
+    shapes = shapes_of(
         "select carrier, count(*) from flights group by 1",
         "select origin, count(*) from flights group by 1",
     )
-    (one,) = suggest(shapes, ACME, routing(), ask)
+    (one,) = suggest(shapes, ACME, routing(), count_rows)
     assert one.candidate.rollup.name == "by_carrier"
     assert (one.rows, one.rollup_rows) == (4000, 64)  # in each of four shards
     assert one.saved_ms == pytest.approx(100 * (1 - 64 / 4000))
@@ -181,21 +181,23 @@ def test_the_gain_is_measured_and_the_best_comes_first() -> None:
         'SELECT count(*) FROM (SELECT DISTINCT "carrier" FROM accel.acme."flights") AS groups'
         in (questions)
     )
-    daily = asked("select date_trunc('month', ts), carrier, count(*) from flights group by 1, 2")
-    (one,) = suggest(daily, ACME, routing(), ask)
-    assert 16 <= one.rollup_rows <= 26  # shards are of one month each
-    assert suggest(daily, ACME, routing(), ask, DatasetId(ACME, "others")) == ()
+    daily = shapes_of(
+        "select date_trunc('month', ts), carrier, count(*) from flights group by 1, 2"
+    )
+    (one,) = suggest(daily, ACME, routing(), count_rows)
+    assert 16 <= one.rollup_rows <= 26  # each shard covers one month
+    assert suggest(daily, ACME, routing(), count_rows, DatasetId(ACME, "others")) == ()
 
 
 def test_no_more_rollups_are_proposed_than_a_dataset_can_have() -> None:
     keys = ("carrier", "origin", "day")
-    shapes = asked(*(f"select {key}, count(*) from flights group by 1" for key in keys))
+    shapes = shapes_of(*(f"select {key}, count(*) from flights group by 1" for key in keys))
 
-    def ask(sql: str) -> int:
+    def count_rows(sql: str) -> int:
         return 10 if "DISTINCT" in sql else 1_000_000
 
     known = tuple(f"r{n}: date_trunc('hour', ts); count(*)" for n in range(MAX_ROLLUPS))
-    proposed = [len(suggest(shapes, ACME, routing(*known[:n]), ask)) for n in (0, 6, 7, 8)]
+    proposed = [len(suggest(shapes, ACME, routing(*known[:n]), count_rows)) for n in (0, 6, 7, 8)]
     assert proposed == [3, 2, 1, 0]
     assert full_datasets(routing(*known[:7]), ACME) == ()
     assert full_datasets(routing(*known), ACME) == (FLIGHTS,)

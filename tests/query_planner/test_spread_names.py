@@ -1,4 +1,4 @@
-"""Names that stand for more than one thing mean the same over a spread dataset as in DuckDB."""
+"""Ambiguous names resolve on a spread dataset as they do in DuckDB."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ def check(worlds: list[SpreadWorld], sql: str) -> None:
             assert sorted(got.rows) == sorted(expected.rows), world.plan(sql).fragments[0].sql
 
 
-# One a line.
+# One query per line.
 # ruff: noqa: E501
 FIELDS = """
 select air.carrier, (select count(*) from pairs p where p.x = air.carrier) as n from airlines air where air.carrier = 4
@@ -72,7 +72,7 @@ select acme.airlines.label, acme.hops.x from acme.hops join acme.airlines on acm
 
 
 @pytest.mark.parametrize("sql", FIELDS.strip().splitlines())
-def test_a_field_of_a_column_is_no_column_of_a_table_of_that_name(
+def test_struct_field_is_not_confused_with_table_column(
     worlds: list[SpreadWorld], sql: str
 ) -> None:
     check(worlds, sql)
@@ -89,9 +89,7 @@ select x, count(*) as hops from hops group by x order by hops desc, x
 
 
 @pytest.mark.parametrize("sql", ROWS.strip().splitlines())
-def test_a_tables_name_is_its_row_and_not_an_alias_but_in_order_by(
-    worlds: list[SpreadWorld], sql: str
-) -> None:
+def test_table_name_shadows_alias_except_in_order_by(worlds: list[SpreadWorld], sql: str) -> None:
     check(worlds, sql)
 
 
@@ -107,9 +105,7 @@ select x, x from hops order by x limit 5
 
 
 @pytest.mark.parametrize("sql", ORDERED.strip().splitlines())
-def test_a_name_of_several_columns_orders_by_the_one_that_duckdb_takes(
-    worlds: list[SpreadWorld], sql: str
-) -> None:
+def test_order_by_duplicate_name_matches_duckdb(worlds: list[SpreadWorld], sql: str) -> None:
     check(worlds, sql)
 
 
@@ -150,7 +146,7 @@ def test_name_in_with_recursive_is_the_cte_or_dataset_that_duckdb_reads(
     check(worlds, sql)
 
 
-def test_a_text_orders_nothing_here_either(worlds: list[SpreadWorld]) -> None:
+def test_order_by_string_literal_is_rejected(worlds: list[SpreadWorld]) -> None:
     for world in worlds:
         with pytest.raises(duckdb.BinderException, match="ORDER BY non-integer literal"):
             world.answer("select x, leg from hops order by 'leg'")

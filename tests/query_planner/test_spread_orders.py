@@ -1,4 +1,4 @@
-"""Every way to order and group a result means the same over spread datasets as in DuckDB."""
+"""Every form of ORDER BY and GROUP BY behaves on spread datasets as it does in DuckDB."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ ROLLUPS = {
     "flights": ("by_carrier: carrier; count(*), sum(x), max(x)",),
     "hops": ("by_leg: leg; count(*), sum(x), max(x)",),
 }
-"""Of every second world."""
+"""The rollups of every second world."""
 
 
 @pytest.fixture(scope="module")
@@ -34,7 +34,7 @@ def worlds() -> Iterator[list[SpreadWorld]]:
     plain.close()
 
 
-# One a line. Each is ordered by all that tells its rows apart, or not looked at in order.
+# One query per line. Each has a total order, or its row order is not compared.
 # ruff: noqa: E501
 FORMS = """
 SELECT x FROM flights UNION ALL SELECT x FROM hops ORDER BY flights.x
@@ -281,10 +281,8 @@ with q as (select * exclude (x) from hops) select * from q order by leg
 
 
 @pytest.mark.parametrize("sql", PAGED.strip().splitlines())
-def test_rows_that_tie_are_on_one_page_each_however_they_are_spread(
-    worlds: list[SpreadWorld], sql: str
-) -> None:
-    """And whoever answers: each page comes from another executor."""
+def test_tied_rows_appear_on_exactly_one_page(worlds: list[SpreadWorld], sql: str) -> None:
+    """Also check that the pages are consistent when each comes from a different executor."""
     size, known = 23, None
     for number, world in enumerate(worlds[:3]):
         rows: list[str] = []

@@ -1,6 +1,6 @@
-"""Of a table cut into shards a plan reads the columns that its query uses: all of them, and few more.
+"""A plan reads every column of a sharded table that its query uses, and few others.
 
-What a query uses is seen where a row is taken as a whole, or a name stands for more than one thing.
+The difficult cases are whole-row references and ambiguous names.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ def site() -> Iterator[Site]:
         yield site
 
 
-# One a line.
+# One query per line.
 # ruff: noqa: E501
 QUERIES = """
 select e.to_json() from events e

@@ -307,13 +307,13 @@ def test_shards_chosen_by_hand_stay(empty: Site) -> None:
 @pytest.mark.parametrize(
     ("fields", "message"),
     [
-        ({"pin_where": "day >"}, "write a condition such as"),
-        ({"pin_where": "true; DROP TABLE t"}, "write a condition such as"),
-        ({"pin_where": "day > current_date - 7"}, "has current_date"),
-        ({"pin_where": "dya > '2025-01-01'"}, "names 'dya'"),
         ({"pin_where": "true", "hot_shards": 1}, "hot_shards"),
         ({"guaranteed_bytes": 1, "cold": ColdPolicy.REFUSE}, "cold=allow"),
         ({"guaranteed_bytes": 2 * MIB}, "memory_bytes_per_host.*2,097,152"),
+        ({"pin_where": "day >"}, "pin_where.*day >'"),
+        ({"pin_where": "true; DROP TABLE t"}, "pin_where.*DROP TABLE"),
+        ({"pin_where": "day > current_date - 7"}, "pin_where.*current_date"),
+        ({"pin_where": "dya > '2025-01-01'"}, "'dya'"),
     ],
 )
 def test_pins_and_guarantees_that_cannot_hold_are_refused(

@@ -272,10 +272,10 @@ def check_tree(tree: exp.Expr, lexemes: list[Lexeme], quota: Quota) -> tuple[int
     """Check every node of `tree`, and return its numbers of joins and set operations.
 
     Raises:
-        InvalidQuery: a name that DuckDB takes for a word of SQL.
-        ReadOnly: a part that would change something, as in a CTE.
-        UnsupportedQuery: a construct outside what is served.
-        TextLimit: too deep, or too many joins, set operations or values.
+        InvalidQuery: If a name is a keyword in DuckDB.
+        ReadOnly: If a part of the statement, such as a CTE, would modify data.
+        UnsupportedQuery: If the statement uses an unsupported construct.
+        TextLimit: If it is nested too deeply or has too many joins, set operations or values.
     """
     joins = set_operations = lambdas = 0
     words: list[exp.Identifier] = []

@@ -139,11 +139,11 @@ class TenantFallback:
         """Run the request at its fallback engine, and return once the first batch has arrived.
 
         Raises:
-            FallbackForbidden: the caller will have none of it.
-            FallbackError: the engine cannot, or must not, answer it.
-            ResourceExhausted: the tenant's slots for fallbacks are taken.
-            LimitExceeded: it is beyond the tenant's limits for fallbacks.
-            DeadlineExceeded, QueryCancelled: the call ended.
+            FallbackForbidden: If the request forbids fallbacks.
+            FallbackError: If the fallback engine cannot or must not run the query.
+            ResourceExhausted: If all of the tenant's fallback slots are in use.
+            LimitExceeded: If the result exceeds the tenant's fallback limits.
+            DeadlineExceeded, QueryCancelled: If the request timed out or was cancelled.
         """
         query, reason, error = request.query, request.reason, request.error
         if not query.options.may_fall_back:
