@@ -1,4 +1,27 @@
-"""A lazy, pandas-like client: `connect()`, then frames that compile to one bounded query each."""
+"""A lazy, pandas-like client in which each frame compiles to one SQL query with a row limit.
+
+The examples in the client's docstrings use two small datasets. Both are sorted here, because rows
+have no order by default.
+
+Examples:
+    >>> import accel_dask.client.pandas as pd
+    >>> from accel_dask.client import connect
+    >>> session = connect()
+    >>> orders = session.table("orders").sort_values("id")
+    >>> orders.compute()
+       id  city  amount              placed
+    0   1  Oslo    10.0 2025-01-30 09:15:00
+    1   2  Rome    25.0 2025-01-31 18:40:30
+    2   3  Oslo     NaN 2025-02-01 07:05:00
+    3   4  Rome    40.0 2025-02-01 12:00:00
+    4   5  Oslo    15.0 2025-02-03 23:30:00
+    >>> cities = session.table("cities").sort_values("city")
+    >>> cities.compute()
+       city    code            tags                  location
+    0  Lima  PE-LIM         [coast]  {'lat': -12, 'lon': -77}
+    1  Oslo   NO-03  [coast, fjord]    {'lat': 60, 'lon': 11}
+    2  Rome   IT-62              []    {'lat': 42, 'lon': 12}
+"""
 
 from __future__ import annotations
 
@@ -26,8 +49,9 @@ __all__ = [
     "connect",
 ]
 
-# Imported when first used: the command line needs the transport alone, not the compiler of frames.
-_HOMES = {
+# These names are imported on first use, because the command line and the drivers need only the
+# transport and not the frame compiler.
+_MODULES = {
     "DataFrame": "frames.frame",
     "Fallback": "options",
     "Grouper": "pandas",
@@ -41,9 +65,9 @@ _HOMES = {
 
 
 def __getattr__(name: str) -> Any:
-    if name not in _HOMES:
+    if name not in _MODULES:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    value = getattr(importlib.import_module(f"{__name__}.{_HOMES[name]}"), name)
+    value = getattr(importlib.import_module(f"{__name__}.{_MODULES[name]}"), name)
     globals()[name] = value
     return value
 

@@ -1,4 +1,4 @@
-"""What notebooks show: previews, notices and progress."""
+"""Notebook output: previews, notices and progress."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ _NOTICE: Final = (
 
 
 class Text(str):
-    """What notebooks show as it is, line by line."""
+    """A string that notebooks display verbatim, without quotes or escapes."""
 
     __slots__ = ()
 
@@ -28,7 +28,7 @@ class Text(str):
 
 
 def preview_html(frame: Lazy) -> str:
-    """The first rows of `frame`, by one bounded query, and where they came from."""
+    """Run one query and return the first rows of `frame` as HTML, with their provenance."""
     count = frame._session.options.preview_rows
     if not count:
         return f"<pre>{html.escape(repr(frame))}</pre>"
@@ -47,7 +47,7 @@ def preview_html(frame: Lazy) -> str:
 
 
 def notice(text: str) -> None:
-    """Tell people something, where they see it: in a box of the notebook, else as a warning."""
+    """Show a notice as a box in a notebook, or as a warning elsewhere."""
     if _is_notebook():
         from IPython.display import HTML, display
 
@@ -57,14 +57,14 @@ def notice(text: str) -> None:
 
 
 def _is_notebook() -> bool:
-    """Whether output goes to a front end that shows HTML."""
+    """Return whether output goes to a front end that renders HTML."""
     ipython = sys.modules.get("IPython")
     shell = ipython.get_ipython() if ipython is not None else None
     return shell is not None and hasattr(shell, "kernel")
 
 
 class Progress:
-    """A line that says how long a query has been running; gone when it ends."""
+    """A status line that shows how long a query has been running, until the query ends."""
 
     def __init__(self) -> None:
         self._handle: Any = None
@@ -76,9 +76,9 @@ class Progress:
     def show(self, seconds: float, rows: int) -> None:
         text = f"running for {seconds:.1f} s" + (f", {rows:,} rows so far" if rows else "")
         if _is_notebook():
-            self._show_html(f"<span style='color:gray'>⏳ {text} · ■ interrupts it</span>")
+            self._show_html(f"<span style='color:gray'>⏳ {text} · press ■ to cancel</span>")
         elif sys.stderr.isatty():
-            sys.stderr.write(f"\r\x1b[K{text} (Ctrl-C ends it)")
+            sys.stderr.write(f"\r\x1b[K{text} (press Ctrl-C to cancel)")
             sys.stderr.flush()
             self._is_shown = True
 

@@ -1,4 +1,4 @@
-"""A session's settings."""
+"""The options of a session."""
 
 from __future__ import annotations
 
@@ -7,29 +7,29 @@ from enum import StrEnum
 
 
 class Fallback(StrEnum):
-    """What to do with an answer of the OLAP engine."""
+    """The policy for queries that would run on a fallback engine."""
 
     ALLOW = "allow"
-    """Take the engine's answer."""
+    """Use the fallback engine's result."""
     WARN = "warn"
-    """Take the engine's answer, and say why memory did not answer."""
+    """Use the fallback engine's result, and show why the query could not run in memory."""
     FORBID = "forbid"
-    """Raise `FallbackForbidden`; the engine is not asked."""
+    """Raise `FallbackForbidden` without querying the fallback engine."""
 
 
 @dataclass(slots=True)
 class Options:
-    """May be changed at any time; what runs next goes by it."""
+    """The options of a session. A change takes effect with the next query."""
 
     max_rows: int = 10_000
-    """The most rows an answer may have."""
+    """The maximum number of rows in a result. A larger result raises `ResultTooLarge`."""
     timeout_ms: int = 30_000
-    """Longest time of one query; the tenant's own limit holds, too."""
+    """The timeout of each query. The tenant's own timeout also applies."""
     fallback: Fallback = Fallback.WARN
-    """What to do with an answer of the OLAP engine."""
+    """The policy for queries that would run on a fallback engine."""
     preview_rows: int = 20
-    """Rows of the HTML preview; 0: none, and no query."""
+    """The number of rows in a notebook preview. 0 disables the preview and its query."""
     progress_ms: int = 300
-    """Time after which a notebook shows progress."""
+    """How long a query runs before a progress line appears."""
     cache_bytes: int = 64 * 1024 * 1024
-    """Size of the answers that are kept, to be shown again while their epochs serve."""
+    """The size of the cache for results of repeated queries inside `Session.snapshot()`."""

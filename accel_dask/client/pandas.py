@@ -1,6 +1,6 @@
-"""pandas' module-level functions, over lazy frames: `import accel_dask.client.pandas as pd`.
+"""pandas' module-level functions for lazy frames: `import accel_dask.client.pandas as pd`.
 
-`read_sql` and `read_table` give frames of the newest open session.
+`read_sql` and `read_table` use the most recently opened session by default.
 """
 
 from __future__ import annotations
@@ -10,11 +10,11 @@ from pathlib import PurePath
 from typing import TYPE_CHECKING, Any, NoReturn
 
 from accel_dask.client.display import notice
-from accel_dask.client.frames.arguments import explained_function
+from accel_dask.client.frames.arguments import pandas_compatible_function
 from accel_dask.client.frames.conversions import exact_times, times_of
 from accel_dask.client.frames.frame import DataFrame
 from accel_dask.client.frames.lazy import Lazy
-from accel_dask.client.frames.local_rows import lazy_beside
+from accel_dask.client.frames.local_rows import as_lazy
 from accel_dask.client.frames.series import Series, column_in
 from accel_dask.client.groups.cutting import cut, qcut
 from accel_dask.client.lowering import dtypes
@@ -22,7 +22,7 @@ from accel_dask.client.lowering.dtypes import Kind
 from accel_dask.client.lowering.expressions import call, literal
 from accel_dask.client.lowering.nodes import described
 from accel_dask.client.session import Session, connect, newest_session
-from accel_dask.client.unsupported import of_pandas, refuse, rewrite
+from accel_dask.client.unsupported import pandas_owner, refuse, unsupported_attribute
 
 if TYPE_CHECKING:
     from pandas import DateOffset, Grouper, NamedAgg, Timedelta, Timestamp, date_range
@@ -46,47 +46,55 @@ _DEFAULT: dict[str, Session] = {}
 
 
 def __getattr__(name: str) -> Any:
-    """Values of pandas that are needed beside frames."""
+    """Forward the pandas types and helpers that are used together with frames."""
     if name in _OF_PANDAS:
         import pandas as pd
 
         return getattr(pd, name)
-    if name.startswith("read_") and rewrite(name, "module") is not None:
+    if name.startswith("read_") and unsupported_attribute(name, "module") is not None:
         return _file_reader(name)
-    if not name.startswith("_") and (error := rewrite(name, "module")) is not None:
+    if not name.startswith("_") and (error := unsupported_attribute(name, "module")) is not None:
         raise error
-    raise AttributeError(f"accel_dask.client.pandas has no {name!r}")
+    raise AttributeError(f"Module accel_dask.client.pandas has no attribute {name!r}.")
 
 
 def _file_reader(name: str) -> Callable[..., NoReturn]:
-    """pandas' function `name`, which says what to write for the file that it is given."""
+    """Return a replacement for the pandas reader `name` that suggests the matching dataset."""
 
     def refused(path: object = None, *_: object, **__: object) -> NoReturn:
         raise refuse(
             f"{name}({str(path)!r})" if isinstance(path, str | PurePath) else name,
-            f"datasets are read by their names: pd.read_table({_dataset_of(path)!r}); a file of "
-            "your own is read by pandas itself",
+            f"Read a dataset by name with pd.read_table({_dataset_of(path)!r}), or read a local "
+            "file with pandas itself.",
         )
 
     return refused
 
 
 def _dataset_of(path: object) -> str:
-    """What a dataset of the files at `path` is probably called."""
+    """Guess the name of the dataset that corresponds to the files at `path`."""
     parts = PurePath(path).parts if isinstance(path, str | PurePath) else ()
     names = [part.partition(".")[0] for part in parts if not set(part) & set("*?[=:")]
     return next((name for name in reversed(names) if name.strip("/")), "name")
 
 
 def use_session(session: Session) -> None:
-    """The session that `read_sql` and `read_table` use from now on."""
+    """Set the session that `read_sql` and `read_table` use by default.
+
+    Examples:
+        >>> pd.use_session(session)
+        >>> len(pd.read_table("orders"))
+        5
+    """
     _DEFAULT["session"] = session
 
 
 def _session(con: Any = None) -> Session:
-    """`con`, a session or a gateway's address; without it the session that was chosen, else the
-    newest that is open, else a new one. Other connections, which scripts bring along, are not
-    asked: a notice says so."""
+    """Return the session for `con`, which is a session or a gateway URL.
+
+    Otherwise use the session from `use_session`, the newest open session or a new session, in that
+    order. Any other kind of connection is ignored with a notice.
+    """
     if isinstance(con, Session):
         return con
     chosen = _DEFAULT.get("session")
@@ -96,107 +104,207 @@ def _session(con: Any = None) -> Session:
     session = chosen or newest_session() or connect()
     if con is not None:
         url, user, *_ = session._transport.where
-        notice(f"the connection given is not asked: the answer is what {user} gets from {url}")
+        notice(f"The connection argument was ignored. The query runs at {url} as user {user}.")
     return session
 
 
-@explained_function("module", "read_table")
+@pandas_compatible_function("module", "read_table")
 def read_table(name: str, /) -> DataFrame:
-    """The dataset `name`."""
+    """Return the dataset `name` as a lazy frame. Unlike in pandas, the argument is not a path.
+
+    Examples:
+        >>> pd.read_table("orders").shape
+        (5, 4)
+    """
     return _session().table(name)
 
 
-@explained_function("module", "read_sql")
+@pandas_compatible_function("module", "read_sql")
 def read_sql(sql: str, con: Any = None) -> DataFrame:
-    """The answer to a query, or the dataset of that name. `con`: a session, or the address of a
-    gateway; a connection to something else is left aside, with a notice."""
+    """Return a SQL query or a dataset as a lazy frame.
+
+    Args:
+        sql: A query, or the name of a dataset.
+        con: A session or a gateway URL. Any other connection is ignored with a notice.
+
+    Examples:
+        >>> pd.read_sql("SELECT max(amount) AS largest FROM orders").compute()
+           largest
+        0     40.0
+    """
     session = _session(con)
     return session.sql(sql) if len(sql.split()) > 1 else session.table(sql.strip())
 
 
-@explained_function("module", "read_sql_query")
+@pandas_compatible_function("module", "read_sql_query")
 def read_sql_query(sql: str, con: Any = None) -> DataFrame:
-    """The answer to a query. `con`: as of `read_sql`."""
+    """Return a SQL query as a lazy frame. See `read_sql` for `con`.
+
+    Examples:
+        >>> pd.read_sql_query("SELECT count(*) AS n FROM orders", session).compute()
+           n
+        0  5
+    """
     return _session(con).sql(sql)
 
 
-@explained_function("module", "read_sql_table")
+@pandas_compatible_function("module", "read_sql_table")
 def read_sql_table(
     table_name: str, con: Any = None, *, columns: Sequence[str] | None = None
 ) -> DataFrame:
-    """The dataset of that name, or some columns of it. `con`: as of `read_sql`."""
+    """Return a dataset, or some of its columns, as a lazy frame. See `read_sql` for `con`.
+
+    Examples:
+        >>> pd.read_sql_table("cities", columns=["city", "code"]).sort_values("city").compute()
+           city    code
+        0  Lima  PE-LIM
+        1  Oslo   NO-03
+        2  Rome   IT-62
+    """
     table = _session(con).table(table_name)
     return table if columns is None else table[list(columns)]
 
 
-@explained_function("module", "concat")
+@pandas_compatible_function("module", "concat")
 def concat(objs: Sequence[Any], *, ignore_index: bool = False, axis: Any = 0) -> Any:
-    """All rows of several frames; with `axis=1` all columns, of the same rows or groups."""
-    from accel_dask.client.frames.merging import beside
+    """Stack the rows of several frames or series, or combine their columns if `axis` is 1.
+
+    Unlike in pandas, stacked rows are unordered. With `axis=1`, the objects must share their rows
+    or have an index.
+
+    Examples:
+        >>> pd.concat([orders.head(1), orders.tail(1)]).sort_values("id").compute()
+           id  city  amount              placed
+        0   1  Oslo    10.0 2025-01-30 09:15:00
+        1   5  Oslo    15.0 2025-02-03 23:30:00
+    """
     from accel_dask.client.frames.merging import concat as concat_frames
+    from accel_dask.client.frames.merging import concat_columns
 
     if isinstance(objs, Mapping):
-        raise refuse("concat of a dict", "assign a column with the key to each")
+        raise refuse(
+            "concat with a dict", "Assign the key to a column of each frame, and pass a list."
+        )
 
     if axis in {1, "columns"}:
-        return beside(list(objs), is_numbered=ignore_index)
+        return concat_columns(list(objs), is_numbered=ignore_index)
     return concat_frames(list(objs), keeps_index=not ignore_index)
 
 
-@explained_function("module", "merge")
+@pandas_compatible_function("module", "merge")
 def merge(left: Any, right: Any, how: str = "inner", on: Any = None,
           **options: Any) -> DataFrame:  # fmt: skip
-    """Two frames joined on keys; one of them may be a small one of pandas."""
+    """Join two frames, one of which may be a small pandas frame. See `DataFrame.merge`.
+
+    Examples:
+        >>> pd.merge(orders, cities, on="city")[["id", "code"]].head(2).compute()
+           id   code
+        0   1  NO-03
+        1   2  IT-62
+    """
     if isinstance(right, Lazy):
         with_index = options.get("left_index", False)
-        left = lazy_beside(left, right._session, "merge", with_index=with_index)
-    made: DataFrame = left.merge(right, how, on, **options)
-    return made
+        left = as_lazy(left, right._session, "merge", with_index=with_index)
+    result: DataFrame = left.merge(right, how, on, **options)
+    return result
 
 
 def melt(frame: DataFrame, *arguments: Any, **options: Any) -> DataFrame:
-    """From columns to rows."""
+    """Unpivot columns into rows. See `DataFrame.melt`.
+
+    Examples:
+        >>> long = pd.melt(orders.head(1), id_vars="city", value_vars=["id", "amount"])
+        >>> long.sort_values("value").compute()
+           city variable  value
+        0  Oslo       id    1.0
+        1  Oslo   amount   10.0
+    """
     return frame.melt(*arguments, **options)
 
 
 def pivot_table(data: DataFrame, *arguments: Any, **options: Any) -> DataFrame:
-    """Aggregates laid out in rows and columns."""
+    """Aggregate a frame into a pivot table. See `DataFrame.pivot_table`.
+
+    Examples:
+        >>> pd.pivot_table(orders, "amount", index="city", aggfunc="sum", margins=True).compute()
+              amount
+        city
+        Oslo    25.0
+        Rome    65.0
+        All     90.0
+    """
     return data.pivot_table(*arguments, **options)
 
 
-@explained_function("module", "crosstab")
+@pandas_compatible_function("module", "crosstab")
 def crosstab(
     index: Series, columns: Series, *, normalize: Any = False, margins: bool = False,
     margins_name: str = "All",
 ) -> DataFrame:  # fmt: skip
-    """How often each pair of values comes, with `margins` also each value."""
+    """Count each pair of values of two series over the same rows.
+
+    `margins` adds totals, and `normalize` converts the counts to proportions.
+
+    Examples:
+        >>> pd.crosstab(orders.city, orders.placed.dt.month).compute()
+        placed  1  2
+        city
+        Oslo    1  2
+        Rome    1  1
+    """
     from accel_dask.client.groups.pivoting import crosstab as crosstab_of
 
     return crosstab_of(index, columns, normalize, margins_name if margins else None)
 
 
 def isna(obj: Any) -> Any:
-    """Whether values are missing."""
-    return obj.isna() if hasattr(obj, "_view") else of_pandas("module").isna(obj)
+    """Return whether values are missing. Local objects are passed to pandas.
+
+    Examples:
+        >>> pd.isna(orders.amount).sum()
+        np.int64(1)
+    """
+    return obj.isna() if hasattr(obj, "_view") else pandas_owner("module").isna(obj)
 
 
 def notna(obj: Any) -> Any:
-    """Whether values are there."""
-    return obj.notna() if hasattr(obj, "_view") else of_pandas("module").notna(obj)
+    """Return whether values are not missing. Local objects are passed to pandas.
+
+    Examples:
+        >>> pd.notna(orders.amount).sum()
+        np.int64(4)
+    """
+    return obj.notna() if hasattr(obj, "_view") else pandas_owner("module").notna(obj)
 
 
 isnull, notnull = isna, notna
 
 
 def unique(values: Any) -> Any:
-    """Each value of a column once, in no order: runs a query."""
-    return values.unique() if hasattr(values, "_view") else of_pandas("module").unique(values)
+    """Run a query and return the distinct values of a series. See `Series.unique`.
+
+    Examples:
+        >>> list(pd.unique(orders.city))
+        ['Oslo', 'Rome']
+    """
+    return values.unique() if hasattr(values, "_view") else pandas_owner("module").unique(values)
 
 
-@explained_function("module", "to_datetime")
+@pandas_compatible_function("module", "to_datetime")
 def to_datetime(arg: Any, *, format: str | None = None, utc: bool = False) -> Any:  # noqa: A002 - pandas' name
-    """Texts or dates as timestamps; with `utc=True` as times of UTC, also where texts have
-    offsets from it."""
+    """Convert a series of strings or dates to timestamps. Local objects are passed to pandas.
+
+    Args:
+        format: A `strptime` format without `%z`. The default is ISO 8601.
+        utc: Whether to return UTC timestamps. Strings with a UTC offset require this option.
+
+    Examples:
+        >>> days = orders.placed.head(2).dt.strftime("%d/%m/%Y")
+        >>> pd.to_datetime(days, format="%d/%m/%Y").compute()
+        0   2025-01-30
+        1   2025-01-31
+        Name: placed, dtype: datetime64[us]
+    """
     if not isinstance(arg, Lazy):
         import pandas as pd
 
@@ -208,24 +316,32 @@ def to_datetime(arg: Any, *, format: str | None = None, utc: bool = False) -> An
     if kind is Kind.STRING and format not in {None, "ISO8601", "mixed"}:
         if "%z" in str(format):
             raise refuse(
-                "to_datetime with %z in its format", "leave it out: utc=True reads offsets"
+                "to_datetime with %z in its format",
+                "Omit the format and pass utc=True, which reads UTC offsets.",
             )
         written = literal(format)
         made = call("function", dtypes.TIMESTAMP, column._expr, written, options=("strptime",))
-        found = column._with(made)
+        result = column._with(made)
     elif kind is Kind.STRING and utc:
         return column._with(exact_times(column._expr, dtypes.TIMESTAMPTZ))
     elif kind in {Kind.STRING, Kind.DATE}:
-        found = column._with(times_of(column._expr))
+        result = column._with(times_of(column._expr))
     elif kind is Kind.TIMESTAMP:
-        found = column
+        result = column
     else:
-        raise refuse(f"to_datetime of {described(column._expr)}", "give texts or dates")
-    return found.dt.tz_localize("UTC") if utc else found
+        raise refuse(f"to_datetime on {described(column._expr)}", "Pass a string or date column.")
+    return result.dt.tz_localize("UTC") if utc else result
 
 
-@explained_function("module", "to_numeric")
+@pandas_compatible_function("module", "to_numeric")
 def to_numeric(arg: Series) -> Series:
-    """Texts as floats; numbers as they are."""
+    """Convert a series of strings to floats. A numeric series is returned unchanged.
+
+    Examples:
+        >>> pd.to_numeric(cities.code.tail(2).str[3:]).compute()
+        0     3.0
+        1    62.0
+        Name: code, dtype: float64
+    """
     column = column_in(arg, "to_numeric")
     return column if column._expr.dtype.is_number else column.astype(float)

@@ -1,4 +1,4 @@
-"""Connections, and how frames run on them: bounded, cancellable, with provenance."""
+"""`connect` and `Session`, which runs queries with a row limit and records their provenance."""
 
 from __future__ import annotations
 
@@ -23,8 +23,8 @@ from accel_dask.client.lowering.rows import Compiled
 from accel_dask.client.lowering.view import Item, View, unknown_column
 from accel_dask.client.options import Fallback, Options
 from accel_dask.client.results.provenance import Provenance, from_receipt, published_epoch
-from accel_dask.client.results.running import Watched
-from accel_dask.client.results.snapshots import AnswerCache, Pins, Snapshots
+from accel_dask.client.results.running import InterruptibleQuery
+from accel_dask.client.results.snapshots import Pins, ResultCache, Snapshots
 from accel_dask.client.transport import FlightTransport, pin_headers
 from accel_dask.errors import (
     AccelError,
@@ -51,24 +51,38 @@ _opened: Final[list[ref[Session]]] = []
 
 def connect(url: str | None = None, *, user: str | None = None, token: str | None = None,
             tls_ca_file: str | None = None, **options: Any) -> Session:  # fmt: skip
-    """A session with a gateway: at `url`, else what ACCEL_URL, ACCEL_USER and ACCEL_TOKEN say,
-    else the local cluster that runs. `tls_ca_file` (ACCEL_TLS_CA_FILE) has who signed the gateway's
-    certificate, if this machine does not know it. `options` are those of `Options`.
+    """Connect to a gateway and return a session.
+
+    If the URL or the token is neither passed nor set in the environment, it is read from the
+    connection file of the local cluster that `accel-dask up` started.
+
+    Args:
+        url: The gateway, as `grpc://host:port` or `grpc+tls://host:port`. Defaults to `ACCEL_URL`.
+        user: The user name. Defaults to `ACCEL_USER`.
+        token: The user's token. Defaults to `ACCEL_TOKEN`.
+        tls_ca_file: The certificate of the authority that signed the gateway's certificate, if this
+            machine does not already trust it. Defaults to `ACCEL_TLS_CA_FILE`.
+        **options: Initial values for the fields of `Options`.
 
     Raises:
-        ConfigError: nothing says where, or who; the gateway's certificate is not trusted.
-        Unauthenticated: user and token do not match.
-        ExecutorUnavailable: no gateway answers there.
+        ConfigError: If the gateway or user is not specified, or the certificate is not trusted.
+        Unauthenticated: If the user and token do not match.
+        ExecutorUnavailable: If the gateway is unreachable.
+
+    Examples:
+        >>> with connect(max_rows=500) as other:
+        ...     other.tables()
+        ['cities', 'orders']
     """
     for name in options.keys() - set(_OPTIONS):
-        raise ConfigError(f"connect({name}=...) is not an option; use {', '.join(_OPTIONS)}")
+        raise ConfigError(f"connect({name}=...) is not a valid option. Use {', '.join(_OPTIONS)}.")
     url = url or os.environ.get(_URL)
     user = user or os.environ.get(_USER)
     token = token or os.environ.get(_TOKEN)
     if not url or not token:
         url, user, token = _local(url, user, token)
     if not user:
-        raise ConfigError(f"say who is asking: connect(user=...), or {_USER}")
+        raise ConfigError(f"No user was specified. Pass connect(user=...) or set {_USER}.")
     trusted = trusted_certificates(tls_ca_file)
     session = Session(FlightTransport(url, user, token, trusted), Options(**options))
     _opened.append(ref(session))
@@ -76,11 +90,13 @@ def connect(url: str | None = None, *, user: str | None = None, token: str | Non
 
 
 def newest_session(url: str = "") -> Session | None:
-    """The one that `connect` gave last, of those (at `url`) that are still open."""
+    """Return the most recently opened session that is still open, optionally only for `url`."""
     _opened[:] = [
-        kept for kept in _opened if (session := kept()) is not None and not session.is_closed
+        reference
+        for reference in _opened
+        if (session := reference()) is not None and not session.is_closed
     ]
-    sessions = [session for kept in _opened if (session := kept()) is not None]
+    sessions = [session for reference in _opened if (session := reference()) is not None]
     return next(
         (session for session in reversed(sessions) if url in {"", session._transport.where[0]}),
         None,
@@ -88,14 +104,16 @@ def newest_session(url: str = "") -> Session | None:
 
 
 def known_token(url: str, user: str) -> str:
-    """Return the token for an unpickled frame: that of an open session of `user` at `url`, else
-    ACCEL_TOKEN, else the local cluster's.
+    """Return the token for an unpickled frame.
+
+    The token comes from an open session of `user` at `url`, from ACCEL_TOKEN or from the local
+    cluster, in that order.
 
     Raises:
-        ConfigError: this process has none.
+        ConfigError: If this process has no token for the user.
     """
-    for kept in reversed(_opened):
-        session = kept()
+    for reference in reversed(_opened):
+        session = reference()
         if session and not session.is_closed and session._transport.where[:2] == (url, user):
             return session._transport.where.token
     if os.environ.get(_TOKEN) and os.environ.get(_USER, user) == user:
@@ -104,9 +122,10 @@ def known_token(url: str, user: str) -> str:
         return _local(url, user, None)[2]
     except ConfigError as error:
         raise ConfigError(
-            f"a pickled frame contains no token, and this process has none for user {user} at "
-            f"{url}; call connect({url!r}, user={user!r}, token=...) first, or set {_TOKEN}. To "
-            "run a frame on Dask workers, use dask.compute(frame) or dask.delayed(function)(frame)"
+            f"A pickled frame contains no token, and this process has none for user {user} at "
+            f"{url}. Call connect({url!r}, user={user!r}, token=...) first, or set {_TOKEN}. To "
+            "run a frame on Dask workers, use dask.compute(frame) or "
+            "dask.delayed(function)(frame)."
         ) from error
 
 
@@ -114,191 +133,230 @@ def _local(url: str | None, user: str | None, token: str | None) -> tuple[str, s
     current = find_current()
     if current is None:
         raise ConfigError(
-            f"where is the gateway? connect(url, user=..., token=...), {_URL} with {_USER} and "
-            f"{_TOKEN}, or a local cluster (accel-dask up)"
+            "The gateway or token was not specified, and no local cluster is running. Call "
+            f"connect(url, user=..., token=...), set {_URL}, {_USER} and {_TOKEN}, or run "
+            "accel-dask up."
         )
     if url and not token and not current.has_gateway(url):
         raise ConfigError(
-            f"{url} is not of the local cluster, whose tokens are kept here: connect(url, "
-            f"user=..., token=...), or {_USER} and {_TOKEN}"
+            f"No token was specified, and {url} does not belong to the local cluster, so its "
+            f"tokens cannot be used. Call connect(url, user=..., token=...), or set {_USER} and "
+            f"{_TOKEN}."
         )
     if not current.tokens and not token:
         raise ConfigError(
-            "the local cluster has no tenant yet whose token is kept here: accel-dask tenant "
-            f"create NAME; or say who asks: connect(user=..., token=...), or {_USER} and {_TOKEN}"
+            "The local cluster has no stored token. Run accel-dask tenant create NAME, call "
+            f"connect(user=..., token=...), or set {_USER} and {_TOKEN}."
         )
     users = sorted(current.tokens)
     user = user or current.default_user
     if not user:
         raise ConfigError(
-            f"who asks? The local cluster knows {', '.join(users)}, and they are of several "
-            f"tenants: connect(user={users[0]!r}), or set {_USER}={users[0]}"
+            "No user was specified, and the local cluster has users of several tenants: "
+            f"{', '.join(users)}. Call connect(user={users[0]!r}), or set {_USER}={users[0]}."
         )
     known = token or current.tokens.get(user)
     if not known:
         raise ConfigError(
-            f"no token of user {user} is kept here (there are those of {', '.join(users)}): "
-            f"connect(user={user!r}, token=...), or {_TOKEN}"
+            f"No token is stored for user {user}, only for {', '.join(users)}. Call "
+            f"connect(user={user!r}, token=...), or set {_TOKEN}."
         )
     return url or current.gateways[0], user, known
 
 
 class Session:
-    """One user's connection. Frames of it run on it."""
+    """One user's connection to a gateway, on which the session's frames run.
+
+    `options` holds the session's options, and `last_query` describes where the last result came
+    from. A session is a context manager.
+
+    Examples:
+        >>> orders.amount.sum()
+        np.float64(90.0)
+        >>> session.last_query.route, session.last_query.epochs
+        ('hot', (('orders', 1),))
+    """
 
     def __init__(self, transport: FlightTransport, options: Options | None = None) -> None:
         self._transport = transport
         self.is_closed = False
         self.options = options or Options()
         self.last_query: Provenance | None = None
-        """Where the newest answer came from."""
+        """The provenance of the most recent result."""
         self.fallbacks = 0
-        """Answers that came from the OLAP engine."""
+        """The number of results that came from a fallback engine."""
         self._scans: dict[str, Scan] = {}
         self._seen: dict[tuple[bool, str], tuple[object, tuple[Field, ...]]] = {}
-        """Columns of datasets (true) and texts, and the epochs at which they were looked at."""
+        """The last checked epochs and columns of each source, keyed by (is a dataset, name or SQL).
+        """
         self._snapshots = Snapshots()
-        self._cache = AnswerCache()
+        self._cache = ResultCache()
 
     def __setattr__(self, name: str, value: Any) -> None:
-        """Refuse an option that is set on the session, where it would have no effect."""
+        """Reject an option that is set directly on the session, where it would have no effect."""
         if name in _OPTIONS:
-            raise ConfigError(f"{name} is an option; write session.options.{name} = {value!r}")
+            raise ConfigError(
+                f"{name} is an option. Write session.options.{name} = {value!r} instead."
+            )
         super().__setattr__(name, value)
 
     def __repr__(self) -> str:
-        """Who asks where, what came last, and how to go on. Runs no query."""
+        """Describe the connection, the last query and the next steps, without running a query."""
         url, user, *_ = self._transport.where
         last = f" Last query: {self.last_query.line()}." if self.last_query is not None else ""
         return (
-            f"<accel Session of {user} at {url}.{last} .tables() names the datasets, "
-            ".table(name) gives one as a frame, .sql(text) a query's rows>"
+            f"<accel Session of {user} at {url}.{last} Use .tables() to list datasets, and "
+            ".table(name) or .sql(text) to get a frame>"
         )
 
-    # What there is
+    # Datasets and frames
 
     def tables(self) -> list[str]:
-        """The names of the datasets that can be asked."""
+        """Return the sorted names of the datasets that can be queried.
+
+        Examples:
+            >>> session.tables()
+            ['cities', 'orders']
+        """
         return self._transport.names()
 
     def table(self, name: str) -> DataFrame:
-        """The dataset `name` as a lazy frame, with the columns that it has now: the gateway is
-        asked for them. Frames keep theirs, so one frame does for many queries.
+        """Return the dataset `name` as a lazy frame.
+
+        The frame's columns are fetched from the gateway once, and the frame can be reused for many
+        queries.
 
         Raises:
-            UnknownTable: there is none of that name.
-            NotResident: nothing of it was loaded yet; says why.
+            UnknownTable: If the dataset does not exist.
+            NotResident: If the dataset has not been loaded yet. The message gives the reason.
+
+        Examples:
+            >>> session.table("orders").shape
+            (5, 4)
         """
         scan, known = self._scan(name), self._scans.get(name)
-        # The same one again if it can be, so that two such frames are of the same rows.
+        # Reuse the scan if it is unchanged, so that two frames of one dataset can be aligned.
         if known is None or not _is_same(known, scan):
             known = self._scans[name] = scan
         return self._frame(known)
 
     def sql(self, text: str) -> DataFrame:
-        """The answer to a query of one's own, as a lazy frame to go on from.
+        """Return the result of a query in DuckDB's SQL as a lazy frame.
+
+        The gateway checks the query immediately, and runs it when the frame is computed.
 
         Raises:
-            QueryError: the gateway would not take it.
+            QueryError: If the gateway rejects the query.
+
+        Examples:
+            >>> totals = session.sql("SELECT city, sum(amount) AS total FROM orders GROUP BY city")
+            >>> totals[totals.total > 50].compute()
+               city  total
+            0  Rome   65.0
         """
         text = text.strip().rstrip(";")
         schema = self._transport.describe(text, self._snapshots.current())
         return self._frame(Text(text, _fields(schema), sort_by=_sort_by(schema)))
 
     def refresh(self) -> None:
-        """Forget what is known of datasets' columns."""
+        """Discard the cached column information of all datasets.
+
+        Examples:
+            >>> session.refresh()
+        """
         self._scans.clear()
         self._seen.clear()
 
     def _scan(self, name: str) -> Scan:
         schema = self._transport.tables(name, self._snapshots.current()).get(name)
         if schema is None:
-            raise self._absent(name)
+            raise self._unavailable_error(name)
         return Scan(name, _fields(schema), _sort_by(schema))
 
-    def _absent(self, name: str) -> AccelError:
-        """Why the dataset `name` cannot be asked."""
+    def _unavailable_error(self, name: str) -> AccelError:
+        """Return the error that explains why the dataset `name` cannot be queried."""
         quoted = name.replace('"', '""')
         try:
             self._transport.describe(f'SELECT * FROM "{quoted}"')  # noqa: S608 - it is quoted
         except NotResident as error:
             return error
         except AccelError:
-            pass  # there is none of that name
+            pass  # The dataset does not exist.
         names = self.tables()
         if not names:
-            return UnknownTable(f"no dataset {name!r}; none is served yet")
+            return UnknownTable(
+                f"There is no dataset {name!r}. The tenant has no published datasets yet."
+            )
         return UnknownTable(unknown_column(name, names).replace("column", "dataset"))
 
     def _frame(self, source: Scan | Text) -> DataFrame:
         columns = nodes.scan_columns(source)
         return DataFrame(self, View(source, tuple(Item(column.name, column) for column in columns)))
 
-    # Running
+    # Running queries
 
     def fetch(self, compiled: Compiled, cap: int) -> tuple[pa.Table, Provenance]:
-        """The whole answer, and where it came from.
+        """Run a query and return the whole result with its provenance.
 
         Raises:
-            ResultTooLarge: it has more than `cap` rows.
-            FallbackForbidden: it came from the OLAP engine, and the options forbid that.
-            AccelError: as the gateway answered.
+            ResultTooLarge: If the result has more than `cap` rows.
+            FallbackForbidden: If the query needs a fallback engine and the options forbid that.
+            AccelError: If the gateway rejects the query or the query fails.
         """
         pins = self._pins_of(compiled)
         known = None if pins is None else self._cached(compiled, pins)
         if known is not None:
             return known
         started = time.perf_counter()
-        with self._explaining(compiled):
-            table, receipt = self._watched(compiled, pins).whole()
+        with self._explain_errors(compiled):
+            table, receipt = self._start_query(compiled, pins).whole()
         milliseconds = (time.perf_counter() - started) * 1000
         _check_rows(table.num_rows, cap)
         provenance = from_receipt(receipt, compiled.sql, rows=table.num_rows, ms=milliseconds)
-        self._note(compiled, provenance)
+        self._record(compiled, provenance)
         if pins is not None:
             limit = self.options.cache_bytes
             self._cache.put(compiled.sql, pins, table, provenance, limit)
         return table, provenance
 
     def stream(self, compiled: Compiled, cap: int) -> Iterator[tuple[pa.Table, None]]:
-        """The answer batch by batch, while it arrives.
+        """Run a query and yield the batches of its result as they arrive.
 
         Raises:
-            ResultTooLarge: the next batch would make more than `cap` rows.
+            ResultTooLarge: If the next batch would bring the total above `cap` rows.
         """
-        query = self._watched(compiled, self._pins_of(compiled))
+        query = self._start_query(compiled, self._pins_of(compiled))
         rows, started = 0, time.perf_counter()
-        with closing(query.batches()) as batches, self._explaining(compiled):
+        with closing(query.batches()) as batches, self._explain_errors(compiled):
             for batch in batches:
                 rows += batch.num_rows
                 _check_rows(rows, cap)
                 yield pa.Table.from_batches([batch]), None
         milliseconds = (time.perf_counter() - started) * 1000
-        told = from_receipt(query.receipt(), compiled.sql, rows=rows, ms=milliseconds)
-        self._note(compiled, told)
+        provenance = from_receipt(query.receipt(), compiled.sql, rows=rows, ms=milliseconds)
+        self._record(compiled, provenance)
 
     def _pins_of(self, compiled: Compiled) -> Pins | None:
-        """Epochs that the query is pinned to: those of the snapshot, and of what was asked before
-        to make the SQL.
+        """Return the epochs that the query is pinned to, by the snapshot or by its own bins.
 
         Raises:
-            EpochRetired: the two differ.
+            EpochRetired: If the snapshot and the bins require different epochs.
         """
         pins = self._snapshots.current()
         for dataset, epoch in compiled.pins:
             if pins is not None and pins.get(dataset, epoch) != epoch:
                 raise EpochRetired(
-                    f"the bins were made at epoch {epoch} of {dataset}, the snapshot reads "
-                    f"{pins[dataset]}: make them inside it"
+                    f"The bins were computed at epoch {epoch} of {dataset}, but the snapshot "
+                    f"reads epoch {pins[dataset]}. Create the bins inside the snapshot."
                 )
         return {**(pins or {}), **dict(compiled.pins)} if compiled.pins else pins
 
-    def _watched(self, compiled: Compiled, pins: Pins | None) -> Watched:
+    def _start_query(self, compiled: Compiled, pins: Pins | None) -> InterruptibleQuery:
         name, headers = uuid.uuid4().hex, pin_headers(pins)
         if self.options.fallback == Fallback.FORBID:
             headers["x-accel-fallback"] = "forbid"
         timeout_ms = self.options.timeout_ms
-        return Watched(
+        return InterruptibleQuery(
             lambda: self._transport.query(
                 compiled.sql, timeout_ms=timeout_ms, headers=headers, name=name
             ),
@@ -307,47 +365,54 @@ class Session:
         )
 
     def receipts(self, last: int = 10) -> list[dict[str, Any]]:
-        """The gateway's receipts of the newest queries of the user's tenant, newest first."""
+        """Return the gateway's receipts for the tenant's `last` queries, newest first.
+
+        Examples:
+            >>> len(orders)
+            5
+            >>> session.receipts(1)[0]["route"]
+            'hot'
+        """
         receipts: list[dict[str, Any]] = self._transport.action("accel.receipts", {"last": last})
         return receipts
 
     def explain(self, compiled: Compiled, cap: int) -> str:
-        """The SQL, what it reads, its bound and the gateway's plan for it."""
+        """Describe a compiled query: its SQL, its columns, its row limit and the gateway's plan."""
         columns = ", ".join(f"{table}.{name}" for table, name in compiled.columns)
-        bound = "one row" if compiled.is_single_row else f"at most {cap:,} rows, else an error"
+        bound = "one row" if compiled.is_single_row else f"at most {cap:,} rows (more is an error)"
         plan = self._transport.action("accel.explain", {"sql": compiled.sql})
         message = f"SQL      {compiled.sql}\nreads    {columns}\nbound    {bound}\n\n{plan}"
         return display.Text(message)
 
-    def _note(self, compiled: Compiled, provenance: Provenance) -> None:
+    def _record(self, compiled: Compiled, provenance: Provenance) -> None:
         self.last_query = provenance
         self._check_columns(compiled, provenance)
         if provenance.route != "olap":
             return
         self.fallbacks += 1
         match Fallback(self.options.fallback):
-            case Fallback.FORBID:  # a gateway that does not know of it
+            case Fallback.FORBID:  # The gateway did not honor the header.
                 raise FallbackForbidden(
-                    f"the answer came from the OLAP engine ({provenance.reason}); "
-                    "options.fallback = 'allow' or 'warn' takes it"
+                    f"The result came from the fallback engine ({provenance.reason}). Set "
+                    "options.fallback to 'allow' or 'warn' to accept such results."
                 )
             case Fallback.WARN:
-                read = "the snapshot that memory has" if provenance.is_pinned else "its newest data"
+                read = "the served snapshot" if provenance.is_pinned else "its latest data"
                 display.notice(
-                    f"answered by the OLAP engine, which read {read}, and not from memory: "
+                    f"The query ran on the fallback engine, which read {read}. Reason: "
                     f"{provenance.reason}"
                 )
             case Fallback.ALLOW:
                 pass
 
     def _check_columns(self, compiled: Compiled, provenance: Provenance) -> None:
-        """What SQL a frame compiles to depends on its sources' types, and an epoch may bring
-        others: they are looked at again whenever an answer comes from another epoch than the one
-        before, and compared with those that this very frame was made with. Columns that are new
-        mean nothing to it.
+        """Check that the sources still have the columns that the frame was compiled for.
+
+        The SQL depends on the column types, which a new epoch may change. The schema is therefore
+        fetched again whenever a result comes from a different epoch. Added columns are ignored.
 
         Raises:
-            SchemaChanged: they are others.
+            SchemaChanged: If a column was removed or changed.
         """
         epochs = dict(provenance.epochs)
         for source in compiled.sources:
@@ -362,24 +427,24 @@ class Session:
             _check_fields(source, seen[1])
 
     @contextmanager
-    def _explaining(self, compiled: Compiled) -> Iterator[None]:
-        """A query that was refused since a column that it reads is gone, or is of another type, is
-        told so; one that is too long is told what makes it so.
+    def _explain_errors(self, compiled: Compiled) -> Iterator[None]:
+        """Add the likely cause to errors about changed columns or an overlong statement.
 
         Raises:
-            SchemaChanged: in place of the refusal.
+            SchemaChanged: If the query was rejected and a source's columns have changed.
         """
         try:
             yield
         except TextLimit as error:
             raise TextLimit(
-                f"{error}; long lists, dicts and local frames belong into a dataset: merge with it"
+                f"{str(error).rstrip('.')}. Load long lists, dicts and local frames as a "
+                "dataset, and merge with it."
             ) from error
         except InvalidQuery as error:
             for source in compiled.sources:
                 try:
                     fields = self._fields_now(source, compiled)
-                except AccelError:  # what was refused says more
+                except AccelError:  # The original error is more informative.
                     continue
                 try:
                     _check_fields(source, fields)
@@ -388,7 +453,7 @@ class Session:
             raise
 
     def _fields_now(self, source: Scan | Text, compiled: Compiled) -> tuple[Field, ...]:
-        """As `compiled` finds them: an epoch that it is pinned to may be a retained one."""
+        """Return the source's columns at the epochs that `compiled` reads, which may be old."""
         pins = self._pins_of(compiled)
         if isinstance(source, Text):
             return _fields(self._transport.describe(source.sql, pins))
@@ -399,8 +464,16 @@ class Session:
 
     @contextmanager
     def snapshot(self) -> Iterator[Mapping[str, int]]:
-        """Every query inside reads the epochs that serve now, or fails. Queries of other threads
-        do so too, unless they are in a snapshot of their own."""
+        """Pin all queries inside the block to the current epochs, and yield these by dataset.
+
+        A query fails rather than read a different epoch. The snapshot also applies to other
+        threads, unless they have opened their own.
+
+        Examples:
+            >>> with session.snapshot() as epochs:
+            ...     epochs["orders"], len(orders), orders.amount.sum()
+            (1, 5, np.float64(90.0))
+        """
         datasets = self._transport.action("accel.datasets", {})
         pins = {dataset["dataset"]: published_epoch(dataset) for dataset in datasets}
         try:
@@ -411,17 +484,24 @@ class Session:
                 self._cache.clear()
 
     def _cached(self, compiled: Compiled, pins: Pins) -> tuple[pa.Table, Provenance] | None:
-        answer = self._cache.get(compiled.sql, pins)
-        if answer is None:
+        result = self._cache.get(compiled.sql, pins)
+        if result is None:
             return None
-        table, provenance = answer
+        table, provenance = result
         self.last_query = replace(provenance, is_cached=True, total_ms=0.0)
         return table, self.last_query
 
-    # Its end
+    # Closing
 
     def close(self) -> None:
-        """End the connection."""
+        """Close the connection.
+
+        Examples:
+            >>> other = connect()
+            >>> other.close()
+            >>> other.is_closed
+            True
+        """
         self.is_closed = True
         self._transport.close()
 
@@ -448,7 +528,7 @@ def _fields(schema: pa.Schema) -> tuple[Field, ...]:
                     metadata.get(b"accel:na") == b"1",
                 ),
                 may_nan=metadata.get(b"accel:nan") != b"0",
-                # What an epoch happens to hold may be other in the next one, while frames stay.
+                # A frame outlives an epoch, and the next epoch may contain NULLs.
                 may_null=field.nullable and nulls != b"never",
                 has_missing={b"never": False, b"0": False, b"some": True}.get(nulls),
             )
@@ -462,44 +542,46 @@ def _sort_by(schema: pa.Schema) -> tuple[str, ...]:
 
 
 def _is_same(one: Scan, other: Scan) -> bool:
-    """Whether frames of `one` mean the same as those of `other`."""
+    """Return whether two scans have the same columns and declared order."""
     return one.sort_by == other.sort_by and [
         (field.name, field.dtype, field.may_nan, field.may_null) for field in one.fields
     ] == [(field.name, field.dtype, field.may_nan, field.may_null) for field in other.fields]
 
 
 def _check_fields(source: Scan | Text, now: tuple[Field, ...]) -> None:
-    """Refuse if SQL that was made for the columns of `source` may mean something else for those
-    that it has `now`. All count, not only those that the SQL reads: it may leave out a condition
-    since the type of its column decided it.
+    """Check that SQL compiled for the columns of `source` is still valid for the columns `now`.
+
+    All columns are checked, not only those that the SQL reads, because a condition may have been
+    omitted on the basis of its column's type.
 
     Raises:
-        SchemaChanged: says what changed, and what to do.
+        SchemaChanged: If a column was removed, changed its type or became nullable.
     """
-    # Of columns with one name, which a query may have, the first is meant.
-    kept = {field.name: field for field in reversed(now)}
+    # If a query has several columns with the same name, the first one counts.
+    current = {field.name: field for field in reversed(now)}
     for name, old in {field.name: field for field in reversed(source.fields)}.items():
-        new = kept.get(name)
+        new = current.get(name)
         if new is None:
-            change = f"{name!r} is gone"
+            change = f"{name!r} was removed"
         elif new.dtype != old.dtype:
-            change = f"{name!r} was {_told(old)} and is {_told(new)}"
+            change = f"{name!r} was {_type_name(old)} and is now {_type_name(new)}"
         elif (new.may_null and not old.may_null) or (new.may_nan and not old.may_nan):
-            change = f"{name!r} may have missing values now"
+            change = f"{name!r} may now have missing values"
         else:
             continue
-        again = (
+        constructor = (
             f"session.table({source.table!r})"
             if isinstance(source, Scan)
             else f"session.sql({source.sql[:60]!r})"
         )
         what = source.table if isinstance(source, Scan) else "a query"
         raise SchemaChanged(
-            f"the columns of {what} changed ({change}): make the frame again from {again}"
+            f"The columns of {what} have changed: {change}. "
+            f"Create the frame again with {constructor}."
         )
 
 
-def _told(field: Field) -> str:
+def _type_name(field: Field) -> str:
     if field.dtype.categories:
         return abbreviated(enum_type(map(str, field.dtype.categories)))
     zone = f" in {field.dtype.zone}" if field.dtype.kind is dtypes.Kind.TIMESTAMPTZ else ""
@@ -509,7 +591,7 @@ def _told(field: Field) -> str:
 def _check_rows(rows: int, cap: int) -> None:
     if rows > cap:
         raise ResultTooLarge(
-            f"the answer has more than max_rows={cap:,} rows: aggregate (groupby, agg), filter, "
-            "or take a part (.head(n), .nlargest(n, column)); session.options.max_rows = n raises "
-            "the limit"
+            f"The result exceeds max_rows={cap:,}. Aggregate (groupby, agg), filter, or take "
+            "some rows (.head(n), .nlargest(n, column)). To raise the limit, set "
+            "session.options.max_rows = n."
         )

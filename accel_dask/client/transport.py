@@ -1,6 +1,6 @@
-"""Flight SQL over pyarrow: a statement is one round trip, its own ticket.
+"""A Flight SQL client on pyarrow that runs each statement in one round trip.
 
-The gateway takes the command as the ticket of a DoGet, so that no FlightInfo is asked for first.
+The gateway accepts a command directly as the ticket of a DoGet, so no GetFlightInfo call is needed.
 """
 
 from __future__ import annotations
@@ -27,52 +27,52 @@ _REQUEST: Final = "x-accel-request"
 _READ_SECONDS: Final = 3600.0
 _CONNECT_SECONDS: Final = 30.0
 _VALUE_MS: Final = 600_000
-"""The tenant's own limit on a query's time is shorter."""
+"""The timeout of `FlightTransport.value`. The tenant's own timeout is normally shorter."""
 _SCHEMES: Final = frozenset(["grpc", "grpc+tcp", "grpc+tls"])
 
 
-class Where(NamedTuple):
-    """A gateway and the credentials for it. The token is neither shown nor pickled."""
+class GatewayLogin(NamedTuple):
+    """A gateway's URL and the credentials for it. The token is neither displayed nor pickled."""
 
     url: str
     user: str
     token: str
-    """Empty after unpickling: it is looked up in the process that uses the connection."""
+    """The user's token. It is empty after unpickling, and is then looked up on first use."""
     trusted: bytes
-    """Certificates of the authorities that may have signed the gateway's."""
+    """The CA certificates with which to verify the gateway's certificate."""
     is_temporary: bool = False
     """Whether `token` is a bearer token that the gateway issued for Dask tasks."""
 
     def __repr__(self) -> str:
-        return f"Where({self.url!r}, {self.user!r})"
+        return f"GatewayLogin({self.url!r}, {self.user!r})"
 
-    def __reduce__(self) -> tuple[type[Where], tuple[str, str, str, bytes]]:
-        return Where, (self.url, self.user, "", self.trusted)
+    def __reduce__(self) -> tuple[type[GatewayLogin], tuple[str, str, str, bytes]]:
+        return GatewayLogin, (self.url, self.user, "", self.trusted)
 
 
 class FlightTransport:
-    """A connection to one gateway. Safe to use from several threads.
+    """A thread-safe connection to one gateway.
 
     Raises:
-        ConfigError: `url` is not an address, or its certificate is not trusted.
-        Unauthenticated: user and token do not match.
-        ExecutorUnavailable: there is no gateway at `url`.
+        ConfigError: If `url` is invalid or the gateway's certificate is not trusted.
+        Unauthenticated: If the user and token do not match.
+        ExecutorUnavailable: If no gateway is reachable at `url`.
     """
 
     def __init__(self, url: str, user: str, token: str, trusted: bytes = b"") -> None:
-        """`trusted`: see `trusted_certificates`."""
-        self._open(Where(url, user, token, trusted))
+        """Connect and log in. `trusted` is the result of `trusted_certificates`."""
+        self._open(GatewayLogin(url, user, token, trusted))
         try:
             self._authenticate()
         except ExecutorUnavailable as error:
-            told = not_connected(self._client, url)
+            failure = not_connected(self._client, url)
             self._client.close()
-            raise told from error
+            raise failure from error
         except BaseException:
             self._client.close()
             raise
 
-    def _open(self, where: Where) -> None:
+    def _open(self, where: GatewayLogin) -> None:
         self.where = where
         url, trusted = where.url, where.trusted
         self._headers = _BearerFactory()
@@ -87,56 +87,63 @@ class FlightTransport:
             )
         except (pa.ArrowInvalid, KeyError) as error:
             raise ConfigError(
-                f"{url!r} is not a gateway's address; write grpc://host:port"
+                f"{url!r} is not a valid gateway URL. Use grpc://host:port."
             ) from error
 
     @classmethod
     def later(
         cls, url: str, user: str, token: str, trusted: bytes, is_temporary: bool = False
     ) -> FlightTransport:
-        """One that connects at its first call."""
-        made = cls.__new__(cls)
-        made._open(Where(url, user, token, trusted, is_temporary))
-        return made
+        """Return a transport that connects on its first call."""
+        result = cls.__new__(cls)
+        result._open(GatewayLogin(url, user, token, trusted, is_temporary))
+        return result
 
     def __reduce__(self) -> tuple[Callable[..., FlightTransport], tuple[str, str, str, bytes]]:
-        """Pickle it without the token. It connects again as the same user when it is first used,
-        with the token that the unpickling process has."""
+        """Pickle the transport without its token.
+
+        The copy reconnects as the same user on first use, with a token from the unpickling process.
+        """
         return FlightTransport.later, (self.where.url, self.where.user, "", self.where.trusted)
 
     def query(
         self, sql: str, *, timeout_ms: int, headers: Mapping[str, str], name: str
-    ) -> Answering:
-        """Run `sql`, under a `name` for `cancel`; its first batch is computed when this returns.
+    ) -> ResultStream:
+        """Start `sql` and return its stream once the first batch is ready.
+
+        `name` identifies the query for `cancel`.
 
         Raises:
-            AccelError: as the gateway answered.
+            AccelError: If the gateway rejects the query or the query fails.
         """
         ticket = flight.Ticket(_command("CommandStatementQuery", sql))
         limits = {_TIMEOUT: str(timeout_ms), _REQUEST: name, **headers}
-        # The gateway keeps the limit. This one holds for reading, too: large answers take long.
+        # The gateway enforces the query timeout. The Flight timeout also covers reading the result,
+        # which can take much longer.
         seconds = timeout_ms / 1000 + _READ_SECONDS
-        answering: Answering = self._retried(
-            lambda: Answering(self._client, ticket, self._options(limits, seconds), self._trailers)
+        stream: ResultStream = self._retried(
+            lambda: ResultStream(
+                self._client, ticket, self._options(limits, seconds), self._trailers
+            )
         )
-        return answering
+        return stream
 
     def value(self, sql: str) -> Any:
-        """The one value that `sql`, which is no long query, answers with."""
-        answer = self.query(sql, timeout_ms=_VALUE_MS, headers={}, name=uuid.uuid4().hex)
-        return pa.Table.from_batches(answer.batches(), answer.schema).column(0)[0].as_py()
+        """Run the short query `sql` and return its single value."""
+        result = self.query(sql, timeout_ms=_VALUE_MS, headers={}, name=uuid.uuid4().hex)
+        return pa.Table.from_batches(result.batches(), result.schema).column(0)[0].as_py()
 
     def cancel(self, name: str) -> None:
-        """End the query of that name at the server, also before its first batch is there."""
+        """Cancel the query `name` on the server, even before its first batch has arrived."""
         self.action("accel.cancel", {"request": name})
 
     def describe(self, sql: str, pins: Pins | None = None) -> pa.Schema:
-        """The schema of the answer to `sql`."""
+        """Return the schema of the result of `sql`."""
         descriptor = flight.FlightDescriptor.for_command(_command("CommandStatementQuery", sql))
         return self._retried(lambda: self._client.get_schema(descriptor, self._pinned(pins)).schema)
 
     def names(self) -> list[str]:
-        """The names of all datasets that have an epoch, in order."""
+        """Return the sorted names of all datasets that have an epoch."""
         ticket = flight.Ticket(_wrapped("CommandGetTables", b""))
         table = self._retried(
             lambda: self._client.do_get(ticket, self._options({}, _CONNECT_SECONDS)).read_all()
@@ -144,8 +151,7 @@ class FlightTransport:
         return sorted(table["table_name"].to_pylist())
 
     def tables(self, pattern: str = "", pins: Pins | None = None) -> dict[str, pa.Schema]:
-        """The schemas of all datasets that have an epoch; with a `pattern`, as that of LIKE, of
-        those whose names fit."""
+        """Return the schemas of the datasets that have an epoch and match the LIKE `pattern`."""
         message = b"\x28\x01"  # include_schema
         if pattern:
             text = pattern.encode()
@@ -160,7 +166,7 @@ class FlightTransport:
         }
 
     def action(self, name: str, body: Mapping[str, Any], pins: Pins | None = None) -> Any:
-        """The JSON answer of an action."""
+        """Call a Flight action and return its decoded JSON result."""
         sent = flight.Action(name, json.dumps(dict(body)).encode())
         results = self._retried(lambda: list(self._client.do_action(sent, self._pinned(pins))))
         return json.loads(results[0].body.to_pybytes()) if results else None
@@ -172,8 +178,8 @@ class FlightTransport:
         url, user, token, _, is_temporary = self.where
         if is_temporary:
             raise Unauthenticated(
-                f"the temporary token of user {user} in this Dask task has expired or was revoked; "
-                "compute the collection again"
+                f"The temporary token of user {user} in this Dask task has expired or was "
+                "revoked. Compute the collection again."
             )
         if not token:
             from accel_dask.client.session import known_token
@@ -196,20 +202,22 @@ class FlightTransport:
         return flight.FlightCallOptions(headers=pairs, timeout=seconds)
 
     def _retried(self, call: Any) -> Any:
-        """`call`'s result; once more with a new bearer token if the old one has expired."""
+        """Return the result of `call`, logging in again and retrying once if the bearer has
+        expired.
+        """
         for is_last in (False, True):
             sent = self._headers.bearer
             try:
                 return call()
             except FLIGHT_FAILURES as error:
-                told = from_flight(error)
+                failure = from_flight(error)
                 if is_unanswered(error):
                     raise ExecutorUnavailable(
-                        f"no gateway answers at {self.where[0]} ({told}); if it was started again, "
-                        "it may have another address: call connect() again"
+                        f"The gateway at {self.where[0]} is not responding ({failure}). If it was "
+                        "restarted, its address may have changed. Call connect() again."
                     ) from error
-                if is_last or not isinstance(told, Unauthenticated):
-                    raise told from error
+                if is_last or not isinstance(failure, Unauthenticated):
+                    raise failure from error
             self._renew(sent)
         raise AssertionError("unreachable")
 
@@ -221,16 +229,17 @@ class FlightTransport:
 
 
 def pin_headers(pins: Pins | None) -> dict[str, str]:
-    """The headers of a call that keeps to these epochs."""
+    """Return the headers that pin a call to the given epochs."""
     if not pins:
         return {}
     return {"x-accel-epochs": ",".join(f"{name}@{n}" for name, n in sorted(pins.items()))}
 
 
 def _check_address(url: str) -> None:
-    """
+    """Check that `url` is a gRPC URL with a host and port.
+
     Raises:
-        ConfigError: it is the address of something else, or of nothing. Says what to write.
+        ConfigError: If it is not. The message suggests a corrected URL.
     """
     scheme, _, rest = url.rpartition("://")
     place = rest.partition("/")[0]
@@ -239,13 +248,13 @@ def _check_address(url: str) -> None:
     host, _, port = place.partition(":")
     wanted = "grpc+tls" if scheme in {"https", "grpc+tls"} else "grpc"
     raise ConfigError(
-        f"{url!r} is not a gateway's address; write {wanted}://{host or 'host'}:{port or 'port'}"
-        + ("" if wanted == "grpc+tls" else " (grpc+tls:// if the gateway has a certificate)")
+        f"{url!r} is not a valid gateway URL. Use {wanted}://{host or 'host'}:{port or 'port'}"
+        + ("." if wanted == "grpc+tls" else " (or grpc+tls:// if the gateway has a certificate).")
     )
 
 
-class Answering:
-    """An answer that is coming in."""
+class ResultStream:
+    """The stream of a query's result."""
 
     def __init__(
         self,
@@ -268,7 +277,7 @@ class Answering:
             raise from_flight(error) from error
 
     def receipt(self) -> dict[str, Any]:
-        """What the gateway tells of it, once all batches are read."""
+        """Return the gateway's receipt. All batches must have been read."""
         text = self._trailers.get(_RECEIPT)
         receipt: dict[str, Any] = json.loads(text) if text else {}
         return receipt
@@ -278,7 +287,7 @@ class Answering:
 
 
 class _BearerFactory(flight.ClientMiddlewareFactory):  # type: ignore[misc]
-    """Takes over the bearer token that a gateway hands out."""
+    """Stores the bearer token that the gateway issues."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -300,13 +309,13 @@ class _Bearer(flight.ClientMiddleware):  # type: ignore[misc]
 
 
 def _command(name: str, query: str) -> bytes:
-    """A command whose first field is the SQL text."""
+    """Encode a Flight SQL command whose first field is the SQL text."""
     text = query.encode()
     return _wrapped(name, b"\x0a" + _varint(len(text)) + text)
 
 
 def _wrapped(name: str, message: bytes) -> bytes:
-    """A Flight SQL message in a `google.protobuf.Any`, without protobuf: its two fields."""
+    """Wrap a Flight SQL message in a `google.protobuf.Any`, without the protobuf library."""
     url = (_TYPE_PREFIX + name).encode()
     return b"\x0a" + _varint(len(url)) + url + b"\x12" + _varint(len(message)) + message
 

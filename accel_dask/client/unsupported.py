@@ -1,4 +1,4 @@
-"""What pandas has and frames here do not, each with what to write instead."""
+"""Errors for the parts of pandas that the client lacks, each with a reason and an alternative."""
 
 from __future__ import annotations
 
@@ -8,83 +8,106 @@ from typing import Any, Final
 
 from accel_dask.errors import UnsupportedAttribute, UnsupportedOperation
 
-_PULL: Final = "or go on in pandas with the columns and rows that it needs: .compute()"
+COMPUTE_FIRST: Final = (
+    "Select the rows and columns that you need, call .compute() and continue in pandas."
+)
 
-_REWRITES: Final[dict[str, str]] = {
-    "apply": f"write where/mask/case_when, str. and dt. or groupby.agg, {_PULL}.apply(...)",
-    "applymap": f"write expressions over the columns, {_PULL}.map(...)",
-    "transform": f'use groupby(...).transform("mean") and the like, {_PULL}.transform(...)',
-    "iterrows": f"write expressions over columns, {_PULL}.iterrows()",
-    "itertuples": f"write expressions over columns, {_PULL}.itertuples()",
-    "items": "loop over df.columns",
-    "iloc": "use df[:n], df[labels], .head(n) or .tail(n), or bring a bounded part to pandas: "
-    ".head(n).compute().iloc[...]",
-    "iat": "filter by a key and compute",
-    "T": "compute() first, then transpose",
-    "transpose": "compute() first, then transpose",
-    "values": "use .to_arrow() or .compute().values",
-    "to_numpy": "use .compute().to_numpy()",
-    "stack": "use melt",
-    "interpolate": "fillna with an aggregate, or compute() first",
-    "ewm": "use rolling or expanding, or compute() first",
-    "asof": "use a merge on truncated times",
-    "to_sql": "pandas' to_sql writes; the SQL of a frame is .sql",
-    "to_csv": "use .compute().to_csv(...)",
-    "to_parquet": "use pyarrow.parquet.write_table(df.to_arrow(), ...)",
-    "reindex": "merge with a frame of the keys",
-    "align": "merge on a key",
-    "update": "merge, then fillna",
-    "eval": "write the expression in Python, or use assign",
-    "idxmax": "sort_values(...).head(1), or nlargest(1, ...)",
-    "idxmin": "sort_values(...).head(1), or nsmallest(1, ...)",
-    "swapaxes": "compute() first",
-    "corrwith": "use corr",
-    "hist": "use pd.cut and groupby(...).size()",
-    "memory_usage": "it has none here; .explain() shows what is read",
-    "info": "use .dtypes",
-    "tolist": "use .compute().tolist()",
-    "to_list": "use .compute().to_list()",
-    "to_dict": "use .compute().to_dict()",
-    "to_json": "use .compute().to_json()",
-    "to_excel": "use .compute().to_excel()",
-    "resample": "use df.resample(freq, on=column)",
-    "searchsorted": "use comparisons",
-    "factorize": "use rank(method='dense')",
-    "get_dummies": "use where on each value, or pivot_table",
-    "wide_to_long": "use melt",
-    "unstack": "use pivot_table",
-    "pivot": "use pivot_table",
-    "truncate": "filter by the key",
-    "squeeze": "compute() first",
-    "array": "use .to_arrow()",
-    "index": "rows have none; groups have their keys, which .compute().index gives",
-    "groups": "use size(), or filter one key and compute",
-    "indices": "use size(), or filter one key and compute",
-    "ohlc": 'use agg(["first", "max", "min", "last"])',
-    "nth": "use head(n), or filter by cumcount()",
-    "describe": "use agg with the figures that are wanted",
-    "ngroup": "rank the key: df[key].rank(method='dense')",
-    "unique": "use drop_duplicates() of the key and the column",
-    "dtypes": "use the frame's",
-    "first_valid_index": "use dropna().head(1)",
-    "last_valid_index": "use dropna().tail(1)",
-    "is_monotonic_increasing": "compare with shift(1)",
-    "is_monotonic_decreasing": "compare with shift(1)",
-    "hasnans": "use isna().any()",
-    "combine": "use where, or fillna",
-    "equals": "compute() both first",
-    "compare": "compute() both first",
-    "style": "use .compute().style",
-    "DataFrameGroupBy.resample": "group by both: groupby([key, pd.Grouper(key='t', freq='MS')])",
-    "SeriesGroupBy.resample": "group by both: groupby([key, pd.Grouper(key='t', freq='MS')])",
-    "SeriesGroupBy.idxmax": "sort_values(column).groupby(key).tail(1) has the rows",
-    "SeriesGroupBy.idxmin": "sort_values(column).groupby(key).head(1) has the rows",
-    "dt.to_period": 'write .dt.strftime("%Y-%m"), .dt.floor("D") or resample("MS")',
-    "str.index": "use str.find",
-    "list.flatten": "use .explode(), and .dropna() behind it",
-    "str.join": "put texts together with +",
-    "str.partition": "use .str.split(text).str.get(i), or str.extract with groups",
-}  # fmt: skip
+_NEEDS_PYTHON: Final = frozenset(["apply", "applymap", "combine", "map"])
+_NEEDS_POSITIONS: Final = frozenset([
+    "argmax", "argmin", "argsort", "groups", "iat", "iloc", "indices", "searchsorted", "take",
+])  # fmt: skip
+_NEEDS_VALUES: Final = frozenset([
+    "array", "boxplot", "item", "iterrows", "itertuples", "memory_usage", "nbytes", "style",
+    "to_clipboard", "to_csv", "to_dict", "to_excel", "to_feather", "to_hdf", "to_html",
+    "to_iceberg", "to_json", "to_latex", "to_list", "to_markdown", "to_numpy", "to_orc",
+    "to_parquet", "to_pickle", "to_records", "to_sql", "to_stata", "to_string", "to_xarray",
+    "to_xml", "tolist", "values",
+])  # fmt: skip
+_REMOVED_FROM_PANDAS: Final = frozenset(["applymap", "swapaxes"])
+"""Methods of pandas 2 that existing scripts may still call."""
+
+_EXPRESSIONS: Final = "Use arithmetic, where, mask, case_when, .str or .dt"
+_GROUPER: Final = "Group by the key and the time: groupby([key, pd.Grouper(key='t', freq='MS')])."
+_ALTERNATIVES: Final[dict[str, str]] = {
+    "add_prefix": "Use .to_frame().add_prefix(...) to rename the column.",
+    "add_suffix": "Use .to_frame().add_suffix(...) to rename the column.",
+    "align": "Use merge on a key.",
+    "apply": f"{_EXPRESSIONS}, or groupby.agg. Otherwise use .compute().apply(...).",
+    "applymap": f"{_EXPRESSIONS}. Otherwise use .compute().map(...).",
+    "asof": "Use merge on truncated timestamps.",
+    "at_time": "Filter by .dt.hour and .dt.minute.",
+    "autocorr": "Use s.corr(s.shift(lag)).",
+    "between_time": "Filter by .dt.hour and .dt.minute.",
+    "combine": "Use where or fillna.",
+    "combine_first": "Use fillna on each column.",
+    "compare": "Call .compute() on both objects first.",
+    "convert_dtypes": "Use .compute(dtype_backend='numpy_nullable').",
+    "corrwith": "Use Series.corr on each pair of columns.",
+    "divmod": "Use // and %.",
+    "dot": "Use (a * b).sum().",
+    "equals": "Call .compute() on both objects first.",
+    "eval": "Write the expression in Python and pass it to assign.",
+    "ewm": "Use rolling or expanding, or call .compute() first.",
+    "factorize": "Use rank(method='dense').",
+    "first_valid_index": "Use dropna().head(1).",
+    "get_dummies": "Use one comparison per value, or pivot_table.",
+    "groups": "Use size() or get_group(key).",
+    "hasnans": "Use isna().any().",
+    "hist": "Use pd.cut and groupby(...).size().",
+    "iat": "Filter by a key and call .compute().",
+    "idxmax": "Use sort_values(..., ascending=False).head(1) or nlargest(1, ...).",
+    "idxmin": "Use sort_values(...).head(1) or nsmallest(1, ...).",
+    "iloc": "Use df[:n], df[labels], .head(n) or .tail(n), or fetch some rows first: "
+    ".head(n).compute().iloc[...].",
+    "index": "Use .reset_index() or .compute().index to get the keys of groups.",
+    "indices": "Use size() or get_group(key).",
+    "info": "Use df.dtypes and df.count().",
+    "interpolate": "Use ffill, bfill or fillna with an aggregate, or call .compute() first.",
+    "is_monotonic_decreasing": "Compare the column with shift(1).",
+    "is_monotonic_increasing": "Compare the column with shift(1).",
+    "iterrows": "Write expressions over columns, or use .compute().iterrows().",
+    "itertuples": "Write expressions over columns, or use .compute().itertuples().",
+    "last_valid_index": "Use dropna().tail(1).",
+    "map": f"{_EXPRESSIONS}. Otherwise use .compute().map(...).",
+    "memory_usage": "Use .explain() to see how much data the query reads.",
+    "ngroup": "Use df[key].rank(method='dense').",
+    "nth": "Use head(n), or filter by cumcount().",
+    "ohlc": 'Use agg(["first", "max", "min", "last"]).',
+    "pivot": "Use pivot_table.",
+    "product": "Use prod.",
+    "reindex": "Use merge with a frame of the keys.",
+    "searchsorted": "Count the smaller values: (s < value).sum().",
+    "stack": "Use melt.",
+    "to_parquet": "Use pyarrow.parquet.write_table(df.to_arrow(), ...).",
+    "to_sql": "Use .compute().to_sql(...) to write the rows, or .sql to see the query.",
+    "transform": 'Use groupby(...).transform("mean") or .compute().transform(...).',
+    "truncate": "Filter by the key.",
+    "tz_convert": "Use .dt.tz_convert on the column.",
+    "tz_localize": "Use .dt.tz_localize on the column.",
+    "unstack": "Use pivot_table.",
+    "update": "Use merge followed by fillna.",
+    "values": "Use .to_arrow() or .compute().values.",
+    "wide_to_long": "Use melt.",
+    "DataFrame.cov": "Use Series.cov on each pair of columns.",
+    "DataFrame.items": "Loop over df.columns.",
+    "DataFrame.mode": "Use Series.mode on each column.",
+    "DataFrameGroupBy.idxmax": "Use sort_values(column).groupby(key).tail(1) to get the rows.",
+    "DataFrameGroupBy.idxmin": "Use sort_values(column).groupby(key).head(1) to get the rows.",
+    "DataFrameGroupBy.resample": _GROUPER,
+    "Series.dtypes": "Use .dtype.",
+    "Series.info": "Use s.dtype and s.count().",
+    "SeriesGroupBy.idxmax": "Use sort_values(column).groupby(key).tail(1) to get the rows.",
+    "SeriesGroupBy.idxmin": "Use sort_values(column).groupby(key).head(1) to get the rows.",
+    "SeriesGroupBy.resample": _GROUPER,
+    "SeriesGroupBy.unique": "Use df[[key, column]].drop_duplicates().",
+    "dt.round": "Use .dt.floor or .dt.ceil.",
+    "dt.time": 'Use .dt.strftime("%H:%M:%S").',
+    "dt.to_period": 'Use .dt.strftime("%Y-%m"), .dt.floor("D") or resample("MS").',
+    "list.flatten": "Use .explode().dropna().",
+    "str.index": "Use str.find.",
+    "str.join": "Use + or str.cat to concatenate strings.",
+    "str.partition": "Use .str.split(separator).str.get(i), or str.extract with groups.",
+}
 
 _OWNERS: Final = {
     "DataFrame": lambda pd: pd.DataFrame,
@@ -99,47 +122,72 @@ _OWNERS: Final = {
     "list": lambda pd: pd.Series.list,
     "module": lambda pd: pd,
 }
+_PUBLIC_NAMES: Final = {
+    "module": "pd", **{name: f"Series.{name}" for name in ("dt", "list", "str", "struct")},
+}  # fmt: skip
 
 
-def of_pandas(owner: str) -> Any:
-    """pandas' own class, accessor or module."""
+def pandas_owner(owner: str) -> Any:
+    """Return the pandas class, accessor or module that `owner` names."""
     import pandas as pd
 
     return _OWNERS[owner](pd)
 
 
-def rewrite(name: str, *owners: str) -> UnsupportedAttribute | None:
-    """The error for the `name` of pandas' `owners`; None: they have no such thing."""
-    advice = _REWRITES.get(f"{owners[0]}.{name}", _REWRITES.get(name))
-    if advice is None:
-        if not any(hasattr(of_pandas(owner), name) for owner in owners):
-            return None
-        advice = _PULL.removeprefix("or ")
-        if owners[0] == "str" and hasattr(str, name):
-            advice = (
-                "of few different texts map each: "
-                f"s.map({{one: one.{name}(...) for one in s.dropna().unique()}})"
-            )
-    return UnsupportedAttribute(f"{name} is not served, as it has no bounded SQL; {advice}")
+def unsupported_attribute(name: str, *owners: str) -> UnsupportedAttribute | None:
+    """Return the error for the pandas attribute `name`, or None if none of `owners` has it."""
+    owner = next((owner for owner in owners if hasattr(pandas_owner(owner), name)), None)
+    if owner is None and name not in _REMOVED_FROM_PANDAS:
+        return None
+    owner = owner or owners[0]
+    subject = f"{_PUBLIC_NAMES.get(owner, owner)}.{name}"
+    return UnsupportedAttribute(f"{subject} {_reason(owner, name)}. {_alternative(owner, name)}")
+
+
+def _reason(owner: str, name: str) -> str:
+    if name in _NEEDS_PYTHON:
+        return "is not supported, because a Python function cannot be translated to SQL"
+    if name in _NEEDS_POSITIONS:
+        return "is not supported, because the rows of a lazy frame are not numbered"
+    if name in _NEEDS_VALUES and owner != "module":
+        return "is not supported on a lazy frame, because it needs the values in local memory"
+    return "is not implemented"
+
+
+def _alternative(owner: str, name: str) -> str:
+    if specific := _ALTERNATIVES.get(f"{owner}.{name}", _ALTERNATIVES.get(name)):
+        return specific
+    if owner == "module":
+        return "Import it from pandas, and pass it the result of .compute() if it needs data."
+    if owner == "str" and hasattr(str, name):
+        return (
+            "If the column has few distinct strings, map them: "
+            f"s.map({{one: one.{name}(...) for one in s.dropna().unique()}})."
+        )
+    if owner in {"DataFrame", "Series"} and name in _NEEDS_VALUES:
+        arguments = "(...)" if callable(getattr(pandas_owner(owner), name)) else ""
+        return f"Use .compute().{name}{arguments}."
+    return COMPUTE_FIRST
 
 
 def no_inplace(inplace: bool) -> None:
-    """Raise for `inplace=True`."""
+    """Reject `inplace=True`."""
     if inplace:
         raise UnsupportedOperation(
-            "inplace=True is not supported; assign the result: df = df.method(...)"
+            "inplace=True is not supported. Assign the result instead: df = df.method(...)."
         )
 
 
 def refuse(what: str, advice: str) -> UnsupportedOperation:
-    return UnsupportedOperation(f"{what} is not served; {advice}")
+    """Return the error for the operation `what`, followed by the full sentences in `advice`."""
+    return UnsupportedOperation(f"{what} is not supported. {advice}")
 
 
 def only_one(method: str, **arguments: Any) -> None:
-    """Refuse a call that has more than one of `arguments`, which exclude each other."""
+    """Reject a call that passes more than one of the mutually exclusive `arguments`."""
     given = [name for name, value in arguments.items() if value is not None]
     if len(given) > 1:
-        raise refuse(f"{method} with both {given[0]} and {given[1]}", "pass only one of them")
+        raise refuse(f"{method} with both {given[0]} and {given[1]}", "Pass only one of them.")
 
 
 def is_whole_slice(key: Any) -> bool:
@@ -150,13 +198,13 @@ def is_whole_slice(key: Any) -> bool:
 def refuse_assignment(owner: str, name: str) -> UnsupportedAttribute:
     """Return the error for an assignment to an attribute that would have no effect."""
     return UnsupportedAttribute(
-        f"assigning to {owner}.{name} is not supported; build a new object with the wanted value, "
-        "or call .compute() and assign to the result"
+        f"Assigning to {owner}.{name} is not supported. Build a new object with that value, or "
+        "call .compute() and assign to the result."
     )
 
 
 class ReadOnlyAttributes:
-    """Refuses assignments to public attributes, which would otherwise have no effect."""
+    """A mixin that rejects assignments to public attributes, which would have no effect."""
 
     def __setattr__(self, name: str, value: Any) -> None:
         if not name.startswith("_"):
@@ -165,17 +213,17 @@ class ReadOnlyAttributes:
 
 
 def name_columns(error: UnsupportedOperation, *labels: Hashable) -> None:
-    """Begin the text of `error` with the columns that it is about and does not name."""
+    """Prefix the message of `error` with `labels`, unless it already names one of them."""
     message = str(error)
     names = [repr(label) for label in dict.fromkeys(labels) if label is not None]
     if names and not any(name in message for name in names):
         plural = "s" if len(names) > 1 else ""
-        error.args = (f"column{plural} {' and '.join(names)}: {message}",)
+        error.args = (f"Column{plural} {' and '.join(names)}: {message}",)
 
 
 @contextmanager
 def naming(*labels: Hashable) -> Iterator[None]:
-    """`name_columns` of what is refused inside."""
+    """Apply `name_columns` to any `UnsupportedOperation` that the block raises."""
     try:
         yield
     except UnsupportedOperation as error:

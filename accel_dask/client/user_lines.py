@@ -1,4 +1,4 @@
-"""The line of the user's code that a warning is about, where Python then shows and counts it."""
+"""Attribution of warnings to the line of user code that called the client."""
 
 from __future__ import annotations
 
@@ -9,14 +9,14 @@ from dataclasses import dataclass
 from types import FrameType, FunctionType
 from typing import Any, Final
 
-_OURS: Final = __name__.rpartition(".")[0]
-OF_TEMPORARY: Final = 3
+_CLIENT_PACKAGE: Final = __name__.rpartition(".")[0]
+TEMPORARY_REFCOUNT: Final = 3
 """What `sys.getrefcount(self)` returns in `__setitem__` of an object that no variable refers to."""
 
 
 @dataclass(frozen=True, slots=True)
 class UserLine:
-    """A line that called the client."""
+    """A line of user code that called the client."""
 
     file: str
     number: int
@@ -24,8 +24,11 @@ class UserLine:
     module: str
 
     def run(self, step: Callable[[Any], Any], value: Any) -> Any:
-        """`step(value)` as if this line did it. pandas warns about the first line that is not its
-        own; where it completes an answer that is not the one that asked for the step."""
+        """Call `step(value)` from a stack frame that appears to be this line.
+
+        pandas attributes a warning to the first frame outside pandas. For a recorded step, that
+        frame would otherwise be inside the client.
+        """
         module = sys.modules.get(self.module)
         names = vars(module) if module else {"__name__": self.module}
         code = _APPLY.__code__.replace(
@@ -38,7 +41,7 @@ _APPLY: Final = lambda step, value: step(value)  # noqa: E731 - on one line, as 
 
 
 def user_line() -> UserLine:
-    """The line that called the client."""
+    """Return the line of user code that called the client."""
     frame, _ = _user_frame()
     code, module = frame.f_code, frame.f_globals.get("__name__", "__main__")
     return UserLine(code.co_filename, frame.f_lineno, code.co_name, module)
@@ -51,15 +54,15 @@ def user_variables() -> dict[str, Any]:
 
 
 def warn(text: str, category: type[Warning] = UserWarning) -> None:
-    """Warn about the line that called the client."""
+    """Issue a warning that points at the line that called the client."""
     _, level = _user_frame()
     warnings.warn(text, category, stacklevel=level)
 
 
 def warn_if_chained(references: int) -> None:
-    """Warn, as pandas does, of an assignment to an object that has no other `references`.
+    """Warn about a chained assignment, as pandas does, if the object has no other `references`.
 
-    Python 3.14 does not count the references of local variables, so nothing is reported there.
+    Python 3.14 does not count references from local variables, so no warning is issued there.
     """
     if references <= 0 and sys.version_info < (3, 14):
         from pandas.errors import ChainedAssignmentError
@@ -72,12 +75,12 @@ def warn_if_chained(references: int) -> None:
 
 
 def _user_frame() -> tuple[FrameType, int]:
-    """The innermost frame that is not the client's, and its level above that of the caller."""
+    """Return the innermost stack frame outside the client, and its level relative to the caller."""
     frame, level = sys._getframe(1), 1
-    while frame.f_back is not None and _is_ours(frame):
+    while frame.f_back is not None and _is_client_frame(frame):
         frame, level = frame.f_back, level + 1
     return frame, level
 
 
-def _is_ours(frame: FrameType) -> bool:
-    return f"{frame.f_globals.get('__name__')}.".startswith(f"{_OURS}.")
+def _is_client_frame(frame: FrameType) -> bool:
+    return f"{frame.f_globals.get('__name__')}.".startswith(f"{_CLIENT_PACKAGE}.")

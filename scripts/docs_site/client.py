@@ -1,34 +1,36 @@
-"""Parts of the reference about the notebook client."""
+"""The generated parts of the notebook client's reference."""
 
 from __future__ import annotations
 
 import inspect
+import re
+import textwrap
 from collections.abc import Iterator
 from functools import cached_property
 from typing import Any, Final
 
+import accel_dask.client
 from docs_site import code
 from docs_site.source import attribute_texts
-from docs_site.text import Entry, entries, first_line, named, value
+from docs_site.text import Entry, entries, named, paragraph, value
 
-_CLASSES: Final = (
-    ("Session", code.Session, "What `connect` gives."),
-    ("DataFrame", code.DataFrame, "What `session.table` and `session.sql` give."),
-    ("Series", code.Series, "A column, as in `frame.amount`."),
-    ("Series.str", code.Strings, ""),
-    ("Series.dt", code.DateTimes, ""),
-    ("Series.struct", code.Structs, ""),
-    ("Series.list", code.Lists, ""),
-    ("DataFrame.groupby", code.DataFrameGroupBy, ""),
-    ("Series.groupby", code.SeriesGroupBy, "Also `frame.groupby(...).amount`."),
-    ("DataFrame.rolling, expanding", code.MovingFrame, ""),
-    ("Series.rolling, expanding", code.Moving, ""),
-)
+_CLASSES: Final = {
+    "Session": code.Session,
+    "DataFrame": code.DataFrame,
+    "Series": code.Series,
+    "Series.str": code.Strings,
+    "Series.dt": code.DateTimes,
+    "Series.struct": code.Structs,
+    "Series.list": code.Lists,
+    "DataFrame.groupby": code.DataFrameGroupBy,
+    "Series.groupby": code.SeriesGroupBy,
+    "DataFrame.rolling, expanding": code.MovingFrame,
+    "Series.rolling, expanding": code.Moving,
+}
 
 
 def connect() -> str:
-    told, _, _ = (inspect.getdoc(code.connect) or "").partition("\n\nRaises:")
-    return f"```python\n{_signature('connect', code.connect)}\n```\n\n{told}"
+    return f"```python\n{_signature('connect', code.connect)}\n```\n\n{_markdown(code.connect)}"
 
 
 def options() -> str:
@@ -40,37 +42,80 @@ def options() -> str:
 
 
 def classes() -> str:
-    """Every class that people meet, with its methods."""
-    parts = []
-    for title, cls, text in _CLASSES:
-        parts += [f"## {title}", text or first_line(cls), entries(_members(title, cls))]
+    """Return the example data, followed by every public class with its members."""
+    parts = ["## Example data", _markdown(accel_dask.client).partition("\n\n")[2]]
+    for title, cls in _CLASSES.items():
+        prefix = title.partition(",")[0].replace(".", "-").lower()
+        parts += [f"## {title}", _markdown(cls), entries(_entries(prefix, _members(cls)))]
     return "\n\n".join(parts)
 
 
 def functions() -> str:
-    """Of `accel_dask.client.pandas`, those that are not pandas' own."""
-    return entries(
-        (named(_signature(name, found), f"pd-{name}"), first_line(found))
-        for name, found in sorted(vars(code.pandas).items())
-        if inspect.isfunction(found)
-        and found.__module__ == code.pandas.__name__
+    """Return the functions that `accel_dask.client.pandas` defines."""
+    return entries(_entries("pd", _functions()))
+
+
+def public_api() -> Iterator[tuple[str, Any]]:
+    """Yield the name and object of everything in the reference that must have an example."""
+    yield "connect", code.connect
+    for title, cls in _CLASSES.items():
+        if ">>>" in (inspect.getdoc(cls) or ""):
+            yield title, cls
+        yield from ((f"{title}.{name}", member) for name, member in _members(cls).items())
+    yield from ((f"pd.{name}", function) for name, function in _functions().items())
+
+
+def _functions() -> dict[str, Any]:
+    return {
+        name: function
+        for name, function in sorted(vars(code.pandas).items())
+        if inspect.isfunction(function)
+        and (function.__module__ == code.pandas.__name__ or name in code.pandas.__all__)
         and not name.startswith("_")
+    }
+
+
+def _members(cls: type) -> dict[str, Any]:
+    members = {name: inspect.getattr_static(cls, name) for name in dir(cls) if name[0] != "_"}
+    return {
+        name: member
+        for name, member in members.items()
+        if isinstance(member, property | cached_property)
+        or (inspect.isfunction(member) and not _is_internal(member))
+    }
+
+
+def _entries(prefix: str, members: dict[str, Any]) -> Iterator[Entry]:
+    for name, member in members.items():
+        is_function = inspect.isfunction(member)
+        heading = named(_signature(name, member) if is_function else name, f"{prefix}-{name}")
+        original = (member if is_function else member.fget).__name__.strip("_")
+        if original != name and original in members:
+            yield heading, f"An alias of `{original}`."
+        else:
+            yield heading, textwrap.indent(_markdown(member), "    ").lstrip()
+
+
+def _markdown(documented: Any) -> str:
+    """Convert a docstring with `Args:`, `Raises:` and `Examples:` sections to Markdown."""
+    description, *sections = re.split(
+        r"^(Args|Raises|Examples):\n", inspect.getdoc(documented) or "", flags=re.MULTILINE
     )
+    parts = [description.strip()]
+    for title, indented in zip(sections[::2], sections[1::2], strict=True):
+        body = textwrap.dedent(indented).strip()
+        if title == "Examples":
+            transcript = re.sub(r"  # doctest:.*|<BLANKLINE>", "", body)
+            parts.append(f"```pycon\n{transcript}\n```")
+            continue
+        items = (paragraph(item).partition(": ") for item in re.split(r"\n(?=\S)", body))
+        label = "Arguments" if title == "Args" else title
+        parts += [f"**{label}**", "\n".join(f"- `{name}`: {text}" for name, _, text in items)]
+    return "\n\n".join(parts)
 
 
-def _members(title: str, cls: type) -> Iterator[Entry]:
-    prefix = title.partition(",")[0].replace(".", "-").lower()
-    for name in sorted(name for name in dir(cls) if not name.startswith("_")):
-        found = inspect.getattr_static(cls, name)
-        if isinstance(found, property | cached_property):
-            yield named(name, f"{prefix}-{name}"), first_line(found)
-        elif inspect.isfunction(found) and not _is_inner(found):
-            text = first_line(found) or "As pandas' operator."
-            yield named(_signature(name, found), f"{prefix}-{name}"), text
-
-
-def _is_inner(function: Any) -> bool:
-    """Whether it is for the client's own parts, or only there to refuse."""
+def _is_internal(function: Any) -> bool:
+    """Return whether `function` is used only inside the client, or only raises an error."""
     found = inspect.signature(function)
     names = [name for name in found.parameters if name != "self"]
     only_refuses = bool(names) and all(name.startswith("_") for name in names)
@@ -78,7 +123,7 @@ def _is_inner(function: Any) -> bool:
 
 
 def _signature(name: str, function: Any) -> str:
-    """Without types: defaults tell enough, and lines stay short."""
+    """Return the signature without annotations, which keeps it short."""
     found = inspect.signature(function)
     plain = [
         one.replace(annotation=inspect.Parameter.empty)

@@ -49,7 +49,7 @@ def test_the_advice_for_another_frequency_is_served() -> None:
     transport.put("t", pa.Table.from_pandas(rows(0)))
     with pytest.raises(UnsupportedOperation, match="'2B'") as refused:
         session.table("t").resample("2B", on="t")
-    named = str(refused.value).partition("use one of ")[2].partition(", for several")[0]
+    named = str(refused.value).partition("one of ")[2].partition(", optionally")[0]
     for unit in named.split(", "):
         count = 1 if unit in {"us", "ms", "s", "min"} else 2
         session.table("t").head(1).resample(f"{count}{unit}", on="t").v.sum().compute()

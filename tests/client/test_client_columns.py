@@ -59,7 +59,7 @@ def test_labels_can_be_read_as_in_pandas_and_replaced(df: Any) -> None:
     assert df.columns.tolist() == ["w", "i", "b", "t", "z"]
     df.columns = [name.upper() for name in df.columns]
     assert df.I.sum() == 45
-    with pytest.raises(ValueError, match="1 labels for 5 columns"):
+    with pytest.raises(ValueError, match="1 labels.* 5 columns"):
         df.columns = ["x"]
 
 
@@ -204,7 +204,7 @@ def test_edges_of_words_and_texts_are_where_python_has_them_or_the_query_fails(
             same(found.compute(), expected)
             answered += 1
         except InvalidQuery as error:
-            assert "is not served; write" in str(error)  # noqa: PT017 - either is right
+            assert repr(pattern) in str(error)  # noqa: PT017 - either is right
     assert answered >= 3
 
 

@@ -97,7 +97,7 @@ def test_decimals_that_floats_do_not_hold_are_refused_with_a_way_out(
     transport.put("t", pa.table({"v": pa.array([long], pa.decimal128(30, 2))}))
     df = Session(transport).table("t")
     with dask.config.set(scheduler="synchronous"):
-        with pytest.raises(UnsupportedOperation, match="'v' has decimals of more than 15 digits"):
+        with pytest.raises(UnsupportedOperation, match="'v'.* 15 digits"):
             df.to_dask_dataframe(dtype_backend=backend).compute()
         found = df.to_dask_dataframe(dtype_backend="pyarrow").compute()
     assert list(found.v) == [long, long]

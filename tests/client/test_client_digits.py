@@ -201,7 +201,7 @@ def test_a_text_with_more_digits_than_its_new_type_has_is_not_cut(
             times.compute()
     assert apd.to_datetime(text.str[:26]).dt.microsecond.compute().tolist() == [123456]
     number = df.row.astype(str) + ".5"
-    with pytest.raises(InvalidQuery, match=r"use astype\(float\) first"):
+    with pytest.raises(InvalidQuery, match=r"astype\(float\)"):
         number.astype(int).compute()
     assert number.astype(float).astype(int).compute().tolist() == list(range(6))
 

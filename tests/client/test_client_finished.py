@@ -246,7 +246,7 @@ def test_an_answer_is_an_arrow_table_unless_a_column_has_several_types(
     df = world[0].table("t")
     assert pa.table(df.resample("D", on="t").i.sum()).column_names == ["i", "t"]
     assert pa.table(df[["i", "f"]].mean().to_frame("mean")).num_rows == 2
-    with pytest.raises(UnsupportedOperation, match="numbers and times"):
+    with pytest.raises(UnsupportedOperation, match="Arrow"):
         df[["i", "t"]].describe().to_arrow()
 
 

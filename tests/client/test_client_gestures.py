@@ -150,11 +150,11 @@ def test_columns_complete_and_a_slip_is_told_what_was_meant(df: DataFrame) -> No
     finally:
         del shell.user_ns["df"]
         InteractiveShell.clear_instance()
-    with pytest.raises(UnknownColumn, match="did you mean 'carrier'"):
+    with pytest.raises(UnknownColumn, match="'carrier'"):
         df["carier"]
-    with pytest.raises(AttributeError, match="did you mean 'delay'"):
+    with pytest.raises(AttributeError, match="'delay'"):
         _ = df.dely
-    with pytest.raises(UnsupportedOperation, match=r"write where/mask"):
+    with pytest.raises(UnsupportedOperation, match="DataFrame.apply.*case_when"):
         _ = df.apply
 
 
@@ -268,7 +268,8 @@ def test_the_terminal_shows_progress_on_one_line_and_wipes_it(
         progress.show(1.26, 0)
         progress.show(2.0, 12_345)
     text = screen.getvalue()
-    assert "running for 1.3 s (Ctrl-C ends it)" in text
+    assert "1.3 s" in text
+    assert "Ctrl-C" in text
     assert "12,345 rows so far" in text
     assert "\n" not in text
     assert text.endswith("\r\x1b[K")

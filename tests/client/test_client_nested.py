@@ -106,7 +106,7 @@ def test_elements_are_counted_from_the_end_too_and_missing_beyond_the_ends(
         (lambda df: df.groupby("m").id.sum(), "VARCHAR"),
         (lambda df: df.l.str.len(), r"\.list\.len\(\)"),
         (lambda df: df.l.struct, "list column"),
-        (lambda df: df.explode(["l", "items"]), "one after another"),
+        (lambda df: df.explode(["l", "items"]), "several columns"),
         (lambda df: df.m.explode(), "map_entries"),
         (lambda df: df.m["color"], r"session\.sql"),
         (lambda df: df.m.list, r"session\.sql"),
@@ -123,5 +123,5 @@ def test_what_cannot_be_done_with_them_is_refused_with_the_way_out(
 def test_an_unknown_field_is_told_with_those_that_there_are(
     frames: tuple[DataFrame, pd.DataFrame],
 ) -> None:
-    with pytest.raises(UnknownColumn, match="no field 'yy'; did you mean 'y'"):
+    with pytest.raises(UnknownColumn, match="field 'yy'.*'y'"):
         frames[0].s.struct.field("yy")

@@ -190,5 +190,5 @@ def test_sql_made_for_the_other_family_of_types_is_not_used() -> None:
               for told in ({"accel:na": "1"}, None)]  # fmt: skip
     made_for = Text("SELECT n FROM t", fields[0])
     _check_fields(made_for, fields[0])
-    with pytest.raises(SchemaChanged, match=r"'n' was BIGINT \(nullable\) and is BIGINT"):
+    with pytest.raises(SchemaChanged, match=r"'n'.* BIGINT \(nullable\).* BIGINT\."):
         _check_fields(made_for, fields[1])

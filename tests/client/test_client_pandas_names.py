@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import inspect
+import re
 import sqlite3
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -14,7 +15,7 @@ import pytest
 from client_world import local_session
 
 import accel_dask.client.pandas as apd
-from accel_dask.client.unsupported import of_pandas
+from accel_dask.client.unsupported import pandas_owner
 from accel_dask.errors import UnsupportedOperation
 
 ROWS = pa.table(
@@ -51,7 +52,7 @@ def frame() -> Iterator[Any]:
 def test_every_name_of_pandas_is_there_or_refused_with_advice(owner: str, frame: Any) -> None:
     ours = OWNERS[owner](frame)
     unclear = {}
-    for name in dir(of_pandas(owner)):
+    for name in dir(pandas_owner(owner)):
         if name.startswith("_") or name in NOT_PANDAS_OWN:
             continue
         error = _error_of(lambda name=name: getattr(ours, name))
@@ -64,12 +65,30 @@ def test_every_name_of_pandas_is_there_or_refused_with_advice(owner: str, frame:
 def test_every_argument_of_pandas_is_taken_or_refused_by_name(owner: str, frame: Any) -> None:
     ours = OWNERS[owner](frame)
     unclear = {}
-    for name, argument in _arguments(of_pandas(owner), ours):
+    for name, argument in _arguments(pandas_owner(owner), ours):
         method = getattr(ours, name)
         error = _error_of(lambda method=method, argument=argument: method(**{argument: object()}))
         if not (isinstance(error, UnsupportedOperation) and argument in str(error)):
             unclear[f"{name}({argument}=...)"] = repr(error)
     assert unclear == {}
+
+
+@pytest.mark.parametrize(
+    ("attribute", "expected"),
+    [
+        ("df.info", r"^DataFrame\.info is not implemented\. .*df\.dtypes"),
+        ("df.apply", r"^DataFrame\.apply .*Python function"),
+        ("df.iloc", r"^DataFrame\.iloc .*not numbered"),
+        ("df.to_csv", r"^DataFrame\.to_csv .*local memory.*\.compute\(\)\.to_csv\("),
+        ("df.k.str.title", r"^Series\.str\.title is not implemented\. .*s\.map\("),
+        ("pd.merge_asof", r"^pd\.merge_asof is not implemented\."),
+    ],
+)
+def test_missing_attribute_reports_its_own_reason(
+    attribute: str, expected: str, frame: Any
+) -> None:
+    with pytest.raises(UnsupportedOperation, match=expected):
+        eval(attribute, {"df": frame, "pd": apd})
 
 
 def _error_of(call: Callable[[], Any]) -> Exception | None:
@@ -81,7 +100,8 @@ def _error_of(call: Callable[[], Any]) -> Exception | None:
 
 
 def _advises(error: Exception) -> bool:
-    return ";" in str(error)
+    """Return whether a second sentence follows the one that states the problem."""
+    return re.search(r"\. [A-Z]", str(error)) is not None
 
 
 def _arguments(theirs: Any, ours: Any) -> Iterator[tuple[str, str]]:
@@ -128,13 +148,13 @@ def test_a_refusal_names_the_argument_what_is_taken_and_what_to_write(frame: Any
         UnsupportedOperation, match=r"sum\(axis=...\).*numeric_only.*df\.a\.fillna\(0\) \+"
     ):
         frame.sum(axis=1)
-    with pytest.raises(UnsupportedOperation, match=r"dropna\(inplace=...\).*assign the result"):
+    with pytest.raises(UnsupportedOperation, match=r"dropna\(inplace=...\).*df = df\.method"):
         frame.dropna(inplace=True)
     with pytest.raises(UnsupportedOperation, match=r"find\(start=...\)"):
         frame["k"].str.find("a", 1)
     with pytest.raises(UnsupportedOperation, match=r"mean\(axis=...\)"):
         frame.mean(1)
-    with pytest.raises(UnsupportedOperation, match="so many arguments"):
+    with pytest.raises(UnsupportedOperation, match="positional"):
         frame["k"].str.upper(1)
 
 
@@ -191,7 +211,7 @@ def test_a_script_that_reads_a_file_is_told_the_name_to_read_instead(path: Any) 
     for name in ("read_parquet", "read_csv"):
         with pytest.raises(UnsupportedOperation, match=r"pd\.read_table\('t'\)"):
             getattr(apd, name)(path, columns=["i"])
-    with pytest.raises(AttributeError, match="has no 'read_nothing'"):
+    with pytest.raises(AttributeError, match="'read_nothing'"):
         _ = apd.read_nothing
 
 
@@ -204,10 +224,10 @@ def test_queries_are_read_with_the_connection_that_scripts_give(
     monkeypatch.setitem(apd._DEFAULT, "session", session)
     assert sorted(apd.read_sql_query(query, session._transport.where[0]).compute().i) == rows
     for other in (sqlite3.connect(":memory:"), "sqlite:///rows.db"):
-        with pytest.warns(UserWarning, match="is not asked: the answer is what ann gets"):
+        with pytest.warns(UserWarning, match="grpc://localhost:0.* ann"):
             found = apd.read_sql_table("t", other, columns=["i"])
         assert list(found.columns) == ["i"]
-    with pytest.raises(UnsupportedOperation, match=r"parse_dates.*leave it out"):
+    with pytest.raises(UnsupportedOperation, match=r"parse_dates.*to_datetime"):
         apd.read_sql("t", session, parse_dates=["t"])
 
 
@@ -236,5 +256,5 @@ def test_queries_are_read_with_the_connection_that_scripts_give(
 def test_what_a_columns_type_does_not_allow_names_the_column(
     make: Callable[[Any], Any], column: str, frame: Any
 ) -> None:
-    with pytest.raises(UnsupportedOperation, match=f"column.*'{column}'"):
+    with pytest.raises(UnsupportedOperation, match=f"[Cc]olumn.*'{column}'"):
         make(frame)

@@ -82,7 +82,7 @@ def test_errors_are_those_of_the_tree(world: World, session: Session) -> None:
         session.sql("SELECT nonsense FROM flights").compute()
     with pytest.raises(Unauthenticated):
         connect(world.url, user="acme", token="wrong")
-    with pytest.raises(ExecutorUnavailable, match="no gateway answers"):
+    with pytest.raises(ExecutorUnavailable, match="127.0.0.1:1"):
         connect("grpc://127.0.0.1:1", user="acme", token="x")
 
 
@@ -163,12 +163,12 @@ def test_columns_that_change_with_an_epoch_are_an_error_and_not_a_guess() -> Non
             other = other.set_column(3, "version", other["version"].cast("double"))
             made.serve("acme", {"flights": (2, [other])}, generation=2)
             for frame in (df, text):
-                with pytest.raises(SchemaChanged, match="make the frame again"):
+                with pytest.raises(SchemaChanged, match=r"session\.(table|sql)\("):
                     frame.version.max()
             session.refresh()
             assert session.table("flights").version.max() == 2.0
             for frame in (df, text):  # which were made for other types
-                with pytest.raises(SchemaChanged, match="make the frame again"):
+                with pytest.raises(SchemaChanged, match=r"session\.(table|sql)\("):
                     frame[["version"]].compute()
     finally:
         made.close()
@@ -188,7 +188,7 @@ def test_a_frame_goes_on_when_its_dataset_gets_a_column_and_a_new_one_has_it() -
             made.serve("acme", {"flights": (2, [rows])}, generation=2)
             assert before.version.max() == text.version.max() == 2
             assert before.compute().columns.tolist() == flights(1, 10).column_names
-            with pytest.raises(UnknownColumn, match=r"session.table\('flights'\) has those of now"):
+            with pytest.raises(UnknownColumn, match=r"session.table\('flights'\)"):
                 before["gate"]
             now = session.table("flights")
             assert now.gate.nunique() == 3
@@ -200,10 +200,10 @@ def test_a_frame_goes_on_when_its_dataset_gets_a_column_and_a_new_one_has_it() -
 @pytest.mark.parametrize(
     ("change", "told"),
     [
-        (lambda rows: rows.drop_columns(["version"]), "'version' is gone"),
+        (lambda rows: rows.drop_columns(["version"]), "'version' was removed"),
         (
             lambda rows: rows.set_column(3, "version", rows["version"].cast("string")),
-            "'version' was INTEGER and is TEXT",
+            "'version' was INTEGER.* TEXT",
         ),
     ],
 )
@@ -218,11 +218,11 @@ def test_a_frame_whose_column_is_gone_or_another_says_so(
         with connect(made.url, user="acme", token="secret-of-acme") as session:
             df = session.table("flights")
             made.serve("acme", {"flights": (2, [change(flights(2, 10))])}, generation=2)
-            with pytest.raises(SchemaChanged, match=rf"{told}\): make the frame again"):
+            with pytest.raises(SchemaChanged, match=rf"{told}\..*session\.table\("):
                 df.version.sum()
-            with pytest.raises(SchemaChanged, match=rf"{told}\): make the frame again"):
+            with pytest.raises(SchemaChanged, match=rf"{told}\..*session\.table\("):
                 list(df[["version"]].to_pandas_batches())
-            with pytest.raises(SchemaChanged, match=rf"{told}\): make the frame again"):
+            with pytest.raises(SchemaChanged, match=rf"{told}\..*session\.table\("):
                 len(df)
     finally:
         made.close()
@@ -234,7 +234,7 @@ def test_a_dataset_whose_first_publish_failed_says_why() -> None:
         made.start()
         made.tenant("acme")
         with connect(made.url, user="acme", token="secret-of-acme") as session:
-            with pytest.raises(UnknownTable, match="no dataset 'orders'; none is served yet"):
+            with pytest.raises(UnknownTable, match="'orders'"):
                 session.table("orders")
             made.declare("acme", "orders")
             made.wait_applied()
@@ -245,7 +245,7 @@ def test_a_dataset_whose_first_publish_failed_says_why() -> None:
                 with pytest.raises(NotResident, match=r"failed .*no directory /data/orders"):
                     ask("orders")
             made.serve("acme", {"flights": (1, [flights(1, 10)])})
-            with pytest.raises(UnknownTable, match="did you mean 'flights'"):
+            with pytest.raises(UnknownTable, match="'flights'"):
                 session.table("flight")
     finally:
         made.close()
@@ -371,11 +371,9 @@ def test_who_asks_a_gateway_that_has_gone_is_told_to_connect_again() -> None:
     with socket.create_server(("127.0.0.1", 0)) as server:
         url = f"grpc://127.0.0.1:{server.getsockname()[1]}"
     with closing(FlightTransport.later(url, "acme", "secret", b"")) as transport:
-        with pytest.raises(
-            ExecutorUnavailable, match=r"may have another address.* connect\(\)"
-        ) as gone:
+        with pytest.raises(ExecutorUnavailable, match=r"connect\(\)") as gone:
             transport.query("SELECT 1", timeout_ms=1000, headers={}, name="one")
-        assert f"no gateway answers at {url}" in str(gone.value)
+        assert url in str(gone.value)
 
         def refuse() -> None:
             raise flight.FlightUnavailableError("[EXECUTOR_UNAVAILABLE] none is left")

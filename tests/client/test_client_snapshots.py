@@ -14,7 +14,7 @@ from client_world import LocalAnswer, LocalTransport
 import accel_dask.client.pandas as pd
 from accel_dask.client.options import Options
 from accel_dask.client.results.provenance import Provenance
-from accel_dask.client.results.snapshots import AnswerCache, Snapshots
+from accel_dask.client.results.snapshots import ResultCache, Snapshots
 from accel_dask.client.session import Session
 from accel_dask.errors import EpochRetired
 
@@ -105,7 +105,7 @@ def test_a_thread_without_a_snapshot_of_its_own_is_in_the_one_that_is_open(
 
 
 def test_a_snapshot_travels_with_its_session_and_what_it_keeps_stays() -> None:
-    snapshots, cache = Snapshots(), AnswerCache()
+    snapshots, cache = Snapshots(), ResultCache()
     cache.put("q", {"a": 1}, pa.table({"x": [1]}), Provenance(sql="q"), 10**6)
     with snapshots.opened({"a": 1}):
         there = pickle.loads(pickle.dumps((snapshots, cache)))
@@ -115,7 +115,7 @@ def test_a_snapshot_travels_with_its_session_and_what_it_keeps_stays() -> None:
 
 
 def test_answers_are_kept_up_to_a_size_however_often_the_same_is_put() -> None:
-    cache, table = AnswerCache(), pa.table({"x": pa.array(range(1000), pa.int64())})
+    cache, table = ResultCache(), pa.table({"x": pa.array(range(1000), pa.int64())})
     for _ in range(5):
         cache.put("q", {"a": 1}, table, Provenance(sql="q"), 2 * table.nbytes)
     cache.put("r", {"a": 1}, table, Provenance(sql="r"), 2 * table.nbytes)
@@ -144,5 +144,5 @@ def test_bins_of_values_that_were_asked_first_are_of_the_same_epoch(
     later = pd.cut(df.id, 2, labels=["low", "high"])
     with pytest.raises(EpochRetired, match="epochs 4 and 9"):
         df[bins == later].compute()
-    with session.snapshot(), pytest.raises(EpochRetired, match=r"epoch 4 .* reads 9"):
+    with session.snapshot(), pytest.raises(EpochRetired, match=r"epoch 4 .* 9"):
         bins.compute()

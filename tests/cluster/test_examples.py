@@ -101,9 +101,9 @@ def test_notebook_runs_with_expected_output(cluster: LocalAccelCluster, name: st
     plain = texts(found, "text/plain")
     if name == "flights_dashboard":
         assert "ResultTooLarge" in plain
-        assert "did you mean 'carrier'" in plain
+        assert "'carrier'?" in plain
     else:
-        assert "answered by the OLAP engine" in html
+        assert "ran on the fallback engine" in html
         assert "EpochRetired" in plain
         assert "FallbackForbidden" in plain
 

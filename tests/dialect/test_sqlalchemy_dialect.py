@@ -170,7 +170,7 @@ def test_pandas_reads_tables_and_queries(engine: Any) -> None:
     [
         ("SELECT * FROM secrets", sa.exc.ProgrammingError, "UNKNOWN_TABLE"),
         ("DELETE FROM flights", sa.exc.NotSupportedError, "READ_ONLY"),
-        ("SELECT CAST('infinity' AS DATE) FROM kinds", sa.exc.DataError, "cast it"),
+        ("SELECT CAST('infinity' AS DATE) FROM kinds", sa.exc.DataError, "VARCHAR"),
     ],
 )
 def test_errors_have_sqlalchemys_classes(engine: Any, sql: str, error: Any, text: str) -> None:

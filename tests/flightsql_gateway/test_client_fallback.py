@@ -50,7 +50,7 @@ def test_an_engines_answer_is_the_same_and_says_loudly_whose_it_is(
     expected = counts(session).compute()
     assert expected.attrs["accel"]["route"] == "hot"
     small(max_scan_rows=10)(world)
-    with pytest.warns(UserWarning, match=r"OLAP engine.*snapshot that memory has.*SCAN_LIMIT"):
+    with pytest.warns(UserWarning, match=r"fallback engine.*served snapshot.*SCAN_LIMIT"):
         found = counts(session).compute()
     assert found.equals(expected)
     told = found.attrs["accel"]
@@ -58,7 +58,7 @@ def test_an_engines_answer_is_the_same_and_says_loudly_whose_it_is(
     assert "SCAN_LIMIT" in told["reason"]
     assert session.last_query is not None
     assert session.last_query.line().startswith(
-        "from the OLAP engine · breach, of the same snapshot · flights@1"
+        "from the fallback engine · breach, same snapshot · flights@1"
     )
     assert session.fallbacks == 1
 
@@ -70,7 +70,7 @@ def test_allowed_it_is_quiet_but_still_told(
     session.options.fallback = "allow"  # type: ignore[assignment] - as people write it
     assert counts(session).compute().attrs["accel"]["route"] == "olap"
     assert not [one for one in recwarn if "OLAP" in str(one.message)]
-    assert "from the OLAP engine" in counts(session)._repr_html_()
+    assert "from the fallback engine" in counts(session)._repr_html_()
 
 
 def test_forbidden_the_engine_is_not_even_asked(world: FallbackWorld, session: Session) -> None:
@@ -119,11 +119,11 @@ def test_what_memory_never_held_is_told_apart_from_its_snapshot(
     unpinned = tuple(pair for pair in spec.options if pair[0] != "time_travel")
     world.declare_fallback(type(spec)(engine=spec.engine, policy=spec.policy, options=unpinned))
     no_epoch(world)
-    with pytest.warns(UserWarning, match="read its newest data"):
+    with pytest.warns(UserWarning, match="latest data"):
         found = df.compute()
     assert found.attrs["accel"]["is_pinned"] is False
     assert session.last_query is not None
-    assert "miss, of its newest data" in session.last_query.line()
+    assert "miss, latest data" in session.last_query.line()
 
 
 def test_a_notebook_shows_a_box_in_place_of_a_warning(
@@ -143,6 +143,6 @@ def test_a_notebook_shows_a_box_in_place_of_a_warning(
     small(max_scan_rows=10)(world)
     counts(session).compute()
     (box,) = shown
-    assert "OLAP engine" in box
+    assert "fallback engine" in box
     assert "SCAN_LIMIT" in box
     assert not [one for one in recwarn if "OLAP" in str(one.message)]

@@ -19,7 +19,7 @@ from client_world import local_session, same
 import accel_dask.client.pandas as apd
 from accel_dask.client.frames.lazy import Lazy
 from accel_dask.client.lowering.nodes import order_of
-from accel_dask.client.results.running import Watched
+from accel_dask.client.results.running import InterruptibleQuery
 from accel_dask.errors import ClientError
 
 ROWS: Final = pd.DataFrame(
@@ -99,7 +99,9 @@ def both_sides() -> Iterator[Sides]:
     local = ROWS.join(_NESTED.to_pandas(types_mapper=pd.ArrowDtype))
     with session, pytest.MonkeyPatch.context() as patch:
         patch.setitem(apd._DEFAULT, "session", session)
-        patch.setattr(Watched, "_watch", lambda _, work: work())  # saves a thread per query
+        patch.setattr(
+            InterruptibleQuery, "_watch", lambda _, work: work()
+        )  # saves a thread per query
         yield Sides(
             {"df": session.table("t").sort_values("row"), "pd": apd, "np": np, "pandas": pd},
             {"df": local, "pd": pd, "np": np, "pandas": pd},

@@ -1,1 +1,1 @@
-"""The values of columns: texts, times and conditions. Entry: `strings`, `datetimes`."""
+"""Column operations, including the `str`, `dt`, `struct` and `list` accessors."""

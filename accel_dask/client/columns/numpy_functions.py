@@ -1,4 +1,4 @@
-"""NumPy's functions of lazy columns and frames, such as `np.log(df.amount)`."""
+"""NumPy ufuncs on lazy columns and frames, such as `np.log(df.amount)`."""
 
 from __future__ import annotations
 
@@ -13,46 +13,46 @@ from accel_dask.client.unsupported import refuse
 if TYPE_CHECKING:
     from accel_dask.client.frames.series import Series
 
-_OF_FLOATS: Final = {
+_FLOAT_UFUNCS: Final = {
     "log": "log", "log2": "log", "log10": "log", "log1p": "log", "sqrt": "sqrt", "exp": "exp",
 }  # fmt: skip
-"""Operations by the function that they stand for; each gives floats."""
-_WHOLE: Final = frozenset(["floor", "ceil", "sign"])
-"""Functions that leave whole numbers whole."""
+"""The operation that implements each ufunc that returns floats."""
+_INTEGER_UFUNCS: Final = frozenset(["floor", "ceil", "sign"])
+"""The ufuncs that return integers for integer input."""
 _METHODS: Final = {"absolute": "abs", "negative": "__neg__", "invert": "__invert__",
                    "isnan": "isna"}  # fmt: skip
 _ADVICE: Final = {
-    "maximum": "use column.clip(lower=value), or of two columns a.where(a > b, b)",
-    "minimum": "use column.clip(upper=value), or of two columns a.where(a < b, b)",
+    "maximum": "Use column.clip(lower=value), or a.where(a > b, b) for two columns.",
+    "minimum": "Use column.clip(upper=value), or a.where(a < b, b) for two columns.",
 }
 
 
-def is_served(name: str) -> bool:
-    """Whether `numeric` has the function `name`."""
-    return name in _OF_FLOATS or name in _WHOLE or name in _METHODS
+def is_supported(name: str) -> bool:
+    """Return whether `numeric` implements the ufunc `name`."""
+    return name in _FLOAT_UFUNCS or name in _INTEGER_UFUNCS or name in _METHODS
 
 
 def numeric(column: Series, name: str) -> Series:
-    """NumPy's function `name` of each value.
+    """Apply the NumPy ufunc `name` to each value.
 
     Raises:
-        UnsupportedOperation: it is none that is served, or the values are no numbers.
+        UnsupportedOperation: If the ufunc is not implemented or the column is not numeric.
     """
-    if not is_served(name):
-        served = ", ".join(sorted({"abs", *_OF_FLOATS, *_WHOLE}))
+    if not is_supported(name):
+        supported = ", ".join(sorted({"abs", *_FLOAT_UFUNCS, *_INTEGER_UFUNCS}))
         others = (
-            f"NumPy's functions that are: {served}; write others with arithmetic, or go on with "
-            "what .compute() gives"
+            f"The supported NumPy functions are {supported}. Use arithmetic for others, or call "
+            ".compute() first."
         )
-        raise refuse(f"np.{name} of a lazy column", _ADVICE.get(name, others))
+        raise refuse(f"np.{name} on a lazy column", _ADVICE.get(name, others))
     if name in _METHODS:
-        found: Series = getattr(column, _METHODS[name])()
-        return found
+        result: Series = getattr(column, _METHODS[name])()
+        return result
     expr = column._expr
     if expr.dtype.kind not in {Kind.INT, Kind.FLOAT, Kind.DECIMAL}:
-        raise refuse(f"np.{name} of {described(expr)}", "convert it with .astype(float)")
-    if name in _OF_FLOATS:
-        return column._with(call(_OF_FLOATS[name], dtypes.FLOAT, expr, options=(name,)))
+        raise refuse(f"np.{name} on {described(expr)}", "Convert it with .astype(float).")
+    if name in _FLOAT_UFUNCS:
+        return column._with(call(_FLOAT_UFUNCS[name], dtypes.FLOAT, expr, options=(name,)))
     if expr.dtype.kind is not Kind.INT:
         return column._with(call("double_function", dtypes.FLOAT, clean(expr), options=(name,)))
     if name == "sign":

@@ -1,4 +1,4 @@
-"""Values of a column replaced by others: where a condition holds, or looked up."""
+"""Replacement of column values, by condition or by lookup."""
 
 from __future__ import annotations
 
@@ -7,32 +7,39 @@ from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any
 
-from accel_dask.client.frames.finished import answered
+from accel_dask.client.frames.finished import deferred_to_pandas
 from accel_dask.client.frames.lazy import Lazy
 from accel_dask.client.frames.series import Series
 from accel_dask.client.lowering import dtypes, operations
 from accel_dask.client.lowering.dtypes import Kind
 from accel_dask.client.lowering.expressions import Expr, Literal, call, literal, retyped
 from accel_dask.client.lowering.nodes import described
-from accel_dask.client.lowering.view import Item, meeting, not_aligned
+from accel_dask.client.lowering.view import Item, common_rows, not_aligned
 from accel_dask.client.unsupported import refuse
 from accel_dask.errors import UnsupportedOperation
 
 
 def chosen(series: Series, cond: Any, other: Any, *, keep: bool, is_strict: bool = False) -> Series:
-    """The values of `series` where `cond` holds, else `other`; without `keep` the other way round.
-    `is_strict`: what is `pd.NA` in `cond` does not hold."""
+    """Keep the values of `series` where `cond` is true, and use `other` elsewhere.
+
+    If `keep` is false, the two cases are swapped. If `is_strict` is true, `pd.NA` in `cond` counts
+    as false.
+    """
     cond = cond(series) if callable(cond) and not isinstance(cond, Lazy) else cond
     if not isinstance(cond, Series):
         if isinstance(cond, Lazy):
-            cond._ready("where/mask")
-        raise refuse("where/mask with a function or array", "pass a comparison of columns")
+            cond._sql_view("where/mask")
+        raise refuse(
+            "where/mask with a function or array as the condition", "Pass a comparison of columns."
+        )
     condition, rows = series._operand(cond, "where/mask")
     if condition.dtype.kind is not Kind.BOOL:
-        raise refuse(f"where/mask by {described(condition)}", "pass a comparison")
+        raise refuse(
+            f"where/mask with {described(condition)} as the condition", "Pass a comparison."
+        )
     otherwise, other_rows = series._operand(other, "where/mask")
     if other_rows is not series._view.rows:
-        met = meeting(rows, other_rows, otherwise)
+        met = common_rows(rows, other_rows, otherwise)
         if met is None:
             raise not_aligned("where/mask")
         rows = met
@@ -43,43 +50,46 @@ def chosen(series: Series, cond: Any, other: Any, *, keep: bool, is_strict: bool
     if condition.dtype.has_na and not keep and not is_strict:
         condition, keep = operations.inverse(condition), True
     first, second = (mine, otherwise) if keep else (otherwise, mine)
-    made = call("case", dtype, condition, first, second)
-    return series._like(replace(series._view, rows=rows, columns=(Item(series.name, made),)))
+    result = call("case", dtype, condition, first, second)
+    return series._like(replace(series._view, rows=rows, columns=(Item(series.name, result),)))
 
 
 def replaced(series: Series, to_replace: Any, value: Any) -> Series:
-    """Values replaced, by a dict or by a value (or values) and what replaces it."""
+    """Replace values according to a dict, or replace `to_replace` with `value`."""
     pairs = _pairs(to_replace, value)
-    found = series
+    result = series
     for old, new in reversed(pairs):
         test = series.isna() if dtypes.plain(old) is None else series == old
-        found = found._put(test, new)
-    return found
+        result = result._put(test, new)
+    return result
 
 
 def mapped(series: Series, arg: Any) -> Any:
-    """Values looked up in `arg`, a dict or a pandas series with them as its index."""
+    """Look up each value in `arg`, which is a dict or a pandas Series indexed by the values."""
     if isinstance(arg, Lazy):
-        raise refuse("map with what is not fetched", _instead_of_map(series, arg))
-    default = _of_absent(arg)
+        raise refuse("map with a lazy series", _instead_of_map(series, arg))
+    default = _default_value(arg)
     if hasattr(arg, "iloc") and hasattr(arg, "items"):
         if not arg.index.is_unique:
-            raise ValueError("map with a series that has a label twice")
+            raise ValueError(
+                "The Series passed to map has duplicate labels. Its index must be unique."
+            )
         arg = dict(arg.items())
     if callable(arg) and not isinstance(arg, Mapping):
-        answer = answered(series, "map")
-        if answer is not None:
-            return answer.map(arg)
+        result = deferred_to_pandas(series, "map")
+        if result is not None:
+            return result.map(arg)
     if not isinstance(arg, Mapping):
         raise refuse(
             "map with a function",
-            "map a dict, such as {one: function(one) for one in column.dropna().unique()} of few "
-            "different values, or write where/mask/case_when, str. and dt.",
+            "If the column has few distinct values, map a dict such as {one: function(one) for "
+            "one in column.dropna().unique()}. Otherwise use where, mask, case_when, .str or "
+            ".dt.",
         )
     if not arg and default.value is None:
         return series._with(Literal(dtypes.NULL, None))
     dtype = operations.common(*(literal(value) for value in arg.values()), default)
-    keys_of: dict[Any, list[Any]] = {}  # by value, which makes shorter SQL of many keys
+    keys_of: dict[Any, list[Any]] = {}  # Grouping keys by value shortens the SQL.
     operands: list[Expr] = []
     for key, value in arg.items():
         if dtypes.plain(key) is None:
@@ -95,15 +105,15 @@ def mapped(series: Series, arg: Any) -> Any:
 
 
 def _instead_of_map(series: Series, other: Lazy) -> str:
-    """How the values of `other`, by their labels, come beside those of `series`."""
-    by_few = "or, if it has few labels, fetch it first: map(other.compute())"
+    """Return advice on how to join `other` to `series` instead of mapping it."""
+    fetch_first = "If the series has few labels, fetch it first: map(other.compute())."
     if len(other._view.index) != 1:
-        return f"merge the frame that has both columns, {by_few}"
+        return f"Merge with the frame that has both columns. {fetch_first}"
     level = other._view.index[0].label
     keys = (
         f"on={level!r}" if series.name == level else f"left_on={series.name!r}, right_on={level!r}"
     )
-    return f"merge it: df.merge(other.reset_index(), how='left', {keys}), {by_few}"
+    return f"Use df.merge(other.reset_index(), how='left', {keys}). {fetch_first}"
 
 
 def filled(expr: Expr, value: Expr) -> Expr:
@@ -116,49 +126,54 @@ def filled(expr: Expr, value: Expr) -> Expr:
     )
 
 
-def _like(value: Expr, beside: Expr) -> Expr:
-    """A literal in the type of the column that it is put into."""
+def _like(value: Expr, column: Expr) -> Expr:
+    """Convert a literal to the type of the column `column`, in which it will be stored."""
     if not isinstance(value, Literal) or value.value is None:
         return value
-    if beside.dtype.kind is Kind.CATEGORY:
-        return operations.code_of(value, beside.dtype)
-    if beside.dtype.is_time:
-        return operations.time_literal(value, beside.dtype)
-    if beside.dtype.kind is Kind.DECIMAL:
+    if column.dtype.kind is Kind.CATEGORY:
+        return operations.code_of(value, column.dtype)
+    if column.dtype.is_time:
+        return operations.time_literal(value, column.dtype)
+    if column.dtype.kind is Kind.DECIMAL:
         return operations.as_decimal(value)
     is_whole = isinstance(value.value, float) and value.value.is_integer()
-    if beside.dtype.kind is Kind.INT and (is_whole or value.dtype.kind is Kind.INT):
+    if column.dtype.kind is Kind.INT and (is_whole or value.dtype.kind is Kind.INT):
         whole = int(value.value)
-        is_kept = beside.dtype.has_na or not beside.may_null
-        if is_kept and dtypes.holds(beside.dtype, whole):
-            return Literal(beside.dtype, whole)
+        keeps_type = column.dtype.has_na or not column.may_null
+        if keeps_type and dtypes.fits(column.dtype, whole):
+            return Literal(column.dtype, whole)
         return literal(whole)
     return value
 
 
-def _of_absent(mapping: Any) -> Literal:
-    """What a value that is not in `mapping` becomes.
+def _default_value(mapping: Any) -> Literal:
+    """Return the result for values that are not in `mapping`.
 
     Raises:
-        UnsupportedOperation: that depends on the value.
+        UnsupportedOperation: If the mapping computes that result from the value.
     """
     if isinstance(mapping, Counter):
         return literal(0)
     if isinstance(mapping, defaultdict) and mapping.default_factory is not None:
         return literal(mapping.default_factory())
     if hasattr(mapping, "__missing__") and not isinstance(mapping, defaultdict):
-        raise refuse("map with a dict that computes values", "write them out: map(dict(...))")
+        raise refuse(
+            "map with a dict that defines __missing__",
+            "List all values in a plain dict: map(dict(...)).",
+        )
     return Literal(dtypes.NULL, None)
 
 
 def _pairs(to_replace: Any, value: Any) -> list[tuple[Any, Any]]:
     if isinstance(to_replace, Mapping):
         if value is not None:
-            raise refuse("replace with both a dict and a value", "put the new values in the dict")
+            raise refuse("replace with both a dict and a value", "Put the new values in the dict.")
         return list(to_replace.items())
     if isinstance(to_replace, list | tuple):
         new = value if isinstance(value, list | tuple) else [value] * len(to_replace)
         if len(new) != len(to_replace):
-            raise UnsupportedOperation("replace: the two lists are not equally long")
+            raise UnsupportedOperation(
+                "The to_replace and value lists of replace must have the same length."
+            )
         return list(zip(to_replace, new, strict=True))
     return [(to_replace, value)]

@@ -1,4 +1,4 @@
-"""Selections of frames: by masks, labels and kinds of columns."""
+"""Selection of rows and columns by mask, label, position or dtype."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 from accel_dask.client.frames.lazy import Lazy
 from accel_dask.client.frames.series import Series
 from accel_dask.client.lowering import dtypes, nodes
-from accel_dask.client.lowering.appearance import appearing
+from accel_dask.client.lowering.appearance import ordered_by_appearance
 from accel_dask.client.lowering.expressions import Expr, Key, call, literal
 from accel_dask.client.lowering.nodes import Aggregate, aggregate_columns
 from accel_dask.client.lowering.view import Item, View, key_expr, required_order
@@ -23,14 +23,14 @@ if TYPE_CHECKING:
 
 
 def first_rows(view: View, n: int) -> View:
-    """The first `n` rows; all but the last `-n`."""
+    """Return the first `n` rows, or all but the last `-n` rows if `n` is negative."""
     if n >= 0:
         return view.with_ties_ordered().limited(int(n))
     return _without_last(view, -n, required_order(view.rows, f"head({n})"))
 
 
 def last_rows(view: View, n: int) -> View:
-    """The last `n` rows; all but the first `-n`."""
+    """Return the last `n` rows, or all but the first `-n` rows if `n` is negative."""
     view = view.ordered("tail")
     keys = nodes.order_of(view.rows)
     if n >= 0:
@@ -43,24 +43,24 @@ def _without_last(view: View, n: int, keys: tuple[Key, ...]) -> View:
     return view.filtered(call("gt", dtypes.BOOL, from_end, literal(int(n)))).ordered("head")
 
 
-def is_by_place(key: slice) -> bool:
-    """Whether `key` has places of rows, and not their labels."""
+def is_positional(key: slice) -> bool:
+    """Return whether the bounds of `key` are row positions rather than labels."""
     return all(one is None or isinstance(one, Integral) for one in (key.start, key.stop))
 
 
 def sliced(view: View, key: slice) -> View:
-    """The rows `[start:stop]`.
+    """Return the rows `[start:stop]`.
 
     Raises:
-        UnsupportedOperation: it has a step.
-        OrderRequired: it does not begin with the first, and the rows have no order.
+        UnsupportedOperation: If the slice has a step.
+        OrderRequired: If the slice skips rows and the rows are unordered.
     """
     start, stop = int(key.start or 0), None if key.stop is None else int(key.stop)
     if key.step not in {None, 1}:
-        raise refuse("a slice of rows with a step", "use sort_values, or filter by a comparison")
+        raise refuse("Slicing rows with a step", "Use sort_values, or filter by a comparison.")
     if start < 0:
         if stop is not None:
-            raise refuse("slices from the end to a place", "use tail(n).head(m)")
+            raise refuse("A slice with a negative start and a stop", "Use tail(n).head(m).")
         return last_rows(view, -start)
     if stop is None:
         return last_rows(view, -start) if start else view
@@ -72,73 +72,74 @@ def sliced(view: View, key: slice) -> View:
 
 
 def present(view: View, how: str, subset: Any) -> View:
-    """Without rows where any (or all) of the columns `subset` are missing."""
+    """Drop the rows in which any (or all) of the columns in `subset` are missing."""
     tests = [call("notna", dtypes.BOOL, item.expr) for item in subset_of(view, subset)]
     if not tests:
         return view
-    found = tests[0]
+    result = tests[0]
     for test in tests[1:]:
-        found = call("and" if how == "any" else "or", dtypes.BOOL, found, test)
-    return view.filtered(found)
+        result = call("and" if how == "any" else "or", dtypes.BOOL, result, test)
+    return view.filtered(result)
 
 
 def distinct(view: View, subset: Any, keep: Any) -> View:
-    """Each combination of values once: see `DataFrame.drop_duplicates`.
+    """Implement `DataFrame.drop_duplicates`.
 
     Raises:
-        OrderRequired: which of the rows comes first counts, and they have no order.
+        OrderRequired: If the result depends on row order and the rows are unordered.
     """
     if subset is None and keep in {"first", "last"} and not view.index:
         names = [f"{i}:{item.label}" for i, item in enumerate(view.columns)]
         keys = [key_expr(item.expr, "drop_duplicates") for item in view.columns]
         keyed = Aggregate(view.rows, tuple(zip(names, keys, strict=True)), ())
-        source, order = appearing(keyed) if keep == "first" else (keyed, ())
+        source, order = ordered_by_appearance(keyed) if keep == "first" else (keyed, ())
         found = aggregate_columns(source)
         labels = zip(names, view.labels, strict=True)
-        made = View(source, tuple(Item(label, found[name]) for name, label in labels))
-        return made.sorted(order) if order else made
+        result = View(source, tuple(Item(label, found[name]) for name, label in labels))
+        return result.sorted(order) if order else result
     over = Over(view.rows, tuple(item.expr for item in subset_of(view, subset)))
     if keep is False:
         alike: Expr = over.window("size", dtypes.INT)
         return view.filtered(call("eq", dtypes.BOOL, alike, literal(1)))
-    order = over.order("drop_duplicates of some columns")
+    order = over.order("drop_duplicates with a subset")
     order = order if keep == "first" else reversed_keys(order)
     number = over.window("row_number", dtypes.INT, order=order)
     return view.filtered(call("eq", dtypes.BOOL, number, literal(1)))
 
 
 def duplicated(session: Session, view: View, exprs: list[Expr], keep: Any) -> Series:
-    """Whether the values of `exprs` are those of a row before, behind, or of any other.
+    """Return whether each row repeats the values that `exprs` have in another row.
 
     Raises:
-        OrderRequired: which of the rows comes first counts, and they have no order.
+        OrderRequired: If the result depends on row order and the rows are unordered.
     """
     over = Over(view.rows, tuple(key_expr(expr, "duplicated") for expr in exprs))
     if keep is False:
         number: Expr = over.window("size", dtypes.INT)
     else:
-        order = over.order("duplicated (but for keep=False)")
+        order = over.order("duplicated (unless keep=False)")
         order = order if keep == "first" else reversed_keys(order)
         number = over.window("row_number", dtypes.INT, order=order)
-    found = call("gt", dtypes.BOOL, number, literal(1))
-    return Series._of(session, view.rows, None, found, view.index)
+    result = call("gt", dtypes.BOOL, number, literal(1))
+    return Series._of(session, view.rows, None, result, view.index)
 
 
 def row_count(n: Any, what: str) -> int:
     if n < 0:
-        raise refuse(f"{what}({n}), which depends on how many rows there are", "give a count >= 0")
+        raise refuse(f"{what}({n}) with a negative count", "Pass a count >= 0.")
     return int(n)
 
 
 def column_labels(view: View, key: Any) -> Any:
-    """Return the labels that a slice or a mask in `.loc[:, key]` selects, and any other key as it
-    is.
+    """Return the labels that a slice or mask in `.loc[:, key]` selects.
+
+    Any other key is returned unchanged.
 
     Raises:
-        UnknownColumn: a bound of the slice is not a column.
+        UnknownColumn: If a bound of the slice is not a column.
     """
     if isinstance(key, Lazy):
-        raise refuse("selecting columns by a lazy series", "pass a list of labels")
+        raise refuse("Selecting columns with a lazy series", "Pass a list of labels.")
     if not isinstance(key, slice) and not is_mask(key):
         return key
     import pandas as pd
@@ -147,18 +148,18 @@ def column_labels(view: View, key: Any) -> Any:
     try:
         return [view.labels[place] for place in places.loc[key]]
     except KeyError as error:
-        raise UnknownColumn(view.lacks(error.args[0])) from error
+        raise UnknownColumn(view.missing_column_message(error.args[0])) from error
 
 
 def is_mask(key: Any) -> bool:
-    """Return whether `key` is a sequence of booleans, which pandas never takes for labels."""
+    """Return whether `key` is a sequence of booleans, which pandas never treats as labels."""
     if isinstance(key, list):
         return bool(key) and all(isinstance(dtypes.plain(one), bool) for one in key)
     return getattr(key, "ndim", 0) > 0 and str(getattr(key, "dtype", "")) in {"bool", "boolean"}
 
 
 def subset_of(view: View, subset: Any) -> list[Item]:
-    """Return the columns that `subset`, a label or several, names; for None all columns."""
+    """Return the columns named by `subset` (one label or several), or all columns for None."""
     if subset is None:
         return list(view.columns)
     is_one = isinstance(subset, str) or not isinstance(subset, Iterable)
@@ -167,8 +168,8 @@ def subset_of(view: View, subset: Any) -> list[Item]:
     return [view.get(label) for label in subset]
 
 
-def labelled_below(view: View, key: Any) -> list[Item]:
-    """The columns whose labels are tuples that begin with `key`, with the rest as their label."""
+def columns_under(view: View, key: Any) -> list[Item]:
+    """Return the columns whose tuple labels start with `key`, with that level removed."""
     if isinstance(key, tuple) or view.find(key) is not None:
         return []
     columns = [
@@ -184,13 +185,13 @@ def labelled_below(view: View, key: Any) -> list[Item]:
 
 
 def labels_in(key: Any) -> Any:
-    """An array or index of labels as a list; anything else as it is.
+    """Convert an array or index of labels to a list, and return any other key unchanged.
 
     Raises:
-        UnsupportedOperation: it is local values to filter by.
+        UnsupportedOperation: If `key` is a local boolean mask.
     """
     if is_mask(key):
-        raise refuse("a filter by local values", "filter by a comparison of columns")
+        raise refuse("Filtering by a local boolean mask", "Filter by a comparison of columns.")
     is_array = hasattr(key, "__array__") and getattr(key, "ndim", 0) > 0
     return list(key) if is_array or isinstance(key, range | Iterator | KeysView) else key
 

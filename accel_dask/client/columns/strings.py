@@ -1,5 +1,4 @@
-"""The `str` accessor. Missing texts stay missing; tests of them are false, or missing too if the
-texts are of pandas' nullable type `string`: as in pandas 3."""
+"""The `str` accessor."""
 
 from __future__ import annotations
 
@@ -11,7 +10,7 @@ from typing import Any, Final, NoReturn
 import pyarrow as pa
 
 from accel_dask.client.columns.nested import Lists
-from accel_dask.client.frames.arguments import explained
+from accel_dask.client.frames.arguments import pandas_compatible
 from accel_dask.client.frames.frame import DataFrame
 from accel_dask.client.frames.series import Series
 from accel_dask.client.lowering import dtypes, operations
@@ -24,23 +23,28 @@ from accel_dask.client.lowering.patterns import (
     WORD_EDGE,
     as_re2,
     as_test,
+    ascii_substitute,
     before_last_line_end,
-    stand_in,
 )
 from accel_dask.client.lowering.view import Item
-from accel_dask.client.unsupported import ReadOnlyAttributes, refuse, rewrite
+from accel_dask.client.unsupported import ReadOnlyAttributes, refuse, unsupported_attribute
 from accel_dask.errors import UnsupportedAttribute
 
 _WHITESPACE: Final = "".join(
     chr(code) for code in range(0x3001) if chr(code).isspace()
-)  # as Python has it
+)  # Python's definition of whitespace.
 _PARTS: Final = replace(dtypes.of_arrow(pa.list_(pa.string())), is_split=True)
 _REGEX_SYNTAX: Final = frozenset(".^$*+?{}[]\\|()")
 
 
-@explained("str")
+@pandas_compatible("str")
 class Strings(ReadOnlyAttributes):
-    """Operations on a column of texts."""
+    """The `str` accessor of a string column.
+
+    As in pandas 3, a missing string stays missing. Tests such as `contains` return False for it, or
+    `pd.NA` if the column has the nullable `string` dtype. Patterns use Python's regular expression
+    syntax, without look-around or back-references.
+    """
 
     def __init__(self, series: Series) -> None:
         if series._expr.dtype.categories:
@@ -48,9 +52,9 @@ class Strings(ReadOnlyAttributes):
         kind = series._expr.dtype.kind
         if kind not in {Kind.STRING, Kind.NULL}:
             advice = {
-                Kind.STRUCT: 'use .struct.field("name")',
-                Kind.LIST: "use .list.len() and .list[0]",
-            }.get(kind, "use .astype(str) first")
+                Kind.STRUCT: 'Use .struct.field("name").',
+                Kind.LIST: "Use .list.len() and .list[0].",
+            }.get(kind, "Use .astype(str) first.")
             raise refuse(f".str on a {kind} column", advice)
         self._series = series
         self._expr = series._expr
@@ -58,55 +62,128 @@ class Strings(ReadOnlyAttributes):
     def __getattr__(self, name: str) -> NoReturn:
         if name.startswith("_"):
             raise AttributeError(name)
-        raise rewrite(name, "str") or AttributeError(f".str has no {name!r}")
+        raise unsupported_attribute(name, "str") or AttributeError(
+            f"Series.str has no attribute {name!r}."
+        )
 
     def __iter__(self) -> NoReturn:
-        raise refuse("iterating .str", "take characters with .str[i]")
+        raise refuse("Iterating over .str", "Select characters with .str[i].")
 
     def _function(self, name: str, *more: Any, dtype: DType = dtypes.STRING) -> Series:
         return self._series._with(_function(name, dtype, self._expr, *map(literal, more)))
 
     def _test(self, name: str, wanted: str, na: Any = None, *, edges_of: str = "") -> Series:
-        """`na=False` says that missing texts fail it; NumPy's do so unsaid."""
+        """Apply the SQL predicate `name`. With `na=False`, missing strings give False for any
+        dtype.
+        """
         if na is not False and dtypes.plain(na) is not None:
-            raise refuse("na=True", "add | s.isna()")
+            raise refuse("na=True", "Combine the result with | s.isna().")
         text = _without_other_letters(self._expr, edges_of)
         found = call("matches", dtypes.BOOL, text, literal(wanted), options=(name,))
-        made = self._series._with(found)
-        return made.fillna(False) if na is False and found.dtype.has_na else made
+        result = self._series._with(found)
+        return result.fillna(False) if na is False and found.dtype.has_na else result
 
     def upper(self) -> Series:
-        """In upper case."""
+        """Convert each string to uppercase.
+
+        Examples:
+            >>> cities.city.str.upper().compute()
+            0    LIMA
+            1    OSLO
+            2    ROME
+            Name: city, dtype: str
+        """
         return self._function("upper")
 
     def lower(self) -> Series:
-        """In lower case."""
+        """Convert each string to lowercase.
+
+        Examples:
+            >>> cities.city.str.lower().compute()
+            0    lima
+            1    oslo
+            2    rome
+            Name: city, dtype: str
+        """
         return self._function("lower")
 
     def capitalize(self) -> Series:
-        """The first character in upper, the others in lower case."""
+        """Convert the first character to uppercase and the rest to lowercase.
+
+        Examples:
+            >>> cities.code.str.capitalize().compute()
+            0    Pe-lim
+            1     No-03
+            2     It-62
+            Name: code, dtype: str
+        """
         first = _function("upper", dtypes.STRING, self._part(1, 1))
         rest = _function("lower", dtypes.STRING, self._part(2, None))
         return self._series._with(call("concat", dtypes.STRING, first, rest))
 
     def len(self) -> Series:
-        """Number of characters."""
+        """Return the number of characters in each string.
+
+        Examples:
+            >>> cities.code.str.len().compute()
+            0    6
+            1    5
+            2    5
+            Name: code, dtype: int64
+        """
         return self._function("length", dtype=dtypes.INT)
 
     def strip(self, to_strip: str | None = None) -> Series:
-        """Without whitespace, or characters of `to_strip`, at both ends."""
+        """Remove whitespace, or the characters in `to_strip`, from both ends.
+
+        Examples:
+            >>> cities.city.str.strip("LOae").compute()
+            0     im
+            1    slo
+            2    Rom
+            Name: city, dtype: str
+        """
         return self._function("trim", _WHITESPACE if to_strip is None else to_strip)
 
     def lstrip(self, to_strip: str | None = None) -> Series:
-        """As `strip`, at the start."""
+        """Remove whitespace, or the characters in `to_strip`, from the start.
+
+        Examples:
+            >>> cities.city.str.lstrip("LO").compute()
+            0     ima
+            1     slo
+            2    Rome
+            Name: city, dtype: str
+        """
         return self._function("ltrim", _WHITESPACE if to_strip is None else to_strip)
 
     def rstrip(self, to_strip: str | None = None) -> Series:
-        """As `strip`, at the end."""
+        """Remove whitespace, or the characters in `to_strip`, from the end.
+
+        Examples:
+            >>> cities.code.str.rstrip("0123456789-").compute()
+            0    PE-LIM
+            1        NO
+            2        IT
+            Name: code, dtype: str
+        """
         return self._function("rtrim", _WHITESPACE if to_strip is None else to_strip)
 
     def contains(self, pat: str, case: bool = True, na: Any = None, regex: bool = True) -> Series:
-        """Whether `pat`, a regular expression unless told otherwise, is in it."""
+        """Return whether each string contains `pat`.
+
+        Args:
+            pat: A regular expression, or a literal string if `regex` is false.
+            case: Whether the match is case-sensitive.
+            na: Pass False to treat missing strings as not matching. True is not supported.
+
+        Examples:
+            >>> cities.city.str.contains("m[ae]").compute()
+            0     True
+            1    False
+            2     True
+            Name: city, dtype: bool
+        """
         is_plain = not regex or pat == re.escape(pat)
         if is_plain and case:
             return self._test("contains", pat, na)
@@ -115,49 +192,113 @@ class Strings(ReadOnlyAttributes):
         return self._test("regexp_matches", pattern, na, edges_of=pat)
 
     def match(self, pat: str, case: bool = True, na: Any = None) -> Series:
-        """Whether `pat` matches at the start."""
+        """Return whether the regular expression `pat` matches at the start of each string.
+
+        Examples:
+            >>> cities.city.str.match("[lo]", case=False).compute()
+            0     True
+            1     True
+            2    False
+            Name: city, dtype: bool
+        """
         pattern = as_test(f"^(?:{pat})")
         pattern = pattern if case else f"(?i){pattern}"
         return self._test("regexp_matches", pattern, na, edges_of=pat)
 
     def fullmatch(self, pat: str, case: bool = True, na: Any = None) -> Series:
-        """Whether `pat` matches the whole text."""
+        """Return whether the regular expression `pat` matches each whole string.
+
+        Examples:
+            >>> cities.code.str.fullmatch("[A-Z]+-[0-9]+").compute()
+            0    False
+            1     True
+            2     True
+            Name: code, dtype: bool
+        """
         return self._test("regexp_full_match", as_re2(pat, case=case), na, edges_of=pat)
 
     def startswith(self, pat: str | tuple[str, ...], na: Any = None) -> Series:
-        """Whether it begins with `pat`, or one of them."""
+        """Return whether each string starts with `pat`, or with any string in a tuple.
+
+        Examples:
+            >>> cities.city.str.startswith(("L", "R")).compute()
+            0     True
+            1    False
+            2     True
+            Name: city, dtype: bool
+        """
         return self._any_of("starts_with", pat, na)
 
     def endswith(self, pat: str | tuple[str, ...], na: Any = None) -> Series:
-        """Whether it ends with `pat`, or one of them."""
+        """Return whether each string ends with `pat`, or with any string in a tuple.
+
+        Examples:
+            >>> cities.city.str.endswith("o").compute()
+            0    False
+            1     True
+            2    False
+            Name: city, dtype: bool
+        """
         return self._any_of("ends_with", pat, na)
 
     def _any_of(self, name: str, patterns: str | tuple[str, ...], na: Any) -> Series:
         if isinstance(patterns, str):
             return self._test(name, patterns, na)
-        found = self._series._with(Literal(dtypes.BOOL, False))
+        result = self._series._with(Literal(dtypes.BOOL, False))
         for pattern in patterns:
-            found = found | self._test(name, pattern, na)
-        return found
+            result = result | self._test(name, pattern, na)
+        return result
 
     def isdigit(self) -> Series:
-        """Whether it has only digits, and one at least."""
+        """Return whether each string is nonempty and contains only digits.
+
+        Examples:
+            >>> cities.code.str[3:].str.isdigit().compute()
+            0    False
+            1     True
+            2     True
+            Name: code, dtype: bool
+        """
         return self._test("regexp_full_match", r"[\p{Nd}\p{No}]+")
 
     def isdecimal(self) -> Series:
-        """Whether it has only decimal digits, and one at least."""
+        """Return whether each string is nonempty and contains only decimal digits.
+
+        Examples:
+            >>> cities.code.str[3:].str.isdecimal().compute()
+            0    False
+            1     True
+            2     True
+            Name: code, dtype: bool
+        """
         return self._test("regexp_full_match", r"\p{Nd}+")
 
     def isalpha(self) -> Series:
-        """Whether it has only letters, and one at least."""
+        """Return whether each string is nonempty and contains only letters.
+
+        Examples:
+            >>> cities.code.str[3:].str.isalpha().compute()
+            0     True
+            1    False
+            2    False
+            Name: code, dtype: bool
+        """
         return self._test("regexp_full_match", r"\p{L}+")
 
     def zfill(self, width: int) -> Series:
-        """With zeros in front, behind a sign, up to `width` characters."""
+        """Pad each string with leading zeros to `width` characters, after any sign.
+
+        Examples:
+            >>> cities.code.str[3:].str.zfill(4).compute()
+            0    0LIM
+            1    0003
+            2    0062
+            Name: code, dtype: str
+        """
         length = _function("length", dtypes.INT, self._expr)
         missing = operations.arithmetic("sub", literal(width), length)
-        many = _function("greatest", dtypes.INT, missing, literal(0))
-        zeros = _function("substring", dtypes.STRING, literal("0" * width), literal(1), many)
+        count = _function("greatest", dtypes.INT, missing, literal(0))
+        zeros = _function("substring", dtypes.STRING, literal("0" * width), literal(1), count)
         sign = _function("regexp_extract", dtypes.STRING, self._expr, literal("^[+-]?"))
         rest = _function("regexp_replace", dtypes.STRING, self._expr, literal("^[+-]"), literal(""))
         filled = call("concat", dtypes.STRING, zeros, rest)
@@ -165,12 +306,28 @@ class Strings(ReadOnlyAttributes):
 
     def replace(self, pat: str, repl: str, n: int = -1, *, case: bool = True,
                 regex: bool = False) -> Series:  # fmt: skip
-        """Every `pat` replaced by `repl`."""
+        """Replace occurrences of `pat` with the string `repl`.
+
+        Args:
+            n: -1 replaces all occurrences, and 1 replaces the first.
+            case: Whether the match is case-sensitive.
+            regex: Whether `pat` is a regular expression.
+
+        Examples:
+            >>> cities.code.str.replace("-", "/").compute()
+            0    PE/LIM
+            1     NO/03
+            2     IT/62
+            Name: code, dtype: str
+        """
         if n not in {-1, 0, 1} or not isinstance(repl, str):
-            raise refuse("str.replace with a count or function", "use regex=True with groups")
+            raise refuse(
+                "str.replace with a function or with n other than -1, 0 or 1",
+                "Use regex=True with groups.",
+            )
         if not regex and case and n != 1:
             if not pat:
-                raise refuse("str.replace of an empty text", "give a pattern")
+                raise refuse("str.replace with an empty pattern", "Pass a nonempty pattern.")
             return self._function("replace", pat, repl)
         pat = pat if regex else re.escape(pat)
         repl = repl if regex else repl.replace("\\", "\\\\")
@@ -183,9 +340,19 @@ class Strings(ReadOnlyAttributes):
 
     def slice(self, start: int | None = None, stop: int | None = None,
               step: int | None = None) -> Series:  # fmt: skip
-        """The characters from `start` to before `stop`."""
+        """Return the characters from `start` up to but not including `stop`.
+
+        `.str[start:stop]` is equivalent. A `step` is not supported.
+
+        Examples:
+            >>> cities.code.str.slice(0, 2).compute()
+            0    PE
+            1    NO
+            2    IT
+            Name: code, dtype: str
+        """
         if step not in {None, 1}:
-            raise refuse("str.slice with a step", "take slices without one")
+            raise refuse("str.slice with a step", "Omit the step.")
         if (start or 0) < 0 or (stop or 0) < 0:
             return self._series._with(self._slice_from_end(start or 0, stop))
         start = start or 0
@@ -203,10 +370,10 @@ class Strings(ReadOnlyAttributes):
 
         first = at(start)
         last = length if stop is None else at(stop)
-        many = operations.arithmetic("sub", last, first)
-        many = _function("greatest", dtypes.INT, many, literal(0))
+        count = operations.arithmetic("sub", last, first)
+        count = _function("greatest", dtypes.INT, count, literal(0))
         from_ = operations.arithmetic("add", first, literal(1))
-        return _function("substring", dtypes.STRING, self._expr, from_, many)
+        return _function("substring", dtypes.STRING, self._expr, from_, count)
 
     def _part(self, first: int, length: int | None) -> Expr:
         more = [literal(first)] + ([] if length is None else [literal(length)])
@@ -218,48 +385,98 @@ class Strings(ReadOnlyAttributes):
         return self.get(key)
 
     def get(self, i: int) -> Series:
-        """The character at `i`; missing beyond the ends."""
+        """Return the character at position `i`, or a missing value if `i` is out of range.
+
+        Examples:
+            >>> cities.city.str.get(-1).compute()
+            0    a
+            1    o
+            2    e
+            Name: city, dtype: str
+        """
         length = _function("length", dtypes.INT, self._expr)
         where = literal(i + 1) if i >= 0 else operations.arithmetic("add", length, literal(i + 1))
-        there = call("and", dtypes.BOOL,
+        in_range = call("and", dtypes.BOOL,
                      operations.compare("ge", where, literal(1)),
                      operations.compare("le", where, length))  # fmt: skip
         part = _function("substring", dtypes.STRING, self._expr, where, literal(1))
-        return self._series._with(call("case", dtypes.STRING, there, part, _missing()))
+        return self._series._with(call("case", dtypes.STRING, in_range, part, _missing()))
 
     def split(
         self, pat: str | None = None, *, regex: bool | None = None, expand: bool = False
     ) -> Series:
-        """Return lists of the parts between `pat`, or between whitespace. `.str[i]` takes one part,
-        and `.explode()` makes a row of each."""
+        """Split each string at `pat`, or at whitespace, into a list.
+
+        Use `.str[i]` to select one part and `.explode()` to get one row per part. Regular
+        expressions and `expand=True` are not supported.
+
+        Examples:
+            >>> cities.code.str.split("-").compute()
+            0    [PE, LIM]
+            1     [NO, 03]
+            2     [IT, 62]
+            Name: code, dtype: object
+        """
         if expand or pat == "":
-            raise refuse("str.split with expand or ''", "use .str.split(text).str.get(i)")
+            raise refuse(
+                "str.split with expand=True or an empty separator",
+                "Use .str.split(text).str.get(i).",
+            )
         is_regex = len(pat or "") > 1 if regex is None else regex
         if is_regex and _REGEX_SYNTAX.intersection(pat or ""):
             raise refuse(
                 f"str.split by the regular expression {pat!r}",
-                "pass regex=False for a literal separator, or .str.replace it with one first",
+                "Pass regex=False for a literal separator, or insert one with .str.replace.",
             )
         function, wanted = ("string_split", pat) if pat else ("regexp_extract_all", as_re2(r"\S+"))
         return self._series._with(_function(function, _PARTS, self._expr, literal(wanted)))
 
     def find(self, sub: str) -> Series:
-        """Where `sub` begins; -1: nowhere."""
-        found = _function("strpos", dtypes.INT, self._expr, literal(sub))
-        return self._series._with(operations.arithmetic("sub", found, literal(1)))
+        """Return the position of the first occurrence of `sub`, or -1 if there is none.
+
+        Examples:
+            >>> cities.city.str.find("m").compute()
+            0    2
+            1   -1
+            2    2
+            Name: city, dtype: int64
+        """
+        result = _function("strpos", dtypes.INT, self._expr, literal(sub))
+        return self._series._with(operations.arithmetic("sub", result, literal(1)))
 
     def count(self, pat: str) -> Series:
-        """How often the regular expression `pat` matches."""
+        """Count the matches of the regular expression `pat` in each string.
+
+        Examples:
+            >>> cities.code.str.count("[0-9]").compute()
+            0    0
+            1    2
+            2    2
+            Name: code, dtype: int64
+        """
         text = _without_other_letters(self._expr, pat)
-        found = _function("regexp_extract_all", dtypes.STRING, text, literal(as_re2(pat)))
-        return self._series._with(self._at_end(pat, _function("len", dtypes.INT, found)))
+        result = _function("regexp_extract_all", dtypes.STRING, text, literal(as_re2(pat)))
+        return self._series._with(self._at_end(pat, _function("len", dtypes.INT, result)))
 
     def extract(self, pat: str, *, expand: bool = True) -> Any:
-        """The groups of the regular expression `pat`, a column for each, named as they are; with
-        `expand=False` the only one as a series. Missing where it, or the group, does not match."""
+        """Extract the groups of the regular expression `pat`, one column per group.
+
+        Named groups name their columns. A value is missing if the pattern or the group does not
+        match. With `expand=False`, the pattern must have one group and the result is a series.
+
+        Examples:
+            >>> cities.code.str.extract("(?P<country>[A-Z]+)-(?P<region>[0-9]+)").compute()
+              country region
+            0     NaN    NaN
+            1      NO     03
+            2      IT     62
+        """
         compiled = re.compile(pat)
         if not compiled.groups or (compiled.groups > 1 and not expand):
-            raise refuse("str.extract of no or several groups as a column", "leave expand out")
+            raise refuse(
+                "str.extract without a group, or with several groups and expand=False,",
+                "Use at least one capture group, and omit expand if there are several.",
+            )
         names = {number: name for name, number in compiled.groupindex.items()}
         items = [
             Item(names.get(number, number - 1), self._group(pat, number))
@@ -270,12 +487,13 @@ class Strings(ReadOnlyAttributes):
         return DataFrame(self._series._session, self._series._view.with_columns(items))
 
     def _group(self, pat: str, number: int) -> Expr:
-        """What the group of the first match of `pat` has."""
+        """Return the group `number` of the first match of `pat`."""
 
         def group(text: Expr) -> Expr:
             given = (text, literal(as_re2(pat)))
             if ABSENT_GROUP.search(pat):
-                # `regexp_extract` has '' for a group that takes no part. This is dearer.
+                # `regexp_extract` is cheaper, but returns '' for a group that did not take part in
+                # the match.
                 every = _function("regexp_extract_all", dtypes.STRING, *given, literal(number))
                 return _function("list_extract", dtypes.STRING, every, literal(1))
             matches = call("matches", dtypes.BOOL, *given, options=("regexp_matches",))
@@ -285,29 +503,49 @@ class Strings(ReadOnlyAttributes):
         return self._checked(pat, group)
 
     def _checked(self, pat: str, make: Callable[[Expr], Expr]) -> Expr:
-        """What `make` finds of `pat` in the texts; the query fails at one where Python would find
-        something else."""
-        found = make(self._expr)
+        """Apply `make` to the column, and fail the query if `pat` would match differently in
+        Python.
+        """
+        result = make(self._expr)
         if WORD_EDGE.search(pat):
             known = make(_without_other_letters(self._expr, pat))
-            sides = (_without_other_letters(one, pat) for one in (found, known))
-            why = f"{pat!r}: \\b beside letters beyond ASCII is not served; {EDGE_ADVICE}"
-            found = call("checked", found.dtype, found, *sides, options=(why,))
-        return self._at_end(pat, found)
+            sides = (_without_other_letters(one, pat) for one in (result, known))
+            message = (
+                f"The pattern {pat!r} uses \\b next to non-ASCII letters, which is not "
+                f"supported. {EDGE_ADVICE}"
+            )
+            result = call("checked", result.dtype, result, *sides, options=(message,))
+        return self._at_end(pat, result)
 
     def _at_end(self, pat: str, expr: Expr) -> Expr:
-        """`found`, unless the text has what is sought before a line end that is its last sign."""
-        there = before_last_line_end(pat)
-        if there is None:
+        """Return `expr`, and fail the query if `$` in `pat` matches before a trailing newline."""
+        in_range = before_last_line_end(pat)
+        if in_range is None:
             return expr
-        why = f"{pat!r}: $ before a last line end is not served; write \\Z, or strip the texts"
-        return operations.unless(expr, self._expr, there, why)
+        message = (
+            f"The pattern {pat!r} matches $ before a trailing newline, which is not supported. "
+            "Use \\Z, or strip the strings."
+        )
+        return operations.fail_if_matches(expr, self._expr, in_range, message)
 
     def cat(self, others: Any = None, sep: str = "", na_rep: str | None = None) -> Series:
-        """Texts of this column and of `others` put together; missing if one is, unless `na_rep`
-        stands for it."""
+        """Concatenate each string with the string in the same row of the series `others`.
+
+        The result is missing if either string is missing, unless `na_rep` gives a replacement.
+        Unlike pandas, the client requires exactly one other series.
+
+        Examples:
+            >>> cities.city.str.cat(cities.code, sep=", ").compute()
+            0    Lima, PE-LIM
+            1     Oslo, NO-03
+            2     Rome, IT-62
+            Name: city, dtype: str
+        """
         if others is None or isinstance(others, list):
-            raise refuse("str.cat of all rows, or of several columns", "cat one column at a time")
+            raise refuse(
+                "str.cat without others or with a list of columns",
+                "Concatenate one column at a time.",
+            )
         mine, other = self._series, others
         if na_rep is not None:
             mine, other = mine.fillna(na_rep), other.fillna(na_rep)
@@ -315,7 +553,7 @@ class Strings(ReadOnlyAttributes):
         return series.rename(self._series.name)
 
 
-@explained("str")
+@pandas_compatible("str")
 class Split(ReadOnlyAttributes):
     """The `str` accessor of the lists that `str.split` returns."""
 
@@ -326,14 +564,14 @@ class Split(ReadOnlyAttributes):
         if name.startswith("_"):
             raise AttributeError(name)
         raise UnsupportedAttribute(
-            f".str.{name} of lists is not supported; use .str[i], .str.len() or .explode()"
+            f".str.{name} on lists is not supported. Use .str[i], .str.len() or .explode()."
         )
 
     def __iter__(self) -> NoReturn:
-        raise refuse("iterating .str", "take parts with .str[i]")
+        raise refuse("Iterating over .str", "Select parts with .str[i].")
 
     def get(self, i: int) -> Series:
-        """Return part `i`, which is missing where there are fewer parts."""
+        """Return part `i`, or a missing value if there are fewer parts."""
         return Lists(self._series)[i]
 
     def len(self) -> Series:
@@ -349,10 +587,15 @@ def _function(name: str, dtype: DType, *operands: Expr) -> Expr:
 
 
 def _without_other_letters(text: Expr, pat: str) -> Expr:
-    """`text`, in which the engine finds the edges of words as Python does, if `pat` has any."""
+    """Substitute non-ASCII letters in `text` so that DuckDB finds word boundaries as Python does.
+
+    If `pat` has no word boundary, return `text` unchanged.
+    """
     if not WORD_EDGE.search(pat):
         return text
-    return _function("regexp_replace", dtypes.STRING, text, *map(literal, (*stand_in(pat), "g")))
+    return _function(
+        "regexp_replace", dtypes.STRING, text, *map(literal, (*ascii_substitute(pat), "g"))
+    )
 
 
 def _missing() -> Expr:

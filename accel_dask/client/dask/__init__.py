@@ -1,1 +1,1 @@
-"""Lazy frames as Dask collections, read where the shards are. Entry: `collection`."""
+"""Lazy frames as Dask collections. Start reading at `collection`."""

@@ -1,8 +1,7 @@
-"""Lazy frames as Dask collections: `dask.compute(frame)`, and beside `delayed` tasks.
+"""Dask's collection protocol for lazy frames, as used by `dask.compute` and `dask.delayed`.
 
-A frame is one task, which runs its one query where Dask runs it; on a cluster the session is
-connected again there, with a temporary token. Dask itself is imported only when it asks for a
-scheduler.
+A frame becomes one task that runs its query. On a cluster, the worker reconnects the session with a
+temporary token. Dask is imported only when a scheduler is needed.
 """
 
 from __future__ import annotations
@@ -18,11 +17,11 @@ if TYPE_CHECKING:
     from accel_dask.client.frames.lazy import Lazy
 
 
-class Answerable:
-    """A frame as it travels to where Dask computes it: nothing that Dask would look into."""
+class QueryTask:
+    """The task that computes a frame. It is opaque, so Dask does not traverse the frame."""
 
     def __init__(self, frame: Any, key: str) -> None:
-        self._frame = copy(frame)  # later assignments to the frame must not change the task
+        self._frame = copy(frame)  # Later assignments to the frame must not change the task.
         self._key = key
         self._login = TaskLogin(frame._session._transport.where)
 
@@ -39,16 +38,23 @@ class Answerable:
 
 
 class DaskCollection:
-    """Dask's collection protocol, by the frame's own `compute`, and the way to its DataFrame."""
+    """A mixin that makes a lazy frame a Dask collection and adds `to_dask_dataframe`."""
 
     def to_dask_dataframe(self, *, dtype_backend: str = "numpy") -> Any:
-        """A Dask DataFrame (or Series) of these rows: a partition per shard, pinned to the epoch
-        that serves now, each read where its shard lives. Its dtypes are those of `compute()`, but
-        for one that a column without missing values gets here if others of its dataset have some.
-        Divisions are known if the index is a column that the shards do not overlap in.
+        """Return a Dask DataFrame or Series with one partition per shard.
+
+        The result is pinned to the current epoch. A task reads its shard locally if its host has a
+        replica. Dtypes are those of `compute()`, except that an integer or boolean column is
+        widened if any shard may have missing values in it. Divisions are known if the index is a
+        column whose ranges do not overlap between shards.
 
         Raises:
-            UnsupportedOperation: it is not a choice of rows and columns of one dataset.
+            UnsupportedOperation: If the frame is not a row-wise selection from a single dataset.
+
+        Examples:
+            >>> partitions = session.table("orders").to_dask_dataframe()
+            >>> partitions.amount.sum().compute()
+            np.float64(90.0)
         """
         from accel_dask.client.dask.frame import to_dask_dataframe
 
@@ -56,14 +62,14 @@ class DaskCollection:
 
     @property
     def _dask_key(self) -> str:
-        """The name of its task, which changes with every assignment to the frame."""
+        """The key of the frame's task, which changes with every assignment to the frame."""
         own = vars(self)
         if "_key" not in own or own["_key"][0] is not own["_view"]:
             own["_key"] = own["_view"], f"accel-query-{uuid.uuid4().hex}"
         return str(own["_key"][1])
 
     def __dask_graph__(self) -> Mapping[str, Any]:
-        return {self._dask_key: (Answerable(self, self._dask_key),)}
+        return {self._dask_key: (QueryTask(self, self._dask_key),)}
 
     def __dask_keys__(self) -> list[str]:
         return [self._dask_key]

@@ -1,6 +1,6 @@
-"""`to_dask_dataframe()`: a Dask DataFrame with one partition per shard of one epoch.
+"""`to_dask_dataframe()`, which builds a Dask DataFrame with one partition per shard of an epoch.
 
-The frame's filters and columns become each partition's SQL; `reads` reads it.
+The frame's filters and columns become the SQL of each partition, which the module `reads` runs.
 """
 
 from __future__ import annotations
@@ -9,7 +9,7 @@ from collections.abc import Callable, Mapping, Sequence
 from itertools import pairwise
 from typing import TYPE_CHECKING, Any, Final
 
-from accel_dask.client.dask.reads import Reading, compiled_of, read_series, read_shard
+from accel_dask.client.dask.reads import ShardReader, compiled_of, read_series, read_shard
 from accel_dask.client.dask.task_login import TaskLogin
 from accel_dask.client.lowering.dtypes import Kind
 from accel_dask.client.lowering.expressions import (
@@ -43,28 +43,30 @@ if TYPE_CHECKING:
     from accel_dask.client.frames.lazy import Lazy
 
 _ADVICE: Final = (
-    "filter and choose columns here, go on in Dask; or compute the whole, bounded answer as one "
-    "task: dask.delayed(frame)"
+    "Only filter and select columns before the call, and do the rest in Dask. Alternatively, "
+    "compute the whole result in one task with dask.delayed(frame)."
 )
 
 
 def to_dask_dataframe(frame: Lazy, *, dtype_backend: str = "numpy") -> Any:
-    """See `Lazy.to_dask_dataframe`."""
+    """Implement `Lazy.to_dask_dataframe`."""
     try:
         import dask
         import dask.dataframe as dd
     except ImportError as error:
-        raise UnsupportedOperation("to_dask_dataframe needs Dask: pip install dask") from error
+        raise UnsupportedOperation(
+            "to_dask_dataframe requires Dask. Install it with: pip install dask"
+        ) from error
     view = frame._view
     refuse_finished(view, "to_dask_dataframe")
     _check_row_by_row(view)
     session = frame._session
     compiled = compiled_of(view)
     pins = session._pins_of(compiled)
-    told = session._transport.action("accel.shards", {"sql": compiled.sql}, pins)
-    _check_pin(pins or {}, told)
-    view, shards, divisions = _divided(view, told["shards"])
-    reading = Reading(
+    listing = session._transport.action("accel.shards", {"sql": compiled.sql}, pins)
+    _check_pin(pins or {}, listing)
+    view, shards, divisions = _divided(view, listing["shards"])
+    reading = ShardReader(
         login=TaskLogin(session._transport.where),
         view=view,
         is_series=frame._is_series,
@@ -75,8 +77,11 @@ def to_dask_dataframe(frame: Lazy, *, dtype_backend: str = "numpy") -> Any:
     )
     if not shards:
         return dd.from_pandas(reading.empty(), npartitions=1)
-    refs = [ShardRef(told["tenant"], told["dataset"], told["epoch"], s["shard"]) for s in shards]
-    # Dask would turn texts into another dtype than `compute` gives.
+    refs = [
+        ShardRef(listing["tenant"], listing["dataset"], listing["epoch"], s["shard"])
+        for s in shards
+    ]
+    # Dask would otherwise convert strings to a different dtype than `compute` returns.
     with dask.config.set({"dataframe.convert-string": False}):
         return dd.from_map(
             read_series if frame._is_series else read_shard,
@@ -88,13 +93,14 @@ def to_dask_dataframe(frame: Lazy, *, dtype_backend: str = "numpy") -> Any:
         )
 
 
-# What can be read shard by shard
+# Checks that a frame can be read shard by shard
 
 
 def _check_row_by_row(view: View) -> None:
-    """
+    """Check that each row of `view` depends on exactly one row of the dataset.
+
     Raises:
-        UnsupportedOperation: a row of it is more than a row of the dataset, or their order counts.
+        UnsupportedOperation: If the view combines rows or depends on their order.
     """
     node: Node = view.rows
     while not isinstance(node, Scan):
@@ -107,8 +113,8 @@ def _check_row_by_row(view: View) -> None:
                     _check_expr(expr)
                 node = node.input
             case _:
-                what = _WHAT.get(type(node), "such rows")
-                raise refuse(f"to_dask_dataframe of {what}", _ADVICE)
+                what = _NODE_DESCRIPTIONS.get(type(node), "these rows")
+                raise refuse(f"to_dask_dataframe on {what}", _ADVICE)
     for item in view.items:
         _check_expr(item.expr)
 
@@ -117,7 +123,7 @@ def _check_expr(expr: Expr) -> None:
     for node in walk(expr):
         if isinstance(node, Window | Aggregation | InRows):
             what = (
-                "values of other rows" if isinstance(node, Window | Aggregation) else "isin(rows)"
+                "windows or aggregates" if isinstance(node, Window | Aggregation) else "isin(rows)"
             )
             raise refuse(f"to_dask_dataframe with {what}", _ADVICE)
 
@@ -129,12 +135,13 @@ def _scan_of(node: Node) -> Scan:
     return node
 
 
-def _check_pin(pins: Mapping[str, int], told: Mapping[str, Any]) -> None:
-    pinned = pins.get(told["dataset"])
-    if pinned not in {None, published_epoch(told)}:
+def _check_pin(pins: Mapping[str, int], listing: Mapping[str, Any]) -> None:
+    pinned = pins.get(listing["dataset"])
+    if pinned not in {None, published_epoch(listing)}:
         raise EpochRetired(
-            f"{told['dataset']} serves epoch {told['epoch']} by now; the snapshot, or what was "
-            f"asked to make the frame, has {pinned}"
+            f"Dataset {listing['dataset']} now serves epoch {listing['epoch']}, but "
+            "the snapshot or "
+            f"the frame is pinned to epoch {pinned}. Create the frame again."
         )
 
 
@@ -153,8 +160,11 @@ def _missing_in(scan: Scan, shards: Sequence[Mapping[str, Any]]) -> frozenset[st
 def _divided(
     view: View, shards: Sequence[Mapping[str, Any]]
 ) -> tuple[View, Sequence[Mapping[str, Any]], tuple[Any, ...] | None]:
-    """The view, the shards in order and Dask's divisions: known if the index is a column by
-    which no two shards overlap, as that of a dataset's sort order."""
+    """Return the view, the shards in order, and Dask's divisions or None.
+
+    Divisions are known if the index is a column in which no two shards overlap, such as the
+    dataset's sort key.
+    """
     column = view.index[0].expr if len(view.index) == 1 else None
     if not isinstance(column, Column) or not isinstance(column.source, Scan) or not shards:
         return view, shards, None
@@ -187,11 +197,11 @@ _BOUNDS: Final[Mapping[Kind, Callable[[str], Any]]] = {
     Kind.DATE: _timestamp,
     Kind.TIMESTAMP: _timestamp,
 }
-_WHAT: Final[Mapping[type, str]] = {
+_NODE_DESCRIPTIONS: Final[Mapping[type, str]] = {
     Aggregate: "groups",
     Join: "joined rows",
-    Limit: "the first rows",
+    Limit: "a limited number of rows",
     Sort: "sorted rows",
-    Text: "a query's rows",
-    Union: "united rows",
+    Text: "the result of session.sql",
+    Union: "concatenated rows",
 }

@@ -1,9 +1,9 @@
-"""Reading one shard for Dask, where the shard is.
+"""Reading of a single shard in a Dask task, on the shard's host if possible.
 
-A task asks the gateway, as the user, for a ticket to its shard and redeems it at the tenant's
-executor on its own host: the rows never leave the host, and the executor's budget bounds the read.
-Where there is none, the same SQL narrowed to the same shard of the same epoch is asked of the
-gateway.
+The task requests a ticket from the gateway with the user's identity, and redeems it at the tenant's
+executor on the same host. The rows then never leave the host, and the executor's budget limits the
+read. If the host has no such executor, the task sends the same SQL to the gateway, restricted to
+the same shard and epoch.
 """
 
 from __future__ import annotations
@@ -43,18 +43,20 @@ log = logging.getLogger(__name__)
 _SPARE_SECONDS: Final = 5.0
 
 
-def read_shard(ref: ShardRef, reading: Reading, columns: Sequence[Hashable] | None = None) -> Any:
-    """The rows of one shard, in the task that Dask runs. Dask says which `columns` it needs."""
+def read_shard(
+    ref: ShardRef, reading: ShardReader, columns: Sequence[Hashable] | None = None
+) -> Any:
+    """Return the rows of one shard. Dask passes the `columns` that it needs."""
     return reading.of_columns(columns).read(ref)
 
 
-def read_series(ref: ShardRef, reading: Reading) -> Any:
+def read_series(ref: ShardRef, reading: ShardReader) -> Any:
     return reading.read(ref)
 
 
 @dataclass(frozen=True)
-class Reading:
-    """What all partitions of one frame have in common."""
+class ShardReader:
+    """The query and settings that all partitions of a frame share."""
 
     login: TaskLogin
     view: View
@@ -62,9 +64,9 @@ class Reading:
     dtype_backend: str
     timeout_ms: int
     missing: frozenset[str]
-    """Columns of the dataset that have missing values in any of its shards."""
+    """The dataset's columns that have missing values in at least one shard."""
     types: tuple[pa.DataType, ...]
-    """In which the items of `view` come."""
+    """The Arrow type of each item of `view`."""
 
     def __repr__(self) -> str:
         return f"Reading({sql_of(self.view)})"
@@ -74,8 +76,8 @@ class Reading:
         return (*self.login.where[:2], sql_of(self.view), self.dtype_backend, *labels,
                 *sorted(self.missing))  # fmt: skip
 
-    def of_columns(self, labels: Sequence[Hashable] | None) -> Reading:
-        """The same with just those columns."""
+    def of_columns(self, labels: Sequence[Hashable] | None) -> ShardReader:
+        """Return a reader for only the given columns."""
         if labels is None:
             return self
         types = dict(zip(self.view.items, self.types, strict=True))
@@ -83,47 +85,53 @@ class Reading:
         return replace(self, view=view, types=tuple(types[item] for item in view.items))
 
     def empty(self) -> Any:
-        """No rows, in the dtypes of every partition."""
+        """Return an empty pandas object with the dtypes of every partition."""
         fields = [pa.field(f"c{i}", kind) for i, kind in enumerate(self.types)]
         return self._as_pandas(pa.schema(fields).empty_table())
 
     def read(self, ref: ShardRef) -> Any:
-        """The rows of the shard as pandas.
+        """Return the rows of a shard as a pandas object.
 
         Raises:
-            EpochRetired: the dataset serves another epoch by now.
-            AccelError: as the gateway answered.
+            EpochRetired: If the dataset now serves another epoch.
+            AccelError: If the gateway rejects the query or the query fails.
         """
         sql = sql_of(self.view)
-        table = self._read_beside(ref, sql)
+        table = self._read_locally(ref, sql)
         return self._as_pandas(self._read_through_gateway(ref, sql) if table is None else table)
 
-    def _read_beside(self, ref: ShardRef, sql: str) -> pa.Table | None:
-        """From the tenant's executor on this task's host; None: there is none, or it could not."""
+    def _read_locally(self, ref: ShardRef, sql: str) -> pa.Table | None:
+        """Read the shard from the tenant's executor on this host, or return None if that fails."""
         host = _this_host()
         if host is None:
             return None
         body = {"sql": sql, "shard": str(ref)}
-        told = _connected(self.login.where).action("accel.ticket", body)
-        near = [executor["address"] for executor in told["executors"] if executor["worker"] == host]
-        if not near:
+        grant = _connected(self.login.where).action("accel.ticket", body)
+        local_addresses = [
+            executor["address"] for executor in grant["executors"] if executor["worker"] == host
+        ]
+        if not local_addresses:
             return None
         seconds = self.timeout_ms / 1000 + _SPARE_SECONDS
         try:
             with closing(Connections()) as executors:
-                return executors.read_all(near[0], base64.b64decode(told["ticket"]), seconds)
+                return executors.read_all(
+                    local_addresses[0], base64.b64decode(grant["ticket"]), seconds
+                )
         except (RoutingError, AdmissionError, AuthError) as error:
-            log.info("shard %s is read through the gateway: %s", ref, error)
+            log.info(
+                "Reading shard %s through the gateway because the local read failed: %s", ref, error
+            )
             return None
 
     def _read_through_gateway(self, ref: ShardRef, sql: str) -> pa.Table:
-        answer = _connected(self.login.where).query(
+        result = _connected(self.login.where).query(
             sql,
             timeout_ms=self.timeout_ms,
             headers={"x-accel-shard": str(ref)},
             name=uuid.uuid4().hex,
         )
-        return pa.Table.from_batches(list(answer.batches()), answer.schema)
+        return pa.Table.from_batches(list(result.batches()), result.schema)
 
     def _as_pandas(self, table: pa.Table) -> Any:
         items = self.view.items
@@ -132,14 +140,14 @@ class Reading:
         ]
         for column, dtype, item in zip(table.columns, wanted, items, strict=True):
             _check_exact(column, dtype, item)
-        found = to_pandas(
+        result = to_pandas(
             table, self.view, dtype_backend=self.dtype_backend, is_series=self.is_series,
             provenance=None,
         )  # fmt: skip
-        return _with_dtypes(found, wanted, len(self.view.index))
+        return _with_dtypes(result, wanted, len(self.view.index))
 
     def _dtype(self, expr: Expr, kind: pa.DataType) -> Any:
-        """One dtype for all partitions, whichever values each has."""
+        """Return a dtype that fits the column in every partition."""
         is_numpy = self.dtype_backend == "numpy" and not expr.dtype.has_na
         if is_numpy and expr.dtype.kind in _WITH_MISSING and _may_miss(expr, self.missing):
             return _WITH_MISSING[expr.dtype.kind]
@@ -147,7 +155,7 @@ class Reading:
 
 
 def _this_host() -> str | None:
-    """The name of the host whose Dask worker runs this task; None: no worker does."""
+    """Return the name of the Dask worker that runs this task, or None outside a worker."""
     if "distributed" not in sys.modules:
         return None
     from distributed import get_worker
@@ -159,28 +167,28 @@ def _this_host() -> str | None:
 
 
 def compiled_of(view: View) -> Compiled:
-    """All rows of `view`, not capped: the tenant's own limits hold for each shard."""
+    """Compile `view` without a row limit. The tenant's limits still apply to each shard."""
     columns = [(f"c{i}", item.expr) for i, item in enumerate(view.items)]
     return compile_rows(view.rows, columns)
 
 
 def sql_of(view: View) -> str:
-    """The SQL of the same."""
+    """Return the SQL for all rows of `view`."""
     return compiled_of(view).sql
 
 
-# Missing values: partitions must have one dtype, so it is decided for all of them
+# Missing values. All partitions must have the same dtypes, so these are chosen for the whole frame.
 
 
 def _may_miss(expr: Expr, missing: frozenset[str]) -> bool:
-    """Whether an integer or boolean may be missing in any row."""
+    """Return whether an integer or boolean expression may be missing in any row."""
     if isinstance(expr, Column):
         if isinstance(expr.source, Derived):
             return _may_miss(dict(expr.source.columns)[expr.name], missing)
         return expr.name in missing
     if isinstance(expr, Call) and expr.op == "coalesce":
         return all(_may_miss(operand, missing) for operand in expr.operands)
-    if isinstance(expr, Call) and expr.op in _AS_OPERANDS:
+    if isinstance(expr, Call) and expr.op in _PROPAGATE_MISSING:
         return any(_may_miss(operand, missing) for operand in expr.operands)
     return expr.may_null
 
@@ -189,21 +197,21 @@ def _check_exact(column: pa.ChunkedArray, dtype: Any, item: Item) -> None:
     is_float = str(dtype).lower() == "float64"
     if is_float and item.expr.dtype.is_exact and not is_exact_as_float(column):
         raise UnsupportedOperation(
-            f"to_dask_dataframe: {item.label!r} has decimals of more than {DIGITS} digits, which a "
-            "float does not hold; use dtype_backend='pyarrow'"
+            f"to_dask_dataframe cannot convert {item.label!r} to float, because it has decimals "
+            f"with more than {DIGITS} digits. Pass dtype_backend='pyarrow'."
         )
     if not is_float or item.expr.dtype.kind is not Kind.INT:
         return
     bounds = pc.min_max(column).as_py()
     if max(abs(bounds["min"] or 0), abs(bounds["max"] or 0)) > EXACT:
         raise UnsupportedOperation(
-            f"to_dask_dataframe: {item.label!r} has missing values and integers beyond 2**53, "
-            "which a float does not hold; use dtype_backend='numpy_nullable'"
+            f"to_dask_dataframe cannot convert {item.label!r} to float, because it has missing "
+            "values and integers that exceed 2**53. Pass dtype_backend='numpy_nullable'."
         )
 
 
 def _with_dtypes(found: Any, wanted: Sequence[Any], index: int) -> Any:
-    """`found` in the dtypes that all partitions have."""
+    """Convert `found` to the dtypes that all partitions share."""
     if index == 1 and found.index.dtype != wanted[0]:
         found.index = found.index.astype(wanted[0])
     if found.ndim == 1:
@@ -216,7 +224,7 @@ def _with_dtypes(found: Any, wanted: Sequence[Any], index: int) -> Any:
 
 
 _WITH_MISSING: Final = {Kind.INT: "float64", Kind.BOOL: "object"}
-_AS_OPERANDS: Final = frozenset(
+_PROPAGATE_MISSING: Final = frozenset(
     ["add", "sub", "mul", "neg", "abs", "cast", "date_part", "date_trunc", "round", "truncated"]
 )
-"""What is missing where an operand is, and nowhere else."""
+"""The operations whose result is missing exactly when an operand is missing."""

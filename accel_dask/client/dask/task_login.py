@@ -1,4 +1,4 @@
-"""The credentials with which Dask tasks run queries: a temporary token, never the user's own."""
+"""The credentials of Dask tasks, which use a temporary token instead of the user's own token."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from functools import lru_cache
 from typing import Any, Final
 
-from accel_dask.client.transport import FlightTransport, Where
+from accel_dask.client.transport import FlightTransport, GatewayLogin
 
 _REUSE_SECONDS: Final = 3600
 """How long new task graphs reuse a temporary token, so that workers keep their connections."""
@@ -18,10 +18,12 @@ _REUSE_SECONDS: Final = 3600
 class TaskLogin:
     """A login whose token is exchanged for a temporary one when Dask serializes it."""
 
-    where: Where
+    where: GatewayLogin
 
     def __reduce__(self) -> tuple[Callable[..., TaskLogin], tuple[Any, ...]]:
-        """A scheduler serializes it again, and must not wait for a gateway to do so."""
+        """Pickle with a temporary token. One that is already temporary is reused, so that the
+        scheduler never waits for a gateway.
+        """
         where = self.where
         period = int(time.time() // _REUSE_SECONDS)
         token = where.token if where.is_temporary else _temporary_token(where, period)
@@ -29,15 +31,15 @@ class TaskLogin:
 
 
 def _received(url: str, user: str, token: str, trusted: bytes) -> TaskLogin:
-    return TaskLogin(Where(url, user, token, trusted, is_temporary=True))
+    return TaskLogin(GatewayLogin(url, user, token, trusted, is_temporary=True))
 
 
 @lru_cache(maxsize=8)
-def _temporary_token(where: Where, _period: int) -> str:
+def _temporary_token(where: GatewayLogin, _period: int) -> str:
     return str(connected(where).action("accel.temporary_token", {}))
 
 
 @lru_cache(maxsize=8)
-def connected(where: Where) -> FlightTransport:
+def connected(where: GatewayLogin) -> FlightTransport:
     """Return the process's connection for `where`, which is opened when it is first used."""
     return FlightTransport.later(*where)

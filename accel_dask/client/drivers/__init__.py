@@ -1,5 +1,5 @@
-"""`accel://user:token@host:port/`: a DB-API driver, a SQLAlchemy dialect, Superset's engine spec.
+"""The DB-API driver, SQLAlchemy dialect and Superset engine spec for `accel://` URLs.
 
-This also runs beside Superset's old pins (integrations/superset), so it does without pandas and
-sqlglot, and without what pyarrow 18 or SQLAlchemy 1.4 lack.
+This package also runs with the older libraries that Superset pins (see integrations/superset). It
+must not import pandas or sqlglot, and must work with pyarrow 18 and SQLAlchemy 1.4.
 """

@@ -1,4 +1,4 @@
-"""DuckDB's types as SQLAlchemy's, and back."""
+"""The mapping between DuckDB's types and SQLAlchemy's."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ _TYPE_NAME: Final = b"ARROW:FLIGHT:SQL:TYPE_NAME"
 
 
 class OtherInteger(types.Integer):
-    """TINYINT, HUGEINT and those without a sign."""
+    """An integer type that SQLAlchemy lacks: TINYINT, HUGEINT or an unsigned type."""
 
     __visit_name__ = "named"
 
@@ -23,7 +23,7 @@ class OtherInteger(types.Integer):
 
 
 class OtherType(types.UserDefinedType):  # type: ignore[type-arg]
-    """Lists, structs, maps, JSON, UUID: values are as the driver gives them."""
+    """A list, struct, map, JSON or UUID type, whose values are passed through unchanged."""
 
     __visit_name__ = "named"
     cache_ok = True
@@ -34,13 +34,13 @@ class OtherType(types.UserDefinedType):  # type: ignore[type-arg]
 
 
 class Double(types.Float):  # type: ignore[type-arg]
-    """SQLAlchemy 1.4 has none."""
+    """The DOUBLE type, which SQLAlchemy 1.4 lacks."""
 
     __visit_name__ = "DOUBLE"
 
 
 class Interval(types.Interval):
-    """Without this SQLAlchemy sends intervals as timestamps."""
+    """A native interval. SQLAlchemy's default implementation sends intervals as timestamps."""
 
     cache_ok = True
 
@@ -67,7 +67,7 @@ _PLAIN: Final[dict[str, type[types.TypeEngine[Any]]]] = {
 
 
 def type_of(field: pa.Field) -> types.TypeEngine[Any]:
-    """The type of a dataset's column, as GetTables describes it."""
+    """Return the SQLAlchemy type of a column that GetTables describes."""
     name, kind = field.metadata[_TYPE_NAME].decode(), field.type
     if name in _PLAIN:
         return _PLAIN[name]()
@@ -81,7 +81,7 @@ def type_of(field: pa.Field) -> types.TypeEngine[Any]:
 
 
 class TypeCompiler(GenericTypeCompiler):
-    """Names of types, as in CAST."""
+    """Renders type names, as in CAST."""
 
     def visit_named(self, type_: OtherInteger | OtherType, **kw: Any) -> str:
         return type_.name
@@ -90,7 +90,7 @@ class TypeCompiler(GenericTypeCompiler):
         return "DOUBLE"
 
     def visit_float(self, type_: Any, **kw: Any) -> str:
-        return "DOUBLE"  # DuckDB's FLOAT has half of the digits of Python's
+        return "DOUBLE"  # DuckDB's FLOAT has half the precision of Python's float.
 
     def visit_TIMESTAMP(self, type_: Any, **kw: Any) -> str:
         return "TIMESTAMP WITH TIME ZONE" if type_.timezone else "TIMESTAMP"

@@ -1,4 +1,4 @@
-"""Where DuckDB's SQL differs from what SQLAlchemy writes by default."""
+"""Overrides for the places where DuckDB's SQL differs from SQLAlchemy's default."""
 
 from __future__ import annotations
 
@@ -12,8 +12,10 @@ from accel_dask.client.drivers.parameters import literal
 
 
 class IdentifierPreparer(compiler.IdentifierPreparer):
-    """Quotes every name: that changes no meaning in DuckDB, whose keywords grow with each
-    release."""
+    """Quotes every identifier.
+
+    Quoting never changes the meaning in DuckDB, and DuckDB adds keywords in every release.
+    """
 
     def _requires_quotes(self, value: str) -> bool:
         return True
@@ -38,7 +40,7 @@ class StatementCompiler(compiler.SQLCompiler):
     def visit_floordiv_binary(self, binary: Any, operator: Any, **kw: Any) -> str:
         left, right = self.process(binary.left, **kw), self.process(binary.right, **kw)
         if all(isinstance(side.type, types.Integer) for side in (binary.left, binary.right)):
-            return f"{left} // {right}"  # `/` gives a DOUBLE, which has too few digits
+            return f"{left} // {right}"  # `/` returns a DOUBLE, which loses precision.
         return f"floor({left} / {right})"
 
     def visit_regexp_match_op_binary(self, binary: Any, operator: Any, **kw: Any) -> str:

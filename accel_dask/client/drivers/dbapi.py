@@ -1,6 +1,6 @@
 """A DB-API 2.0 driver (PEP 249) over Flight SQL.
 
-The PEP prescribes the classes of errors. Each has the error of our own tree as its `__cause__`.
+PEP 249 prescribes the exception classes. The underlying `AccelError` is available as `__cause__`.
 """
 
 from __future__ import annotations
@@ -32,31 +32,31 @@ Timestamp: Final = dt.datetime
 
 
 class Error(Exception):
-    """Base of all that the driver raises."""
+    """The base class of all errors that the driver raises."""
 
 
 class InterfaceError(Error):
-    """The cursor or the connection is closed, or there is no answer to fetch."""
+    """The cursor or connection is closed, or there is no result to fetch."""
 
 
 class DatabaseError(Error):
-    """Base of what the gateway answers."""
+    """The base class of errors that the gateway reports."""
 
 
 class OperationalError(DatabaseError):
-    """No connection, no login, a limit, a cancel: not the statement's fault."""
+    """A failure that the statement did not cause, such as a lost connection or a cancellation."""
 
 
 class ProgrammingError(DatabaseError):
-    """The statement or its parameters are wrong."""
+    """The statement or its parameters are invalid."""
 
 
 class NotSupportedError(DatabaseError):
-    """The statement writes, or is not served."""
+    """The statement writes data or uses an unsupported feature."""
 
 
 class DataError(DatabaseError):
-    """Python has no value for one of the answer."""
+    """A value in the result cannot be represented in Python."""
 
 
 _CLASSES: Final[tuple[tuple[type[AccelError], type[Error]], ...]] = (
@@ -72,8 +72,12 @@ def _as_dbapi_errors() -> Iterator[None]:
     try:
         yield
     except AccelError as error:
-        fitting = (theirs for ours, theirs in _CLASSES if issubclass(type(error), ours))
-        raise next(fitting, OperationalError)(f"[{error.code}] {error}") from error
+        matches = (
+            dbapi_class
+            for accel_class, dbapi_class in _CLASSES
+            if issubclass(type(error), accel_class)
+        )
+        raise next(matches, OperationalError)(f"[{error.code}] {error}") from error
 
 
 def connect(
@@ -85,13 +89,13 @@ def connect(
     timeout_ms: int = 3_600_000,
     fallback: str = "allow",
 ) -> Connection:
-    """Log in at `grpc://host:port` or `grpc+tls://host:port`.
+    """Connect to the gateway at `grpc://host:port` or `grpc+tls://host:port`.
 
-    `timeout_ms` holds for each query, if it is less than the tenant's limit. With `fallback`
-    `forbid`, no OLAP engine is asked.
+    `timeout_ms` limits each query, as does the tenant's own timeout. With `fallback="forbid"`,
+    queries never run on a fallback engine.
 
     Raises:
-        OperationalError: no gateway answers, it is not trusted, or it refuses the login.
+        OperationalError: If the gateway is unreachable or untrusted, or rejects the login.
     """
     with _as_dbapi_errors():
         transport = FlightTransport(url, user, token, trusted_certificates(tls_ca_file))
@@ -99,7 +103,7 @@ def connect(
 
 
 class Connection:
-    """A session at one gateway."""
+    """A session with one gateway."""
 
     def __init__(self, transport: FlightTransport, timeout_ms: int, fallback: str) -> None:
         self._transport: FlightTransport | None = transport
@@ -107,66 +111,70 @@ class Connection:
         self._headers = {"x-accel-fallback": fallback}
         self._in_transaction = False
         self.autocommit = True
-        """True: each statement reads the epochs that serve when it arrives. False: the first one
-        begins a transaction, which keeps its epochs until `commit` or `rollback`."""
+        """Whether each statement reads the current epochs. If false, the first statement begins a
+        transaction, which reads the same epochs until `commit` or `rollback`.
+        """
 
     def cursor(self) -> Cursor:
         return Cursor(self)
 
     def commit(self) -> None:
-        """End the transaction, if there is one.
+        """End the current transaction, if there is one.
 
         Raises:
-            ProgrammingError: the gateway has lost it, so its reads may be of several epochs.
+            ProgrammingError: If the gateway lost the transaction, whose reads may then span epochs.
         """
         if self._in_transaction:
             try:
-                self._ask("COMMIT")
+                self._execute("COMMIT")
             except ProgrammingError:
                 self._in_transaction = False
                 raise
 
     def rollback(self) -> None:
-        """End the transaction, if there is one."""
+        """End the current transaction, if there is one."""
         if self._in_transaction:
-            self._ask("ROLLBACK")
+            self._execute("ROLLBACK")
 
     def close(self) -> None:
-        with suppress(Error):  # a gateway that is gone holds nothing
+        with suppress(Error):  # An unreachable gateway has no transaction to end.
             self.rollback()
         transport, self._transport = self._transport, None
         if transport is not None:
             transport.close()
 
     def read(self, sql: str, request: str) -> pa.Table:
-        """The whole answer to `sql`, which runs under the name `request`."""
+        """Run `sql` under the request name `request` and return the whole result."""
         if not (self.autocommit or self._in_transaction):
-            self._ask("BEGIN")
-        return self._ask(sql, request)
+            self._execute("BEGIN")
+        return self._execute(sql, request)
 
     def cancel(self, request: str) -> bool:
-        """End what the cursor with this `request` runs, on any connection of this user to this
-        gateway. False: it runs nothing."""
+        """Cancel the query with the name `request`, and return whether it was running.
+
+        The query may belong to any connection of this user to this gateway.
+        """
         with self._gateway() as gateway:
             return bool(gateway.action("accel.cancel", {"request": request}))
 
     def table_names(self) -> list[str]:
-        """The tenant's datasets, in order."""
+        """Return the sorted names of the tenant's datasets."""
         with self._gateway() as gateway:
             return gateway.names()
 
     def table_schema(self, name: str) -> pa.Schema | None:
-        """The columns of a dataset; None: there is none of that name."""
+        """Return the schema of a dataset, or None if the dataset does not exist."""
         with self._gateway() as gateway:
             return gateway.tables(name).get(name)
 
-    def _ask(self, sql: str, request: str = "") -> pa.Table:
+    def _execute(self, sql: str, request: str = "") -> pa.Table:
         with self._gateway() as gateway:
-            answer = gateway.query(
+            result = gateway.query(
                 sql, timeout_ms=self._timeout_ms, headers=self._headers, name=request
             )
-            table = pa.Table.from_batches(answer.batches(), answer.schema)
-        # A user's own BEGIN counts too: a pool must not hand out a connection with old epochs.
+            table = pa.Table.from_batches(result.batches(), result.schema)
+        # Track the user's own BEGIN too, so that a pool never reuses a connection that is pinned to
+        # old epochs.
         first = next((text.lower() for kind, text in tokens(sql) if kind != "space"), "")
         if first in {"begin", "start"}:
             self._in_transaction = True
@@ -177,7 +185,7 @@ class Connection:
     @contextmanager
     def _gateway(self) -> Iterator[FlightTransport]:
         if self._transport is None:
-            raise InterfaceError("the connection is closed")
+            raise InterfaceError("The connection is closed.")
         with _as_dbapi_errors():
             yield self._transport
 
@@ -189,13 +197,18 @@ class Connection:
 
 
 class Cursor:
-    """`execute` reads the whole answer: no row is given of one that breaks off, and a cursor that
-    is left open holds none of the tenant's slots."""
+    """A cursor whose `execute` reads the whole result.
+
+    A query that fails midway therefore returns no rows, and an open cursor occupies none of the
+    tenant's slots.
+    """
 
     def __init__(self, connection: Connection) -> None:
         self.connection: Final = connection
         self.request: Final = uuid.uuid4().hex
-        """The name of its queries, in receipts and for `Connection.cancel`."""
+        """The request name of this cursor's queries, as used in receipts and by
+        `Connection.cancel`.
+        """
         self.arraysize = 1
         self.description: list[Row] | None = None
         self.rowcount = -1
@@ -203,9 +216,9 @@ class Cursor:
         self._is_closed = False
 
     def execute(self, operation: str, parameters: Sequence[object] | None = None) -> Self:
-        """Run one statement, with a value for each `?`."""
+        """Run one statement, with one parameter for each `?`."""
         if self._is_closed:
-            raise InterfaceError("the cursor is closed")
+            raise InterfaceError("The cursor is closed.")
         self.description, self.rowcount, self._rows = None, -1, None
         with _as_dbapi_errors():
             sql = bind(operation, parameters) if parameters else operation
@@ -219,7 +232,10 @@ class Cursor:
             self.execute(operation, parameters)
 
     def cancel(self) -> bool:
-        """From another thread: `execute` raises `OperationalError`. False: nothing runs."""
+        """Cancel the running query from another thread, and return whether there was one.
+
+        The interrupted `execute` raises `OperationalError`.
+        """
         return self.connection.cancel(self.request)
 
     def fetchone(self) -> Row | None:
@@ -236,12 +252,14 @@ class Cursor:
 
     def _fetch(self, count: int | None) -> list[Row]:
         if self._rows is None:
-            raise InterfaceError("the cursor has no answer; execute a query first")
+            raise InterfaceError("The cursor has no result. Execute a query first.")
         try:
             return list(islice(self._rows, count))
         except (OverflowError, ValueError) as error:
-            self._rows = None  # else the next fetch would look like the end
-            raise DataError(f"Python has no such value ({error}); cast it to VARCHAR") from error
+            self._rows = None  # Otherwise the next fetch would look like the end of the result.
+            raise DataError(
+                f"A value cannot be represented in Python ({error}). Cast it to VARCHAR."
+            ) from error
 
     def __iter__(self) -> Iterator[Row]:
         return iter(self.fetchone, None)

@@ -1,7 +1,7 @@
-"""Parameters become literals here, in the client, as they do in psycopg2 and PyMySQL.
+"""Client-side binding of parameters as SQL literals, as in psycopg2 and PyMySQL.
 
-So the planner sees the values, and leaves out shards and picks rollups by them. It also makes
-`date_trunc(?, day)` the same expression in SELECT and in GROUP BY, and a query one round trip.
+The planner can then use the values to prune shards and choose rollups. Binding on the client also
+makes `date_trunc(?, day)` the same expression in SELECT and GROUP BY, and saves a round trip.
 """
 
 from __future__ import annotations
@@ -19,35 +19,36 @@ from accel_dask.sql_text.tokens import tokens
 
 
 def bind(sql: str, values: Sequence[object]) -> str:
-    """`sql` with `values` in the places of its question marks.
+    """Return `sql` with each `?` replaced by the literal of the corresponding value.
 
     Raises:
-        InvalidQuery: there are more or fewer values than marks, or one has no literal.
+        InvalidQuery: If the number of values is wrong or a value has an unsupported type.
     """
     if isinstance(values, str | bytes | Mapping):
-        raise InvalidQuery("parameters are a list or a tuple, with one value for each ?")
+        raise InvalidQuery("Parameters must be a list or tuple with one value for each ?.")
     pieces = [text for _, text in tokens(sql)]
     if pieces.count("?") != len(values):
         raise InvalidQuery(
-            f"the statement has {pieces.count('?')} parameters; {len(values)} values were given"
+            f"The statement has {pieces.count('?')} parameters, but {len(values)} values were "
+            "given."
         )
     literals = map(literal, values)
-    # The spaces keep a literal from becoming one token with its neighbour.
+    # The spaces prevent a literal from merging with an adjacent token.
     return "".join(f" {next(literals)} " if piece == "?" else piece for piece in pieces)
 
 
 @singledispatch
 def literal(value: object) -> str:
-    """`value` in DuckDB's SQL.
+    """Return `value` as a literal in DuckDB's SQL.
 
     Raises:
-        InvalidQuery: its type has no literal.
+        InvalidQuery: If the value has an unsupported type.
     """
     if value is None:
         return "NULL"
     raise InvalidQuery(
-        f"a {type(value).__name__} cannot be a parameter; give a number, text, bytes, date, time, "
-        "timedelta or UUID, or a list of them"
+        f"A {type(value).__name__} cannot be a parameter. Pass a number, string, bytes, date, "
+        "time, timedelta or UUID, or a list of these."
     )
 
 
@@ -55,7 +56,7 @@ def literal(value: object) -> str:
 def _text(value: str) -> str:
     if "\0" in value:
         return f"({' || chr(0) || '.join(map(_text, value.split(chr(0))))})"
-    return "'" + str.replace(value, "'", "''") + "'"  # subclasses, as Markup, replace otherwise
+    return "'" + str.replace(value, "'", "''") + "'"  # Subclasses such as Markup override replace.
 
 
 @literal.register
@@ -73,7 +74,8 @@ def _double(value: Real) -> str:
     text = repr(float(value))
     if not math.isfinite(value):
         return f"CAST('{text}' AS DOUBLE)"
-    return _signed(text if "e" in text else f"{text}e0")  # without an exponent it is a DECIMAL
+    # A literal without an exponent is a DECIMAL.
+    return _signed(text if "e" in text else f"{text}e0")
 
 
 @literal.register
@@ -126,5 +128,8 @@ def _list(value: Sequence[object]) -> str:
 
 
 def _signed(number: str) -> str:
-    """A cast binds more tightly than a sign, and a minus before it would begin a comment."""
+    """Parenthesize a negative number.
+
+    A cast binds more tightly than the sign, and a preceding minus would start a comment.
+    """
     return f"({number})" if number.startswith("-") else number

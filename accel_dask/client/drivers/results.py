@@ -1,4 +1,4 @@
-"""An Arrow table as DB-API has it: names of types, and rows of Python's values."""
+"""Conversion of an Arrow table to DB-API column descriptions and rows."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ _NAMES: Final = (
 
 
 def description_of(field: pa.Field) -> Row:
-    """Name, name of the type, two sizes that are not known, precision, scale, nullability."""
+    """Return the seven-item `cursor.description` entry for `field`. Both sizes are None."""
     kind = field.type
     name = next((name for fits, name in _NAMES if fits(kind)), "VARCHAR")
     if name == "TIMESTAMP" and kind.tz:
@@ -45,10 +45,10 @@ def description_of(field: pa.Field) -> Row:
 
 
 def rows_of(table: pa.Table) -> Iterator[Row]:
-    """Converted as they are asked for.
+    """Yield the rows of `table` as tuples, converting one batch at a time.
 
     Raises:
-        OverflowError, ValueError: Python has no such value, as for the date `infinity`.
+        OverflowError, ValueError: If Python cannot represent a value, such as the date `infinity`.
     """
     for batch in table.to_batches(_ROWS_AT_ONCE):
         yield from zip(*map(_values, batch.columns), strict=True)
@@ -62,5 +62,5 @@ def _values(column: pa.Array) -> list[Any]:
 
 
 def _timedelta(months: int, days: int, nanoseconds: int) -> dt.timedelta:
-    """A month is 30 days, as in DuckDB's own driver."""
+    """Convert an interval, counting a month as 30 days as DuckDB's own driver does."""
     return dt.timedelta(days=30 * months + days, microseconds=nanoseconds // 1000)

@@ -1,4 +1,4 @@
-"""The dialect of `accel://user:token@host:port/`, for SQLAlchemy 1.4 and 2."""
+"""The dialect for `accel://user:token@host:port/` in SQLAlchemy 1.4 and 2."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ _LEVELS: Final = ("AUTOCOMMIT", "REPEATABLE READ")
 
 
 class AccelDialect(DefaultDialect):
-    """A user sees one schema, the tenant, whose tables are its datasets."""
+    """A dialect in which the user's tenant is the only schema and its datasets are the tables."""
 
     name = "accel"
     driver = "flightsql"
@@ -49,7 +49,8 @@ class AccelDialect(DefaultDialect):
         options = {name: _option(name, text) for name, text in url.query.items()}
         if not url.host or url.database not in {None, "", "accel"}:
             raise exc.ArgumentError(
-                "write accel://user:token@host:port/ without a database: the user has one tenant"
+                "The URL must have the form accel://user:token@host:port/, without a database. "
+                "The user determines the tenant."
             )
         scheme = "grpc+tls" if options.pop("tls", "tls_ca_file" in options) else "grpc"
         host = f"[{url.host}]" if ":" in url.host else url.host
@@ -67,8 +68,10 @@ class AccelDialect(DefaultDialect):
 
     def set_isolation_level(self, dbapi_connection: Any, level: str) -> None:
         if level not in _LEVELS:
-            raise exc.ArgumentError(f"accel:// has the levels {' and '.join(_LEVELS)}, not {level}")
-        # SQLAlchemy 1.4 gives the pool's proxy.
+            raise exc.ArgumentError(
+                f"Isolation level {level} is not supported. Use {' or '.join(_LEVELS)}."
+            )
+        # SQLAlchemy 1.4 passes the pool's proxy instead of the connection.
         connection = getattr(dbapi_connection, "dbapi_connection", dbapi_connection)
         connection.autocommit = level == "AUTOCOMMIT"
 
@@ -94,8 +97,13 @@ class AccelDialect(DefaultDialect):
         if fields is None or not self._is_own(schema):
             raise exc.NoSuchTableError(f"{schema}.{table_name}" if schema else table_name)
         return [
-            {"name": one.name, "type": type_of(one), "nullable": one.nullable, "default": None}
-            for one in fields
+            {
+                "name": field.name,
+                "type": type_of(field),
+                "nullable": field.nullable,
+                "default": None,
+            }
+            for field in fields
         ]
 
     def get_pk_constraint(self, *args: Any, **kw: Any) -> Any:
@@ -117,8 +125,10 @@ class AccelDialect(DefaultDialect):
 
 def _option(name: str, text: str | tuple[str, ...]) -> Any:
     if name not in _OPTIONS or not isinstance(text, str):
-        raise exc.ArgumentError(f"accel:// takes {', '.join(_OPTIONS)}, each once; not {name}")
+        raise exc.ArgumentError(
+            f"The URL option {name} is unknown or repeated. accel:// takes {', '.join(_OPTIONS)}."
+        )
     try:
         return _OPTIONS[name](text)
     except ValueError as error:
-        raise exc.ArgumentError(f"the option {name} of accel:// cannot be {text!r}") from error
+        raise exc.ArgumentError(f"The URL option {name} has the invalid value {text!r}.") from error

@@ -1,4 +1,4 @@
-"""What Superset needs to know beyond the dialect. It finds this by an entry point."""
+"""The Superset engine spec, which Superset discovers through an entry point."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from accel_dask.client.drivers.dbapi import Cursor
 from accel_dask.client.drivers.estimate import estimate_of
 from accel_dask.client.drivers.parameters import literal
 
-# Superset parses each statement and writes it anew. In its generic dialect that changes meanings.
+# Superset parses and regenerates each statement. Its generic dialect would change the meaning.
 SQLGLOT_DIALECTS.setdefault("accel", SQLGLOT_DIALECTS["duckdb"])
 
 _UNITS: Final = ("second", "minute", "hour", "day", "week", "month", "quarter", "year")
@@ -50,7 +50,8 @@ class AccelEngineSpec(BaseEngineSpec):  # type: ignore[misc]
     supports_file_upload = False
 
     _time_grain_expressions = _TIME_GRAINS
-    # Superset goes by how a name begins: DATE[] would be a date to it, and INTERVAL an integer.
+    # Superset matches type names by prefix, so it would treat DATE[] as a date and INTERVAL as an
+    # integer.
     column_type_mappings = (
         (
             re.compile(r".*\]$|LIST|STRUCT|MAP|JSON|UUID|INTERVAL|TIME\b"),
@@ -72,7 +73,7 @@ class AccelEngineSpec(BaseEngineSpec):  # type: ignore[misc]
     def convert_dttm(
         cls, target_type: str, dttm: dt.datetime, db_extra: dict[str, Any] | None = None
     ) -> str | None:
-        """The bound of a time filter, as a literal that shards are left out by."""
+        """Return the bound of a time filter as a literal that the planner can prune shards by."""
         kind = cls.get_sqla_column_type(target_type)
         if isinstance(kind, types.Date) and dttm.time() == dt.time():
             return literal(dttm.date())
@@ -98,5 +99,5 @@ class AccelEngineSpec(BaseEngineSpec):  # type: ignore[misc]
 
     @classmethod
     def query_cost_formatter(cls, raw_cost: list[dict[str, str]]) -> list[dict[str, str]]:
-        """A row for each figure: side by side they do not fit Superset's dialog."""
+        """Return one row per statistic, because columns would not fit in Superset's dialog."""
         return [{"Figure": name, "Value": text} for one in raw_cost for name, text in one.items()]

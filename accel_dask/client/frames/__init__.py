@@ -1,1 +1,1 @@
-"""Lazy frames, columns and groups with pandas' methods. Entry: `frame`."""
+"""Lazy frames and series with the methods of pandas. Start reading at `frame`."""

@@ -1,8 +1,8 @@
-"""Binds calls by pandas' signatures, so that no argument is ignored or mistaken for another.
+"""Argument binding by pandas' signatures, so that no argument is ignored or misread.
 
-Positional arguments get the names that pandas gives them. An argument that has pandas' default, or
-cannot change the result, is dropped. Any other is passed on if the method has a parameter of that
-name and type, and is otherwise refused by name.
+Positional arguments get the names that pandas gives them. An argument is dropped if it has pandas'
+default value or cannot change the result. Any other argument is passed on if the method has a
+parameter of that name and type, and is rejected by name otherwise.
 """
 
 from __future__ import annotations
@@ -16,17 +16,17 @@ from numbers import Integral, Real
 from typing import Any, Final, TypeVar
 
 from accel_dask.client.frames.lazy import Lazy
-from accel_dask.client.unsupported import name_columns, of_pandas, refuse
+from accel_dask.client.unsupported import COMPUTE_FIRST, name_columns, pandas_owner, refuse
 from accel_dask.errors import UnsupportedOperation
 
 C = TypeVar("C", bound=type)
 F = TypeVar("F", bound=Callable[..., Any])
 
-_OF_ONE_COLUMN: Final = frozenset(["Series", "dt", "str", "struct", "list"])
+_COLUMN_OWNERS: Final = frozenset(["Series", "dt", "str", "struct", "list"])
 _WITHOUT_EFFECT: Final[Mapping[str, tuple[Any, ...]]] = {
     "copy": (True, False, None),
     "engine": ("cython", "numba"),
-    "group_keys": (True, False),  # affects only groupby.apply, which is refused
+    "group_keys": (True, False),  # Affects only groupby.apply, which is not supported.
     "inplace": (False,),
     "verify_integrity": (False,),
     "map.engine": (),
@@ -55,57 +55,61 @@ _TYPES: Final[Mapping[str, type]] = {
 }  # fmt: skip
 """The annotations that arguments are checked against."""
 _ADVICE: Final = {
-    "sum.axis": "add the columns up; a missing value counts as 0 then, as in pandas: "
-    "df.a.fillna(0) + df.b.fillna(0)",
-    "any.axis": "combine the columns: df.a | df.b",
-    "all.axis": "combine the columns: df.a & df.b",
-    "inplace": "assign the result: df = df.method(...)",
-    "label": "leave it out, and move the answer's labels: .compute().shift(-1, freq=rule), or 1",
-    "level": "reset_index(), then name the column",
-    "key": "assign a column and sort by it",
-    "frac": "say how many rows: sample(n)",
-    "chunksize": "leave it out: .to_pandas_batches() gives the answer in parts",
-    "index_col": "leave it out: rows have no index",
-    "params": "filter the answer: df[df.column == value]",
-    "parse_dates": "leave it out: columns of dates are dates already; .dt and to_datetime make "
-    "others",
-    "flags": "put them into the pattern: (?i)...",
-    "fill_value": "fill both first, which gives that value also where both are missing: "
-    "a.fillna(0) - b.fillna(0)",
-    "crosstab.values": "use pivot_table(df, values, index, columns, aggfunc)",
-    "crosstab.aggfunc": "use pivot_table(df, values, index, columns, aggfunc)",
-    "crosstab.dropna": "group by both: "
-    "df.groupby([a, b], dropna=False).size().unstack(fill_value=0)",
-    "corr.method": "for Spearman's correlate ranks: df[[a, b]].dropna().rank().corr()",
-    "describe.include": "describe() tells of numbers and times, value_counts() of texts",
-    "describe.exclude": "select the columns first: df[[...]].describe()",
-    "split.n": "take what is behind the first '-' by .str.extract('-(.*)', expand=False)",
+    "sum.axis": "Add the columns, counting missing values as 0 as pandas does: df.a.fillna(0) "
+    "+ df.b.fillna(0).",
+    "any.axis": "Combine the columns: df.a | df.b.",
+    "all.axis": "Combine the columns: df.a & df.b.",
+    "inplace": "Assign the result instead: df = df.method(...).",
+    "label": "Omit it and shift the labels of the result: .compute().shift(-1, freq=rule), or "
+    "by 1.",
+    "level": "Call reset_index() and name the column instead.",
+    "key": "Assign the key to a column and sort by that column.",
+    "frac": "Pass a number of rows: sample(n).",
+    "chunksize": "Omit it and use .to_pandas_batches() to receive the result in batches.",
+    "index_col": "Omit it and call set_index on the frame.",
+    "params": "Filter the frame instead: df[df.column == value].",
+    "parse_dates": "Omit it. Date columns are already dates, and to_datetime converts other "
+    "columns.",
+    "flags": "Put the flags in the pattern, as in (?i)abc.",
+    "fill_value": "Fill both operands first: a.fillna(0) - b.fillna(0). Unlike pandas, this "
+    "also fills rows in which both are missing.",
+    "crosstab.values": "Use pivot_table(df, values, index, columns, aggfunc).",
+    "crosstab.aggfunc": "Use pivot_table(df, values, index, columns, aggfunc).",
+    "crosstab.dropna": "Use df.groupby([a, b], dropna=False).size().unstack(fill_value=0).",
+    "corr.method": "For Spearman's correlation, use df[[a, b]].dropna().rank().corr().",
+    "describe.include": "Use describe() for numbers and timestamps, and value_counts() for "
+    "strings.",
+    "describe.exclude": "Select the columns first: df[[...]].describe().",
+    "split.n": "To get the part after the first '-', use .str.extract('-(.*)', expand=False).",
 }
-_GO_ON: Final = "or go on in pandas with the columns and rows that it needs: .compute()"
 
 
-def explained(owner: str, *shared: type) -> Callable[[C], C]:
-    """A class whose public methods, and those that it has of the classes `shared`, say which
-    argument of pandas' `owner` they do not have."""
+def pandas_compatible(owner: str, *shared: type) -> Callable[[C], C]:
+    """Return a class decorator that binds public methods by the signatures of pandas' `owner`.
+
+    The methods that the class inherits from the classes in `shared` are included.
+    """
 
     def wrap(cls: C) -> C:
         for name in {name: None for one in (cls, *shared) for name in vars(one)}:
             method = inspect.getattr_static(cls, name)
             if inspect.isfunction(method) and not name.startswith("_"):
-                setattr(cls, name, explained_function(owner, name)(method))
+                setattr(cls, name, pandas_compatible_function(owner, name)(method))
         return cls
 
     return wrap
 
 
-def explained_function(owner: str, name: str) -> Callable[[F], F]:
-    """Return the same decorator for one function; `owner` may be `module`. A refusal by a method of
-    a column also names the column."""
+def pandas_compatible_function(owner: str, name: str) -> Callable[[F], F]:
+    """Return a decorator that binds one function by the signature of pandas' `owner.name`.
+
+    `owner` may be `module`. Errors from the methods of a series also name the column.
+    """
 
     def wrap(function: F) -> F:
         own = inspect.signature(function).parameters
         if any(one.kind is Parameter.VAR_POSITIONAL for one in own.values()):
-            return function  # it passes its arguments on, or refuses all of them
+            return function  # The function forwards or rejects all of its arguments.
         signatures = cache(lambda: _Signatures(owner, name, own, _parameters(owner, name)))
 
         @wraps(function)
@@ -113,7 +117,7 @@ def explained_function(owner: str, name: str) -> Callable[[F], F]:
             try:
                 return signatures().call(function, args, kwargs)
             except UnsupportedOperation as error:
-                if owner in _OF_ONE_COLUMN:
+                if owner in _COLUMN_OWNERS:
                     name_columns(error, (args[0] if owner == "Series" else args[0]._series).name)
                 raise
 
@@ -124,7 +128,7 @@ def explained_function(owner: str, name: str) -> Callable[[F], F]:
 
 def _parameters(owner: str, name: str) -> Mapping[str, Parameter] | None:
     """Return the parameters of pandas' method, or None if pandas has no such method."""
-    method = getattr(of_pandas(owner), name, None)
+    method = getattr(pandas_owner(owner), name, None)
     # Where positional use is deprecated, pandas' wrapper shows a parameter as keyword-only.
     return inspect.signature(inspect.unwrap(method)).parameters if callable(method) else None
 
@@ -134,7 +138,7 @@ def _positional(parameters: Mapping[str, Parameter]) -> list[Parameter]:
 
 
 def _is_among(value: Any, values: tuple[Any, ...]) -> bool:
-    """Compare by type as well, and never by the `==` of an array or a lazy series."""
+    """Return whether `values` contains `value`, without calling `==` on an array or lazy series."""
     return any(
         value is one or (isinstance(value, type(one)) and bool(value == one)) for one in values
     )
@@ -142,7 +146,7 @@ def _is_among(value: Any, values: tuple[Any, ...]) -> bool:
 
 @dataclass(frozen=True, slots=True)
 class _Signatures:
-    """The parameters of a method here and in pandas."""
+    """The parameters of a method in the client and in pandas."""
 
     owner: str
     name: str
@@ -153,18 +157,24 @@ class _Signatures:
         self, function: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]
     ) -> Any:
         """Call `function` with the meaning that the arguments have in pandas."""
-        places, named = self._by_name(args)
-        for twice in named.keys() & kwargs.keys():
-            raise TypeError(f"{self.name}() got multiple values for argument {twice!r}")
+        positional, named = self._by_name(args)
+        for duplicate in named.keys() & kwargs.keys():
+            raise TypeError(f"{self.name}() got multiple values for argument {duplicate!r}")
         given = named | kwargs
-        kept = {key: value for key, value in given.items() if not self._is_moot(key, given)}
-        resets_index = self._is_pandas_only("ignore_index") and kept.get("ignore_index") is True
+        effective = {
+            key: value for key, value in given.items() if not self._has_no_effect(key, given)
+        }
+        resets_index = (
+            self._is_pandas_only("ignore_index") and effective.get("ignore_index") is True
+        )
         if resets_index:
-            del kept["ignore_index"]
-        result = function(*places, **{key: self._checked(key, one) for key, one in kept.items()})
+            del effective["ignore_index"]
+        result = function(
+            *positional, **{key: self._checked(key, one) for key, one in effective.items()}
+        )
         if resets_index:
             return result.reset_index(drop=True)
-        # A result can be assigned to, which must not change the object that it came from.
+        # Return a new object, so that assigning to the result does not change the original.
         is_operand = isinstance(result, Lazy) and bool(args) and result is args[0]
         return result._like(result._view) if is_operand else result
 
@@ -172,8 +182,11 @@ class _Signatures:
         """Split `args` into those that stay positional and those that are passed by name."""
         own, names = _positional(self.own), _positional(self.pandas or {})
         if len(args) > max(len(own), len(names)):
-            raise refuse(f"{self.name} with so many arguments", f"{self._takes()}; name them")
-        # Where pandas takes fewer by position, the call can only mean the signature here.
+            raise refuse(
+                f"{self.name} with this many positional arguments",
+                f"{self._describe_arguments()} Pass arguments by name.",
+            )
+        # If pandas accepts fewer positional arguments, the call must mean the client's signature.
         names = names if len(args) <= len(names) else own
         count = sum(
             one.name == "self" or Parameter.POSITIONAL_ONLY in {one.kind, other.kind}
@@ -185,18 +198,21 @@ class _Signatures:
     def _is_pandas_only(self, key: str) -> bool:
         return key in (self.pandas or ()) and key not in self.own
 
-    def _is_moot(self, key: str, given: Mapping[str, Any]) -> bool:
+    def _has_no_effect(self, key: str, given: Mapping[str, Any]) -> bool:
         """Return whether the result is the same without the argument `key`."""
-        value, theirs = given[key], (self.pandas or {}).get(key)
-        if theirs is None or theirs.kind in {Parameter.VAR_POSITIONAL, Parameter.VAR_KEYWORD}:
+        value, pandas_parameter = given[key], (self.pandas or {}).get(key)
+        if pandas_parameter is None or pandas_parameter.kind in {
+            Parameter.VAR_POSITIONAL,
+            Parameter.VAR_KEYWORD,
+        }:
             return False
         if key in self.own:
             is_optional = self.own[key].default is not Parameter.empty
-            return is_optional and _is_among(value, (theirs.default,))
+            return is_optional and _is_among(value, (pandas_parameter.default,))
         if key == "axis" and _is_among(value, tuple(_AXES)):
-            return self._is_usual_axis(_AXES[value], theirs.default, given)
+            return self._is_usual_axis(_AXES[value], pandas_parameter.default, given)
         harmless = _WITHOUT_EFFECT.get(f"{self.name}.{key}", _WITHOUT_EFFECT.get(key, ()))
-        return key == "engine_kwargs" or _is_among(value, (theirs.default, *harmless))
+        return key == "engine_kwargs" or _is_among(value, (pandas_parameter.default, *harmless))
 
     def _is_usual_axis(self, axis: int, default: Any, given: Mapping[str, Any]) -> bool:
         if self.owner != "DataFrame":
@@ -206,17 +222,19 @@ class _Signatures:
             return True
         operands = [given[key] for key in ("other", "value", "lower", "upper") if key in given]
         is_elementwise = self.name in {"where", "mask", "clip"} or bool(operands)
-        # The axis only aligns operands that have labels. Lazy ones are aligned with the rows.
+        # The axis matters only for aligning labeled operands. Lazy operands align with the rows.
         return is_elementwise and all(
-            axis == 0 if isinstance(one, Lazy) else isinstance(one, str) or not _has_length(one)
-            for one in operands
+            axis == 0
+            if isinstance(operand, Lazy)
+            else isinstance(operand, str) or not _has_length(operand)
+            for operand in operands
         )
 
     def _checked(self, key: str, value: Any) -> Any:
-        """Return `value`, with NumPy's integers and booleans as Python's.
+        """Validate an argument, and convert NumPy integers and booleans to Python's.
 
         Raises:
-            UnsupportedOperation: the method has no such parameter, or not for this value.
+            UnsupportedOperation: If the method has no such parameter or does not accept the value.
         """
         parameter = self.own.get(key)
         if parameter is None or parameter.kind is Parameter.VAR_KEYWORD:
@@ -230,26 +248,31 @@ class _Signatures:
         choices = _CHOICES.get(f"{self.name}.{key}", _CHOICES.get(key))
         if choices is not None and not _is_among(value, choices):
             listed = ", ".join(map(repr, choices))
-            raise refuse(f"{self.name}({key}={value!r})", f"use one of {listed}")
+            raise refuse(f"{self.name}({key}={value!r})", f"Use one of {listed}.")
         names = str(parameter.annotation).split(" | ")
         types = tuple(_TYPES.get(one, object) for one in names)
         if not isinstance(value, types):
             wanted = " or ".join(one.replace("Word", "str") for one in names)
             raise refuse(
-                f"{self.name}({key}=...) with a {type(value).__name__}", f"pass {wanted}, {_GO_ON}"
+                f"{self.name}({key}=...) with a {type(value).__name__}",
+                f"Pass {wanted}, or call .compute() and continue in pandas.",
             )
         return value
 
-    def _takes(self) -> str:
+    def _describe_arguments(self) -> str:
         taken = [
             key for key, one in self.own.items()
             if key != "self" and one.kind is not Parameter.VAR_KEYWORD
         ]  # fmt: skip
-        return f"it takes {', '.join(taken)}" if taken else "it takes nothing"
+        return (
+            f"The supported arguments are {', '.join(taken)}."
+            if taken
+            else "The method takes no arguments."
+        )
 
     def _refusal(self, key: str) -> UnsupportedOperation:
-        advice = _ADVICE.get(f"{self.name}.{key}", _ADVICE.get(key, _GO_ON))
-        return refuse(f"{self.name}({key}=...)", f"{self._takes()}; {advice}")
+        advice = _ADVICE.get(f"{self.name}.{key}", _ADVICE.get(key, COMPUTE_FIRST))
+        return refuse(f"{self.name}({key}=...)", f"{self._describe_arguments()} {advice}")
 
 
 def _has_length(value: Any) -> bool:

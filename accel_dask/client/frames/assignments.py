@@ -1,7 +1,7 @@
-"""Assignments to frames and series: each takes effect as in pandas, or is refused.
+"""Assignments to frames and series, which either behave as in pandas or are rejected.
 
-An assignment is compiled to SQL where that is possible. On rows that have labels and an order, such
-as groups, pandas applies the remaining forms to the fetched result.
+An assignment is compiled to SQL if possible. If the rows have labels and an order, as groups do,
+pandas applies the remaining forms to the fetched result.
 """
 
 from __future__ import annotations
@@ -9,7 +9,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any
 
-from accel_dask.client.frames.finished import Finished, answered
+from accel_dask.client.frames.finished import Finished, deferred_to_pandas
 from accel_dask.client.frames.lazy import Lazy
 from accel_dask.client.frames.series import Series
 from accel_dask.client.lowering import dtypes
@@ -21,14 +21,14 @@ from accel_dask.client.unsupported import is_whole_slice, refuse
 
 def assign_index(owner: Any, labels: Any) -> None:
     """Perform `owner.index = labels`."""
-    view = owner._ready("assigning an index")
+    view = owner._sql_view("assignment of an index")
     if isinstance(labels, Series) and labels._view.rows is view.rows:
         index = (Item(labels.name, labels._expr),)
-        owner._become(owner._like(replace(view, index=index, has_row_level=False)))
+        owner._replace_with(owner._like(replace(view, index=index, has_row_level=False)))
         return
-    result = _in_pandas(owner, "assigning an index", "use set_index(column) or reset_index()")
+    result = _in_pandas(owner, "assignment of an index", "Use set_index(column) or reset_index().")
     result.index = labels
-    owner._become(result)
+    owner._replace_with(result)
 
 
 def assign_rows(owner: Any, rows: Any, value: Any) -> bool:
@@ -37,7 +37,7 @@ def assign_rows(owner: Any, rows: Any, value: Any) -> bool:
         rows = owner._with(Literal(dtypes.BOOL, True))
     if not isinstance(rows, Series):
         return False
-    owner._become(owner._put(rows, _unfiltered(value, rows)))
+    owner._replace_with(owner._put(rows, _unfiltered(value, rows)))
     return True
 
 
@@ -59,8 +59,10 @@ def assign_cells(frame: Any, rows: Any, label: Any, value: Any) -> bool:
 
 
 def _unfiltered(value: Any, mask: Series) -> Any:
-    """Return `value` over all rows if it was computed from the rows of `mask`, as in
-    `df.loc[mask, "a"] += 1`."""
+    """Return `value` over all rows if it was computed from the rows that `mask` selects.
+
+    This case arises in `df.loc[mask, "a"] += 1`.
+    """
     rows = value._view.rows if isinstance(value, Series) else None
     if not isinstance(rows, Filter) or rows.predicate is not mask._expr:
         return value
@@ -72,20 +74,20 @@ def _unfiltered(value: Any, mask: Series) -> Any:
 def assign_in_pandas(owner: Lazy, key: Any, value: Any, *, by_label: bool = False) -> None:
     """Have pandas perform `owner[key] = value`, or with `by_label` `owner.loc[key] = value`."""
     example = "s[mask] = value" if owner._is_series else "df.loc[mask, name] = value"
-    result = _in_pandas(owner, "assigning to that selection", f"use {example}")
+    result = _in_pandas(owner, "assignment to this selection", f"Use {example}.")
     (result.loc if by_label else result)[key] = value
-    owner._become(result)
+    owner._replace_with(result)
 
 
 def delete_row(owner: Series, label: Any) -> None:
     """Perform `del owner[label]`."""
-    result = _in_pandas(owner, "deleting a row", "filter by a comparison")
+    result = _in_pandas(owner, "deletion of a row", "Filter by a comparison.")
     del result[label]
-    owner._become(result)
+    owner._replace_with(result)
 
 
 def _in_pandas(owner: Lazy, what: str, advice: str) -> Finished:
-    result = answered(owner, what)
+    result = deferred_to_pandas(owner, what)
     if result is None:
-        raise refuse(f"{what} of rows without labels and an order", advice)
+        raise refuse(f"For rows without labels and an order, {what}", advice)
     return result

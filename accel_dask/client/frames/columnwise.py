@@ -1,4 +1,4 @@
-"""What is done to every column of a frame on its own: operators and conversions."""
+"""Frame operations that apply to each column independently, such as operators and conversions."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from collections.abc import Callable, Hashable, Mapping
 from dataclasses import replace
 from typing import Any, Self
 
-from accel_dask.client.frames.arguments import explained
+from accel_dask.client.frames.arguments import pandas_compatible
 from accel_dask.client.frames.lazy import Lazy
 from accel_dask.client.frames.methods import Operators, WindowMethods
 from accel_dask.client.frames.series import Series
@@ -18,17 +18,17 @@ from accel_dask.client.unsupported import no_inplace, refuse
 
 
 def _is_row(value: Any) -> bool:
-    """Whether it is a pandas series, such as the means of all columns, which goes by label."""
+    """Return whether `value` is a pandas Series, whose labels are matched with column names."""
     return type(value).__name__ == "Series" and not isinstance(value, Lazy)
 
 
-@explained("DataFrame", Operators, WindowMethods)
+@pandas_compatible("DataFrame", Operators, WindowMethods)
 class ColumnWise(Operators, WindowMethods, Lazy):
-    """Frames as far as their columns do not meet."""
+    """The part of `DataFrame` that treats each column independently."""
 
     def _each(self, what: str, change: Callable[[Series, Hashable], Series]) -> Self:
-        """Every column changed by `change`, which gets it and its label."""
-        view = self._ready(what)
+        """Return a frame in which each column is replaced by `change(column, label)`."""
+        view = self._sql_view(what)
         rows, items = view.rows, []
         for item in view.columns:
             made = change(Series(self._session, view.with_columns((item,))), item.label)
@@ -39,23 +39,30 @@ class ColumnWise(Operators, WindowMethods, Lazy):
         return self._like(replace(view, rows=rows, columns=tuple(items)))
 
     def _column_of(self, other: Any, label: Hashable, what: str) -> Any:
-        """What stands beside the column `label`: the same column of another frame, or a value."""
+        """Return the operand for column `label`: the matching column of `other`, or a scalar."""
         if _is_row(other):
             if set(other.index) != set(self._view.labels):
-                raise refuse(f"{what} with a row of other labels", "give it a value per column")
+                raise refuse(
+                    f"{what} with a Series whose labels differ from the columns",
+                    "Pass exactly one value per column.",
+                )
             return other[label]
         if not isinstance(other, ColumnWise):
             return other
-        view = other._ready(what)
+        view = other._sql_view(what)
         if set(view.labels) != set(self._view.labels):
-            raise refuse(f"{what} of frames with different columns", "select the same ones of both")
+            raise refuse(
+                f"{what} between frames with different columns",
+                "Select the same columns from both frames.",
+            )
         return Series(other._session, view.with_columns((view.get(label),)))
 
     def _operate(self, op: str, other: Any, *, flip: bool = False) -> Self:
         if isinstance(other, Series):
             raise refuse(
-                f"{op} of a frame and a column, which pandas aligns with the frame's columns",
-                "operate on one column after the other: df[name] * other",
+                f"{op} between a frame and a lazy series",
+                "pandas would align the series with the frame's columns. Operate on one column "
+                "at a time: df[name] * other.",
             )
         return self._each(
             op,
@@ -66,12 +73,12 @@ class ColumnWise(Operators, WindowMethods, Lazy):
         return self._each(what, lambda column, _: column._window(what, make))
 
     def __array_ufunc__(self, ufunc: Any, method: str, *inputs: Any, **options: Any) -> Self:
-        """NumPy's functions of each value."""
+        """Apply a NumPy ufunc to each value."""
 
         def change(column: Series, label: Hashable) -> Series:
             given = [self._column_of(one, label, f"np.{ufunc.__name__}") for one in inputs]
-            made: Series = column.__array_ufunc__(ufunc, method, *given, **options)
-            return made
+            result: Series = column.__array_ufunc__(ufunc, method, *given, **options)
+            return result
 
         return self._each(f"np.{ufunc.__name__}", change)
 
@@ -88,25 +95,66 @@ class ColumnWise(Operators, WindowMethods, Lazy):
         return self.round(decimals)
 
     def abs(self) -> Self:
-        """Absolute values."""
+        """Return the absolute value of each element.
+
+        Examples:
+            >>> (orders[["id", "amount"]] - 20).abs().compute()
+               id  amount
+            0  19    10.0
+            1  18     5.0
+            2  17     NaN
+            3  16    20.0
+            4  15     5.0
+        """
         return self._each("abs", lambda column, _: column.abs())
 
     def isna(self) -> Self:
-        """Whether each value is missing."""
+        """Return whether each value is missing.
+
+        Examples:
+            >>> orders[["id", "amount"]].isna().compute()
+                  id  amount
+            0  False   False
+            1  False   False
+            2  False    True
+            3  False   False
+            4  False   False
+        """
         return self._each("isna", lambda column, _: column.isna())
 
     def notna(self) -> Self:
-        """Whether each value is there."""
+        """Return whether each value is not missing.
+
+        Examples:
+            >>> orders[["id", "amount"]].notna().compute()
+                 id  amount
+            0  True    True
+            1  True    True
+            2  True   False
+            3  True    True
+            4  True    True
+        """
         return self._each("notna", lambda column, _: column.notna())
 
     isnull, notnull = isna, notna
 
     def isin(self, values: Any) -> Self:
-        """Whether each value is among `values`, a list, or a dict of lists by column."""
+        """Return whether each value is in `values`, which is a list or a dict of lists by column.
+
+        Examples:
+            >>> orders[["id", "city"]].isin({"id": [1, 2], "city": ["Rome"]}).compute()
+                  id   city
+            0   True  False
+            1   True   True
+            2  False  False
+            3  False   True
+            4  False  False
+        """
         if isinstance(values, Lazy) or (hasattr(values, "index") and hasattr(values, "iloc")):
             raise refuse(
-                "isin of a frame or column, which pandas compares row by row with its index",
-                "ask one column: df[name].isin(other[name])",
+                "DataFrame.isin with a frame or series",
+                "pandas would compare row by row using the index. Test one column instead: "
+                "df[name].isin(other[name]).",
             )
         by_label = values if isinstance(values, Mapping) else None
         return self._each(
@@ -117,7 +165,17 @@ class ColumnWise(Operators, WindowMethods, Lazy):
         )
 
     def round(self, decimals: Any = 0) -> Self:
-        """Number columns rounded, by a number or a dict."""
+        """Round the numeric columns to `decimals` places, given as a number or a dict by column.
+
+        Examples:
+            >>> (orders[["id", "amount"]] / 3).round({"id": 1, "amount": 2}).compute()
+                id  amount
+            0  0.3    3.33
+            1  0.7    8.33
+            2  1.0     NaN
+            3  1.3   13.33
+            4  1.7    5.00
+        """
         decimals = decimals.to_dict() if _is_row(decimals) else decimals
 
         def change(column: Series, label: Hashable) -> Series:
@@ -128,11 +186,30 @@ class ColumnWise(Operators, WindowMethods, Lazy):
         return self._each("round", change)
 
     def clip(self, lower: Any = None, upper: Any = None) -> Self:
-        """Values below `lower` or above `upper` replaced by it."""
+        """Limit all values to the range from `lower` to `upper`.
+
+        Examples:
+            >>> orders[["id", "amount"]].clip(2, 20).compute()
+               id  amount
+            0   2    10.0
+            1   2    20.0
+            2   3     NaN
+            3   4    20.0
+            4   5    15.0
+        """
         return self._each("clip", lambda column, _: column.clip(lower, upper))
 
     def astype(self, dtype: Any) -> Self:
-        """Columns converted, all or by a dict."""
+        """Convert all columns to `dtype`, or some columns according to a dict.
+
+        See `Series.astype` for the supported types.
+
+        Examples:
+            >>> orders[["id", "amount"]].astype({"id": str}).dtypes
+            id            str
+            amount    float64
+            dtype: object
+        """
         dtype = dtype.to_dict() if _is_row(dtype) else dtype
         wanted = dtype if isinstance(dtype, Mapping) else None
         for label in wanted or ():
@@ -146,7 +223,17 @@ class ColumnWise(Operators, WindowMethods, Lazy):
         return self._each("astype", change)
 
     def fillna(self, value: Any, *, inplace: bool = False) -> Self:
-        """Missing values replaced, in all columns or by a dict in some."""
+        """Replace missing values with `value`, given as a scalar or a dict by column.
+
+        Examples:
+            >>> orders[["id", "amount"]].fillna({"amount": 0}).compute()
+               id  amount
+            0   1    10.0
+            1   2    25.0
+            2   3     0.0
+            3   4    40.0
+            4   5    15.0
+        """
         no_inplace(inplace)
         by_label = value if isinstance(value, Mapping) else None
         if _is_row(value):
@@ -160,15 +247,38 @@ class ColumnWise(Operators, WindowMethods, Lazy):
         return self._each("fillna", change)
 
     def replace(self, to_replace: Any, value: Any = None) -> Self:
-        """Values replaced, by a dict or by a value (or values) and what replaces it."""
+        """Replace values in all columns.
+
+        Pass a dict from old to new values, or pass `to_replace` and `value` as scalars or lists. A
+        dict by column is not supported.
+
+        Examples:
+            >>> orders[["city"]].replace({"Rome": "Roma"}).compute()
+               city
+            0  Oslo
+            1  Roma
+            2  Oslo
+            3  Roma
+            4  Oslo
+        """
         if isinstance(to_replace, Mapping) and (
             value is not None or any(isinstance(one, Mapping) for one in to_replace.values())
         ):
-            raise refuse("replace with a dict by column", "replace in one column after the other")
+            raise refuse("replace with a dict by column", "Replace values in one column at a time.")
         return self._each("replace", lambda column, _: column.replace(to_replace, value))
 
     def where(self, cond: Any, other: Any = None) -> Self:
-        """Values where `cond`, a column or a frame, holds, else `other`."""
+        """Keep the values where `cond` (a series or frame) is true, and use `other` elsewhere.
+
+        Examples:
+            >>> orders[["id", "amount"]].where(orders.city == "Rome", 0).compute()
+               id  amount
+            0   0     0.0
+            1   2    25.0
+            2   0     0.0
+            3   4    40.0
+            4   0     0.0
+        """
         cond, other = (one(self) if callable(one) else one for one in (cond, other))
         return self._each(
             "where",
@@ -178,7 +288,17 @@ class ColumnWise(Operators, WindowMethods, Lazy):
         )
 
     def mask(self, cond: Any, other: Any = None) -> Self:
-        """`other` where `cond`, a column or a frame, holds, else the values."""
+        """Replace the values with `other` where `cond` (a series or frame) is true.
+
+        Examples:
+            >>> orders[["id", "amount"]].mask(orders.city == "Rome", 0).compute()
+               id  amount
+            0   1    10.0
+            1   0     0.0
+            2   3     NaN
+            3   0     0.0
+            4   5    15.0
+        """
         cond, other = (one(self) if callable(one) else one for one in (cond, other))
         return self._each(
             "mask",

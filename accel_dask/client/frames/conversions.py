@@ -1,4 +1,4 @@
-"""`astype`, and what a pandas or NumPy type is called here."""
+"""`astype`, and the mapping from pandas and NumPy dtypes to SQL types."""
 
 from __future__ import annotations
 
@@ -10,79 +10,83 @@ from accel_dask.client.lowering import dtypes
 from accel_dask.client.lowering.dtypes import DType, Kind
 from accel_dask.client.lowering.expressions import Expr, Literal, call, retyped
 from accel_dask.client.lowering.frequencies import floored
-from accel_dask.client.lowering.operations import category_names, decoded, unless
+from accel_dask.client.lowering.operations import category_names, decoded, fail_if_matches
 from accel_dask.client.unsupported import refuse
 
 _NULLABLE: Final = re.compile(r"U?Int\d+|Float\d+|boolean|string")
-"""pandas' names of its own types, which differ from NumPy's in their first letter."""
+"""The names of pandas' nullable dtypes, most of which differ from NumPy's only by case."""
 
 _NARROW: Final = {"int8": "TINYINT", "int16": "SMALLINT", "int32": "INTEGER"}
 
-# Texts that the engine's casts would change, and what the error says of them.
+# Patterns for strings that DuckDB's casts would alter, each with the error message for it.
 _OFFSET: Final = r":\d\d(\.\d+)? ?([+-]\d\d(:?\d\d)?|[Zz]|UTC)$"
-_HAS_OFFSET: Final = "a time with an offset from UTC: write to_datetime(..., utc=True)"
+_HAS_OFFSET: Final = "A timestamp string has a UTC offset. Use to_datetime(..., utc=True)."
 _NANOSECONDS: Final = r":\d\d\.\d{6}\d*[1-9]"
-_IS_CUT: Final = "a time with more digits than microseconds have: cut them off with .str[:26]"
+_LOSES_PRECISION: Final = (
+    "A timestamp string is more precise than microseconds. Truncate it with .str[:26]."
+)
 _NO_INTEGER: Final = r"[^\d\s_+-]"
-_IS_ROUNDED: Final = "a text that is not a whole number: use astype(float) first"
+_NOT_AN_INTEGER: Final = "A string is not an integer. Use astype(float) first."
 
 
 def astype(expr: Expr, dtype: Any) -> Expr:
-    """`expr` converted as pandas' `astype(dtype)` converts it.
+    """Convert `expr` as pandas' `astype(dtype)` does.
 
     Raises:
-        UnsupportedOperation: that conversion is none of those that agree with pandas.
+        UnsupportedOperation: If the conversion cannot match the result of pandas.
     """
     name = _name(dtype)
     if getattr(dtype, "categories", None) is not None or getattr(dtype, "ordered", None) is True:
         raise refuse(
-            "astype to given or ordered categories",
-            "map the values to numbers to compare or sort them, or convert after .compute()",
+            "astype with explicit or ordered categories",
+            "Map the values to numbers to compare or sort them, or convert after .compute().",
         )
     if name.lower() in {"category", "object"}:
         return decoded(expr) if name.lower() == "object" else expr
-    found = _converted(expr, name.lower(), dtype)
-    return retyped(found, _NULLABLE.fullmatch(name) is not None)
+    result = _converted(expr, name.lower(), dtype)
+    return retyped(result, _NULLABLE.fullmatch(name) is not None)
 
 
 def _converted(expr: Expr, name: str, dtype: Any) -> Expr:
     expr = decoded(expr)
     kind = expr.dtype.kind
     if name.startswith("int") and not name.startswith("interval"):
-        found = _to_int(expr)
-        return call("cast", DType(Kind.INT, _NARROW[name]), found) if name in _NARROW else found
+        result = _to_int(expr)
+        return call("cast", DType(Kind.INT, _NARROW[name]), result) if name in _NARROW else result
     if name.startswith("float"):
-        found = _to_float(expr)
+        result = _to_float(expr)
         is_short = name in {"float32", "float16"}
-        return call("cast", DType(Kind.FLOAT, "FLOAT"), found) if is_short else found
+        return call("cast", DType(Kind.FLOAT, "FLOAT"), result) if is_short else result
     if name in {"str", "string"}:
-        return _to_text(expr)
+        return _to_string(expr)
     if name.startswith("bool"):
         return _to_bool(expr)
     if name.startswith("datetime64") and "," in name:
-        raise refuse(f"astype({dtype!r}), with a time zone,", "use dt.tz_localize or dt.tz_convert")
+        raise refuse(f"astype({dtype!r}) with a time zone", "Use dt.tz_localize or dt.tz_convert.")
     if name.startswith("datetime64"):
         if kind is Kind.TIMESTAMP:
             return _in_unit(expr, name.partition("[")[2].rstrip("]"))
         if kind in {Kind.DATE, Kind.STRING}:
             return times_of(expr)
-    raise refuse(f"astype({dtype!r}) of a {kind} column", "use int, float, str, bool or datetime64")
+    raise refuse(
+        f"astype({dtype!r}) on a {kind} column", "Use int, float, str, bool or datetime64."
+    )
 
 
 def times_of(expr: Expr) -> Expr:
-    """Texts or days as timestamps."""
+    """Convert strings or dates to timestamps."""
     if expr.dtype.kind is not Kind.STRING:
         return call("cast", dtypes.TIMESTAMP, expr)
-    return unless(exact_times(expr, dtypes.TIMESTAMP), expr, _OFFSET, _HAS_OFFSET)
+    return fail_if_matches(exact_times(expr, dtypes.TIMESTAMP), expr, _OFFSET, _HAS_OFFSET)
 
 
 def exact_times(text: Expr, dtype: DType) -> Expr:
-    """Texts as times of `dtype`, none of which is cut."""
-    return unless(call("cast", dtype, text), text, _NANOSECONDS, _IS_CUT)
+    """Convert strings to timestamps of `dtype`, and fail the query if that loses precision."""
+    return fail_if_matches(call("cast", dtype, text), text, _NANOSECONDS, _LOSES_PRECISION)
 
 
 def _in_unit(expr: Expr, unit: str) -> Expr:
-    """The timestamp `expr` without what is shorter than `unit`."""
+    """Truncate the timestamp `expr` to `unit`."""
     if unit in {"s", "ms"}:
         return floored(local(expr), unit)
     return local(expr) if unit == "us" else expr
@@ -100,24 +104,34 @@ def _to_int(expr: Expr) -> Expr:
         case Kind.INT | Kind.BOOL:
             return call("cast", dtypes.INT, expr)
         case Kind.STRING:
-            return unless(call("cast", dtypes.INT, expr), expr, _NO_INTEGER, _IS_ROUNDED)
+            return fail_if_matches(
+                call("cast", dtypes.INT, expr), expr, _NO_INTEGER, _NOT_AN_INTEGER
+            )
         case Kind.FLOAT | Kind.DECIMAL:
             return call("truncated", dtypes.INT, expr)
         case kind:
-            raise refuse(f"astype(int) of a {kind} column", "use dt. fields")
+            raise refuse(
+                f"astype(int) on a {kind} column",
+                "For timestamps and durations, use the fields of .dt.",
+            )
 
 
 def _to_float(expr: Expr) -> Expr:
     if expr.dtype.kind is Kind.FLOAT and expr.dtype.sql == "DOUBLE":
         return expr
     if expr.dtype.kind in dtypes.NUMBERS | {Kind.STRING}:
-        found = call("cast", dtypes.FLOAT, expr)
-        # The text 'nan' is one, too.
-        return call("nan_guarded", dtypes.FLOAT, found) if expr.dtype.kind is Kind.STRING else found
-    raise refuse(f"astype(float) of a {expr.dtype.kind} column", "use dt. fields")
+        result = call("cast", dtypes.FLOAT, expr)
+        # The string 'nan' converts to NaN.
+        return (
+            call("nan_guarded", dtypes.FLOAT, result) if expr.dtype.kind is Kind.STRING else result
+        )
+    raise refuse(
+        f"astype(float) on a {expr.dtype.kind} column",
+        "For timestamps and durations, use the fields of .dt.",
+    )
 
 
-def _to_text(expr: Expr) -> Expr:
+def _to_string(expr: Expr) -> Expr:
     match expr.dtype.kind:
         case Kind.STRING:
             return expr
@@ -128,10 +142,13 @@ def _to_text(expr: Expr) -> Expr:
         case Kind.CATEGORY:
             return category_names(expr)
         case kind if kind in dtypes.WITHOUT_ORDER:
-            raise refuse(f"astype(str) of a {kind} column", "convert what is in it")
+            raise refuse(
+                f"astype(str) on a {kind} column", "Convert its fields or elements instead."
+            )
         case kind:
             raise refuse(
-                f"astype(str) of a {kind} column", "use dt.strftime, or round and int first"
+                f"astype(str) on a {kind} column",
+                "Use dt.strftime for timestamps, or round numbers and convert them to int first.",
             )
 
 
@@ -140,7 +157,7 @@ def _to_bool(expr: Expr) -> Expr:
         case Kind.BOOL:
             return expr
         case Kind.INT | Kind.FLOAT | Kind.DECIMAL:
-            # Missing numbers are not 0, so they are true.
+            # NaN is not 0, so missing numbers convert to True.
             return call("ne", dtypes.BOOL, expr, Literal(dtypes.INT, 0))
         case kind:
-            raise refuse(f"astype(bool) of a {kind} column", "write a comparison")
+            raise refuse(f"astype(bool) on a {kind} column", "Write a comparison.")

@@ -1,8 +1,9 @@
-"""Answers whose last step is made here, in pandas, such as `pivot_table` and `resample`.
+"""Results that end with a finishing step in pandas, such as `pivot_table` and `resample`.
 
-No method of lazy frames, all of which write SQL, may follow such a step. So a view that has one
-never becomes a `DataFrame` or `Series`, but this: what pandas can do with the bounded answer is
-noted down and done by pandas itself each time it is fetched; the rest is refused by name.
+The methods of lazy frames generate SQL, so none of them can follow a finishing step. A view with
+such a step therefore becomes a `Finished` rather than a `DataFrame` or `Series`. Operations that
+pandas can apply to the fetched result are recorded and replayed on every fetch. Other operations
+are rejected by name.
 """
 
 from __future__ import annotations
@@ -19,14 +20,14 @@ from accel_dask.client.frames.lazy import Lazy
 from accel_dask.client.lowering.nodes import order_of
 from accel_dask.client.lowering.view import Finish, View, refused_after
 from accel_dask.client.results.arrow_forms import as_narwhals
-from accel_dask.client.unsupported import ReadOnlyAttributes, no_inplace, of_pandas, refuse
-from accel_dask.client.user_lines import OF_TEMPORARY, user_line, warn_if_chained
+from accel_dask.client.unsupported import ReadOnlyAttributes, no_inplace, pandas_owner, refuse
+from accel_dask.client.user_lines import TEMPORARY_REFCOUNT, user_line, warn_if_chained
 from accel_dask.errors import UnsupportedAttribute
 
 if TYPE_CHECKING:
     from accel_dask.client.session import Session
 
-_ALIKE: Final = frozenset([
+_SAME_KIND: Final = frozenset([
     "abs", "add", "add_prefix", "add_suffix", "assign", "astype", "between", "bfill", "clip",
     "convert_dtypes", "copy", "cummax", "cummin", "cumprod", "cumsum", "describe", "diff", "div",
     "divide", "drop", "drop_duplicates", "droplevel", "dropna", "eq", "ffill", "fillna", "filter",
@@ -38,17 +39,18 @@ _ALIKE: Final = frozenset([
     "sort_values", "sub", "subtract", "swaplevel", "tail", "transpose", "truediv", "truncate",
     "where",
 ])  # fmt: skip
-"""Methods that give a frame of a frame, and a series of a series."""
+"""Methods that return a frame for a frame and a series for a series."""
 _TO_FRAME: Final = frozenset(["reset_index", "to_frame", "unstack"])
 _TO_SERIES: Final = frozenset(["duplicated", "value_counts"])
 _REDUCTIONS: Final = frozenset([
     "all", "any", "count", "idxmax", "idxmin", "kurt", "kurtosis", "max", "mean", "median", "min",
     "nunique", "prod", "product", "sem", "skew", "std", "sum", "var",
 ])  # fmt: skip
-"""Methods that give a series of a frame, and of a series one value, which is asked for at once."""
-_PLACES: Final = frozenset(["at", "iat", "iloc", "loc"])
+"""Methods that reduce a frame to a series, and a series to a scalar that is computed immediately.
+"""
+_INDEXERS: Final = frozenset(["at", "iat", "iloc", "loc"])
 _WINDOWS: Final = frozenset(["ewm", "expanding", "rolling"])
-_OF_WINDOWS: Final = frozenset([
+_WINDOW_AGGREGATES: Final = frozenset([
     "count", "max", "mean", "median", "min", "quantile", "rank", "std", "sum", "var",
 ])  # fmt: skip
 _OPERATORS: Final = (
@@ -59,12 +61,12 @@ _OPERATORS: Final = (
 
 
 class Finished(Lazy):
-    """A frame or series that pandas completes once its one query is answered."""
+    """A lazy frame or series that pandas completes after its query has returned."""
 
     __hash__ = None  # type: ignore[assignment]
 
     def __new__(cls, *_: Any, **__: Any) -> Self:
-        """Itself: it is what `Lazy` looks for."""
+        """Create a plain instance, bypassing the dispatch in `Lazy.__new__`."""
         return object.__new__(cls)
 
     def __init__(
@@ -75,16 +77,16 @@ class Finished(Lazy):
         assert view is not None
         self._is_series = is_series
         self._root = root or view
-        """What the first of its steps was made of: whatever has the same is of the same query."""
+        """The view before the first recorded step. Objects with the same root share one query."""
 
     def _like(self, view: View) -> Self:
-        made = type(self)(self._session, view, is_series=self._is_series, root=self._root)
-        made._max_rows = self._max_rows
-        return made
+        result = type(self)(self._session, view, is_series=self._is_series, root=self._root)
+        result._max_rows = self._max_rows
+        return result
 
     def __repr__(self) -> str:
         kind = "Series" if self._is_series else "DataFrame"
-        return f"<accel {kind} by {self._finish.what}; .compute() runs it>"
+        return f"<accel {kind} from {self._finish.what}; call .compute() to run it>"
 
     @property
     def _finish(self) -> Finish:
@@ -95,22 +97,25 @@ class Finished(Lazy):
         self, method: str | Callable[..., Any], /, *given: Any, is_series: bool | None = None,
         in_place: bool = False, **named: Any,
     ) -> Self:  # fmt: skip
-        """With `method`, a name or a function, of the answer called with `given`, which may be
-        other answers of the same query. `in_place`: it changes the answer."""
+        """Record a call of `method` (a name or a function) on the fetched result.
+
+        The arguments may be other results of the same query. Pass `in_place` if the method modifies
+        the result instead of returning one.
+        """
         before, line = self._finish.apply, user_line()
         operands = [self._operand(one) for one in given]
         options = {name: self._operand(one) for name, one in named.items()}
 
         def apply(found: Any) -> Any:
-            answer = before(found).copy() if in_place else before(found)
+            result = before(found).copy() if in_place else before(found)
             others = [operand(found) for operand in operands]
             by_name = {name: operand(found) for name, operand in options.items()}
             step = (
                 methodcaller(method, *others, **by_name) if isinstance(method, str)
-                else lambda answer: method(answer, *others, **by_name)
+                else lambda result: method(result, *others, **by_name)
             )  # fmt: skip
-            made = line.run(step, answer)
-            return answer if in_place else made
+            made = line.run(step, result)
+            return result if in_place else made
 
         made = self._like(replace(self._view, finish=Finish(self._finish.what, apply)))
         made._is_series = self._is_series if is_series is None else is_series
@@ -119,33 +124,33 @@ class Finished(Lazy):
     def _operand(self, given: Any) -> Callable[[Any], Any]:
         if not isinstance(given, Lazy):
             # The step runs later, when the caller may have changed a list or an array.
-            kept = copy(given) if isinstance(given, Sized) else given
-            return lambda _: kept
+            copied = copy(given) if isinstance(given, Sized) else given
+            return lambda _: copied
         if isinstance(given, Finished) and given._root is self._root:
             return given._finish.apply
-        raise refused_after(self._finish.what, "a step with rows that are not fetched")
+        raise refused_after(self._finish.what, "an operation with another lazy frame")
 
     def __getattr__(self, name: str) -> Any:
-        """A step of pandas, noted down.
+        """Return a function that records the pandas method `name`.
 
         Raises:
-            UnsupportedAttribute: it gives no frame, series or value.
+            UnsupportedAttribute: If the method does not return a frame, series or scalar.
         """
         if name.startswith("_"):
             raise AttributeError(name)
         owner = "Series" if self._is_series else "DataFrame"
         if name == "T":
             return self.transpose()
-        if not hasattr(of_pandas(owner), name):
+        if not hasattr(pandas_owner(owner), name):
             raise UnsupportedAttribute(
-                f"pandas' {owner} has no {name!r}; write [{name!r}] for a column of what "
-                f"{self._finish.what} gives, or .compute() it first"
+                f"pandas.{owner} has no attribute {name!r}. Use [{name!r}] to get a column "
+                f"from the result of {self._finish.what}, or call .compute() first."
             )
-        if name in _PLACES:
-            return Places(self, name)
+        if name in _INDEXERS:
+            return ResultIndexer(self, name)
         if name in _WINDOWS:
             return lambda *given, **named: Windows(self._then(name, *given, **named), name)
-        if name not in _ALIKE | _TO_FRAME | _TO_SERIES | _REDUCTIONS:
+        if name not in _SAME_KIND | _TO_FRAME | _TO_SERIES | _REDUCTIONS:
             raise UnsupportedAttribute(str(refused_after(self._finish.what, name)))
 
         def step(*given: Any, **named: Any) -> Any:
@@ -165,11 +170,11 @@ class Finished(Lazy):
 
     def __getitem__(self, key: Any) -> Any:
         if self._is_series and is_label(key):
-            return Places(self, "loc")[key]
+            return ResultIndexer(self, "loc")[key]
         return self._then("__getitem__", key, is_series=is_label(key) or None)
 
     def __setitem__(self, key: Any, value: Any) -> None:
-        warn_if_chained(sys.getrefcount(self) - OF_TEMPORARY)
+        warn_if_chained(sys.getrefcount(self) - TEMPORARY_REFCOUNT)
         self._view = self._then("__setitem__", key, value, in_place=True)._view
 
     def __delitem__(self, key: Any) -> None:
@@ -186,12 +191,12 @@ class Finished(Lazy):
         return self._then("__rfloordiv__", other), self._then("__rmod__", other)
 
     def __setattr__(self, name: str, value: Any) -> None:
-        """`.columns`, `.index` and `.name` can be replaced."""
+        """Record an assignment to `.columns`, `.index` or `.name`."""
         if name.startswith("_"):
             object.__setattr__(self, name, value)
             return
         if name not in {"columns", "index", "name"}:
-            raise refused_after(self._finish.what, f"assigning to .{name}")
+            raise refused_after(self._finish.what, f"assignment to .{name}")
 
         self._view = self._then("__setattr__", name, value, in_place=True)._view
 
@@ -200,91 +205,93 @@ class Finished(Lazy):
 
     @property
     def shape(self) -> tuple[int, ...]:
-        """As pandas': runs the query."""
-        found: tuple[int, ...] = self.compute().shape
-        return found
+        """The shape of the result. Reading it runs the query."""
+        result: tuple[int, ...] = self.compute().shape
+        return result
 
     @property
     def size(self) -> int:
-        """How many values there are: runs the query."""
+        """The number of values. Reading it runs the query."""
         return int(self.compute().size)
 
     @property
     def ndim(self) -> int:
-        """1 or 2."""
+        """The number of dimensions: 1 for a series and 2 for a frame."""
         return 1 if self._is_series else 2
 
     def __narwhals_dataframe__(self) -> Any:
         return as_narwhals(self.to_arrow())
 
     def __bool__(self) -> NoReturn:
-        raise ValueError("a lazy answer has no truth value; .compute() it first")
+        raise ValueError("A lazy result has no truth value. Call .compute() first.")
 
     def __iter__(self) -> NoReturn:
-        raise refused_after(self._finish.what, "iterating")
+        raise refused_after(self._finish.what, "iteration")
 
     def __contains__(self, _: Hashable) -> NoReturn:
         raise refused_after(self._finish.what, "`in`")
 
     def __array__(self, *_: object, **__: object) -> NoReturn:
-        raise refused_after(self._finish.what, "a NumPy array")
+        raise refused_after(self._finish.what, "conversion to a NumPy array")
 
 
-class Places(ReadOnlyAttributes):
-    """Values, rows and columns of an answer by their labels or places."""
+class ResultIndexer(ReadOnlyAttributes):
+    """The `loc`, `iloc`, `at` or `iat` indexer of a `Finished` result."""
 
-    def __init__(self, answer: Finished, kind: str, owner: Lazy | None = None) -> None:
-        """`kind`: pandas' name of the accessor, such as `loc`. `owner`: the lazy frame that
-        `answer` stands for, and that assignments change."""
-        self._answer = answer
+    def __init__(self, result: Finished, kind: str, owner: Lazy | None = None) -> None:
+        """Create the indexer that pandas calls `kind`.
+
+        `owner` is the lazy frame that `result` represents. Assignments modify the owner.
+        """
+        self._result = result
         self._kind = kind
         self._owner = owner
 
     def __call__(self, *_: object, **__: object) -> NoReturn:
-        raise refuse(f"{self._kind}(axis=...)", f"write .{self._kind}[rows, columns]")
+        raise refuse(f"{self._kind}(axis=...)", f"Write .{self._kind}[rows, columns].")
 
     def __getitem__(self, key: Any) -> Any:
-        """One label is looked up at once, by a query; what has several rows again is lazy."""
+        """Look up a single label immediately with a query, or return a lazy selection of rows."""
         parts = key if isinstance(key, tuple) else (key,)
 
-        def pick(answer: Any, *parts: Any) -> Any:
-            return getattr(answer, self._kind)[parts if isinstance(key, tuple) else parts[0]]
+        def pick(result: Any, *parts: Any) -> Any:
+            return getattr(result, self._kind)[parts if isinstance(key, tuple) else parts[0]]
 
-        found = self._answer._then(pick, *parts)
+        found = self._result._then(pick, *parts)
         if not is_label(parts[0]):
-            found._is_series = self._answer._is_series or (len(parts) > 1 and is_label(parts[1]))
+            found._is_series = self._result._is_series or (len(parts) > 1 and is_label(parts[1]))
             return found
-        told = found.compute()
-        return found if getattr(told, "ndim", 0) == self._answer.ndim else told
+        value_or_rows = found.compute()
+        return found if getattr(value_or_rows, "ndim", 0) == self._result.ndim else value_or_rows
 
     def __setitem__(self, key: Any, value: Any) -> None:
         parts = key if isinstance(key, tuple) else (key,)
 
-        def put(answer: Any, value: Any, *parts: Any) -> None:
-            getattr(answer, self._kind)[parts if isinstance(key, tuple) else parts[0]] = value
+        def put(result: Any, value: Any, *parts: Any) -> None:
+            getattr(result, self._kind)[parts if isinstance(key, tuple) else parts[0]] = value
 
-        self._answer._view = self._answer._then(put, value, *parts, in_place=True)._view
+        self._result._view = self._result._then(put, value, *parts, in_place=True)._view
         if self._owner is not None:
-            self._owner._become(self._answer)
+            self._owner._replace_with(self._result)
 
 
 class Windows(ReadOnlyAttributes):
-    """Windows over the rows of an answer, such as the last seven days of each of its days."""
+    """Moving windows over a `Finished` result, such as a seven-day window over daily totals."""
 
     def __init__(self, windows: Finished, kind: str) -> None:
-        """`windows`: what pandas' method `kind` of the answer gives."""
+        """Wrap `windows`, the recorded call of the pandas method `kind`."""
         self._windows = windows
         self._kind = kind
 
     def __getattr__(self, name: str) -> Any:
-        """An aggregate of each window, a step of pandas.
+        """Return a function that records the window aggregate `name`.
 
         Raises:
-            UnsupportedAttribute: it is none of those that give a value for each row.
+            UnsupportedAttribute: If the aggregate does not return one value per row.
         """
         if name.startswith("_"):
             raise AttributeError(name)
-        if name not in _OF_WINDOWS:
+        if name not in _WINDOW_AGGREGATES:
             what = f"{self._windows._finish.what} and {self._kind}"
             raise UnsupportedAttribute(str(refused_after(what, name)))
         return lambda *given, **named: self._windows._then(name, *given, **named)
@@ -294,43 +301,44 @@ class Windows(ReadOnlyAttributes):
         return Windows(selected, self._kind)
 
     def __iter__(self) -> NoReturn:
-        raise refused_after(self._windows._finish.what, "iterating windows")
+        raise refused_after(self._windows._finish.what, "iteration over windows")
 
 
 def finished(session: Session, view: View, *, is_series: bool) -> Finished:
-    """What `view` is: its query, and how pandas completes it."""
+    """Return the `Finished` object for a view that has a finishing step."""
     finish = view.finish
     assert finish is not None
     if is_series:
         label, before = view.columns[0].label, finish.apply
 
         def apply(found: Any) -> Any:
-            answer = before(found)
-            # A column among bins is still a frame of one.
-            return answer.iloc[:, 0].rename(label) if answer.ndim == 2 else answer
+            result = before(found)
+            # After binning by time, a single column is still a one-column frame.
+            return result.iloc[:, 0].rename(label) if result.ndim == 2 else result
 
         view = replace(view, finish=Finish(finish.what, apply))
     return Finished(session, view, is_series=is_series)
 
 
-def answered(owner: Any, what: str) -> Finished | None:
-    """`owner` for the step `what` of pandas on its answer; None: its rows have no labels or no
-    order, which such steps are about."""
+def deferred_to_pandas(owner: Any, what: str) -> Finished | None:
+    """Return `owner` as a `Finished`, so that pandas can apply the step `what` to its result.
+
+    Return None if the rows have no labels or no order, because such steps depend on both.
+    """
     view = owner._view
     if not view.index or not order_of(view.rows, declared=False):
         return None
-    made: Finished = owner._like(replace(view, finish=Finish(what, lambda found: found)))
-    return made
+    result: Finished = owner._like(replace(view, finish=Finish(what, lambda found: found)))
+    return result
 
 
-def step_of_answer(owner: Any, name: str) -> Any:
-    """pandas' method or accessor `name` of the answer of `owner`; None: it is none that can be
-    noted down."""
-    answer = answered(owner, name)
-    if answer is not None and name in _PLACES:
-        return Places(answer, name, owner)
+def pandas_step(owner: Any, name: str) -> Any:
+    """Return the pandas method or indexer `name` for `owner`, or None if it cannot be recorded."""
+    result = deferred_to_pandas(owner, name)
+    if result is not None and name in _INDEXERS:
+        return ResultIndexer(result, name, owner)
     try:
-        return None if answer is None else getattr(answer, name)
+        return None if result is None else getattr(result, name)
     except UnsupportedAttribute:
         return None
 

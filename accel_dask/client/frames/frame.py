@@ -1,4 +1,4 @@
-"""The lazy frame, with pandas' operators and methods."""
+"""The lazy `DataFrame`."""
 
 from __future__ import annotations
 
@@ -9,12 +9,12 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Any, NoReturn
 
 from accel_dask.client.columns.selection import (
+    columns_under,
     distinct,
     duplicated,
     first_rows,
-    is_by_place,
     is_mask,
-    labelled_below,
+    is_positional,
     labels_in,
     last_rows,
     of_dtypes,
@@ -23,10 +23,10 @@ from accel_dask.client.columns.selection import (
     sliced,
     subset_of,
 )
-from accel_dask.client.frames.arguments import explained
+from accel_dask.client.frames.arguments import pandas_compatible
 from accel_dask.client.frames.assignments import assign_in_pandas, assign_index
 from accel_dask.client.frames.columnwise import ColumnWise
-from accel_dask.client.frames.finished import answered, step_of_answer
+from accel_dask.client.frames.finished import deferred_to_pandas, pandas_step
 from accel_dask.client.frames.labels import (
     Loc,
     cross_section,
@@ -41,9 +41,9 @@ from accel_dask.client.frames.series import Series
 from accel_dask.client.groups.moving import (
     Moving,
     MovingFrame,
-    Reach,
-    expanding_reach,
-    rolling_reach,
+    WindowSpan,
+    expanding_span,
+    rolling_span,
     time_column,
 )
 from accel_dask.client.lowering import dtypes
@@ -54,10 +54,10 @@ from accel_dask.client.lowering.nodes import Node, described
 from accel_dask.client.lowering.view import (
     Item,
     View,
-    are_other_groups,
+    are_separate_groupings,
+    common_rows,
     exploded,
     key_expr,
-    meeting,
     not_aligned,
 )
 from accel_dask.client.lowering.windows import Over
@@ -65,32 +65,50 @@ from accel_dask.client.results.arrow_forms import as_narwhals
 from accel_dask.client.results.materialize import expected_dtype, labels_index
 from accel_dask.client.unsupported import (
     no_inplace,
-    of_pandas,
     only_one,
+    pandas_owner,
     refuse,
     refuse_assignment,
-    rewrite,
+    unsupported_attribute,
 )
-from accel_dask.client.user_lines import OF_TEMPORARY, user_variables, warn_if_chained
+from accel_dask.client.user_lines import TEMPORARY_REFCOUNT, user_variables, warn_if_chained
 from accel_dask.errors import UnknownColumn, UnsupportedAttribute
 
 if TYPE_CHECKING:
     from accel_dask.client.groups.groupby import DataFrameGroupBy
 
 
-@explained("DataFrame", Aggregates)
+@pandas_compatible("DataFrame", Aggregates)
 class DataFrame(Aggregates, ColumnWise):
-    """Columns over some rows. Nothing runs before `compute()` or one of its kind."""
+    """A lazy table with the methods of `pandas.DataFrame`.
+
+    `Session.table` and `Session.sql` return frames. Methods build up one SQL query, which runs when
+    you call `compute()`. Rows have no index unless you group them or call `set_index`, and no order
+    unless you sort them or the dataset declares `sort_by`.
+
+    Examples:
+        >>> large = orders[orders.amount > 12]
+        >>> large[["city", "amount"]].compute()
+           city  amount
+        0  Rome    25.0
+        1  Rome    40.0
+        2  Oslo    15.0
+    """
 
     _columns_read: tuple[tuple[Hashable, ...], Any] | None = None
-    """The labels, and the index of them that `columns` last returned."""
+    """The column labels, and the pandas Index that `columns` last returned for them."""
 
-    # What it is
+    # Metadata
 
     @property
     def columns(self) -> Any:
-        """The labels, as pandas' index of them. Others can be assigned."""
-        labels = self._ready("columns").labels
+        """The column labels, as a pandas Index. Assign a list to rename the columns.
+
+        Examples:
+            >>> orders.columns
+            Index(['id', 'city', 'amount', 'placed'], dtype='str')
+        """
+        labels = self._sql_view("columns").labels
         if self._columns_read is None or self._columns_read[0] != labels:
             self._columns_read = labels, labels_index(labels)
         return self._columns_read[1]
@@ -98,89 +116,129 @@ class DataFrame(Aggregates, ColumnWise):
     @columns.setter
     def columns(self, labels: Any) -> None:
         if any(name is not None for name in getattr(labels, "names", ())):
-            raise refuse("a name for the axis of columns", "assign list(labels)")
+            raise refuse("Naming the column axis", "Assign list(labels).")
         given, old = list(labels), self._view.columns
         if len(given) != len(old):
-            raise ValueError(f"{len(given)} labels for {len(old)} columns")
-        view = self._ready("assigning columns")
+            raise ValueError(
+                f"Cannot assign {len(given)} labels to a frame with {len(old)} columns."
+            )
+        view = self._sql_view("assignment to .columns")
         self._view = view.with_columns(
             Item(label, item.expr) for label, item in zip(given, old, strict=True)
         )
 
     def _check_unchanged(self) -> None:
-        """Refuse `df.columns.name = ...`, which cannot be intercepted when it happens."""
+        """Reject an earlier `df.columns.name = ...`, which cannot be intercepted directly."""
         if self._columns_read is None:
             return
         labels, index = self._columns_read
         if any(name is not None for name in index.names) or not index.equals(labels_index(labels)):
             self._columns_read = None
             raise refuse(
-                "changing df.columns in place, as by df.columns.name = ...,",
-                "assign a list to df.columns, or name the axis after .compute()",
+                "Changing df.columns in place, as in df.columns.name = ...,",
+                "Assign a list to df.columns, or name the axis after .compute().",
             )
 
     @property
     def dtypes(self) -> Any:
-        """The pandas dtypes that columns get. Of a dataset's columns statistics say whether values
-        are missing, which makes integers floats; others are taken to have none missing."""
+        """The pandas dtype that each column will have. Reading it runs no query.
+
+        An integer column of a dataset is reported as float if its statistics show missing values.
+        Computed columns are assumed to have no missing values.
+
+        Examples:
+            >>> orders.dtypes
+            id                 int64
+            city                 str
+            amount           float64
+            placed    datetime64[us]
+            dtype: object
+        """
         import pandas as pd
 
-        view = self._ready("dtypes")
-        found = {item.label: expected_dtype(item.expr) for item in view.columns}
-        return pd.Series(found, dtype=object)
+        view = self._sql_view("dtypes")
+        result = {item.label: expected_dtype(item.expr) for item in view.columns}
+        return pd.Series(result, dtype=object)
 
     def __repr__(self) -> str:
         shown = ", ".join(f"{i.label}: {i.expr.dtype.kind}" for i in self._view.columns[:20])
         more = ", ..." if len(self._view.columns) > 20 else ""
-        return f"<accel DataFrame [{shown}{more}]; .compute() runs it>"
+        return f"<accel DataFrame [{shown}{more}]; call .compute() to run it>"
 
     def __dir__(self) -> list[str]:
-        names = [one for one in self._view.labels if isinstance(one, str) and one.isidentifier()]
+        names = [
+            label for label in self._view.labels if isinstance(label, str) and label.isidentifier()
+        ]
         return [*super().__dir__(), *names]
 
     def _ipython_key_completions_(self) -> list[Hashable]:
         return list(self._view.labels)
 
     def __iter__(self) -> Iterator[Hashable]:
-        return iter(self._ready("iterating columns").labels)
+        return iter(self._sql_view("iteration over columns").labels)
 
     def __contains__(self, label: Hashable) -> bool:
         return self._view.find(label) is not None
 
     @property
     def shape(self) -> tuple[int, int]:
-        """Rows and columns: runs a query."""
+        """The number of rows and columns. Reading it runs a query.
+
+        Examples:
+            >>> orders.shape
+            (5, 4)
+        """
         return len(self), len(self._view.columns)
 
     def __bool__(self) -> NoReturn:
-        raise ValueError("a lazy DataFrame has no truth value; use .empty")
+        raise ValueError("A lazy DataFrame has no truth value. Use .empty.")
 
     def __array__(self, *_: object, **__: object) -> NoReturn:
-        raise refuse("a lazy DataFrame as a NumPy array", ".compute() it first")
+        raise refuse("Converting a lazy DataFrame to a NumPy array", "Call .compute() first.")
 
     @property
     def size(self) -> int:
-        """Rows times columns: runs a query."""
+        """The number of rows times the number of columns. Reading it runs a query.
+
+        Examples:
+            >>> orders.size
+            20
+        """
         return len(self) * len(self._view.columns)
 
     @property
     def ndim(self) -> int:
-        """2."""
+        """The number of dimensions, which is always 2.
+
+        Examples:
+            >>> orders.ndim
+            2
+        """
         return 2
 
     def keys(self) -> Any:
-        """The labels."""
+        """Return the column labels.
+
+        Examples:
+            >>> orders.keys()
+            Index(['id', 'city', 'amount', 'placed'], dtype='str')
+        """
         return self.columns
 
     def get(self, key: Hashable, default: Any = None) -> Any:
-        """The column `key`, or `default` where there is none."""
+        """Return the column `key`, or `default` if there is no such column.
+
+        Examples:
+            >>> orders.get("discount", 0)
+            0
+        """
         try:
             return self[key]
         except UnknownColumn:
             return default
 
     def __setattr__(self, name: str, value: Any) -> None:
-        """As pandas: a column that is there is replaced; a new one is made by `df[name]` only."""
+        """Replace an existing column. As in pandas, only `df[name] = ...` creates a column."""
         is_private = name.startswith("_") and (name in vars(self) or hasattr(type(self), name))
         if is_private or "_view" not in vars(self) or name == "columns":
             object.__setattr__(self, name, value)
@@ -189,8 +247,8 @@ class DataFrame(Aggregates, ColumnWise):
         elif self._view.find(name) is not None:
             self[name] = value
         elif isinstance(value, Lazy):
-            raise refuse(f"making a column by df.{name} = ...", f"write df[{name!r}] = ...")
-        elif hasattr(type(self), name) or hasattr(of_pandas("DataFrame"), name):
+            raise refuse(f"Creating a column with df.{name} = ...", f"Write df[{name!r}] = ....")
+        elif hasattr(type(self), name) or hasattr(pandas_owner("DataFrame"), name):
             raise refuse_assignment("DataFrame", name)
         else:
             object.__setattr__(self, name, value)
@@ -198,17 +256,19 @@ class DataFrame(Aggregates, ColumnWise):
     def __getattr__(self, name: str) -> Any:
         if name == "_view":
             raise AttributeError(name)
-        if self._view.find(name) is not None or labelled_below(self._view, name):
+        if self._view.find(name) is not None or columns_under(self._view, name):
             return self[name]
         if name.startswith("_"):
             raise AttributeError(name)
-        step = step_of_answer(self, name)
+        step = pandas_step(self, name)
         if step is not None:
             return step
-        error = rewrite(name, "DataFrame")
+        error = unsupported_attribute(name, "DataFrame")
         if error is not None:
             raise error
-        raise UnsupportedAttribute(f"a lazy DataFrame has no {name!r}: {self._view.lacks(name)}")
+        raise UnsupportedAttribute(
+            f"A lazy DataFrame has no attribute {name!r}. {self._view.missing_column_message(name)}"
+        )
 
     # Columns
 
@@ -218,23 +278,23 @@ class DataFrame(Aggregates, ColumnWise):
         if isinstance(key, ColumnWise):
             return self.where(key)
         if isinstance(key, Lazy):
-            key._ready("a filter")
+            key._sql_view("a filter")
         if callable(key):
             return self[key(self)]
-        view = self._ready("selecting columns")
+        view = self._sql_view("column selection")
         key = labels_in(key)
         if isinstance(key, list):
             return self._like(view.with_columns(view.get(label) for label in key))
         if isinstance(key, slice):
-            return self._like(sliced(view, key)) if is_by_place(key) else rows_at(self, key)
-        below = labelled_below(view, key)
+            return self._like(sliced(view, key)) if is_positional(key) else rows_at(self, key)
+        below = columns_under(view, key)
         if below:
             return self._like(view.with_columns(below))
         return Series(self._session, view.with_columns((view.get(key),)))
 
     def __setitem__(self, label: Any, value: Any) -> None:
-        """As pandas: the name is bound to a frame with the column; others are not changed."""
-        warn_if_chained(sys.getrefcount(self) - OF_TEMPORARY)
+        """Set a column of this frame. Frames that were derived from it earlier do not change."""
+        warn_if_chained(sys.getrefcount(self) - TEMPORARY_REFCOUNT)
         parts = label if isinstance(label, tuple) else (label,)
         if all(map(is_label, parts)):
             self._view = self._with_column(label, value)
@@ -245,137 +305,256 @@ class DataFrame(Aggregates, ColumnWise):
         self._view = self.drop(columns=[label])._view
 
     def assign(self, **columns: Any) -> DataFrame:
-        """With new columns: series of the same rows, values, or functions of the frame."""
-        made = self
+        """Return a frame with added or replaced columns.
+
+        Args:
+            **columns: A series over the same rows, a scalar, or a function that takes the frame.
+
+        Raises:
+            AlignmentError: If a series comes from different rows.
+
+        Examples:
+            >>> orders.assign(tax=orders.amount * 0.2)[["amount", "tax"]].compute()
+               amount  tax
+            0    10.0  2.0
+            1    25.0  5.0
+            2     NaN  NaN
+            3    40.0  8.0
+            4    15.0  3.0
+        """
+        result = self
         for label, value in columns.items():
-            made = made._like(made._with_column(label, value))
-        return made
+            result = result._like(result._with_column(label, value))
+        return result
 
     def _with_column(self, label: Hashable, given: Any) -> View:
         value = given(self) if callable(given) and not isinstance(given, Lazy) else given
-        expr, rows = self._column_expr(value, f"column {label!r}")
-        return replace(self._ready("assign"), rows=rows).with_column(label, expr)
+        expr, rows = self._column_expr(value, f"the assignment to column {label!r}")
+        return replace(self._sql_view("assign"), rows=rows).with_column(label, expr)
 
     def _column_expr(self, value: Any, what: str) -> tuple[Expr, Node]:
-        """`value` as a column, and the rows over which it stands beside the others."""
+        """Return `value` as a column expression, and the rows that it shares with this frame."""
         if isinstance(value, Series):
-            value._ready(what)
-            rows = meeting(self._view.rows, value._view.rows, value._expr)
+            value._sql_view(what)
+            rows = common_rows(self._view.rows, value._view.rows, value._expr)
             if rows is None:
                 raise not_aligned(what)
             return value._expr, rows
         if isinstance(value, Lazy):
-            value._ready(what)
-            raise refuse(f"{what} from a frame", "name a column of it")
+            value._sql_view(what)
+            raise refuse(f"Using a frame in {what}", "Select one of its columns.")
         is_array = hasattr(value, "__array__") and getattr(value, "ndim", 0) > 0
         if is_array or isinstance(value, list | tuple | Mapping):
-            raise refuse(f"{what} from local values", "put them into a dataset, and merge")
+            raise refuse(
+                f"Using a local list, dict or array in {what}",
+                "Put the values in a pandas DataFrame or a dataset, and use merge.",
+            )
         return literal(value), self._view.rows
 
     def insert(self, loc: int, column: Hashable, value: Any) -> None:
-        """A new column at the place `loc`."""
+        """Insert a column at position `loc`, modifying this frame.
+
+        Raises:
+            ValueError: If the column already exists.
+            IndexError: If `loc` is out of range.
+
+        Examples:
+            >>> df = orders[["city"]]
+            >>> df.insert(0, "year", 2025)
+            >>> df.head(2).compute()
+               year  city
+            0  2025  Oslo
+            1  2025  Rome
+        """
         if column in self:
-            raise ValueError(f"there is a column {column!r} already")
+            raise ValueError(f"Column {column!r} already exists.")
         if abs(loc) > len(self._view.columns):
-            raise IndexError(f"insert at {loc} in a frame of {len(self._view.columns)} columns")
+            raise IndexError(
+                f"Cannot insert at position {loc} in a frame with {len(self._view.columns)} "
+                "columns."
+            )
         made = self._with_column(column, value)
         *others, last = made.columns
         self._view = made.with_columns([*others[:loc], last, *others[loc:]])
 
     def pop(self, item: Hashable) -> Series:
-        """The column `item`, which is taken out."""
-        found: Series = self[item]
+        """Remove the column `item` from this frame and return it.
+
+        Examples:
+            >>> df = orders.copy()
+            >>> df.pop("placed").name
+            'placed'
+            >>> list(df.columns)
+            ['id', 'city', 'amount']
+        """
+        result: Series = self[item]
         self._view = self.drop(columns=[item])._view
-        return found
+        return result
 
     def add_prefix(self, prefix: Any) -> DataFrame:
-        """With `prefix` before each label."""
+        """Return a frame with `prefix` added to each column label.
+
+        Examples:
+            >>> cities[["city", "code"]].add_prefix("to_").compute()
+              to_city to_code
+            0    Lima  PE-LIM
+            1    Oslo   NO-03
+            2    Rome   IT-62
+        """
         return self.rename(columns=lambda label: f"{prefix}{label}")
 
     def add_suffix(self, suffix: Any) -> DataFrame:
-        """With `suffix` behind each label."""
+        """Return a frame with `suffix` added to each column label.
+
+        Examples:
+            >>> cities[["city", "code"]].add_suffix("_to").compute()
+              city_to code_to
+            0    Lima  PE-LIM
+            1    Oslo   NO-03
+            2    Rome   IT-62
+        """
         return self.rename(columns=lambda label: f"{label}{suffix}")
 
     def drop(self, labels: Any = None, *, columns: Any = None, axis: Any = 0,
              inplace: bool = False, errors: str = "raise") -> DataFrame:  # fmt: skip
-        """Without some columns."""
+        """Return a frame without the given columns.
+
+        Rows can be dropped by label only if they have an index and an order, as groups do.
+
+        Raises:
+            UnknownColumn: If a column does not exist, unless `errors` is `"ignore"`.
+
+        Examples:
+            >>> orders.drop(columns=["placed", "amount"]).head(2).compute()
+               id  city
+            0   1  Oslo
+            1   2  Rome
+        """
         no_inplace(inplace)
         only_one("drop", labels=labels, columns=columns)
         if columns is None and axis in {1, "columns"}:
             columns = labels
         if columns is None:
-            answer = answered(self, "drop")
-            if answer is None:
-                raise refuse("drop of rows by label", "filter by a comparison")
-            return answer.drop(labels, errors=errors)  # type: ignore[no-any-return]
+            result = deferred_to_pandas(self, "drop")
+            if result is None:
+                raise refuse(
+                    "Dropping rows by label from a frame without an index and an order",
+                    "Filter by a comparison.",
+                )
+            return result.drop(labels, errors=errors)  # type: ignore[no-any-return]
         columns = labels_in(columns)
-        gone = list(columns) if isinstance(columns, list | tuple | set) else [columns]
-        view = self._ready("drop")
-        for label in gone if errors == "raise" else ():
+        dropped = list(columns) if isinstance(columns, list | tuple | set) else [columns]
+        view = self._sql_view("drop")
+        for label in dropped if errors == "raise" else ():
             view.get(label)
-        return self._like(view.with_columns(c for c in view.columns if c.label not in gone))
+        return self._like(view.with_columns(c for c in view.columns if c.label not in dropped))
 
     def rename(self, mapper: Any = None, *, index: Any = None, columns: Any = None,
                axis: Any = 0, inplace: bool = False) -> DataFrame:  # fmt: skip
-        """With other labels, by a dict or function: of columns, or of groups."""
+        """Rename columns according to a dict or function.
+
+        Index labels can be renamed only if the rows have an index and an order, as groups do.
+
+        Examples:
+            >>> orders.rename(columns={"amount": "total"}).columns
+            Index(['id', 'city', 'total', 'placed'], dtype='str')
+        """
         no_inplace(inplace)
         only_one("rename", mapper=mapper, columns=columns)
         only_one("rename", mapper=mapper, index=index)
         if columns is None and axis in {1, "columns"}:
             columns = mapper
         if columns is None or index is not None:
-            answer = answered(self, "rename")
-            if answer is None:
-                raise refuse("rename(index=...) of rows without labels", "use rename(columns=...)")
+            result = deferred_to_pandas(self, "rename")
+            if result is None:
+                raise refuse("rename(index=...) on rows without labels", "Use rename(columns=...).")
             labels = mapper if index is None else index
-            return answer.rename(index=labels, columns=columns)  # type: ignore[no-any-return]
-        view = self._ready("rename")
+            return result.rename(index=labels, columns=columns)  # type: ignore[no-any-return]
+        view = self._sql_view("rename")
         renamed: Callable[[Hashable], Hashable] = (
             columns if callable(columns) else lambda label: columns.get(label, label)
         )
         return self._like(view.with_columns(Item(renamed(c.label), c.expr) for c in view.columns))
 
     def set_axis(self, labels: Any, *, axis: Any = 0) -> DataFrame:
-        """With `labels` for its columns (`axis=1`)."""
+        """Return a frame with `labels` as its column labels. Only `axis=1` is supported.
+
+        Examples:
+            >>> cities[["city", "code"]].set_axis(["name", "region"], axis=1).compute()
+               name  region
+            0  Lima  PE-LIM
+            1  Oslo   NO-03
+            2  Rome   IT-62
+        """
         if axis not in {1, "columns"}:
-            raise refuse("set_axis of rows, which have no labels", "set_axis(labels, axis=1)")
-        made = self.copy()
-        made.columns = labels
-        return made
+            raise refuse(
+                "set_axis on rows",
+                "Use set_axis(labels, axis=1) for columns, or set_index for rows.",
+            )
+        result = self.copy()
+        result.columns = labels
+        return result
 
     def filter(self, items: Any = None, *, like: str | None = None,
                regex: Any = None) -> DataFrame:  # fmt: skip
-        """The columns of `items`, or those whose label holds `like`, or matches `regex`."""
-        view = self._ready("filter")
+        """Select columns by label.
+
+        Args:
+            items: The labels to keep.
+            like: A substring that the label must contain.
+            regex: A regular expression that the label must match.
+
+        Examples:
+            >>> cities.filter(regex="^c").compute()
+               city    code
+            0  Lima  PE-LIM
+            1  Oslo   NO-03
+            2  Rome   IT-62
+        """
+        view = self._sql_view("filter")
         only_one("filter", items=items, like=like, regex=regex)
         if callable(items) or isinstance(items, Lazy) or is_mask(items):
-            raise refuse("filter by a condition", "write df[condition]")
+            raise refuse("filter with a condition", "Write df[condition].")
         if items is not None:
-            kept = [view.get(one) for one in items if one in self]
+            selected = [view.get(one) for one in items if one in self]
         else:
             pattern = re.escape(like) if like is not None else regex or ""
-            kept = [one for one in view.columns if re.search(pattern, str(one.label))]
-        return self._like(view.with_columns(kept))
+            selected = [one for one in view.columns if re.search(pattern, str(one.label))]
+        return self._like(view.with_columns(selected))
 
     def select_dtypes(self, include: Any = None, exclude: Any = None) -> DataFrame:
-        """Return the columns of some types, such as `number`, `bool`, `str` or `datetime`."""
-        view = self._ready("select_dtypes")
+        """Return the columns of certain dtypes, such as `number`, `bool`, `str` or `datetime`.
+
+        Examples:
+            >>> orders.select_dtypes("number").head(2).compute()
+               id  amount
+            0   1    10.0
+            1   2    25.0
+        """
+        view = self._sql_view("select_dtypes")
         return self._like(view.with_columns(of_dtypes(view, include, exclude)))
 
     def copy(self, deep: bool = True) -> DataFrame:
-        """Return a frame that can be assigned to independently, whatever `deep` is."""
-        del deep  # with copy-on-write, pandas' shallow copies are independent as well
+        """Return a frame that can be modified independently. `deep` has no effect.
+
+        Examples:
+            >>> df = orders.copy()
+            >>> df["tax"] = 0.2
+            >>> "tax" in df, "tax" in orders
+            (True, False)
+        """
+        del deep  # With copy-on-write, pandas' shallow copies are independent too.
         return self._like(self._view)
 
     # Rows
 
     def _filtered(self, mask: Series) -> DataFrame:
-        view = self._ready("a filter")
-        mask._ready("a filter")
+        view = self._sql_view("a filter")
+        mask._sql_view("a filter")
         if mask._expr.dtype.kind is not Kind.BOOL:
-            raise refuse(f"a filter by {described(mask._expr)}", "write a comparison")
-        rows = meeting(view.rows, mask._view.rows, mask._expr)
-        if rows is None and are_other_groups(view, mask._view):
+            raise refuse(f"Filtering by {described(mask._expr)}", "Write a comparison.")
+        rows = common_rows(view.rows, mask._view.rows, mask._expr)
+        if rows is None and are_separate_groupings(view, mask._view):
             from accel_dask.client.frames.merging import filtered_by_groups
 
             return filtered_by_groups(self, mask)
@@ -385,167 +564,381 @@ class DataFrame(Aggregates, ColumnWise):
 
     @property
     def loc(self) -> Loc:
-        """`df.loc[rows]` and `df.loc[rows, columns]`: rows by a mask, or by labels of the index."""
+        """The indexer for `df.loc[rows]` and `df.loc[rows, columns]`.
+
+        Select rows with a boolean series or with index labels. Looking up a single label runs a
+        query immediately, and raises `UnknownLabel` if no row has the label.
+
+        Examples:
+            >>> orders.loc[orders.city == "Rome", ["id", "amount"]].compute()
+               id  amount
+            0   2    25.0
+            1   4    40.0
+            >>> orders.set_index("id").loc[2, "city"]
+            'Rome'
+        """
         return Loc(self)
 
     at = loc
 
     def xs(self, key: Any, axis: Any = 0, level: Any = None) -> Any:
-        """The rows with the label `key`, of the first level of the index or of `level`."""
+        """Return the rows with the label `key` in the first index level, or in `level`.
+
+        Examples:
+            >>> orders.set_index(["city", "id"])[["amount"]].xs("Rome").compute()
+                amount
+            id
+            2     25.0
+            4     40.0
+        """
         if axis not in {0, "index"}:
-            raise refuse("xs of columns", "select them: df[label]")
+            raise refuse("xs on columns", "Select columns with df[label].")
         return cross_section(self, key, level)
 
     def query(self, expr: str, *, inplace: bool = False, engine: str | None = None,
               parser: str = "pandas") -> DataFrame:  # fmt: skip
-        """The rows for which `expr` holds, such as `"delay > 10 and carrier in ['AA', 'UA']"`.
-        `engine`, which is about speed in pandas, makes no difference."""
+        """Return the rows for which the expression `expr` is true.
+
+        The expression may use column names, backticks and `@variables`, as in pandas. `engine` has
+        no effect.
+
+        Examples:
+            >>> orders.query("amount > 12 and city in ['Oslo', 'Lima']").compute()
+               id  city  amount              placed
+            0   5  Oslo    15.0 2025-02-03 23:30:00
+        """
         from accel_dask.client.lowering.query_text import evaluate
 
         no_inplace(inplace)
         if engine not in {None, "python", "numexpr"} or parser != "pandas":
-            raise refuse(f"query(engine={engine!r}, parser={parser!r})", "leave both out")
+            raise refuse(f"query(engine={engine!r}, parser={parser!r})", "Omit both arguments.")
         return self._filtered(evaluate(self, expr, user_variables()))
 
     def dropna(self, *, how: str = "any", subset: Any = None) -> DataFrame:
-        """Without rows where any (or all) of the columns are missing."""
-        return self._like(present(self._ready("dropna"), how, subset))
+        """Drop rows with missing values.
+
+        Args:
+            how: `"any"` drops a row if any value is missing, and `"all"` if all are missing.
+            subset: The columns to check. The default is all columns.
+
+        Examples:
+            >>> orders.dropna(subset="amount")[["id", "amount"]].compute()
+               id  amount
+            0   1    10.0
+            1   2    25.0
+            2   4    40.0
+            3   5    15.0
+        """
+        return self._like(present(self._sql_view("dropna"), how, subset))
 
     def sort_values(self, by: Any, *, ascending: Any = True, na_position: str = "last",
                     inplace: bool = False, kind: str | None = None) -> DataFrame:  # fmt: skip
-        """In the order of some columns; ties in the order that the rows were sorted in before, if
-        they were. `kind="stable"`: also in the dataset's declared order.
+        """Sort the rows by one or more columns.
+
+        Ties keep the order of any earlier sort. With `kind="stable"`, the remaining ties follow the
+        dataset's declared order.
 
         Raises:
-            OrderRequired: a stable order of rows that have none.
+            OrderRequired: If a stable sort is requested for unordered rows.
+
+        Examples:
+            >>> orders.sort_values("amount", ascending=False)[["id", "amount"]].compute()
+               id  amount
+            0   4    40.0
+            1   2    25.0
+            2   5    15.0
+            3   1    10.0
+            4   3     NaN
         """
         no_inplace(inplace)
         by = labels_in(by)
         is_one = isinstance(by, tuple) and self._view.find(by) is not None
         labels = list(by) if isinstance(by, list | tuple) and not is_one else [by]
-        ups = _directions(ascending, len(labels))
-        view = self._ready("sort_values")
+        directions = _directions(ascending, len(labels))
+        view = self._sql_view("sort_values")
         if kind in {"stable", "mergesort"}:
             view = view.ordered(f"sort_values(kind={kind!r})")
         named = {item.label: item for item in view.index}
         keys = [
             Key(
                 key_expr((view.find(label) or named.get(label) or view.get(label)).expr, "sort"),
-                up, nulls_first=na_position == "first",
+                is_ascending, nulls_first=na_position == "first",
             )
-            for label, up in zip(labels, ups, strict=True)
+            for label, is_ascending in zip(labels, directions, strict=True)
         ]  # fmt: skip
         return self._like(view.sorted(keys))
 
     def sort_index(self, *, ascending: Any = True) -> DataFrame:
-        """In the order of the index."""
-        view = self._ready("sort_index")
+        """Sort the rows by their index, which must come from `groupby` or `set_index`.
+
+        Examples:
+            >>> cities.set_index("code")[["city"]].sort_index().compute()
+                    city
+            code
+            IT-62   Rome
+            NO-03   Oslo
+            PE-LIM  Lima
+        """
+        view = self._sql_view("sort_index")
         if not view.index:
-            raise refuse("sort_index of rows that have no index", "use sort_values")
+            raise refuse("sort_index on rows without an index", "Use sort_values.")
         keys = [
-            Key(item.expr, up, nulls_first=len(view.index) > 1 and not up and item.is_group_key)
-            for item, up in zip(view.index, _directions(ascending, len(view.index)), strict=True)
+            Key(
+                item.expr,
+                is_ascending,
+                nulls_first=len(view.index) > 1 and not is_ascending and item.is_group_key,
+            )
+            for item, is_ascending in zip(
+                view.index, _directions(ascending, len(view.index)), strict=True
+            )
         ]
         return self._like(view.sorted(keys))
 
     def head(self, n: int = 5) -> DataFrame:
-        """The first rows; of rows in no order any, as `peek`. Ties at the end of a sorted frame are
-        chosen by the order it had before: sorted, or the dataset's declared one."""
-        return self._like(first_rows(self._ready("head"), n))
+        """Return the first `n` rows, or arbitrary rows if the frame is unordered.
+
+        Ties at the cutoff are resolved by any earlier sort and then by the dataset's declared
+        order.
+
+        Examples:
+            >>> orders.head(2).compute()
+               id  city  amount              placed
+            0   1  Oslo    10.0 2025-01-30 09:15:00
+            1   2  Rome    25.0 2025-01-31 18:40:30
+        """
+        return self._like(first_rows(self._sql_view("head"), n))
 
     def tail(self, n: int = 5) -> DataFrame:
-        """The last rows."""
-        return self._like(last_rows(self._ready("tail"), n))
+        """Return the last `n` rows.
+
+        Raises:
+            OrderRequired: If the rows are unordered.
+
+        Examples:
+            >>> orders.tail(2).compute()
+               id  city  amount              placed
+            0   4  Rome    40.0 2025-02-01 12:00:00
+            1   5  Oslo    15.0 2025-02-03 23:30:00
+        """
+        return self._like(last_rows(self._sql_view("tail"), n))
 
     def peek(self, n: int = 5) -> DataFrame:
-        """Some rows, whichever are found first."""
-        return self._like(self._ready("peek").limited(row_count(n, "peek")))
+        """Return whichever `n` rows are found first. pandas has no such method.
+
+        Examples:
+            >>> len(session.table("orders").peek(2))
+            2
+        """
+        return self._like(self._sql_view("peek").limited(row_count(n, "peek")))
 
     def nlargest(self, n: int, columns: Any) -> DataFrame:
-        """The `n` rows with the largest values, in descending order; ties as `head` has them."""
+        """Return the `n` rows with the largest values in `columns`, in descending order.
+
+        Ties are resolved as in `head`.
+
+        Examples:
+            >>> orders.nlargest(2, "amount").compute()
+               id  city  amount              placed
+            0   4  Rome    40.0 2025-02-01 12:00:00
+            1   2  Rome    25.0 2025-01-31 18:40:30
+        """
         return self.sort_values(columns, ascending=False).head(max(n, 0))
 
     def nsmallest(self, n: int, columns: Any) -> DataFrame:
-        """The `n` rows with the smallest values, in order; ties as `head` has them."""
+        """Return the `n` rows with the smallest values in `columns`, in ascending order.
+
+        Ties are resolved as in `head`.
+
+        Examples:
+            >>> orders.nsmallest(2, "amount").compute()
+               id  city  amount              placed
+            0   1  Oslo    10.0 2025-01-30 09:15:00
+            1   5  Oslo    15.0 2025-02-03 23:30:00
+        """
         return self.sort_values(columns).head(max(n, 0))
 
     def drop_duplicates(self, subset: Any = None, *, keep: Any = "first") -> DataFrame:
-        """Each combination of values once: of all columns in the order in which they first appear,
-        if rows are sorted; of some of them the first or last row in the order of rows."""
-        return self._like(distinct(self._ready("drop_duplicates"), subset, keep))
+        """Remove duplicate rows.
+
+        Sorted rows keep their order of first appearance.
+
+        Args:
+            subset: The columns to compare. The default is all columns.
+            keep: `"first"` or `"last"` keeps that row of each set, and False keeps none.
+
+        Raises:
+            OrderRequired: If the choice of row depends on order and the rows are unordered.
+
+        Examples:
+            >>> orders.drop_duplicates("city", keep="last").compute()
+               id  city  amount              placed
+            0   4  Rome    40.0 2025-02-01 12:00:00
+            1   5  Oslo    15.0 2025-02-03 23:30:00
+        """
+        return self._like(distinct(self._sql_view("drop_duplicates"), subset, keep))
 
     def duplicated(self, subset: Any = None, *, keep: Any = "first") -> Series:
-        """Whether the values, of all columns or of some, came in a row before (`keep="last"`:
-        come in one behind, `False`: are in any other)."""
-        view = self._ready("duplicated")
+        """Return whether each row duplicates another row.
+
+        Args:
+            subset: The columns to compare. The default is all columns.
+            keep: `"first"` or `"last"` leaves that row of each set unmarked, and False marks all.
+
+        Examples:
+            >>> orders.duplicated("city").compute()
+            0    False
+            1    False
+            2     True
+            3     True
+            4     True
+            dtype: bool
+        """
+        view = self._sql_view("duplicated")
         return duplicated(self._session, view, [one.expr for one in subset_of(view, subset)], keep)
 
     def sample(self, n: int = 1, *, random_state: int | None = None) -> DataFrame:
-        """`n` rows by chance: the same for the same data and `random_state`."""
-        view = self._ready("sample")
+        """Return `n` pseudorandom rows.
+
+        The same data and `random_state` always select the same rows, also when `random_state` is
+        None. They are not the rows that pandas would select.
+
+        Examples:
+            >>> len(orders.sample(3, random_state=1))
+            3
+        """
+        view = self._sql_view("sample")
         values = [item.expr for item in view.columns] + [literal(int(random_state or 0))]
-        chance = call("function", dtypes.INT, *values, options=("hash",))
-        return self._like(view.sorted([Key(chance)]).limited(row_count(n, "sample")))
+        row_hash = call("function", dtypes.INT, *values, options=("hash",))
+        return self._like(view.sorted([Key(row_hash)]).limited(row_count(n, "sample")))
 
     def reset_index(self, level: Any = None, *, drop: bool = False) -> DataFrame:
-        """The index, or some levels of it, as columns; with `drop` without them."""
+        """Move the index, or the given levels, into columns. With `drop`, discard them instead.
+
+        Unlike pandas, the client adds no column of row numbers to a frame without an index.
+
+        Examples:
+            >>> orders.groupby("city")[["amount"]].sum().reset_index().compute()
+               city  amount
+            0  Oslo    25.0
+            1  Rome    65.0
+        """
         view = self._view
         if drop:
             return self._like(without_levels(view, level))
         return self._like(levels_as_columns(view, level))
 
     def droplevel(self, level: Any) -> DataFrame:
-        """Without some levels of the index."""
-        return self._like(without_levels(self._ready("droplevel"), level))
+        """Remove the given levels from the index.
+
+        Examples:
+            >>> orders.set_index(["city", "id"])[["amount"]].droplevel("city").head(2).compute()
+                amount
+            id
+            1     10.0
+            2     25.0
+        """
+        return self._like(without_levels(self._sql_view("droplevel"), level))
 
     def set_index(self, keys: Any, *, verify_integrity: bool = False) -> DataFrame:
-        """Return the frame with some columns as the index. `verify_integrity` runs a query."""
+        """Return a frame with the columns `keys` as its index.
+
+        With `verify_integrity`, a query runs immediately, and duplicate keys raise `ValueError`.
+
+        Examples:
+            >>> cities.set_index("city")[["code"]].compute()
+                    code
+            city
+            Lima  PE-LIM
+            Oslo   NO-03
+            Rome   IT-62
+        """
         labels = list(keys) if isinstance(keys, list | tuple) else [keys]
-        view = self._ready("set_index")
+        view = self._sql_view("set_index")
         index = tuple(view.get(label) for label in labels)
         if verify_integrity and self.duplicated(labels, keep=False).any():
-            raise ValueError(f"Index has duplicate keys in {labels}")
+            raise ValueError(f"Index has duplicate keys in {labels}.")
         rest = tuple(item for item in view.columns if item.label not in labels)
         return self._like(replace(view, columns=rest, index=index))
 
-    # Groups, joins, shapes
+    # Grouping, joining and reshaping
 
     def groupby(self, by: Any = None, *, level: Any = None, as_index: bool = True,
                 sort: bool = True, dropna: bool = True,
                 observed: bool = True) -> DataFrameGroupBy:  # fmt: skip
-        """Grouped by a column, several, a series of the same rows, or a Grouper; or by a `level` of
-        the index."""
+        """Group the rows for aggregation or for window functions.
+
+        Args:
+            by: A column label, a series over the same rows, a `Grouper`, or a list of these.
+            level: The index levels to group by, instead of `by`.
+            as_index: Whether the keys become the index of the result rather than columns.
+            sort: Whether to sort the groups by key.
+            dropna: Whether to drop the rows whose key is missing.
+
+        Examples:
+            >>> by_city = orders.groupby("city")
+            >>> by_city.agg(orders=("id", "count"), total=("amount", "sum")).compute()
+                  orders  total
+            city
+            Oslo       3   25.0
+            Rome       2   65.0
+        """
         from accel_dask.client.groups.group_keys import keys_of
         from accel_dask.client.groups.groupby import DataFrameGroupBy
 
-        view = self._ready("groupby")
+        view = self._sql_view("groupby")
         keys = keys_of(self, by, level, sort=sort, dropna=dropna, as_index=as_index)
-        if not observed and any(one.expr.dtype.kind is Kind.CATEGORY for one in keys.items):
+        if not observed and any(item.expr.dtype.kind is Kind.CATEGORY for item in keys.items):
             raise refuse(
-                "groupby(observed=False) by bins, which shows those without rows",
-                "leave observed out, and .compute().reindex(labels)",
+                "groupby(observed=False) with a categorical key",
+                "Omit observed, and add the empty categories with .compute().reindex(labels).",
             )
         return DataFrameGroupBy(self._session, view, keys)
 
     def rolling(self, window: Any, min_periods: int | None = None, center: bool = False,
                 on: Hashable = None, closed: str | None = None) -> MovingFrame:  # fmt: skip
-        """A window of the last `window` rows, or of a time like `7D` by the column `on`; select
-        columns of it: `df.rolling("7D", on="ts")["x"].mean()`."""
-        reach = rolling_reach(window, min_periods, center=center, closed=closed)
-        return self._moving(reach, self._view.get(on) if on is not None else None)
+        """Return a moving window over the rows.
+
+        Args:
+            window: A number of rows, or a duration such as `"7D"`.
+            min_periods: The number of values that a window needs to produce a result.
+            center: Whether to center a window of rows on the current row.
+            on: The timestamp column for a duration window. The default is the index.
+            closed: Only `"right"` is supported.
+
+        Examples:
+            >>> orders.rolling("2D", on="placed")["amount"].sum().compute()
+            0    10.0
+            1    35.0
+            2    35.0
+            3    65.0
+            4    15.0
+            Name: amount, dtype: float64
+        """
+        span = rolling_span(window, min_periods, center=center, closed=closed)
+        return self._moving(span, self._view.get(on) if on is not None else None)
 
     def expanding(self, min_periods: int = 1) -> MovingFrame:
-        """A window of all rows up to each."""
-        return self._moving(expanding_reach(min_periods), None)
+        """Return a window that extends from the first row to each row.
 
-    def _moving(self, reach: Reach, on: Item | None) -> MovingFrame:
-        view = self._ready("a window")
-        time = time_column(reach, on, view.index)
+        Examples:
+            >>> orders[["id", "amount"]].expanding().max().compute()
+                id  amount
+            0  1.0    10.0
+            1  2.0    25.0
+            2  3.0    25.0
+            3  4.0    40.0
+            4  5.0    40.0
+        """
+        return self._moving(expanding_span(min_periods), None)
+
+    def _moving(self, span: WindowSpan, on: Item | None) -> MovingFrame:
+        view = self._sql_view("a window")
+        time = time_column(span, on, view.index)
 
         def moving_of(item: Item) -> Moving:
             shown = Series(self._session, view.with_columns((item,)))
             when = time.expr if time is not None else None
-            return Moving(Over(view.rows), item.expr, when, reach, shown._with)
+            return Moving(Over(view.rows), item.expr, when, span, shown._with)
 
         def made(items: Sequence[Item]) -> DataFrame:
             return self._like(view.with_columns(items))
@@ -553,22 +946,63 @@ class DataFrame(Aggregates, ColumnWise):
         return MovingFrame(view.columns, moving_of, made, on.label if on is not None else None)
 
     def resample(self, rule: Any, *, on: Hashable = None) -> DataFrameGroupBy:
-        """Grouped by bins of time, empty ones included. Bins such as `2W` or `14D` begin with the
-        first row: it is asked for now, and the frame holds for the epoch that told it."""
+        """Group the rows into time bins, including empty bins.
+
+        Bins such as `"2W"` or `"14D"` start at the earliest row. A query finds that row
+        immediately, and the result is pinned to the epoch that the query read.
+
+        Args:
+            rule: A frequency such as `"h"`, `"D"`, `"W"` or `"MS"`.
+            on: The timestamp column. The default is the index.
+
+        Examples:
+            >>> orders.resample("D", on="placed").amount.sum().compute()
+            placed
+            2025-01-30    10.0
+            2025-01-31    25.0
+            2025-02-01    40.0
+            2025-02-02     0.0
+            2025-02-03    15.0
+            Freq: D, Name: amount, dtype: float64
+        """
         from accel_dask.client.groups.group_keys import Bins, keys_of
         from accel_dask.client.groups.groupby import DataFrameGroupBy
 
         if on is None and len(self._view.index) != 1:
-            raise refuse("resample without on=", "name the time column: resample('D', on='ts')")
+            raise refuse(
+                "resample without on=", "Name the timestamp column: resample('D', on='ts')."
+            )
         keys = keys_of(self, Bins(on, rule), is_resampled=True)
-        return DataFrameGroupBy(self._session, self._ready("resample"), keys)
+        return DataFrameGroupBy(self._session, self._sql_view("resample"), keys)
 
     def merge(self, right: DataFrame, how: str = "inner", on: Any = None, *, left_on: Any = None,
               right_on: Any = None, left_index: bool = False, right_index: bool = False,
               suffixes: tuple[str | None, str | None] = ("_x", "_y"), indicator: Any = False,
               validate: str | None = None) -> DataFrame:  # fmt: skip
-        """Joined on keys with `right`, lazy or a small frame of pandas; `indicator=True` tells in
-        `_merge` which sides a row is of. Sorted rows keep their order."""
+        """Join this frame with `right` on equal keys.
+
+        Sorted rows keep their order. Otherwise the result is unordered.
+
+        Args:
+            right: A lazy frame of the same session, or a pandas frame that fits in 48 KiB of SQL.
+            how: `"inner"`, `"left"`, `"right"` or `"outer"`. Cross joins are not supported.
+            on: The key columns. The default is all columns that the frames have in common.
+            indicator: Whether to add a column `_merge` that shows which sides each row came from.
+            validate: A check such as `"many_to_one"`. It runs now, and not again on `compute()`.
+
+        Raises:
+            UnknownColumn: If a key does not exist.
+            pandas.errors.MergeError: If the `validate` check fails.
+
+        Examples:
+            >>> orders.merge(cities, on="city")[["id", "city", "code"]].compute()
+               id  city   code
+            0   1  Oslo  NO-03
+            1   2  Rome  IT-62
+            2   3  Oslo  NO-03
+            3   4  Rome  IT-62
+            4   5  Oslo  NO-03
+        """
         from accel_dask.client.frames.merging import merge, merge_indicated
 
         options: dict[str, Any] = {
@@ -583,7 +1017,14 @@ class DataFrame(Aggregates, ColumnWise):
     def join(self, other: Any, on: Any = None, how: str = "left", lsuffix: str = "",
              rsuffix: str = "", *, suffixes: tuple[str, str] | None = None,
              validate: str | None = None) -> DataFrame:  # fmt: skip
-        """Joined with the index of `other` on its own, or on the columns `on`."""
+        """Join this frame's index, or its columns `on`, with the index of `other`.
+
+        Examples:
+            >>> orders.join(cities.set_index("city"), on="city")[["id", "code"]].head(2).compute()
+               id   code
+            0   1  NO-03
+            1   2  IT-62
+        """
         only_one("join", suffixes=suffixes, lsuffix=lsuffix or None)
         only_one("join", suffixes=suffixes, rsuffix=rsuffix or None)
         return self.merge(
@@ -592,25 +1033,44 @@ class DataFrame(Aggregates, ColumnWise):
         )  # fmt: skip
 
     def explode(self, column: Any) -> DataFrame:
-        """A row for each element of the lists in `column`; for a list without any, one in which it
-        is missing. The other columns are repeated."""
-        view = self._ready("explode")
+        """Return one row per element of the lists in `column`, repeating the other columns.
+
+        An empty or missing list gives one row with a missing value. Only one column can be exploded
+        at a time.
+
+        Examples:
+            >>> cities[["city", "tags"]].explode("tags").compute()
+               city   tags
+            0  Lima  coast
+            1  Oslo  coast
+            2  Oslo  fjord
+            3  Rome    NaN
+        """
+        view = self._sql_view("explode")
         if isinstance(column, list):
             if len(column) != 1:
-                raise refuse("explode of several columns", "explode them one after another")
+                raise refuse("explode with several columns", "Explode one column at a time.")
             (column,) = column
         item = view.get(column)
         if item.expr.dtype.kind is Kind.MAP:
             raise refuse(
-                "explode of maps", "write unnest(map_entries(m)) in the query of session.sql(...)"
+                "explode on a map column", "Use unnest(map_entries(m)) in session.sql(...)."
             )
         if item.expr.dtype.kind is not Kind.LIST:
-            return self  # as pandas does
+            return self  # This matches pandas.
         return self._like(exploded(view, item))
 
     def melt(self, id_vars: Any = None, value_vars: Any = None, var_name: Hashable = "variable",
              value_name: Hashable = "value") -> DataFrame:  # fmt: skip
-        """From columns to rows."""
+        """Unpivot the columns `value_vars` into rows. Unlike in pandas, the result is unordered.
+
+        Examples:
+            >>> cities.melt(id_vars="code", value_vars="city").sort_values("code").compute()
+                 code variable value
+            0   IT-62     city  Rome
+            1   NO-03     city  Oslo
+            2  PE-LIM     city  Lima
+        """
         from accel_dask.client.frames.merging import melt
 
         return melt(self, id_vars, value_vars, var_name, value_name)
@@ -618,7 +1078,19 @@ class DataFrame(Aggregates, ColumnWise):
     def pivot_table(self, values: Any = None, index: Any = None, columns: Any = None,
                     aggfunc: Any = "mean", *, fill_value: Any = None, dropna: bool = True,
                     margins: bool = False, margins_name: str = "All") -> DataFrame:  # fmt: skip
-        """Aggregates laid out in rows and columns, with `margins` those of whole ones, too."""
+        """Aggregate `values` into a table with `index` as rows and `columns` as columns.
+
+        One query computes the groups, and pandas arranges the result. `margins` adds totals. A list
+        of aggregates in `aggfunc` is not supported.
+
+        Examples:
+            >>> df = orders.assign(month=orders.placed.dt.month)
+            >>> df.pivot_table("amount", index="city", columns="month", aggfunc="sum").compute()
+            month     1     2
+            city
+            Oslo   10.0  15.0
+            Rome   25.0  40.0
+        """
         from accel_dask.client.groups.pivoting import pivot_table
 
         return pivot_table(
@@ -628,7 +1100,17 @@ class DataFrame(Aggregates, ColumnWise):
 
     def value_counts(self, subset: Any = None, *, normalize: bool = False, sort: bool = True,
                      ascending: bool = False, dropna: bool = True) -> Series:  # fmt: skip
-        """How often each combination of values comes, or its share, most frequent first."""
+        """Count each distinct combination of values, most frequent first.
+
+        With `normalize`, return proportions instead of counts. Ties are sorted by value.
+
+        Examples:
+            >>> orders.value_counts("city").compute()
+            city
+            Oslo    3
+            Rome    2
+            Name: count, dtype: int64
+        """
         labels = [item.label for item in subset_of(self._view, subset)]
         found = self.groupby(labels, dropna=dropna).size().rename("count")
         view = found._view
@@ -644,7 +1126,17 @@ class DataFrame(Aggregates, ColumnWise):
     # Aggregates
 
     def agg(self, func: Any) -> Any:
-        """One aggregate of every column, or of some by a dict, as a series; several as a frame."""
+        """Aggregate the columns.
+
+        `func` is the name of an aggregate, a list of names, or a dict of either by column. The
+        result is a frame if any list is given, and a series otherwise.
+
+        Examples:
+            >>> orders[["id", "amount"]].agg(["min", "max"]).compute()
+                 id  amount
+            min   1    10.0
+            max   5    40.0
+        """
         from accel_dask.client.frames.summaries import (
             aggregate_columns_of,
             aggregate_lists,
@@ -656,7 +1148,7 @@ class DataFrame(Aggregates, ColumnWise):
         if isinstance(func, Mapping):
             if any(isinstance(one, list | tuple) for one in func.values()):
                 return aggregate_lists(self, func)
-            view = self._ready("agg")
+            view = self._sql_view("agg")
             names = {key: function_name(one, view.get(key).expr) for key, one in func.items()}
             return aggregate_columns_of(self, names)
         name = function_name(func, *(item.expr for item in self._view.columns))
@@ -664,40 +1156,73 @@ class DataFrame(Aggregates, ColumnWise):
 
     aggregate = agg
 
-    def _reduced(self, func: str, *, numeric_only: bool = False, **options: Any) -> Series:
+    def _reduce(self, func: str, *, numeric_only: bool = False, **options: Any) -> Series:
         from accel_dask.client.frames.summaries import reduce_frame
 
         return reduce_frame(self, func, numeric_only=numeric_only, **options)
 
     def quantile(self, q: Any = 0.5, *, numeric_only: bool = False) -> Series:
-        """The quantile `q` of every column."""
+        """Return the quantile `q` of each column. A list of quantiles is not supported.
+
+        Examples:
+            >>> orders.quantile(0.5, numeric_only=True).compute()
+            id         3.0
+            amount    20.0
+            Name: 0.5, dtype: float64
+        """
         if not isinstance(q, float | int):
-            raise refuse("several quantiles of a frame", "ask one column: df[name].quantile([...])")
-        return self._reduced("quantile", numeric_only=numeric_only, q=float(q)).rename(q)
+            raise refuse(
+                "DataFrame.quantile with a list", "Select one column: df[name].quantile([...])."
+            )
+        return self._reduce("quantile", numeric_only=numeric_only, q=float(q)).rename(q)
 
     def describe(self, percentiles: Sequence[float] | None = None) -> DataFrame:
-        """Count, mean, spread and quartiles, or other `percentiles`, of the columns of numbers and
-        times."""
+        """Return summary statistics of the numeric and timestamp columns.
+
+        Args:
+            percentiles: The quantiles to include. The default is the quartiles.
+
+        Examples:
+            >>> orders[["id", "amount"]].describe().round(1).compute()
+                    id  amount
+            count  5.0     4.0
+            mean   3.0    22.5
+            std    1.6    13.2
+            min    1.0    10.0
+            25%    2.0    13.8
+            50%    3.0    20.0
+            75%    4.0    28.8
+            max    5.0    40.0
+        """
         from accel_dask.client.frames.summaries import describe_frame
 
         return describe_frame(self, percentiles)
 
     def corr(self, *, numeric_only: bool = False) -> DataFrame:
-        """Pearson's correlation of the number columns."""
+        """Return the Pearson correlation of each pair of numeric columns.
+
+        Examples:
+            >>> orders.corr(numeric_only=True).round(2).compute()
+                      id  amount
+            id      1.00    0.35
+            amount  0.35    1.00
+        """
         from accel_dask.client.frames.summaries import corr
 
         return corr(self, numeric_only=numeric_only)
 
-    # For others
+    # Interoperability
 
     def __narwhals_dataframe__(self) -> Any:
-        """For Altair, Plotly, itables and whoever else takes narwhals: the bounded answer."""
+        """Run the query for a library that uses narwhals, such as Altair, Plotly or itables."""
         return as_narwhals(self.to_arrow())
 
 
 def _directions(ascending: Any, count: int) -> list[bool]:
     """Return whether each of `count` sort keys is ascending."""
-    ups = list(ascending) if isinstance(ascending, list | tuple) else [ascending] * count
-    if len(ups) != count or not all(isinstance(dtypes.plain(up), int) for up in ups):
-        raise ValueError(f"ascending must be a bool, or a list of {count} of them: {ascending!r}")
-    return [bool(up) for up in ups]
+    directions = list(ascending) if isinstance(ascending, list | tuple) else [ascending] * count
+    if len(directions) != count or not all(
+        isinstance(dtypes.plain(is_ascending), int) for is_ascending in directions
+    ):
+        raise ValueError(f"ascending must be a bool or a list of {count} bools, not {ascending!r}.")
+    return [bool(is_ascending) for is_ascending in directions]

@@ -1,4 +1,4 @@
-"""Rows by the labels of their index, such as the keys of groups: `totals["Zoo"]`, `.loc[...]`."""
+"""Row selection by index label, as in `totals["Zoo"]` and `.loc[...]`."""
 
 from __future__ import annotations
 
@@ -23,23 +23,23 @@ if TYPE_CHECKING:
     from accel_dask.client.frames.frame import DataFrame
 
 _ROUNDED: Final = {"D": "D", "h": "h", "min": "min", "s": "s"}
-"""How times are rounded to periods of these frequencies; longer ones are no time of any index."""
+"""The rounding frequency for each period length. Longer periods never match a single timestamp."""
 
 
 class Loc(ReadOnlyAttributes):
-    """Selection by a mask or labels of rows, and labels of columns."""
+    """The `loc` indexer, which selects rows by mask or label, and columns by label."""
 
     def __init__(self, owner: DataFrame | Series) -> None:
         self._owner: Any = owner
 
     def __getitem__(self, key: Any) -> Any:
         owner = self._owner
-        if owner._view.finish is not None:  # an earlier assignment through this indexer
+        if owner._view.finish is not None:  # An earlier assignment added a finishing step.
             return owner.loc[key]
         if owner._is_series or not isinstance(key, tuple):
             return rows_at(owner, key)
         if len(owner._view.index) > 1 and all(is_label(one, in_tuple=True) for one in key):
-            # As in pandas the labels of a row come first, then those of a row and a column.
+            # As in pandas, try the tuple as a row label first, and then as (row, column).
             try:
                 return rows_at(owner, key)
             except UnknownLabel:
@@ -49,7 +49,7 @@ class Loc(ReadOnlyAttributes):
             return rows_at(owner, key)
         rows, columns = key
         columns = column_labels(owner._view, columns(owner) if callable(columns) else columns)
-        # A mask may be of a column that is not selected, which makes no difference to it.
+        # The mask may refer to a column that is not selected, and stays valid if so.
         return rows_at(owner[columns], rows(owner) if callable(rows) else rows)
 
     def __setitem__(self, key: Any, value: Any) -> None:
@@ -59,10 +59,10 @@ class Loc(ReadOnlyAttributes):
             assign_rows,
         )
 
-        warn_if_chained(sys.getrefcount(self._owner) - 2)  # this indexer, and the argument
+        warn_if_chained(sys.getrefcount(self._owner) - 2)  # Discount this indexer and the argument.
         owner = self._owner
         parts = [one(owner) if callable(one) else one for one in _parts(key)]
-        if owner._view.finish is not None:  # an earlier assignment through this indexer
+        if owner._view.finish is not None:  # An earlier assignment added a finishing step.
             owner.loc[key] = value
             return
         if owner._is_series:
@@ -74,7 +74,7 @@ class Loc(ReadOnlyAttributes):
             assign_in_pandas(owner, key, value, by_label=True)
 
     def __call__(self, *_: object, **__: object) -> NoReturn:
-        raise refuse("loc(axis=...)", "write .loc[rows, columns]")
+        raise refuse("loc(axis=...)", "Write .loc[rows, columns].")
 
 
 def _parts(key: Any) -> tuple[Any, ...]:
@@ -82,39 +82,43 @@ def _parts(key: Any) -> tuple[Any, ...]:
 
 
 def is_label(key: Any, *, in_tuple: bool = False) -> bool:
-    """Whether `key` is a label (`in_tuple`: of one level), and no selection of several."""
+    """Return whether `key` is a single label rather than a selection.
+
+    With `in_tuple`, a tuple does not count as a label.
+    """
     several = Lazy | list | slice | tuple if in_tuple else Lazy | list | slice
     return not (isinstance(key, several) or callable(key) or getattr(key, "ndim", 0) > 0)
 
 
 def rows_at(owner: Any, key: Any) -> Any:
-    """What pandas' `owner.loc[key]` gives. One label is looked up at once, by a query: it gives a
-    value, a row, or those rows that have it, as a frame to go on from.
+    """Return `owner.loc[key]` with the semantics of pandas.
+
+    A single label is looked up immediately with a query. The result is a scalar, a row, or a lazy
+    frame of the matching rows.
 
     Raises:
-        UnknownLabel: no row has it.
-        UnsupportedOperation: the rows have no labels.
+        UnknownLabel: If no row has the label.
+        UnsupportedOperation: If the rows have no index.
     """
     key = key(owner) if callable(key) and not isinstance(key, Lazy) else key
     if isinstance(key, Lazy):
         return owner._filtered(key)
     if is_whole_slice(key):
         return owner._like(owner._view)
-    view = owner._ready("loc")
+    view = owner._sql_view("loc")
     if is_mask(key):
-        from accel_dask.client.frames.finished import answered
+        from accel_dask.client.frames.finished import deferred_to_pandas
 
-        answer = answered(owner, "loc")
-        if answer is not None:
-            return answer.loc[key]
+        result = deferred_to_pandas(owner, "loc")
+        if result is not None:
+            return result.loc[key]
     key = labels_in(key)
     if isinstance(owner, Series) and owner._expr.dtype.kind is Kind.MAP:
-        raise refuse("a value of a map by its key", VALUE_OF_MAP)
+        raise refuse("Looking up a key in a map column", VALUE_OF_MAP)
     if not view.index:
         raise refuse(
-            "a lookup by label in rows that have none",
-            "name the column that has the labels: df.set_index(name).loc[...], or compare: "
-            "df[df[name] == value]",
+            "Looking up a label in rows without an index",
+            "Set an index with df.set_index(name).loc[...], or filter with df[df[name] == value].",
         )
     if isinstance(key, slice):
         return owner._like(_between(view, key))
@@ -129,51 +133,53 @@ def rows_at(owner: Any, key: Any) -> Any:
 
 
 def _looked_up(owner: Any, view: View, key: tuple[Any, ...], *, has_rows: bool = False) -> Any:
-    """The value, row or rows (with `has_rows` always these) with the labels `key` of the first
-    levels of the index, of which `slice(None)` stands for any."""
+    """Return the value, row or rows whose leading index levels match `key`.
+
+    `slice(None)` matches any label. With `has_rows`, the result is always a set of rows.
+    """
     what = key[0] if len(key) == 1 else key
     if len(key) > len(view.index):
-        raise UnknownLabel(f"{what!r} has more labels than the index {_names(view)}")
+        raise UnknownLabel(f"The key {what!r} has more levels than the index {_names(view)}.")
     if any(not is_label(one) and not is_whole_slice(one) for one in key):
         raise refuse(
-            "loc with several labels of one level among others",
-            "look up one level after the other: .loc[:, label].loc[[...]]",
+            "loc with a tuple that contains a list or slice of labels",
+            "Look up one level at a time: .loc[:, label].loc[[...]].",
         )
-    told = {place for place, one in enumerate(key) if is_label(one)}
-    if not told:
+    given_levels = {place for place, one in enumerate(key) if is_label(one)}
+    if not given_levels:
         return owner._like(view)
-    rest = tuple(item for place, item in enumerate(view.index) if place not in told)
-    found, sample = _labelled(owner, view, key)
+    rest = tuple(item for place, item in enumerate(view.index) if place not in given_levels)
+    result, sample = _labelled(owner, view, key)
     if len(sample) == 1 and not (rest or has_rows):
         return sample.iloc[0]
-    return owner._like(replace(found, index=rest or view.index))
+    return owner._like(replace(result, index=rest or view.index))
 
 
 def _labelled(owner: Any, view: View, key: tuple[Any, ...]) -> tuple[View, Any]:
-    """The rows with the labels `key`, and the first two of them."""
-    found = view.filtered(_is_at(view, key))
-    sample = owner._like(found.limited(2)).compute()
+    """Return a view of the rows that match `key`, and the first two of those rows."""
+    result = view.filtered(_is_at(view, key))
+    sample = owner._like(result.limited(2)).compute()
     if not len(sample):
         what = key[0] if len(key) == 1 else key
-        raise UnknownLabel(f"no row is labelled {what!r} in the index {_names(view)}")
-    return found, sample
+        raise UnknownLabel(f"No row has the label {what!r} in the index {_names(view)}.")
+    return result, sample
 
 
 def group_at(owner: Any, keys: tuple[Item, ...], label: Any) -> Any:
-    """The rows of `owner` whose `keys` have the value, or values, `label`."""
+    """Return the rows of `owner` whose `keys` equal `label`, which is a value or a tuple."""
     view = owner._view
     by_key = replace(view, index=keys)
-    found, _ = _labelled(owner, by_key, label if isinstance(label, tuple) else (label,))
-    return owner._like(replace(found, index=view.index))
+    result, _ = _labelled(owner, by_key, label if isinstance(label, tuple) else (label,))
+    return owner._like(replace(result, index=view.index))
 
 
 def cross_section(owner: Any, key: Any, level: Any) -> Any:
-    """The rows that have the label `key`, or several, at the `level`, or levels, of the index."""
+    """Return the rows that have the label `key` at the index level `level`."""
     if level is None:
         return rows_at(owner, key)
-    view = owner._ready("xs")
+    view = owner._sql_view("xs")
     labels = key if isinstance(key, tuple) else (key,)
-    wanted = dict(zip(_places(view, level), labels, strict=True))
+    wanted = dict(zip(_level_positions(view, level), labels, strict=True))
     parts = tuple(wanted.get(place, slice(None)) for place in range(len(view.index)))
     return _looked_up(owner, view, parts, has_rows=True)
 
@@ -183,7 +189,7 @@ def _names(view: View) -> str:
 
 
 def _is_at(view: View, key: Sequence[Any]) -> Expr:
-    """Whether a row has the labels `key` of the first levels."""
+    """Return a predicate for the rows whose leading index levels match `key`."""
     tests = [
         _is(item, label) for item, label in zip(view.index, key, strict=False) if is_label(label)
     ]
@@ -195,48 +201,50 @@ def _is(item: Item, label: Any) -> Expr:
     if dtype.kind is Kind.CATEGORY and not isinstance(label, str):
         import pandas as pd
 
-        try:  # such as the interval that has the number
+        try:  # For example, find the interval that contains a number.
             code = pd.Index(dtype.categories).get_loc(label)
         except KeyError as error:
-            raise UnknownLabel(f"{label!r} is none of the bins of {item.label!r}") from error
+            raise UnknownLabel(f"{label!r} is not in any bin of {item.label!r}.") from error
         return call("eq", dtypes.BOOL, item.expr, Literal(dtype, int(code)))
     return operations.is_in(item.expr, [label])
 
 
 def _listed(view: View, keys: list[Any], owner: Any) -> View:
-    """The rows with any of the labels `keys`, in the order of these."""
+    """Return the rows that have any of the labels `keys`, in the order of `keys`."""
     if len(set(keys)) < len(keys):
-        raise refuse("loc with a label twice", "name each label once")
+        raise refuse("loc with duplicate labels", "Name each label once.")
     if not keys:
         return view.filtered(Literal(dtypes.BOOL, False))
     operands: list[Expr] = []
     for place, key in enumerate(keys):
         is_whole = isinstance(key, tuple) and len(view.index) > 1
         operands += (_is_at(view, key if is_whole else (key,)), literal(place))
-    place_of = call("case", dtypes.INT, *operands, Literal(dtypes.NULL, None))
-    found = view.filtered(call("notna", dtypes.BOOL, place_of))
-    there = set(Series._of(owner._session, found.rows, None, place_of).unique())
-    absent = [key for place, key in enumerate(keys) if place not in there]
+    position_expr = call("case", dtypes.INT, *operands, Literal(dtypes.NULL, None))
+    result = view.filtered(call("notna", dtypes.BOOL, position_expr))
+    matched = set(Series._of(owner._session, result.rows, None, position_expr).unique())
+    absent = [key for place, key in enumerate(keys) if place not in matched]
     if absent:
-        raise UnknownLabel(f"no row is labelled {absent} in the index {_names(view)}")
-    return found.sorted([Key(place_of)])
+        raise UnknownLabel(f"No row has the labels {absent} in the index {_names(view)}.")
+    return result.sorted([Key(position_expr)])
 
 
 def _between(view: View, key: slice) -> View:
-    """The rows from one label to another, both included.
+    """Return the rows between two labels, inclusive.
 
     Raises:
-        UnsupportedOperation: rows in another order than that of their labels.
+        UnsupportedOperation: If the rows are not sorted by their labels.
     """
     item = view.index[0]
     order = nodes.order_of(view.rows, declared=False)
     is_sorted = bool(order) and order[0].expr is item.expr
     if key.step is not None:
-        raise refuse("loc with steps", "leave the step out")
+        raise refuse("loc with a step", "Omit the step.")
     if not is_sorted and (order or not item.expr.dtype.is_time):
-        raise refuse("a slice from label to label of rows in another order", "call .sort_index()")
-    is_up = not is_sorted or order[0].is_ascending
-    low, high = (key.start, key.stop) if is_up else (key.stop, key.start)
+        raise refuse(
+            "Slicing by label on rows that are not sorted by their index", "Call .sort_index()."
+        )
+    is_ascending = not is_sorted or order[0].is_ascending
+    low, high = (key.start, key.stop) if is_ascending else (key.stop, key.start)
     for op, label in (("ge", low), ("le", high)):
         if label is not None:
             view = view.filtered(_compared(op, item.expr, label))
@@ -244,7 +252,7 @@ def _between(view: View, key: slice) -> View:
 
 
 def _compared(op: str, expr: Expr, label: Any) -> Expr:
-    """Whether `expr` is at least, or at most, `label`, with all of the period that this may be."""
+    """Compare `expr` with the bound `label`, including the whole period if `label` names one."""
     span = _span(label) if expr.dtype.is_time else None
     if span is None:
         return operations.compare(op, expr, literal(label))
@@ -254,8 +262,10 @@ def _compared(op: str, expr: Expr, label: Any) -> Expr:
 
 
 def _span(text: Any) -> tuple[str, str, str] | None:
-    """The first instants of the period that `text` names, as `2024-03` a month, and of the next
-    one, and its frequency; None: it names none."""
+    """Return the start, exclusive end and frequency of a period such as `2024-03`.
+
+    Return None if `text` does not name a period.
+    """
     if not isinstance(text, str):
         return None
     import pandas as pd
@@ -268,14 +278,16 @@ def _span(text: Any) -> tuple[str, str, str] | None:
 
 
 def is_long_period(text: Any) -> bool:
-    """Whether `text` names a month or a longer time, which is never the label of one instant."""
+    """Return whether `text` names a month or a longer period, which is never a single timestamp."""
     span = _span(text)
     return span is not None and span[2][0] in "MQY"
 
 
 def _period(key: Any, item: Item, owner: Any) -> Expr | None:
-    """Whether a row is of the period that the text `key` names, if pandas takes it for one: if it
-    is longer than what the times of the index are told apart by."""
+    """Return a predicate for the period that `key` names, or None if `key` is not a period.
+
+    As in pandas, a string names a period only if it is coarser than the resolution of the index.
+    """
     span = _span(key) if item.expr.dtype.is_time else None
     if span is None:
         return None
@@ -293,15 +305,15 @@ def _period(key: Any, item: Item, owner: Any) -> Expr | None:
 # Levels
 
 
-def _places(view: View, level: Any) -> list[int]:
-    """The places of the levels of the index that `level`, a place, a name or a list of them, means.
+def _level_positions(view: View, level: Any) -> list[int]:
+    """Return the positions of the index levels in `level`: a position, a name or a list of them.
 
     Raises:
-        UnknownLabel: there is none such.
-        UnsupportedOperation: the rows have no index.
+        UnknownLabel: If a level does not exist.
+        UnsupportedOperation: If the rows have no index.
     """
     if not view.index:
-        raise refuse("a level of the index of rows that have none", "name a column")
+        raise refuse("Selecting an index level of rows without an index", "Name a column.")
     names: list[Hashable] = [item.label for item in view.index]
     count, places = len(names) + view.has_row_level, []
     for one in level if isinstance(level, list | tuple) else [level]:
@@ -310,39 +322,44 @@ def _places(view: View, level: Any) -> list[int]:
         elif isinstance(one, int) and -count <= one < count:
             places.append(one % count)
         else:
-            raise UnknownLabel(f"no level {one!r} in the index {_names(view)}")
+            raise UnknownLabel(f"The index {_names(view)} has no level {one!r}.")
     return places
 
 
 def index_items(view: View, level: Any) -> tuple[Item, ...]:
-    """Some levels of the index.
+    """Return the given index levels.
 
     Raises:
-        UnsupportedOperation: one of them is the number of the row.
+        UnsupportedOperation: If a level is the row number, which lazy frames do not have.
     """
-    places = _places(view, level)
+    places = _level_positions(view, level)
     if len(view.index) in places:
-        raise refuse("the number of the row, which rows do not have here,", "name another level")
+        raise refuse(
+            "Selecting the row-number level of the index",
+            "Lazy frames have no row numbers, so name another level.",
+        )
     return tuple(view.index[place] for place in places)
 
 
 def without_levels(view: View, level: Any = None) -> View:
-    """Without the index, or some levels of it."""
-    gone = range(len(view.index) + 1) if level is None else _places(view, level)
-    kept = tuple(item for place, item in enumerate(view.index) if place not in gone)
-    has_row_level = view.has_row_level and bool(kept) and len(view.index) not in gone
-    return replace(view, index=kept, has_row_level=has_row_level)
+    """Return `view` without the given index levels, or without any index if `level` is None."""
+    dropped = range(len(view.index) + 1) if level is None else _level_positions(view, level)
+    remaining = tuple(item for place, item in enumerate(view.index) if place not in dropped)
+    has_row_level = view.has_row_level and bool(remaining) and len(view.index) not in dropped
+    return replace(view, index=remaining, has_row_level=has_row_level)
 
 
 def levels_as_columns(view: View, level: Any = None) -> View:
-    """With the index, or some levels of it, as the first columns."""
+    """Return `view` with the index, or the given levels, moved to the first columns."""
     if not view.index:
         return view
     moved = view.index if level is None else index_items(view, level)
     taken = {item.label for item in view.columns}
     for item in moved:
         if item.label in taken:
-            raise UnsupportedOperation(f"reset_index: there is a column {item.label!r} already")
+            raise UnsupportedOperation(
+                f"reset_index cannot add column {item.label!r}, because it already exists."
+            )
     items = tuple(Item("index" if item.label is None else item.label, item.expr) for item in moved)
-    kept = tuple(item for item in view.index if item not in moved)
-    return replace(replace(view, index=items).flat(), index=kept)
+    remaining = tuple(item for item in view.index if item not in moved)
+    return replace(replace(view, index=items).flat(), index=remaining)

@@ -1,4 +1,4 @@
-"""What frames and series share: running them, and the forms that the answer comes in."""
+"""The base class of frames and series, which runs the query and converts its result."""
 
 from __future__ import annotations
 
@@ -21,12 +21,12 @@ if TYPE_CHECKING:
 
 
 class Lazy(DaskCollection):
-    """A view of a session's data that runs when it is asked to."""
+    """A view of a session's data that runs as one query on demand."""
 
     _is_series = False
 
     def __new__(cls, session: Session | None = None, view: View | None = None, **_: Any) -> Any:
-        """A view whose last step is made here becomes a `Finished`, whoever makes it."""
+        """Return a `Finished` instead of `cls` if the view has a finishing step."""
         if session is None or view is None or view.finish is None:
             return object.__new__(cls)
         from accel_dask.client.frames.finished import finished
@@ -36,37 +36,59 @@ class Lazy(DaskCollection):
     def __init__(self, session: Session, view: View | None = None, **_: Any) -> None:
         if view is None:
             raise UnsupportedOperation(
-                f"a lazy {type(self).__name__} of local values; make it with pandas itself: merge, "
-                "concat and map take small ones"
+                f"A lazy {type(self).__name__} cannot be created from local values. Create it "
+                "with pandas instead. merge, concat and map accept small pandas objects."
             )
         self._session = session
         self._max_rows: int | None = None
         self._fetched: tuple[View, int, pa.Table] | None = None
-        self._view = view  # last: from now on a frame's attributes may be its columns
+        self._view = view  # Set last, because attribute assignment then treats names as columns.
 
     def _repr_html_(self) -> str:
         from accel_dask.client.display import preview_html
 
         return preview_html(self)
 
-    # What will run
+    # Inspecting the query
 
     @property
     def sql(self) -> str:
-        """The one SQL text that this compiles to."""
+        """The SQL query that `compute()` would send. Reading it runs no query.
+
+        Examples:
+            >>> session.table("orders").city.sql
+            'SELECT t0."city" FROM "orders" AS t0 LIMIT 10001'
+        """
         return self._compiled().sql
 
     def explain(self) -> str:
-        """The SQL, what is read, the bound, and how the gateway would answer it now."""
+        """Return the SQL, the columns that it reads, its row limit and the gateway's plan.
+
+        Examples:
+            >>> print(session.table("orders").city.explain())  # doctest: +ELLIPSIS
+            SQL      SELECT t0."city" FROM "orders" AS t0 LIMIT 10001
+            reads    orders.city
+            bound    at most 10,000 rows (more is an error)
+            ...
+        """
         return self._session.explain(self._compiled(), self._cap())
 
     def limit_rows(self, count: int) -> Self:
-        """The same, whose answer may have up to `count` rows instead of the session's limit."""
+        """Return a copy whose result may have up to `count` rows, overriding `options.max_rows`.
+
+        A larger result raises `ResultTooLarge` and is never truncated. Use `head` to truncate.
+
+        Examples:
+            >>> len(orders.limit_rows(100_000).compute())
+            5
+        """
         if count < 1:
-            raise UnsupportedOperation(f"limit_rows({count}) is not supported; pass at least 1")
-        made = self._like(self._view)
-        made._max_rows = count
-        return made
+            raise UnsupportedOperation(
+                f"limit_rows({count}) is not supported. Pass a count of at least 1."
+            )
+        result = self._like(self._view)
+        result._max_rows = count
+        return result
 
     def _cap(self) -> int:
         return self._max_rows or self._session.options.max_rows
@@ -78,47 +100,87 @@ class Lazy(DaskCollection):
         self._check_unchanged()
         columns = [(_name(item.label), item.expr) for item in self._view.items]
         if not columns:
-            raise UnsupportedOperation("a frame without columns is not asked for; name some")
+            raise UnsupportedOperation(
+                "A frame without columns cannot be computed. Select at least one column."
+            )
         return compile_rows(self._view.rows, columns, self._cap())
 
-    # Running it
+    # Running the query
 
     def compute(self, *, dtype_backend: str = "numpy") -> Any:
-        """The answer as pandas. `dtype_backend`: `numpy`, `numpy_nullable` or `pyarrow`.
+        """Run the query and return the result as a pandas DataFrame or Series.
+
+        The result's `attrs["accel"]` records which epochs were read and where the query ran.
+
+        Args:
+            dtype_backend: `"numpy"`, `"numpy_nullable"` or `"pyarrow"`.
 
         Raises:
-            ResultTooLarge: it has more rows than the session's `max_rows`.
-            AccelError: as the gateway answered.
+            ResultTooLarge: If the result has more than `options.max_rows` rows.
+            AccelError: If the gateway rejects the query or the query fails.
+
+        Examples:
+            >>> orders[orders.city == "Rome"].compute()
+               id  city  amount              placed
+            0   2  Rome    25.0 2025-01-31 18:40:30
+            1   4  Rome    40.0 2025-02-01 12:00:00
         """
         from accel_dask.client.results.materialize import to_pandas
 
-        table, provenance = self._answer()
+        table, provenance = self._fetch()
         return to_pandas(
             table, self._view, dtype_backend=dtype_backend, is_series=self._is_series,
             provenance=provenance,
         )  # fmt: skip
 
     def to_pandas(self, *, dtype_backend: str = "numpy") -> Any:
-        """The same as `compute`."""
+        """Run the query and return a pandas object. This is an alias of `compute`.
+
+        Examples:
+            >>> orders.amount.head(3).to_pandas(dtype_backend="numpy_nullable")
+            0    10.0
+            1    25.0
+            2    <NA>
+            Name: amount, dtype: Float64
+        """
         return self.compute(dtype_backend=dtype_backend)
 
     def to_arrow(self) -> pa.Table:
-        """The answer as an Arrow table; an index becomes its first columns."""
+        """Run the query and return an Arrow table. Index levels become the first columns.
+
+        Examples:
+            >>> orders.groupby("city").amount.sum().to_arrow().to_pydict()
+            {'city': ['Oslo', 'Rome'], 'amount': [25.0, 65.0]}
+        """
         if self._view.finish is not None:
             return _table_of(self.compute(), self._view.finish.what)
-        table, _ = self._answer()
+        table, _ = self._fetch()
         return as_arrow(table, [item.expr.dtype for item in self._view.items])
 
     def to_polars(self) -> Any:
-        """The answer as a Polars frame; needs Polars."""
+        """Run the query and return a Polars DataFrame. Polars must be installed.
+
+        Examples:
+            >>> orders.groupby("city").amount.sum().to_polars().rows()
+            [('Oslo', 25.0), ('Rome', 65.0)]
+        """
         try:
             import polars as pl
         except ImportError as error:
-            raise UnsupportedOperation("to_polars needs Polars: pip install polars") from error
+            raise UnsupportedOperation(
+                "to_polars requires Polars. Install it with: pip install polars"
+            ) from error
         return pl.from_arrow(self.to_arrow())
 
     def to_pandas_batches(self, *, dtype_backend: str = "numpy") -> Iterator[Any]:
-        """The answer as pandas frames, one after the other, while it arrives."""
+        """Run the query and yield the result as pandas objects, batch by batch, as it arrives.
+
+        The row limit applies to the total of all batches.
+
+        Examples:
+            >>> sum(len(batch) for batch in orders.to_pandas_batches())
+            5
+        """
         from accel_dask.client.results.materialize import to_pandas
 
         refuse_finished(self._view, "to_pandas_batches")
@@ -129,13 +191,13 @@ class Lazy(DaskCollection):
             )  # fmt: skip
 
     def __arrow_c_stream__(self, requested_schema: object | None = None) -> object:
-        """For whatever takes Arrow streams. Asked several times it sends one query."""
+        """Export the result as an Arrow stream. Repeated calls send only one query."""
         view = self._view
         if self._fetched is None or self._fetched[0] is not view:
             self._fetched = (view, 0, self.to_arrow())
         return self._fetched[2].__arrow_c_stream__(requested_schema)
 
-    def _answer(self) -> tuple[pa.Table, Any]:
+    def _fetch(self) -> tuple[pa.Table, Any]:
         compiled = self._compiled()
         table, provenance = self._session.fetch(compiled, self._cap())
         return table.rename_columns(_labels(self._view)), provenance
@@ -145,16 +207,33 @@ class Lazy(DaskCollection):
 
     @property
     def empty(self) -> bool:
-        """Whether there are no rows: runs a query."""
+        """Whether there are no rows. Reading it runs a query.
+
+        Examples:
+            >>> orders[orders.amount > 100].empty
+            True
+        """
         return len(self) == 0
 
     @property
     def plot(self) -> Any:
-        """pandas' plotting, of the answer."""
+        """The pandas plotting accessor of the result. Reading it runs the query.
+
+        Examples:
+            >>> axes = orders.groupby("city").amount.sum().plot.bar()
+            >>> axes.get_xlabel()
+            'city'
+        """
         return self.compute().plot
 
     def pipe(self, func: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
-        """`func` of this and the arguments."""
+        """Return `func(self, *args, **kwargs)`.
+
+        Examples:
+            >>> orders.pipe(lambda df, limit: df[df.amount > limit], 30).compute()
+               id  city  amount              placed
+            0   4  Rome    40.0 2025-02-01 12:00:00
+        """
         return piped(self, func, args, kwargs)
 
     def __copy__(self) -> Self:
@@ -164,49 +243,51 @@ class Lazy(DaskCollection):
         """Return a copy that shares the session, which is a connection and not data."""
         return self._like(self._view)
 
-    # For those that build upon it
+    # Helpers for subclasses
 
-    def _become(self, other: Lazy) -> None:
-        """Replace the contents of this object, as an assignment does. After a step that pandas
-        performs on the fetched result, the object has the class of such results."""
+    def _replace_with(self, other: Lazy) -> None:
+        """Replace the contents of this object with those of `other`, as an assignment does.
+
+        If `other` has a finishing step, this object's class changes to `Finished`.
+        """
         object.__setattr__(self, "__class__", type(other))
         for name in [name for name in vars(self) if name.startswith("_")]:
             del vars(self)[name]
         vars(self).update(vars(other))
 
     def _update(self, operator: str, other: Any) -> Self:
-        """Perform an in-place operator such as `+=`, which every reference to this object sees."""
+        """Apply an in-place operator such as `+=` by modifying this object."""
         result = getattr(self, f"__{operator}__")(other)
         if source_of(result._view.rows) is not source_of(self._view.rows):
             raise UnsupportedOperation(
-                "an in-place operator with separately computed groups is not supported; write "
-                "a = a + b in place of a += b"
+                "An in-place operator between separately computed groups is not supported. "
+                "Write a = a + b instead of a += b."
             )
-        self._become(result.rename(self._view.labels[0]) if self._is_series else result)
+        self._replace_with(result.rename(self._view.labels[0]) if self._is_series else result)
         return self
 
     def _like(self, view: View) -> Self:
         self._check_unchanged()
-        made = type(self)(self._session, view)
-        made._max_rows = self._max_rows
-        return made
+        result = type(self)(self._session, view)
+        result._max_rows = self._max_rows
+        return result
 
-    def _ready(self, what: str) -> View:
-        """The view, if `what` can follow.
+    def _sql_view(self, what: str) -> View:
+        """Return the view, after checking that the SQL operation `what` can be applied to it.
 
         Raises:
-            UnsupportedOperation: it is finished on the client.
+            UnsupportedOperation: If the view has a finishing step.
         """
         self._check_unchanged()
         refuse_finished(self._view, what)
         return self._view
 
     def _scalar(self, expr: Expr, rows: Node | None = None) -> Any:
-        """The value of the aggregate `expr` over all rows: one query of one row."""
+        """Run a single-row query and return the value of the aggregate `expr`."""
         from accel_dask.client.lowering.nodes import Aggregate, aggregate_columns
         from accel_dask.client.results.materialize import scalar
 
-        source = Aggregate(rows or self._ready("an aggregate").rows, (), (("value", expr),))
+        source = Aggregate(rows or self._sql_view("an aggregate").rows, (), (("value", expr),))
         column = aggregate_columns(source)["value"]
         table, _ = self._session.fetch(compile_rows(source, [("value", column)]), 1)
         return scalar(table.column(0)[0].as_py(), expr.dtype)
@@ -224,7 +305,7 @@ for _one in ("add", "sub", "mul", "truediv", "floordiv", "mod", "pow", "and", "o
 
 
 def piped(value: Any, func: Any, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
-    """Return `value.pipe(func, ...)`; `func` may be a function and the keyword for `value`."""
+    """Return `value.pipe(func, ...)`. `func` may be a pair of a function and a keyword."""
     if isinstance(func, tuple):
         function, keyword = func
         return function(*args, **kwargs, **{keyword: value})
@@ -238,20 +319,21 @@ def _name(label: Hashable) -> str:
 
 
 def _labels(view: View) -> list[str]:
-    """Names for Arrow: as they are, told apart only where they must be."""
+    """Return the Arrow column name of each index level and column."""
     return [_name(item.label) for item in view.items]
 
 
-def _table_of(answer: Any, what: str) -> pa.Table:
-    """
+def _table_of(result: Any, what: str) -> pa.Table:
+    """Convert a pandas result to an Arrow table.
+
     Raises:
-        UnsupportedOperation: a column of it has values of several types, which Arrow has not.
+        UnsupportedOperation: If a column mixes types, which Arrow cannot represent.
     """
-    frame = answer.to_frame() if answer.ndim == 1 else answer
+    frame = result.to_frame() if result.ndim == 1 else result
     try:
         return pa.Table.from_pandas(frame, preserve_index=None)
     except (pa.ArrowInvalid, pa.ArrowTypeError) as error:
         raise UnsupportedOperation(
-            f"an Arrow table of {what}, a column of which has numbers and times: ask for columns "
-            "of one kind, or use .compute()"
+            f"The result of {what} cannot be converted to Arrow, because a column mixes types "
+            "such as numbers and timestamps. Select columns of one type, or use .compute()."
         ) from error

@@ -1,4 +1,4 @@
-"""Small pandas frames beside lazy ones: their values go along in the query."""
+"""Small pandas frames as operands of lazy frames. Their values are inlined in the query."""
 
 from __future__ import annotations
 
@@ -20,15 +20,17 @@ if TYPE_CHECKING:
     from accel_dask.client.session import Session
 
 MAX_BYTES: Final = 48 * 1024
-"""Of SQL for the values of a local frame: most of what a gateway takes as one text."""
+"""The SQL size limit for a local frame, which is most of the gateway's limit for a statement."""
 
 
-def lazy_beside(given: Any, session: Session, what: str, *, with_index: bool = False) -> Any:
-    """`given` if it is lazy; a pandas frame, or a series with a name, as a lazy frame of `session`,
-    with its index if that has names, or is asked for.
+def as_lazy(given: Any, session: Session, what: str, *, with_index: bool = False) -> Any:
+    """Convert a pandas frame or named series to a lazy frame of `session`.
+
+    A lazy object is returned unchanged. The index is included if it is named or if `with_index` is
+    true.
 
     Raises:
-        UnsupportedOperation: it is neither, or larger than what goes along in a query.
+        UnsupportedOperation: If `given` has another type or is too large to inline.
     """
     if isinstance(given, Lazy):
         return given
@@ -39,7 +41,9 @@ def lazy_beside(given: Any, session: Session, what: str, *, with_index: bool = F
     if isinstance(given, pd.Series) and given.name is not None:
         given = given.to_frame()
     if not isinstance(given, pd.DataFrame):
-        raise refuse(f"{what} with a local {type(given).__name__}", "make it a pandas DataFrame")
+        raise refuse(
+            f"{what} with a local {type(given).__name__}", "Convert it to a pandas DataFrame."
+        )
     index = given.index
     depth = index.nlevels if with_index or index.names != [None] else 0
     labels = [*index.names[:depth], *given.columns]
@@ -50,9 +54,9 @@ def lazy_beside(given: Any, session: Session, what: str, *, with_index: bool = F
     text = sql.render(exp.Select(expressions=list(values)))
     if len(text.encode()) > MAX_BYTES:
         raise refuse(
-            f"{what} with a local frame of {len(given):,} rows: {len(text):,} bytes of SQL, where "
-            f"{MAX_BYTES:,} go along in a query,",
-            "select the columns and rows that it needs, or put them into a dataset",
+            f"{what} with a local frame of {len(given):,} rows ({len(text):,} bytes of SQL, "
+            f"limit {MAX_BYTES:,})",
+            "Select only the columns and rows that you need, or load them as a dataset.",
         )
     source = Text(text, fields, is_constant=True)
     items = tuple(map(Item, labels, scan_columns(source)))
@@ -60,7 +64,7 @@ def lazy_beside(given: Any, session: Session, what: str, *, with_index: bool = F
 
 
 def _field(column: Any, name: str) -> tuple[Field, exp.Expr]:
-    """A pandas column as one of a query, and its values there."""
+    """Return the field for a pandas column, and the SQL projection of its values."""
     import pandas as pd
 
     found = pa.Array.from_pandas(column)
@@ -68,7 +72,7 @@ def _field(column: Any, name: str) -> tuple[Field, exp.Expr]:
     dtype = dtypes.of_arrow(found.type)
     if dtype.kind in dtypes.WITHOUT_ORDER:
         raise refuse(
-            f"the local column {name!r} of {column.dtype} beside lazy ones", "leave it out"
+            f"Inlining the local column {name!r} of dtype {column.dtype}", "Drop the column first."
         )
     if dtype.kind is Kind.NULL:
         dtype = dtypes.INT

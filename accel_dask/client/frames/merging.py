@@ -1,4 +1,4 @@
-"""Joins and unions of frames, and frames in another shape."""
+"""Joining, concatenating and reshaping frames."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from typing import Any, Final
 from accel_dask.client.columns.selection import labels_in
 from accel_dask.client.frames.frame import DataFrame
 from accel_dask.client.frames.lazy import Lazy
-from accel_dask.client.frames.local_rows import lazy_beside
+from accel_dask.client.frames.local_rows import as_lazy
 from accel_dask.client.frames.series import Series
 from accel_dask.client.lowering import dtypes, nodes, operations
 from accel_dask.client.lowering.aggregates import aggregate, count_rows
@@ -47,28 +47,29 @@ def merge(
     suffixes: tuple[str | None, str | None],
     validate: str | None = None,
 ) -> DataFrame:
-    """The pairs of rows with equal keys, as pandas' merge gives them, in no order. What `validate`
-    says of the keys is looked at now.
+    """Join two frames on equal keys, as `pandas.merge` does.
+
+    The `validate` check runs immediately.
 
     Raises:
-        pandas.errors.MergeError: keys come twice on a side where `validate` says they do not.
-        UnsupportedOperation: a kind of join that has no bound, or keys that do not compare.
-        UnknownColumn: a key is not there.
+        pandas.errors.MergeError: If a side has duplicate keys that `validate` forbids.
+        UnsupportedOperation: If the join type is unsupported or the keys are not comparable.
+        UnknownColumn: If a key does not exist.
     """
     if how not in _HOWS:
-        raise refuse(f"merge(how={how!r})", "use inner, left, right or outer with keys")
+        raise refuse(f"merge(how={how!r})", "Use inner, left, right or outer with keys.")
     only_one("merge", on=on, left_on=left_on, left_index=left_index or None)
     only_one("merge", on=on, right_on=right_on, right_index=right_index or None)
-    right = lazy_beside(right, left._session, "merge", with_index=right_index)
-    one, other = left._ready("merge"), right._ready("merge")
+    right = as_lazy(right, left._session, "merge", with_index=right_index)
+    one, other = left._sql_view("merge"), right._sql_view("merge")
     if left._session is not right._session:
         raise AlignmentError(
-            "merge: the two frames are of different sessions, each of its own connect(); take both "
-            "from one: session = connect(); session.table(...)"
+            "Cannot merge frames of different sessions. Call connect() once and get both "
+            "frames from that session with session.table(...)."
         )
     left_keys = _merge_keys(one, on, left_on, is_index=left_index, what="left_on")
     right_keys = _merge_keys(other, on, right_on, is_index=right_index, what="right_on")
-    # Keys that are levels of both indexes stay the index.
+    # Keys that are levels of both indexes remain the index.
     is_of_labels = (left_index and right_index) or _are_levels(one, left_keys, other, right_keys)
     if left_index and not right_index:
         left_keys = _named_like(left_keys, right_keys, one)
@@ -77,29 +78,36 @@ def merge(
     if on is None and left_on is None and right_on is None and not (left_index or right_index):
         common = [label for label in one.labels if label in other.labels]
         if not common:
-            raise UnsupportedOperation("merge: the frames have no column in common; name keys")
+            raise UnsupportedOperation(
+                "Cannot merge frames that have no column in common. Pass left_on and right_on."
+            )
         left_keys, right_keys = [one.get(k) for k in common], [other.get(k) for k in common]
     if len(left_keys) != len(right_keys) or not left_keys:
-        raise UnsupportedOperation("merge: left and right have different numbers of keys")
+        raise UnsupportedOperation(
+            "merge requires the same number of keys on both sides, and at least one."
+        )
     for position, (a, b) in enumerate(zip(left_keys, right_keys, strict=True)):
-        mine, others = operations.matchable(a.expr, b.expr)
-        left_keys[position], right_keys[position] = replace(a, expr=mine), replace(b, expr=others)
+        left_value, others = operations.matchable(a.expr, b.expr)
+        left_keys[position], right_keys[position] = (
+            replace(a, expr=left_value),
+            replace(b, expr=others),
+        )
         _check_keys(left_keys[position], right_keys[position])
     if validate is not None:
         _check_unique(left, left_keys, right, right_keys, validate)
     index = _common_labels(left_keys, right_keys) if is_of_labels else None
-    if not (left_index and right_index):  # pandas makes a new index of levels that are named
+    if not (left_index and right_index):  # pandas builds a new index from named levels.
         left_keys = [replace(key, is_group_key=False) for key in left_keys]
     sides = (one, left_keys), (other, right_keys)
     # A join of columns with an index keeps the index of the side that has the columns.
     indexed = None if left_index is right_index else Side.LEFT if right_index else Side.RIGHT
-    found = _joined(left, sides[0], sides[1], JoinKind(how), suffixes, index, indexed)
+    result = _joined(left, sides[0], sides[1], JoinKind(how), suffixes, index, indexed)
     levels = [item.label for item in left_keys if one.find(item.label) is None]
     if left_index or is_of_labels or not levels:
-        return found
+        return result
     # Levels of the left index that are keys become the first columns.
-    labels = [*levels, *(label for label in found._view.labels if label not in levels)]
-    return found._like(found._view.with_columns(map(found._view.get, labels)))
+    labels = [*levels, *(label for label in result._view.labels if label not in levels)]
+    return result._like(result._view.with_columns(map(result._view.get, labels)))
 
 
 _VALIDATED: Final = {
@@ -107,7 +115,7 @@ _VALIDATED: Final = {
     "1:m": (True, False), "many_to_one": (False, True), "m:1": (False, True),
     "many_to_many": (False, False), "m:m": (False, False),
 }  # fmt: skip
-"""Whether the keys of the left and of the right side must be unique."""
+"""For each value of `validate`, whether the left and right keys must be unique."""
 
 
 def _check_unique(
@@ -117,7 +125,9 @@ def _check_unique(
     from pandas.errors import MergeError
 
     if validate not in _VALIDATED:
-        raise ValueError(f"merge(validate={validate!r}); use one of {', '.join(_VALIDATED)}")
+        raise ValueError(
+            f"merge(validate={validate!r}) is invalid. Use one of {', '.join(_VALIDATED)}."
+        )
     sides = ("left", left, left_keys), ("right", right, right_keys)
     for (side, frame, keys), is_checked in zip(sides, _VALIDATED[validate], strict=True):
         if not is_checked:
@@ -128,8 +138,8 @@ def _check_unique(
         if frame._scalar(aggregate("max", rows, source), source) > 1:
             labels = " and ".join(repr(item.label) for item in keys)
             raise MergeError(
-                f"merge: the {side} side has several rows with the same {labels}, which is not "
-                f"{validate}"
+                f"The merge is not {validate}: the {side} side has several rows with the same "
+                f"{labels}."
             )
 
 
@@ -141,28 +151,30 @@ _SIDES: Final = DType(
 def merge_indicated(
     left: DataFrame, right: Any, how: str, on: Any, *, label: Hashable, **options: Any
 ) -> DataFrame:
-    """The same with a column `label` that tells which sides a row is of."""
-    right = lazy_beside(right, left._session, "merge", with_index=options["right_index"])
-    if any(one.label == label for frame in (left, right) for one in frame._view.columns):
-        raise ValueError(f"merge: there is a column {label!r} already; give indicator another name")
+    """Merge two frames, and add a column `label` that shows which sides each row came from."""
+    right = as_lazy(right, left._session, "merge", with_index=options["right_index"])
+    if any(column.label == label for frame in (left, right) for column in frame._view.columns):
+        raise ValueError(
+            f"Column {label!r} already exists. Pass another name as the indicator of merge."
+        )
     marks = _Mark(), _Mark()
 
     def marked(frame: Any, mark: _Mark) -> Any:
-        view = frame._ready("merge")
+        view = frame._sql_view("merge")
         return frame._like(view.with_columns([*view.columns, Item(mark, literal(True))]))
 
     view = merge(marked(left, marks[0]), marked(right, marks[1]), how, on, **options)._view
-    here, there = (call("notna", dtypes.BOOL, view.get(mark).expr) for mark in marks)
+    in_left, in_right = (call("notna", dtypes.BOOL, view.get(mark).expr) for mark in marks)
     side = call(
-        "case", _SIDES, call("and", dtypes.BOOL, here, there), Literal(_SIDES, 2),
-        here, Literal(_SIDES, 0), Literal(_SIDES, 1),
+        "case", _SIDES, call("and", dtypes.BOOL, in_left, in_right), Literal(_SIDES, 2),
+        in_left, Literal(_SIDES, 0), Literal(_SIDES, 1),
     )  # fmt: skip
     columns = [item for item in view.columns if item.label not in marks]
     return left._like(view.with_columns([*columns, Item(label, side)]))
 
 
 class _Mark:
-    """The label of a column that no user's label is equal to."""
+    """A column label that cannot collide with any user label."""
 
     def __str__(self) -> str:
         return "mark"
@@ -176,8 +188,10 @@ def _are_levels(left: View, left_keys: list[Item], right: View, right_keys: list
 
 
 def _named_like(levels: list[Item], keys: list[Item], view: View) -> list[Item]:
-    """Levels of the index of `view` with the names of the columns `keys` that they are joined with,
-    which get their values where the other side has no row."""
+    """Rename the index levels of `view` after the columns `keys` that they are joined with.
+
+    Those columns take their values from the levels where their own side has no matching row.
+    """
     return [
         Item(key.label, level.expr) if view.find(key.label) is None else level
         for level, key in zip(levels, keys, strict=False)
@@ -185,14 +199,14 @@ def _named_like(levels: list[Item], keys: list[Item], view: View) -> list[Item]:
 
 
 def _common_labels(left: list[Item], right: list[Item]) -> list[Hashable]:
-    """Labels of an index that both sides have; None for those whose names differ."""
+    """Return the names of the shared index levels, with None where the two sides differ."""
     return [a.label if a.label == b.label else None for a, b in zip(left, right, strict=True)]
 
 
 def _merge_keys(view: View, on: Any, own: Any, *, is_index: bool, what: str) -> list[Item]:
     if is_index:
         if not view.index:
-            raise refuse("merge on the index of rows that have none", f"use {what}")
+            raise refuse("merge on the index of rows without an index", f"Use {what}.")
         return list(view.index)
     keys = on if on is not None else own
     listed = list(keys) if isinstance(keys, list | tuple) else [] if keys is None else [keys]
@@ -206,10 +220,10 @@ def _check_keys(left: Item, right: Item) -> None:
         Kind.DATE, Kind.TIMESTAMP,
     }:  # fmt: skip
         raise UnsupportedOperation(
-            f"merge: the keys {left.label!r} and {right.label!r} are {left.expr.dtype.kind} and "
-            f"{right.expr.dtype.kind}; convert one with .astype"
+            f"Cannot merge on the {left.expr.dtype.kind} key {left.label!r} and the "
+            f"{right.expr.dtype.kind} key {right.label!r}. Convert one of them with .astype."
         )
-    operations.check_alike(left.expr, right.expr, f"merge on {left.label!r} and {right.label!r}:")
+    operations.check_alike(left.expr, right.expr, f"merge on {left.label!r} and {right.label!r}")
     key_expr(left.expr, "merge")
     key_expr(right.expr, "merge")
 
@@ -230,9 +244,9 @@ def _joined(
     overlap = {label for label in one.labels if label in other.labels} - shared
     columns: list[tuple[Hashable, JoinColumn]] = []
 
-    def add(label: Hashable, side: Side, mine: Expr | None, others: Expr | None) -> None:
+    def add(label: Hashable, side: Side, left_value: Expr | None, others: Expr | None) -> None:
         name = f"{label}" if all(c.name != f"{label}" for _, c in columns) else ""
-        found = JoinColumn(name or f"{label}_{len(columns)}", side, mine, others)
+        found = JoinColumn(name or f"{label}_{len(columns)}", side, left_value, others)
         columns.append((label, found))
 
     for item in one.columns:
@@ -251,14 +265,18 @@ def _joined(
         pair = left_keys[position].expr, right_keys[position].expr
         found = JoinColumn(f"index_{position}_{len(columns)}", Side.BOTH, *pair)
         columns.append((label, found))
-    kept = () if index or indexed is None else (one if indexed is Side.LEFT else other).index
-    for item in kept:
+    retained_index = (
+        () if index or indexed is None else (one if indexed is Side.LEFT else other).index
+    )
+    for item in retained_index:
         sides = (item.expr, None) if indexed is Side.LEFT else (None, item.expr)
         assert indexed is not None
         columns.append((item.label, JoinColumn(f"index_{len(columns)}", indexed, *sides)))
     labels = [label for label, _ in columns[:width]]
     if len(set(labels)) < len(labels):
-        raise UnsupportedOperation(f"merge makes a column twice: {labels}; change suffixes")
+        raise UnsupportedOperation(
+            f"The merge would produce duplicate columns: {labels}. Pass different suffixes."
+        )
     keys = [k.expr for k in left_keys], [k.expr for k in right_keys]
     order = _order_of(one, other, kind, keys)
     node = Join(
@@ -270,7 +288,7 @@ def _joined(
         replace(level, is_group_key=a.is_group_key and b.is_group_key)
         for level, a, b in zip(items[width:], left_keys, right_keys, strict=False)
     ]
-    view = View(node, tuple(items[:width]), tuple(items[width:] if kept else levels))
+    view = View(node, tuple(items[:width]), tuple(items[width:] if retained_index else levels))
     if order:
         view = view.sorted([replace(key, expr=_column_of(node, found)) for found, key in order])
     return type(frame)(frame._session, view)
@@ -293,9 +311,11 @@ def _column_of(node: Join, found: JoinColumn) -> Expr:
 def _order_of(
     left: View, right: View, kind: JoinKind, keys: tuple[Sequence[Expr], Sequence[Expr]]
 ) -> list[tuple[JoinColumn, Key]]:
-    """Columns of a join, and the order by them that pandas' merge gives: that of the left rows, for
-    a right merge of the right ones, for an outer one that of the keys; of equal ones that of the
-    other side. None if those that decide were not sorted."""
+    """Return the sort keys that reproduce pandas' merge order, with the columns that they need.
+
+    Rows follow the left side, or the right side for a right merge, or the keys for an outer merge.
+    The other side breaks ties. The list is empty if the deciding side is unsorted.
+    """
     sides = [
         [(side, key) for key in nodes.order_of(view.rows, declared=False)]
         for side, view in ((Side.LEFT, left), (Side.RIGHT, right))
@@ -303,18 +323,18 @@ def _order_of(
     first, second = reversed(sides) if kind is JoinKind.RIGHT else sides
     if not (first or (kind is JoinKind.OUTER and second)):
         return []
-    found = []
+    result = []
     if kind is JoinKind.OUTER:
-        found = [(JoinColumn("", Side.BOTH, a, b), Key(a)) for a, b in zip(*keys, strict=True)]
+        result = [(JoinColumn("", Side.BOTH, a, b), Key(a)) for a, b in zip(*keys, strict=True)]
     for side, key in (*first, *second):
         pair = (key.expr, None) if side is Side.LEFT else (None, key.expr)
-        found.append((JoinColumn("", side, *pair), key))
-    # Named as no column can be.
-    return [(replace(one, name=f"\0{i}"), key) for i, (one, key) in enumerate(found)]
+        result.append((JoinColumn("", side, *pair), key))
+    # The NUL character keeps these names distinct from user columns.
+    return [(replace(one, name=f"\0{i}"), key) for i, (one, key) in enumerate(result)]
 
 
 def _values_of(join_column: JoinColumn, kind: JoinKind) -> list[Expr]:
-    """Where the values of a column are from: of a key, from the side whose rows all stay."""
+    """Return the source expressions of a column. A key comes from the side whose rows are kept."""
     sides = [one for one in (join_column.left, join_column.right) if one is not None]
     if len(sides) < 2 or kind is JoinKind.OUTER:
         return sides
@@ -334,23 +354,26 @@ def _suffixed(label: Hashable, overlap: set[Hashable], suffix: str | None) -> Ha
 
 
 def concat(frames: Sequence[Any], *, keeps_index: bool = False) -> DataFrame:
-    """All rows of `frames`; columns that one lacks are missing in its rows. With `keeps_index`,
-    rows that have labels keep them.
+    """Stack the rows of `frames`. Columns that a frame lacks are missing in its rows.
+
+    With `keeps_index`, rows keep their index labels.
 
     Raises:
-        UnsupportedOperation: columns of one name have types that do not go together.
+        UnsupportedOperation: If columns with the same name have incompatible types.
     """
     if not frames:
-        raise UnsupportedOperation("concat of no frames")
+        raise UnsupportedOperation("concat requires at least one frame.")
     session = next((frame._session for frame in frames if isinstance(frame, Lazy)), None)
     if session is None:
-        raise refuse("concat of local values alone", "use pandas itself")
-    frames = [lazy_beside(frame, session, "concat") for frame in frames]
-    views = [frame._ready("concat") for frame in frames]
+        raise refuse("concat with only local frames", "Use pandas.concat.")
+    frames = [as_lazy(frame, session, "concat") for frame in frames]
+    views = [frame._sql_view("concat") for frame in frames]
     if len({frame._is_series for frame in frames}) > 1:
-        raise refuse("concat of frames and columns", "use to_frame(name)")
+        raise refuse(
+            "concat with both frames and series", "Convert each series with to_frame(name)."
+        )
     if frames[0]._is_series:
-        frames = _of_one_name(frames)
+        frames = _with_common_name(frames)
         views = [frame._view for frame in frames]
     levels = _common_levels(views) if keeps_index else {}
     if levels:
@@ -379,20 +402,20 @@ def concat(frames: Sequence[Any], *, keeps_index: bool = False) -> DataFrame:
         items.append(Item(label, column(node, name, dtype, may_nan=nan, may_null=null)))
     index = tuple(Item(name, item.expr) for name, item in zip(levels.values(), items, strict=False))
     view = View(node, tuple(items[len(levels) :]), index)
-    made: DataFrame = type(frames[0])(frames[0]._session, view)
-    return made
+    result: DataFrame = type(frames[0])(frames[0]._session, view)
+    return result
 
 
 def _common_levels(views: Sequence[View]) -> dict[_Mark, Hashable]:
-    """Return a unique label for each level of the index of `views`, with the level's name.
+    """Return a unique label for each index level of `views`, mapped to the level's name.
 
     Raises:
-        UnsupportedOperation: the indexes have different numbers of levels.
+        UnsupportedOperation: If the indexes have different numbers of levels.
     """
     if len({len(view.index) for view in views}) > 1:
         raise refuse(
             "concat of frames with different indexes",
-            "pass ignore_index=True, or reset_index() on each",
+            "Pass ignore_index=True, or call reset_index() on each frame.",
         )
     names = [
         {item.label for item in level} for level in zip(*(v.index for v in views), strict=True)
@@ -400,18 +423,21 @@ def _common_levels(views: Sequence[View]) -> dict[_Mark, Hashable]:
     return {_Mark(): level.pop() if len(level) == 1 else None for level in names}
 
 
-def beside(frames: Sequence[Any], *, is_numbered: bool = False) -> DataFrame:
-    """The columns of `frames`, of the same rows, or of groups, which are matched by their keys.
-    With `is_numbered`, the columns are labelled 0, 1 and so on.
+def concat_columns(frames: Sequence[Any], *, is_numbered: bool = False) -> DataFrame:
+    """Combine the columns of `frames`, which share their rows or are matched by their index.
+
+    With `is_numbered`, the columns are labeled 0, 1 and so on.
 
     Raises:
-        AlignmentError: they are of other rows.
-        UnsupportedOperation: two columns have one name.
+        AlignmentError: If the frames come from different rows and have no index.
+        UnsupportedOperation: If two columns have the same name.
     """
     if not frames or not all(isinstance(frame, Lazy) for frame in frames):
-        raise refuse("concat with local values", "put them into a dataset")
+        raise refuse(
+            "concat(axis=1) with local values", "Use merge, or load the values as a dataset."
+        )
     for one in frames:
-        one._ready("concat(axis=1)")
+        one._sql_view("concat(axis=1)")
     unnamed = iter(range(len(frames)))
     given = [
         frame.to_frame(next(unnamed) if frame.name is None else frame.name)
@@ -424,24 +450,28 @@ def beside(frames: Sequence[Any], *, is_numbered: bool = False) -> DataFrame:
         given = [one.rename(columns=lambda _: next(numbers)) for one in given]
     labels = [label for one in given for label in one._view.labels]
     if len(set(labels)) < len(labels):
-        raise refuse(f"concat(axis=1) that makes a column twice: {labels}", "rename(columns=...)")
-    found, *others = given
+        raise refuse(
+            f"concat(axis=1) with duplicate columns {labels}", "Use rename(columns=...) first."
+        )
+    result, *others = given
     for other in others:
-        if nodes.unsorted(found._view.rows) is nodes.unsorted(other._view.rows):
-            view = found._view
-            found = found._like(view.with_columns([*view.columns, *other._view.columns]))
-        elif found._view.index and other._view.index:
-            found = found.merge(other, how="outer", left_index=True, right_index=True)
+        if nodes.unsorted(result._view.rows) is nodes.unsorted(other._view.rows):
+            view = result._view
+            result = result._like(view.with_columns([*view.columns, *other._view.columns]))
+        elif result._view.index and other._view.index:
+            result = result.merge(other, how="outer", left_index=True, right_index=True)
         else:
             raise not_aligned("concat(axis=1)")
-    return DataFrame(found._session, found._view)
+    return DataFrame(result._session, result._view)
 
 
 def filtered_by_groups(frame: DataFrame, mask: Series) -> DataFrame:
-    """The groups of `frame` for whose keys `mask`, of groups made apart, holds.
+    """Filter the groups of `frame` by `mask`, which comes from a separate grouping by the same
+    keys.
 
     Raises:
-        AlignmentError: `frame` is in another order, which a merge does not keep.
+        AlignmentError: If `frame` is not sorted by its keys, because the merge would lose its
+            order.
     """
     view, mark = frame._view, _Mark()
     order = nodes.order_of(view.rows, declared=False)
@@ -455,18 +485,18 @@ def filtered_by_groups(frame: DataFrame, mask: Series) -> DataFrame:
     return frame._like(chosen.sorted(keys))
 
 
-def _of_one_name(columns: Sequence[Any]) -> Sequence[Any]:
-    """Columns as pandas puts them behind each other: of their name if it is of all."""
-    if len({one.name for one in columns}) == 1:
+def _with_common_name(columns: Sequence[Any]) -> Sequence[Any]:
+    """Return `columns` with their common name, or unnamed if their names differ, as pandas does."""
+    if len({column.name for column in columns}) == 1:
         return columns
-    return [one.rename(None) for one in columns]
+    return [column.rename(None) for column in columns]
 
 
 def melt(
     frame: DataFrame, id_vars: Any, value_vars: Any, var_name: Hashable, value_name: Hashable
 ) -> DataFrame:
-    """One row for each of `value_vars` of each row."""
-    view = frame._ready("melt")
+    """Return one row for each pair of an input row and a column in `value_vars`."""
+    view = frame._sql_view("melt")
     ids = listed(id_vars)
     named = dict.fromkeys(listed(value_vars) or view.labels)
     values = [label for label in named if label not in ids]

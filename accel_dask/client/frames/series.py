@@ -1,4 +1,4 @@
-"""A lazy column, with pandas' operators and methods."""
+"""The lazy `Series`."""
 
 from __future__ import annotations
 
@@ -8,14 +8,14 @@ from dataclasses import replace
 from numbers import Real
 from typing import TYPE_CHECKING, Any, NoReturn
 
-from accel_dask.client.frames.arguments import explained
+from accel_dask.client.frames.arguments import pandas_compatible
 from accel_dask.client.frames.lazy import Lazy
 from accel_dask.client.frames.methods import Aggregates, NestedParts, Operators, WindowMethods
 from accel_dask.client.groups.moving import (
     Moving,
-    Reach,
-    expanding_reach,
-    rolling_reach,
+    WindowSpan,
+    expanding_span,
+    rolling_span,
     time_column,
 )
 from accel_dask.client.lowering import dtypes, operations
@@ -32,21 +32,21 @@ from accel_dask.client.lowering.nodes import Node, described
 from accel_dask.client.lowering.view import (
     Item,
     View,
-    are_other_groups,
-    meeting,
+    are_separate_groupings,
+    common_rows,
+    has_columns,
     not_aligned,
-    walk_columns,
 )
 from accel_dask.client.lowering.windows import Over
 from accel_dask.client.unsupported import (
     naming,
     no_inplace,
-    of_pandas,
+    pandas_owner,
     refuse,
     refuse_assignment,
-    rewrite,
+    unsupported_attribute,
 )
-from accel_dask.client.user_lines import OF_TEMPORARY, warn_if_chained
+from accel_dask.client.user_lines import TEMPORARY_REFCOUNT, warn_if_chained
 from accel_dask.errors import UnknownLabel, UnsupportedAttribute
 
 if TYPE_CHECKING:
@@ -56,16 +56,29 @@ if TYPE_CHECKING:
     from accel_dask.client.session import Session
 
 
-Word = str  # in the class below `str` is the accessor
+Word = str  # Inside the class below, `str` names the accessor.
 
 
-@explained("Series", Operators, Aggregates, WindowMethods)
+@pandas_compatible("Series", Operators, Aggregates, WindowMethods)
 class Series(Operators, Aggregates, WindowMethods, NestedParts, Lazy):
-    """One column over some rows. Arithmetic with other columns of the same rows, or values."""
+    """A lazy column with the methods of `pandas.Series`.
+
+    Operators combine a series with a scalar or with another series over the same rows. Series over
+    different rows raise `AlignmentError`, unless both are indexed by group keys.
+
+    Examples:
+        >>> (orders.amount * 2 + orders.id).compute()
+        0    21.0
+        1    52.0
+        2     NaN
+        3    84.0
+        4    35.0
+        dtype: float64
+    """
 
     _is_series = True
-    _beside: Series | None = None
-    """For a window within groups: the same values as a column of the rows that were grouped."""
+    _ungrouped: Series | None = None
+    """For a grouped window, the same values as a column of the ungrouped rows."""
 
     @classmethod
     def _of(
@@ -76,27 +89,32 @@ class Series(Operators, Aggregates, WindowMethods, NestedParts, Lazy):
 
     @property
     def name(self) -> Hashable:
-        """The column's label."""
+        """The name of the series. It can be assigned.
+
+        Examples:
+            >>> orders.amount.name
+            'amount'
+        """
         return self._view.columns[0].label
 
     @name.setter
     def name(self, label: Hashable) -> None:
-        hash(label)  # raises TypeError for a list, as pandas does
+        hash(label)  # Raises TypeError for a list, as pandas does.
         self._view = self._view.with_columns((Item(label, self._expr),))
-        if self._beside is not None:
-            self._beside = self._beside.rename(label)
+        if self._ungrouped is not None:
+            self._ungrouped = self._ungrouped.rename(label)
 
     def __setattr__(self, name: Word, value: Any) -> None:
-        """Set the name, the index, or an attribute of the caller's own."""
+        """Set the name, the index or a user-defined attribute."""
         if name == "index":
             from accel_dask.client.frames.assignments import assign_index
 
             assign_index(self, value)
             return
         is_own = name.startswith("_") or name == "name"
-        # In pandas, `s.a = 1` changes the row that is labelled "a".
+        # In pandas, `s.a = 1` changes the row with the label "a".
         if not is_own and (
-            self._view.index or hasattr(type(self), name) or hasattr(of_pandas("Series"), name)
+            self._view.index or hasattr(type(self), name) or hasattr(pandas_owner("Series"), name)
         ):
             raise refuse_assignment("Series", name)
         object.__setattr__(self, name, value)
@@ -107,85 +125,90 @@ class Series(Operators, Aggregates, WindowMethods, NestedParts, Lazy):
 
     @property
     def dtype(self) -> Any:
-        """The pandas dtype that a column without missing values gets."""
+        """The pandas dtype that the result will have. See `DataFrame.dtypes` for missing values.
+
+        Examples:
+            >>> orders.amount.dtype
+            dtype('float64')
+        """
         from accel_dask.client.results.materialize import expected_dtype
 
         return expected_dtype(self._expr)
 
     def __repr__(self) -> Word:
-        return f"<accel Series {self.name!r}: {self._expr.dtype.kind}; .compute() runs it>"
+        return f"<accel Series {self.name!r}: {self._expr.dtype.kind}; call .compute() to run it>"
 
     def __getattr__(self, name: Word) -> Any:
         if name.startswith("_"):
             raise AttributeError(name)
-        from accel_dask.client.frames.finished import step_of_answer
+        from accel_dask.client.frames.finished import pandas_step
 
-        step = step_of_answer(self, name)
+        step = pandas_step(self, name)
         if step is not None:
             return step
-        error = rewrite(name, "Series")
+        error = unsupported_attribute(name, "Series")
         if error is not None:
             raise error
-        raise UnsupportedAttribute(f"a lazy Series has no {name!r}; for a label, write [{name!r}]")
-
-    def __bool__(self) -> NoReturn:
-        raise ValueError(
-            "a lazy Series has no single truth value; use &, |, ~ or .any(), .all() on it"
+        raise UnsupportedAttribute(
+            f"A lazy Series has no attribute {name!r}. To look up a label, use [{name!r}]."
         )
 
+    def __bool__(self) -> NoReturn:
+        raise ValueError("A lazy Series has no truth value. Use &, | and ~, or .any() and .all().")
+
     def __iter__(self) -> NoReturn:
-        raise refuse("iterating a lazy Series", ".compute() it first")
+        raise refuse("Iterating over a lazy Series", "Call .compute() first.")
 
     def __array__(self, *_: object, **__: object) -> NoReturn:
         raise refuse(
-            "a lazy Series as a NumPy array",
-            "use its own methods (arithmetic, clip; in place of np.where and np.select "
-            "column.where(cond, other), mask and case_when), or .compute() it first",
+            "Converting a lazy Series to a NumPy array",
+            "Use arithmetic or clip, replace np.where and np.select with column.where(cond, "
+            "other), mask or case_when, or call .compute() first.",
         )
 
     def __array_ufunc__(self, ufunc: Any, method: Word, *inputs: Any, **options: Any) -> Any:
-        """NumPy's functions of each value; a NumPy scalar beside it is a value."""
+        """Apply a NumPy ufunc to each value. NumPy scalars are accepted as operands."""
         from accel_dask.client.columns.numpy_functions import numeric
 
         if options or method != "__call__":
             what = f"np.{ufunc.__name__}" + (f".{method}" if method != "__call__" else "")
             raise refuse(
                 f"{what} with {', '.join(options) or 'a lazy Series'}",
-                "use the Series' own methods, such as sum, cumsum and where",
+                "Use Series methods such as sum, cumsum and where.",
             )
-        found = _UFUNCS.get(ufunc.__name__) if len(inputs) == 2 else None
-        if found is None:
+        operator = _UFUNCS.get(ufunc.__name__) if len(inputs) == 2 else None
+        if operator is None:
             return numeric(self, ufunc.__name__)
         left, right = (dtypes.plain(source) for source in inputs)
         if isinstance(left, Series):
-            return getattr(left, f"__{found}__")(right)
-        return getattr(right, f"__{_REFLECTED.get(found, f'r{found}')}__")(left)
+            return getattr(left, f"__{operator}__")(right)
+        return getattr(right, f"__{_REFLECTED.get(operator, f'r{operator}')}__")(left)
 
     def _with(self, expr: Expr, label: Hashable = ...) -> Series:
         shown = self.name if label is ... else label
         return self._like(self._view.with_columns((Item(shown, expr),)))
 
     def _operand(self, other: Any, what: Word) -> tuple[Expr, Node]:
-        """`other` as an expression over the rows of one of the two, and those rows."""
-        rows = self._ready(what).rows
+        """Return `other` as an expression, and the rows that it shares with this series."""
+        rows = self._sql_view(what).rows
         if not isinstance(other, Series):
             if isinstance(other, Lazy):
-                other._ready(what)
-                raise refuse(f"{what} with a whole frame", "name a column of it")
+                other._sql_view(what)
+                raise refuse(f"{what} with a whole frame", "Select one of its columns.")
             return literal(other), rows
-        other._ready(what)
-        met = meeting(rows, other._view.rows, other._expr)
-        if met is None:
-            # A column of no rows yet, such as a literal, stands beside any.
-            met = None if walk_columns(self._expr) else other._view.rows
-        if met is not None:
-            return other._expr, met
+        other._sql_view(what)
+        shared_rows = common_rows(rows, other._view.rows, other._expr)
+        if shared_rows is None:
+            # An expression without columns, such as a literal, aligns with any rows.
+            shared_rows = None if has_columns(self._expr) else other._view.rows
+        if shared_rows is not None:
+            return other._expr, shared_rows
         raise not_aligned(what)
 
     def _combine(
         self, other: Any, what: Word, make: Callable[[Expr, Expr], Expr], *, flip: bool = False
     ) -> Series:
-        if isinstance(other, Series) and are_other_groups(self._view, other._view):
+        if isinstance(other, Series) and are_separate_groupings(self._view, other._view):
             return self._by_label(other, lambda a, b: make(b, a) if flip else make(a, b))
         expr, rows = self._operand(other, what)
         with naming(self.name, other.name if isinstance(other, Series) else None):
@@ -195,15 +218,17 @@ class Series(Operators, Aggregates, WindowMethods, NestedParts, Lazy):
         return self._like(view)
 
     def _by_label(self, other: Series, make: Callable[[Expr, Expr], Expr]) -> Series:
-        """Two groupings made apart, such as `df.groupby(k).a.sum() / df.groupby(k).b.sum()`: groups
-        with the same keys, in the order of the keys."""
-        from accel_dask.client.frames.merging import beside
+        """Combine two separately computed groupings by their keys, and sort the result by key.
 
-        view = beside([self.rename("left"), other.rename("right")])._view
-        made = make(*(item.expr for item in view.columns))
+        An example is `df.groupby(k).a.sum() / df.groupby(k).b.sum()`.
+        """
+        from accel_dask.client.frames.merging import concat_columns
+
+        view = concat_columns([self.rename("left"), other.rename("right")])._view
+        result = make(*(item.expr for item in view.columns))
         label = self.name if self.name == other.name else None
         sorted_view = view.sorted([Key(item.expr) for item in view.index])
-        return self._like(sorted_view.with_columns((Item(label, made),)))
+        return self._like(sorted_view.with_columns((Item(label, result),)))
 
     def _operate(self, op: Word, other: Any, *, flip: bool = False) -> Series:
         what, make = op, operations.arithmetic
@@ -227,64 +252,142 @@ class Series(Operators, Aggregates, WindowMethods, NestedParts, Lazy):
     def __round__(self, decimals: int = 0) -> Series:
         return self.round(decimals)
 
-    # Values of each row
+    # Elementwise operations
 
     def abs(self) -> Series:
-        """The absolute value."""
+        """Return the absolute value of each element.
+
+        Examples:
+            >>> (orders.amount - 20).abs().compute()
+            0    10.0
+            1     5.0
+            2     NaN
+            3    20.0
+            4     5.0
+            Name: amount, dtype: float64
+        """
         kind = self._expr.dtype.kind
         if kind not in {Kind.INT, Kind.FLOAT, Kind.DECIMAL, Kind.DURATION}:
-            raise refuse(f"abs of a {kind} column", "convert it with .astype")
+            raise refuse(f"abs on a {kind} column", "Convert it with .astype.")
         return self._with(call("abs", self._expr.dtype, self._expr))
 
     def round(self, decimals: int = 0) -> Series:
-        """Rounded, halves to even."""
+        """Round each value to `decimals` places. Halves round to the even neighbor.
+
+        Examples:
+            >>> (orders.amount / 10).round().compute()
+            0    1.0
+            1    2.0
+            2    NaN
+            3    4.0
+            4    2.0
+            Name: amount, dtype: float64
+        """
         kind = self._expr.dtype.kind
         if kind in {Kind.INT, Kind.BOOL} and decimals >= 0:
             return self
         if kind not in dtypes.NUMBERS:
-            raise refuse(f"round of a {kind} column", "convert it with .astype(float)")
+            raise refuse(f"round on a {kind} column", "Convert it with .astype(float).")
         dtype = self._expr.dtype if kind is Kind.DECIMAL else dtypes.FLOAT
         return self._with(call("round", dtype, self._expr, options=(decimals,)))
 
     def clip(self, lower: Any = None, upper: Any = None) -> Series:
-        """Values below `lower` or above `upper` replaced by it."""
-        found = self
+        """Limit the values to the range from `lower` to `upper`.
+
+        Examples:
+            >>> orders.amount.clip(12, 30).compute()
+            0    12.0
+            1    25.0
+            2     NaN
+            3    30.0
+            4    15.0
+            Name: amount, dtype: float64
+        """
+        result = self
         if isinstance(lower, Real) and isinstance(upper, Real) and upper < lower:
-            lower, upper = upper, lower  # as pandas does
+            lower, upper = upper, lower  # This matches pandas.
         if lower is not None:
-            found = found._put(found < lower, lower)
+            result = result._put(result < lower, lower)
         if upper is not None:
-            found = found._put(found > upper, upper)
-        return found
+            result = result._put(result > upper, upper)
+        return result
 
     def isna(self) -> Series:
-        """Whether the value is missing."""
+        """Return whether each value is missing.
+
+        Examples:
+            >>> orders.amount.isna().compute()
+            0    False
+            1    False
+            2     True
+            3    False
+            4    False
+            Name: amount, dtype: bool
+        """
         return self._with(call("isna", dtypes.BOOL, self._expr))
 
     def notna(self) -> Series:
-        """Whether the value is there."""
+        """Return whether each value is not missing.
+
+        Examples:
+            >>> orders.amount.notna().compute()
+            0     True
+            1     True
+            2    False
+            3     True
+            4     True
+            Name: amount, dtype: bool
+        """
         return self._with(call("notna", dtypes.BOOL, self._expr))
 
     isnull, notnull = isna, notna
 
     def fillna(self, value: Any, *, inplace: bool = False) -> Series:
-        """Missing values replaced by `value`, a value or a column of the same rows."""
+        """Replace missing values with `value`, which is a scalar or a series over the same rows.
+
+        Examples:
+            >>> orders.amount.fillna(0).compute()
+            0    10.0
+            1    25.0
+            2     0.0
+            3    40.0
+            4    15.0
+            Name: amount, dtype: float64
+        """
         no_inplace(inplace)
         from accel_dask.client.columns.replacing import filled
 
         return self._combine(value, "fillna", filled).rename(self.name)
 
     def combine_first(self, other: Series) -> Series:
-        """Missing values replaced by those of `other`."""
+        """Replace missing values with the values of `other`, a series over the same rows.
+
+        Examples:
+            >>> orders.amount.combine_first(orders.id).compute()
+            0    10.0
+            1    25.0
+            2     3.0
+            3    40.0
+            4    15.0
+            Name: amount, dtype: float64
+        """
         return self.fillna(other)
 
     def isin(self, values: Any) -> Series:
-        """Whether the value is among `values`: a list, or a column of any rows."""
+        """Return whether each value is in `values`, which is a list or any lazy series.
+
+        Examples:
+            >>> cities.city.isin(orders.city).compute()
+            0    False
+            1     True
+            2     True
+            Name: city, dtype: bool
+        """
         if isinstance(values, Word):
-            raise TypeError("isin takes a list of values, not a text")
+            raise TypeError("isin takes a list of values, not a string.")
         if isinstance(values, Series):
-            values._ready("isin")
-            self._ready("isin")
+            values._sql_view("isin")
+            self._sql_view("isin")
             mine, members = operations.matchable(self._expr, values._expr)
             operations.check_alike(mine, members, "isin")
             is_own = self._expr.dtype.has_na and self._expr.dtype.is_number
@@ -294,21 +397,54 @@ class Series(Operators, Aggregates, WindowMethods, NestedParts, Lazy):
         return self._with(operations.is_in(self._expr, list(values)))
 
     def between(self, left: Any, right: Any, inclusive: Word = "both") -> Series:
-        """Whether it is between the two."""
+        """Return whether each value is between `left` and `right`.
+
+        Args:
+            inclusive: The bounds to include: `"both"`, `"neither"`, `"left"` or `"right"`.
+
+        Examples:
+            >>> orders.amount.between(15, 25).compute()
+            0    False
+            1     True
+            2    False
+            3    False
+            4     True
+            Name: amount, dtype: bool
+        """
         low = self._operate("ge" if inclusive in {"both", "left"} else "gt", left)
         high = self._operate("le" if inclusive in {"both", "right"} else "lt", right)
         return low & high
 
     def where(self, cond: Series, other: Any = None) -> Series:
-        """The value where `cond` holds, else `other`."""
+        """Keep the values where `cond` is true, and use `other` elsewhere.
+
+        Examples:
+            >>> orders.amount.where(orders.city == "Rome", 0).compute()
+            0     0.0
+            1    25.0
+            2     0.0
+            3    40.0
+            4     0.0
+            Name: amount, dtype: float64
+        """
         return self._chosen(cond, other, keep=True)
 
     def mask(self, cond: Series, other: Any = None) -> Series:
-        """`other` where `cond` holds, or is `pd.NA`, else the value."""
+        """Replace the values with `other` where `cond` is true or `pd.NA`.
+
+        Examples:
+            >>> orders.amount.mask(orders.city == "Rome", 0).compute()
+            0    10.0
+            1     0.0
+            2     NaN
+            3     0.0
+            4    15.0
+            Name: amount, dtype: float64
+        """
         return self._chosen(cond, other, keep=False)
 
     def _put(self, cond: Series, value: Any) -> Series:
-        """`value` where `cond` is true."""
+        """Replace the values with `value` where `cond` is true, treating `pd.NA` as false."""
         return self._chosen(cond, value, keep=False, is_strict=True)
 
     def _chosen(self, cond: Any, other: Any, *, keep: bool, is_strict: bool = False) -> Series:
@@ -317,35 +453,89 @@ class Series(Operators, Aggregates, WindowMethods, NestedParts, Lazy):
         return chosen(self, cond, other, keep=keep, is_strict=is_strict)
 
     def case_when(self, caselist: list[tuple[Series, Any]]) -> Series:
-        """The value of the first pair whose condition holds, else this one."""
-        found = self
+        """Replace each value according to the first `(condition, value)` pair that applies.
+
+        Values for which no condition is true are unchanged.
+
+        Examples:
+            >>> amount = orders.amount
+            >>> amount.case_when([(amount > 30, 2), (amount > 20, 1)]).compute()
+            0    10.0
+            1     1.0
+            2     NaN
+            3     2.0
+            4    15.0
+            Name: amount, dtype: float64
+        """
+        result = self
         for condition, value in reversed(caselist):
-            found = found.mask(condition, value)
-        return found
+            result = result.mask(condition, value)
+        return result
 
     def replace(self, to_replace: Any, value: Any = None) -> Series:
-        """Values replaced, by a dict or by a value (or values) and what replaces it."""
+        """Replace values, and leave all other values unchanged.
+
+        Pass a dict from old to new values, or pass `to_replace` and `value` as scalars or lists.
+
+        Examples:
+            >>> cities.city.replace({"Rome": "Roma"}).compute()
+            0    Lima
+            1    Oslo
+            2    Roma
+            Name: city, dtype: str
+        """
         from accel_dask.client.columns.replacing import replaced
 
         return replaced(self, to_replace, value)
 
     def map(self, func: Any) -> Series:
-        """Look up values in `func`, a dict or a pandas series with them as its index. Values that
-        are not in it become missing."""
+        """Look up each value in `func`, which is a dict or a pandas Series.
+
+        Values that are not found become missing. A Python function is accepted only if the rows
+        have an index and an order, as groups do.
+
+        Examples:
+            >>> cities.city.map({"Oslo": "NOK", "Rome": "EUR"}).compute()
+            0    NaN
+            1    NOK
+            2    EUR
+            Name: city, dtype: str
+        """
         from accel_dask.client.columns.replacing import mapped
 
-        found: Series = mapped(self, func)
-        return found
+        result: Series = mapped(self, func)
+        return result
 
     def astype(self, dtype: Any) -> Series:
-        """Converted to bool, int, float, str, a datetime or a category."""
+        """Convert the values to bool, int, float, str or datetime64, or to a nullable dtype.
+
+        Unlike pandas, `astype(int)` keeps missing values instead of raising an error, and
+        `astype("category")` leaves the column unchanged.
+
+        Raises:
+            UnsupportedOperation: If the conversion cannot match the result of pandas.
+
+        Examples:
+            >>> orders.id.head(2).astype(str).compute()
+            0    1
+            1    2
+            Name: id, dtype: str
+        """
         from accel_dask.client.frames.conversions import astype
 
         return self._with(astype(self._expr, dtype))
 
     @property
     def str(self) -> Any:
-        """Operations on strings, or on the lists that `str.split` returns."""
+        """The accessor for strings, and for the lists that `str.split` returns.
+
+        Examples:
+            >>> cities.code.str.split("-").str[0].compute()
+            0    PE
+            1    NO
+            2    IT
+            Name: code, dtype: str
+        """
         from accel_dask.client.columns.strings import Split, Strings
 
         if self._expr.dtype.is_split:
@@ -355,29 +545,63 @@ class Series(Operators, Aggregates, WindowMethods, NestedParts, Lazy):
 
     @property
     def dt(self) -> DateTimes:
-        """Operations on times and durations."""
+        """The accessor for timestamps, dates and durations.
+
+        Examples:
+            >>> orders.placed.head(2).dt.hour.compute()
+            0     9
+            1    18
+            Name: placed, dtype: int32
+        """
         from accel_dask.client.columns.datetimes import DateTimes
 
         with naming(self.name):
             return DateTimes(self)
 
     def explode(self) -> Series:
-        """A row for each element of lists; a missing value for a list without any."""
+        """Return one row per list element. An empty list gives one missing value.
+
+        Examples:
+            >>> cities.tags.explode().compute()
+            0    coast
+            1    coast
+            2    fjord
+            3      NaN
+            Name: tags, dtype: str
+        """
         return self._of_frame(lambda df: df.explode(_VALUE))
 
     def rename(self, index: Any = None) -> Series:
-        """With another name; of groups also with other labels, by a dict or function."""
-        if callable(index) or not isinstance(index, Hashable):
-            from accel_dask.client.frames.finished import answered
+        """Return the series with a new name.
 
-            answer = answered(self, "rename")
-            if answer is None:
-                raise refuse("rename of labels of rows", 'give a name: rename("total")')
-            return answer.rename(index)  # type: ignore[no-any-return]
+        If the rows have an index and an order, as groups do, a dict or function renames the labels.
+
+        Examples:
+            >>> orders.amount.rename("total").name
+            'total'
+        """
+        if callable(index) or not isinstance(index, Hashable):
+            from accel_dask.client.frames.finished import deferred_to_pandas
+
+            result = deferred_to_pandas(self, "rename")
+            if result is None:
+                raise refuse(
+                    "Renaming the labels of rows without an index and an order",
+                    "Pass a name for the series: rename('total').",
+                )
+            return result.rename(index)  # type: ignore[no-any-return]
         return self._with(self._expr, index)
 
     def to_frame(self, name: Hashable = None) -> DataFrame:
-        """A frame with this as its only column."""
+        """Return a frame with this series as its only column.
+
+        Examples:
+            >>> cities.city.to_frame("name").compute()
+               name
+            0  Lima
+            1  Oslo
+            2  Rome
+        """
         from accel_dask.client.frames.frame import DataFrame
 
         label = self.name if name is None else name
@@ -386,8 +610,17 @@ class Series(Operators, Aggregates, WindowMethods, NestedParts, Lazy):
         return DataFrame(self._session, view)
 
     def reset_index(self, level: Any = None, *, drop: bool = False, name: Hashable = None) -> Any:
-        """The index as columns. Of windows within groups, `reset_index(level=0, drop=True)` gives
-        the column that stands beside those it was made of."""
+        """Move the index into columns, or discard it if `drop` is true.
+
+        For a grouped window, `reset_index(level=0, drop=True)` returns a series that can be
+        assigned to the original frame.
+
+        Examples:
+            >>> orders.groupby("city").size().reset_index(name="orders").compute()
+               city  orders
+            0  Oslo       3
+            1  Rome       2
+        """
         if drop and level is not None:
             return self.droplevel(level)
         if drop:
@@ -396,18 +629,33 @@ class Series(Operators, Aggregates, WindowMethods, NestedParts, Lazy):
         return self.to_frame(label).reset_index(level)
 
     def droplevel(self, level: Any) -> Series:
-        """Without some levels of the index."""
-        made = self._of_frame(lambda df: df.droplevel(level))
-        if self._beside is None or len(made._view.index) != len(self._beside._view.index):
-            return made
-        return self._beside.copy() if not made._view.has_row_level else made
+        """Remove the given levels from the index.
+
+        Examples:
+            >>> orders.set_index(["city", "id"]).amount.droplevel("city").head(2).compute()
+            id
+            1    10.0
+            2    25.0
+            Name: amount, dtype: float64
+        """
+        result = self._of_frame(lambda df: df.droplevel(level))
+        if self._ungrouped is None or len(result._view.index) != len(self._ungrouped._view.index):
+            return result
+        return self._ungrouped.copy() if not result._view.has_row_level else result
 
     def copy(self, deep: bool = True) -> Series:
-        """Return a series that can be assigned to independently, whatever `deep` is."""
-        del deep  # with copy-on-write, pandas' shallow copies are independent as well
-        made = self._like(self._view)
-        made._beside = self._beside
-        return made
+        """Return a series that can be modified independently. `deep` has no effect.
+
+        Examples:
+            >>> amount = orders.amount.copy()
+            >>> amount[amount > 20] = 20
+            >>> amount.max(), orders.amount.max()
+            (np.float64(20.0), np.float64(40.0))
+        """
+        del deep  # With copy-on-write, pandas' shallow copies are independent too.
+        result = self._like(self._view)
+        result._ungrouped = self._ungrouped
+        return result
 
     # Rows
 
@@ -417,10 +665,10 @@ class Series(Operators, Aggregates, WindowMethods, NestedParts, Lazy):
         return self.loc[key]
 
     def __setitem__(self, key: Any, value: Any) -> None:
-        """Replace the values that a mask selects; of groups also those of labels or positions."""
+        """Replace the values that a mask selects. Groups also accept labels and positions."""
         from accel_dask.client.frames.assignments import assign_in_pandas, assign_rows
 
-        warn_if_chained(sys.getrefcount(self) - OF_TEMPORARY)
+        warn_if_chained(sys.getrefcount(self) - TEMPORARY_REFCOUNT)
         if not assign_rows(self, key(self) if callable(key) else key, value):
             assign_in_pandas(self, key, value)
 
@@ -434,7 +682,15 @@ class Series(Operators, Aggregates, WindowMethods, NestedParts, Lazy):
 
     @property
     def loc(self) -> Loc:
-        """`s.loc[rows]`: rows by a mask, or by labels of the index."""
+        """The indexer that selects rows with a boolean series or with index labels.
+
+        Looking up a single label runs a query immediately, and raises `UnknownLabel` if no row has
+        the label.
+
+        Examples:
+            >>> orders.groupby("city").amount.sum().loc["Rome"]
+            np.float64(65.0)
+        """
         from accel_dask.client.frames.labels import Loc
 
         return Loc(self)
@@ -442,54 +698,124 @@ class Series(Operators, Aggregates, WindowMethods, NestedParts, Lazy):
     at = loc
 
     def xs(self, key: Any, axis: Any = 0, level: Any = None) -> Any:
-        """The rows with the label `key`, of the first level of the index or of `level`."""
+        """Return the rows with the label `key` in the first index level, or in `level`.
+
+        Examples:
+            >>> orders.set_index(["city", "id"]).amount.xs("Rome").compute()
+            id
+            2    25.0
+            4    40.0
+            Name: amount, dtype: float64
+        """
         if axis not in {0, "index"}:
-            raise refuse("xs of columns", "select them: df[label]")
+            raise refuse("xs on columns", "Select columns with df[label].")
         from accel_dask.client.frames.labels import cross_section
 
         return cross_section(self, key, level)
 
     def get(self, key: Any, default: Any = None) -> Any:
-        """What has the label `key` in the index, or `default` where nothing has."""
+        """Return the value with the index label `key`, or `default` if there is none.
+
+        Examples:
+            >>> orders.groupby("city").amount.sum().get("Lima", 0)
+            0
+        """
         try:
             return self.loc[key]
         except UnknownLabel:
             return default
 
     def __contains__(self, key: Hashable) -> bool:
-        """As in pandas, whether a row has the label `key`, and not whether it is a value."""
-        if not self._ready("`in`").index:
-            raise refuse("`in` of a column", "write (column == value).any()")
+        """Return whether `key` is an index label. As in pandas, the values are not searched."""
+        if not self._sql_view("`in`").index:
+            raise refuse(
+                "The `in` operator on a series without an index", "Write (column == value).any()."
+            )
         return self.get(key, _VALUE) is not _VALUE
 
     def dropna(self) -> Series:
-        """Without missing values."""
+        """Drop the missing values.
+
+        Examples:
+            >>> orders.amount.dropna().compute()
+            0    10.0
+            1    25.0
+            2    40.0
+            3    15.0
+            Name: amount, dtype: float64
+        """
         return self._like(self._view.filtered(self.notna()._expr))
 
     def sort_values(self, ascending: Any = True, *, na_position: Word = "last",
                     kind: Word | None = None) -> Series:  # fmt: skip
-        """In order; ties as of a frame's `sort_values`."""
+        """Sort the values. Ties are resolved as in `DataFrame.sort_values`.
+
+        Examples:
+            >>> orders.amount.sort_values(ascending=False).compute()
+            0    40.0
+            1    25.0
+            2    15.0
+            3    10.0
+            4     NaN
+            Name: amount, dtype: float64
+        """
         return self._of_frame(lambda df: df.sort_values(
             _VALUE, ascending=ascending, na_position=na_position, kind=kind))  # fmt: skip
 
     def sort_index(self, ascending: Any = True) -> Series:
-        """In the order of its index."""
+        """Sort the rows by their index, which must come from `groupby` or `set_index`.
+
+        Examples:
+            >>> orders.groupby("city").amount.sum().sort_index(ascending=False).compute()
+            city
+            Rome    65.0
+            Oslo    25.0
+            Name: amount, dtype: float64
+        """
         return self._of_frame(lambda df: df.sort_index(ascending=ascending))
 
     def head(self, n: int = 5) -> Series:
-        """The first rows."""
+        """Return the first `n` values, or arbitrary values if the rows are unordered.
+
+        Examples:
+            >>> orders.amount.head(2).compute()
+            0    10.0
+            1    25.0
+            Name: amount, dtype: float64
+        """
         return self._of_frame(lambda df: df.head(n))
 
     def tail(self, n: int = 5) -> Series:
-        """The last rows."""
+        """Return the last `n` values. The rows must be ordered.
+
+        Examples:
+            >>> orders.amount.tail(2).compute()
+            0    40.0
+            1    15.0
+            Name: amount, dtype: float64
+        """
         return self._of_frame(lambda df: df.tail(n))
 
     def nlargest(self, n: int = 5) -> Series:
-        """The largest values, in descending order."""
+        """Return the `n` largest values in descending order.
+
+        Examples:
+            >>> orders.amount.nlargest(2).compute()
+            0    40.0
+            1    25.0
+            Name: amount, dtype: float64
+        """
         return self._of_frame(lambda df: df.nlargest(n, _VALUE))
 
     def nsmallest(self, n: int = 5) -> Series:
-        """The smallest values, in order."""
+        """Return the `n` smallest values in ascending order.
+
+        Examples:
+            >>> orders.amount.nsmallest(2).compute()
+            0    10.0
+            1    15.0
+            Name: amount, dtype: float64
+        """
         return self._of_frame(lambda df: df.nsmallest(n, _VALUE))
 
     def _of_frame(self, change: Callable[[DataFrame], DataFrame]) -> Series:
@@ -497,58 +823,113 @@ class Series(Operators, Aggregates, WindowMethods, NestedParts, Lazy):
         return self._like(changed.with_columns((Item(self.name, changed.columns[0].expr),)))
 
     def sample(self, n: int = 1, *, random_state: int | None = None) -> Series:
-        """`n` values by chance: the same for the same data and `random_state`."""
+        """Return `n` pseudorandom values, which depend only on the data and `random_state`.
+
+        Examples:
+            >>> len(orders.amount.sample(3, random_state=1))
+            3
+        """
         return self._of_frame(lambda df: df.sample(n, random_state=random_state))
 
     def drop_duplicates(self) -> Series:
-        """Each value once; of sorted rows in the order in which they first appear."""
+        """Remove duplicate values. Sorted rows keep their order of first appearance.
+
+        Examples:
+            >>> orders.city.drop_duplicates().compute()
+            0    Oslo
+            1    Rome
+            Name: city, dtype: str
+        """
         return self._of_frame(lambda df: df.drop_duplicates())
 
     def duplicated(self, *, keep: Any = "first") -> Series:
-        """Whether the value came in a row before (`keep="last"`: comes in one behind, `False`: is
-        in any other)."""
+        """Return whether each value duplicates another value.
+
+        Args:
+            keep: `"first"` or `"last"` leaves that row of each set unmarked, and False marks all.
+
+        Examples:
+            >>> orders.city.duplicated().compute()
+            0    False
+            1    False
+            2     True
+            3     True
+            4     True
+            Name: city, dtype: bool
+        """
         from accel_dask.client.columns.selection import duplicated
 
-        series = duplicated(self._session, self._ready("duplicated"), [self._expr], keep)
+        series = duplicated(self._session, self._sql_view("duplicated"), [self._expr], keep)
         return series.rename(self.name)
 
     def unique(self) -> Any:
-        """Each value once, in order as `drop_duplicates`: runs a query and gives an array."""
+        """Run a query and return the distinct values as an array, ordered as by `drop_duplicates`.
+
+        Examples:
+            >>> list(orders.city.unique())
+            ['Oslo', 'Rome']
+        """
         plain = Series._of(self._session, self._view.rows, self.name, self._expr)
         return plain.drop_duplicates().compute().unique()
 
     # Aggregates
 
     def agg(self, func: Any) -> Any:
-        """One aggregate, or several as a series."""
+        """Return one aggregate as a scalar, or a list of aggregates as a lazy series.
+
+        Examples:
+            >>> orders.amount.agg(["min", "max"]).compute()
+            min    10.0
+            max    40.0
+            Name: amount, dtype: float64
+        """
         if isinstance(func, list | tuple):
             from accel_dask.client.frames.summaries import several
 
             return several(self, [function_name(one, self._expr) for one in func])
-        return self._reduced(function_name(func, self._expr))
+        return self._reduce(function_name(func, self._expr))
 
     aggregate = agg
 
-    def _reduced(self, func: Word, *, numeric_only: bool = False, **options: Any) -> Any:
-        rows = self._ready(func).rows
+    def _reduce(self, func: Word, *, numeric_only: bool = False, **options: Any) -> Any:
+        rows = self._sql_view(func).rows
         if numeric_only and not self._expr.dtype.is_number:
-            raise refuse(f"{func} of numbers only of {described(self._expr)}", "leave it out")
+            raise refuse(
+                f"{func}(numeric_only=True) on {described(self._expr)}", "Omit numeric_only."
+            )
         return self._scalar(aggregate(func, self._expr, rows, **options))
 
     def quantile(self, q: Any = 0.5) -> Any:
-        """The quantile `q`, or several as a series."""
+        """Return the exact quantile `q` as a scalar, or a list of quantiles as a lazy series.
+
+        Examples:
+            >>> orders.amount.quantile([0.25, 0.75]).compute()
+            0.25    13.75
+            0.75    28.75
+            Name: amount, dtype: float64
+        """
         if isinstance(q, float | int):
-            return self._reduced("quantile", q=float(q))
+            return self._reduce("quantile", q=float(q))
         from accel_dask.client.frames.summaries import quantiles
 
         return quantiles(self, [float(one) for one in q])
 
     def corr(self, other: Series) -> Any:
-        """Pearson's correlation with `other`."""
+        """Return the Pearson correlation with `other`, a series over the same rows.
+
+        Examples:
+            >>> orders.amount.corr(orders.id).round(2)
+            np.float64(0.35)
+        """
         return self._paired("corr", other)
 
     def cov(self, other: Series) -> Any:
-        """The covariance with `other`."""
+        """Return the sample covariance with `other`, a series over the same rows.
+
+        Examples:
+            >>> orders.amount.cov(orders.id).round(2)
+            np.float64(8.33)
+        """
         return self._paired("cov", other)
 
     def _paired(self, func: Word, other: Series) -> Any:
@@ -557,50 +938,105 @@ class Series(Operators, Aggregates, WindowMethods, NestedParts, Lazy):
         expr, rows = self._operand(other, func)
         for one in (self._expr, expr):
             if not one.dtype.is_number:
-                raise refuse(f"{func} of {described(one)}", "convert it with .astype")
+                raise refuse(f"{func} on {described(one)}", "Convert it with .astype.")
         return self._scalar(Aggregation(dtypes.FLOAT, func, (self._expr, expr)), rows)
 
     @property
     def is_unique(self) -> bool:
-        """Whether no value comes twice."""
+        """Whether all values are distinct. Reading it runs two queries.
+
+        Examples:
+            >>> orders.city.is_unique
+            False
+        """
         return bool(self.nunique(dropna=False) == len(self))
 
     @property
     def size(self) -> int:
-        """How many rows there are: runs a query."""
+        """The number of rows. Reading it runs a query.
+
+        Examples:
+            >>> orders.amount.size
+            5
+        """
         return len(self)
 
     @property
     def shape(self) -> tuple[int]:
-        """The column's length: runs a query."""
+        """The number of rows, as a tuple. Reading it runs a query.
+
+        Examples:
+            >>> orders.amount.shape
+            (5,)
+        """
         return (len(self),)
 
     def describe(self, percentiles: Sequence[float] | None = None) -> Any:
-        """Count, mean, spread and quartiles, or other `percentiles`, as a series."""
+        """Return summary statistics of a numeric or timestamp series.
+
+        Args:
+            percentiles: The quantiles to include. The default is the quartiles.
+
+        Examples:
+            >>> orders.amount.describe().round(1).compute()
+            count     4.0
+            mean     22.5
+            std      13.2
+            min      10.0
+            25%      13.8
+            50%      20.0
+            75%      28.8
+            max      40.0
+            Name: amount, dtype: float64
+        """
         from accel_dask.client.frames.summaries import describe_series
 
         return describe_series(self, percentiles)
 
     def mode(self) -> Series:
-        """The most frequent values, in order."""
+        """Return the most frequent values in ascending order.
+
+        Examples:
+            >>> orders.city.mode().compute()
+            0    Oslo
+            Name: city, dtype: str
+        """
         from accel_dask.client.frames.summaries import mode
 
         return mode(self)
 
     def idxmax(self) -> Any:
-        """The label of the index (such as the group) with the greatest value: runs a query."""
+        """Run a query and return the index label of the maximum. The index must have one level.
+
+        Examples:
+            >>> orders.groupby("city").amount.sum().idxmax()
+            'Rome'
+        """
         from accel_dask.client.frames.summaries import label_of_extreme
 
         return label_of_extreme(self, "idxmax", ascending=False)
 
     def idxmin(self) -> Any:
-        """The label of the index (such as the group) with the least value: runs a query."""
+        """Run a query and return the index label of the minimum. The index must have one level.
+
+        Examples:
+            >>> orders.groupby("city").amount.sum().idxmin()
+            'Oslo'
+        """
         from accel_dask.client.frames.summaries import label_of_extreme
 
         return label_of_extreme(self, "idxmin", ascending=True)
 
     def unstack(self, level: Any = -1, fill_value: Any = None) -> DataFrame:
-        """The labels of one level of the index as columns."""
+        """Pivot one index level into columns. The index must have at least two levels.
+
+        Examples:
+            >>> orders.groupby(["city", orders.placed.dt.month]).size().unstack().compute()
+            placed  1  2
+            city
+            Oslo    1  2
+            Rome    1  1
+        """
         from accel_dask.client.frames.summaries import unstacked
 
         return unstacked(self, level, fill_value)
@@ -609,8 +1045,18 @@ class Series(Operators, Aggregates, WindowMethods, NestedParts, Lazy):
         self, *, normalize: bool = False, sort: bool = True, ascending: bool = False,
         dropna: bool = True,
     ) -> Series:  # fmt: skip
-        """How often each value comes, most frequent first; ties, and with `sort=False` all, in the
-        order of values."""
+        """Count each distinct value, most frequent first.
+
+        With `normalize`, return proportions instead of counts. Unlike in pandas, ties are sorted by
+        value, as are all rows if `sort` is false.
+
+        Examples:
+            >>> orders.city.value_counts().compute()
+            city
+            Oslo    3
+            Rome    2
+            Name: count, dtype: int64
+        """
         from accel_dask.client.frames.summaries import value_counts
 
         return value_counts(
@@ -619,7 +1065,15 @@ class Series(Operators, Aggregates, WindowMethods, NestedParts, Lazy):
 
     def groupby(self, by: Any = None, *, level: Any = None, sort: bool = True,
                 dropna: bool = True) -> Any:  # fmt: skip
-        """Grouped by other columns of the same rows, or by levels of the index."""
+        """Group the values by other series over the same rows, or by index levels.
+
+        Examples:
+            >>> orders.amount.groupby(orders.city).sum().compute()
+            city
+            Oslo    25.0
+            Rome    65.0
+            Name: amount, dtype: float64
+        """
         from accel_dask.client.groups.group_keys import keys_of
         from accel_dask.client.groups.groupby import SeriesGroupBy
 
@@ -628,40 +1082,70 @@ class Series(Operators, Aggregates, WindowMethods, NestedParts, Lazy):
         return SeriesGroupBy(self._session, view.rows, keys, view.columns[0], view.index)
 
     def resample(self, rule: Any) -> Any:
-        """Grouped by bins of the time that is its index, empty ones included."""
+        """Group the values into time bins by their timestamp index, including empty bins.
+
+        Examples:
+            >>> orders.set_index("placed").amount.resample("MS").sum().compute()
+            placed
+            2025-01-01    35.0
+            2025-02-01    55.0
+            Freq: MS, Name: amount, dtype: float64
+        """
         return self.to_frame(_VALUE).resample(rule)[_VALUE]._named(self.name)
 
     def rolling(self, window: Any, min_periods: int | None = None, center: bool = False,
                 closed: Word | None = None) -> Moving:  # fmt: skip
-        """A window of the last `window` rows; or, with times as the index, of a time like `7D`."""
-        return self._moving(rolling_reach(window, min_periods, center=center, closed=closed))
+        """Return a moving window of `window` rows, or of a duration such as `"7D"`.
+
+        A duration requires a timestamp index. See `DataFrame.rolling` for the arguments.
+
+        Examples:
+            >>> orders.amount.rolling(2, min_periods=1).mean().compute()
+            0    10.0
+            1    17.5
+            2    25.0
+            3    40.0
+            4    27.5
+            Name: amount, dtype: float64
+        """
+        return self._moving(rolling_span(window, min_periods, center=center, closed=closed))
 
     def expanding(self, min_periods: int = 1) -> Moving:
-        """A window of all rows up to each."""
-        return self._moving(expanding_reach(min_periods))
+        """Return a window that extends from the first row to each row.
 
-    def _moving(self, reach: Reach) -> Moving:
-        over = Over(self._ready("a window").rows)
-        time = time_column(reach, None, self._view.index)
+        Examples:
+            >>> orders.amount.expanding().sum().compute()
+            0    10.0
+            1    35.0
+            2    35.0
+            3    75.0
+            4    90.0
+            Name: amount, dtype: float64
+        """
+        return self._moving(expanding_span(min_periods))
+
+    def _moving(self, span: WindowSpan) -> Moving:
+        over = Over(self._sql_view("a window").rows)
+        time = time_column(span, None, self._view.index)
         when = time.expr if time is not None else None
-        return Moving(over, self._expr, when, reach, self._with)
+        return Moving(over, self._expr, when, span, self._with)
 
     def _window(self, what: Word, make: Callable[[Over, Expr], Expr]) -> Series:
-        return self._with(make(Over(self._ready(what).rows), self._expr))
+        return self._with(make(Over(self._sql_view(what).rows), self._expr))
 
 
 def column_in(given: Any, what: Word) -> Series:
-    """`given`, a column of lazy rows.
+    """Return `given` after checking that it is a lazy series.
 
     Raises:
-        UnsupportedOperation: it is none.
+        UnsupportedOperation: If `given` is a frame or a local object.
     """
     if isinstance(given, Series):
         return given
     if isinstance(given, Lazy):
-        given._ready(what)
-        raise refuse(f"{what} of a whole frame", "name a column of it")
-    raise refuse(f"{what} of a local {type(given).__name__}", "use pandas itself for what is local")
+        given._sql_view(what)
+        raise refuse(f"{what} on a whole frame", "Select one of its columns.")
+    raise refuse(f"{what} on a local {type(given).__name__}", "Use pandas directly for local data.")
 
 
 _VALUE = "value"

@@ -1,1 +1,1 @@
-"""Groups, bins and windows of frames. Entry: `groupby`."""
+"""Grouping, binning and moving windows. Start reading at `groupby`."""

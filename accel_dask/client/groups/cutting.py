@@ -1,10 +1,10 @@
-"""`cut` and `qcut`: numbers and times to bins, whose edges and labels are made by pandas itself."""
+"""`cut` and `qcut`, which bin numbers and timestamps. pandas computes the edges and labels."""
 
 from __future__ import annotations
 
 from typing import Any, Final
 
-from accel_dask.client.frames.arguments import explained_function
+from accel_dask.client.frames.arguments import pandas_compatible_function
 from accel_dask.client.frames.series import Series, column_in
 from accel_dask.client.lowering import dtypes, operations
 from accel_dask.client.lowering.dtypes import DType, Kind
@@ -18,35 +18,55 @@ _CUT: Final = frozenset([Kind.INT, Kind.FLOAT, Kind.DECIMAL, Kind.DURATION]) | d
 
 
 def _sample_dtype(expr: Expr) -> Any:
-    """The dtype of what pandas makes the edges and labels from."""
+    """Return the dtype of the sample from which pandas computes the edges and labels."""
     is_number = expr.dtype.is_number
     return "float64" if is_number else pandas_dtype(expr.dtype)
 
 
-@explained_function("module", "cut")
+@pandas_compatible_function("module", "cut")
 def cut(
     x: Series, bins: Any, *, right: bool = True, labels: Any = None, include_lowest: bool = False,
     precision: int = 3,
 ) -> Series:  # fmt: skip
-    """The bin of each value; for a number of bins the least and greatest value are asked first,
-    and the frame is pinned to the epoch that told them.
+    """Assign each value to a bin.
+
+    Args:
+        x: A lazy series of numbers, timestamps or durations.
+        bins: A list of edges, or a number of equal-width bins. For a number, a query finds the
+            range immediately, and the result is pinned to the epoch that the query read.
+        right: Whether each bin includes its right edge rather than its left edge.
+        labels: The names of the bins, or False for bin numbers.
 
     Raises:
-        UnsupportedOperation: not a column of numbers, times or durations.
+        UnsupportedOperation: If `x` has another type.
+
+    Examples:
+        >>> pd.cut(orders.amount, [0, 20, 50], labels=["small", "large"]).compute()
+        0    small
+        1    large
+        2      NaN
+        3    large
+        4    small
+        Name: amount, dtype: category
+        Categories (2, str): ['small' < 'large']
     """
     import pandas as pd
 
     column_in(x, "cut")
     if x._expr.dtype.kind not in _CUT:
-        raise refuse(f"cut of {described(x._expr)}", "cut numbers or times")
+        raise refuse(
+            f"cut on {described(x._expr)}", "Pass a numeric, timestamp or duration column."
+        )
     if isinstance(bins, pd.IntervalIndex):
-        raise refuse("cut by an IntervalIndex", "pass the edges as a list")
+        raise refuse("cut with an IntervalIndex", "Pass the edges as a list.")
     sample: list[Any] = []
     pins: Pins = ()
     if isinstance(bins, int):
         bounds = x.agg(["min", "max"]).compute()
         if bounds.isna().any():
-            raise refuse("cut of no values into a number of bins", "give the edges")
+            raise refuse(
+                "cut with a number of bins on a column without values", "Pass the edges as a list."
+            )
         sample = [bounds["min"], bounds["max"]]
         pins = epochs_of(bounds)
     made, edges = pd.cut(
@@ -57,49 +77,67 @@ def cut(
     return x._with(pinned(coded, pins))
 
 
-@explained_function("module", "qcut")
+@pandas_compatible_function("module", "qcut")
 def qcut(x: Series, q: Any, *, labels: Any = None, precision: int = 3,
          duplicates: str = "raise") -> Series:  # fmt: skip
-    """The quantile bin of each value; the quantiles are asked first, and the frame is pinned to the
-    epoch that told them."""
+    """Assign each value to a quantile bin.
+
+    A query finds the quantiles immediately, and the result is pinned to the epoch that the query
+    read.
+
+    Args:
+        x: A lazy series.
+        q: A number of bins, or a list of quantiles.
+        duplicates: `"raise"` or `"drop"`, for edges that are not unique.
+
+    Examples:
+        >>> pd.qcut(orders.amount, 2, labels=["low", "high"]).compute()
+        0     low
+        1    high
+        2     NaN
+        3    high
+        4     low
+        Name: amount, dtype: category
+        Categories (2, str): ['low' < 'high']
+    """
     import numpy as np
     import pandas as pd
 
     column_in(x, "qcut")
     at = np.linspace(0, 1, q + 1) if isinstance(q, int) else np.asarray(q)
-    told = x.quantile([float(share) for share in at]).compute()
-    edges = list(told)
+    quantiles = x.quantile([float(share) for share in at]).compute()
+    edges = list(quantiles)
     unique = list(dict.fromkeys(edges))
     if len(unique) < len(edges):
         if duplicates != "drop":
-            raise ValueError(f"Bin edges must be unique: {edges}; pass duplicates='drop'")
+            raise ValueError(f"Bin edges must be unique: {edges}. Pass duplicates='drop'.")
         edges = unique
     made = pd.cut(
         pd.Series([], dtype=_sample_dtype(x._expr)), edges, labels=labels, include_lowest=True,
         precision=precision,
     )  # fmt: skip
     coded = _coded(x._expr, edges, _categories(made), right=True, lowest=True)
-    return x._with(pinned(coded, epochs_of(told)))
+    return x._with(pinned(coded, epochs_of(quantiles)))
 
 
 Pins = tuple[tuple[str, int], ...]
 
 
-def epochs_of(answer: Any) -> Pins:
-    """The epochs that `answer` is of; none if it did not come from memory."""
-    told = answer.attrs["accel"]
-    if told["route"] == "olap":
+def epochs_of(result: Any) -> Pins:
+    """Return the epochs that produced `result`, or nothing if the fallback engine produced it."""
+    provenance = result.attrs["accel"]
+    if provenance["route"] == "olap":
         return ()
-    return tuple((used["dataset"], published_epoch(used)) for used in told["datasets"])
+    return tuple((used["dataset"], published_epoch(used)) for used in provenance["datasets"])
 
 
 def pinned(coded: Expr, pins: Pins) -> Expr:
-    """`coded`, which was made with values of these epochs, for queries of them only."""
+    """Mark `coded` as valid only for the epochs in `pins`, from whose values it was built."""
     return call("pinned", coded.dtype, coded, options=pins) if pins else coded
 
 
 def _categories(made: Any) -> tuple[Any, ...] | None:
-    """None: the codes themselves are wanted."""
+    """Return the categories of `made`, or None if the caller requested bin numbers."""
     return tuple(made.cat.categories) if hasattr(made, "cat") else None
 
 

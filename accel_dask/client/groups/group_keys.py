@@ -1,4 +1,4 @@
-"""What rows are grouped by: columns, levels of the index, and times cut into bins."""
+"""Grouping keys: columns, index levels and time bins."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from accel_dask.client.groups.cutting import epochs_of, pinned
 from accel_dask.client.lowering import dtypes, frequencies, operations
 from accel_dask.client.lowering.expressions import Expr, call, literal
 from accel_dask.client.lowering.frequencies import Frequency
-from accel_dask.client.lowering.view import Item, View, key_expr, meeting, not_aligned
+from accel_dask.client.lowering.view import Item, View, common_rows, key_expr, not_aligned
 from accel_dask.client.unsupported import only_one, refuse
 from accel_dask.errors import UnsupportedOperation
 
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True)
 class Bins:
-    """A column or a level of the index, cut into bins of time if there is a frequency."""
+    """A column or index level, which is cut into time bins if `freq` is set."""
 
     key: Hashable = None
     freq: Any = None
@@ -33,29 +33,33 @@ class Bins:
 
 @dataclass(frozen=True, slots=True)
 class GroupKeys:
-    """What is grouped by, and how."""
+    """The keys and options of a grouping."""
 
     items: tuple[Item, ...]
     frequency: Frequency | None = None
-    """Frequency of the only key: empty bins in between are shown, too."""
+    """The frequency of the only key, if it is a time bin. The result then includes empty bins."""
     sort: bool = True
-    """Whether groups come in the order of their keys."""
+    """Whether the groups are sorted by key."""
     dropna: bool = True
-    """Whether rows whose key is missing are left out."""
+    """Whether rows with a missing key are dropped."""
     as_index: bool = True
     """Whether aggregates have the keys as their index, rather than as columns."""
     is_resampled: bool = False
-    """Whether `resample` made the groups."""
+    """Whether `resample` created the groups."""
     columns: frozenset[Hashable] = frozenset()
-    """Labels of the columns that are keys as they stand, and so no values of the groups."""
+    """The labels of the columns that are used directly as keys and are therefore not aggregated."""
 
 
 def keys_of(frame: DataFrame, by: Any, level: Any = None, **how: Any) -> GroupKeys:
-    """The keys that `by`, a label, a column, a Grouper or a list of them, means; or `level`, one or
-    several levels of the index. `how`: the rest of `GroupKeys`.
+    """Resolve `by` or `level` to grouping keys.
+
+    `by` is a label, a series, a `Grouper` or a list of these. `how` holds the other fields of
+    `GroupKeys`.
 
     Raises:
-        UnknownColumn, AlignmentError, UnsupportedOperation: there is none such.
+        UnknownColumn: If a label does not exist.
+        AlignmentError: If a series comes from different rows.
+        UnsupportedOperation: If a key has an unsupported type.
     """
     only_one("groupby", by=by, level=level)
     if level is not None:
@@ -64,10 +68,12 @@ def keys_of(frame: DataFrame, by: Any, level: Any = None, **how: Any) -> GroupKe
     is_labels = is_local and type(by).__name__ in {"Index", "ndarray"}
     listed = list(by) if isinstance(by, list) or is_labels else [by]
     if not listed or by is None:
-        raise UnsupportedOperation("groupby needs a key: groupby('name'), or groupby(level=0)")
+        raise UnsupportedOperation(
+            "groupby requires a key, as in groupby('name') or groupby(level=0)."
+        )
     listed = [_bins_of(one) for one in listed]
     if not isinstance(by, list | Bins) and isinstance(listed[0], Bins) and by.freq is None:
-        how["sort"] = by.sort  # as in pandas, the option of a single Grouper decides
+        how["sort"] = by.sort  # As in pandas, a single Grouper's option takes precedence.
     items = [_key(frame, one) for one in listed]
     taken = frozenset(
         item.label
@@ -86,18 +92,21 @@ def _key(frame: DataFrame, by: Any) -> Item:
 
     view = frame._view
     if isinstance(by, Series):
-        if meeting(view.rows, by._view.rows, by._expr) is not view.rows:
+        if common_rows(view.rows, by._view.rows, by._expr) is not view.rows:
             raise not_aligned("groupby")
         return Item(by.name, key_expr(by._expr, "groupby"))
     if isinstance(by, Lazy):
-        by._ready("groupby")
-        raise refuse("groupby by a whole frame", "name columns of it")
+        by._sql_view("groupby")
+        raise refuse("groupby with a whole frame as the key", "Pass column labels instead.")
     if isinstance(by, Bins):
         item = _binned(view, by)
         if by.freq is None:
             return item
         if not item.expr.dtype.is_time:
-            raise refuse(f"Grouper(freq=...) on a {item.expr.dtype.kind} column", "use a time")
+            raise refuse(
+                f"Grouper(freq=...) on a {item.expr.dtype.kind} column",
+                "Use a date or timestamp column.",
+            )
         frequency = frequencies.parse(_freq_text(by.freq))
         is_zoned = item.expr.dtype.kind is dtypes.Kind.TIMESTAMPTZ
         zone = frequencies.zone_of_bins(frequency, item.expr.dtype.zone) if is_zoned else ""
@@ -110,31 +119,34 @@ def _key(frame: DataFrame, by: Any) -> Item:
         return Item(item.label, label)
     if callable(by) or isinstance(by, Mapping) or hasattr(by, "__array__"):
         raise refuse(
-            "groupby by a function, dict or local values", "compute the key as a column first"
+            "groupby with a function, dict or local array as the key",
+            "Compute the key as a column first.",
         )
-    item = _found(view, by)
+    item = _column_or_level(view, by)
     return Item(item.label, key_expr(item.expr, "groupby"))
 
 
 def _first_of(frame: DataFrame) -> Callable[[Expr], Expr]:
-    """Asks for the least value of times of `frame`, from which some bins are counted, and pins what
-    is made of it to the epoch that told it."""
+    """Return a function that queries the earliest timestamp, from which some bins are counted.
 
-    def ask(times: Expr) -> Expr:
-        told = Series._of(frame._session, frame._view.rows, None, times).agg(["min"]).compute()
-        first = literal(told["min"])
-        if first.value is None:  # no row is put into a bin
+    The function returns that timestamp as a literal, pinned to the epoch that the query read.
+    """
+
+    def query_earliest(times: Expr) -> Expr:
+        minimum = Series._of(frame._session, frame._view.rows, None, times).agg(["min"]).compute()
+        first = literal(minimum["min"])
+        if first.value is None:  # There are no rows to bin, so any origin works.
             first = literal(dt.datetime(1970, 1, 1))  # noqa: DTZ001 - as the clock shows it
-        return pinned(operations.time_literal(first, times.dtype), epochs_of(told))
+        return pinned(operations.time_literal(first, times.dtype), epochs_of(minimum))
 
-    return ask
+    return query_earliest
 
 
 def _bins_of(by: Any) -> Any:
-    """Return pandas' `Grouper` as `Bins`, and any other key as it is.
+    """Convert a pandas `Grouper` to `Bins`, and return any other key unchanged.
 
     Raises:
-        UnsupportedOperation: it has an option that moves or labels the bins differently.
+        UnsupportedOperation: If the Grouper has an option that shifts or relabels the bins.
     """
     import pandas as pd
 
@@ -143,22 +155,24 @@ def _bins_of(by: Any) -> Any:
     usual = pd.Grouper(key=by.key, freq=by.freq)
     for option in ("closed", "label", "origin", "offset", "convention", "dropna"):
         if getattr(by, option, None) != getattr(usual, option, None):
-            raise refuse(f"Grouper({option}=...)", "pass only key or level, and freq")
+            raise refuse(f"Grouper({option}=...)", "Pass only key or level, and freq.")
     only_one("Grouper", key=by.key, level=by.level)
     return Bins(by.key, by.freq, by.level)
 
 
 def _binned(view: View, bins: Bins) -> Item:
     if bins.key is not None:
-        return _found(view, bins.key)
+        return _column_or_level(view, bins.key)
     levels = view.index if bins.level is None else index_items(view, bins.level)
     if len(levels) != 1:
-        raise refuse("a Grouper without a key", "name the time: Grouper(key='ts', freq='D')")
+        raise refuse(
+            "A Grouper without a key", "Name the timestamp column: Grouper(key='ts', freq='D')."
+        )
     return levels[0]
 
 
-def _found(view: View, label: Hashable) -> Item:
-    """A column, or else a part of the index."""
+def _column_or_level(view: View, label: Hashable) -> Item:
+    """Return the column `label`, or else the index level with that name."""
     return view.find(label) or view.find_in_index(label) or view.get(label)
 
 

@@ -1,4 +1,4 @@
-"""Several figures of each group: how often its values come, and what `describe` tells of them."""
+"""Summaries of groups: `value_counts`, lists of quantiles and `describe`."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from accel_dask.client.frames.frame import DataFrame
 from accel_dask.client.frames.series import Series
 from accel_dask.client.frames.summaries import described_items, stats_of
 from accel_dask.client.groups.group_keys import GroupKeys
-from accel_dask.client.groups.groups import Groups, Wanted
+from accel_dask.client.groups.groups import AggregateSpec, Groups
 from accel_dask.client.lowering import dtypes
 from accel_dask.client.lowering.aggregates import count_rows
 from accel_dask.client.lowering.expressions import Key, Literal, call
@@ -28,15 +28,15 @@ def value_counts(
     groups: Groups, items: Sequence[Item], *, normalize: bool, sort: bool, ascending: bool,
     dropna: bool,
 ) -> Any:  # fmt: skip
-    """How often each combination of values of `items` comes in each group."""
+    """Count each combination of the values of `items` within each group."""
     rows = groups._grouped_rows()
     for item in items if dropna else ():
         rows = Filter(rows, call("notna", dtypes.BOOL, item.expr))
     keys = groups._keys.items
-    counted = [item for item in items if all(one.expr is not item.expr for one in keys)]
+    counted = [item for item in items if all(key.expr is not item.expr for key in keys)]
     inner = Groups(groups._session, rows, GroupKeys((*keys, *counted), dropna=False))
     has_na = len(items) == 1 and items[0].expr.dtype.has_na
-    view = inner._aggregated([Wanted("count", "", count_rows(has_na=has_na))])
+    view = inner._aggregated([AggregateSpec("count", "", count_rows(has_na=has_na))])
     by_group, by_value = view.index[: len(keys)], view.index[len(keys) :]
     if sort:
         order = [Key(view.columns[0].expr, ascending), *(Key(item.expr) for item in by_value)]
@@ -49,7 +49,7 @@ def value_counts(
 
 
 def shares(view: View, within: Sequence[Item] = ()) -> View:
-    """Counts as shares of all, or of those that have the same values of `within`."""
+    """Convert counts to proportions of the total, or of the total for each value of `within`."""
     partition = tuple(item.expr for item in within)
     share = share_of_all(view.rows, view.columns[0].expr, partition)
     return view.with_columns((Item("proportion", share),))
@@ -58,45 +58,52 @@ def shares(view: View, within: Sequence[Item] = ()) -> View:
 def quantiles(
     groups: Groups, items: Sequence[Item], wanted: Sequence[float], *, is_one: bool
 ) -> Any:
-    """Several quantiles of each group. `is_one`: of a single column, as a series."""
+    """Return several quantiles of each group, as a series if `is_one` is true."""
     if not groups._keys.as_index:
-        raise refuse("several quantiles with as_index=False",
-                     "leave it out, and call .reset_index() on the answer")  # fmt: skip
+        raise refuse("quantile with a list and as_index=False",
+                     "Omit as_index and call .reset_index() on the result.")  # fmt: skip
     if not items or not wanted:
-        raise refuse("quantiles of nothing", "name columns of numbers, and quantiles")
-    figures = [
-        Wanted((item.label, q), "quantile", item.expr, (("q", q),))
+        raise refuse(
+            "quantile without columns or without quantiles",
+            "Select numeric columns and pass at least one quantile.",
+        )
+    specs = [
+        AggregateSpec((item.label, q), "quantile", item.expr, (("q", q),))
         for item in items
         for q in wanted
     ]
-    view = groups._aggregated(figures)
+    view = groups._aggregated(specs)
     labels = [item.label for item in items]
     before = view.finish.apply if view.finish is not None else lambda frame: frame
     in_rows = finishing.columns_in_rows(labels, wanted)
-    finish = Finish("quantiles of groups", lambda frame: in_rows(before(frame)))
+    finish = Finish("groupby.quantile with a list", lambda frame: in_rows(before(frame)))
     shown = [Item(labels[0], item.expr) for item in view.columns] if is_one else view.columns
-    made = replace(view.with_columns(shown), finish=finish)
-    return (Series if is_one else DataFrame)(groups._session, made)
+    result = replace(view.with_columns(shown), finish=finish)
+    return (Series if is_one else DataFrame)(groups._session, result)
 
 
 def describe(
     groups: Groups, items: Sequence[Item], percentiles: Sequence[float] | None, *, is_one: bool
 ) -> DataFrame:
-    """Count, mean, spread and quartiles of numbers and times in each group. `is_one`: of a single
-    column, whose label the answer does not repeat."""
+    """Return the `describe` statistics of each group.
+
+    If `is_one` is true, the result's labels omit the name of the only column.
+    """
     shown = described_items(items)
     if not shown:
-        what = f"a {items[0].expr.dtype.kind} column" if is_one else "no numbers or times"
-        raise refuse(f"describe of groups with {what}", "use value_counts")
+        what = (
+            f"a {items[0].expr.dtype.kind} column" if is_one else "no numeric or timestamp columns"
+        )
+        raise refuse(f"describe on groups with {what}", "Use value_counts.")
     rows = groups._grouped_rows()
-    told = [stats_of(item.expr, rows, percentiles) for item in shown]
-    labels = list(dict.fromkeys(stat for one in sorted(told, key=len) for stat in one))
+    statistics = [stats_of(item.expr, rows, percentiles) for item in shown]
+    labels = list(dict.fromkeys(stat for one in sorted(statistics, key=len) for stat in one))
     wanted = [
-        Wanted(
+        AggregateSpec(
             stat if is_one else (item.label, stat), "",
             stats.get(stat, Literal(dtypes.FLOAT, None)),
         )
-        for item, stats in zip(shown, told, strict=True)
+        for item, stats in zip(shown, statistics, strict=True)
         for stat in labels
     ]  # fmt: skip
     return DataFrame(groups._session, groups._aggregated(wanted))

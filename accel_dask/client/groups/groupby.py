@@ -1,4 +1,4 @@
-"""Groups: aggregates of them, and windows within them."""
+"""The objects that `groupby` and `resample` return."""
 
 from __future__ import annotations
 
@@ -7,19 +7,25 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Final, NoReturn
 
 from accel_dask.client.columns.selection import labels_in
-from accel_dask.client.frames.arguments import explained
+from accel_dask.client.frames.arguments import pandas_compatible
 from accel_dask.client.frames.frame import DataFrame
 from accel_dask.client.frames.methods import Aggregates, WindowMethods
 from accel_dask.client.frames.series import Series
 from accel_dask.client.groups import moving
 from accel_dask.client.groups.group_keys import GroupKeys
-from accel_dask.client.groups.groups import Groups, Wanted, cumcount_of, first_of_groups, size_of
+from accel_dask.client.groups.groups import (
+    AggregateSpec,
+    Groups,
+    cumcount_of,
+    first_of_groups,
+    size_of,
+)
 from accel_dask.client.groups.moving import (
     Moving,
     MovingFrame,
-    Reach,
-    expanding_reach,
-    rolling_reach,
+    WindowSpan,
+    expanding_span,
+    rolling_span,
 )
 from accel_dask.client.lowering import dtypes
 from accel_dask.client.lowering.aggregates import aggregate, function_name, result_type
@@ -27,7 +33,7 @@ from accel_dask.client.lowering.expressions import Expr, Key, call, literal, ret
 from accel_dask.client.lowering.nodes import Filter, Node, described, order_of
 from accel_dask.client.lowering.view import Item, View
 from accel_dask.client.lowering.windows import Over
-from accel_dask.client.unsupported import refuse, rewrite
+from accel_dask.client.unsupported import refuse, unsupported_attribute
 from accel_dask.errors import UnsupportedAttribute, UnsupportedOperation
 
 if TYPE_CHECKING:
@@ -38,9 +44,9 @@ _ROW_BY_ROW: Final = frozenset(["cumsum", "cummax", "cummin", "cumprod", "diff",
                                 "rank", "shift"])  # fmt: skip
 
 
-@explained("SeriesGroupBy", Groups, Aggregates, WindowMethods)
+@pandas_compatible("SeriesGroupBy", Groups, Aggregates, WindowMethods)
 class SeriesGroupBy(Groups):
-    """One column of groups."""
+    """One column of grouped rows, as returned by `Series.groupby` or `df.groupby(...)[name]`."""
 
     _is_one = True
 
@@ -55,7 +61,7 @@ class SeriesGroupBy(Groups):
         super().__init__(session, rows, keys)
         self._item = item
         self._index = index
-        """The index of the rows that are grouped."""
+        """The index of the ungrouped rows."""
 
     def _values(self) -> list[Item]:
         return [self._item]
@@ -75,22 +81,35 @@ class SeriesGroupBy(Groups):
 
     def __getattr__(self, name: str) -> NoReturn:
         if not name.startswith("_"):
-            error = rewrite(name, "SeriesGroupBy", "Resampler")
+            error = unsupported_attribute(name, "SeriesGroupBy", "Resampler")
             if error is not None:
                 raise error
-        raise UnsupportedAttribute(f"a column of groups has no {name!r}")
+        raise UnsupportedAttribute(f"SeriesGroupBy has no attribute {name!r}.")
 
-    def _reduced(self, func: str, *, numeric_only: bool = False, **options: Any) -> Any:
+    def _reduce(self, func: str, *, numeric_only: bool = False, **options: Any) -> Any:
         if numeric_only and not self._item.expr.dtype.is_number:
-            raise refuse(f"{func}(numeric_only=True) of {described(self._item.expr)}", "omit it")
-        wanted = Wanted(self._item.label, func, self._item.expr, tuple(options.items()))
+            raise refuse(
+                f"{func}(numeric_only=True) on {described(self._item.expr)}", "Omit numeric_only."
+            )
+        wanted = AggregateSpec(self._item.label, func, self._item.expr, tuple(options.items()))
         view = self._aggregated([wanted])
         if not self._keys.as_index:
             return DataFrame(self._session, view)
         return Series(self._session, view)
 
     def agg(self, func: Any = None, **named: Any) -> Any:
-        """One aggregate; or several as a frame, from a list or `name="mean"`."""
+        """Aggregate each group.
+
+        One name returns a series. A list of names, or keywords such as `total="sum"`, return a
+        frame.
+
+        Examples:
+            >>> orders.groupby("city").amount.agg(total="sum", largest="max").compute()
+                  total  largest
+            city
+            Oslo   25.0     15.0
+            Rome   65.0     40.0
+        """
         if named and func is not None:
             return self._agg_with(func, named)
         if named:
@@ -100,56 +119,118 @@ class SeriesGroupBy(Groups):
         elif self._function_name(func) == "size":
             return self.size()
         else:
-            return self._reduced(self._function_name(func))
-        wanted = [Wanted(label, one, self._item.expr) for label, one in pairs]
+            return self._reduce(self._function_name(func))
+        wanted = [AggregateSpec(label, one, self._item.expr) for label, one in pairs]
         return DataFrame(self._session, self._aggregated(wanted))
 
     aggregate = agg
 
     def transform(self, func: Any) -> Series:
-        """The aggregate of its group in every row."""
+        """Return, for each row, the aggregate `func` of the row's group.
+
+        Examples:
+            >>> orders.groupby("city").amount.transform("sum").compute()
+            0    25.0
+            1    65.0
+            2    25.0
+            3    65.0
+            4    25.0
+            Name: amount, dtype: float64
+        """
         over = self._over_rows()
         func = func if isinstance(func, str) else self._function_name(func)
         if func in {"first", "last"}:
             return self._windowed(over.grouped(over.edge(self._item.expr, func)))
         if func in _ROW_BY_ROW:
-            found: Series = getattr(self, func)()
-            return found
+            result: Series = getattr(self, func)()
+            return result
         name = self._function_name(func)
         return self._windowed(over.grouped(over.of(aggregate(name, self._item.expr, self._rows))))
 
     def size(self) -> Any:
-        """Rows of each group."""
-        found = size_of(self, self._item.label)
+        """Return the number of rows in each group, including rows with missing values.
+
+        Examples:
+            >>> orders.groupby("city").amount.size().compute()
+            city
+            Oslo    3
+            Rome    2
+            Name: amount, dtype: int64
+        """
+        result = size_of(self, self._item.label)
         has_na = self._item.expr.dtype.has_na
-        if not isinstance(found, Series):
-            return found.astype("Int64") if has_na and self._keys.as_index else found
-        return found._with(retyped(found._expr, has_na))
+        if not isinstance(result, Series):
+            return result.astype("Int64") if has_na and self._keys.as_index else result
+        return result._with(retyped(result._expr, has_na))
 
     def cumcount(self, ascending: bool = True) -> Series:
-        """The number of rows of its group before each row."""
+        """Return each row's position in its group, from 0. The rows must be ordered.
+
+        Examples:
+            >>> orders.groupby("city").amount.cumcount().compute()
+            0    0
+            1    0
+            2    1
+            3    1
+            4    2
+            dtype: int64
+        """
         return cumcount_of(self, self._index, ascending=ascending)
 
     def head(self, n: int = 5) -> Series:
-        """The first rows of each group."""
+        """Return the first `n` rows of each group. The rows must be ordered.
+
+        Examples:
+            >>> orders.groupby("city").amount.head(1).compute()
+            0    10.0
+            1    25.0
+            Name: amount, dtype: float64
+        """
         rows = first_of_groups(self, n)
         return Series._of(self._session, rows, self._item.label, self._item.expr, self._index)
 
     def tail(self, n: int = 5) -> Series:
-        """The last rows of each group."""
+        """Return the last `n` rows of each group. The rows must be ordered.
+
+        Examples:
+            >>> orders.groupby("city").amount.tail(1).compute()
+            0    40.0
+            1    15.0
+            Name: amount, dtype: float64
+        """
         rows = first_of_groups(self, n, from_end=True)
         return Series._of(self._session, rows, self._item.label, self._item.expr, self._index)
 
     def nlargest(self, n: int = 5) -> Series:
-        """The `n` largest values of each group, in descending order."""
+        """Return the `n` largest values of each group in descending order.
+
+        Unlike in pandas, the index has no level of row numbers.
+
+        Examples:
+            >>> orders.groupby("city").amount.nlargest(1).compute()
+            city
+            Oslo    15.0
+            Rome    40.0
+            Name: amount, dtype: float64
+        """
         return self._extremes(n, ascending=False)
 
     def nsmallest(self, n: int = 5) -> Series:
-        """The `n` smallest values of each group, in order."""
+        """Return the `n` smallest values of each group in ascending order.
+
+        Unlike in pandas, the index has no level of row numbers.
+
+        Examples:
+            >>> orders.groupby("city").amount.nsmallest(1).compute()
+            city
+            Oslo    10.0
+            Rome    25.0
+            Name: amount, dtype: float64
+        """
         return self._extremes(n, ascending=True)
 
     def _extremes(self, n: int, *, ascending: bool) -> Series:
-        """With the keys as the index, and that of the rows if they have one."""
+        """Return the extreme values of each group, indexed by the keys and any existing index."""
         order = (Key(self._item.expr, ascending), *order_of(self._rows))
         number = self._over_rows().window("row_number", dtypes.INT, order=order)
         rows = Filter(self._grouped_rows(), call("le", dtypes.BOOL, number, literal(n)))
@@ -160,22 +241,47 @@ class SeriesGroupBy(Groups):
 
     def rolling(self, window: Any, min_periods: int | None = None, center: bool = False,
                 closed: str | None = None) -> Moving:  # fmt: skip
-        """A window of the last rows, or of a time by the index, within each group."""
-        return self._moving(rolling_reach(window, min_periods, center=center, closed=closed))
+        """Return a moving window within each group.
+
+        `window` is a number of rows, or a duration if the index is a timestamp. Unlike in pandas,
+        the result's index has no level of row numbers.
+
+        Examples:
+            >>> orders.groupby("city").id.rolling(2).sum().compute()
+            city
+            Oslo    NaN
+            Oslo    4.0
+            Oslo    8.0
+            Rome    NaN
+            Rome    6.0
+            Name: id, dtype: float64
+        """
+        return self._moving(rolling_span(window, min_periods, center=center, closed=closed))
 
     def expanding(self, min_periods: int = 1) -> Moving:
-        """A window of all rows of its group up to each."""
-        return self._moving(expanding_reach(min_periods))
+        """Return a window that extends from the first row of its group to each row.
 
-    def _moving(self, reach: Reach) -> Moving:
-        found = moving.of_groups(self, [self._item], self._index, reach, None)[self._item.label]
-        assert isinstance(found, Moving)
-        return found
+        Examples:
+            >>> orders.groupby("city").amount.expanding().sum().compute()
+            city
+            Oslo    10.0
+            Oslo    10.0
+            Oslo    25.0
+            Rome    25.0
+            Rome    65.0
+            Name: amount, dtype: float64
+        """
+        return self._moving(expanding_span(min_periods))
+
+    def _moving(self, span: WindowSpan) -> Moving:
+        result = moving.of_groups(self, [self._item], self._index, span, None)[self._item.label]
+        assert isinstance(result, Moving)
+        return result
 
 
-@explained("DataFrameGroupBy", Groups, Aggregates, WindowMethods)
+@pandas_compatible("DataFrameGroupBy", Groups, Aggregates, WindowMethods)
 class DataFrameGroupBy(Groups):
-    """Groups of a frame."""
+    """The grouped rows of a frame, as returned by `DataFrame.groupby` and `DataFrame.resample`."""
 
     def __init__(
         self, session: Session, view: View, keys: GroupKeys, *, is_selected: bool = False
@@ -183,7 +289,7 @@ class DataFrameGroupBy(Groups):
         super().__init__(session, view.rows, keys)
         self._view = view
         self._is_selected = is_selected
-        """Whether its columns were named; then keys may be among them."""
+        """Whether the columns were selected explicitly, in which case they may include keys."""
 
     def __getitem__(self, key: Any) -> Any:
         key = labels_in(key)
@@ -197,13 +303,16 @@ class DataFrameGroupBy(Groups):
         if name != "_view" and self._view.find(name) is not None:
             return self[name]
         if not name.startswith("_"):
-            error = rewrite(name, "DataFrameGroupBy", "Resampler")
+            error = unsupported_attribute(name, "DataFrameGroupBy", "Resampler")
             if error is not None:
                 raise error
-        raise UnsupportedAttribute(f"groups have no {name!r}")
+        raise UnsupportedAttribute(f"DataFrameGroupBy has no attribute or column {name!r}.")
 
     def __dir__(self) -> list[str]:
-        return [*super().__dir__(), *(one for one in self._view.labels if isinstance(one, str))]
+        return [
+            *super().__dir__(),
+            *(label for label in self._view.labels if isinstance(label, str)),
+        ]
 
     def _shown(self) -> DataFrame:
         return DataFrame(self._session, self._view)
@@ -213,21 +322,37 @@ class DataFrameGroupBy(Groups):
             return list(self._view.columns)
         return [item for item in self._view.columns if item.label not in self._keys.columns]
 
-    def _reduced(self, func: str, *, numeric_only: bool = False, **options: Any) -> DataFrame:
+    def _reduce(self, func: str, *, numeric_only: bool = False, **options: Any) -> DataFrame:
         items = self._values()
         if numeric_only:
             items = [one for one in items if one.expr.dtype.is_number]
         for item in items:
             if result_type(func, item.expr.dtype) is None:
                 raise UnsupportedOperation(
-                    f"{func} of the {item.expr.dtype.kind} column {item.label!r}; select columns: "
-                    "df.groupby(...)[[...]], or pass numeric_only=True"
+                    f"{func} is not supported for the {item.expr.dtype.kind} column "
+                    f"{item.label!r}. Select columns with df.groupby(...)[[...]], or pass "
+                    "numeric_only=True."
                 )
-        wanted = [Wanted(one.label, func, one.expr, tuple(options.items())) for one in items]
+        wanted = [AggregateSpec(one.label, func, one.expr, tuple(options.items())) for one in items]
         return DataFrame(self._session, self._aggregated(wanted))
 
     def agg(self, func: Any = None, **named: Any) -> Any:
-        """Aggregates: `agg(total=("x", "sum"))`, a dict by column, a list, or one name."""
+        """Aggregate each group.
+
+        Args:
+            func: The name of an aggregate, a list of names, or a dict of either by column.
+            **named: Output columns, each given as `name=(column, aggregate)`.
+
+        Raises:
+            UnsupportedOperation: If an aggregate is a Python function that has no SQL equivalent.
+
+        Examples:
+            >>> orders.groupby("city").agg({"id": "count", "amount": "mean"}).compute()
+                  id  amount
+            city
+            Oslo   3    12.5
+            Rome   2    32.5
+        """
         if named and func is not None:
             return self._agg_with(func, named)
         if named:
@@ -239,39 +364,53 @@ class DataFrameGroupBy(Groups):
         elif self._function_name(func) == "size":
             return self.size()
         else:
-            return self._reduced(self._function_name(func))
+            return self._reduce(self._function_name(func))
         return DataFrame(self._session, self._aggregated(wanted))
 
     aggregate = agg
 
-    def _named(self, label: str, spec: Any) -> Wanted:
+    def _named(self, label: str, spec: Any) -> AggregateSpec:
         if hasattr(spec, "aggfunc"):
             if spec.args or spec.kwargs:
-                raise refuse("NamedAgg with arguments", "call the aggregate on its column")
+                raise refuse(
+                    "NamedAgg with arguments", "Call the aggregate directly on its column."
+                )
             column, func = spec.column, spec.aggfunc
         elif isinstance(spec, tuple) and len(spec) == 2:
             column, func = spec
         else:
-            raise UnsupportedOperation(f'agg({label}=...): write {label}=("column", "sum")')
+            raise UnsupportedOperation(
+                f"agg({label}=...) requires a pair, as in {label}=('column', 'sum')."
+            )
         expr = self._column(column)
-        return Wanted(label, function_name(func, expr), expr)
+        return AggregateSpec(label, function_name(func, expr), expr)
 
-    def _by_column(self, spec: Mapping[Any, Any]) -> list[Wanted]:
+    def _by_column(self, spec: Mapping[Any, Any]) -> list[AggregateSpec]:
         is_nested = any(isinstance(one, list | tuple) for one in spec.values())
         wanted = []
         for label, funcs in spec.items():
             expr = self._column(label)
             for func in funcs if isinstance(funcs, list | tuple) else [funcs]:
                 name = function_name(func, expr)
-                wanted.append(Wanted((label, name) if is_nested else label, name, expr))
+                wanted.append(AggregateSpec((label, name) if is_nested else label, name, expr))
         return wanted
 
     def _column(self, label: Hashable) -> Expr:
-        found = next((item for item in self._keys.items if item.label == label), None)
-        return (self._view.find(label) or found or self._view.get(label)).expr
+        result = next((item for item in self._keys.items if item.label == label), None)
+        return (self._view.find(label) or result or self._view.get(label)).expr
 
     def transform(self, func: Any) -> DataFrame:
-        """The aggregate of its group in every row, of all other columns."""
+        """Return, for each row, the aggregate `func` of the row's group in each non-key column.
+
+        Examples:
+            >>> orders.groupby("city")[["id", "amount"]].transform("max").compute()
+               id  amount
+            0   5    15.0
+            1   4    40.0
+            2   5    15.0
+            3   4    40.0
+            4   5    15.0
+        """
         columns = [Item(one.label, self[one.label].transform(func)._expr) for one in self._values()]
         return DataFrame(self._session, View(self._rows, tuple(columns), self._view.index))
 
@@ -282,29 +421,86 @@ class DataFrameGroupBy(Groups):
 
     def rolling(self, window: Any, min_periods: int | None = None, center: bool = False,
                 on: Hashable = None, closed: str | None = None) -> MovingFrame:  # fmt: skip
-        """A window of the last rows of each group, or of a time like `7D` by the column `on`."""
-        reach = rolling_reach(window, min_periods, center=center, closed=closed)
+        """Return a moving window within each group.
+
+        See `DataFrame.rolling` for the arguments. Unlike in pandas, the result's index has no level
+        of row numbers.
+
+        Examples:
+            >>> orders.groupby("city").rolling("3D", on="placed")["amount"].sum().compute()
+            city  placed
+            Oslo  2025-01-30 09:15:00    10.0
+                  2025-02-01 07:05:00    10.0
+                  2025-02-03 23:30:00    15.0
+            Rome  2025-01-31 18:40:30    25.0
+                  2025-02-01 12:00:00    65.0
+            Name: amount, dtype: float64
+        """
+        span = rolling_span(window, min_periods, center=center, closed=closed)
         item = self._view.get(on) if on is not None else None
-        return moving.of_groups(self, self._values(), self._view.index, reach, item)
+        return moving.of_groups(self, self._values(), self._view.index, span, item)
 
     def expanding(self, min_periods: int = 1) -> MovingFrame:
-        """A window of all rows of its group up to each."""
-        reach = expanding_reach(min_periods)
-        return moving.of_groups(self, self._values(), self._view.index, reach, None)
+        """Return a window that extends from the first row of its group to each row.
+
+        Examples:
+            >>> orders.groupby("city")[["id", "amount"]].expanding().sum().compute()
+                   id  amount
+            city
+            Oslo  1.0    10.0
+            Oslo  4.0    10.0
+            Oslo  9.0    25.0
+            Rome  2.0    25.0
+            Rome  6.0    65.0
+        """
+        span = expanding_span(min_periods)
+        return moving.of_groups(self, self._values(), self._view.index, span, None)
 
     def size(self) -> Any:
-        """Rows of each group."""
+        """Return the number of rows in each group, including rows with missing values.
+
+        Examples:
+            >>> orders.groupby("city").size().compute()
+            city
+            Oslo    3
+            Rome    2
+            dtype: int64
+        """
         return size_of(self, None)
 
     def cumcount(self, ascending: bool = True) -> Series:
-        """The number of rows of its group before each row."""
+        """Return each row's position in its group, from 0. The rows must be ordered.
+
+        Examples:
+            >>> orders.groupby("city").cumcount().compute()
+            0    0
+            1    0
+            2    1
+            3    1
+            4    2
+            dtype: int64
+        """
         return cumcount_of(self, self._view.index, ascending=ascending)
 
     def head(self, n: int = 5) -> DataFrame:
-        """The first rows of each group."""
+        """Return the first `n` rows of each group. The rows must be ordered.
+
+        Examples:
+            >>> orders.groupby("city").head(1).compute()
+               id  city  amount              placed
+            0   1  Oslo    10.0 2025-01-30 09:15:00
+            1   2  Rome    25.0 2025-01-31 18:40:30
+        """
         return DataFrame(self._session, replace(self._view, rows=first_of_groups(self, n)))
 
     def tail(self, n: int = 5) -> DataFrame:
-        """The last rows of each group."""
+        """Return the last `n` rows of each group. The rows must be ordered.
+
+        Examples:
+            >>> orders.groupby("city").tail(1).compute()
+               id  city  amount              placed
+            0   4  Rome    40.0 2025-02-01 12:00:00
+            1   5  Oslo    15.0 2025-02-03 23:30:00
+        """
         rows = first_of_groups(self, n, from_end=True)
         return DataFrame(self._session, replace(self._view, rows=rows))

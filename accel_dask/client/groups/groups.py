@@ -1,4 +1,4 @@
-"""What groups of a frame and of a column have in common: how they are aggregated."""
+"""The base class of `DataFrameGroupBy` and `SeriesGroupBy`, which builds their aggregates."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from accel_dask.client.frames.series import Series
 from accel_dask.client.groups.group_keys import GroupKeys
 from accel_dask.client.lowering import dtypes
 from accel_dask.client.lowering.aggregates import aggregate, count_rows, function_name
-from accel_dask.client.lowering.appearance import appearing
+from accel_dask.client.lowering.appearance import ordered_by_appearance
 from accel_dask.client.lowering.expressions import Expr, Key, call, literal
 from accel_dask.client.lowering.nodes import Aggregate, Filter, Node, aggregate_columns
 from accel_dask.client.lowering.view import Finish, Item, View
@@ -25,22 +25,22 @@ if TYPE_CHECKING:
 
 
 @dataclass(frozen=True, slots=True)
-class Wanted:
+class AggregateSpec:
     """One aggregate to compute."""
 
     label: Hashable
     func: str
-    """Empty: `expr` is the aggregate itself."""
+    """The name of the aggregate, or an empty string if `expr` is already an aggregate."""
     expr: Expr | None
-    """None: the rows themselves are counted."""
+    """The operand, or None to count rows."""
     options: tuple[tuple[str, Any], ...] = ()
 
 
 class Groups(Aggregates, WindowMethods, ReadOnlyAttributes):
-    """Groups of rows by keys: what `DataFrameGroupBy` and `SeriesGroupBy` share."""
+    """Rows grouped by keys."""
 
     _is_one = False
-    """Whether they are of one column."""
+    """Whether the groups have a single value column, as in `SeriesGroupBy`."""
 
     def __init__(self, session: Session, rows: Node, keys: GroupKeys) -> None:
         self._session = session
@@ -48,64 +48,129 @@ class Groups(Aggregates, WindowMethods, ReadOnlyAttributes):
         self._keys = keys
 
     def __iter__(self) -> NoReturn:
-        raise refuse("iterating groups", "aggregate them, or filter one key and compute")
+        raise refuse("Iterating over groups", "Aggregate them, or select one with get_group(key).")
 
     def __len__(self) -> int:
         return self.ngroups
 
     @property
     def ngroups(self) -> int:
-        """How many groups there are: runs a query."""
+        """The number of groups. Reading it runs a query.
+
+        Examples:
+            >>> orders.groupby("city").ngroups
+            2
+        """
         return len(size_of(self, None))
 
     def quantile(self, q: Any = 0.5, *, numeric_only: bool = False) -> Any:
-        """The quantile `q`; or several, with them as the last level of the index."""
+        """Return the quantile `q` of each group. A list of quantiles adds a last index level.
+
+        Examples:
+            >>> orders.groupby("city").amount.quantile(0.5).compute()
+            city
+            Oslo    12.5
+            Rome    32.5
+            Name: amount, dtype: float64
+        """
         if not isinstance(q, float | int):
             from accel_dask.client.groups.group_summaries import quantiles
 
             items = self._values()
             shown = [one for one in items if not numeric_only or one.expr.dtype.is_number]
             return quantiles(self, shown, [float(one) for one in q], is_one=self._is_one)
-        return self._reduced("quantile", numeric_only=numeric_only, q=float(q))
+        return self._reduce("quantile", numeric_only=numeric_only, q=float(q))
 
     def first(self, *, numeric_only: bool = False) -> Any:
-        """The first value that is not missing."""
-        return self._reduced("first", numeric_only=numeric_only)
+        """Return the first value of each group that is not missing. The rows must be ordered.
+
+        Examples:
+            >>> orders.groupby("city").amount.first().compute()
+            city
+            Oslo    10.0
+            Rome    25.0
+            Name: amount, dtype: float64
+        """
+        return self._reduce("first", numeric_only=numeric_only)
 
     def last(self, *, numeric_only: bool = False) -> Any:
-        """The last value that is not missing."""
-        return self._reduced("last", numeric_only=numeric_only)
+        """Return the last value of each group that is not missing. The rows must be ordered.
+
+        Examples:
+            >>> orders.groupby("city").amount.last().compute()
+            city
+            Oslo    15.0
+            Rome    40.0
+            Name: amount, dtype: float64
+        """
+        return self._reduce("last", numeric_only=numeric_only)
 
     def apply(self, *_: object, **__: object) -> NoReturn:
-        """Refused."""
-        raise refuse("groupby.apply", "use agg, transform, or columns and agg")
+        """Raise `UnsupportedOperation`, because a Python function cannot be translated to SQL."""
+        raise refuse(
+            "groupby.apply",
+            "A Python function cannot be translated to SQL. Use agg or transform, on computed "
+            "columns if necessary.",
+        )
 
     def filter(self, *_: object, **__: object) -> NoReturn:
-        """Refused."""
+        """Raise `UnsupportedOperation`, because a Python function cannot be translated to SQL."""
         raise refuse(
-            "groupby.filter", "filter by a transform: df[df.groupby(key)[x].transform('size') > 2]"
+            "groupby.filter",
+            "A Python function cannot be translated to SQL. Filter by a transform: "
+            "df[df.groupby(key)[x].transform('size') > 2].",
         )
 
     def get_group(self, name: Any) -> Any:
-        """The rows of one group."""
+        """Return the rows of the group whose key is `name`.
+
+        Raises:
+            UnknownLabel: If there is no such group. A query checks this immediately.
+
+        Examples:
+            >>> orders.groupby("city").get_group("Rome").compute()
+               id  city  amount              placed
+            0   2  Rome    25.0 2025-01-31 18:40:30
+            1   4  Rome    40.0 2025-02-01 12:00:00
+        """
         from accel_dask.client.frames.labels import group_at
 
         return group_at(self._shown(), self._keys.items, name)
 
     def _shown(self) -> DataFrame | Series:
-        """The rows that are grouped."""
+        """Return the ungrouped rows."""
         raise NotImplementedError
 
     def pipe(self, func: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
-        """`func` of this and the arguments."""
+        """Return `func(self, *args, **kwargs)`.
+
+        Examples:
+            >>> orders.groupby("city").amount.pipe(lambda g: g.max() - g.min()).compute()
+            city
+            Oslo     5.0
+            Rome    15.0
+            Name: amount, dtype: float64
+        """
         return piped(self, func, args, kwargs)
 
     def value_counts(
         self, *, normalize: bool = False, sort: bool = True, ascending: bool = False,
         dropna: bool = True,
     ) -> Any:  # fmt: skip
-        """How often each value comes in each group, or with `normalize` its share of the group,
-        most frequent first; ties in the order of values."""
+        """Count each distinct value within each group, most frequent first.
+
+        With `normalize`, return proportions of the group. Unlike in pandas, ties are sorted by
+        value.
+
+        Examples:
+            >>> orders.placed.dt.month.groupby(orders.city).value_counts().compute()
+            city  placed
+            Oslo  2         2
+                  1         1
+            Rome  1         1
+                  2         1
+            Name: count, dtype: int64
+        """
         from accel_dask.client.groups.group_summaries import value_counts
 
         return value_counts(
@@ -114,31 +179,42 @@ class Groups(Aggregates, WindowMethods, ReadOnlyAttributes):
         )  # fmt: skip
 
     def describe(self, percentiles: Sequence[float] | None = None) -> DataFrame:
-        """Count, mean, spread and quartiles, or other `percentiles`, in each group."""
+        """Return summary statistics of each group. `percentiles` defaults to the quartiles.
+
+        Examples:
+            >>> orders.groupby("city").amount.describe().round(1).compute()
+                  count  mean   std   min   25%   50%   75%   max
+            city
+            Oslo    2.0  12.5   3.5  10.0  11.2  12.5  13.8  15.0
+            Rome    2.0  32.5  10.6  25.0  28.8  32.5  36.2  40.0
+        """
         from accel_dask.client.groups.group_summaries import describe
 
         return describe(self, self._values(), percentiles, is_one=self._is_one)
 
     def _values(self) -> list[Item]:
-        """What is aggregated."""
+        """Return the columns to aggregate."""
         raise NotImplementedError
 
     def _over_rows(self) -> Over:
         return Over(self._rows, self._partition(), keeps_missing=not self._keys.dropna)
 
     def _over_for(self, method: str) -> Over:
-        """Return the groups as the window of `method`."""
+        """Return the groups as the window partition for `method`."""
         if self._keys.is_resampled and method in {"ffill", "bfill"}:
             raise refuse(
-                f"resample(...).{method}, which upsamples,",
-                f"aggregate first: resample(...).last().{method}()",
+                f"Upsampling with resample(...).{method}",
+                f"Aggregate first: resample(...).last().{method}().",
             )
         return self._over_rows()
 
     def _agg_with(self, func: Any, options: dict[str, Any]) -> Any:
-        """Return `agg(func, **options)`, whose options are those of the aggregate."""
+        """Return `agg(func, **options)`, passing `options` to the aggregate."""
         if isinstance(func, list | tuple | Mapping):
-            raise refuse(f"agg of several with {next(iter(options))}=...", "call each aggregate")
+            raise refuse(
+                f"agg with several aggregates and {next(iter(options))}=...",
+                "Call each aggregate separately.",
+            )
         return getattr(self, self._function_name(func))(**options)
 
     def _function_name(self, func: Any) -> str:
@@ -155,9 +231,11 @@ class Groups(Aggregates, WindowMethods, ReadOnlyAttributes):
                     rows = Filter(rows, call("notna", dtypes.BOOL, item.expr))
         return rows
 
-    def _aggregated(self, wanted: Sequence[Wanted]) -> View:
-        """Aggregates of each group, in the order of the keys; with `sort=False` in that of their
-        first appearance, if the rows are sorted."""
+    def _aggregated(self, wanted: Sequence[AggregateSpec]) -> View:
+        """Return a view with the aggregates of each group, sorted by key.
+
+        With `sort=False`, groups of sorted rows are in order of first appearance.
+        """
         rows = self._grouped_rows()
         items = [*self._keys.items, *(Item(one.label, _expression(one, rows)) for one in wanted)]
         names: list[str] = []
@@ -169,7 +247,7 @@ class Groups(Aggregates, WindowMethods, ReadOnlyAttributes):
         source = Aggregate(rows, named[:count], named[count:])
         order: tuple[Key, ...] = ()
         if not self._keys.sort:
-            source, order = appearing(source)
+            source, order = ordered_by_appearance(source)
         columns = aggregate_columns(source)
         made = tuple(
             Item(item.label, columns[name], is_group_key=place < count)
@@ -182,19 +260,19 @@ class Groups(Aggregates, WindowMethods, ReadOnlyAttributes):
         if self._keys.frequency is not None:
             view = replace(view, finish=self._filling(wanted))
         if not self._keys.as_index:
-            # As in pandas a key gives way to a value of its name.
+            # As in pandas, a key is dropped if a value column has the same name.
             taken_by_values = {one.label for one in wanted}
             taken_by_values |= {one.label[0] for one in wanted if isinstance(one.label, tuple)}
-            kept = tuple(item for item in view.index if item.label not in taken_by_values)
-            view = replace(view, index=kept).flat()
+            remaining_keys = tuple(item for item in view.index if item.label not in taken_by_values)
+            view = replace(view, index=remaining_keys).flat()
         return view
 
-    def _filling(self, wanted: Sequence[Wanted]) -> Finish:
+    def _filling(self, wanted: Sequence[AggregateSpec]) -> Finish:
         from accel_dask.client.results.finishing import with_empty_bins
 
         frequency = self._keys.frequency
         assert frequency is not None
-        fills = [_of_nothing(one.func) for one in wanted]
+        fills = [_empty_bin_value(one.func) for one in wanted]
         cap = self._session.options.max_rows
 
         def fill(frame: Any) -> Any:
@@ -203,7 +281,7 @@ class Groups(Aggregates, WindowMethods, ReadOnlyAttributes):
         return Finish("binning by time", fill)
 
 
-def _expression(wanted: Wanted, rows: Node) -> Expr:
+def _expression(wanted: AggregateSpec, rows: Node) -> Expr:
     if wanted.expr is None:
         return count_rows()
     if not wanted.func:
@@ -211,19 +289,19 @@ def _expression(wanted: Wanted, rows: Node) -> Expr:
     return aggregate(wanted.func, wanted.expr, rows, **dict(wanted.options))
 
 
-def _of_nothing(func: str) -> Any:
-    """The aggregate of an empty bin; None: missing."""
-    return _OF_NOTHING.get(func)
+def _empty_bin_value(func: str) -> Any:
+    """Return the value of the aggregate `func` for an empty bin, or None if it is missing."""
+    return _EMPTY_BIN_VALUES.get(func)
 
 
-_OF_NOTHING: Final = {
+_EMPTY_BIN_VALUES: Final = {
     "sum": 0, "count": 0, "size": 0, "nunique": 0, "prod": 1, "any": False, "all": True,
 }  # fmt: skip
 
 
 def size_of(groups: Groups, label: Hashable) -> Any:
     name = label if groups._keys.as_index else "size"
-    view = groups._aggregated([Wanted(name if name is not None else "size", "size", None)])
+    view = groups._aggregated([AggregateSpec(name if name is not None else "size", "size", None)])
     if not groups._keys.as_index:
         return DataFrame(groups._session, view)
     view = view.with_columns([Item(label, view.columns[0].expr)])
@@ -238,7 +316,7 @@ def cumcount_of(groups: Groups, index: tuple[Item, ...], *, ascending: bool) -> 
 
 def first_of_groups(groups: Groups, n: int, *, from_end: bool = False) -> Node:
     over = groups._over_rows()
-    # All but the last -n are those with so many behind them.
+    # For a negative n, keep the rows that have at least -n rows after them.
     before = over.count_before(ascending=from_end is (n < 0))
     test = call("lt" if n >= 0 else "ge", dtypes.BOOL, before, literal(abs(n)))
     rows: Node = Filter(groups._rows, test)

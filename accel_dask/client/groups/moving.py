@@ -1,5 +1,4 @@
-"""Windows that move along the rows, as pandas asks for them: the last rows, the last days, all rows
-up to each; of a column, of a frame, and within groups."""
+"""Rolling and expanding windows over a series, a frame or groups."""
 
 from __future__ import annotations
 
@@ -9,7 +8,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NoReturn
 
-from accel_dask.client.frames.arguments import explained
+from accel_dask.client.frames.arguments import pandas_compatible
 from accel_dask.client.lowering import dtypes, frequencies
 from accel_dask.client.lowering.aggregates import function_name
 from accel_dask.client.lowering.expressions import Expr, Frame, Key, Literal, call, literal
@@ -17,7 +16,7 @@ from accel_dask.client.lowering.nodes import order_of
 from accel_dask.client.lowering.sql import microseconds
 from accel_dask.client.lowering.view import Item, View, unknown_column
 from accel_dask.client.lowering.windows import Extent, Over
-from accel_dask.client.unsupported import ReadOnlyAttributes, refuse, rewrite
+from accel_dask.client.unsupported import ReadOnlyAttributes, refuse, unsupported_attribute
 from accel_dask.errors import UnknownColumn, UnsupportedAttribute
 
 if TYPE_CHECKING:
@@ -25,19 +24,20 @@ if TYPE_CHECKING:
 
 
 @dataclass(frozen=True, slots=True)
-class Reach:
-    """How far a window reaches, and how many values it must have."""
+class WindowSpan:
+    """The size of a window and the minimum number of values that it needs."""
 
     min_periods: int
     rows: int | None = None
-    """None without `microseconds`: all rows up to each."""
+    """The size in rows. If this field and `microseconds` are both None, the window is expanding."""
     microseconds: int | None = None
     center: bool = False
 
     def extent(self, over: Over, time: Expr | None) -> Extent:
-        """
+        """Return the row order and SQL frame of the window.
+
         Raises:
-            OrderRequired: the rows have no order.
+            OrderRequired: If the rows are unordered.
         """
         if self.microseconds is not None:
             assert time is not None
@@ -49,68 +49,81 @@ class Reach:
         return Extent(order, Frame(self.rows - 1 - after, after))
 
 
-def rolling_reach(
+def rolling_span(
     window: Any, min_periods: int | None, *, center: bool, closed: str | None = None
-) -> Reach:
-    """The reach of `rolling(window)`: a number of rows, or a time such as `7D`.
+) -> WindowSpan:
+    """Return the span of `rolling(window)`, for a number of rows or a duration such as `7D`.
 
     Raises:
-        UnsupportedOperation: it is neither.
+        UnsupportedOperation: If `window` is neither.
     """
     if closed not in {None, "right"}:
-        raise refuse(f"rolling(closed={closed!r})", "windows end with each row, inclusive")
+        raise refuse(
+            f"rolling(closed={closed!r})",
+            "Omit closed. A window always ends with the current row and includes it.",
+        )
     if isinstance(window, int) and not isinstance(window, bool):
         if window < 1:
-            raise refuse(f"rolling({window})", "use a window of at least 1 row")
-        least = window if min_periods is None else min_periods
-        return Reach(least, rows=window, center=center)
+            raise refuse(f"rolling({window})", "Use a window of at least 1 row.")
+        min_periods_required = window if min_periods is None else min_periods
+        return WindowSpan(min_periods_required, rows=window, center=center)
     if center:
-        raise refuse(f"rolling({window!r}, center=True)", "use a window that ends with each row")
+        raise refuse(
+            f"rolling({window!r}, center=True)", "Omit center when the window is a duration."
+        )
     if isinstance(window, dt.timedelta):
         length = microseconds(window)
     else:
         length = frequencies.fixed_microseconds(window)
-    return Reach(1 if min_periods is None else min_periods, microseconds=length)
+    return WindowSpan(1 if min_periods is None else min_periods, microseconds=length)
 
 
-def expanding_reach(min_periods: int) -> Reach:
-    return Reach(min_periods)
+def expanding_span(min_periods: int) -> WindowSpan:
+    return WindowSpan(min_periods)
 
 
-def time_column(reach: Reach, on: Item | None, index: Sequence[Item]) -> Item | None:
-    """The time that a window goes by: the column `on`, or the index; None: it counts rows.
+def time_column(span: WindowSpan, on: Item | None, index: Sequence[Item]) -> Item | None:
+    """Return the timestamp column of a duration window: `on`, or else the index.
+
+    For a window of rows, return `on` unchanged.
 
     Raises:
-        UnsupportedOperation: there is none.
+        UnsupportedOperation: If a duration window has no timestamp column.
     """
-    if reach.microseconds is None:
+    if span.microseconds is None:
         return on
     label = on or (index[0] if len(index) == 1 else None)
     if label is None or not label.expr.dtype.is_time:
         raise refuse(
-            "rolling over time without a time",
-            "name the column: df.rolling('7D', on='ts')[...], or set_index it",
+            "rolling over a duration without a timestamp column",
+            "Name the column, as in df.rolling('7D', on='ts')[...], or pass it to set_index.",
         )
     return label
 
 
 def moved(
-    over: Over, expr: Expr, time: Expr | None, reach: Reach, func: str, **options: Any
+    over: Over, expr: Expr, time: Expr | None, span: WindowSpan, func: str, **options: Any
 ) -> Expr:
-    """The aggregate `func` of `expr` over the window of each row."""
-    at = reach.extent(over, time)
-    least = reach.min_periods
+    """Return the aggregate `func` of `expr` over the window of each row."""
+    at = span.extent(over, time)
+    min_periods_required = span.min_periods
     if func == "count":
-        found = over.moving("count", expr, at, 0)
-        if least > 1:
-            # Of a count it is rows, not values, that must be enough.
+        result = over.moving("count", expr, at, 0)
+        if min_periods_required > 1:
+            # For count, min_periods applies to the number of rows rather than values.
             rows = over.window("size", dtypes.INT, order=at.order, frame=at.frame)
-            found = _where(call("ge", dtypes.BOOL, rows, literal(least)), found)
+            result = _where(call("ge", dtypes.BOOL, rows, literal(min_periods_required)), result)
     else:
-        found = over.moving(func, expr, at, least if func == "sum" else max(least, 1), **options)
-    if reach.microseconds is None or time is None or not time.may_null:
-        return found
-    return _where(call("notna", dtypes.BOOL, time), found)
+        result = over.moving(
+            func,
+            expr,
+            at,
+            min_periods_required if func == "sum" else max(min_periods_required, 1),
+            **options,
+        )
+    if span.microseconds is None or time is None or not time.may_null:
+        return result
+    return _where(call("notna", dtypes.BOOL, time), result)
 
 
 def _where(test: Expr, value: Expr) -> Expr:
@@ -120,17 +133,21 @@ def _where(test: Expr, value: Expr) -> Expr:
 _FUNCTIONS: Final = frozenset(["sum", "mean", "min", "max", "count", "std", "var", "median"])
 
 
-@explained("Rolling")
+@pandas_compatible("Rolling")
 class Aggregates(ReadOnlyAttributes):
     """The aggregates of a moving window."""
 
     def __getattr__(self, name: str) -> Any:
         if name.startswith("_"):
             raise AttributeError(name)
-        raise rewrite(name, "Rolling") or UnsupportedAttribute(f"a window has no {name!r}")
+        raise unsupported_attribute(name, "Rolling") or UnsupportedAttribute(
+            f"Rolling has no attribute {name!r}."
+        )
 
     def __iter__(self) -> NoReturn:
-        raise refuse("iterating windows", "aggregate them, or .compute() the frame first")
+        raise refuse(
+            "Iterating over windows", "Aggregate them, or call .compute() on the frame first."
+        )
 
     def _apply(self, func: str, **options: Any) -> Any:
         raise NotImplementedError
@@ -139,67 +156,172 @@ class Aggregates(ReadOnlyAttributes):
         raise NotImplementedError
 
     def sum(self) -> Any:
-        """The sum."""
+        """Return the sum of each window.
+
+        Examples:
+            >>> orders.id.rolling(2).sum().compute()
+            0    NaN
+            1    3.0
+            2    5.0
+            3    7.0
+            4    9.0
+            Name: id, dtype: float64
+        """
         return self._apply("sum")
 
     def mean(self) -> Any:
-        """The mean."""
+        """Return the mean of each window.
+
+        Examples:
+            >>> orders.id.rolling(2).mean().compute()
+            0    NaN
+            1    1.5
+            2    2.5
+            3    3.5
+            4    4.5
+            Name: id, dtype: float64
+        """
         return self._apply("mean")
 
     def min(self) -> Any:
-        """The least value."""
+        """Return the minimum of each window.
+
+        Examples:
+            >>> orders.amount.rolling(2, min_periods=1).min().compute()
+            0    10.0
+            1    10.0
+            2    25.0
+            3    40.0
+            4    15.0
+            Name: amount, dtype: float64
+        """
         return self._apply("min")
 
     def max(self) -> Any:
-        """The greatest value."""
+        """Return the maximum of each window.
+
+        Examples:
+            >>> orders.amount.expanding().max().compute()
+            0    10.0
+            1    25.0
+            2    25.0
+            3    40.0
+            4    40.0
+            Name: amount, dtype: float64
+        """
         return self._apply("max")
 
     def count(self) -> Any:
-        """How many values are there."""
+        """Return the number of values in each window that are not missing.
+
+        Examples:
+            >>> orders.amount.expanding().count().compute()
+            0    1.0
+            1    2.0
+            2    2.0
+            3    3.0
+            4    4.0
+            Name: amount, dtype: float64
+        """
         return self._apply("count")
 
     def std(self, ddof: int = 1) -> Any:
-        """The standard deviation."""
+        """Return the standard deviation of each window. `ddof` must be 1 or 0.
+
+        Examples:
+            >>> orders.amount.expanding().std().round(2).compute()
+            0      NaN
+            1    10.61
+            2    10.61
+            3    15.00
+            4    13.23
+            Name: amount, dtype: float64
+        """
         return self._apply("std", ddof=ddof)
 
     def var(self, ddof: int = 1) -> Any:
-        """The variance."""
+        """Return the variance of each window. `ddof` must be 1 or 0.
+
+        Examples:
+            >>> orders.amount.expanding().var().round(2).compute()
+            0      NaN
+            1    112.5
+            2    112.5
+            3    225.0
+            4    175.0
+            Name: amount, dtype: float64
+        """
         return self._apply("var", ddof=ddof)
 
     def median(self) -> Any:
-        """The median."""
+        """Return the median of each window.
+
+        Examples:
+            >>> orders.amount.expanding().median().compute()
+            0    10.0
+            1    17.5
+            2    17.5
+            3    25.0
+            4    20.0
+            Name: amount, dtype: float64
+        """
         return self._apply("median")
 
     def quantile(self, q: float) -> Any:
-        """The quantile `q`."""
+        """Return the quantile `q` of each window.
+
+        Examples:
+            >>> orders.amount.expanding().quantile(0.25).compute()
+            0    10.00
+            1    13.75
+            2    13.75
+            3    17.50
+            4    13.75
+            Name: amount, dtype: float64
+        """
         return self._apply("quantile", q=q)
 
     def agg(self, func: Any) -> Any:
-        """One aggregate, by its name."""
+        """Return the aggregate named `func` of each window. Lists and dicts are not supported.
+
+        Examples:
+            >>> orders.id.rolling(3).agg("sum").compute()
+            0     NaN
+            1     NaN
+            2     6.0
+            3     9.0
+            4    12.0
+            Name: id, dtype: float64
+        """
         if isinstance(func, list | tuple | dict):
-            raise refuse("several aggregates of a window", "assign one column for each")
+            raise refuse("Rolling.agg with a list or dict", "Assign one column for each aggregate.")
         name = function_name(func, *self._operands())
         if name not in _FUNCTIONS:
-            raise refuse(f"{name} of a window", f"use {', '.join(sorted(_FUNCTIONS))}")
+            raise refuse(f"The window aggregate {name}", f"Use {', '.join(sorted(_FUNCTIONS))}.")
         return self._apply(name)
 
     aggregate = agg
 
     def apply(self, *_: object, **__: object) -> NoReturn:
-        raise refuse("rolling.apply", "use sum, mean, min, max, count, std, var or median")
+        raise refuse("rolling.apply", "Use sum, mean, min, max, count, std, var or median.")
 
 
 class Moving(Aggregates):
-    """A window along one column."""
+    """A moving window over a series. Its rows must be ordered."""
 
     def __init__(
-        self, over: Over, expr: Expr, time: Expr | None, reach: Reach, made: Callable[[Expr], Any]
+        self,
+        over: Over,
+        expr: Expr,
+        time: Expr | None,
+        span: WindowSpan,
+        made: Callable[[Expr], Any],
     ) -> None:
-        self._over, self._expr, self._time, self._reach = over, expr, time, reach
+        self._over, self._expr, self._time, self._reach = over, expr, time, span
         self._made = made
 
     def _aggregate(self, func: str, **options: Any) -> Expr:
-        """The aggregate `func` over the window of each row."""
+        """Return the aggregate `func` over the window of each row."""
         return moved(self._over, self._expr, self._time, self._reach, func, **options)
 
     def _apply(self, func: str, **options: Any) -> Any:
@@ -210,7 +332,7 @@ class Moving(Aggregates):
 
 
 class MovingFrame(Aggregates):
-    """A window along the columns of a frame; one column of it by its label."""
+    """A moving window over a frame. Index it with labels to select columns."""
 
     def __init__(
         self,
@@ -224,9 +346,10 @@ class MovingFrame(Aggregates):
         self._moving_of = moving_of
         self._made = made
         self._time = time
-        """The column that stays as it is."""
+        """The label of the `on` column, which is passed through without aggregation."""
         self._made_of_selection = made_of_selection
-        """Replaces `made` once columns are selected, where the time then becomes the index."""
+        """The replacement for `made` after columns are selected, when the time becomes the index.
+        """
 
     def __getitem__(self, key: Any) -> Any:
         by_label = {item.label: item for item in self._items}
@@ -263,23 +386,23 @@ def _named(items: dict[Hashable, Item], label: Hashable) -> Item:
     return items[label]
 
 
-# Of groups
+# Windows within groups
 
 
 def of_groups(
-    groups: Groups, items: Sequence[Item], index: Sequence[Item], reach: Reach, on: Item | None
+    groups: Groups, items: Sequence[Item], index: Sequence[Item], span: WindowSpan, on: Item | None
 ) -> MovingFrame:
-    """Windows of the columns `items` that stay within groups."""
+    """Return windows over the columns `items` that do not cross group boundaries."""
     from accel_dask.client.frames.frame import DataFrame
 
-    time = time_column(reach, on, index)
+    time = time_column(span, on, index)
     over = groups._over_rows()
-    labels = index if on is None else (on,)  # of selected columns, as in pandas
-    by_time = time if reach.microseconds is not None else None
+    labels = index if on is None else (on,)  # The index after columns are selected, as in pandas.
+    by_time = time if span.microseconds is not None else None
 
     def moving_of(item: Item) -> Moving:
         return Moving(
-            over, item.expr, time.expr if time is not None else None, reach,
+            over, item.expr, time.expr if time is not None else None, span,
             lambda expr: _grouped_series(groups, Item(item.label, expr), labels, by_time),
         )  # fmt: skip
 
@@ -288,15 +411,17 @@ def of_groups(
 
     if on is not None and on.label not in {item.label for item in items}:
         items = [*items, on]
-    kept = on.label if on is not None else None
-    return MovingFrame(items, moving_of, partial(made, index), kept, partial(made, labels))
+    on_label = on.label if on is not None else None
+    return MovingFrame(items, moving_of, partial(made, index), on_label, partial(made, labels))
 
 
 def _grouped_view(
     groups: Groups, columns: Sequence[Item], labels: Sequence[Item], time: Item | None
 ) -> View:
-    """One group after the other, by its keys and, if any, the time; pandas' number of the row,
-    which rows do not have here, is not in the index."""
+    """Return a view that is sorted by the group keys and then by `time`, if given.
+
+    The index omits pandas' level of row numbers, which lazy frames do not have.
+    """
     rows = groups._grouped_rows()
     keys = [Key(item.expr) for item in groups._keys.items]
     by_time = [Key(time.expr)] if time is not None else []
@@ -307,6 +432,8 @@ def _grouped_view(
 def _grouped_series(groups: Groups, item: Item, labels: Sequence[Item], time: Item | None) -> Any:
     from accel_dask.client.frames.series import Series
 
-    made = Series(groups._session, _grouped_view(groups, [item], labels, time))
-    made._beside = Series._of(groups._session, groups._rows, item.label, item.expr, tuple(labels))
-    return made
+    result = Series(groups._session, _grouped_view(groups, [item], labels, time))
+    result._ungrouped = Series._of(
+        groups._session, groups._rows, item.label, item.expr, tuple(labels)
+    )
+    return result

@@ -1,4 +1,4 @@
-"""Groups laid out in rows and columns: one query of the groups, laid out in pandas."""
+"""Pivot tables and crosstabs. One query computes the groups, and pandas arranges them."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from accel_dask.client.frames.merging import concat, listed
 from accel_dask.client.frames.series import Series
 from accel_dask.client.groups.group_keys import GroupKeys, keys_of
 from accel_dask.client.groups.groupby import DataFrameGroupBy
-from accel_dask.client.groups.groups import Wanted
+from accel_dask.client.groups.groups import AggregateSpec
 from accel_dask.client.lowering import dtypes
 from accel_dask.client.lowering.aggregates import count_rows, function_name, result_type
 from accel_dask.client.lowering.expressions import Key, call, literal
@@ -27,32 +27,35 @@ def pivot_table(
     frame: DataFrame, values: Any, index: Any, columns: Any, aggfunc: Any, *,
     fill_value: Any, dropna: bool, margins: str | None,
 ) -> DataFrame:  # fmt: skip
-    """The aggregate `aggfunc` of `values`, by `index` in rows and `columns` in columns. `margins`:
-    what rows and columns of totals are called; None: there are none."""
-    view = frame._ready("pivot_table")
+    """Implement `DataFrame.pivot_table`. `margins` is the label of the totals, or None for none."""
+    view = frame._sql_view("pivot_table")
     rows, across = listed(index), listed(columns)
     funcs = aggfunc if isinstance(aggfunc, Mapping) else {}
     if any(isinstance(one, list | tuple) for one in (aggfunc, *funcs.values())):
-        raise refuse("pivot_table with several aggfuncs", "pivot once for each")
+        raise refuse(
+            "pivot_table with several aggfuncs", "Call pivot_table once for each aggregate."
+        )
     if not rows and not across:
-        raise UnsupportedOperation("pivot_table needs index or columns")
+        raise UnsupportedOperation("pivot_table requires index or columns.")
     if margins is not None and not rows:
         raise refuse("pivot_table with margins and without an index",
-                     "give the columns as index=, and turn the answer: .T")  # fmt: skip
+                     "Pass the columns as index= and transpose the result with .T.")  # fmt: skip
     keys = keys_of(frame, [*rows, *across], dropna=dropna)
     items = [view.get(one) for one in listed(values) or funcs] or [
         item for item in view.columns if item.label not in keys.columns
     ]
     wanted = [
-        Wanted(item.label, function_name(funcs.get(item.label, aggfunc), item.expr), item.expr)
+        AggregateSpec(
+            item.label, function_name(funcs.get(item.label, aggfunc), item.expr), item.expr
+        )
         for item in items
         if not funcs or item.label in funcs
     ]
     for one, item in zip(wanted, items, strict=False):
         if result_type(one.func, item.expr.dtype) is None:
             raise refuse(
-                f"pivot_table: {one.func} of the {item.expr.dtype.kind} column {one.label!r}",
-                "name the columns to aggregate: values=[...]",
+                f"pivot_table with {one.func} of the {item.expr.dtype.kind} column {one.label!r}",
+                "Name the columns to aggregate: values=[...].",
             )
     labels = [item.label for item in keys.items]
     pivot = Pivot(
@@ -60,29 +63,32 @@ def pivot_table(
         is_one=_is_label(values), fill_value=fill_value, dropna=dropna, margins=margins,
     )  # fmt: skip
     groups = DataFrameGroupBy(frame._session, view, keys)
-    found = groups._aggregated(wanted)
-    kinds = [item.expr.dtype for item in found.items]
+    result = groups._aggregated(wanted)
+    kinds = [item.expr.dtype for item in result.items]
     if margins is not None:
         whole = items if values is not None else view.columns
-        found = _with_totals(frame, found, keys, len(rows), wanted, whole)
+        result = _with_totals(frame, result, keys, len(rows), wanted, whole)
     finish = Finish("pivot_table", pivots.pivoted(pivot, kinds))
-    return type(frame)(frame._session, View(found.rows, found.items, (), finish))
+    return type(frame)(frame._session, View(result.rows, result.items, (), finish))
 
 
 def _with_totals(
-    frame: DataFrame, groups: View, keys: GroupKeys, rows: int, wanted: Sequence[Wanted],
+    frame: DataFrame, groups: View, keys: GroupKeys, rows: int, wanted: Sequence[AggregateSpec],
     whole: Sequence[Item],
 ) -> View:  # fmt: skip
-    """`groups`, and those by the first `rows` of the keys, by the others and by none. As in pandas
-    totals leave out rows where any of `whole` is missing."""
+    """Return `groups` together with the row totals, the column totals and the grand total.
+
+    The first `rows` keys label the rows. As in pandas, totals exclude the rows in which any column
+    of `whole` is missing.
+    """
     view = frame._view
     for item in (*keys.items, *whole) if keys.dropna else ():
         view = view.filtered(call("notna", dtypes.BOOL, item.expr))
     count = len(keys.items)
     parts = [(groups, range(count))]
     for places in (range(rows), range(rows, count), range(0)):
-        kept = GroupKeys(tuple(keys.items[place] for place in places), dropna=keys.dropna)
-        totals = DataFrameGroupBy(frame._session, view, kept)
+        total_keys = GroupKeys(tuple(keys.items[place] for place in places), dropna=keys.dropna)
+        totals = DataFrameGroupBy(frame._session, view, total_keys)
         parts.append((totals._aggregated(wanted), places))
     made = []
     for kind, (part, places) in enumerate(parts):
@@ -90,8 +96,8 @@ def _with_totals(
         items = [Item(count + place, item.expr) for place, item in enumerate(part.columns)]
         shown = View(part.rows, (*index, *items, Item("kind", literal(kind))))
         made.append(DataFrame(frame._session, shown))
-    found = concat(made)._view
-    return found.with_columns(sorted(found.columns, key=lambda item: item.label == "kind"))
+    result = concat(made)._view
+    return result.with_columns(sorted(result.columns, key=lambda item: item.label == "kind"))
 
 
 def _is_label(values: Any) -> bool:
@@ -99,12 +105,14 @@ def _is_label(values: Any) -> bool:
 
 
 def crosstab(index: Any, columns: Any, normalize: Any, margins: str | None) -> DataFrame:
-    """How often each pair of values comes."""
+    """Count each pair of values of two series."""
     for one in (index, columns):
         if isinstance(one, Lazy):
-            one._ready("crosstab")
+            one._sql_view("crosstab")
     if not (isinstance(index, Series) and isinstance(columns, Series)):
-        raise refuse("crosstab of several or local columns", "use groupby([...]).size()")
+        raise refuse(
+            "crosstab with several columns or with local values", "Use groupby([...]).size()."
+        )
     other, rows = index._operand(columns, "crosstab")
     base = View(rows, ())
     for one in (index._expr, other):

@@ -1,1 +1,1 @@
-"""From expressions and rows to one SQL text. Entry: `rows`."""
+"""Compilation of frames to SQL. Start reading at `rows`."""

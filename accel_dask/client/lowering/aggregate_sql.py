@@ -1,4 +1,4 @@
-"""Aggregates to SQL with pandas' meaning: of groups and, wrapped in OVER, of windows."""
+"""SQL for aggregates with the semantics of pandas, over groups or over windows."""
 
 from __future__ import annotations
 
@@ -15,13 +15,12 @@ if TYPE_CHECKING:
     from accel_dask.client.lowering.values import Values
 
 Over = Callable[[exp.Expr], exp.Expr]
-_ADDED_EXACTLY: Final = 28
-"""The most digits of decimals whose sum the engine, which has 38 digits, holds for ten billion of
-them."""
+_MAX_EXACT_SUM_DIGITS: Final = 28
+"""The highest decimal precision at which ten billion values can be summed in DuckDB's 38 digits."""
 
 
 def lower_aggregation(values: Values, call: Aggregation, over: Over | None = None) -> exp.Expr:
-    """The SQL of `call`; `over` puts a window behind each aggregate of it."""
+    """Return the SQL for `call`. If given, `over` adds a window clause to each aggregate in it."""
     return _FUNCTIONS[call.func](values, call, over or (lambda found: found))
 
 
@@ -32,62 +31,62 @@ def _operand(values: Values, call: Aggregation, index: int = 0) -> exp.Expr:
 
 
 def _double(values: Values, call: Aggregation, index: int = 0) -> exp.Expr:
-    found = _operand(values, call, index)
-    return sql.cast(found, "DOUBLE") if call.operands[index].dtype.kind is Kind.DECIMAL else found
+    result = _operand(values, call, index)
+    return sql.cast(result, "DOUBLE") if call.operands[index].dtype.kind is Kind.DECIMAL else result
 
 
 def _option(call: Aggregation, name: str, default: int | float) -> int | float:
-    found: int | float = dict(call.options).get(name, default)
-    return found
+    result: int | float = dict(call.options).get(name, default)
+    return result
 
 
 def _sum(values: Values, call: Aggregation, over: Over) -> exp.Expr:
-    found = over(sql.func("sum", _operand(values, call)))
-    least = int(_option(call, "min_count", 0))
-    if least == 0:
-        found = sql.coalesce(found, sql.number(0))
+    result = over(sql.func("sum", _operand(values, call)))
+    min_count = int(_option(call, "min_count", 0))
+    if min_count == 0:
+        result = sql.coalesce(result, sql.number(0))
     if call.dtype.kind in {Kind.INT, Kind.DURATION}:
-        # The engine's own sum of integers is wider than pandas has.
-        found = sql.cast(found, "BIGINT")
-    return found if least < 2 else _if_enough(values, call, over, found, least)
+        # DuckDB sums integers as HUGEINT, which pandas does not have.
+        result = sql.cast(result, "BIGINT")
+    return result if min_count < 2 else _with_min_count(values, call, over, result, min_count)
 
 
-def _if_enough(
-    values: Values, call: Aggregation, over: Over, node: exp.Expr, least: int
+def _with_min_count(
+    values: Values, call: Aggregation, over: Over, node: exp.Expr, min_count: int
 ) -> exp.Expr:
-    """`found` where at least so many values are not missing."""
+    """Return `node` where at least `min_count` values are present, and NULL elsewhere."""
     count = over(sql.func("count", values.cleaned(call.operands[0])))
-    return sql.case([(sql.binary(exp.GTE, count, sql.number(least)), node)], None)
+    return sql.case([(sql.binary(exp.GTE, count, sql.number(min_count)), node)], None)
 
 
 def _mean(values: Values, call: Aggregation, over: Over) -> exp.Expr:
     operand = call.operands[0].dtype
     if operand.is_time:
         return _instant(over(sql.func("avg", _epoch(values, call))), operand)
-    # Decimals as they are: the engine adds them up exactly, and divides once instead of per row.
-    # Of long ones the sum may have more digits than it holds.
+    # Decimals are not cast, so that DuckDB sums them exactly and divides only once. The exception
+    # is high-precision decimals, whose sum could overflow.
     value = _operand(values, call)
-    is_long = operand.digits > _ADDED_EXACTLY
+    is_long = operand.digits > _MAX_EXACT_SUM_DIGITS
     node = over(sql.func("avg", sql.cast(value, "DOUBLE") if is_long else value))
     return sql.cast(sql.func("trunc", node), "BIGINT") if operand.kind is Kind.DURATION else node
 
 
 def _epoch(values: Values, call: Aggregation) -> exp.Expr:
     operand = call.operands[0]
-    found = values.of(operand)
+    result = values.of(operand)
     if operand.dtype.unit == "ns":
-        # A cast would round. pandas' means, too, are made of floats, which hold no nanoseconds.
+        # A cast would round. pandas also loses nanoseconds, because it computes means as floats.
         is_zoned = operand.dtype.kind is Kind.TIMESTAMPTZ
-        return sql.func("epoch_us", sql.func("timezone", sql.text("UTC"), found) if is_zoned
-                        else found)  # fmt: skip
-    return sql.func("epoch_us", sql.cast(found, "TIMESTAMP"))
+        return sql.func("epoch_us", sql.func("timezone", sql.text("UTC"), result) if is_zoned
+                        else result)  # fmt: skip
+    return sql.func("epoch_us", sql.cast(result, "TIMESTAMP"))
 
 
 def _instant(microseconds: exp.Expr, dtype: DType) -> exp.Expr:
-    made = sql.func("make_timestamp", sql.cast(sql.func("trunc", microseconds), "BIGINT"))
+    result = sql.func("make_timestamp", sql.cast(sql.func("trunc", microseconds), "BIGINT"))
     if dtype.kind is not Kind.TIMESTAMPTZ:
-        return made
-    return sql.func("timezone", sql.text("UTC"), made)
+        return result
+    return sql.func("timezone", sql.text("UTC"), result)
 
 
 def _plain(name: str) -> Callable[[Values, Aggregation, Over], exp.Expr]:
@@ -131,7 +130,7 @@ def _spread(sample: str, population: str) -> Callable[[Values, Aggregation, Over
     return lower
 
 
-def _error_of_mean(values: Values, call: Aggregation, over: Over) -> exp.Expr:
+def _standard_error(values: Values, call: Aggregation, over: Over) -> exp.Expr:
     spread = over(sql.func("stddev_samp", _double(values, call)))
     count = over(sql.func("count", _double(values, call)))
     return sql.binary(exp.Div, spread, sql.func("sqrt", count))
@@ -156,19 +155,19 @@ def _truth(name: str, empty: bool) -> Callable[[Values, Aggregation, Over], exp.
 
 
 def _as_bool(values: Values, operand: Expr) -> exp.Expr:
-    """Missing values stay so, and do not count."""
-    found = values.of(clean(operand))
+    """Convert `operand` to a boolean. Missing values stay NULL, so aggregates skip them."""
+    result = values.of(clean(operand))
     match operand.dtype.kind:
         case Kind.BOOL:
-            return found
+            return result
         case Kind.STRING:
-            return sql.binary(exp.NEQ, found, sql.text(""))
+            return sql.binary(exp.NEQ, result, sql.text(""))
         case _:
-            return sql.binary(exp.NEQ, found, sql.number(0))
+            return sql.binary(exp.NEQ, result, sql.number(0))
 
 
 def _edge(name: str) -> Callable[[Values, Aggregation, Over], exp.Expr]:
-    """The first or last value in an order that is not missing; or that may be, `with_missing`."""
+    """Return the lowering of `first` or `last`, which skips NULLs unless `with_missing` is set."""
 
     def lower(values: Values, call: Aggregation, over: Over) -> exp.Expr:
         node = values.cleaned(call.operands[0])
@@ -187,8 +186,8 @@ def _product(values: Values, call: Aggregation, over: Over) -> exp.Expr:
     )
 
 
-def _of_rows(name: str) -> Callable[[Values, Aggregation, Over], exp.Expr]:
-    """A function of windows only, of values as they are, missing ones too."""
+def _window_function(name: str) -> Callable[[Values, Aggregation, Over], exp.Expr]:
+    """Return the lowering of a pure window function, which passes missing values through."""
 
     def lower(values: Values, call: Aggregation, over: Over) -> exp.Expr:
         return over(sql.func(name, *map(values.of, call.operands)))
@@ -206,7 +205,7 @@ _FUNCTIONS: Final[dict[str, Callable[[Values, Aggregation, Over], exp.Expr]]] = 
     "nunique": _nunique,
     "std": _spread("stddev_samp", "stddev_pop"),
     "var": _spread("var_samp", "var_pop"),
-    "sem": _error_of_mean,
+    "sem": _standard_error,
     "skew": _plain("skewness"),
     "kurt": _plain("kurtosis"),
     "corr": _plain("corr"),
@@ -217,11 +216,11 @@ _FUNCTIONS: Final[dict[str, Callable[[Values, Aggregation, Over], exp.Expr]]] = 
     "first": _edge("first"),
     "last": _edge("last"),
     "prod": _product,
-    "row_number": _of_rows("row_number"),
-    "rank": _of_rows("rank"),
-    "dense_rank": _of_rows("dense_rank"),
-    "lag": _of_rows("lag"),
-    "lead": _of_rows("lead"),
-    "first_value": _of_rows("first_value"),
-    "last_value": _of_rows("last_value"),
+    "row_number": _window_function("row_number"),
+    "rank": _window_function("rank"),
+    "dense_rank": _window_function("dense_rank"),
+    "lag": _window_function("lag"),
+    "lead": _window_function("lead"),
+    "first_value": _window_function("first_value"),
+    "last_value": _window_function("last_value"),
 }

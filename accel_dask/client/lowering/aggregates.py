@@ -1,4 +1,4 @@
-"""Aggregates as pandas types them, for groups, whole columns and windows."""
+"""Aggregate expressions and their pandas result types, for groups, columns and windows."""
 
 from __future__ import annotations
 
@@ -12,11 +12,11 @@ from accel_dask.client.lowering.nodes import Node, described
 from accel_dask.client.lowering.view import required_order
 from accel_dask.errors import UnsupportedOperation
 
-_SAME: Final = frozenset(["min", "max", "first", "last"])
-_WHOLE: Final = frozenset(["count", "size", "nunique"])
-_TRUTH: Final = frozenset(["any", "all"])
+_TYPE_PRESERVING: Final = frozenset(["min", "max", "first", "last"])
+_COUNTING: Final = frozenset(["count", "size", "nunique"])
+_BOOLEAN: Final = frozenset(["any", "all"])
 _REAL: Final = frozenset(["std", "var", "sem", "skew", "kurt", "median", "quantile"])
-FUNCTIONS: Final = _SAME | _WHOLE | _TRUTH | _REAL | {"sum", "mean", "prod"}
+FUNCTIONS: Final = _TYPE_PRESERVING | _COUNTING | _BOOLEAN | _REAL | {"sum", "mean", "prod"}
 _ALIASES: Final = {
     "average": "mean",
     "product": "prod",
@@ -28,17 +28,17 @@ _KEEP_MISSING: Final = frozenset(
     [
         "numpy.median",
         "numpy.average",
-        *(f"builtins.{name}" for name in ("sum", "min", "max", *_TRUTH)),
+        *(f"builtins.{name}" for name in ("sum", "min", "max", *_BOOLEAN)),
     ]
 )
-"""pandas calls these functions as they are, and they do not skip missing values."""
+"""The functions that pandas calls directly, and that therefore do not skip missing values."""
 
 
 def function_name(func: Any, *values: Expr) -> str:
-    """Return the aggregate that `func`, a name or a well-known function, computes for `values`.
+    """Return the name of the aggregate that `func`, a name or a known function, computes.
 
     Raises:
-        UnsupportedOperation: no SQL aggregate gives the same result.
+        UnsupportedOperation: If no SQL aggregate gives the same result for `values`.
     """
     if isinstance(func, str):
         module, own_name = "", func
@@ -48,69 +48,69 @@ def function_name(func: Any, *values: Expr) -> str:
     name = _ALIASES.get(own_name, own_name)
     if module == "numpy" and name in {"std", "var"}:
         raise UnsupportedOperation(
-            f"np.{name} is not supported as an aggregate; it means {name}(ddof=0), so write that, "
-            f"or pass {name!r} for ddof=1"
+            f"np.{name} is not supported as an aggregate. Use {name}(ddof=0), which is "
+            f"equivalent, or pass {name!r} for ddof=1."
         )
     if name not in FUNCTIONS or not (isinstance(func, str) or module in {"numpy", "builtins"}):
         what = repr(func) if isinstance(func, str) else "a Python function"
         raise UnsupportedOperation(
-            f"{what} is not an aggregate that SQL has; use {', '.join(sorted(FUNCTIONS))}, or "
-            "compute a column first (where/mask) and aggregate that"
+            f"Cannot aggregate with {what}. Use one of {', '.join(sorted(FUNCTIONS))}, if "
+            "necessary on a column that you compute first with where or mask."
         )
     for value in values if f"{module}.{own_name}" in _KEEP_MISSING else ():
         if value.may_null or value.may_nan:
             raise UnsupportedOperation(
-                f"the function {own_name} does not skip missing values, which {described(value)} "
-                f"may have; pass the string {name!r} to skip them"
+                f"The function {own_name} does not skip missing values, and {described(value)} "
+                f"may have some. Pass the string {name!r} to skip them."
             )
     return name
 
 
 def aggregate(func: str, expr: Expr, rows: Node, **options: Any) -> Expr:
-    """The aggregate `func` of `expr`.
+    """Return the aggregate `func` of `expr`.
 
     Raises:
-        UnsupportedOperation: pandas or SQL has none for the type.
-        OrderRequired: first or last of rows without an order.
+        UnsupportedOperation: If the aggregate is not supported for the type of `expr`.
+        OrderRequired: If `func` is `first` or `last` and the rows are unordered.
     """
     if func == "median":
         func, options = "quantile", {**options, "q": 0.5}
     if not 0 <= options.get("q", 0) <= 1:
-        raise ValueError(f"quantiles must be between 0 and 1, not {options['q']}")
+        raise ValueError(f"Quantiles must be between 0 and 1, not {options['q']}.")
     if options.get("ddof", 1) not in {0, 1}:
-        raise UnsupportedOperation("ddof must be 0 or 1")
+        raise UnsupportedOperation("ddof must be 0 or 1.")
     order: tuple[Key, ...] = ()
     if func in {"first", "last"}:
         order = required_order(rows, func)
     dtype = result_type(func, expr.dtype)
     if dtype is None:
         raise UnsupportedOperation(
-            f"{func} of {described(expr)} is not served; select the columns to aggregate, or pass "
-            "numeric_only=True"
+            f"{func} is not supported for {described(expr)}. Select the columns to aggregate, "
+            "or pass numeric_only=True."
         )
     return aggregation_of(func, dtype, (expr,), order, options)
 
 
 def result_type(func: str, dtype: DType) -> DType | None:
-    """The type of the aggregate `func`; None: it has none for these values."""
-    found = _result_type(func, dtype)
-    is_count = func == "nunique" or (func in _WHOLE and dtype.kind is Kind.STRING)
-    if found is None or not dtype.has_na or is_count:
-        return found
-    return dtypes.nullable(found)
+    """Return the result type of the aggregate `func`, or None if `dtype` does not support it."""
+    result = _result_type(func, dtype)
+    is_count = func == "nunique" or (func in _COUNTING and dtype.kind is Kind.STRING)
+    if result is None or not dtype.has_na or is_count:
+        return result
+    return dtypes.nullable(result)
 
 
 def _result_type(func: str, dtype: DType) -> DType | None:  # noqa: PLR0911 - a table in words
     kind = dtype.kind
-    if func in _WHOLE:
+    if func in _COUNTING:
         return dtypes.INT
-    if dtype == dtypes.INTERVAL and func in _SAME:
+    if dtype == dtypes.INTERVAL and func in _TYPE_PRESERVING:
         return dtype
     if kind in dtypes.WITHOUT_ORDER:
         return dtype if func in {"first", "last"} else None
-    if func in _SAME:
+    if func in _TYPE_PRESERVING:
         return dtype
-    if func in _TRUTH:
+    if func in _BOOLEAN:
         return dtypes.BOOL if kind in dtypes.NUMBERS | {Kind.STRING} else None
     if func == "sum":
         if kind in {Kind.BOOL, Kind.INT}:

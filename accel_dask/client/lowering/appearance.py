@@ -1,4 +1,4 @@
-"""Groups in the order in which they first appear in sorted rows, as pandas has them unsorted."""
+"""Ordering of groups by first appearance, as pandas does for `sort=False`."""
 
 from __future__ import annotations
 
@@ -8,9 +8,11 @@ from accel_dask.client.lowering.expressions import Expr, Key, aggregation_of
 from accel_dask.client.lowering.nodes import Aggregate, aggregate_columns, order_of
 
 
-def appearing(source: Aggregate) -> tuple[Aggregate, tuple[Key, ...]]:
-    """`source` with what tells where each group first appears, and its order by that; no order if
-    nobody sorted the rows. A dataset's own order does not count: no rollup could tell it.
+def ordered_by_appearance(source: Aggregate) -> tuple[Aggregate, tuple[Key, ...]]:
+    """Add each group's first sort position to `source`, and return it with the matching order.
+
+    The order is empty unless the rows were sorted explicitly. A dataset's declared order is
+    ignored, because a rollup could not reproduce it.
     """
     order = order_of(source.input, declared=False)
     if not order:
@@ -29,15 +31,15 @@ def appearing(source: Aggregate) -> tuple[Aggregate, tuple[Key, ...]]:
         Key(columns[name], key.is_ascending, key.nulls_first)
         for name, key in zip(names, order, strict=True)
     ]
-    # Groups that begin at the same place of the order always come in the same one.
+    # The group keys break ties, which makes the order deterministic.
     return source, (*by_place, *(Key(columns[name]) for name, _ in source.keys))
 
 
 def _first(order: tuple[Key, ...], place: int) -> Expr:
-    """The value that a key of the order has in the first row of a group."""
+    """Return the value that the sort key at `place` has in the first row of each group."""
     key = order[place]
     if place == 0 and not (key.nulls_first and (key.expr.may_null or key.expr.may_nan)):
-        # What executors can tell of their own rows.
+        # Each executor can compute min and max on its own rows.
         func = "min" if key.is_ascending else "max"
         return aggregation_of(func, key.expr.dtype, (key.expr,), (), {})
     return aggregation_of("first", key.expr.dtype, (key.expr,), order, {"with_missing": True})

@@ -1,4 +1,4 @@
-"""Types of columns and literals as the client reasons about them: a few kinds over SQL types."""
+"""The client's type system, which groups SQL types into a few kinds."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ import pyarrow as pa
 
 
 class Kind(StrEnum):
-    """What operations and pandas dtype a value has."""
+    """A family of types that support the same operations and map to similar pandas dtypes."""
 
     BOOL = "bool"
     INT = "int"
@@ -27,9 +27,9 @@ class Kind(StrEnum):
     TIMESTAMP = "timestamp"
     TIMESTAMPTZ = "timestamptz"
     DURATION = "duration"
-    """Microseconds, or nanoseconds, in a BIGINT."""
+    """Microseconds or nanoseconds, stored in a BIGINT."""
     CATEGORY = "category"
-    """Codes into `DType.categories`, in an INTEGER."""
+    """Positions in `DType.categories`, stored in an INTEGER."""
     STRUCT = "struct"
     LIST = "list"
     MAP = "map"
@@ -39,25 +39,26 @@ class Kind(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class DType:
-    """A kind and the SQL type that holds it."""
+    """A kind together with the SQL type that stores it."""
 
     kind: Kind
     sql: str
     zone: str = "UTC"
-    """The zone in which the fields of a TIMESTAMPTZ are read."""
+    """The time zone in which the fields of a TIMESTAMPTZ are evaluated."""
     categories: tuple[Hashable, ...] = ()
     """The categories of a CATEGORY, in order."""
     is_ordered: bool = True
-    """Whether pandas compares the categories by their order, too."""
+    """Whether the pandas categorical is ordered."""
     unit: str = "us"
-    """The unit of times and durations: `ns` where nanoseconds are kept."""
+    """The unit of a timestamp or duration: `us` or `ns`."""
     has_na: bool = False
-    """Whether it is one of pandas' nullable types: what is missing is `pd.NA`, and so is what comes
-    of comparing it. Else it is NaN, which is unequal to everything."""
+    """Whether this is a nullable pandas dtype, in which missing values and comparisons with them
+    are `pd.NA`. Otherwise a missing value is NaN, which is unequal to everything.
+    """
     arrow: Any = None
     """The Arrow type of a struct, list or map."""
     is_split: bool = False
-    """Whether it is a list that `str.split` made, which pandas has as a Python list."""
+    """Whether this is a list from `str.split`, which pandas represents as a Python list."""
 
     @property
     def is_number(self) -> bool:
@@ -65,14 +66,19 @@ class DType:
 
     @property
     def is_exact(self) -> bool:
-        """Whether it is a decimal each digit of which counts: a column's, or what sums and integers
-        make of it, but no product of decimals, whose digits add up without meaning more."""
+        """Whether this is a decimal whose digits are all significant.
+
+        That is true of decimal columns, their sums and their products with integers. It is false
+        for products of decimals, whose extra digits carry no information.
+        """
         return self.kind is Kind.DECIMAL and "(" in self.sql
 
     @property
     def digits(self) -> int:
-        """How many digits a decimal has, as far as its type tells; 0 for other types. What comes as
-        a HUGEINT may be a decimal without a fraction."""
+        """The precision of a decimal type, or 0 if it is unknown or the type is not a decimal.
+
+        HUGEINT counts as 38 digits, because it may stand for a decimal with scale 0.
+        """
         if self.sql == "HUGEINT":
             return 38
         match = re.match(r"DECIMAL\((\d+)", self.sql)
@@ -98,7 +104,7 @@ TIMESTAMP_NS: Final = DType(Kind.TIMESTAMP, "TIMESTAMP_NS", unit="ns")
 TIMESTAMPTZ_NS: Final = DType(Kind.TIMESTAMPTZ, "TIMESTAMPTZ_NS", unit="ns")
 DURATION_NS: Final = DType(Kind.DURATION, "BIGINT", unit="ns")
 INTERVAL: Final = DType(Kind.OTHER, str(pa.month_day_nano_interval()))
-"""Months, days and a time: a `DateOffset` in pandas. It is ordered as in SQL."""
+"""An interval of months, days and time, which is a `DateOffset` in pandas and sorts as in SQL."""
 NULL: Final = DType(Kind.NULL, "NULL")
 NA: Final = DType(Kind.NULL, "NULL", unit="na")
 """The type of the value `pd.NA`."""
@@ -106,20 +112,20 @@ NA: Final = DType(Kind.NULL, "NULL", unit="na")
 NUMBERS: Final = frozenset([Kind.BOOL, Kind.INT, Kind.FLOAT, Kind.DECIMAL])
 TIMES: Final = frozenset([Kind.DATE, Kind.TIMESTAMP, Kind.TIMESTAMPTZ])
 WITHOUT_ORDER: Final = frozenset([Kind.STRUCT, Kind.LIST, Kind.MAP, Kind.OTHER])
-"""To pandas; nor can they be labels or keys."""
-_OF_BOTH_FAMILIES: Final = frozenset([Kind.BOOL, Kind.INT, Kind.FLOAT, Kind.STRING])
-"""Kinds that pandas has as NumPy's and as nullable types."""
+"""The kinds that pandas can neither order nor use as labels or keys."""
+_HAVE_NULLABLE_VARIANT: Final = frozenset([Kind.BOOL, Kind.INT, Kind.FLOAT, Kind.STRING])
+"""The kinds that have both a NumPy dtype and a nullable dtype in pandas."""
 
 
 def nullable(dtype: DType, has_na: bool = True) -> DType:
-    """`dtype` as pandas' nullable type, if there is one; without `has_na` as NumPy's."""
-    if dtype.has_na is has_na or dtype.kind not in _OF_BOTH_FAMILIES:
+    """Return the nullable variant of `dtype`, if any, or the NumPy variant if `has_na` is false."""
+    if dtype.has_na is has_na or dtype.kind not in _HAVE_NULLABLE_VARIANT:
         return dtype
     return replace(dtype, has_na=has_na)
 
 
 def of_arrow(kind: pa.DataType) -> DType:  # noqa: PLR0911 - a table in words
-    """The type of an Arrow column as executors send it."""
+    """Return the type of an Arrow column that an executor sends."""
     types = pa.types
     if types.is_boolean(kind):
         return BOOL
@@ -147,21 +153,21 @@ def of_arrow(kind: pa.DataType) -> DType:  # noqa: PLR0911 - a table in words
     return DType(Kind.OTHER, str(kind))
 
 
-def holds(dtype: DType, value: int) -> bool:
-    """Whether `value` is within the integers of `dtype`."""
+def fits(dtype: DType, value: int) -> bool:
+    """Return whether `value` is in the range of the integer type `dtype`."""
     name = integer_name(dtype)
     bits = int(name.lstrip("uint")) - (not name.startswith("u"))
     return (0 if name.startswith("u") else -(2**bits)) <= value < 2**bits
 
 
 def integer_name(dtype: DType) -> str:
-    """What NumPy calls the integers of `dtype`; those of 128 bits come as 64."""
+    """Return the NumPy name of the integer type `dtype`. 128-bit integers map to `int64`."""
     names = {sql: name for name, sql in _INTEGERS.items()}
     return names.get(dtype.sql, "int64")
 
 
 def nullable_name(dtype: DType) -> str:
-    """What pandas calls `dtype`, one of its nullable types."""
+    """Return the pandas name of the nullable type `dtype`."""
     named = {"BOOLEAN": "boolean", "FLOAT": "Float32", "DOUBLE": "Float64", "TEXT": "string"}
     if dtype.sql in named:
         return named[dtype.sql]
@@ -169,7 +175,7 @@ def nullable_name(dtype: DType) -> str:
 
 
 def zoned(dtype: DType, zone: bytes) -> DType:
-    """`dtype` with the `zone` of the source's times, if it has one that this machine knows."""
+    """Return `dtype` with the source's time `zone`, if this machine knows that zone."""
     if dtype.kind is not Kind.TIMESTAMPTZ or not zone:
         return dtype
     try:
@@ -191,9 +197,9 @@ _INTEGERS: Final = {
 
 
 def plain(value: Any) -> Any:
-    """`value` as plain Python: NumPy and pandas scalars unwrapped, everything missing as None.
+    """Convert NumPy and pandas scalars to plain Python values, and all missing values to None.
 
-    Durations and timestamps of pandas are subclasses of the plain ones and stay.
+    pandas' `Timestamp` and `Timedelta` subclass the standard types and are returned unchanged.
     """
     if value is None or value is NotImplemented:
         return None
@@ -211,26 +217,26 @@ def plain(value: Any) -> Any:
 
 
 def _instant(value: Any) -> Any:
-    """NumPy's time or duration as the plain one; as pandas' where there are nanoseconds."""
+    """Convert a NumPy time or duration to Python's type, or to pandas' if it has nanoseconds."""
     import pandas as pd
 
-    found: Any = (
+    result: Any = (
         pd.Timestamp(value) if type(value).__name__ == "datetime64" else pd.Timedelta(value)
     )
-    if found is pd.NaT:
+    if result is pd.NaT:
         return None
-    if nanoseconds_of(found):
-        return found
-    return found.to_pytimedelta() if isinstance(found, pd.Timedelta) else found.to_pydatetime()
+    if nanoseconds_of(result):
+        return result
+    return result.to_pytimedelta() if isinstance(result, pd.Timedelta) else result.to_pydatetime()
 
 
 def nanoseconds_of(value: Any) -> int:
-    """Nanoseconds that a time or duration, then one of pandas, has beyond its microseconds."""
+    """Return the nanoseconds below one microsecond of a pandas timestamp or duration, or 0."""
     return int(getattr(value, "nanosecond", 0) or getattr(value, "nanoseconds", 0))
 
 
 def of_value(value: Any) -> DType | None:
-    """The type of a plain literal; None: it has none in SQL."""
+    """Return the type of a plain Python value, or None if SQL has no such type."""
     if isinstance(value, dt.datetime | dt.timedelta) and nanoseconds_of(value):
         if isinstance(value, dt.timedelta):
             return DURATION_NS
@@ -243,7 +249,7 @@ def of_value(value: Any) -> DType | None:
     return NULL if value is None else None
 
 
-# A bool is an int, and a datetime is a date: the order decides.
+# The order matters, because bool subclasses int and datetime subclasses date.
 _LITERALS: Final[tuple[tuple[type, DType], ...]] = (
     (bool, BOOL),
     (int, INT),

@@ -1,7 +1,7 @@
-"""Value expressions: frozen, typed, shared freely; lowered to SQL by `lower`.
+"""Immutable, typed value expressions, which the module `values` lowers to SQL.
 
-Every node knows its type, whether it may be a floating-point NaN (which pandas counts as missing
-and the engine as a number), whether it may be missing, and how large it is. Nodes are compared by
+Each node records its type, its size, whether it may be NULL and whether it may be NaN. NaN matters
+because pandas treats it as missing and DuckDB treats it as a number. Nodes are compared by
 identity.
 """
 
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Expr:
-    """Base of all; `dtype` is the type of its value."""
+    """The base class of expressions. `dtype` is the type of the value."""
 
     dtype: DType
 
@@ -48,7 +48,7 @@ class Expr:
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Column(Expr):
-    """A column of a source of rows."""
+    """A reference to a column of a source node."""
 
     source: Node
     name: str
@@ -58,7 +58,7 @@ class Column(Expr):
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Literal(Expr):
-    """A plain Python value; None: missing."""
+    """A plain Python value, or None for a missing value."""
 
     value: Any
 
@@ -69,7 +69,7 @@ class Literal(Expr):
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Call(Expr):
-    """An operation on values of the same row. `values` knows what each `op` is in SQL."""
+    """An operation on values of the same row. The module `values` maps each `op` to SQL."""
 
     op: str
     operands: tuple[Expr, ...]
@@ -86,7 +86,7 @@ class Call(Expr):
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Key:
-    """One key of an order. Missing values come last unless told otherwise."""
+    """A sort key. Missing values sort last by default."""
 
     expr: Expr
     is_ascending: bool = True
@@ -95,7 +95,7 @@ class Key:
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Aggregation(Expr):
-    """One value of many rows: of a group, or of a window."""
+    """An aggregate over a group or a window."""
 
     func: str
     operands: tuple[Expr, ...]
@@ -117,17 +117,17 @@ class Aggregation(Expr):
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Frame:
-    """Which rows around the current one a window takes in; None: without end."""
+    """The extent of a window around the current row. None means unbounded."""
 
     preceding: int | Expr | None = None
     following: int | None = 0
     is_range: bool = False
-    """True: distances of the order's only key, a number, instead of rows."""
+    """Whether distances are measured in values of the single numeric sort key instead of rows."""
 
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Window(Expr):
-    """A function of the rows around each row of `rows`, as they are at that node."""
+    """A window function over the rows of the node `rows`."""
 
     rows: Node
     call: Aggregation
@@ -152,7 +152,7 @@ class Window(Expr):
 
 @dataclass(frozen=True, slots=True, eq=False)
 class InRows(Expr):
-    """Whether a value is among those of a column of other rows."""
+    """A test of whether a value occurs in a column of other rows."""
 
     value: Expr
     rows: Node
@@ -160,7 +160,7 @@ class InRows(Expr):
 
     @property
     def args(self) -> tuple[Expr, ...]:
-        # Those of the other rows are not of these.
+        # `column` is excluded because it belongs to the other rows.
         return (self.value,)
 
     @property
@@ -182,10 +182,10 @@ _NEVER_NULL: Final = frozenset(
 
 
 def literal(value: Any) -> Literal:
-    """A literal of `value`, whose missing forms are all None.
+    """Return a literal for `value`. All forms of missing value become None.
 
     Raises:
-        UnsupportedOperation: it is no scalar that SQL has.
+        UnsupportedOperation: If `value` is not a scalar that SQL can represent.
     """
     if type(value).__name__ == "NAType":
         return Literal(dtypes.NA, None)
@@ -193,15 +193,14 @@ def literal(value: Any) -> Literal:
     dtype = dtypes.of_value(value)
     if dtype is None:
         raise UnsupportedOperation(
-            f"a {type(value).__name__} is not a value that SQL knows; use numbers, texts, dates "
-            "or series of the same frame"
+            f"A {type(value).__name__} is not supported as a value. Use a number, a string, a "
+            "date, or a series of the same frame."
         )
     return Literal(dtype, value)
 
 
 def call(op: str, dtype: DType, *operands: Expr, options: tuple[Any, ...] = ()) -> Call:
-    """The operation `op` of type `dtype`; of one of pandas' nullable types if what it is made of
-    is."""
+    """Return the operation `op` of type `dtype`, made nullable if an operand is nullable."""
     if any(value.dtype.has_na for value in _values_of(op, operands)):
         dtype = dtypes.nullable(dtype)
     return Call(
@@ -223,7 +222,7 @@ def call(op: str, dtype: DType, *operands: Expr, options: tuple[Any, ...] = ()) 
 
 
 def _values_of(op: str, operands: tuple[Expr, ...]) -> tuple[Expr, ...]:
-    """Operands whose types tell whether missing results are `pd.NA`."""
+    """Return the operands that determine whether the result has a nullable dtype."""
     if op == "case":
         return (*operands[1::2], operands[-1])
     if op == "isin" and operands[0].dtype.kind is Kind.STRING:
@@ -232,13 +231,13 @@ def _values_of(op: str, operands: tuple[Expr, ...]) -> tuple[Expr, ...]:
 
 
 def retyped(expr: Expr, has_na: bool) -> Expr:
-    """The same values as pandas' nullable type, or as NumPy's."""
+    """Return `expr` with a nullable dtype if `has_na` is true, and with a NumPy dtype otherwise."""
     dtype = dtypes.nullable(expr.dtype, has_na)
     return expr if dtype is expr.dtype else call("retyped", dtype, expr)
 
 
 def clean(expr: Expr) -> Expr:
-    """`expr` with NaN as NULL, so that the engine takes it for missing as pandas does."""
+    """Replace NaN with NULL in `expr`, so that DuckDB treats it as missing as pandas does."""
     if not expr.may_nan:
         return expr
     return Call(
@@ -253,12 +252,12 @@ def aggregation_of(
     order: tuple[Key, ...],
     options: Mapping[str, Any],
 ) -> Aggregation:
-    """The aggregate `func` over what of `operands` is not missing."""
+    """Return the aggregate `func` over the non-missing values of `operands`."""
     return Aggregation(dtype, func, operands, tuple(sorted(options.items())), order)
 
 
 def walk(*exprs: Expr) -> Iterator[Expr]:
-    """`exprs` and everything in them, each once."""
+    """Yield `exprs` and all of their subexpressions, each once."""
     pending = list(exprs)
     seen: set[Expr] = set()
     while pending:

@@ -1,4 +1,4 @@
-"""Frequencies such as `D`, `6h` or `ME`: how times are cut into bins, and which bins there are."""
+"""Frequencies such as `D`, `6h` or `ME`, and the assignment of timestamps to their bins."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ _MONTHS: Final = ("JAN", "FEB", "MAR", "APR", "MAY", "JUN", "JUL", "AUG", "SEP",
                   "DEC")  # fmt: skip
 _TRUNCATED: Final = {"D": "day", "1D": "day", "h": "hour", "1h": "hour", "min": "minute",
                      "1min": "minute", "s": "second", "1s": "second"}  # fmt: skip
-_WRITTEN: Final = re.compile(r"(\d*)([A-Za-z]+)(?:-([A-Z]{3}))?")
+_SYNTAX: Final = re.compile(r"(\d*)([A-Za-z]+)(?:-([A-Z]{3}))?")
 _HOUR: Final = _MICROSECONDS["h"]
 _DAY: Final = _MICROSECONDS["D"]
 
@@ -43,8 +43,9 @@ class Frequency:
     unit: str
     count: int
     shift: int = 0
-    """How many days earlier weeks begin than on Monday; how many months later than in January
-    quarters and years do."""
+    """The anchor offset: days before Monday for weeks, or months after January for quarters and
+    years.
+    """
 
     @property
     def is_calendar(self) -> bool:
@@ -52,18 +53,18 @@ class Frequency:
 
     @property
     def microseconds(self) -> int:
-        """Length of a bin of a fixed length."""
+        """The length of a bin, for a fixed frequency."""
         return _MICROSECONDS[self.unit] * self.count
 
 
 def parse(freq: Any) -> Frequency:
-    """The frequency `freq`.
+    """Parse a pandas frequency string.
 
     Raises:
-        UnsupportedOperation: it is none of those that are served.
+        UnsupportedOperation: If the frequency is not supported.
     """
     text = str(freq)
-    match = _WRITTEN.fullmatch(text)
+    match = _SYNTAX.fullmatch(text)
     if match is not None:
         count, unit, anchor = int(match[1] or 1), match[2], match[3]
         if unit in _MICROSECONDS and count > 0 and not anchor:
@@ -72,12 +73,11 @@ def parse(freq: Any) -> Frequency:
         if unit in _CALENDAR and count > 0 and shift is not None:
             return Frequency(text, unit, count, shift)
     known = ", ".join([*_MICROSECONDS, *_CALENDAR])
-    raise refuse(f"the frequency {text!r}", f"use one of {known}, for several with a number before")
+    raise refuse(f"The frequency {text!r}", f"Use one of {known}, optionally preceded by a number.")
 
 
 def _shift(unit: str, anchor: str | None) -> int | None:
-    """The shift of a `Frequency`, from the day or month that is named behind it, as in `QS-FEB`;
-    None: it has no such one."""
+    """Return `Frequency.shift` for an anchor such as the `FEB` in `QS-FEB`, or None if invalid."""
     if anchor is None:
         return 0
     if unit == "W":
@@ -89,24 +89,25 @@ def _shift(unit: str, anchor: str | None) -> int | None:
 
 
 def fixed_microseconds(freq: Any) -> int:
-    """The length of `freq`, which must have one.
+    """Return the length of the fixed frequency `freq` in microseconds.
 
     Raises:
-        UnsupportedOperation: it has none, such as a month.
+        UnsupportedOperation: If `freq` is a calendar frequency, such as a month.
     """
     frequency = parse(freq)
     if frequency.is_calendar:
         raise refuse(
-            f"rounding to {frequency.text!r}", "use a fixed length, or dt.year and dt.month"
+            f"The calendar frequency {frequency.text!r} for rounding or rolling",
+            "Use a fixed length such as '7D', or dt.year and dt.month.",
         )
     return frequency.microseconds
 
 
 def floored(expr: Expr, freq: Any) -> Expr:
-    """The timestamp `expr` rounded down to a fixed frequency, counted from 1970."""
+    """Round the timestamp `expr` down to a fixed frequency, counted from 1970."""
     unit = _TRUNCATED.get(parse(freq).text)
     if unit is not None:
-        # What the planner finds rollups by, and engines know.
+        # The planner matches rollups by date_trunc, and fallback engines support it.
         return call("date_trunc", dtypes.TIMESTAMP, expr, options=(unit,))
     step = fixed_microseconds(freq)
     here = operations.microseconds(expr)
@@ -115,37 +116,42 @@ def floored(expr: Expr, freq: Any) -> Expr:
 
 
 def zone_of_bins(frequency: Frequency, zone: str) -> str:
-    """By whose clock times of `zone` are cut into bins: by its own into days and longer; into
-    shorter ones, which go on evenly while clocks are changed, by UTC's if both begin together.
+    """Return the time zone whose wall clock defines the bins for timestamps in `zone`.
+
+    Bins of a day or longer use `zone`. Shorter bins keep their length across daylight saving
+    changes, so they use UTC if their boundaries coincide in both zones.
 
     Raises:
-        UnsupportedOperation: they do not, so that bins depend on the first row.
+        UnsupportedOperation: If the boundaries differ, so that the bins depend on the first row.
     """
     if frequency.is_calendar or frequency.unit == "D" or zone == "UTC":
         return zone
-    shifts = _shifts(zone)
+    shifts = _utc_offsets(zone)
     if len(shifts) == 1:
         return zone
     if any(shift % frequency.microseconds for shift in shifts):
         raise refuse(
-            f"bins of {frequency.text!r} by the clock of {zone}, whose start depends on the first "
-            "row when clocks are changed",
-            "use shorter bins, days, or .dt.tz_convert('UTC') first",
+            f"Binning by {frequency.text!r} in time zone {zone}",
+            "Clock changes would make the bins depend on the first row. Use shorter bins or "
+            "days, or call .dt.tz_convert('UTC') first.",
         )
     return "UTC"
 
 
 def zone_of_rounding(freq: Any, zone: str) -> str:
-    """By whose clock times of `zone` are rounded to `freq`: by UTC's up to an hour, where both
-    begin it together, as an hour that clocks show twice is two hours."""
+    """Return the time zone in which to round timestamps of `zone` to `freq`.
+
+    UTC is used for frequencies of up to an hour whose boundaries coincide in both zones. This keeps
+    apart the two occurrences of an hour that repeats when clocks go back.
+    """
     step = fixed_microseconds(freq)
-    is_alike = step <= _HOUR and not any(shift % step for shift in _shifts(zone))
-    return "UTC" if is_alike else zone
+    boundaries_coincide = step <= _HOUR and not any(shift % step for shift in _utc_offsets(zone))
+    return "UTC" if boundaries_coincide else zone
 
 
 @lru_cache(maxsize=64)
-def _shifts(zone: str) -> frozenset[int]:
-    """Microseconds between the clocks of `zone` and UTC, winter and summer."""
+def _utc_offsets(zone: str) -> frozenset[int]:
+    """Return all UTC offsets of `zone` in microseconds, including daylight saving time."""
     shifts = set()
     for year in range(1970, 2038):
         for month in (1, 4, 7, 10):
@@ -155,11 +161,10 @@ def _shifts(zone: str) -> frozenset[int]:
 
 
 def bin_label(expr: Expr, frequency: Frequency, first_of: Callable[[Expr], Expr]) -> Expr:
-    """The bin that the timestamp `expr` is in, by its label.
+    """Return the label of the bin that contains the timestamp `expr`.
 
-    Bins of a fixed length that divides a day start at midnight; as in pandas others, and those of
-    several weeks, months or years, are counted from the first one that has a row, for which
-    `first_of` asks.
+    Bins whose length divides a day start at midnight. As in pandas, other fixed bins and bins of
+    several weeks, months or years are counted from the earliest row, which `first_of` queries.
     """
     if not frequency.is_calendar:
         if not _DAY % frequency.microseconds:
@@ -176,7 +181,7 @@ def bin_label(expr: Expr, frequency: Frequency, first_of: Callable[[Expr], Expr]
 
 
 def _floored_from(first: Expr, expr: Expr, step: int) -> Expr:
-    """`expr` rounded down to a multiple of `step` microseconds after `first`."""
+    """Round `expr` down to a multiple of `step` microseconds after `first`."""
     here = operations.microseconds(expr)
     since = operations.arithmetic("sub", here, operations.microseconds(first))
     within = call("mod", dtypes.INT, since, literal(step))
@@ -184,8 +189,10 @@ def _floored_from(first: Expr, expr: Expr, step: int) -> Expr:
 
 
 def _joined(start: Expr, first: Expr, frequency: Frequency) -> Expr:
-    """The start of the period that names the bin of several, of which `first` begins the first one:
-    its own first period, or its last if the label is the end."""
+    """Return the start of the period that labels a bin of several periods, counted from `first`.
+
+    That period is the first of the bin, or the last if bins are labeled by their end.
+    """
     is_week = frequency.unit == "W"
     length = 7 * _DAY if is_week else _MONTHS_OF[_CALENDAR[frequency.unit]]
     number, origin = (
@@ -210,8 +217,7 @@ def _month_number(expr: Expr) -> Expr:
 
 
 def _period_start(expr: Expr, unit: str, shift: int) -> Expr:
-    """The first instant of the week, quarter or year that `expr` is in, which begins `shift` days
-    before Monday, or months after January."""
+    """Return the start of the week, quarter or year that contains `expr`, offset by `shift`."""
 
     def begin(of: Expr, unit: str) -> Expr:
         return call("date_trunc", dtypes.TIMESTAMP, of, options=(unit,))
@@ -223,5 +229,5 @@ def _period_start(expr: Expr, unit: str, shift: int) -> Expr:
         return begin(expr, unit)
     if unit == "week":
         return moved(begin(moved(expr, shift, "DAY"), unit), -shift, "DAY")
-    # From the first of a month, as months are not equally long.
+    # Shift from the first day of the month, because months differ in length.
     return moved(begin(moved(begin(expr, "month"), -shift, "MONTH"), unit), shift, "MONTH")

@@ -1,7 +1,8 @@
-"""Rows and where they come from: frozen relational nodes, lowered to SQL by `lower`.
+"""Immutable relational nodes, which the module `rows` lowers to SQL.
 
-A *source* (scan, aggregate, join, union, text) has columns of its own. The others pass the rows
-of their input on: filtered, sorted, limited; expressions over the input stay valid over them.
+A source node (scan, aggregate, join, union, SQL text or derived table) defines its own columns.
+Filter, sort and limit nodes pass the rows of their input through, so expressions over the input
+remain valid over them.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ from accel_dask.client.lowering.expressions import Column, Expr, Key
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Node:
-    """Base of all."""
+    """The base class of relational nodes."""
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -27,7 +28,7 @@ class Field:
     may_nan: bool = True
     may_null: bool = True
     has_missing: bool | None = None
-    """In the epoch that served when it was looked at; None: not known."""
+    """Whether the column had missing values when its schema was read, or None if unknown."""
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -37,24 +38,24 @@ class Scan(Node):
     table: str
     fields: tuple[Field, ...]
     sort_by: tuple[str, ...] = ()
-    """The dataset's declared order; empty: none."""
+    """The dataset's declared sort columns, if any."""
 
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Text(Node):
-    """The rows of a query that the user wrote, or of values that go along."""
+    """The result of SQL text: a query that the user wrote, or inlined local values."""
 
     sql: str
     fields: tuple[Field, ...]
     is_constant: bool = False
-    """Whether it reads no dataset, so that its columns never change."""
+    """Whether the query reads no dataset, so that its columns never change."""
     sort_by: tuple[str, ...] = ()
-    """The declared order of the dataset that it only filters and projects; empty: none."""
+    """The declared sort columns of the dataset, if the query only filters and projects one."""
 
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Filter(Node):
-    """The rows for which `predicate` is true, as pandas means it."""
+    """The rows for which `predicate` is true under the semantics of pandas."""
 
     input: Node
     predicate: Expr
@@ -62,7 +63,7 @@ class Filter(Node):
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Sort(Node):
-    """The rows in an order."""
+    """The rows sorted by `keys`."""
 
     input: Node
     keys: tuple[Key, ...]
@@ -70,7 +71,7 @@ class Sort(Node):
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Limit(Node):
-    """The first rows behind `offset`."""
+    """The first `count` rows after skipping `offset` rows."""
 
     input: Node
     count: int | None
@@ -79,7 +80,7 @@ class Limit(Node):
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Aggregate(Node):
-    """One row per combination of keys; without keys one row."""
+    """One row per combination of keys, or a single row if there are no keys."""
 
     input: Node
     keys: tuple[tuple[str, Expr], ...]
@@ -95,12 +96,12 @@ class JoinKind(StrEnum):
 
 
 class Side(StrEnum):
-    """Which rows an output column of a join is of."""
+    """The side of a join that an output column comes from."""
 
     LEFT = "left"
     RIGHT = "right"
     BOTH = "both"
-    """The left one's, where that is missing the right one's."""
+    """The left value, or the right value if the left one is missing."""
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -113,7 +114,7 @@ class JoinColumn:
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Join(Node):
-    """Pairs of rows whose keys are equal; missing keys equal each other."""
+    """Pairs of rows with equal keys. As in pandas, missing keys are equal to each other."""
 
     left: Node
     right: Node
@@ -125,7 +126,7 @@ class Join(Node):
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Branch:
-    """The rows that one part of a union gives, and its columns in order."""
+    """One input of a union, with its columns in order."""
 
     rows: Node
     columns: tuple[Expr, ...]
@@ -133,7 +134,7 @@ class Branch:
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Union(Node):
-    """All rows of several others."""
+    """The rows of several nodes, stacked."""
 
     names: tuple[str, ...]
     branches: tuple[Branch, ...]
@@ -141,24 +142,24 @@ class Union(Node):
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Derived(Node):
-    """Named expressions over rows, computed once; their order is kept in hidden columns."""
+    """A subquery that computes named expressions once. Hidden columns preserve the row order."""
 
     input: Node
     columns: tuple[tuple[str, Expr], ...]
     order: tuple[tuple[str, bool, bool], ...] = ()
-    """Column, ascending, missing values first."""
+    """The sort keys, each as (column, ascending, nulls first)."""
     elements: str = ""
-    """The column that has an element of a list in each row: rows are as many as elements."""
+    """The name of the column that unnests a list into one row per element, if any."""
 
 
 def column(source: Node, name: str, dtype: DType, *, may_nan: bool, may_null: bool) -> Column:
-    """A reference to a column of `source`."""
+    """Return a reference to a column of `source`."""
     is_float = dtype.kind is Kind.FLOAT
     return Column(dtype, source, name, is_float and may_nan, may_null)
 
 
 def scan_columns(source: Scan | Text) -> tuple[Column, ...]:
-    """References to all columns of `source`."""
+    """Return references to all columns of `source`."""
     return tuple(
         column(source, field.name, field.dtype, may_nan=field.may_nan, may_null=field.may_null)
         for field in source.fields
@@ -166,33 +167,33 @@ def scan_columns(source: Scan | Text) -> tuple[Column, ...]:
 
 
 def described(expr: Expr) -> str:
-    """For messages: `the string column 'name'`, or `a string column` of one that was computed."""
+    """Describe `expr` for a message, as in `the string column 'name'` or `a string column`."""
     if isinstance(expr, Column) and isinstance(expr.source, Scan | Text):
         return f"the {expr.dtype.kind} column {expr.name!r}"
     return f"a {expr.dtype.kind} column"
 
 
 def input_of(node: Node) -> Node | None:
-    """The node whose rows `node` passes on; None for a source."""
+    """Return the node whose rows `node` passes through, or None for a source node."""
     return node.input if isinstance(node, Filter | Sort | Limit) else None
 
 
 def source_of(node: Node) -> Node:
-    """The source that the rows of `node` are of."""
+    """Return the source node that the rows of `node` come from."""
     while (below := input_of(node)) is not None:
         node = below
     return node
 
 
 def unsorted(node: Node) -> Node:
-    """The rows of `node`, whatever order they were put into."""
+    """Return `node` without its outermost sorts."""
     while isinstance(node, Sort):
         node = node.input
     return node
 
 
-def passes_on(node: Node, ancestor: Node) -> bool:
-    """Whether the rows of `node` are rows of `ancestor`."""
+def passes_through(node: Node, ancestor: Node) -> bool:
+    """Return whether the rows of `node` are a filtered, sorted or limited form of `ancestor`."""
     below: Node | None = node
     while below is not None:
         if below is ancestor:
@@ -202,7 +203,7 @@ def passes_on(node: Node, ancestor: Node) -> bool:
 
 
 def order_of(node: Node, *, declared: bool = True) -> tuple[Key, ...]:
-    """The order that the rows of `node` are in, with `declared` also a dataset's own."""
+    """Return the sort keys of `node`, including the dataset's own if `declared` is true."""
     below: Node | None = node
     keys: list[Key] = []
     while below is not None:
@@ -230,7 +231,7 @@ def derived_column(source: Derived, name: str) -> Column:
 
 
 def aggregate_columns(source: Aggregate) -> dict[str, Column]:
-    """References to the keys and values of `source`, by name."""
+    """Return references to the keys and values of `source`, by name."""
     named: list[tuple[str, Expr]] = [*source.keys, *source.values]
     return {name: column(source, name, expr.dtype, may_nan=expr.may_nan,
                          may_null=expr.may_null) for name, expr in named}  # fmt: skip

@@ -1,4 +1,4 @@
-"""Operators between expressions, typed as pandas types them; used by series and frames."""
+"""Operators between expressions, with the result types of pandas."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from accel_dask.client.lowering.dtypes import DType, Kind
 from accel_dask.client.lowering.expressions import Expr, Literal, call, literal, retyped
 from accel_dask.errors import UnsupportedOperation
 
-_WORDS: Final = {
+_SYMBOLS: Final = {
     "add": "+", "sub": "-", "mul": "*", "div": "/", "floordiv": "//", "mod": "%", "pow": "**",
     "lt": "<", "le": "<=", "gt": ">", "ge": ">=", "eq": "==", "ne": "!=",
 }  # fmt: skip
@@ -23,10 +23,10 @@ _NANOSECONDS: Final = re.compile(r"\.\d{7}")
 
 
 def arithmetic(op: str, left: Expr, right: Expr) -> Expr:
-    """`left op right`.
+    """Return `left op right` for an arithmetic operator.
 
     Raises:
-        UnsupportedOperation: pandas or SQL has no such operation on these types.
+        UnsupportedOperation: If the operator is not supported for these types.
     """
     kinds = {left.dtype.kind, right.dtype.kind}
     if Kind.NULL in kinds:
@@ -40,8 +40,8 @@ def arithmetic(op: str, left: Expr, right: Expr) -> Expr:
         raise _no_operation(op, left, right)
     if kinds == {Kind.BOOL}:
         raise UnsupportedOperation(
-            f"{_WORDS[op]} of two booleans means something else in SQL; use & and |, or "
-            ".astype(int) first"
+            f"The {_SYMBOLS[op]} operator is not supported for two booleans. Use & and |, or call "
+            ".astype(int) first."
         )
     return _numeric(op, left, right)
 
@@ -49,7 +49,7 @@ def arithmetic(op: str, left: Expr, right: Expr) -> Expr:
 def _numeric(op: str, left: Expr, right: Expr) -> Expr:
     kinds = {left.dtype.kind, right.dtype.kind}
     if op == "pow" and isinstance(right, Literal) and right.value == 0:
-        # Of missing values, too.
+        # x ** 0 is 1 even if x is missing.
         has_na = left.dtype.has_na or right.dtype.has_na
         one = literal(1.0 if Kind.FLOAT in kinds or (left.may_null and not has_na) else 1)
         return retyped(one, has_na)
@@ -66,7 +66,7 @@ def _numeric(op: str, left: Expr, right: Expr) -> Expr:
 
 
 def _decimal(op: str, left: Expr, right: Expr) -> DType:
-    """The type of decimals combined with others or with integers."""
+    """Return the result type of arithmetic on a decimal and a decimal or integer."""
     exact = [one.dtype for one in (left, right) if one.dtype.is_exact]
     plain = [one for one in (left, right) if one.dtype.kind in {Kind.INT, Kind.BOOL}
              or (isinstance(one, Literal) and op != "mul")]  # fmt: skip
@@ -79,11 +79,11 @@ def _integral(op: str, left: Expr, right: Expr) -> Expr:
     is_fixed = isinstance(right, Literal)
     value = right.value if isinstance(right, Literal) else None
     if op in {"floordiv", "mod"} and not (is_fixed and value) and left.dtype.has_na:
-        # By zero pandas' nullable integers give 0.
+        # pandas' nullable integers return 0 for division by zero.
         by_zero = call("and", dtypes.BOOL, compare("eq", right, literal(0)), _present(left))
         return call("case", dtypes.INT, by_zero, literal(0), call(op, dtypes.INT, left, right))
     if op == "floordiv" and not (is_fixed and value):
-        # By zero it is infinite, which integers cannot say.
+        # Division by zero is infinite, which an integer cannot represent.
         return call("floordiv", dtypes.FLOAT, left, right)
     if op == "pow":
         if is_fixed and isinstance(value, int) and 0 <= value <= 8:
@@ -93,11 +93,11 @@ def _integral(op: str, left: Expr, right: Expr) -> Expr:
 
 
 def as_decimal(expr: Expr) -> Expr:
-    """A literal float beside decimals as the decimal that was written."""
+    """Convert a float literal to the decimal with the same digits, for use with decimals."""
     if isinstance(expr, Literal) and isinstance(expr.value, float):
-        written = repr(expr.value)
-        if "e" not in written and "n" not in written:
-            return Literal(DType(Kind.DECIMAL, "DECIMAL"), Decimal(written))
+        digits = repr(expr.value)
+        if "e" not in digits and "n" not in digits:
+            return Literal(DType(Kind.DECIMAL, "DECIMAL"), Decimal(digits))
     return expr
 
 
@@ -109,7 +109,8 @@ def _with_time(op: str, left: Expr, right: Expr) -> Expr:
     if left.dtype.is_time and right.dtype.is_time and op == "sub":
         if Kind.TIMESTAMPTZ in kinds and kinds[0] is not kinds[1]:
             raise UnsupportedOperation(
-                "a time with and one without a time zone; use .dt.tz_localize on one of them"
+                "Cannot subtract timestamps with and without a time zone. Use .dt.tz_localize "
+                "on one of them."
             )
         if "ns" in {left.dtype.unit, right.dtype.unit}:
             return call("sub", dtypes.DURATION_NS, nanoseconds(left), nanoseconds(right))
@@ -141,7 +142,7 @@ def _with_duration(op: str, left: Expr, right: Expr) -> Expr:
 
 
 def _of_one_unit(left: Expr, right: Expr) -> tuple[Expr, Expr]:
-    """Two durations, both in nanoseconds if one is."""
+    """Return two durations in a common unit, which is nanoseconds if either uses it."""
     if left.dtype.unit == right.dtype.unit:
         return left, right
     return converted(left, dtypes.DURATION_NS), converted(right, dtypes.DURATION_NS)
@@ -158,47 +159,52 @@ def _shifted(instant: Expr, distance: Expr) -> Expr:
 
 
 def microseconds(expr: Expr) -> Expr:
-    """Microseconds since 1970."""
+    """Return the timestamp `expr` as microseconds since 1970."""
     return call("us", dtypes.INT, expr)
 
 
 def nanoseconds(expr: Expr) -> Expr:
-    """Nanoseconds since 1970."""
+    """Return the timestamp `expr` as nanoseconds since 1970."""
     return call("ns", dtypes.INT, expr)
 
 
 def negative(expr: Expr) -> Expr:
-    """`-expr`; of booleans their opposite, as in pandas."""
+    """Return `-expr`. As in pandas, this inverts a boolean."""
     if expr.dtype.kind is Kind.BOOL:
         return inverse(expr)
     if expr.dtype.kind not in dtypes.NUMBERS | {Kind.DURATION}:
-        raise UnsupportedOperation(f"- is served for numbers only, not for {expr.dtype.kind}")
+        raise UnsupportedOperation(
+            f"The unary - operator is not supported for {expr.dtype.kind} values. It requires "
+            "numbers or durations."
+        )
     if isinstance(expr, Literal) and expr.value is not None:
         return literal(-expr.value)
     return call("neg", dtypes.INT if expr.dtype.kind is Kind.INT else expr.dtype, expr)
 
 
 def compare(op: str, left: Expr, right: Expr) -> Expr:
-    """`left op right`; missing values equal nothing, and `pd.NA` compares as `pd.NA`.
+    """Return the comparison `left op right`.
+
+    NaN is unequal to everything, and a comparison with `pd.NA` is `pd.NA`.
 
     Raises:
-        UnsupportedOperation: the types do not compare.
+        UnsupportedOperation: If the types are not comparable.
     """
     kinds = {left.dtype.kind, right.dtype.kind}
     if Kind.NULL in kinds:
         return _with_missing(op, left, right)
-    left, right = (_beside(one, other) for one, other in ((left, right), (right, left)))
+    left, right = (_coerce_literal(one, other) for one, other in ((left, right), (right, left)))
     is_by_label = op in {"eq", "ne"} and kinds == {Kind.CATEGORY, Kind.STRING}
     if is_by_label and not isinstance(right, Literal):
         left, right = matchable(left, right)
     if Kind.CATEGORY in {left.dtype.kind, right.dtype.kind}:
         if left.dtype != right.dtype and op in {"eq", "ne"} and isinstance(right, Literal):
-            return Literal(dtypes.BOOL, op == "ne")  # no label of its categories
-        check_alike(left, right, f"{_WORDS[op]}")
+            return Literal(dtypes.BOOL, op == "ne")  # The literal is not one of the categories.
+        check_alike(left, right, f"{_SYMBOLS[op]}")
     kinds = {left.dtype.kind, right.dtype.kind}
     if kinds <= dtypes.NUMBERS:
         if Kind.BOOL in kinds and len(kinds) > 1:
-            left, right = _unbool(left), _unbool(right)
+            left, right = _bool_as_int(left), _bool_as_int(right)
         if Kind.DECIMAL in kinds:
             left, right = as_decimal(left), as_decimal(right)
         return call(op, dtypes.BOOL, left, right)
@@ -211,7 +217,7 @@ def compare(op: str, left: Expr, right: Expr) -> Expr:
 
 
 def _has_na(*exprs: Expr) -> bool:
-    return any(one.dtype.has_na for one in exprs)
+    return any(expr.dtype.has_na for expr in exprs)
 
 
 def _present(expr: Expr) -> Expr:
@@ -219,23 +225,23 @@ def _present(expr: Expr) -> Expr:
 
 
 def _with_missing(op: str, left: Expr, right: Expr) -> Expr:
-    """A comparison with None, NaN or `pd.NA`."""
+    """Return a comparison with None, NaN or `pd.NA`."""
     missing, other = (right, left) if right.dtype.kind is Kind.NULL else (left, right)
-    found = Literal(dtypes.BOOL, op == "ne")
+    result = Literal(dtypes.BOOL, op == "ne")
     if not other.dtype.has_na:
-        return found
+        return result
     unknown = call("cast", dtypes.nullable(dtypes.BOOL), Literal(dtypes.NULL, None))
     if missing.dtype == dtypes.NA or other.dtype.kind is Kind.STRING:
         return unknown
-    return call("case", dtypes.BOOL, _present(other), found, unknown)
+    return call("case", dtypes.BOOL, _present(other), result, unknown)
 
 
-def _unbool(expr: Expr) -> Expr:
+def _bool_as_int(expr: Expr) -> Expr:
     return call("cast", dtypes.INT, expr) if expr.dtype.kind is Kind.BOOL else expr
 
 
-def _beside(expr: Expr, other: Expr) -> Expr:
-    """A literal as it is meant beside `other`."""
+def _coerce_literal(expr: Expr, other: Expr) -> Expr:
+    """Convert a literal to the type that it denotes when it is compared with `other`."""
     if other.dtype.kind is Kind.CATEGORY and isinstance(expr, Literal):
         return code_of(expr, other.dtype)
     if other.dtype.is_time and isinstance(expr, Literal):
@@ -250,7 +256,7 @@ def _beside(expr: Expr, other: Expr) -> Expr:
 
 
 def code_of(label: Literal, dtype: DType) -> Literal:
-    """The code of a label of the categories `dtype`; as it is if it is none of them."""
+    """Return the code of `label` in the categorical `dtype`, or `label` if it is not a category."""
     if label.value in dtype.categories:
         return Literal(dtype, dtype.categories.index(label.value))
     return label
@@ -269,34 +275,36 @@ def decoded(expr: Expr) -> Expr:
 
 
 def matchable(*exprs: Expr) -> tuple[Expr, ...]:
-    """Return columns to be matched or stacked: as strings, unless their categories are the same."""
+    """Prepare columns for matching or stacking. Categoricals that differ become strings."""
     categories = {expr.dtype.categories for expr in exprs if expr.dtype.kind is not Kind.NULL}
     return exprs if len(categories) <= 1 else tuple(map(decoded, exprs))
 
 
 def check_alike(left: Expr, right: Expr, what: str) -> None:
-    """
+    """Check that the values of `left` and `right` can be compared.
+
     Raises:
-        UnsupportedOperation: values of the two never are the same ones.
+        UnsupportedOperation: If the types or the categories differ.
     """
     kinds = left.dtype.kind, right.dtype.kind
     if Kind.NULL in kinds or (_compares(*kinds) and Kind.CATEGORY not in kinds):
         return
     if kinds[0] is not kinds[1] or left.dtype.categories != right.dtype.categories:
         names = " and ".join(
-            "other categories" if kind is Kind.CATEGORY and one.categories else str(kind)
+            "a categorical" if kind is Kind.CATEGORY and one.categories else str(kind)
             for kind, one in zip(kinds, (left.dtype, right.dtype), strict=True)
         )
         raise UnsupportedOperation(
-            f"{what} between {names}: convert one of them with .astype (categories: astype(str))"
+            f"Mixing {names} in {what} is not supported, because their types or categories "
+            "differ. Convert one of them with .astype, using astype(str) for categories."
         )
 
 
 def time_literal(expr: Expr, beside: DType) -> Expr:
-    """The literal `expr` as a time that compares with `beside`.
+    """Convert the literal `expr` to a date or timestamp that is comparable with `beside`.
 
     Raises:
-        UnsupportedOperation: it is no time.
+        UnsupportedOperation: If the literal is not a valid time, or only one side has a time zone.
     """
     value = expr.value if isinstance(expr, Literal) else None
     if isinstance(value, str):
@@ -309,14 +317,15 @@ def time_literal(expr: Expr, beside: DType) -> Expr:
         ):
             if isinstance(expr, Literal) and not isinstance(expr.value, str):
                 raise UnsupportedOperation(
-                    "a time without a time zone beside times with one; write "
-                    f"pd.Timestamp({str(value)!r}, tz={beside.zone!r})"
+                    "Cannot combine a timestamp without a time zone with a column that has "
+                    f"one. Use pd.Timestamp({str(value)!r}, tz={beside.zone!r})."
                 )
             value = _localized(value, beside.zone)
         return literal(value)
     if isinstance(value, dt.datetime) and value.tzinfo is not None:
         raise UnsupportedOperation(
-            "a time with a time zone beside times without one; use .dt.tz_localize first"
+            "Cannot combine a timestamp with a time zone with a column that has none. Use "
+            ".dt.tz_localize first."
         )
     if beside.kind is Kind.DATE:
         return _day(value)
@@ -332,8 +341,7 @@ def _localized(value: dt.date, zone: str) -> dt.datetime:
 
 
 def _day(value: dt.date) -> Expr:
-    """A date or time as a literal: a DATE if it has no time of day, so that the planner can prune
-    by it."""
+    """Return `value` as a literal. Midnight becomes a DATE, which the planner can prune by."""
     if isinstance(value, dt.datetime):
         clock = (value.hour, value.minute, value.second, value.microsecond)
         if any(clock) or dtypes.nanoseconds_of(value):
@@ -344,7 +352,7 @@ def _day(value: dt.date) -> Expr:
 
 def _parsed(text: str) -> dt.datetime | dt.date:
     try:
-        # It would leave out what is behind the microseconds.
+        # fromisoformat would drop the nanoseconds.
         if not _NANOSECONDS.search(text):
             return dt.datetime.fromisoformat(text)
     except ValueError:
@@ -354,65 +362,69 @@ def _parsed(text: str) -> dt.datetime | dt.date:
     try:
         parsed: dt.datetime = pd.Timestamp(text)
     except ValueError as error:
-        raise UnsupportedOperation(f"{text!r} cannot be read as a time") from error
+        raise UnsupportedOperation(f"Cannot parse {text!r} as a timestamp.") from error
     return parsed
 
 
 def logical(op: str, left: Expr, right: Expr) -> Expr:
-    """`left & right`, `left | right` of booleans.
+    """Return `left & right`, `left | right` or `left ^ right`.
 
     Raises:
-        UnsupportedOperation: one of them is none.
+        UnsupportedOperation: If an operand is not boolean.
     """
     for one in (left, right):
         if one.dtype.kind not in {Kind.BOOL, Kind.NULL}:
             raise UnsupportedOperation(
-                f"& | ^ ~ are served for booleans only, not for {one.dtype.kind}; put comparisons "
-                "in parentheses: (df.a > 1) & (df.b < 2)"
+                f"The operators & | ^ ~ require booleans, not {one.dtype.kind}. Put comparisons "
+                "in parentheses: (df.a > 1) & (df.b < 2)."
             )
     if op == "xor":
         return call(
-            "ne", dtypes.BOOL, *(one if _has_na(one) else solid(one) for one in (left, right))
+            "ne",
+            dtypes.BOOL,
+            *(one if _has_na(one) else missing_as_false(one) for one in (left, right)),
         )
     return call(op, dtypes.BOOL, left, right)
 
 
-def solid(expr: Expr) -> Expr:
-    """A boolean whose missing values are false."""
+def missing_as_false(expr: Expr) -> Expr:
+    """Return the boolean `expr` with missing values replaced by false."""
     if not expr.may_null:
         return expr
     return call("coalesce", dtypes.BOOL, expr, Literal(dtypes.BOOL, False))
 
 
 def inverse(expr: Expr) -> Expr:
-    """`~expr`."""
+    """Return `~expr`."""
     if expr.dtype.kind is not Kind.BOOL:
-        raise UnsupportedOperation(f"~ is served for booleans only, not for {expr.dtype.kind}")
+        raise UnsupportedOperation(f"The ~ operator requires booleans, not {expr.dtype.kind}.")
     return call("not", dtypes.BOOL, expr)
 
 
 def is_in(expr: Expr, members: list[Any]) -> Expr:
-    """Whether `expr` is one of `members`; a missing one finds missing values."""
+    """Return the test `expr in members`. A missing member may match missing values."""
     literals = [literal(one) for one in members]
     has_times = any(isinstance(one.value, dt.datetime | dt.timedelta) for one in literals)
     with_null = any(
         one.value is None and _finds_missing(expr.dtype, member, has_times=has_times)
         for one, member in zip(literals, members, strict=True)
     )
-    beside = [_beside(one, expr) for one in literals if one.value is not None]
-    alike = [one for one in beside if _compares(one.dtype.kind, expr.dtype.kind)]
+    beside = [_coerce_literal(one, expr) for one in literals if one.value is not None]
+    comparable = [one for one in beside if _compares(one.dtype.kind, expr.dtype.kind)]
     if expr.dtype.kind is Kind.DECIMAL:
-        alike = [as_decimal(one) for one in alike]
-    if expr.dtype.kind is Kind.BOOL and any(one.dtype.kind is not Kind.BOOL for one in alike):
-        expr = _unbool(expr)
-        alike = [_unbool(one) for one in alike]
-    return call("isin", dtypes.BOOL, expr, *alike, options=(with_null,))
+        comparable = [as_decimal(one) for one in comparable]
+    if expr.dtype.kind is Kind.BOOL and any(one.dtype.kind is not Kind.BOOL for one in comparable):
+        expr = _bool_as_int(expr)
+        comparable = [_bool_as_int(one) for one in comparable]
+    return call("isin", dtypes.BOOL, expr, *comparable, options=(with_null,))
 
 
 def _finds_missing(dtype: DType, member: Any, *, has_times: bool) -> bool:
-    """Whether `isin` finds missing values of `dtype` by `member`, which is missing, too: pandas
-    finds those of numbers and times by their own kind of missing value alone, which among times
-    every missing one is."""
+    """Return whether the missing value `member` matches the missing values of `dtype` in `isin`.
+
+    For numbers and timestamps, pandas matches only the dtype's own kind of missing value. In a list
+    that contains timestamps, every missing value counts as NaT.
+    """
     name = type(member).__name__
     if dtype.is_time or dtype.kind is Kind.DURATION:
         return has_times or name == "NaTType"
@@ -425,55 +437,57 @@ def _compares(one: Kind, other: Kind) -> bool:
     return one is other or {one, other} <= dtypes.NUMBERS or {one, other} <= dtypes.TIMES
 
 
-def unless(found: Expr, text: Expr, pattern: str, why: str) -> Expr:
-    """`found`; the query fails, and says `why`, at a `text` that has the engine's `pattern`."""
+def fail_if_matches(found: Expr, text: Expr, pattern: str, message: str) -> Expr:
+    """Return `found`, and fail the query with `message` if `text` matches the RE2 `pattern`."""
     has = call("matches", dtypes.BOOL, text, literal(pattern), options=("regexp_matches",))
-    return call("checked", found.dtype, found, has, Literal(dtypes.BOOL, False), options=(why,))
+    return call("checked", found.dtype, found, has, Literal(dtypes.BOOL, False), options=(message,))
 
 
 def common(*exprs: Expr) -> DType:
-    """The type that holds the values of all `exprs`: pandas' nullable one if it is that of any.
+    """Return the type that can store the values of all `exprs`. It is nullable if any of them is.
 
     Raises:
-        UnsupportedOperation: there is none.
+        UnsupportedOperation: If there is no such type.
     """
-    found = _common(*exprs)
-    return dtypes.nullable(found) if _has_na(*exprs) else found
+    result = _common(*exprs)
+    return dtypes.nullable(result) if _has_na(*exprs) else result
 
 
 def _common(*exprs: Expr) -> DType:
-    kinds = {one.dtype.kind for one in exprs} - {Kind.NULL}
+    kinds = {expr.dtype.kind for expr in exprs} - {Kind.NULL}
     if not kinds:
         return dtypes.NULL
     if len(kinds) == 1:
-        found = next(one.dtype for one in exprs if one.dtype.kind is not Kind.NULL)
-        if found.kind is Kind.CATEGORY:
-            for one in exprs:
-                check_alike(Literal(found, None), one, "one column")
-        if found.kind is Kind.INT:
-            return found if all(one.dtype.sql == found.sql for one in exprs) else dtypes.INT
-        if found.kind is Kind.FLOAT:
+        result = next(expr.dtype for expr in exprs if expr.dtype.kind is not Kind.NULL)
+        if result.kind is Kind.CATEGORY:
+            for expr in exprs:
+                check_alike(Literal(result, None), expr, "one column")
+        if result.kind is Kind.INT:
+            return result if all(expr.dtype.sql == result.sql for expr in exprs) else dtypes.INT
+        if result.kind is Kind.FLOAT:
             return dtypes.FLOAT
-        return next((one.dtype for one in exprs if one.dtype.unit == "ns"), found)
+        return next((expr.dtype for expr in exprs if expr.dtype.unit == "ns"), result)
     if kinds == {Kind.INT, Kind.DECIMAL}:
-        return next(one.dtype for one in exprs if one.dtype.kind is Kind.DECIMAL)
+        return next(expr.dtype for expr in exprs if expr.dtype.kind is Kind.DECIMAL)
     if kinds <= {Kind.INT, Kind.FLOAT, Kind.DECIMAL}:
         return dtypes.FLOAT
     if kinds == {Kind.DATE, Kind.TIMESTAMP}:
-        has_ns = any(one.dtype.unit == "ns" for one in exprs)
+        has_ns = any(expr.dtype.unit == "ns" for expr in exprs)
         return dtypes.TIMESTAMP_NS if has_ns else dtypes.TIMESTAMP
     names = " and ".join(sorted(kinds))
-    raise UnsupportedOperation(f"{names} values in one column; convert one of them with .astype")
+    raise UnsupportedOperation(
+        f"One column cannot contain both {names} values. Convert one of them with .astype."
+    )
 
 
 def converted(expr: Expr, dtype: DType) -> Expr:
-    """`expr` as `dtype`, which holds its values."""
+    """Convert `expr` to `dtype`, which must be able to store all of its values."""
     if dtype.kind is Kind.DURATION and expr.dtype.kind is dtype.kind:
         return _in_unit(expr, dtype)
     if expr.dtype.kind is dtype.kind or expr.dtype.kind is Kind.NULL:
         return expr
     if dtype.kind is Kind.DECIMAL:
-        return expr  # the engine finds a decimal that holds both
+        return expr  # DuckDB chooses a decimal type that fits both.
     if isinstance(expr, Literal):
         if dtype.kind is Kind.FLOAT:
             return Literal(dtype, float(expr.value))
@@ -483,7 +497,7 @@ def converted(expr: Expr, dtype: DType) -> Expr:
 
 
 def _in_unit(expr: Expr, dtype: DType) -> Expr:
-    """The duration `expr` as `dtype`, whose unit is not longer."""
+    """Convert the duration `expr` to `dtype`, whose unit must be at least as fine."""
     if expr.dtype.unit == dtype.unit:
         return expr
     if isinstance(expr, Literal):
@@ -493,6 +507,6 @@ def _in_unit(expr: Expr, dtype: DType) -> Expr:
 
 def _no_operation(op: str, left: Expr, right: Expr) -> UnsupportedOperation:
     return UnsupportedOperation(
-        f"{left.dtype.kind} {_WORDS[op]} {right.dtype.kind} is not served; convert one of them "
-        "with .astype, or compare like with like"
+        f"The operation {left.dtype.kind} {_SYMBOLS[op]} {right.dtype.kind} is not supported. "
+        "Convert one operand with .astype."
     )

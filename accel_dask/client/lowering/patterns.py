@@ -1,4 +1,4 @@
-"""Regular expressions of Python in the words of the engine's RE2, which reads some otherwise."""
+"""Translation of Python regular expressions to RE2, the syntax that DuckDB uses."""
 
 from __future__ import annotations
 
@@ -10,64 +10,65 @@ from accel_dask.client.unsupported import refuse
 
 _NOT_IN_RE2: Final = re.compile(r"\(\?(?:[=!>]|<[=!])|\\[1-9]|\(\?P=|[*+?}]\+")
 ABSENT_GROUP: Final = re.compile(r"\||\)[?*{]")
-"""In patterns of which a group may take no part in a match."""
+"""Matches patterns in which a group may not take part in a match."""
 WORD_EDGE: Final = re.compile(r"\\[bB]")
-"""In patterns that know where words end: to the engine only letters of ASCII are parts of one."""
+"""Matches patterns that use word boundaries. In RE2, only ASCII letters are word characters."""
 _EACH_LINE: Final = re.compile(r"\(\?[a-zA-Z]*m")
-"""In patterns whose `$` is the end of any line, as the engine's is then."""
-EDGE_ADVICE: Final = r"write (^|\W) and (\W|$) for the edges of words"
+"""Matches multiline patterns, in which `$` means the same in Python and RE2."""
+EDGE_ADVICE: Final = r"Use (^|\W) and (\W|$) for word boundaries."
 _OTHER_LETTERS: Final = r"[^\x00-\x7f\p{Z}\p{P}\p{S}\p{C}\p{M}]"
-"""Letters and digits beyond ASCII."""
+"""Matches non-ASCII letters and digits."""
 _SPACE: Final = r"\s\x0b\x1c-\x1f\x{85}\p{Z}"
 _CLASSES: Final = {"d": r"\p{Nd}", "w": r"\p{L}\p{N}_", "s": _SPACE}
-"""What Python takes for digits, letters and space, inside brackets."""
+"""Python's digit, word and whitespace classes, in a form that is valid inside brackets."""
 
 
 def as_re2(pat: str, *, case: bool = True) -> str:
-    """A regular expression that the engine reads as Python does.
+    """Return an RE2 pattern that matches what `pat` matches in Python.
 
     Raises:
-        UnsupportedOperation: it uses what RE2 has not.
+        UnsupportedOperation: If `pat` uses a feature that RE2 lacks.
     """
     if _NOT_IN_RE2.search(pat):
         raise refuse(
-            f"the pattern {pat!r}: look-around and back-references", "use a simpler pattern"
+            f"The pattern {pat!r}",
+            "Remove look-around, back-references, atomic groups and possessive "
+            "quantifiers, which DuckDB lacks.",
         )
-    pattern = _of_all_scripts(pat)
+    pattern = _with_unicode_classes(pat)
     return pattern if case else f"(?i){pattern}"
 
 
 def as_test(pat: str) -> str:
-    """The pattern as `as_re2` gives it; `$` is also before a last line's end, which is not part of
-    any match here."""
+    """Translate `pat` for a yes-or-no test, in which `$` also matches before a trailing newline."""
     pattern = as_re2(pat)
-    return pattern if _EACH_LINE.search(pat) else _of_all_scripts(pat, end=r"(?:\n?\z)")
+    return pattern if _EACH_LINE.search(pat) else _with_unicode_classes(pat, end=r"(?:\n?\z)")
 
 
 def before_last_line_end(pat: str) -> str | None:
-    """What finds the places where Python's `$` is and the engine's is not; None: there are none."""
-    pattern = _of_all_scripts(pat, end=r"\n\z")
-    return None if pattern == _of_all_scripts(pat) or _EACH_LINE.search(pat) else pattern
+    """Return a pattern for strings in which Python's `$` matches and RE2's does not, or None."""
+    pattern = _with_unicode_classes(pat, end=r"\n\z")
+    return None if pattern == _with_unicode_classes(pat) or _EACH_LINE.search(pat) else pattern
 
 
-def stand_in(pat: str) -> tuple[str, str]:
-    """What finds letters beyond ASCII, and one of ASCII that means the same to `pat`.
+def ascii_substitute(pat: str) -> tuple[str, str]:
+    """Return a pattern for non-ASCII letters, and an ASCII letter that `pat` treats the same way.
 
     Raises:
-        UnsupportedOperation: it tells these from each other.
+        UnsupportedOperation: If there is no such letter.
     """
     ranges = re.findall(r"(.)-([^\]])", pat)
     for letter in "_" + string.ascii_letters:
         is_in = any(first <= letter <= last for first, last in ranges)
         if pat.isascii() and letter.lower() not in pat.lower() and not is_in:
-            # Of digits, `\d` would not know the letter.
+            # Digits are not replaced if the pattern uses `\d`, which would not match the letter.
             digits = r"\p{Nd}]" if r"\d" in pat.lower() else "]"
             return _OTHER_LETTERS.removesuffix("]") + digits, letter
-    raise refuse(f"{pat!r}: \\b beside letters beyond ASCII", EDGE_ADVICE)
+    raise refuse(f"The pattern {pat!r} with \\b next to non-ASCII letters", EDGE_ADVICE)
 
 
-def _of_all_scripts(pat: str, *, end: str = "$") -> str:
-    """With `\\d`, `\\w` and `\\s` of all scripts, which the engine takes for those of ASCII."""
+def _with_unicode_classes(pat: str, *, end: str = "$") -> str:
+    """Expand `\\d`, `\\w` and `\\s` to Unicode classes, because RE2 limits them to ASCII."""
     pieces: list[str] = []
     in_brackets = False
     at = 0
@@ -84,7 +85,7 @@ def _of_all_scripts(pat: str, *, end: str = "$") -> str:
             continue
         if char == "[" and not in_brackets:
             in_brackets = True
-            # A bracket that comes first is one of the characters.
+            # A closing bracket at the start of a class is a literal character.
             start = re.match(r"\[\^?\]?", pat[at:])
             char = start[0] if start else char
         elif char == "]":
@@ -97,7 +98,7 @@ def _of_all_scripts(pat: str, *, end: str = "$") -> str:
 
 
 def _escape(letter: str, pat: str, *, in_brackets: bool) -> str:
-    if letter == "Z":  # the end, which the engine spells like others
+    if letter == "Z":  # RE2 spells the end-of-string anchor in lowercase.
         return r"\z"
     inside = _CLASSES.get(letter.lower())
     if inside is None:
@@ -105,5 +106,8 @@ def _escape(letter: str, pat: str, *, in_brackets: bool) -> str:
     if letter.islower():
         return inside if in_brackets else f"[{inside}]"
     if in_brackets:
-        raise refuse(f"the pattern {pat!r}: \\{letter} in brackets", "write [^...] of the others")
+        raise refuse(
+            f"\\{letter} inside brackets in the pattern {pat!r}",
+            "Use a negated class, [^...], instead.",
+        )
     return f"[^{inside}]"

@@ -1,4 +1,4 @@
-"""`df.query("...")`: the text is parsed as Python and walked; nothing of it is evaluated."""
+"""The interpreter for `df.query("...")`, which walks the syntax tree and never calls `eval`."""
 
 from __future__ import annotations
 
@@ -20,8 +20,9 @@ _LOCAL: Final = "__local_"
 _QUOTED: Final = "__quoted_"
 _PIECES: Final = re.compile(r"""('(?:\\.|[^'\\])*'|"(?:\\.|[^"\\])*")|`([^`]+)`|@(\w+)|([&|])""")
 _WORDS: Final = {"&": " and ", "|": " or "}
-"""Words for operators, as pandas reads them here: they bind less than comparisons, other than in
-Python."""
+"""The replacements for & and |. In `query`, unlike in Python, they bind less tightly than
+comparisons.
+"""
 
 _OPERATORS: Final[dict[type, Any]] = {
     ast.Add: operator.add, ast.Sub: operator.sub, ast.Mult: operator.mul,
@@ -33,11 +34,11 @@ _OPERATORS: Final[dict[type, Any]] = {
 
 
 def evaluate(frame: DataFrame, text: str, variables: Mapping[str, Any]) -> Series:
-    """The mask that `text` means.
+    """Return the boolean series that the expression `text` describes.
 
     Raises:
-        UnsupportedOperation: it is no expression over columns, values and @variables.
-        UnknownColumn: it names a column that is not there.
+        UnsupportedOperation: If `text` is not an expression over columns, values and @variables.
+        UnknownColumn: If `text` names a column or variable that does not exist.
     """
     quoted: list[str] = []
 
@@ -54,10 +55,12 @@ def evaluate(frame: DataFrame, text: str, variables: Mapping[str, Any]) -> Serie
     try:
         tree = ast.parse(_PIECES.sub(plain, text).strip(), mode="eval")
     except SyntaxError as error:
-        raise UnsupportedOperation(f"query({text!r}) is not an expression: {error.msg}") from error
+        raise UnsupportedOperation(
+            f"query({text!r}) is not a valid expression: {error.msg}."
+        ) from error
     found = _Reader(frame, variables, quoted).read(tree.body)
     if not isinstance(found, Series):
-        raise UnsupportedOperation(f"query({text!r}) is not a comparison of columns")
+        raise UnsupportedOperation(f"query({text!r}) must be a condition on columns.")
     return found
 
 
@@ -86,7 +89,10 @@ class _Reader:
             case ast.Attribute() | ast.Call():
                 return self._called(node)
             case _:
-                raise refuse(f"{ast.unparse(node)!r} in query", "write it in Python")
+                raise refuse(
+                    f"The expression {ast.unparse(node)!r} in query",
+                    "Write the condition in Python: df[...].",
+                )
 
     def _name(self, name: str) -> Any:
         if name.startswith(_QUOTED):
@@ -94,7 +100,7 @@ class _Reader:
         if name.startswith(_LOCAL):
             wanted = name.removeprefix(_LOCAL)
             if wanted not in self._variables:
-                raise UnknownColumn(f"query: there is no variable {wanted!r}")
+                raise UnknownColumn(f"The variable {wanted!r} in the query is not defined.")
             return self._variables[wanted]
         frame, view = self._frame, self._frame._view
         key = view.find_in_index(name)
@@ -133,7 +139,7 @@ class _Reader:
             condition = self._column(left).isin(right)
             return ~condition if isinstance(op, ast.NotIn | ast.NotEq) else condition
         if type(op) not in _OPERATORS:
-            raise refuse("`is` in query", "use isna()")
+            raise refuse("The `is` operator in query", "Use isna().")
         return _OPERATORS[type(op)](left, right)
 
     def _column(self, value: Any) -> Series:
@@ -143,13 +149,13 @@ class _Reader:
         return Series._of(frame._session, frame._view.rows, None, literal(value))
 
     def _called(self, node: ast.Attribute | ast.Call) -> Any:
-        """A method of a column, such as `name.str.startswith('a')`."""
+        """Evaluate an attribute or method of a column, such as `name.str.startswith('a')`."""
         if isinstance(node, ast.Attribute):
             if node.attr.startswith("_"):
-                raise refuse(f"{node.attr!r} in query", "use public methods")
+                raise refuse(f"The private attribute {node.attr!r} in query", "Use public methods.")
             return getattr(self._columns_only(self.read(node.value)), node.attr)
         if not isinstance(node.func, ast.Attribute):
-            raise refuse("a function in query", "compute it as a column first")
+            raise refuse("Calling a function in query", "Compute it as a column first.")
         given = [self.read(argument) for argument in node.args]
         named = {keyword.arg: self.read(keyword.value) for keyword in node.keywords if keyword.arg}
         return self.read(node.func)(*given, **named)
@@ -157,4 +163,7 @@ class _Reader:
     def _columns_only(self, value: Any) -> Any:
         if type(value).__module__.startswith("accel_dask.client."):
             return value
-        raise refuse("an attribute of a value in query", "compute it outside and use @name")
+        raise refuse(
+            "Reading an attribute of a local value in query",
+            "Assign it to a variable first and use @name.",
+        )

@@ -1,8 +1,8 @@
-"""Frames to one SQL text: nodes are folded into as few SELECTs as keep their meaning.
+"""Compilation of relational nodes to one SQL statement with as few SELECTs as possible.
 
-Each node becomes a `Select`, into which those above it fold their clauses; where a clause would
-come too early (a filter behind a limit, a group over groups) the SELECT becomes a subquery of the
-next one. Only columns that something above uses are selected.
+Each source node becomes a `Select`, and the nodes above it add their clauses to that `Select`. If
+SQL would evaluate a clause too early, such as a filter after a limit or a grouping of groups, the
+`Select` becomes a subquery. Only the columns that are used further up are selected.
 """
 
 from __future__ import annotations
@@ -61,37 +61,37 @@ class Select:
     offset: int = 0
 
     @property
-    def is_cut(self) -> bool:
+    def is_limited(self) -> bool:
         return self.limit is not None or self.offset > 0
 
     @property
     def is_closed(self) -> bool:
-        """Whether nothing that works on its rows can be folded in."""
-        return self.is_cut or self.group is not None
+        """Whether further row operations need a subquery, because of a limit or a grouping."""
+        return self.is_limited or self.group is not None
 
 
 @dataclass(frozen=True, slots=True)
 class Compiled:
-    """A frame's SQL, and what its columns are."""
+    """The SQL of a frame, with a description of the data that it reads."""
 
     sql: str
     tables: tuple[str, ...]
-    """Datasets that are read, each once, in order."""
+    """The distinct datasets that the query reads, in order."""
     is_single_row: bool
     columns: tuple[tuple[str, str], ...]
-    """Table and column of everything that is read."""
+    """The table and name of each column that the query reads."""
     sources: tuple[Scan | Text, ...]
-    """The datasets whose columns' types the SQL rests on."""
+    """The sources whose column types the SQL depends on."""
     pins: tuple[tuple[str, int], ...] = ()
-    """Datasets and epochs that it holds for."""
+    """The (dataset, epoch) pairs for which the SQL is valid."""
 
 
 def compile_rows(
     rows: Node, columns: Sequence[tuple[str, Expr]], cap: int | None = None
 ) -> Compiled:
-    """The SQL of `columns`, each with the name it would like, over `rows`.
+    """Compile `columns`, given as (preferred name, expression) pairs, over `rows`.
 
-    `cap`: the most rows that may come; one more is asked for, so that more is noticed.
+    `cap` is the row limit. The SQL requests one more row, so that the caller can detect an excess.
     """
     return _Lowering().compile(rows, columns, cap)
 
@@ -123,7 +123,7 @@ class _Lowering:
         )
 
     def lower(self, node: Node, above: Sequence[Expr], *, is_top: bool = False) -> Select:
-        """The SELECT of `node`, for what `above` needs of it."""
+        """Return the SELECT for `node` that provides everything the expressions in `above` need."""
         select = self._lower_node(node, above)
         windows = _windows_at(node, above)
         if not windows:
@@ -161,7 +161,7 @@ class _Lowering:
             case Derived():
                 return self._derived(node, above)
             case _:
-                raise AssertionError(f"not a node: {type(node).__name__}")
+                raise AssertionError(f"Unknown node type {type(node).__name__}.")
 
     # Sources
 
@@ -169,7 +169,7 @@ class _Lowering:
         alias = self._alias()
         self._sources[node] = None
         self._read[node.table, ""] = None
-        enums = {one.name for one in node.fields if one.dtype.categories}
+        enums = {field.name for field in node.fields if field.dtype.categories}
         scope: dict[ScopeKey, Binding] = {}
         for name in _names_of(node, above):
             scope[node, name] = Reference(alias, name, is_enum=name in enums)
@@ -182,8 +182,8 @@ class _Lowering:
             self._sources[node] = None
         source = _aliased(exp.Subquery(this=exp.Var(this=node.sql)), alias)
         scope: dict[ScopeKey, Binding] = {
-            (node, one.name): Reference(alias, one.name, is_enum=bool(one.dtype.categories))
-            for one in node.fields
+            (node, field.name): Reference(alias, field.name, is_enum=bool(field.dtype.categories))
+            for field in node.fields
         }
         return Select(source, scope)
 
@@ -196,8 +196,8 @@ class _Lowering:
             select = self._wrap(select, inner)
         select.order = []
         below = dict(select.scope)
-        here = self._values(below)
-        select.group = [sql.no_position(here.cleaned(expr)) for _, expr in node.keys]
+        input_values = self._values(below)
+        select.group = [sql.no_position(input_values.cleaned(expr)) for _, expr in node.keys]
         select.scope = {
             **{(node, name): Bound(clean(expr), below) for name, expr in node.keys},
             **{(node, name): Bound(expr, below) for name, expr in values},
@@ -210,9 +210,9 @@ class _Lowering:
         columns = columns or list(node.columns[:1])
         exprs = [expr for _, expr in columns]
         select = self.lower(node.input, exprs, is_top=not node.elements)
-        if node.elements and select.is_closed:  # LIMIT would count elements
+        if node.elements and select.is_closed:  # Otherwise LIMIT would count elements.
             select = self._wrap(select, exprs)
-        if not select.is_cut:
+        if not select.is_limited:
             select.order = []
         names = unique_names([name for name, _ in columns])
         inner = self._finished(
@@ -233,10 +233,10 @@ class _Lowering:
         for branch in node.branches:
             exprs = [branch.columns[i] for i in wanted]
             select = self.lower(branch.rows, exprs, is_top=True)
-            if not select.is_cut:
+            if not select.is_limited:
                 select.order = []
             made = self._finished(select, list(zip(names, exprs, strict=True)))
-            parts.append(exp.Subquery(this=made) if select.is_cut else made)
+            parts.append(exp.Subquery(this=made) if select.is_limited else made)
         tree: exp.Expr = parts[0]
         for part in parts[1:]:
             tree = exp.Union(this=tree, expression=part, distinct=False)
@@ -247,12 +247,12 @@ class _Lowering:
         }
         return Select(_aliased(exp.Subquery(this=tree), alias), scope)
 
-    # What passes rows on
+    # Nodes that pass rows through
 
     def _filter(self, node: Filter, above: Sequence[Expr]) -> Select:
         inner = [*above, node.predicate]
         select = self.lower(node.input, inner)
-        if select.is_cut:
+        if select.is_limited:
             select = self._wrap(select, inner)
         condition = self._values(select.scope).when(node.predicate)
         conditions = list(condition.flatten()) if isinstance(condition, exp.And) else [condition]
@@ -262,14 +262,14 @@ class _Lowering:
     def _sort(self, node: Sort, above: Sequence[Expr]) -> Select:
         inner = [*above, *(key.expr for key in node.keys)]
         select = self.lower(node.input, inner)
-        if select.is_cut:
+        if select.is_limited:
             select = self._wrap(select, inner)
         select.order = [*node.keys, *select.order]
         return select
 
     def _limit(self, node: Limit, above: Sequence[Expr]) -> Select:
         select = self.lower(node.input, above)
-        if select.is_cut:
+        if select.is_limited:
             select = self._wrap(select, above)
         select.limit, select.offset = node.count, node.offset
         return select
@@ -288,7 +288,7 @@ class _Lowering:
         right, rights = self._side(node.right, rights, is_filled=right_filled, is_flat=is_inner)
         count = len(node.left_keys)
         condition = self._equal_keys(left, right, lefts[:count], rights[:count])
-        if right.joins and not _goes_flat(right, condition):
+        if right.joins and not _can_flatten(right, condition):
             right = self._wrap(right, rights)
             condition = self._equal_keys(left, right, lefts[:count], rights[:count])
         join = exp.Join(this=right.from_, on=condition, **_JOIN_ARGS[node.kind])
@@ -315,13 +315,16 @@ class _Lowering:
     def _side(
         self, rows: Node, exprs: Sequence[Expr], *, is_filled: bool, is_flat: bool
     ) -> tuple[Select, Sequence[Expr]]:
-        """One side of a join, and `exprs` as they are named there. `is_filled`: for some rows of
-        the other side it has none; `is_flat`: its own joins and filters may follow the join."""
+        """Lower one side of a join, and return it with `exprs` rewritten for it.
+
+        `is_filled` means that an outer join may pad this side with NULLs. `is_flat` means that this
+        side's own joins and filters may be applied after the join.
+        """
         select = self.lower(rows, exprs)
         if select.is_closed or (not is_flat and (select.joins or select.where)):
             select = self._wrap(select, exprs)
         if is_filled and not all(_is_reference(expr, select.scope) for expr in exprs):
-            # What is computed of a row that is not there is missing, too: it is computed before.
+            # Compute expressions before the join, so that they are NULL in padded rows.
             source = Derived(rows, tuple((f"v{i}", expr) for i, expr in enumerate(exprs)))
             exprs = [derived_column(source, name) for name, _ in source.columns]
             select = self.lower(source, exprs)
@@ -344,7 +347,7 @@ class _Lowering:
     def _wrap(
         self, select: Select, above: Sequence[Expr], windows: Iterable[Window] = ()
     ) -> Select:
-        """`select` as a subquery of a new one that offers what `above` needs, and its order."""
+        """Wrap `select` in a new SELECT that preserves its order and exposes what `above` needs."""
         order = list(select.order)
         needed = [*above, *(key.expr for key in order)]
         keys = list(_keys_of(needed, select.scope, frozenset(windows)))
@@ -355,7 +358,7 @@ class _Lowering:
             value = values.of(key) if isinstance(key, Window) else values.of(_column_of(key))
             projections.append(_named(value, name))
         alias = self._alias()
-        if not select.is_cut:
+        if not select.is_limited:
             select.order = []
         if not projections:
             projections = [_named(sql.number(1), "one")]
@@ -395,9 +398,9 @@ class _Lowering:
         return Values(scope, self._subquery, self._pins)
 
     def _subquery(self, expr: InRows, count_missing: bool) -> exp.Expr:
-        """The column's values that are not missing; or how many are."""
+        """Return a subquery of the column's non-missing values, or of the count of missing ones."""
         select = self.lower(expr.rows, [expr.column], is_top=True)
-        if not select.is_cut:
+        if not select.is_limited:
             select.order = []
         if select.is_closed or expr.column.has_window:
             select = self._wrap(select, [expr.column], _all_windows(expr.column))
@@ -427,7 +430,7 @@ _JOIN_ARGS: Final = {
 
 @dataclass(frozen=True, slots=True)
 class _Both:
-    """The key of an outer join: of whichever side is there."""
+    """The key of an outer join, taken from whichever side is present."""
 
     left: Expr
     right: Expr
@@ -441,9 +444,11 @@ class _Both:
         return call("coalesce", dtype, *sides)
 
 
-def _goes_flat(right: Select, condition: exp.Expr) -> bool:
-    """Whether `a JOIN (b JOIN c) ON condition` is `a JOIN b ON condition JOIN c`: the condition
-    needs nothing of `c`, and none of the joins behind it adds or takes away rows of its own."""
+def _can_flatten(right: Select, condition: exp.Expr) -> bool:
+    """Return whether `a JOIN (b JOIN c) ON condition` equals `a JOIN b ON condition JOIN c`.
+
+    It does if the condition does not refer to `c` and all joins of `right` are inner or left joins.
+    """
     joined = {join.this.alias for join in right.joins}
     return all(join.side in {"", "LEFT"} for join in right.joins) and not any(
         isinstance(node, exp.Query) or (isinstance(node, exp.Column) and node.table in joined)
@@ -469,14 +474,14 @@ def _column_of(key: tuple[Node, str]) -> Column:
 
 
 def _names_of(source: Node, above: Iterable[Expr]) -> set[str]:
-    """Columns of `source` in `above`."""
+    """Return the names of the columns of `source` that `above` refers to."""
     return {one.name for one in walk(*above) if isinstance(one, Column) and one.source is source}
 
 
 def _keys_of(
     exprs: Iterable[Expr], scope: Scope, windows: frozenset[Window]
 ) -> dict[ScopeKey, None]:
-    """What `exprs` need of `scope`; `windows` are needed as a whole."""
+    """Return the entries of `scope` that `exprs` need, treating `windows` as single values."""
     keys: dict[ScopeKey, None] = {}
     pending = list(exprs)[::-1]
     seen: set[Expr] = set()
@@ -499,7 +504,7 @@ def _all_windows(*exprs: Expr) -> set[Window]:
 
 
 def _windows_at(node: Node, above: Iterable[Expr]) -> dict[Window, int]:
-    """Windows over the rows of `node` in `above`, each with how deep others are in it."""
+    """Return the windows over `node` that occur in `above`, each with its nesting depth."""
     windows: dict[Window, int] = {}
 
     def depth(expr: Expr) -> int:
@@ -519,16 +524,16 @@ def _windows_at(node: Node, above: Iterable[Expr]) -> dict[Window, int]:
 
 
 def _distinct(keys: Sequence[Key]) -> tuple[Key, ...]:
-    """Without keys of columns that decided before."""
+    """Remove the sort keys that repeat an earlier key."""
     seen: set[object] = set()
-    kept = []
+    unique_keys = []
     for key in keys:
         expr = key.expr
         what: object = (expr.source, expr.name) if isinstance(expr, Column) else expr
         if what not in seen:
             seen.add(what)
-            kept.append(key)
-    return tuple(kept)
+            unique_keys.append(key)
+    return tuple(unique_keys)
 
 
 def _named(node: exp.Expr, name: str) -> exp.Expr:
@@ -543,20 +548,23 @@ def _aliased(node: exp.Expr, alias: str) -> exp.Expr:
 
 
 def unique_names(wanted: Sequence[str]) -> list[str]:
-    """A name for each of `wanted` that is its own where the engine, to which case means nothing,
-    can tell it from the others; else one by position."""
+    """Return a unique SQL name for each name in `wanted`.
+
+    A name is kept if it is valid and unique when case is ignored, as DuckDB ignores it. Otherwise
+    it is replaced by a name based on its position.
+    """
     taken: set[str] = set()
     folded = [one.lower() for one in wanted]
     names = []
     for index, (one, low) in enumerate(zip(wanted, folded, strict=True)):
-        is_fine = (
+        is_usable = (
             one
             and folded.count(low) == 1
             and one.isprintable()
             and not low.startswith(_RESERVED_PREFIXES)
         )
-        name = one if is_fine else f"c{index}"
-        while name.lower() in taken or (not is_fine and name in folded):
+        name = one if is_usable else f"c{index}"
+        while name.lower() in taken or (not is_usable and name in folded):
             name += "_"
         taken.add(name.lower())
         names.append(name)

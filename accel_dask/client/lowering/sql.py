@@ -1,6 +1,6 @@
-"""Small builders of sqlglot nodes, so that what is generated is what was meant.
+"""Small builders for sqlglot nodes.
 
-Functions are anonymous: the dialect's generator leaves them as they are.
+Functions are built as anonymous nodes, so that sqlglot's generator does not rewrite them.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ _ATOMS: Final = (exp.Column, exp.Literal, exp.Anonymous, exp.Paren, exp.Coalesce
 
 
 def render(node: exp.Expr) -> str:
-    """`node` as SQL text; `node` is used up."""
+    """Return `node` as SQL text. The generator may modify `node`."""
     return _GENERATOR.generate(node, copy=False)
 
 
@@ -58,19 +58,21 @@ def _type(sql: str) -> str:
 
 
 def cast(node: exp.Expr, sql: str) -> exp.Expr:
-    # No exp.Cast: its generator looks for kinds of types that are never here, which takes a sixth
-    # of the time that a whole frame takes to become SQL.
+    # exp.Cast is avoided because its generator checks for types that never occur here, which takes
+    # a sixth of a frame's compilation time.
     return func("CAST", exp.Alias(this=node, alias=exp.Identifier(this=_type(sql), quoted=False)))
 
 
 def paren(node: exp.Expr) -> exp.Expr:
-    """`node`, in parentheses if it is more than one operand."""
+    """Parenthesize `node` unless it is atomic."""
     return node if isinstance(node, _ATOMS) else exp.Paren(this=node)
 
 
 def no_position(node: exp.Expr) -> exp.Expr:
-    """`node` for GROUP BY or ORDER BY, where a plain number would mean the column at that place,
-    and other constants are refused."""
+    """Cast a constant for use in GROUP BY or ORDER BY.
+
+    There, a plain integer would be a column position, and other constants are rejected.
+    """
     inner = node.this if isinstance(node, exp.Neg) else node
     if isinstance(inner, exp.Null | exp.Boolean):
         return cast(node, "BOOLEAN")
@@ -85,7 +87,7 @@ def binary(kind: type[exp.Binary], left: exp.Expr, right: exp.Expr) -> exp.Expr:
 
 
 def connect(kind: type[exp.Connector], conditions: Sequence[exp.Expr]) -> exp.Expr:
-    """AND or OR of all `conditions`."""
+    """Combine all `conditions` with AND or OR."""
     node = _operand_of(kind, conditions[0])
     for condition in conditions[1:]:
         node = kind(this=node, expression=_operand_of(kind, condition))
@@ -127,11 +129,11 @@ def case(branches: Iterable[tuple[exp.Expr, exp.Expr]], default: exp.Expr | None
 
 
 def literal(value: Any, dtype: DType) -> exp.Expr:
-    """A plain Python value, as SQL of the type `dtype`."""
+    """Return a plain Python value as a SQL literal of type `dtype`."""
     for kind, lower in _LITERALS:
         if isinstance(value, kind):
             return lower(value, dtype)
-    raise AssertionError(f"cannot be written as a SQL literal: {value!r}")
+    raise AssertionError(f"Cannot write {value!r} as a SQL literal.")
 
 
 def _float(value: float, dtype: DType) -> exp.Expr:
@@ -140,7 +142,7 @@ def _float(value: float, dtype: DType) -> exp.Expr:
     written = repr(value)
     if dtype.kind is Kind.DECIMAL and "e" not in written:
         return _signed(written)
-    # With an exponent it is a DOUBLE to the engine, without one a DECIMAL.
+    # DuckDB reads a literal with an exponent as DOUBLE, and one without as DECIMAL.
     return _signed(written if "e" in written else f"{written}e0")
 
 
@@ -153,7 +155,7 @@ def _signed(written: str) -> exp.Expr:
 def _instant(value: dt.datetime) -> str:
     zone = value.tzinfo is not None
     value = value.astimezone(dt.UTC) if zone else value
-    # Not isoformat: pandas' own adds nanoseconds.
+    # isoformat is avoided because pandas' override of it appends nanoseconds.
     written = f"{value.year:04d}-{value.month:02d}-{value.day:02d}"
     written += f" {value.hour:02d}:{value.minute:02d}:{value.second:02d}"
     rest = nanoseconds_of(value)
@@ -176,16 +178,16 @@ def _duration(value: dt.timedelta, dtype: DType) -> exp.Expr:
 
 
 def microseconds(value: dt.timedelta) -> int:
-    """Also of pandas' subclass, whose nanoseconds are left out."""
+    """Return `value` in microseconds, dropping the nanoseconds of a pandas `Timedelta`."""
     return (value.days * 86_400 + value.seconds) * 1_000_000 + value.microseconds
 
 
 def ordered(node: exp.Expr, *, is_ascending: bool, nulls_first: bool) -> exp.Ordered:
-    # For the engine missing values are the last in either direction, unless told otherwise.
+    # By default, DuckDB sorts NULLs last in both directions.
     return exp.Ordered(this=node, desc=not is_ascending, nulls_first=nulls_first)
 
 
-# A bool is an int, and a datetime is a date: the order decides.
+# The order matters, because bool subclasses int and datetime subclasses date.
 _LITERALS: Final[tuple[tuple[type, Callable[[Any, DType], exp.Expr]], ...]] = (
     (type(None), lambda _, __: exp.Null()),
     (bool, lambda value, _: boolean(value)),

@@ -1,4 +1,4 @@
-"""Value expressions to sqlglot nodes: one small function for each operation."""
+"""Lowering of value expressions to sqlglot nodes, with one function per operation."""
 
 from __future__ import annotations
 
@@ -31,16 +31,16 @@ _ENUM_COLUMN: Final = "enum_column"
 
 
 class Reference(NamedTuple):
-    """A column of a table of the FROM clause."""
+    """A column of a table in the FROM clause."""
 
     table: str
     column: str
     is_enum: bool = False
-    """Whether it is an ENUM, which the client computes with by its codes."""
+    """Whether the column is an ENUM, which the client handles by its integer codes."""
 
 
 class Bound(NamedTuple):
-    """An expression, and what its columns are."""
+    """An expression together with the scope that resolves its columns."""
 
     expr: Expr
     scope: Scope
@@ -49,22 +49,22 @@ class Bound(NamedTuple):
 Binding = Reference | Bound
 ScopeKey = tuple[Node, str] | Window
 Scope = Mapping[ScopeKey, Binding]
-"""What columns and windows that were computed before are in the SELECT at hand."""
+"""The bindings of columns and of already computed windows in the current SELECT."""
 
 
 class Values:
-    """Lowers expressions of one SELECT."""
+    """Lowers the expressions of one SELECT."""
 
     def __init__(
         self, scope: Scope, subquery: Callable[[InRows, bool], exp.Expr], pins: dict[str, int]
     ) -> None:
         self.scope = scope
         self.pins = pins
-        """Datasets and epochs that what is lowered holds for; filled while lowering."""
+        """The epoch of each dataset for which the SQL is valid, collected during lowering."""
         self._subquery = subquery
 
     def of(self, expr: Expr) -> exp.Expr:
-        """The SQL of `expr`'s value."""
+        """Return the SQL for the value of `expr`."""
         match expr:
             case Column():
                 return self._column(expr)
@@ -84,15 +84,18 @@ class Values:
             case InRows():
                 return sql.coalesce(self.when(expr), sql.boolean(False))
             case _:
-                raise AssertionError(f"not a value expression: {type(expr).__name__}")
+                raise AssertionError(f"Unknown expression type {type(expr).__name__}.")
 
     def cleaned(self, expr: Expr) -> exp.Expr:
-        """The value of an expression as `of` gives it, with NaN as NULL."""
+        """Return the SQL for the value of `expr`, with NaN replaced by NULL."""
         return self.of(clean(expr))
 
     def when(self, expr: Expr, wanted: bool = True) -> exp.Expr:
-        """SQL that is true exactly where pandas has `expr` as `wanted`. It may be NULL elsewhere:
-        raw, so that the engine and the planner can prune by it."""
+        """Return a condition that is true exactly where `expr` equals `wanted` in pandas.
+
+        The condition may be NULL elsewhere. It is not wrapped in COALESCE, so that DuckDB and the
+        planner can prune by it.
+        """
         match expr:
             case Column():
                 binding = self.scope[expr.source, expr.name]
@@ -109,17 +112,19 @@ class Values:
                 return _TESTS[expr.op](self, expr, wanted)
             case _:
                 pass
-        found = self.of(expr)
+        result = self.of(expr)
         if wanted:
-            return found
-        return _negated(expr, found)
+            return result
+        return _negated(expr, result)
 
     def inner(self, scope: Scope) -> Values:
         return Values(scope, self._subquery, self.pins)
 
     def keys(self, keys: Sequence[Key]) -> list[exp.Expr]:
-        """The ORDER BY of `keys`. NaN counts as missing: for the engine it is the greatest value,
-        which makes no difference for an ascending key that none follows."""
+        """Return the ORDER BY terms for `keys`, treating NaN as missing.
+
+        DuckDB sorts NaN after all numbers, so a final ascending key needs no conversion.
+        """
         last = len(keys) - 1
         return [
             sql.ordered(
@@ -152,9 +157,9 @@ class Values:
         return sql.connect(kind, [self.when(operand, wanted) for operand in expr.operands])
 
     def _is_certain(self, expr: Expr) -> bool:
-        """Whether the SQL of `when(expr)` is NULL nowhere but where `expr` is missing."""
+        """Return whether the SQL of `when(expr)` is NULL only where `expr` is missing."""
         if isinstance(expr, Call):
-            if expr.op in {"isna", "notna"} or (expr.dtype.has_na and expr.op in _OF_NA):
+            if expr.op in {"isna", "notna"} or (expr.dtype.has_na and expr.op in _PROPAGATE_NA):
                 return True
             if expr.op in _LOGIC or expr.op in _TESTS:
                 return all(self._is_certain(operand) for operand in expr.operands)
@@ -195,21 +200,23 @@ class Values:
         return ("CURRENT ROW", None) if distance == 0 else (sql.number(distance), side)
 
     def _in_rows(self, expr: InRows, wanted: bool) -> exp.Expr:
-        found: exp.Expr = exp.In(
+        result: exp.Expr = exp.In(
             this=sql.paren(self.cleaned(expr.value)), query=self._subquery(expr, False)
         )
         if _may_miss(expr.value) and _may_miss(expr.column) and not expr.dtype.has_na:
-            # A missing value is found where the others have one; not so a number that is `pd.NA`.
+            # A missing value matches if the other rows have one, unless it is a nullable number.
             missing = sql.is_null(self.cleaned(expr.value))
-            there = sql.binary(exp.GT, self._subquery(expr, True), sql.number(0))
-            found = sql.connect(exp.Or, [found, sql.connect(exp.And, [missing, there])])
+            others_have_missing = sql.binary(exp.GT, self._subquery(expr, True), sql.number(0))
+            result = sql.connect(
+                exp.Or, [result, sql.connect(exp.And, [missing, others_have_missing])]
+            )
         if wanted:
-            return found
-        return sql.coalesce(sql.negation(found), sql.boolean(True))
+            return result
+        return sql.coalesce(sql.negation(result), sql.boolean(True))
 
 
 def _negated(expr: Expr, node: exp.Expr) -> exp.Expr:
-    """The opposite of `found`, of which NULL is false, unless `expr` is of a nullable type."""
+    """Negate `node`, treating NULL as false unless `expr` has a nullable dtype."""
     negated = sql.negation(node)
     is_false = expr.may_null and not expr.dtype.has_na
     return sql.coalesce(negated, sql.boolean(True)) if is_false else negated
@@ -219,8 +226,8 @@ def _may_miss(expr: Expr) -> bool:
     return expr.may_null or expr.may_nan
 
 
-# Tests: true, false, and never missing to pandas, but for those of its nullable types, which are
-# missing where an operand is: as in SQL.
+# Predicates. In pandas they are never missing, except for nullable dtypes, which follow SQL and are
+# missing where an operand is missing.
 
 _COMPARISONS: Final[dict[str, type[exp.Binary]]] = {
     "lt": exp.LT,
@@ -234,7 +241,7 @@ _OPPOSITES: Final = {"lt": "ge", "le": "gt", "gt": "le", "ge": "lt", "eq": "ne",
 
 
 def _three_valued(values: Values, expr: Call) -> exp.Expr:
-    """AND, OR and NOT by Kleene's logic."""
+    """Lower AND, OR or NOT with three-valued (Kleene) logic."""
     operands = [values.of(operand) for operand in expr.operands]
     if expr.op == "not":
         return sql.negation(operands[0])
@@ -259,20 +266,20 @@ def _comparison(values: Values, expr: Call, wanted: bool) -> exp.Expr:
         return sql.binary(_COMPARISONS[_OPPOSITES[op]], values.of(left), values.of(right))
     sides = [one for one in (left, right) if one.may_null]
     if guarded is None and not (left.may_nan or right.may_nan) and all(map(_is_plain, sides)):
-        # Raw, so that shards are pruned by it.
+        # Avoid COALESCE, so that the planner can prune shards by this condition.
         opposite = sql.binary(_COMPARISONS[_OPPOSITES[op]], values.of(left), values.of(right))
         return sql.connect(exp.Or, [opposite, *(sql.is_null(values.of(side)) for side in sides)])
-    found = _compared(values, op, left, right, guarded, may_null=may_null)
-    return sql.coalesce(sql.negation(found), sql.boolean(True))
+    result = _compared(values, op, left, right, guarded, may_null=may_null)
+    return sql.coalesce(sql.negation(result), sql.boolean(True))
 
 
 def _is_plain(expr: Expr) -> bool:
-    """Whether it costs nothing to name it twice."""
+    """Return whether `expr` is cheap enough to evaluate twice."""
     return isinstance(expr, Column | Literal)
 
 
 def _guarded(op: str, left: Expr, right: Expr) -> Expr | None:
-    """The side whose NaN the engine would find greater than everything."""
+    """Return the operand that needs a NaN check, because DuckDB ranks NaN above all numbers."""
     if op in {"gt", "ge"} and left.may_nan:
         return left
     return right if op in {"lt", "le"} and right.may_nan else None
@@ -286,10 +293,10 @@ def _compared(
         if isinstance(left, Literal) or isinstance(right, Literal):
             return exp.NullSafeNEQ(this=sql.paren(sides[0]), expression=sql.paren(sides[1]))
         return sql.coalesce(sql.binary(exp.NEQ, *sides), sql.boolean(True))
-    found = sql.binary(_COMPARISONS[op], *sides)
+    result = sql.binary(_COMPARISONS[op], *sides)
     if guarded is None:
-        return found
-    return sql.connect(exp.And, [found, sql.negation(sql.func("isnan", values.of(guarded)))])
+        return result
+    return sql.connect(exp.And, [result, sql.negation(sql.func("isnan", values.of(guarded)))])
 
 
 def _missing(values: Values, expr: Call, wanted: bool) -> exp.Expr:
@@ -308,22 +315,22 @@ def _is_in(values: Values, expr: Call, wanted: bool) -> exp.Expr:
         parts.append(sql.is_null(values.cleaned(operand)))
     if not parts:
         return sql.boolean(not wanted)
-    found = sql.connect(exp.Or, parts)
+    result = sql.connect(exp.Or, parts)
     if wanted:
-        return found
-    negated = sql.negation(found)
+        return result
+    negated = sql.negation(result)
     return sql.coalesce(negated, sql.boolean(True)) if operand.may_null else negated
 
 
 def _matches(values: Values, expr: Call, wanted: bool) -> exp.Expr:
     (function,) = expr.options
-    found = sql.func(function, *map(values.of, expr.operands))
-    return found if wanted else _negated(expr.operands[0], found)
+    result = sql.func(function, *map(values.of, expr.operands))
+    return result if wanted else _negated(expr.operands[0], result)
 
 
 _LOGIC: Final = frozenset(["and", "or", "not"])
-_OF_NA: Final = frozenset([*_COMPARISONS, "matches"])
-"""Tests that are missing where an operand of a nullable type is."""
+_PROPAGATE_NA: Final = frozenset([*_COMPARISONS, "matches"])
+"""The predicates that are missing where an operand with a nullable dtype is missing."""
 _TESTS: Final[dict[str, Callable[[Values, Call, bool], exp.Expr]]] = {
     **dict.fromkeys(_COMPARISONS, _comparison),
     "isna": _missing,
@@ -336,23 +343,23 @@ _TESTS: Final[dict[str, Callable[[Values, Call, bool], exp.Expr]]] = {
 # Operations
 
 
-def _whole(values: Values, operand: Expr) -> exp.Expr:
-    """An integer operand, wide enough not to wrap."""
-    found = values.of(operand)
+def _widened(values: Values, operand: Expr) -> exp.Expr:
+    """Return an arithmetic operand, widened to 64 bits so that it does not overflow."""
+    result = values.of(operand)
     if isinstance(operand, Literal):
-        return sql.number(int(operand.value)) if isinstance(operand.value, bool) else found
+        return sql.number(int(operand.value)) if isinstance(operand.value, bool) else result
     if operand.dtype.kind is Kind.BOOL:
-        return sql.cast(found, "BIGINT")
+        return sql.cast(result, "BIGINT")
     if operand.dtype.kind is Kind.INT and operand.dtype.sql not in {"BIGINT", "HUGEINT"}:
-        return sql.cast(found, "BIGINT")
+        return sql.cast(result, "BIGINT")
     if operand.dtype.sql == "FLOAT":
-        return sql.cast(found, "DOUBLE")
-    return found
+        return sql.cast(result, "DOUBLE")
+    return result
 
 
 def _arithmetic(kind: type[exp.Binary]) -> Callable[[Values, Call], exp.Expr]:
     def lower(values: Values, expr: Call) -> exp.Expr:
-        left, right = (_whole(values, operand) for operand in expr.operands)
+        left, right = (_widened(values, operand) for operand in expr.operands)
         return sql.binary(kind, left, right)
 
     return lower
@@ -372,9 +379,9 @@ def _divide(values: Values, expr: Call) -> exp.Expr:
 
 
 def _remainder(values: Values, expr: Call) -> exp.Expr:
-    """The remainder, with the divisor's sign as in Python; missing for a divisor of 0."""
+    """Lower `%` with the sign of the divisor, as in Python. A divisor of 0 gives NULL."""
     left, right = expr.operands
-    pick = _double if expr.dtype.kind is Kind.FLOAT else _whole
+    pick = _double if expr.dtype.kind is Kind.FLOAT else _widened
     divisor = pick(values, right)
     if not (isinstance(right, Literal) and right.value):
         divisor = exp.Nullif(this=divisor, expression=sql.number(0))
@@ -396,7 +403,7 @@ def _remainder(values: Values, expr: Call) -> exp.Expr:
 
 def _floor_divide(values: Values, expr: Call) -> exp.Expr:
     left, right = expr.operands
-    pick = _double if expr.dtype.kind is Kind.FLOAT else _whole
+    pick = _double if expr.dtype.kind is Kind.FLOAT else _widened
     remainder = _remainder(values, expr)
     rest = sql.binary(exp.Sub, pick(values, left), remainder)
     if expr.dtype.kind is not Kind.FLOAT:
@@ -407,7 +414,7 @@ def _floor_divide(values: Values, expr: Call) -> exp.Expr:
     by_zero = sql.binary(exp.EQ, divisor.copy(), sql.number(0))
     branches = [(by_zero, sql.binary(exp.Div, _double(values, left), divisor.copy()))]
     if _may_be_infinite(right):
-        # What is left over is as much only there, or where its last digits are lost.
+        # The remainder equals the divisor only if the divisor is infinite or precision was lost.
         is_all = sql.binary(exp.EQ, remainder.copy(), _double(values, clean(right)))
         branches.append((is_all, sql.literal(-1.0, dtypes.FLOAT)))
     return sql.case(branches, whole)
@@ -423,12 +430,12 @@ def _round(values: Values, expr: Call) -> exp.Expr:
     (digits,) = expr.options
     if expr.dtype.kind is Kind.DECIMAL:
         return sql.func("round_even", values.of(expr.operands[0]), sql.number(digits))
-    found = _double(values, expr.operands[0])
+    result = _double(values, expr.operands[0])
     if digits == 0:
-        return sql.func("round_even", found, sql.number(0))
+        return sql.func("round_even", result, sql.number(0))
     factor = sql.literal(10.0 ** abs(digits), dtypes.FLOAT)
     up, down = (exp.Mul, exp.Div) if digits > 0 else (exp.Div, exp.Mul)
-    scaled = sql.func("round_even", sql.binary(up, found, factor), sql.number(0))
+    scaled = sql.func("round_even", sql.binary(up, result, factor), sql.number(0))
     return sql.binary(down, scaled, factor.copy())
 
 
@@ -444,23 +451,23 @@ def _named_function(values: Values, expr: Call) -> exp.Expr:
 
 
 def _field(values: Values, expr: Call) -> exp.Expr:
-    found = values.of(expr.operands[0])
-    is_name = isinstance(found, exp.Column | exp.Dot)
+    result = values.of(expr.operands[0])
+    is_name = isinstance(result, exp.Column | exp.Dot)
     return exp.Dot(
-        this=found if is_name else exp.Paren(this=found), expression=sql.name(*expr.options)
+        this=result if is_name else exp.Paren(this=result), expression=sql.name(*expr.options)
     )
 
 
 def _elements(values: Values, expr: Call) -> exp.Expr:
-    """A row for each, and one for a list without any."""
-    found = values.of(expr.operands[0])
-    is_any = sql.binary(exp.GT, sql.func("len", found), sql.number(0))
+    """Unnest a list into one row per element, or into one NULL row if it is empty."""
+    result = values.of(expr.operands[0])
+    is_any = sql.binary(exp.GT, sql.func("len", result), sql.number(0))
     nothing = exp.Array(expressions=[exp.Null()])
-    return sql.func("unnest", sql.case([(is_any, found.copy())], nothing))
+    return sql.func("unnest", sql.case([(is_any, result.copy())], nothing))
 
 
 def _places(values: Values, expr: Call) -> exp.Expr:
-    """Beside `_elements`, where each was in its list."""
+    """Unnest the position of each element, in step with `_elements`."""
     places = exp.Var(this="lambda element, place: place")
     return sql.func("unnest", sql.func("list_transform", values.of(expr.operands[0]), places))
 
@@ -470,23 +477,23 @@ def _double_function(values: Values, expr: Call) -> exp.Expr:
 
 
 def _logarithm(values: Values, expr: Call) -> exp.Expr:
-    """As NumPy has it: minus infinity of 0 and NaN of less, at which the engine would fail."""
+    """Lower a logarithm as in NumPy: -inf for 0 and NaN for negative values, where DuckDB fails."""
     value, zero = _double(values, expr.operands[0]), sql.number(0)
     name, least = {"log": "ln"}.get(expr.options[0], expr.options[0]), zero
-    found: exp.Expr = sql.func(name, value)
+    result: exp.Expr = sql.func(name, value)
     if name == "log1p":
-        # The engine has none. Of small values `1 + value` has lost digits, which the quotient makes
-        # up for.
+        # DuckDB has no log1p. For small values, `1 + value` loses precision, which the quotient
+        # corrects.
         more = sql.binary(exp.Add, sql.literal(1.0, dtypes.FLOAT), value)
-        least, found = sql.number(-1), sql.func("ln", more)
+        least, result = sql.number(-1), sql.func("ln", more)
         rounded = sql.binary(exp.Sub, more.copy(), sql.literal(1.0, dtypes.FLOAT))
-        scaled = sql.binary(exp.Div, sql.binary(exp.Mul, found.copy(), value.copy()), rounded)
+        scaled = sql.binary(exp.Div, sql.binary(exp.Mul, result.copy(), value.copy()), rounded)
         is_tiny = sql.binary(exp.EQ, rounded.copy(), zero.copy())
         is_small = sql.binary(exp.LT, sql.func("abs", value.copy()), sql.literal(0.5, dtypes.FLOAT))
-        found = sql.case([(is_tiny, value.copy()), (is_small, scaled)], found)
+        result = sql.case([(is_tiny, value.copy()), (is_small, scaled)], result)
     return sql.case(
         [
-            (sql.binary(exp.GT, value.copy(), least), found),
+            (sql.binary(exp.GT, value.copy(), least), result),
             (sql.binary(exp.EQ, value.copy(), least.copy()), _special("-inf")),
             (sql.binary(exp.LT, value.copy(), least.copy()), _special("nan")),
         ],
@@ -495,7 +502,7 @@ def _logarithm(values: Values, expr: Call) -> exp.Expr:
 
 
 def _square_root(values: Values, expr: Call) -> exp.Expr:
-    """NaN of what is negative, at which the engine would fail."""
+    """Lower a square root that is NaN for negative values, where DuckDB fails."""
     value = _double(values, expr.operands[0])
     is_negative = sql.binary(exp.LT, value, sql.number(0))
     return sql.case([(is_negative, _special("nan"))], sql.func("sqrt", value.copy()))
@@ -508,19 +515,19 @@ def _special(value: str) -> exp.Expr:
 def _power(values: Values, expr: Call) -> exp.Expr:
     left, right = expr.operands
     if expr.dtype.kind is Kind.INT and isinstance(right, Literal):
-        found: exp.Expr = sql.number(1)
+        result: exp.Expr = sql.number(1)
         for index in range(right.value):
-            base = _whole(values, left)
-            found = base if index == 0 else sql.binary(exp.Mul, found, base)
-        return found
-    found = sql.func("pow", _double(values, left), _double(values, right))
+            base = _widened(values, left)
+            result = base if index == 0 else sql.binary(exp.Mul, result, base)
+        return result
+    result = sql.func("pow", _double(values, left), _double(values, right))
     if isinstance(right, Literal):
-        return found
-    # What is missing to the power of 0, and 1 to the power of what is missing, is 1.
+        return result
+    # Both NaN ** 0 and 1 ** NaN are 1.
     one = sql.literal(1.0, dtypes.FLOAT)
     no_power = sql.binary(exp.EQ, _double(values, right), sql.number(0))
     of_one = sql.binary(exp.EQ, _double(values, left), sql.number(1))
-    return sql.case([(no_power, one), (of_one, one.copy())], found)
+    return sql.case([(no_power, one), (of_one, one.copy())], result)
 
 
 def _cast(values: Values, expr: Call) -> exp.Expr:
@@ -562,8 +569,8 @@ def _label(values: Values, expr: Call) -> exp.Expr:
 
 def _coalesce(values: Values, expr: Call) -> exp.Expr:
     *firsts, last = expr.operands
-    found = [values.cleaned(first) for first in firsts] + [values.of(last)]
-    return sql.coalesce(*found)
+    result = [values.cleaned(first) for first in firsts] + [values.of(last)]
+    return sql.coalesce(*result)
 
 
 def _clean(values: Values, expr: Call) -> exp.Expr:
@@ -571,7 +578,7 @@ def _clean(values: Values, expr: Call) -> exp.Expr:
 
 
 def _negative(values: Values, expr: Call) -> exp.Expr:
-    return exp.Neg(this=sql.paren(_whole(values, expr.operands[0])))
+    return exp.Neg(this=sql.paren(_widened(values, expr.operands[0])))
 
 
 def _concat(values: Values, expr: Call) -> exp.Expr:
@@ -595,44 +602,47 @@ def _date_trunc(values: Values, expr: Call) -> exp.Expr:
 
 
 def _local(values: Values, expr: Call) -> exp.Expr:
-    """A TIMESTAMPTZ as the clock of a zone, or the other way."""
+    """Convert a TIMESTAMPTZ to wall-clock time in a zone, or the reverse."""
     (zone,) = expr.options
     return sql.func("timezone", sql.text(zone), values.of(expr.operands[0]))
 
 
 def _add_microseconds(values: Values, expr: Call) -> exp.Expr:
     instant, distance = expr.operands
-    found = values.of(instant)
+    result = values.of(instant)
     if instant.dtype.kind is Kind.DATE:
-        found = sql.cast(found, "TIMESTAMP")
-    return sql.binary(exp.Add, found, sql.func("to_microseconds", values.of(distance)))
+        result = sql.cast(result, "TIMESTAMP")
+    return sql.binary(exp.Add, result, sql.func("to_microseconds", values.of(distance)))
 
 
 def _microseconds(values: Values, expr: Call) -> exp.Expr:
     (operand,) = expr.operands
-    found = values.of(operand)
+    result = values.of(operand)
     if operand.dtype.kind is Kind.DATE:
-        found = sql.cast(found, "TIMESTAMP")
-    return sql.func("epoch_us", found)
+        result = sql.cast(result, "TIMESTAMP")
+    return sql.func("epoch_us", result)
 
 
 def _checked(values: Values, expr: Call) -> exp.Expr:
-    """The first operand where the others are the same; else the query fails with the option."""
-    found, one, other = (values.of(operand) for operand in expr.operands)
+    """Return the first operand if the other two are equal, and otherwise fail the query.
+
+    The failure is an invalid cast of the error message, which is the expression's option.
+    """
+    result, one, other = (values.of(operand) for operand in expr.operands)
     differ = exp.NullSafeNEQ(this=sql.paren(one), expression=sql.paren(other))
     is_text = expr.dtype.kind is Kind.STRING
     failure = sql.cast(sql.text(expr.options[0]), "BIGINT" if is_text else expr.dtype.sql)
-    return sql.case([(differ, sql.cast(failure, "VARCHAR") if is_text else failure)], found)
+    return sql.case([(differ, sql.cast(failure, "VARCHAR") if is_text else failure)], result)
 
 
 def _of_nanoseconds(values: Values, expr: Call) -> exp.Expr:
-    found = sql.func("make_timestamp_ns", values.of(expr.operands[0]))
+    result = sql.func("make_timestamp_ns", values.of(expr.operands[0]))
     is_zoned = expr.dtype.kind is Kind.TIMESTAMPTZ
-    return sql.func("timezone", sql.text("UTC"), found) if is_zoned else found
+    return sql.func("timezone", sql.text("UTC"), result) if is_zoned else result
 
 
 def _to_microseconds(values: Values, expr: Call) -> exp.Expr:
-    """Rounded down; a cast would round to the nearest, which may be in the next year."""
+    """Truncate to microseconds. A cast would round, possibly into the next year."""
     return sql.func("make_timestamp", sql.func("epoch_us", values.of(expr.operands[0])))
 
 
@@ -641,18 +651,19 @@ def _same(values: Values, expr: Call) -> exp.Expr:
 
 
 def _pinned(values: Values, expr: Call) -> exp.Expr:
-    """What was made with values of an epoch, such as edges of bins, holds for that epoch only."""
+    """Record that an expression built from an epoch's values is valid only for that epoch."""
     for dataset, epoch in expr.options:
         if values.pins.setdefault(dataset, epoch) != epoch:
             raise EpochRetired(
-                f"bins of {dataset} made at its epochs {values.pins[dataset]} and {epoch} in one "
-                "frame: make them again, or inside `with session.snapshot():`"
+                f"The frame combines bins from epochs {values.pins[dataset]} and {epoch} of "
+                f"{dataset}. Create the bins again, preferably inside `with "
+                "session.snapshot():`."
             )
     return values.of(expr.operands[0])
 
 
 def _moved(values: Values, expr: Call) -> exp.Expr:
-    """So many days or months later, or earlier."""
+    """Add a constant, possibly negative number of days or months."""
     count, unit = expr.options
     kind = exp.Add if count > 0 else exp.Sub
     return sql.binary(kind, values.of(expr.operands[0]), sql.interval(abs(count), unit))
@@ -672,7 +683,7 @@ _BIN_ENDS: Final = {
 
 
 def _bin_end(values: Values, expr: Call) -> exp.Expr:
-    """Midnight of the last day of the week, month, quarter or year that begins there."""
+    """Return midnight of the last day of the week, month, quarter or year with the given start."""
     unit, count, days_back = _BIN_ENDS[expr.options[0]]
     start = values.of(expr.operands[0])
     end = sql.binary(exp.Add, start, sql.interval(count, unit))

@@ -1,4 +1,4 @@
-"""What a frame or series stands on: rows, and labelled expressions over them. Pure."""
+"""The immutable state of a frame or series: its rows and the labeled expressions over them."""
 
 from __future__ import annotations
 
@@ -19,42 +19,43 @@ from accel_dask.errors import (
 )
 
 MAX_SIZE: Final = 150
-"""Nodes of an expression from which on it is computed in a subquery of its own, so that
-expressions that use one another several times do not grow without end."""
+"""The node count above which an expression is moved into a subquery. This prevents exponential
+growth when expressions refer to each other repeatedly.
+"""
 
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Item:
-    """A column of a frame."""
+    """A column or index level of a frame."""
 
     label: Hashable
     expr: Expr
     is_group_key: bool = False
-    """Whether it is a level of the index of groups: there a missing key stands behind all others
-    where levels are laid out or sorted, as if it were the greatest."""
+    """Whether this is an index level of groups, in which a missing key sorts after all others."""
 
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Finish:
-    """A last step on the fetched, bounded answer, such as pivoting it."""
+    """A finishing step, which pandas applies to the fetched result. Pivoting is an example."""
 
     what: str
-    """For messages, such as `pivot_table`."""
+    """The name of the step in messages, such as `pivot_table`."""
     apply: Callable[[Any], Any]
-    """Takes and gives a pandas frame or series."""
+    """A function from a pandas frame to a pandas frame or series."""
 
 
 @dataclass(frozen=True, slots=True, eq=False)
 class View:
-    """Rows and what is shown of them."""
+    """Rows together with the columns and index that are visible to the user."""
 
     rows: Node
     columns: tuple[Item, ...]
     index: tuple[Item, ...] = ()
     finish: Finish | None = None
     has_row_level: bool = False
-    """Whether pandas has the number of the row as one more level of the index: rows have none
-    here, but it counts as a level where levels are dropped."""
+    """Whether pandas would have the row number as an additional index level. Lazy rows have no
+    number, but the level counts when levels are dropped.
+    """
 
     @property
     def items(self) -> tuple[Item, ...]:
@@ -65,7 +66,7 @@ class View:
         return tuple(item.label for item in self.columns)
 
     def flat(self) -> View:
-        """With its index as the first columns."""
+        """Return the view with its index moved to the first columns."""
         depth = {len(label) if isinstance(label, tuple) else 1 for label in self.labels}
         levels = depth.pop() if len(depth) == 1 else 1
         taken = [
@@ -77,8 +78,8 @@ class View:
     def find(self, label: object) -> Item | None:
         if type(label).__hash__ is None or isinstance(label, slice):
             raise UnsupportedOperation(
-                f"a {type(label).__name__} in place of a column label is not supported; assign the "
-                "values to a column first, and pass its label"
+                f"A {type(label).__name__} is not supported as a column label. Assign the "
+                "values to a column first, and pass its label."
             )
         return next((item for item in self.columns if item.label == label), None)
 
@@ -86,34 +87,37 @@ class View:
         return next((item for item in self.index if item.label == label), None)
 
     def get(self, label: Hashable) -> Item:
-        """The column `label`.
+        """Return the column `label`.
 
         Raises:
-            UnknownColumn: there is none; similar ones are named.
+            UnknownColumn: If there is no such column. The message suggests similar names.
         """
         item = self.find(label)
         if item is None:
-            raise UnknownColumn(self.lacks(label))
+            raise UnknownColumn(self.missing_column_message(label))
         return item
 
-    def lacks(self, label: Hashable) -> str:
-        """That there is no column `label`; and what to do if its dataset got it since."""
-        told, source = unknown_column(label, self.labels), nodes.source_of(self.rows)
-        if not isinstance(source, Scan) or "did you mean" in told:
-            return told
-        return f"{told}. Is it new? session.table({source.table!r}) has those of now"
+    def missing_column_message(self, label: Hashable) -> str:
+        """Return the message for the missing column `label`, with a hint in case it is new."""
+        message, source = unknown_column(label, self.labels), nodes.source_of(self.rows)
+        if not isinstance(source, Scan) or "Did you mean" in message:
+            return message
+        return (
+            f"{message} If the column was added recently, call session.table({source.table!r}) "
+            "again."
+        )
 
     def with_columns(self, columns: Iterable[Item]) -> View:
         return replace(self, columns=tuple(columns))
 
     def with_column(self, label: Hashable, expr: Expr) -> View:
-        """With `label` replaced in its place, or added at the end."""
+        """Return the view with the column `label` replaced in place, or appended if it is new."""
         item = Item(label, expr)
         if self.find(label) is None:
-            made = self.with_columns((*self.columns, item))
+            result = self.with_columns((*self.columns, item))
         else:
-            made = self.with_columns(item if c.label == label else c for c in self.columns)
-        return settled(made) if expr.size > MAX_SIZE else made
+            result = self.with_columns(item if c.label == label else c for c in self.columns)
+        return materialized(result) if expr.size > MAX_SIZE else result
 
     def filtered(self, predicate: Expr) -> View:
         return replace(self, rows=Filter(self.rows, predicate))
@@ -125,17 +129,19 @@ class View:
         return replace(self, rows=Limit(self.rows, count, offset))
 
     def ordered(self, what: str) -> View:
-        """With its order, if it is a dataset's own, made explicit.
+        """Return the view with the dataset's declared order made explicit.
 
         Raises:
-            OrderRequired: it has none.
+            OrderRequired: If the rows are unordered.
         """
         required_order(self.rows, what)
         return self.with_ties_ordered()
 
     def with_ties_ordered(self) -> View:
-        """With its dataset's own order, if it has one, made explicit behind all others: so that
-        what is chosen of ties is the same each time, and as pandas would choose."""
+        """Append the dataset's declared order to the explicit sort keys.
+
+        This resolves ties deterministically and in the same way as pandas.
+        """
         keys, explicit = nodes.order_of(self.rows), nodes.order_of(self.rows, declared=False)
         known = {_column_of(key) for key in explicit}
         if all(_column_of(key) in known for key in keys[len(explicit) :]):
@@ -149,22 +155,22 @@ def _column_of(key: Key) -> object:
 
 
 def required_order(rows: Node, what: str) -> tuple[Key, ...]:
-    """The order of `rows`.
+    """Return the sort keys of `rows`.
 
     Raises:
-        OrderRequired: they have none.
+        OrderRequired: If the rows are unordered.
     """
     keys = nodes.order_of(rows)
     if not keys:
         raise OrderRequired(
-            f"{what} depends on the order of rows, and these have none: call "
-            ".sort_values(...) first, or declare the dataset's sort_by"
+            f"The result of {what} depends on row order, but these rows are unordered. Call "
+            ".sort_values(...) first, or declare sort_by on the dataset."
         )
     return keys
 
 
-def settled(view: View) -> View:
-    """The same view with every column computed once, in a subquery."""
+def materialized(view: View) -> View:
+    """Return an equivalent view in which a subquery computes each column once."""
     order = [(key.expr, key.is_ascending, key.nulls_first) for key in nodes.order_of(view.rows)]
     return _derived(view, [item.expr for item in view.items], order)
 
@@ -172,7 +178,7 @@ def settled(view: View) -> View:
 def _derived(
     view: View, exprs: Sequence[Expr], order: Sequence[tuple[Expr, bool, bool]], elements: str = ""
 ) -> View:
-    """`view` with `exprs` in place of its own, computed in a subquery."""
+    """Return `view` with its expressions replaced by `exprs`, which a subquery computes."""
     columns = [(f"{i}", expr) for i, expr in enumerate(exprs)]
     columns += [(f"order{i}", expr) for i, (expr, _, _) in enumerate(order)]
     names = tuple((f"order{i}", ascending, first) for i, (_, ascending, first) in enumerate(order))
@@ -181,31 +187,33 @@ def _derived(
         replace(item, expr=nodes.derived_column(source, f"{i}"))
         for i, item in enumerate(view.items)
     ]
-    # The explicit order of the rows goes on; a dataset's own stays what it was: implied.
+    # An explicit order stays explicit, and a dataset's declared order stays implicit.
     count = len(view.index)
-    made = replace(view, rows=source, columns=tuple(items[count:]), index=tuple(items[:count]))
+    result = replace(view, rows=source, columns=tuple(items[count:]), index=tuple(items[:count]))
     if nodes.order_of(view.rows, declared=False):
-        return made.sorted(nodes.order_of(source))
-    return made
+        return result.sorted(nodes.order_of(source))
+    return result
 
 
-def meeting(rows: Node, other: Node, expr: Expr) -> Node | None:
-    """The rows over which `expr`, a value of each row of `other`, stands beside values of `rows`,
-    in the order of `rows`; None: they are not the same rows."""
-    if other is rows or nodes.passes_on(rows, other) or not walk_columns(expr):
+def common_rows(rows: Node, other: Node, expr: Expr) -> Node | None:
+    """Return the rows over which `expr`, defined on `other`, aligns with the values of `rows`.
+
+    The result has the order of `rows`. Return None if the two nodes are not the same rows.
+    """
+    if other is rows or nodes.passes_through(rows, other) or not has_columns(expr):
         return rows
     below: Node | None = other
     while isinstance(below, Sort):
         below = below.input
         if below is rows:
-            # `df["x"] = df.sort_values("t").y.shift()`: pandas puts values back by index.
+            # In `df["x"] = df.sort_values("t").y.shift()`, pandas aligns the values by index.
             order = nodes.order_of(rows, declared=False)
             return Sort(other, order) if order else other
     return None
 
 
-def are_other_groups(one: View, other: View) -> bool:
-    """Whether both are groups, each with its keys as the index, that were made apart."""
+def are_separate_groupings(one: View, other: View) -> bool:
+    """Return whether the views are separately computed groupings, each indexed by its keys."""
     sources = [nodes.source_of(view.rows) for view in (one, other)]
     return (
         sources[0] is not sources[1]
@@ -215,7 +223,7 @@ def are_other_groups(one: View, other: View) -> bool:
 
 
 def _is_by_key(view: View, source: Node) -> bool:
-    """Whether no two rows have the same labels."""
+    """Return whether the index consists of all group keys, and is therefore unique."""
     if not isinstance(source, Aggregate) or not view.index:
         return False
     labels = {
@@ -226,73 +234,79 @@ def _is_by_key(view: View, source: Node) -> bool:
     return labels == {name for name, _ in source.keys}
 
 
-def walk_columns(expr: Expr) -> bool:
-    """Whether any column is in `expr`."""
+def has_columns(expr: Expr) -> bool:
+    """Return whether `expr` refers to any column."""
     return any(isinstance(node, Column) for node in walk(expr))
 
 
 def not_aligned(what: str) -> AlignmentError:
     return AlignmentError(
-        f"{what}: the two are not of the same rows. pandas would align them by index; here rows "
-        "have no index. Filter or sort after combining them, use merge on a key, or for values of "
-        "whole groups groupby(...).transform(...)"
+        f"The operands of {what} do not come from the same rows, and lazy rows have no index to "
+        "align them by. Filter or sort after combining them, merge on a key, or use "
+        "groupby(...).transform(...) for per-group values."
     )
 
 
 def unknown_column(label: Hashable, labels: Sequence[Hashable]) -> str:
-    """`no column 'dely'; did you mean 'delay'?`"""
+    """Return a message such as `There is no column 'dely'. Did you mean 'delay'?`."""
     known = [str(name) for name in labels]
     close = difflib.get_close_matches(str(label), known, n=3, cutoff=0.6)
     if not close:
         low = {name.lower(): name for name in known}
         close = [low[str(label).lower()]] if str(label).lower() in low else []
     if close:
-        hint = f"did you mean {' or '.join(repr(name) for name in close)}?"
+        hint = f"Did you mean {' or '.join(repr(name) for name in close)}?"
     else:
-        hint = f"columns: {', '.join(repr(label) for label in known[:20])}"
-    return f"no column {label!r}; {hint}"
+        hint = (
+            "The columns are "
+            f"{', '.join(repr(label) for label in known[:20])}{', ...' * (len(known) > 20)}."
+        )
+    return f"There is no column {label!r}. {hint}"
 
 
 def refuse_finished(view: View, what: str) -> None:
-    """Raise if `view` is finished on the client, so that nothing can follow in SQL."""
+    """Reject the SQL operation `what` if `view` has a finishing step."""
     if view.finish is not None:
         raise refused_after(view.finish.what, what)
 
 
 def refused_after(finish: str, what: str) -> UnsupportedOperation:
     return UnsupportedOperation(
-        f"{what} after {finish}, whose last step is made on the fetched answer: call .compute() "
-        "on it first, and go on with what it gives"
+        f"The result of {finish} is completed in pandas after the query, so {what} cannot "
+        "follow it. Call .compute() first and continue in pandas."
     )
 
 
 def key_expr(expr: Expr, what: str) -> Expr:
-    """Checks that `expr` can be grouped, joined or sorted by."""
+    """Return `expr` after checking that it can be a grouping, join or sort key."""
     kind = expr.dtype.kind
     if expr.dtype == INTERVAL:
         if what == "sort":
             return expr
         raise UnsupportedOperation(
-            f"{what} by an interval is not supported; select its seconds with epoch(c) in "
-            "session.sql(...)"
+            f"{what} by an interval is not supported. Convert it to seconds with epoch(c) in "
+            "session.sql(...)."
         )
     if kind in WITHOUT_ORDER:
-        as_text = "c::VARCHAR AS c_text in the query of session.sql(...)"
+        as_text = "c::VARCHAR AS c_text in session.sql(...)"
         advice = {
-            Kind.STRUCT: 'take a field, .struct.field("name")',
-            Kind.LIST: "take an element, .list[0], or have a row for each with .explode()",
-        }.get(kind, f"have it as a text first, with {as_text}")
-        raise UnsupportedOperation(f"{what} by a {kind} column is not served; {advice}")
+            Kind.STRUCT: 'Select a field with .struct.field("name").',
+            Kind.LIST: "Select an element with .list[0], or use .explode() to get one row per "
+            "element.",
+        }.get(kind, f"Convert it to a string first, with {as_text}.")
+        raise UnsupportedOperation(f"{what} by a {kind} column is not supported. {advice}")
     return expr
 
 
 def exploded(view: View, item: Item) -> View:
-    """With a row for each element of the lists in the column `item`, and one for lists that are
-    empty or missing, in the order of the rows and of the elements."""
-    exprs, of_lists = [one.expr for one in view.items], view.items.index(item)
+    """Return `view` with one row per element of the list column `item`, preserving order.
+
+    An empty or missing list gives one row.
+    """
+    exprs, list_position = [one.expr for one in view.items], view.items.index(item)
     element = dtypes.of_arrow(item.expr.dtype.arrow.value_type)
-    exprs[of_lists] = call("elements", element, item.expr)
+    exprs[list_position] = call("elements", element, item.expr)
     order = [(key.expr, key.is_ascending, key.nulls_first) for key in nodes.order_of(view.rows)]
     if order:
         order.append((call("places", dtypes.INT, item.expr), True, False))
-    return _derived(view, exprs, order, f"{of_lists}")
+    return _derived(view, exprs, order, f"{list_position}")

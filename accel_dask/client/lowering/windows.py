@@ -1,7 +1,7 @@
-"""Functions of neighbouring rows: shift, cumulatives, ranks, and what moving windows are made of.
+"""Window expressions: shifts, cumulative aggregates, ranks and moving windows.
 
-`Over` makes the expressions, for whole columns and within groups; pandas' ways to ask for them are
-in `frames.methods` and `groups.moving`.
+`Over` builds them for whole columns and within groups. The corresponding pandas methods are in
+`frames.methods` and `groups.moving`.
 """
 
 from __future__ import annotations
@@ -30,14 +30,14 @@ from accel_dask.client.lowering.nodes import Node
 from accel_dask.client.lowering.view import required_order
 from accel_dask.client.unsupported import refuse
 
-_PLACES: Final = 1 << 32
-"""More rows than any instant has."""
+_MAX_TIES: Final = 1 << 32
+"""An upper bound on the number of rows that share one timestamp."""
 _RANK_METHODS: Final = frozenset(["average", "min", "max", "first", "dense"])
 
 
 @dataclass(frozen=True, slots=True)
 class Extent:
-    """An order of rows, and which of them around each one a window takes in."""
+    """The ORDER BY and frame of a window."""
 
     order: tuple[Key, ...]
     frame: Frame
@@ -45,12 +45,12 @@ class Extent:
 
 @dataclass(frozen=True, slots=True)
 class Over:
-    """Rows, and the groups in them that windows stay within."""
+    """A set of rows and its partitioning into groups, over which windows are built."""
 
     rows: Node
     partition: tuple[Expr, ...] = ()
     keeps_missing: bool = False
-    """Whether rows whose group is missing are a group, too."""
+    """Whether the rows with a missing key form a group of their own."""
 
     def window(
         self,
@@ -65,7 +65,7 @@ class Over:
         return Window(dtype, self.rows, aggregation, self.partition, tuple(order), frame)
 
     def of(self, expr: Expr, order: Sequence[Key] = (), frame: Frame | None = None) -> Expr:
-        """`expr`, made of aggregates, with each over a window."""
+        """Return `expr` with each aggregate in it turned into a window function."""
         if isinstance(expr, Aggregation):
             return Window(expr.dtype, self.rows, expr, self.partition, tuple(order), frame)
         if isinstance(expr, Call):
@@ -74,7 +74,7 @@ class Over:
         return expr
 
     def grouped(self, expr: Expr) -> Expr:
-        """Missing in rows whose group is missing, as pandas has it."""
+        """Return `expr`, made missing in rows whose group key is missing, as in pandas."""
         if not self.partition or self.keeps_missing:
             return expr
         tests = [call("notna", dtypes.BOOL, one) for one in self.partition]
@@ -84,7 +84,7 @@ class Over:
     def order(self, what: str) -> tuple[Key, ...]:
         return required_order(self.rows, what)
 
-    # What pandas calls them
+    # The window methods of pandas
 
     def shift(self, expr: Expr, periods: int, fill: Any = None) -> Expr:
         name = "lag" if periods >= 0 else "lead"
@@ -98,7 +98,7 @@ class Over:
         return self.grouped(_plain(window, expr))
 
     def edge(self, expr: Expr, func: str) -> Expr:
-        """The first or last value of all rows that is not missing."""
+        """Return the first or last non-missing value of the partition."""
         keys = self.order(func)
         keys = keys if func == "first" else reversed_keys(keys)
         present = Key(call("isna", dtypes.BOOL, expr))
@@ -108,13 +108,13 @@ class Over:
         )
 
     def filled(self, expr: Expr, *, backwards: bool) -> Expr:
-        """Missing values replaced by the last one before them, or the first one behind."""
+        """Replace missing values with the previous value, or with the next one if `backwards`."""
         keys = self.order("bfill" if backwards else "ffill")
         keys = reversed_keys(keys) if backwards else keys
-        # A value and the missing ones that follow it have the same number of values up to them.
+        # A value and the missing values after it have the same running count.
         number = self.window("count", dtypes.INT, expr, order=keys, frame=Frame(None, 0))
-        alike = Over(self.rows, (*self.partition, number))
-        return self.grouped(alike.window("max", expr.dtype, expr))
+        peers = Over(self.rows, (*self.partition, number))
+        return self.grouped(peers.window("max", expr.dtype, expr))
 
     def diff(self, expr: Expr, periods: int) -> Expr:
         return operations.arithmetic("sub", expr, self.shift(expr, periods))
@@ -125,7 +125,7 @@ class Over:
 
     def cumulative(self, func: str, expr: Expr) -> Expr:
         if func == "prod" and expr.dtype.kind is Kind.INT:
-            raise refuse("cumprod of integers", "use .astype(float) first")
+            raise refuse("cumprod on integers", "Use .astype(float) first.")
         found = aggregate(func, expr, self.rows)
         everything = self.of(found, self.order(f"cum{func}"), Frame(None, 0))
         return self.grouped(_where_present(expr, everything))
@@ -138,64 +138,64 @@ class Over:
 
     def rank(self, expr: Expr, method: str, *, ascending: bool, pct: bool) -> Expr:
         if method not in _RANK_METHODS:
-            raise refuse(f"rank(method={method!r})", f"use {', '.join(sorted(_RANK_METHODS))}")
+            raise refuse(f"rank(method={method!r})", f"Use {', '.join(sorted(_RANK_METHODS))}.")
         keys: tuple[Key, ...] = (Key(clean(expr), ascending),)
         if method == "first":
             keys = (*keys, *self.order("rank(method='first')"))
         name = {"dense": "dense_rank", "first": "row_number"}.get(method, "rank")
-        found: Expr = self.window(name, dtypes.INT, order=keys)
+        result: Expr = self.window(name, dtypes.INT, order=keys)
         if method in {"average", "max"}:
-            alike = Over(self.rows, (*self.partition, clean(expr)))
+            peers = Over(self.rows, (*self.partition, clean(expr)))
             others = operations.arithmetic(
-                "sub", alike.window("size", dtypes.INT), literal(1)
+                "sub", peers.window("size", dtypes.INT), literal(1)
             )  # fmt: skip
             if method == "average":
                 others = operations.arithmetic("div", others, literal(2))
-            found = operations.arithmetic("add", found, others)
+            result = operations.arithmetic("add", result, others)
         if pct:
             counted = "nunique" if method == "dense" else "count"
             total = self.window(counted, dtypes.INT, expr)
-            found = operations.arithmetic("div", found, total)
-        elif found.dtype.kind is not Kind.FLOAT:
-            found = call("cast", dtypes.FLOAT, found)
-        return self.grouped(_where_present(expr, retyped(found, expr.dtype.has_na)))
+            result = operations.arithmetic("div", result, total)
+        elif result.dtype.kind is not Kind.FLOAT:
+            result = call("cast", dtypes.FLOAT, result)
+        return self.grouped(_where_present(expr, retyped(result, expr.dtype.has_na)))
 
     def moving(self, func: str, expr: Expr, at: Extent, min_periods: int, **options: Any) -> Expr:
-        """The aggregate `func` of the rows of `at`, where at least so many have a value."""
-        found = self.of(aggregate(func, expr, self.rows, **options), at.order, at.frame)
-        if found.dtype.kind is not Kind.FLOAT:
-            found = call("cast", dtypes.FLOAT, found)
-        found = retyped(found, has_na=False)
+        """Return `func` over `at`, or NULL with fewer than `min_periods` values."""
+        result = self.of(aggregate(func, expr, self.rows, **options), at.order, at.frame)
+        if result.dtype.kind is not Kind.FLOAT:
+            result = call("cast", dtypes.FLOAT, result)
+        result = retyped(result, has_na=False)
         if min_periods < 1:
-            return self.grouped(found)
+            return self.grouped(result)
         present = self.window("count", dtypes.INT, expr, order=at.order, frame=at.frame)
-        enough = call("ge", dtypes.BOOL, present, literal(min_periods))
-        chosen = call("case", found.dtype, enough, found, Literal(dtypes.NULL, None))
+        has_enough_values = call("ge", dtypes.BOOL, present, literal(min_periods))
+        chosen = call("case", result.dtype, has_enough_values, result, Literal(dtypes.NULL, None))
         return self.grouped(chosen)
 
     def back_in_time(self, time: Expr, microseconds: int) -> Extent:
-        """The rows of so long a time up to each: those before it, and of those of the same
-        instant the ones that stand before it in the order of rows.
+        """Return the extent that covers the given duration up to and including each row.
 
-        Instant and place are one number, so that no two rows are peers of each other, which a
-        RANGE would take in or leave out together.
+        Of the rows with the same timestamp, only those that come earlier in row order are included.
+        RANGE treats equal keys as peers, so the timestamp and position are combined into a unique
+        key.
         """
-        alike = Over(self.rows, (*self.partition, time))
-        number = alike.window("row_number", dtypes.INT, order=self.order("rolling over time"))
+        peers = Over(self.rows, (*self.partition, time))
+        number = peers.window("row_number", dtypes.INT, order=self.order("rolling over a duration"))
         place = call("cast", dtypes.HUGE, operations.arithmetic("sub", number, literal(1)))
         is_ns = time.dtype.unit == "ns"
         count = operations.nanoseconds(time) if is_ns else operations.microseconds(time)
         microseconds *= 1000 if is_ns else 1
         instant = call("cast", dtypes.HUGE, count)
-        shifted = call("mul", dtypes.HUGE, instant, literal(_PLACES))
-        # A row exactly so long ago is outside, as in pandas.
-        reach = call("add", dtypes.HUGE, literal((microseconds - 1) * _PLACES), place)
+        shifted = call("mul", dtypes.HUGE, instant, literal(_MAX_TIES))
+        # As in pandas, a row exactly one window length earlier is excluded.
+        span = call("add", dtypes.HUGE, literal((microseconds - 1) * _MAX_TIES), place)
         key = Key(call("add", dtypes.HUGE, shifted, place))
-        return Extent((key,), Frame(reach, 0, is_range=True))
+        return Extent((key,), Frame(span, 0, is_range=True))
 
 
 def _plain(found: Expr, expr: Expr) -> Expr:
-    """A value brought from another row may be the NaN that it is there."""
+    """Mark a value from another row as possibly NaN if `expr` may be NaN."""
     if not expr.may_nan:
         return found
     return call("nan_guarded", found.dtype, found)
@@ -207,11 +207,11 @@ def _where_present(expr: Expr, value: Expr) -> Expr:
 
 
 def reversed_keys(keys: Sequence[Key]) -> tuple[Key, ...]:
-    """The opposite order."""
+    """Return the keys for the opposite order."""
     return tuple(Key(key.expr, not key.is_ascending, not key.nulls_first) for key in keys)
 
 
 def share_of_all(rows: Node, expr: Expr, partition: tuple[Expr, ...] = ()) -> Expr:
-    """`expr` divided by its sum over all `rows`, or those of the same `partition`."""
+    """Return `expr` divided by its sum over all `rows`, or over its `partition`."""
     total = Over(rows, partition).of(aggregate("sum", expr, rows))
     return operations.arithmetic("div", expr, total)

@@ -1,1 +1,1 @@
-"""From Arrow answers to pandas, and where they came from. Entry: `materialize`."""
+"""Running queries and converting their results to pandas. Start reading at `materialize`."""

@@ -1,4 +1,4 @@
-"""Answers as Arrow tables for others: labels instead of codes, durations, and zones."""
+"""Conversion of results to Arrow tables with proper categorical, duration and time zone types."""
 
 from __future__ import annotations
 
@@ -11,14 +11,14 @@ from accel_dask.client.lowering.dtypes import DType, Kind
 
 
 def as_narwhals(table: pa.Table) -> Any:
-    """What `__narwhals_dataframe__` gives, for Altair, Plotly, itables and others."""
+    """Return `table` in the form that `__narwhals_dataframe__` must return."""
     import narwhals as nw
 
     return nw.from_native(table, eager_only=True)._compliant_frame
 
 
 def as_arrow(table: pa.Table, dtypes: Sequence[DType]) -> pa.Table:
-    """`table`, as it was sent, with the types that its columns stand for."""
+    """Convert the columns of a fetched table to the Arrow types that match `dtypes`."""
     for index, dtype in enumerate(dtypes):
         column = _shown(table.column(index), dtype)
         if column is not table.column(index):
@@ -37,7 +37,7 @@ def _shown(column: pa.ChunkedArray, dtype: DType) -> pa.ChunkedArray:
 
 
 def _labelled(column: pa.ChunkedArray, dtype: DType) -> pa.ChunkedArray:
-    """Codes as a dictionary of labels, in order; intervals are texts."""
+    """Convert category codes to a dictionary array. Interval labels become strings."""
     labels = list(dtype.categories)
     if any(not isinstance(label, str | int | float) for label in labels):
         labels = [str(label) for label in labels]

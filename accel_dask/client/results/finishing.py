@@ -1,4 +1,4 @@
-"""Last steps on a fetched, bounded answer, in pandas."""
+"""Finishing steps, which pandas applies to a fetched result."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from accel_dask.errors import ResultTooLarge, UnsupportedOperation
 def with_empty_bins(
     frame: Any, freq: str, fills: Sequence[Any], cap: int
 ) -> Any:  # fmt: skip
-    """`frame`, by bins of time in its index or first column, with the bins that have no rows."""
+    """Add the empty time bins to `frame`, whose bins are in its index or first column."""
     import pandas as pd
 
     is_flat = frame.index.name is None
@@ -20,21 +20,22 @@ def with_empty_bins(
     indexed = frame.set_index(name) if is_flat else frame
     if not len(indexed):
         return frame
-    every = pd.date_range(
+    complete_index = pd.date_range(
         indexed.index.min(), indexed.index.max(), freq=freq, name=name, unit=indexed.index.unit
     )
-    if len(every) > cap:
+    if len(complete_index) > cap:
         raise ResultTooLarge(
-            f"binning by {freq} makes {len(every):,} bins, more than max_rows={cap:,}; use longer "
-            "bins, or filter to less time"
+            f"Binning by {freq} produces {len(complete_index):,} bins, which exceeds "
+            f"max_rows={cap:,}. "
+            "Use longer bins, or filter to a shorter period."
         )
-    if not indexed.index.isin(every).all():
+    if not indexed.index.isin(complete_index).all():
         raise UnsupportedOperation(
-            f"bins of {freq} that do not follow each other evenly, as where clocks are changed; "
-            "use .dt.tz_convert('UTC') first"
+            f"The bins of {freq} are not evenly spaced, as can happen at a clock change. Use "
+            ".dt.tz_convert('UTC') first."
         )
-    full = indexed.reindex(every)
-    for i, fill in enumerate(fills if len(every) > len(indexed) else ()):
+    full = indexed.reindex(complete_index)
+    for i, fill in enumerate(fills if len(complete_index) > len(indexed) else ()):
         if fill is not None:
             filled = full.iloc[:, i].fillna(fill).astype(indexed.iloc[:, i].dtype)
             full.isetitem(i, filled)
@@ -42,7 +43,7 @@ def with_empty_bins(
 
 
 def with_every_category(*, sort: bool, ascending: bool) -> Callable[[Any], Any]:
-    """Counts by category, in a frame of one column, with those that no row has."""
+    """Return a step that adds a zero count for each category that has no rows."""
 
     def apply(frame: Any) -> Any:
         import numpy as np
@@ -50,10 +51,12 @@ def with_every_category(*, sort: bool, ascending: bool) -> Callable[[Any], Any]:
 
         index, counts = frame.index, frame.iloc[:, 0]
         codes = [*range(len(index.categories)), *([-1] if index.hasnans else [])]
-        every = pd.Categorical.from_codes(codes, dtype=index.dtype)
+        complete_index = pd.Categorical.from_codes(codes, dtype=index.dtype)
         values = np.zeros(len(codes), "float64" if counts.dtype.kind == "f" else "int64")
         values[index.codes] = counts
-        full = pd.Series(values, pd.Index(every, name=index.name), counts.dtype, counts.name)
+        full = pd.Series(
+            values, pd.Index(complete_index, name=index.name), counts.dtype, counts.name
+        )
         return full.sort_values(ascending=ascending, kind="stable") if sort else full
 
     return apply
@@ -62,15 +65,18 @@ def with_every_category(*, sort: bool, ascending: bool) -> Callable[[Any], Any]:
 def row_as_series(
     labels: Sequence[Hashable], name: Hashable = None, *, is_typed: bool = True
 ) -> Callable[[Any], Any]:
-    """One row as a series; with `is_typed` of a nullable type if a column is of one."""
+    """Return a step that turns a single row into a series.
+
+    With `is_typed`, the series has a nullable dtype if any column has one.
+    """
 
     def apply(frame: Any) -> Any:
-        return _turned(frame.iloc[:, : len(labels)], labels, is_typed=is_typed).rename(name)
+        return _transposed(frame.iloc[:, : len(labels)], labels, is_typed=is_typed).rename(name)
 
     return apply
 
 
-def _turned(row: Any, labels: Sequence[Hashable], *, is_typed: bool = True) -> Any:
+def _transposed(row: Any, labels: Sequence[Hashable], *, is_typed: bool = True) -> Any:
     import pandas as pd
 
     is_nullable = any(getattr(dtype, "na_value", None) is pd.NA for dtype in row.dtypes)
@@ -86,15 +92,17 @@ def row_as_table(
     stats: Sequence[Sequence[Hashable]],
     order: Sequence[Sequence[Hashable]],
 ) -> Callable[[Any], Any]:
-    """One row of the `stats` of each of `columns` as a frame, a row for each of them, in the order
-    in which they first come in `order`."""
+    """Return a step that turns a single row of `stats` per column into a frame.
+
+    The frame has one row per statistic, in order of first appearance in `order`.
+    """
 
     def apply(frame: Any) -> Any:
         import pandas as pd
 
         made, at = [], 0
         for wanted in stats:
-            made.append(_turned(frame.iloc[:, at : at + len(wanted)], wanted))
+            made.append(_transposed(frame.iloc[:, at : at + len(wanted)], wanted))
             at += len(wanted)
         rows = list(dict.fromkeys(stat for one in order for stat in one))
         table = pd.concat([one.reindex(rows) for one in made], axis=1)
@@ -104,20 +112,20 @@ def row_as_table(
     return apply
 
 
-def columns_in_rows(labels: Sequence[Hashable], figures: Sequence[float]) -> Callable[[Any], Any]:
-    """A frame with the `figures` of each of `labels` side by side, as one with the figures below
-    each other, which are the last level of its index."""
+def columns_in_rows(labels: Sequence[Hashable], quantiles: Sequence[float]) -> Callable[[Any], Any]:
+    """Return a step that stacks the quantile columns of each label into a last index level."""
 
     def apply(frame: Any) -> Any:
         import numpy as np
         import pandas as pd
 
-        rows, many = len(frame), len(figures)
-        by_row = np.arange(rows * many).reshape(many, rows).T.ravel()
-        made = pd.DataFrame(
+        rows, quantile_count = len(frame), len(quantiles)
+        by_row = np.arange(rows * quantile_count).reshape(quantile_count, rows).T.ravel()
+        result = pd.DataFrame(
             {
                 place: pd.concat(
-                    [frame.iloc[:, place * many + i] for i in range(many)], ignore_index=True
+                    [frame.iloc[:, place * quantile_count + i] for i in range(quantile_count)],
+                    ignore_index=True,
                 ).iloc[by_row]
                 for place in range(len(labels))
             }
@@ -125,19 +133,22 @@ def columns_in_rows(labels: Sequence[Hashable], figures: Sequence[float]) -> Cal
         index = frame.index
         if not isinstance(index, pd.MultiIndex):
             index = pd.MultiIndex.from_arrays([index])
-        own, last = pd.Index(figures).factorize()
-        made.index = pd.MultiIndex(
+        quantile_codes, last = pd.Index(quantiles).factorize()
+        result.index = pd.MultiIndex(
             [*index.levels, last],
-            [*(np.repeat(codes, many) for codes in index.codes), np.tile(own, rows)],
+            [
+                *(np.repeat(codes, quantile_count) for codes in index.codes),
+                np.tile(quantile_codes, rows),
+            ],
             names=[*index.names, None],
         )
-        return made.set_axis(labels_index(labels), axis=1)
+        return result.set_axis(labels_index(labels), axis=1)
 
     return apply
 
 
 def row_as_matrix(labels: Sequence[Hashable]) -> Callable[[Any], Any]:
-    """The upper triangle of a symmetric matrix, in one row, as the matrix."""
+    """Return a step that expands a row with an upper triangle into a symmetric matrix."""
 
     def apply(frame: Any) -> Any:
         import numpy as np
@@ -149,7 +160,7 @@ def row_as_matrix(labels: Sequence[Hashable]) -> Callable[[Any], Any]:
         for i in range(size):
             for j in range(i, size):
                 matrix[i, j] = matrix[j, i] = next(values)
-            # Of a column with itself it is 1, but for the last digit.
+            # The correlation of a column with itself is 1, up to rounding error.
             matrix[i, i] = np.round(matrix[i, i])
         return pd.DataFrame(matrix, index=list(labels), columns=list(labels))
 

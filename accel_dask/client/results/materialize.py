@@ -1,4 +1,4 @@
-"""Arrow answers to pandas, with the dtypes that pandas would have."""
+"""Conversion of Arrow results to pandas, with the dtypes that pandas itself would produce."""
 
 from __future__ import annotations
 
@@ -20,11 +20,11 @@ from accel_dask.client.user_lines import warn
 from accel_dask.errors import UnsupportedOperation
 
 EXACT: Final = 2**53
-"""Up to here a float holds every integer."""
+"""The bound up to which a float represents every integer exactly."""
 DIGITS: Final = 15
-"""Decimals of so many digits come back from a float as they were."""
+"""The highest precision at which decimals survive a round trip through a float."""
 _POWERS: Final = 22
-"""Up to this one, powers of ten are exact as floats."""
+"""The highest power of ten that a float represents exactly."""
 _DTYPES: Final = {
     Kind.BOOL: "bool",
     Kind.FLOAT: "float64",
@@ -39,7 +39,7 @@ _DTYPES: Final = {
 
 
 def pandas_dtype(dtype: DType) -> Any:
-    """The pandas dtype of a column of `dtype` without missing values."""
+    """Return the pandas dtype of a column of `dtype` that has no missing values."""
     import pandas as pd
 
     if dtype.has_na:
@@ -56,8 +56,10 @@ def pandas_dtype(dtype: DType) -> Any:
 
 
 def expected_dtype(expr: Expr) -> Any:
-    """The pandas dtype that the column `expr` gets, as far as is known before it is computed:
-    missing values are told of by datasets' statistics only."""
+    """Predict the pandas dtype of `expr` without running a query.
+
+    Missing values are known only from the statistics of a dataset's columns.
+    """
     if isinstance(expr, Column) and isinstance(expr.source, Scan | Text):
         field = next(one for one in expr.source.fields if one.name == expr.name)
         is_other = field.dtype.kind in {Kind.INT, Kind.BOOL} and not field.dtype.has_na
@@ -67,7 +69,7 @@ def expected_dtype(expr: Expr) -> Any:
 
 
 def scalar(value: Any, dtype: DType) -> Any:
-    """One value as pandas' reductions give it."""
+    """Convert a value to the scalar type that a pandas reduction returns."""
     if value is None:
         return _missing(dtype)
     if isinstance(value, Decimal):
@@ -84,13 +86,13 @@ def scalar(value: Any, dtype: DType) -> Any:
 
         if dtype.kind is Kind.DURATION:
             return pd.Timedelta(value, unit=dtype.unit)
-        found = pd.Timestamp(value)
-        return found.tz_convert(dtype.zone) if dtype.kind is Kind.TIMESTAMPTZ else found
+        result = pd.Timestamp(value)
+        return result.tz_convert(dtype.zone) if dtype.kind is Kind.TIMESTAMPTZ else result
     return _as_numpy(value)
 
 
 def _as_numpy(value: Any) -> Any:
-    """A number as NumPy's, as pandas has it: it can be rounded by `.round(2)`."""
+    """Convert a number to a NumPy scalar, which has methods such as `.round(2)`."""
     import numpy as np
 
     if isinstance(value, float):
@@ -115,27 +117,27 @@ def to_pandas(
     is_series: bool,
     provenance: Provenance | None,
 ) -> Any:
-    """The answer as a pandas frame, or series, with its index, labels and provenance."""
+    """Convert a result to a pandas frame or series with its index, labels and provenance."""
     import pandas as pd
 
     if dtype_backend not in {"numpy", "numpy_nullable", "pyarrow"}:
         raise UnsupportedOperation(
-            f"dtype_backend={dtype_backend!r}; use numpy, numpy_nullable or pyarrow"
+            f"dtype_backend={dtype_backend!r} is invalid. Use numpy, numpy_nullable or pyarrow."
         )
     columns = [
         _column(table.column(i), item.expr.dtype, dtype_backend)
         for i, item in enumerate(view.items)
     ]
     frame = pd.DataFrame(dict(enumerate(columns)), index=pd.RangeIndex(table.num_rows))
-    found = _with_labels(frame, view)
+    result = _with_labels(frame, view)
     if view.finish is not None:
-        found = view.finish.apply(found)
+        result = view.finish.apply(result)
     elif is_series:
-        found = found.iloc[:, 0]
-        found.name = view.columns[0].label
-    if provenance is not None and hasattr(found, "attrs"):
-        found.attrs["accel"] = provenance.as_dict()
-    return found
+        result = result.iloc[:, 0]
+        result.name = view.columns[0].label
+    if provenance is not None and hasattr(result, "attrs"):
+        result.attrs["accel"] = provenance.as_dict()
+    return result
 
 
 def _with_labels(frame: Any, view: View) -> Any:
@@ -156,8 +158,10 @@ def _with_labels(frame: Any, view: View) -> Any:
 
 
 def _with_missing_keys(index: Any, keys: Any, items: Sequence[Item]) -> Any:
-    """`index`, made of the columns `keys`, with missing keys of groups as the last of their level,
-    where pandas has them: `unstack` goes by it."""
+    """Return `index` with each missing group key stored as the last value of its level.
+
+    pandas stores them that way, and `unstack` depends on it.
+    """
     import pandas as pd
 
     levels, codes = list(index.levels), list(index.codes)
@@ -172,7 +176,7 @@ def _with_missing_keys(index: Any, keys: Any, items: Sequence[Item]) -> Any:
 
 
 def labels_index(labels: Sequence[Hashable]) -> Any:
-    """The labels of a frame as pandas has them."""
+    """Return column labels as a pandas Index, or as a MultiIndex if they are all tuples."""
     import pandas as pd
 
     if labels and all(isinstance(label, tuple) for label in labels):
@@ -181,8 +185,7 @@ def labels_index(labels: Sequence[Hashable]) -> Any:
 
 
 def dtype_of(kind: pa.DataType, dtype: DType, backend: str) -> Any:
-    """The dtype of a column that comes as `kind` and has no values, hence none that need another
-    one."""
+    """Return the pandas dtype of an empty column of the Arrow type `kind`."""
     return _column(pa.chunked_array([], kind), dtype, backend).dtype
 
 
@@ -200,7 +203,7 @@ def _column(column: pa.ChunkedArray, dtype: DType, backend: str) -> Any:
         return pd.Series(lists, dtype=object)
     if pa.types.is_decimal(column.type):
         if (dtype.is_exact or dtype.kind is Kind.INT) and not is_exact_as_float(column):
-            # As pandas itself reads them.
+            # Keep them as Decimal objects, as pandas.read_parquet does.
             return pd.Series(column.to_pandas(), dtype=object)
         column = _nearest_floats(column)
     if backend == "numpy_nullable" or dtype.has_na:
@@ -208,24 +211,24 @@ def _column(column: pa.ChunkedArray, dtype: DType, backend: str) -> Any:
     if dtype.kind is Kind.STRING:
         return pd.Series(column.to_pandas(), dtype="str")
     if column.null_count and dtype.kind is Kind.INT:
-        return _whole_with_missing(column)
-    found = column.to_pandas()
-    return found.dt.tz_convert(dtype.zone) if dtype.kind is Kind.TIMESTAMPTZ else found
+        return _integers_with_missing(column)
+    result = column.to_pandas()
+    return result.dt.tz_convert(dtype.zone) if dtype.kind is Kind.TIMESTAMPTZ else result
 
 
 def _typed(column: pa.ChunkedArray, dtype: DType) -> pa.ChunkedArray:
-    """In the Arrow type whose pandas form is the one that is wanted."""
+    """Cast `column` to the Arrow type that converts to the pandas dtype for `dtype`."""
     kind = column.type
     if dtype.kind is Kind.DATE:
         return column.cast(pa.timestamp("us"))
     if pa.types.is_decimal(kind):
-        return _whole(column) if dtype.kind is Kind.INT else column
+        return _as_int64(column) if dtype.kind is Kind.INT else column
     if dtype.kind is Kind.DURATION:
         return column.cast(pa.duration(dtype.unit))
     if dtype.kind is Kind.TIMESTAMPTZ:
         return column.cast(pa.timestamp(kind.unit, tz="UTC"))
     if dtype.kind is Kind.INT and dtype.sql in {"BIGINT", "INTEGER", "UINTEGER"}:
-        # Parts of times, for one, come wider than pandas has them.
+        # Some integers, such as timestamp fields, arrive wider than they are in pandas.
         return column.cast(pa.type_for_alias(dtypes.integer_name(dtype)))
     if dtype.kind is Kind.FLOAT and not pa.types.is_float32(kind):
         return column.cast(pa.float64())
@@ -233,15 +236,18 @@ def _typed(column: pa.ChunkedArray, dtype: DType) -> pa.ChunkedArray:
 
 
 def _nearest_floats(column: pa.ChunkedArray) -> pa.ChunkedArray:
-    """Decimals as the floats that are written alike. Arrow's own cast gives a neighbour of many:
-    of 114.32 it makes 114.32000000000001 (findings/pyarrow-decimals-become-other-floats.sh)."""
+    """Convert decimals to the nearest floats.
+
+    Arrow's own cast is often off by one bit. For example, it turns 114.32 into 114.32000000000001
+    (findings/pyarrow-decimals-become-other-floats.sh).
+    """
     scale = column.type.scale
     bounds = pc.min_max(column).as_py()
     largest = max(abs(bounds["min"] or Decimal(0)), abs(bounds["max"] or Decimal(0)))
     is_small = largest < Decimal(EXACT).scaleb(-scale) and scale <= _POWERS
     if not (is_small and pa.types.is_decimal128(column.type)):
         return column.cast(pa.string()).cast(pa.float64())
-    # Two floats that are exact, and one division, are rounded once.
+    # Dividing two exact floats rounds only once.
     whole = pa.decimal128(column.type.precision, 0)
     digits = [
         pa.Array.from_buffers(whole, len(chunk), chunk.buffers(), offset=chunk.offset)
@@ -252,21 +258,21 @@ def _nearest_floats(column: pa.ChunkedArray) -> pa.ChunkedArray:
 
 
 def _without_nan(column: pa.ChunkedArray) -> pa.ChunkedArray:
-    """NaN as missing, as pandas' nullable types have it."""
+    """Replace NaN with null, as pandas' nullable dtypes do."""
     if not pa.types.is_floating(column.type):
         return column
     return pc.if_else(pc.is_nan(column), pa.scalar(None, column.type), column)
 
 
-def _whole(column: pa.ChunkedArray) -> pa.ChunkedArray:
-    """Whole decimals as integers, unless some are beyond 64 bits."""
+def _as_int64(column: pa.ChunkedArray) -> pa.ChunkedArray:
+    """Convert decimals of scale 0 to int64, unless a value does not fit."""
     bounds = pc.min_max(column).as_py()
     largest = max(abs(bounds["min"] or 0), abs(bounds["max"] or 0))
     return column.cast(pa.int64()) if largest < 2**63 else column
 
 
 def is_exact_as_float(column: pa.ChunkedArray) -> bool:
-    """Whether floats print the same digits as the decimals of `column`."""
+    """Return whether all decimals in `column` keep their digits when converted to floats."""
     if column.type.precision <= DIGITS:
         return True
     bounds = pc.min_max(column).as_py()
@@ -274,16 +280,18 @@ def is_exact_as_float(column: pa.ChunkedArray) -> bool:
     return bool(largest < Decimal(10) ** (DIGITS - column.type.scale))
 
 
-def _whole_with_missing(column: pa.ChunkedArray) -> Any:
-    """Whole numbers with missing ones as floats, as pandas has them, unless a float would not hold
-    them."""
+def _integers_with_missing(column: pa.ChunkedArray) -> Any:
+    """Convert integers with missing values to floats, as pandas does, unless that loses digits."""
     import pandas as pd
 
     bounds = pc.min_max(column).as_py()
     least, greatest = bounds["min"] or 0, bounds["max"] or 0
     if max(abs(least), abs(greatest)) <= EXACT:
         return column.cast(pa.float64()).to_pandas()
-    warn("integers beyond 2**53 with missing values: kept exact as Int64")
+    warn(
+        "A column with missing values has integers that exceed 2**53. It is returned as Int64 "
+        "instead of float64 to keep them exact."
+    )
     return pd.Series(column.to_pandas(types_mapper=_NULLABLE.get))
 
 
@@ -292,12 +300,12 @@ def _categorical(column: pa.ChunkedArray, dtype: DType) -> Any:
 
     codes = column.fill_null(-1).to_pandas()
     categories = pd.Index(list(dtype.categories))
-    made = pd.Categorical.from_codes(codes, categories=categories, ordered=dtype.is_ordered)
-    return pd.Series(made)
+    result = pd.Categorical.from_codes(codes, categories=categories, ordered=dtype.is_ordered)
+    return pd.Series(result)
 
 
 class _Nullable(dict[pa.DataType, Any]):
-    """pandas' own nullable types, made when they are first asked for."""
+    """A mapping from Arrow types to pandas' nullable dtypes, which imports pandas on first use."""
 
     def get(self, kind: pa.DataType, default: Any = None) -> Any:
         import pandas as pd

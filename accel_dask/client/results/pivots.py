@@ -1,4 +1,4 @@
-"""Groups laid out in rows and columns, in pandas: `pivot_table` and `crosstab`."""
+"""The finishing steps of `pivot_table` and `crosstab`."""
 
 from __future__ import annotations
 
@@ -12,75 +12,78 @@ from accel_dask.client.results.materialize import pandas_dtype
 
 @dataclass(frozen=True, slots=True)
 class Pivot:
-    """The labels of groups to lay out: of their keys, then of their values."""
+    """The labels and options of a pivot table."""
 
     index: Sequence[Hashable]
     columns: Sequence[Hashable]
     values: Sequence[Hashable]
     is_one: bool
-    """Whether one value was asked for by its label, which the answer then does not repeat."""
+    """Whether `values` was a single label, which the result then omits from its columns."""
     fill_value: Any = None
     dropna: bool = True
     margins: str | None = None
-    """What rows and columns of totals are called; None: there are none."""
+    """The label of the totals row and column, or None for no totals."""
 
 
 def pivoted(pivot: Pivot, dtypes: Sequence[DType]) -> Callable[[Any], Any]:
-    """Rows of groups as pandas' `pivot_table` lays them out. With margins a last column tells of
-    which kind a group is: 0 of all keys, 1 of those of the index, 2 of the columns', 3 of none."""
+    """Return a step that arranges fetched groups as pandas' `pivot_table` does.
+
+    With margins, the last column gives the kind of each group: 0 for a cell, 1 for a row total, 2
+    for a column total and 3 for the grand total.
+    """
     rows, across = len(pivot.index), len(pivot.index) + len(pivot.columns)
     labels = (*pivot.index, *pivot.columns, *pivot.values)
 
     def apply(frame: Any) -> Any:
         import pandas as pd
 
-        # By place: one column may be a key and a value.
+        # Use positions as labels, because one column may be both a key and a value.
         frame = frame.set_axis(range(frame.shape[1]), axis=1)
         groups = frame if pivot.margins is None else _groups(frame, 0, dtypes)
         places = list(groups.columns)
         has_one = pivot.is_one and pivot.margins is None
-        made = pd.pivot_table(
+        result = pd.pivot_table(
             groups, values=across if has_one else places[across:], index=places[:rows],
             columns=places[rows:across], aggfunc="first", fill_value=pivot.fill_value,
             dropna=pivot.dropna,
         )  # fmt: skip
-        if pivot.margins is not None and (len(made) or not pivot.columns):
+        if pivot.margins is not None and (len(result) or not pivot.columns):
             margins = [_groups(frame, kind, dtypes) for kind in (1, 2, 3)]
-            made = _with_margins(made, margins, places, pivot)
+            result = _with_margins(result, margins, places, pivot)
         names = dict(zip(places, labels, strict=True))
 
         def relabelled(index: Any) -> Any:
-            """Places as labels; the level without a name is that of the values."""
+            """Replace positions with labels. The unnamed level is the one that lists the values."""
             if index.names[0] is None and isinstance(index, pd.MultiIndex):
                 index = index.set_levels([names[level] for level in index.levels[0]], level=0)
             elif index.names[0] is None:
                 index = index.map(names)
             return index.set_names([names.get(name) for name in index.names])
 
-        made.index, made.columns = relabelled(made.index), relabelled(made.columns)
-        if made.columns.names[0] is None:
-            made = made.sort_index(axis=1, level=0, sort_remaining=False)
-        elif made.index.names[0] is None:
-            made = made.sort_index()
-        if pivot.is_one and pivot.margins is not None and made.columns.nlevels > 1:
-            made = made.droplevel(0, axis=1)
-        return made
+        result.index, result.columns = relabelled(result.index), relabelled(result.columns)
+        if result.columns.names[0] is None:
+            result = result.sort_index(axis=1, level=0, sort_remaining=False)
+        elif result.index.names[0] is None:
+            result = result.sort_index()
+        if pivot.is_one and pivot.margins is not None and result.columns.nlevels > 1:
+            result = result.droplevel(0, axis=1)
+        return result
 
     return apply
 
 
 def _groups(frame: Any, kind: int, dtypes: Sequence[DType]) -> Any:
-    """The groups of one kind. Keys that others have not came as missing, which changed types."""
-    found = frame[frame.iloc[:, -1] == kind].iloc[:, :-1]
+    """Return the groups of one kind, restoring the dtypes that NULL keys of totals widened."""
+    result = frame[frame.iloc[:, -1] == kind].iloc[:, :-1]
     for place, dtype in enumerate(dtypes):
-        column, wanted = found.iloc[:, place], pandas_dtype(dtype)
+        column, wanted = result.iloc[:, place], pandas_dtype(dtype)
         if column.dtype != wanted and column.notna().all():
-            found.isetitem(place, column.astype(wanted))
-    return found
+            result.isetitem(place, column.astype(wanted))
+    return result
 
 
 def _with_margins(table: Any, margins: Sequence[Any], places: list[int], pivot: Pivot) -> Any:
-    """`table` with a column of totals behind those of each value, and a row of them."""
+    """Add a totals column after the columns of each value, and a totals row, to `table`."""
     import pandas as pd
 
     _check_is_free(pivot.margins, table)
@@ -93,7 +96,8 @@ def _with_margins(table: Any, margins: Sequence[Any], places: list[int], pivot: 
     if column_keys:
         by_column, pieces = by_column.set_index(column_keys), []
         for value in dict.fromkeys(table.columns.get_level_values(0)):
-            piece = table.T.loc[[value]].T  # in the one type that pandas gives all of them
+            # Transposing gives the columns a common dtype, as in pandas.
+            piece = table.T.loc[[value]].T
             ends += [*by_column[value].reindex(table[value].columns, fill_value=missing)]
             ends.append(total[value])
             piece[value, pivot.margins, *("",) * (len(column_keys) - 1)] = by_row[value]
@@ -101,7 +105,7 @@ def _with_margins(table: Any, margins: Sequence[Any], places: list[int], pivot: 
         table = pd.concat(pieces, axis=1)
     label: Any = (pivot.margins, *("",) * (rows - 1)) if rows > 1 else pivot.margins
     last = {
-        place: _alike(end, dtype)
+        place: _typed_cell(end, dtype)
         for place, (end, dtype) in enumerate(zip(ends, table.dtypes, strict=True))
     }
     row = pd.DataFrame(last).set_axis([label]).set_axis(table.columns, axis=1)
@@ -109,54 +113,60 @@ def _with_margins(table: Any, margins: Sequence[Any], places: list[int], pivot: 
 
 
 def _check_is_free(margins: Any, table: Any) -> None:
-    """
+    """Check that the label of the totals is not in use.
+
     Raises:
-        ValueError: a row or column is called as the totals would be.
+        ValueError: If a row or column already has that label.
     """
     for index in (table.index, table.columns):
         if any(margins in index.get_level_values(level) for level in range(index.nlevels)):
-            raise ValueError(f"there is a key {margins!r} already; pass margins_name=...")
+            raise ValueError(
+                f"A row or column is already named {margins!r}. Pass a different margins_name."
+            )
 
 
-def _alike(value: Any, dtype: Any) -> Any:
-    """A column of `value` alone, in the type of the column that it ends if that holds it."""
+def _typed_cell(value: Any, dtype: Any) -> Any:
+    """Return a series that contains only `value`, with `dtype` if the value fits in it."""
     import pandas as pd
 
-    found = pd.Series([value])
+    result = pd.Series([value])
     try:
-        typed = found.astype(dtype)
+        typed = result.astype(dtype)
     except (TypeError, ValueError):
-        return found
-    return typed if typed.isna()[0] or typed[0] == value else found
+        return result
+    return typed if typed.isna()[0] or typed[0] == value else result
 
 
 def crossed(
     row_name: Hashable, column_name: Hashable, normalize: Any, margins: str | None
 ) -> Callable[[Any], Any]:
-    """Counts of pairs as pandas' `crosstab` lays them out. `margins`: what totals are called."""
+    """Return a step that arranges pair counts as pandas' `crosstab` does.
+
+    `margins` is the label of the totals, or None for no totals.
+    """
 
     def apply(frame: Any) -> Any:
         import pandas as pd
 
-        found = pd.crosstab(
+        result = pd.crosstab(
             frame["row"], frame["column"], values=frame["count"], aggfunc="sum",
             rownames=[row_name], colnames=[column_name],
         ).fillna(0).astype("int64")  # fmt: skip
         if margins is not None:
-            _check_is_free(margins, found)
-        total = found.to_numpy().sum()
-        # Shares of rows have no column of totals, which would be 1, nor those of columns a row.
+            _check_is_free(margins, result)
+        total = result.to_numpy().sum()
+        # Omit the totals that normalization would turn into 1, as pandas does.
         if margins is not None and total and normalize != "index":
-            found = pd.concat([found, found.sum(axis=1).rename(margins)], axis=1)
+            result = pd.concat([result, result.sum(axis=1).rename(margins)], axis=1)
         if margins is not None and total and normalize != "columns":
-            found = pd.concat([found, found.sum().to_frame(margins).T])
-        found = found.rename_axis(index=row_name, columns=column_name)
+            result = pd.concat([result, result.sum().to_frame(margins).T])
+        result = result.rename_axis(index=row_name, columns=column_name)
         if not normalize:
-            return found
+            return result
         if normalize == "index":
-            return found.div(found.sum(axis=1), axis=0)
+            return result.div(result.sum(axis=1), axis=0)
         if normalize == "columns":
-            return found / found.sum(axis=0)
-        return found / total
+            return result / result.sum(axis=0)
+        return result / total
 
     return apply

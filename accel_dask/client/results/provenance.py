@@ -1,4 +1,4 @@
-"""Where an answer came from: read from the gateway's receipt."""
+"""The provenance of a result, as read from the gateway's receipt."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from typing import Any, Final
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class UsedDataset:
-    """A dataset as the query saw it."""
+    """The epoch and shards of one dataset that a query read."""
 
     dataset: str
     epoch: int
@@ -17,46 +17,48 @@ class UsedDataset:
     shards: int = 0
     total_shards: int = 0
     same_rows_as: int | None = None
-    """The published epoch, where `epoch` has only merged its shards."""
+    """The published epoch, if `epoch` differs from it only by merged shards."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Provenance:
-    """One answered query."""
+    """A record of where and how one query ran."""
 
     sql: str
     query_id: str = ""
     route: str = ""
-    """`hot`: from memory; `cold`: from the source's files; `olap`: from the engine behind."""
+    """Where the query ran: `hot` (memory), `cold` (source files) or `olap` (a fallback engine)."""
     reason: str = ""
-    """Why the engine behind was asked."""
+    """Why the query ran on the fallback engine."""
     fallback: str = ""
-    """In one word: `miss`, `breach`, `error` or `policy`; empty: it was not asked."""
+    """The cause of the fallback (`miss`, `breach`, `error` or `policy`), or empty if none."""
     engine: str = ""
     is_pinned: bool | None = None
-    """Whether the engine read the snapshot of the epoch; None: it was not asked."""
+    """Whether the fallback engine read the epoch's snapshot, or None if there was no fallback."""
     datasets: tuple[UsedDataset, ...] = ()
     rows: int = 0
     server_ms: float = 0.0
     total_ms: float = 0.0
-    """Time of the query as the client saw it."""
+    """The duration of the query as measured by the client."""
     is_cached: bool = False
 
     @property
     def epochs(self) -> tuple[tuple[str, int], ...]:
-        """Dataset and epoch, of each dataset."""
+        """The name and epoch of each dataset that the query read."""
         return tuple((used.dataset, used.epoch) for used in self.datasets)
 
     def as_dict(self) -> dict[str, Any]:
-        """Plain values, for `attrs`."""
+        """Return the fields as plain values, for a pandas object's `attrs`."""
         return asdict(self)
 
     def line(self) -> str:
-        """One line for people."""
+        """Return a one-line summary for display."""
         used = ", ".join(f"{dataset.dataset}@{dataset.epoch}" for dataset in self.datasets)
         shards = sum(dataset.shards for dataset in self.datasets)
         total = sum(dataset.total_shards for dataset in self.datasets)
-        where = "kept answer" if self.is_cached else _WHERE.get(self.route, self.route)
+        where = (
+            "cached result" if self.is_cached else _ROUTE_DESCRIPTIONS.get(self.route, self.route)
+        )
         parts = [where, self._engine_note(), used, f"{shards} of {total} shards" if total else ""]
         if self.is_cached:
             return " · ".join(part for part in parts if part)
@@ -66,26 +68,26 @@ class Provenance:
     def _engine_note(self) -> str:
         if not self.fallback:
             return ""
-        pinned = "of the same snapshot" if self.is_pinned else "of its newest data"
+        pinned = "same snapshot" if self.is_pinned else "latest data"
         return f"{self.fallback}, {pinned}"
 
 
-_WHERE: Final = {
+_ROUTE_DESCRIPTIONS: Final = {
     "hot": "from memory",
     "cold": "from the source's files",
     "hot+cold": "from memory and the source's files",
-    "olap": "from the OLAP engine",
+    "olap": "from the fallback engine",
     "": "from the gateway",
 }
 
 
-def published_epoch(told: Mapping[str, Any]) -> int:
-    """What to pin of a dataset that a gateway tells of: merges do not change this number."""
-    return int(told.get("same_rows_as") or told["epoch"])
+def published_epoch(dataset_info: Mapping[str, Any]) -> int:
+    """Return the epoch to pin for a dataset that the gateway reported. Merges do not change it."""
+    return int(dataset_info.get("same_rows_as") or dataset_info["epoch"])
 
 
 def from_receipt(receipt: Mapping[str, Any], sql: str, *, rows: int, ms: float) -> Provenance:
-    """The provenance that a gateway's receipt tells; unknown fields are passed over."""
+    """Build the provenance from a gateway's receipt, ignoring unknown fields."""
     names = ("dataset", "epoch", "snapshot", "shards", "total_shards", "same_rows_as")
     datasets = tuple(
         UsedDataset(**{name: dataset[name] for name in names if name in dataset})

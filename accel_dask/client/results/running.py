@@ -1,4 +1,4 @@
-"""Running one query where people wait: interruptible, with progress when it takes long."""
+"""Interactive execution of a query, with cancellation by Ctrl-C and a progress line."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from typing import Any, TypeVar
 
 import pyarrow as pa
 
-from accel_dask.client.transport import Answering
+from accel_dask.client.transport import ResultStream
 from accel_dask.errors import AccelError
 from accel_dask.system.interruptible import begin
 
@@ -20,32 +20,32 @@ log = logging.getLogger(__name__)
 T = TypeVar("T")
 
 
-class Watched:
-    """One query on its way. Ctrl-C ends it at the server, too.
+class InterruptibleQuery:
+    """A running query that Ctrl-C also cancels on the server.
 
-    On the main thread its calls are made on another one, as Flight's cannot be interrupted.
+    Flight calls cannot be interrupted, so the main thread delegates them to another thread.
     """
 
     def __init__(
-        self, start: Callable[[], Answering], cancel: Callable[[], None], *, progress_ms: int
+        self, start: Callable[[], ResultStream], cancel: Callable[[], None], *, progress_ms: int
     ) -> None:
-        """`cancel` ends the query by its name: it may be waiting for its first batch."""
+        """Take `cancel`, which cancels the query by name even before its first batch arrives."""
         self._start = start
         self._cancel = cancel
-        self._patience_seconds = progress_ms / 1000
+        self._progress_delay_seconds = progress_ms / 1000
         self._lock = threading.Lock()
         self._is_cancelled = False
-        self._answer: Answering | None = None
+        self._stream: ResultStream | None = None
         self._rows = 0
 
     def whole(self) -> tuple[pa.Table, dict[str, Any]]:
-        """The whole answer, and its receipt."""
+        """Return the whole result and its receipt."""
         return self._watch(self._read)
 
     def batches(self) -> Generator[pa.RecordBatch]:
-        """The answer while it arrives."""
-        answer = self._watch(self._open)
-        batches = answer.batches()
+        """Yield the batches of the result as they arrive."""
+        result = self._watch(self._open)
+        batches = result.batches()
         try:
             while (batch := self._watch(lambda: next(batches, None))) is not None:
                 self._rows += batch.num_rows
@@ -55,25 +55,25 @@ class Watched:
             raise
 
     def receipt(self) -> dict[str, Any]:
-        """The receipt of an answer that was read to its end."""
-        assert self._answer is not None
-        return self._answer.receipt()
+        """Return the receipt. The result must have been read completely."""
+        assert self._stream is not None
+        return self._stream.receipt()
 
-    def _open(self) -> Answering:
-        answer = self._start()
+    def _open(self) -> ResultStream:
+        result = self._start()
         with self._lock:
-            self._answer = answer
+            self._stream = result
             if self._is_cancelled:
-                answer.cancel()
-        return answer
+                result.cancel()
+        return result
 
     def _read(self) -> tuple[pa.Table, dict[str, Any]]:
-        answer = self._open()
+        result = self._open()
         batches = []
-        for batch in answer.batches():
+        for batch in result.batches():
             batches.append(batch)
             self._rows += batch.num_rows
-        return pa.Table.from_batches(batches, answer.schema), answer.receipt()
+        return pa.Table.from_batches(batches, result.schema), result.receipt()
 
     def _watch(self, work: Callable[[], T]) -> T:
         if threading.current_thread() is not threading.main_thread():
@@ -81,7 +81,7 @@ class Watched:
         call: Future[T] = Future()
         begin(work, "accel-query", call)
         try:
-            if not wait({call}, self._patience_seconds).done:
+            if not wait({call}, self._progress_delay_seconds).done:
                 self._wait_with_progress(call)
         except BaseException:
             self._end()
@@ -91,7 +91,7 @@ class Watched:
     def _wait_with_progress(self, call: Future[T]) -> None:
         from accel_dask.client.display import Progress
 
-        started = time.monotonic() - self._patience_seconds
+        started = time.monotonic() - self._progress_delay_seconds
         with Progress() as progress:
             while True:
                 progress.show(time.monotonic() - started, self._rows)
@@ -99,12 +99,12 @@ class Watched:
                     return
 
     def _end(self) -> None:
-        """End its stream or, while it waits for its first batch, itself by its name."""
+        """Cancel the stream, and cancel the query by name in case it has no stream yet."""
         with self._lock:
             self._is_cancelled = True
-            if self._answer is not None:
-                self._answer.cancel()
+            if self._stream is not None:
+                self._stream.cancel()
         try:
             self._cancel()
         except AccelError as error:
-            log.info("the query could not be cancelled at the server: %s", error)
+            log.info("Could not cancel the query on the server: %s", error)

@@ -1,34 +1,38 @@
-"""The snapshots that a session is in, and the answers that hold for as long as they last."""
+"""The open snapshots of a session, and the cache of results that are valid inside them."""
 
 from __future__ import annotations
 
+import math
 import threading
-from collections import OrderedDict
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 
 import pyarrow as pa
+from cachetools import LRUCache
 
 from accel_dask.client.results.provenance import Provenance
 
 Pins = Mapping[str, int]
-"""Dataset and epoch."""
+"""The pinned epoch of each dataset."""
 
 
 class Snapshots:
-    """The snapshots that are open. A thread reads the one that it opened last; one that opened
-    none, such as a worker thread, the newest of all. Safe to use from several threads."""
+    """The open snapshots of a session. This class is thread-safe.
+
+    A thread uses the snapshot that it opened last. A thread that opened none, such as a worker
+    thread, uses the newest snapshot of any thread.
+    """
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
         self._open: list[tuple[int, Pins]] = []
-        """Each with the thread that opened it; 0: another process."""
+        """Each snapshot with the ID of the thread that opened it, or 0 if it was unpickled."""
 
     def current(self) -> Pins | None:
-        """What this thread's queries are pinned to; None: nothing."""
-        me = threading.get_ident()
+        """Return the pins for this thread's queries, or None if no snapshot is open."""
+        thread_id = threading.get_ident()
         with self._lock:
-            own = [pins for opener, pins in self._open if opener == me]
+            own = [pins for opener, pins in self._open if opener == thread_id]
             pins_open = own or [pins for _, pins in self._open]
         return pins_open[-1] if pins_open else None
 
@@ -41,21 +45,21 @@ class Snapshots:
             yield
         finally:
             with self._lock:
-                # By identity: another thread may have opened an equal one.
+                # Compare by identity, because another thread may have opened an equal snapshot.
                 self._open = [other for other in self._open if other is not opening]
 
     @property
     def is_any(self) -> bool:
-        """Whether one is open."""
+        """Whether any snapshot is open."""
         with self._lock:
             return bool(self._open)
 
     def __reduce__(self) -> tuple[Callable[..., Snapshots], tuple[Pins | None]]:
-        """Elsewhere, what is pinned here stays pinned."""
-        return _travelled, (self.current(),)
+        """Pickle the current pins, so that another process reads the same epochs."""
+        return _unpickled, (self.current(),)
 
 
-def _travelled(pins: Pins | None) -> Snapshots:
+def _unpickled(pins: Pins | None) -> Snapshots:
     snapshots = Snapshots()
     if pins is not None:
         snapshots._open.append((0, pins))
@@ -65,43 +69,38 @@ def _travelled(pins: Pins | None) -> Snapshots:
 _Key = tuple[str, tuple[tuple[str, int], ...]]
 
 
-class AnswerCache:
-    """The newest answers within snapshots, by SQL and all that is pinned, up to a size. Which
-    datasets an SQL text reads is not asked: one that names no column of it may read it too.
-    Safe to use from several threads; elsewhere it begins empty."""
+class ResultCache:
+    """A thread-safe LRU cache of results inside snapshots. A pickled copy is empty.
+
+    The key is the SQL and all pins, rather than only the pins of datasets that the query is known
+    to read. A query can read a dataset without naming any of its columns.
+    """
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
-        self._kept: OrderedDict[_Key, tuple[pa.Table, Provenance]] = OrderedDict()
-        self._bytes = 0
+        # `put` enforces the size limit, because the option may change at any time.
+        self._results: LRUCache[_Key, tuple[pa.Table, Provenance]] = LRUCache(
+            math.inf, getsizeof=lambda entry: entry[0].nbytes
+        )
 
-    def __reduce__(self) -> tuple[type[AnswerCache], tuple[()]]:
-        return AnswerCache, ()
+    def __reduce__(self) -> tuple[type[ResultCache], tuple[()]]:
+        return ResultCache, ()
 
     def get(self, sql: str, pins: Pins) -> tuple[pa.Table, Provenance] | None:
-        key = _key(sql, pins)
         with self._lock:
-            answer = self._kept.get(key)
-            if answer is not None:
-                self._kept.move_to_end(key)
-        return answer
+            return self._results.get(_key(sql, pins))
 
     def put(
         self, sql: str, pins: Pins, table: pa.Table, provenance: Provenance, limit: int
     ) -> None:
-        key = _key(sql, pins)
         with self._lock:
-            before = self._kept.pop(key, None)
-            self._bytes += table.nbytes - (before[0].nbytes if before else 0)
-            self._kept[key] = table, provenance
-            while self._bytes > limit and self._kept:
-                _, (dropped, _) = self._kept.popitem(last=False)
-                self._bytes -= dropped.nbytes
+            self._results[_key(sql, pins)] = table, provenance
+            while self._results and self._results.currsize > limit:
+                self._results.popitem()
 
     def clear(self) -> None:
         with self._lock:
-            self._kept.clear()
-            self._bytes = 0
+            self._results.clear()
 
 
 def _key(sql: str, pins: Pins) -> _Key:

@@ -72,5 +72,5 @@ def test_figures_of_groups_are_those_of_pandas(
 
 
 def test_groups_without_numbers_are_not_described(session: Session) -> None:
-    with pytest.raises(UnsupportedOperation, match="use value_counts"):
+    with pytest.raises(UnsupportedOperation, match="value_counts"):
         session.table("t").groupby("m").s.describe()

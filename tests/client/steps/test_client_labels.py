@@ -168,7 +168,7 @@ def test_a_lookup_gives_the_value_row_or_rows_of_pandas(
 def test_more_labels_than_the_index_has_levels_are_a_key_error(session: Session) -> None:
     totals = session.table("t").groupby("s")[["p"]].sum()
     for make in (lambda: totals.p.loc["a", 2], lambda: totals.loc["a", "p", 2]):
-        with pytest.raises(UnknownLabel, match="more labels than the index 's'"):
+        with pytest.raises(UnknownLabel, match="levels.*'s'"):
             make()
 
 
@@ -178,5 +178,5 @@ def test_a_label_that_no_row_has_is_a_key_error(
 ) -> None:
     with pytest.raises(KeyError):
         answer(step, local, pd)
-    with pytest.raises(UnknownLabel, match="in the index "):
+    with pytest.raises(UnknownLabel, match="label.* index "):
         answer(step, session.table("t"), apd)

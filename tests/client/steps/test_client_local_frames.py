@@ -88,10 +88,10 @@ def test_keys_that_come_twice_are_told_as_in_pandas(
 def test_what_does_not_go_along_says_what_to_do(session: Session) -> None:
     df: Any = session.table("t")
     large = pd.DataFrame({"k": [f"key {i}" for i in range(9000)], "x": 1})
-    with pytest.raises(UnsupportedOperation, match=r"9,000 rows.*or put them into a dataset"):
+    with pytest.raises(UnsupportedOperation, match=r"9,000 rows.*49,152.*dataset"):
         df.merge(large, on="k")
     df.merge(large[large.x > 1], on="k").compute()
-    with pytest.raises(TextLimit, match="belong into a dataset: merge with it"):
+    with pytest.raises(TextLimit, match="dataset.*merge"):
         df.k.map({key: key for key in large.k}).compute()
     assert df.k.map(dict.fromkeys([*large.k[:3000], "a"], "known")).compute()[0] == "known"
     totals = df.groupby("k").i.sum()

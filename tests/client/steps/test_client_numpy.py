@@ -98,5 +98,5 @@ def test_what_is_refused_names_what_works(session: Session, step: str) -> None:
 def test_frames_of_two_connections_are_told_to_share_one(session: Session) -> None:
     other, transport = local_session()
     transport.put("t", pa.table({"k": ["a"]}))
-    with other, pytest.raises(AlignmentError, match=r"take both from one"):
+    with other, pytest.raises(AlignmentError, match=r"connect\(\)"):
         session.table("t").merge(other.table("t"), on="k")

@@ -80,13 +80,13 @@ def test_a_table_is_that_of_pandas(session: Session, local: pd.DataFrame, step: 
 def test_totals_need_a_name_of_their_own(session: Session, local: pd.DataFrame, step: str) -> None:
     with pytest.raises(ValueError, match="margins"):
         eval(step, {"df": local, "pd": pd})
-    with pytest.raises(ValueError, match="pass margins_name="):
+    with pytest.raises(ValueError, match="margins_name"):
         eval(step, {"df": session.table("t"), "pd": apd}).compute()
 
 
 def test_totals_of_columns_alone_are_had_the_other_way_round(session: Session) -> None:
     df = session.table("t")
-    with pytest.raises(UnsupportedOperation, match=r"as index=, and turn the answer: \.T"):
+    with pytest.raises(UnsupportedOperation, match=r"index=.*\.T"):
         df.pivot_table("i", columns="k", aggfunc="sum", margins=True)
     turned = df.pivot_table("i", index="k", aggfunc="sum", margins=True).T.compute()
     assert turned.loc["i", "All"] == df.i.sum()
