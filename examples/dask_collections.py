@@ -1,7 +1,6 @@
-"""Frames of accel-dask beside Dask: `dask.compute`, `client.compute`, `delayed`, and a Dask
-DataFrame whose partitions are read where their shards live.
+"""Use lazy frames with `dask.compute`, `client.compute`, `dask.delayed` and Dask DataFrames.
 
-In another terminal: `make demo`; then `python examples/dask_collections.py`.
+Start `make demo` in another terminal, then run `python examples/dask_collections.py`.
 """
 
 from __future__ import annotations
@@ -17,26 +16,26 @@ def main() -> None:
     session = connect(user="skyways")
     flights = session.table("flights")
 
-    # Several frames at once: each is one query, asked side by side.
+    # Compute several frames concurrently. Each frame is one query.
     by_origin = flights.groupby("origin").agg(n=("flight", "count"), delay=("dep_delay", "mean"))
     worst = flights.nlargest(3, "dep_delay")[["day", "carrier", "flight", "dep_delay"]]
     origins, delayed = dask.compute(by_origin, worst)
     print(origins, delayed, sep="\n\n")
 
-    # Functions of one's own on bounded answers.
+    # Pass the result of a frame to your own function.
     @dask.delayed
     def share(counts: pd.DataFrame, origin: str) -> str:
         return f"{origin}: {counts.n[origin] / counts.n.sum():.1%} of all flights"
 
-    print(*dask.compute(*(share(by_origin, one) for one in ("EWR", "JFK", "LGA"))), sep="\n")
+    print(*dask.compute(*(share(by_origin, origin) for origin in ("EWR", "JFK", "LGA"))), sep="\n")
 
-    # On the cluster's own Dask workers. Answers stay there until they are fetched.
+    # Run on the cluster's Dask workers, where results stay until they are fetched.
     with dask_client() as client:
         future = client.compute(flights.dep_delay.describe())
         print("\n", future.result().round(1), sep="")
 
-        # More than an answer: a partition per shard, each read by the executor of its own host. The
-        # filter and the columns go along; what pandas has and SQL has not is Dask's to do.
+        # For large results, get one partition per shard, each read on the shard's own host. The
+        # filter and the column selection run in SQL, and Dask does the rest.
         late = flights[flights.dep_delay > 60][["day", "dest", "dep_delay", "arr_delay"]]
         partitions = late.set_index("day").to_dask_dataframe()
         print(f"\n{partitions.npartitions} partitions, from {partitions.divisions[0]:%d %B %Y}")

@@ -1,4 +1,4 @@
-"""Writes docs/reference/pandas-parity.md: the client and dask.dataframe on the same probes."""
+"""Generate docs/reference/pandas-parity.md by comparing the client and Dask with pandas."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from typing import Any
 
 ROOT = Path(__file__).parent.parent
 COUNTS = ROOT / ".parity-counts.jsonl"
-"""What `make parity` counted on the way; without it the table of engines is not written."""
+"""The counts that `make parity` collects. Without this file, the fallback table is omitted."""
 sys.path.insert(0, str(ROOT / "tests" / "support"))
 
 import dask  # noqa: E402
@@ -33,7 +33,7 @@ def main() -> None:
     session, transport = local_session()
     transport.put("t", table(), ("row",))
     frame = as_pandas()
-    # Else Dask gives texts another type, with other missing values, than the rows have.
+    # Dask would otherwise convert strings to a dtype with different missing values.
     dask.config.set({"dataframe.convert-string": False})
     parts = dd.from_pandas(frame, npartitions=2)
     lines, totals = [], {"client": Counter[str](), "dask": Counter[str]()}
@@ -59,21 +59,22 @@ def main() -> None:
 
 
 def _engines(counts: Path) -> str:
-    """How many random examples of each family engines answered, all of them as pandas."""
+    """Return the table of how many examples of each family ran on each fallback engine."""
     if not counts.exists():
         return ""
-    told = [json.loads(line) for line in counts.read_text(encoding="utf-8").splitlines()]
-    routes = [one for one in dict.fromkeys(row["route"] for row in told) if one != "memory"]
+    records = [json.loads(line) for line in counts.read_text(encoding="utf-8").splitlines()]
+    routes = [one for one in dict.fromkeys(row["route"] for row in records) if one != "memory"]
     cells: dict[str, dict[str, str]] = {}
-    for row in told:
+    for row in records:
         total = row["answered"] + row["refused"]
         cells.setdefault(row["family"], {})[row["route"]] = f"{row['answered']} of {total}"
     head = [
         "",
-        "## Families of operations at OLAP engines",
+        "## Operations on fallback engines",
         "",
-        "Random examples of `tests/client/test_client_against_pandas.py` that the portable",
-        "subset lets through, all answered as pandas does; others are refused with the reason.",
+        "The table counts the random examples from `tests/client/test_client_against_pandas.py`",
+        "that can run on each fallback engine. All of these matched pandas.",
+        "The others were rejected with a reason.",
         "",
         f"| family | {' | '.join(routes)} |",
         "|---|" + "---|" * len(routes),
@@ -96,14 +97,21 @@ def _of_dask(name: str) -> Any:
 
 def _page(lines: list[str], totals: dict[str, Counter[str]]) -> str:
     head = [
-        "# The client beside pandas",
+        "# pandas compatibility",
         "",
-        "Written by `scripts/client_parity.py`: each probe runs on the same 60 rows (missing",
-        "texts, NaN, nullable integers, ties) in pandas, the client and dask.dataframe.",
-        "`ok`: the same values as pandas, of the same kinds. `wrong`: others, silently (Dask's",
-        "quantiles are approximate by design). `refused`: an error that says it is not served;",
-        "`error`: any other. Order counts where the probe sorts; values that come equally often,",
-        "which pandas lists by first appearance, the client lists in their own order.",
+        "This page compares the client and `dask.dataframe` with pandas.",
+        "Each expression (probe) runs on the same 60 rows, which include missing strings, NaN,",
+        "nullable integers and ties.",
+        "`scripts/client_parity.py` generates the page.",
+        "",
+        "- `ok`: The result has the same values and kinds of dtype as in pandas.",
+        "- `wrong`: The result differs, without an error.",
+        "  Dask's quantiles are approximate by design.",
+        "- `refused`: An error states that the operation is not supported.",
+        "- `error`: Any other error is raised.",
+        "",
+        "Row order is compared only if the probe sorts. For equally frequent values,",
+        "pandas uses the order of first appearance and the client sorts by value.",
         "",
         f"pandas {pd.__version__}, dask {dask.__version__}, {len(lines)} probes.",
         "",

@@ -26,7 +26,7 @@ from accel_dask.model.tenant import User
 if TYPE_CHECKING:
     import pyarrow as pa
 
-    from accel_dask.client.transport import Answering, FlightTransport
+    from accel_dask.client.transport import ResultStream, FlightTransport
 
 _TIMEOUT_MS: Final = 24 * 3600 * 1000
 """Effectively no client-side timeout, so that the tenant's deadline applies."""
@@ -113,7 +113,7 @@ def query(
         transport.close()
 
 
-def _print_first(transport: FlightTransport, sql: str, limit: int) -> Answering:
+def _print_first(transport: FlightTransport, sql: str, limit: int) -> ResultStream:
     """Print the first `limit` rows of the result.
 
     One extra row is requested to detect truncation, unless that exceeds the tenant's row limit.
@@ -135,13 +135,13 @@ def _print_first(transport: FlightTransport, sql: str, limit: int) -> Answering:
     return result
 
 
-def _run_query(transport: FlightTransport, sql: str, bounded: str | None) -> tuple[Answering, bool]:
+def _run_query(transport: FlightTransport, sql: str, bounded: str | None) -> tuple[ResultStream, bool]:
     """Run `bounded` if it is given and valid, or else `sql`.
 
     Return the result and whether it came from `bounded`.
     """
 
-    def run(text: str) -> Answering:
+    def run(text: str) -> ResultStream:
         return transport.query(text, timeout_ms=_TIMEOUT_MS, headers={}, name=uuid.uuid4().hex)
 
     if bounded is not None:

@@ -19,7 +19,7 @@ from accel_dask.errors import LimitExceeded
 if TYPE_CHECKING:
     import pyarrow as pa
 
-    from accel_dask.client.transport import Answering
+    from accel_dask.client.transport import ResultStream
 
 _Row = tuple[str | Text, ...]
 
@@ -57,7 +57,7 @@ def first_rows(sql: str, count: int) -> str | None:
 
 
 def print_rows(
-    result: Answering, limit: int, *, is_bounded: bool, limit_error: LimitExceeded | None = None
+    result: ResultStream, limit: int, *, is_bounded: bool, limit_error: LimitExceeded | None = None
 ) -> None:
     """Print the first `limit` rows, followed by a note if rows or values were truncated.
 

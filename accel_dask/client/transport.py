@@ -9,16 +9,19 @@ import json
 import threading
 import uuid
 from collections.abc import Callable, Iterator, Mapping
-from typing import Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import pyarrow as pa
 from pyarrow import flight
 
-from accel_dask.client.results.snapshots import Pins
 from accel_dask.errors import ConfigError, ExecutorUnavailable, Unauthenticated
 from accel_dask.wire.flight_client import not_connected
 from accel_dask.wire.flight_errors import FLIGHT_FAILURES, from_flight, is_unanswered
 from accel_dask.wire.flight_trailers import TrailerReader
+
+if TYPE_CHECKING:
+    # The drivers import this module, and must not need the dependencies of `results`.
+    from accel_dask.client.results.snapshots import Pins
 
 _TYPE_PREFIX: Final = "type.googleapis.com/arrow.flight.protocol.sql."
 _RECEIPT: Final = "x-accel-receipt"

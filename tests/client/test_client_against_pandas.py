@@ -1,10 +1,10 @@
-"""Frames of the client against pandas on the same rows: every family of operations, on random
-small tables with missing values, of NumPy's types and of pandas' nullable ones, NaN, ties, odd
-names and time zones.
+"""Compares the client with pandas for every family of operations, on small random tables.
 
-Each family goes three ways: answered from memory, and by real OLAP engines in their own dialects,
-which may be asked less, but never answer otherwise. A quick run draws a few examples of each
-family; ACCEL_CLIENT_EXAMPLES=400 ACCEL_CLIENT_ENGINE_EXAMPLES=400 is the full one.
+The tables have missing values, NumPy and nullable dtypes, NaN, ties, unusual names and time zones.
+
+Each family runs in memory and on real fallback engines in their own dialects. A fallback engine may
+support fewer queries, but must never return a different result. A quick run draws a few examples
+per family. For the full run, set ACCEL_CLIENT_EXAMPLES=400 and ACCEL_CLIENT_ENGINE_EXAMPLES=400.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ pytestmark = [pytest.mark.property, pytest.mark.timeout(1800)]
 
 
 class World:
-    """One route: a session whose frames are compared, how often, and what came of it."""
+    """One route, with its session, its number of examples and their outcomes."""
 
     def __init__(self, route: str, transport: LocalTransport, examples: int) -> None:
         self.route = route
@@ -56,7 +56,7 @@ class World:
         self.refused: dict[str, Counter[str]] = {}
 
     def attempt(self, test: Callable[..., None], table: pa.Table, draws: tuple[Any, ...]) -> None:
-        """Run one example. What an engine is not asked, with its reason, counts as refused."""
+        """Run one example. A query that cannot be sent to the fallback engine counts as refused."""
         try:
             test(self, table, *draws)
         except NotPortable as error:
@@ -68,7 +68,7 @@ class World:
 
 
 def _reason(error: NotPortable) -> str:
-    """Without the values at hand."""
+    """Return the reason of `error` without its specific values."""
     return re.sub(
         r"'[^']*'|\d+", "_", str(error).replace("The fallback engine cannot be used for ", "")
     )
@@ -103,7 +103,7 @@ def world(request: pytest.FixtureRequest, engines: Callable[[str], EngineWorld])
 
 
 def write_counts(world: World) -> None:
-    """One line for each family: how many examples were answered, how many refused, and why."""
+    """Write one line per family with the counts of completed and refused examples, and reasons."""
     with Path(COUNTS_FILE).open("a", encoding="utf-8") as file:
         for name in sorted({*world.answered, *world.refused}):
             reasons = world.refused.get(name, Counter())
@@ -175,7 +175,7 @@ def tables(least: int = 0, most: int = 14) -> Any:
 
 
 def as_pandas(table: pa.Table) -> pd.DataFrame:
-    """As pandas reads such a table, with days as timestamps."""
+    """Convert `table` as pandas would read it, with dates as timestamps."""
     frame = table.to_pandas()
     frame["g"] = (
         table["g"].cast(pa.float64()).to_pandas() if len(table) else frame["g"].astype(float)
@@ -188,10 +188,10 @@ def as_pandas(table: pa.Table) -> pd.DataFrame:
     return frame
 
 
-# DuckDB's tables cannot have two columns whose names differ in case only; frames can.
+# Frames can have column names that differ only in case, but DuckDB tables cannot.
 def put(world: World, table: pa.Table, name: str = "t") -> Any:
     names = ["other" if one == OTHER_ODD else one for one in table.column_names]
-    # Half of them as a dataset that was loaded, half as columns of which nothing is known.
+    # Half of the tables are loaded datasets, and the other half have no column statistics.
     loaded = table.num_rows % 2 == 0
     table = table.rename_columns(names)
     world.transport.put(name, table, ("row",), loaded=loaded, nullable=NULLABLE)
@@ -207,17 +207,18 @@ def both(
     ordered: bool = True,
     index: bool = True,
 ) -> None:
-    """Assert that `apply(frame, module)` gives the same on either side."""
+    """Assert that `apply(frame, module)` gives the same result in the client and in pandas."""
     expected_error: Exception | None = None
     theirs: Any = None
     try:
         theirs = apply(as_pandas(table), pd)
     except AttributeError:
-        # pandas trips over empty bins, and over .str of what it made floats as all is missing.
+        # pandas fails on empty bins, and on .str of an all-missing column that it converted to
+        # float.
         reject()
     except (ValueError, TypeError, ZeroDivisionError) as error:
         if "RangeIndex" in str(error) or "need at least one array" in str(error):
-            reject()  # pandas trips over no rows, and over groups all of which are missing
+            reject()  # pandas fails on empty frames and on all-missing groups.
         expected_error = error
     ours = apply(put(world, table), apd)
     if expected_error is not None:
@@ -262,7 +263,7 @@ def test_filters_compare_as_pandas(
 ) -> None:  # fmt: skip
     def apply(df: Any, _: Any) -> Any:
         one, other = getattr(df[column], op)(value), getattr(df[texts], op2)(text)
-        # pandas' own two kinds of nullable truth values do not always go together.
+        # pandas cannot always combine its two nullable boolean dtypes.
         other = other.astype("boolean") if texts == "w" else other
         mask = one & other if join == "&" else one | other if join == "|" else one ^ other
         mask = ~mask if negate else mask
@@ -547,7 +548,7 @@ def test_groups_by_several_keys(
 ) -> None:
     def unstacked(df: Any, module: Any) -> Any:
         found = df.groupby(keys)["i"].sum().unstack()
-        # Where keys were missing pandas' columns are in the order of rows; ours are sorted.
+        # With missing keys, pandas orders the columns by appearance and the client sorts them.
         return found.sort_index(axis=1) if module is pd else found
 
     def looked_up(df: Any) -> Any:
@@ -693,7 +694,7 @@ def test_neighbours_and_cumulatives(
 def test_every_column_on_its_own(
     world: World, table: pa.Table, which: int, columns: list[str], value: float
 ) -> None:
-    # What is no whole number cannot be put among pandas' nullable integers.
+    # pandas cannot store a fraction in a nullable integer column.
     value = 2 if "n" in columns else value
 
     def apply(df: Any, _: Any) -> Any:
@@ -753,7 +754,7 @@ def test_moving_windows(
 
 
 def _tame(table: pa.Table) -> pa.Table:
-    """pandas' running sums lose what 1e10 leaves; ours do not."""
+    """Remove 1e10 from `table`, because pandas' running sums lose precision after it."""
     values = [v if v is None or abs(v) < 1e6 else 3.0 for v in table["f"].to_pylist()]
     return table.set_column(3, "f", pa.array(values, pa.float64()))
 
@@ -814,7 +815,7 @@ def test_windows_within_groups(
         if which == 2:
             levels = 0 if isinstance(by, str) else list(range(len(by)))
             return df.assign(x=found.reset_index(level=levels, drop=True))[["row", "x"]]
-        # Rows have no number here, which pandas puts last into the index.
+        # Lazy rows have no row number, which pandas adds as the last index level.
         return found.reset_index(level=-1, drop=True) if module is pd else found
 
     both(world, _tame(table), apply)
@@ -837,7 +838,8 @@ def test_bins_of_time(
         )
         found = groups.size() if func == "size" else getattr(groups["i"], func)()
         if module is pd and len(found) > 1 and unit in {"W", "ME", "QE", "YE"}:
-            # pandas adds an empty bin behind a last row on the last day of a period; we do not.
+            # If the last row is on the last day of a period, pandas appends an empty bin and the
+            # client does not.
             is_behind = found.index[-2] >= df[on].max().normalize()
             found = found.iloc[:-1] if is_behind else found
         return found
@@ -913,7 +915,7 @@ def test_pipelines(world: World, table: pa.Table, chosen: list[str]) -> None:
     def apply(df: Any, _: Any) -> Any:
         df = df[["k", "g", "i", "f", "row"]]
         for number, step in enumerate(chosen):
-            # More joins than the gate lets through.
+            # The query exceeds the gate's join limit.
             too_many = step == "merge" and chosen[:number].count("merge") >= 3
             df = df if too_many else _step(df, step)
         return df.sort_values(list(df.columns))
@@ -955,7 +957,7 @@ def _step(df: Any, step: str) -> Any:
 
 
 def test_routes_answer_most_families(world: World) -> None:
-    """The last one: engines that refused everything would have shown nothing."""
+    """Check, after all other tests, that no route passed by refusing everything."""
     if len({*world.answered, *world.refused}) < FAMILIES_AT_ENGINES + 8:
         pytest.skip("only some families were run")
     wanted = FAMILIES_AT_ENGINES if world.route != "memory" else FAMILIES_AT_ENGINES + 8

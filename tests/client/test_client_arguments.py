@@ -1,8 +1,8 @@
-"""No public method ignores an argument: each value gives pandas' result, or is refused.
+"""No public method ignores an argument: each value gives pandas' result or is rejected.
 
-Classes, methods and parameters are found by introspection, here and in pandas. A new class fails
-until it is in `SUBJECTS`. A new parameter fails until `VALUES` has a value for it that changes
-pandas' result.
+Classes, methods and parameters are found by introspection of the client and of pandas. A new class
+fails until it is in `SUBJECTS`. A new parameter fails until `VALUES` has a value for it that
+changes pandas' result.
 """
 
 from __future__ import annotations
@@ -93,7 +93,7 @@ NEEDED: Mapping[str, tuple[str, ...]] = {
     "pivot_table": ("values", "index", "columns"), "join": ("on", "lsuffix"), "sample": ("n",),
     "sort_values": ("kind",),
 }  # fmt: skip
-"""Optional parameters without which a method does nothing."""
+"""Optional parameters that a method needs in order to do anything."""
 UNOBSERVED = frozenset(["copy.deep", "query.engine", "sample.random_state"])
 """Parameters that need not change the result."""
 TOGETHER: Mapping[str, Mapping[str, str]] = {
@@ -106,12 +106,12 @@ TOGETHER: Mapping[str, Mapping[str, str]] = {
 DIFFERENT = re.compile(
     r"df\[\['g', 'i', 'f'\]\]\.reset_index\((?!drop)|df\.f\.reset_index\((?!drop)"
 )
-"""Documented differences: rows have no numbers that could become a column."""
+"""Documented differences. Lazy rows have no row numbers that could become a column."""
 ABOUT_THE_INDEX = frozenset(["ignore_index", "level", "drop", "index", "left_index", "name"])
 NOT_COMPARED = frozenset(["plot", "read_sql", "read_sql_query", "read_sql_table", "read_table"])
-"""They return pandas' own object, or read a file or database in pandas."""
-INTERNAL = ("answers", "lowering", "dask.", "display", "transport", "user_lines", "options")
-RECORDS = frozenset(["Bins", "GroupKeys", "Reach", "Wanted"])
+"""Methods that return a pandas object, or that read a file or database in pandas."""
+INTERNAL = ("connection_file", "drivers", "results", "lowering", "dask.", "display", "transport", "user_lines", "options")
+RECORDS = frozenset(["Bins", "GroupKeys", "WindowSpan", "AggregateSpec"])
 
 
 @pytest.fixture(scope="module")
@@ -136,26 +136,29 @@ def test_every_public_class_has_a_subject(sides: Sides) -> None:
 
 @pytest.mark.parametrize("kind", SUBJECTS)
 def test_every_argument_gives_the_result_of_pandas_or_is_refused(sides: Sides, kind: str) -> None:
-    faults: dict[str, str] = {}
+    mismatches: dict[str, str] = {}
     declared, observed = set(), set()
     first, checked = SUBJECTS[kind][0], set()
     for subject in SUBJECTS[kind]:
         for method in _methods(sides, subject):
             keys = list(method.parameters)
             if kind in {"DataFrame", "Series", "Finished"} and subject != first:
-                # What worked on the first subject can only differ in what concerns the index.
+                # A method that passed on the first subject can differ only in its handling of the
+                # index.
                 is_new = method.name not in checked and not method.passes_on
                 keys = keys if is_new else [key for key in keys if key in ABOUT_THE_INDEX]
             declared |= {f"{method.name}.{key}" for key in method.declared if key in keys}
-            observed |= {f"{method.name}.{key}" for key in method.check(keys, faults)}
+            observed |= {f"{method.name}.{key}" for key in method.check(keys, mismatches)}
             checked |= {method.name} if method.works else set()
     with_strings = re.sub(r"\.f$", ".s", first.replace("'i', 'f']", "'i', 'f', 's']"))
     for method in _methods(sides, with_strings):
         if "numeric_only" in method.declared:
-            observed |= {f"{method.name}.{key}" for key in method.check(["numeric_only"], faults)}
+            observed |= {
+                f"{method.name}.{key}" for key in method.check(["numeric_only"], mismatches)
+            }
     for parameter in sorted(declared - observed - UNOBSERVED):
-        faults[parameter] = "has no value in VALUES that changes the result"
-    assert not faults, "\n\n".join(f"{call} {why}" for call, why in faults.items())
+        mismatches[parameter] = "has no value in VALUES that changes the result"
+    assert not mismatches, "\n\n".join(f"{call} {why}" for call, why in mismatches.items())
 
 
 @pytest.mark.parametrize("kind", [kind for kind in SUBJECTS if kind != "indexer"])
@@ -186,7 +189,7 @@ def _methods(sides: Sides, subject: str) -> Iterator[Method]:
         if own is None or own is original or _only_refuses(own):
             continue
         pair = original, inspect.unwrap(own).__code__
-        if pair not in seen:  # else it is an alias on both sides
+        if pair not in seen:  # Otherwise it is an alias on both sides.
             seen.add(pair)
             yield Method(sides, subject, name, own, getattr(theirs, name))
 
@@ -197,7 +200,8 @@ def _only_refuses(method: Any) -> bool:
 
 def _named(method: Any) -> dict[str, Parameter]:
     variadic = {Parameter.VAR_POSITIONAL, Parameter.VAR_KEYWORD}
-    parameters = inspect.signature(inspect.unwrap(method)).parameters  # with deprecated positions
+    # Includes deprecated positional parameters.
+    parameters = inspect.signature(inspect.unwrap(method)).parameters
     return {
         name: one for name, one in parameters.items() if one.kind not in variadic and name != "self"
     }
@@ -227,22 +231,22 @@ class Method:
             if one.default is one.empty or key in NEEDED.get(name, ())
         }
 
-    def check(self, keys: Iterable[str], faults: dict[str, str]) -> Iterator[str]:
-        """Add what is wrong to `faults`, and yield the parameters that had an effect."""
-        plain = self._compare(self.base, faults)
+    def check(self, keys: Iterable[str], mismatches: dict[str, str]) -> Iterator[str]:
+        """Add any mismatches to `mismatches`, and yield the parameters that had an effect."""
+        plain = self._compare(self.base, mismatches)
         self.works = plain.error is None
         if not self.passes_on:
-            self._compare({**self.base, "unknown_keyword": "7"}, faults)
+            self._compare({**self.base, "unknown_keyword": "7"}, mismatches)
         for key in keys:
             for place, value in enumerate(self._values(key)[: 1 if self.passes_on else None]):
                 others = TOGETHER.get(f"{self.name}.{key}", TOGETHER.get(key, {}))
-                usual = self._compare({**self.base, **others}, faults) if others else plain
+                usual = self._compare({**self.base, **others}, mismatches) if others else plain
                 arguments = {**self.base, **others, key: value}
-                ours = self._compare(arguments, faults)
+                ours = self._compare(arguments, mismatches)
                 if key in self.base or ours.error or fault(ours, usual):
                     yield key
                 if place == 0 and key in self.positional and not self.passes_on:
-                    self._compare_positional(arguments, key, ours, faults)
+                    self._compare_positional(arguments, key, ours, mismatches)
 
     def _values(self, key: str) -> list[str]:
         default = self.parameters[key].default
@@ -251,24 +255,24 @@ class Method:
             return [repr(not default)]
         return (listed or VALUES.get(key, "'no'")).split("; ")
 
-    def _compare(self, arguments: Mapping[str, str], faults: dict[str, str]) -> Outcome:
+    def _compare(self, arguments: Mapping[str, str], mismatches: dict[str, str]) -> Outcome:
         call = self._call([], arguments)
         ours = self._run(call, arguments, self.sides.ours)
         is_compared = not ours.is_refused and not DIFFERENT.match(self.subject + call[1:])
         if is_compared and (why := fault(ours, self._run(call, arguments, self.sides.theirs))):
-            faults[f"{self.subject}{call[1:]}"] = why
+            mismatches[f"{self.subject}{call[1:]}"] = why
         return ours
 
     def _compare_positional(
-        self, arguments: Mapping[str, str], last: str, by_name: Outcome, faults: dict[str, str]
+        self, arguments: Mapping[str, str], last: str, by_name: Outcome, mismatches: dict[str, str]
     ) -> None:
-        """Check the same call with everything up to `last` in the order of pandas."""
+        """Check the same call with all arguments up to `last` passed by position."""
         keys = self.positional[: self.positional.index(last) + 1]
         places = [arguments.get(key, f"default({key!r})") for key in keys]
         call = self._call(places, {k: v for k, v in arguments.items() if k not in keys})
         ours = self._run(call, arguments, self.sides.ours)
         if fault(ours, by_name):
-            faults[f"{self.subject}{call[1:]}"] = f"differs from the call by name: {ours}"
+            mismatches[f"{self.subject}{call[1:]}"] = f"differs from the call by name: {ours}"
 
     def _call(self, places: list[str], named: Mapping[str, str]) -> str:
         named = dict(named)
@@ -293,9 +297,9 @@ class Method:
             return x if result is None and is_data else result
 
         found = outcome_of(run)
-        if found.error is None and self.name == "sample":  # other rows than pandas draws
+        if found.error is None and self.name == "sample":  # pandas samples different rows.
             return Outcome(repr((found.value.shape, found.value.index.names)))
-        if found.error is None and self.name == "value_counts":  # ties come in another order
+        if found.error is None and self.name == "value_counts":  # Ties are ordered differently.
             order = None if arguments.get("sort") == "False" else list(found.value)
             return Outcome((repr(order), found.value.sort_index()))
         return found

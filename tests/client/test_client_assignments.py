@@ -1,4 +1,4 @@
-"""No assignment, deletion, operator or slice is ignored: each acts as in pandas, or is refused."""
+"""Every assignment, deletion, operator and slice behaves as in pandas or is rejected."""
 
 from __future__ import annotations
 
@@ -51,8 +51,10 @@ def sides() -> Iterator[Sides]:
 
 
 def run(statement: str, subject: str, variables: dict[str, Any]) -> Outcome:
-    """Run `statement` on `x`, a new `subject`. Return `result` if it sets that, else what another
-    reference to `x` sees."""
+    """Run `statement` on `x`, a new `subject`.
+
+    Return the variable `result` if the statement sets it, and otherwise a second reference to `x`.
+    """
     subjects = variables.setdefault("subjects", {})
     if subject not in subjects:
         subjects[subject] = eval(subject, variables)
@@ -140,7 +142,7 @@ def test_slices(sides: Sides, subject: str) -> None:
 @pytest.mark.parametrize("subject", ["df.s.str", "df.s.str.split('-').str", "df.l.list"])
 def test_slices_of_values(sides: Sides, subject: str) -> None:
     slices = [one for one in SLICES if "'" not in one]
-    if "list" in subject:  # pandas takes neither negative nor reversed bounds there
+    if "list" in subject:  # pandas accepts neither negative nor reversed bounds for lists.
         slices = [one for one in slices if "-" not in one and not one.startswith("2:0")]
     check(sides, subject, [f"result = x[{one}]" for one in slices])
 

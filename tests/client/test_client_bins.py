@@ -1,4 +1,4 @@
-"""Bins of several days, weeks or months begin with the first row, as in pandas."""
+"""Bins of several days, weeks or months start at the earliest row, as in pandas."""
 
 from __future__ import annotations
 
@@ -26,11 +26,11 @@ def rows(seed: int, zone: str | None = None) -> pd.DataFrame:
 
 
 @pytest.mark.parametrize("freq", FREQUENCIES)
-def test_bins_of_several_periods_are_those_of_pandas(freq: str) -> None:
+def test_multi_period_bins_match_pandas(freq: str) -> None:
     session, transport = local_session()
     for seed in range(6):
         if freq == "11min" and not seed % 2:
-            continue  # more bins than an answer has
+            continue  # The number of bins exceeds max_rows.
         local = rows(seed, "UTC" if seed > 3 else None)
         transport.put("t", pa.Table.from_pandas(local))
         session.refresh()
@@ -44,7 +44,7 @@ def test_bins_of_several_periods_are_those_of_pandas(freq: str) -> None:
     session.close()
 
 
-def test_the_advice_for_another_frequency_is_served() -> None:
+def test_suggested_frequencies_are_supported() -> None:
     session, transport = local_session()
     transport.put("t", pa.Table.from_pandas(rows(0)))
     with pytest.raises(UnsupportedOperation, match="'2B'") as refused:
@@ -71,7 +71,7 @@ pd.cut(df.v, 3)
 
 @pytest.mark.parametrize("zone", [None, "Europe/Berlin"])
 @pytest.mark.parametrize("step", CUTS)
-def test_times_are_cut_into_the_bins_of_pandas(step: str, zone: str | None) -> None:
+def test_cut_on_timestamps_matches_pandas(step: str, zone: str | None) -> None:
     session, transport = local_session()
     local = rows(0).assign(t=lambda df: df.t.dt.tz_localize("UTC").dt.tz_convert(zone))
     if zone is not None:

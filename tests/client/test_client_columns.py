@@ -1,4 +1,4 @@
-"""Columns of frames: assigning and naming them, their categories, times and texts."""
+"""Column assignment and naming, and categorical, timestamp and string columns."""
 
 from __future__ import annotations
 
@@ -55,15 +55,15 @@ def test_assigning_to_an_attribute_replaces_the_column(df: Any) -> None:
         df.double = df.i * 2
 
 
-def test_labels_can_be_read_as_in_pandas_and_replaced(df: Any) -> None:
+def test_column_labels_can_be_read_and_replaced(df: Any) -> None:
     assert df.columns.tolist() == ["w", "i", "b", "t", "z"]
     df.columns = [name.upper() for name in df.columns]
     assert df.I.sum() == 45
-    with pytest.raises(ValueError, match="1 labels.* 5 columns"):
+    with pytest.raises(ValueError, match=r"1 labels.* 5 columns"):
         df.columns = ["x"]
 
 
-def test_columns_can_be_inserted_taken_out_and_named(df: Any) -> None:
+def test_insert_pop_and_label_affixes(df: Any) -> None:
     df.insert(1, "half", df.i / 2)
     assert list(df.columns) == ["w", "half", "i", "b", "t", "z"]
     half = df.pop("half")
@@ -77,14 +77,14 @@ def test_comparing_a_frame_compares_its_values(df: Any, theirs: pd.DataFrame) ->
     same((df[["i"]] != 1).sum().compute(), (theirs[["i"]] != 1).sum())
 
 
-def test_frames_have_all_operators_that_columns_have(df: Any, theirs: pd.DataFrame) -> None:
+def test_frames_have_the_same_operators_as_series(df: Any, theirs: pd.DataFrame) -> None:
     same((7 // (df[["i"]] + 1)).compute(), 7 // (theirs[["i"]] + 1))
     same((7 % (df[["i"]] + 1)).compute(), 7 % (theirs[["i"]] + 1))
     same((df[["b"]] ^ df[["b"]]).compute(), theirs[["b"]] ^ theirs[["b"]])
     same((True & df[["b"]]).compute(), True & theirs[["b"]])
 
 
-def test_scalars_of_numpy_stand_beside_columns(df: Any, theirs: pd.DataFrame) -> None:
+def test_numpy_scalars_are_valid_operands(df: Any, theirs: pd.DataFrame) -> None:
     same((np.float64(2) - df.i).compute(), np.float64(2) - theirs.i)
     same((np.int64(3) < df.i).compute(), np.int64(3) < theirs.i)
     with pytest.raises(UnsupportedOperation, match=r"np\.sin.*log10"):
@@ -94,32 +94,32 @@ def test_scalars_of_numpy_stand_beside_columns(df: Any, theirs: pd.DataFrame) ->
 @pytest.mark.parametrize(
     "pattern", [r"\w", r"\d", r"\s", r"^\w+$", r"[^\w]", r"[\d_]", "x$", r"\W", r"[]x]", "[$]"]
 )
-def test_patterns_know_the_letters_and_ends_that_python_knows(
+def test_regex_classes_and_anchors_match_python(
     pattern: str, df: Any, theirs: pd.DataFrame
 ) -> None:
     same(df.w.str.contains(pattern).compute(), theirs.w.astype("str").str.contains(pattern))
 
 
-def test_extremes_of_groups_have_the_keys_as_their_index(df: Any, theirs: pd.DataFrame) -> None:
+def test_group_extremes_are_indexed_by_the_keys(df: Any, theirs: pd.DataFrame) -> None:
     expected = theirs.groupby("b").i.nlargest(2).droplevel(-1)
     same(df.groupby("b").i.nlargest(2).compute(), expected)
     expected = theirs.groupby("b").i.nsmallest(9).droplevel(-1)
     same(df.groupby("b").i.nsmallest(9).compute(), expected)
 
 
-def test_patterns_that_mean_something_else_to_the_engine_are_refused(df: Any) -> None:
+def test_patterns_that_re2_cannot_express_are_rejected(df: Any) -> None:
     for pattern in (r"(?<!a)b", r"(?>a)", "a++", r"[\W]"):
         with pytest.raises(UnsupportedOperation, match="pattern"):
             df.w.str.contains(pattern)
 
 
-def test_whitespace_and_digits_of_all_scripts_are_known(df: Any, theirs: pd.DataFrame) -> None:
+def test_unicode_whitespace_and_digits_are_recognized(df: Any, theirs: pd.DataFrame) -> None:
     texts = theirs.w.astype("str").str
     same(df.w.str.strip().compute(), texts.strip())
     same(df.w.str.isdigit().compute(), texts.isdigit())
 
 
-def test_labels_of_bins_are_values(world: tuple[Session, LocalTransport], df: Any) -> None:
+def test_bin_labels_can_be_used_as_values(world: tuple[Session, LocalTransport], df: Any) -> None:
     bins = apd.cut(df.i, [-1, 4, 9], labels=["low", "high"])
     assert (bins == "low").sum() == 5
     assert (bins == "none").sum() == 0
@@ -129,7 +129,7 @@ def test_labels_of_bins_are_values(world: tuple[Session, LocalTransport], df: An
     assert bins.map({"low": 1}).sum() == 5
 
 
-def test_bins_of_other_categories_are_not_the_same_values(df: Any) -> None:
+def test_different_categoricals_cannot_be_compared(df: Any) -> None:
     one = df.assign(c=apd.cut(df.i, [-1, 4, 9], labels=["low", "high"]))[["c"]]
     other = df.assign(c=apd.cut(df.i, [-1, 4, 9], labels=["small", "large"]))[["c"]]
     assert len(one.merge(other, on="c")) == one.c.isin(other.c).sum() == 0
@@ -141,7 +141,7 @@ def test_bins_of_other_categories_are_not_the_same_values(df: Any) -> None:
     )  # fmt: skip
 
 
-def test_arrow_gets_labels_durations_and_zones_instead_of_what_was_sent(df: Any) -> None:
+def test_to_arrow_restores_categories_durations_and_zones(df: Any) -> None:
     shown = df.assign(
         c=apd.cut(df.i, [-1, 4, 8], labels=["low", "high"]), d=apd.cut(df.i, [-1, 4, 9]),
         u=df.t - df.t.min(), p=df.z.dt.tz_convert("Europe/Paris"),
@@ -156,7 +156,7 @@ def test_arrow_gets_labels_durations_and_zones_instead_of_what_was_sent(df: Any)
     assert counted.to_polars()["c"].to_list() == ["low", "high"]
 
 
-def test_bins_go_on_evenly_where_clocks_are_changed(df: Any, theirs: pd.DataFrame) -> None:
+def test_bins_stay_even_across_daylight_saving_changes(df: Any, theirs: pd.DataFrame) -> None:
     def of(frame: Any, freq: str) -> Any:
         local = frame.assign(p=frame.z.dt.tz_convert("Europe/Paris"))
         return local.resample(freq, on="p").i.sum()
@@ -170,7 +170,7 @@ def test_bins_go_on_evenly_where_clocks_are_changed(df: Any, theirs: pd.DataFram
     same(kolkata.compute(), expected.i.sum())
 
 
-def test_columns_whose_names_begin_with_an_underscore_are_attributes_too(
+def test_underscore_columns_are_attributes(
     world: tuple[Session, LocalTransport],
 ) -> None:
     ours = world[0].table("t")[["i", "b"]].rename(columns={"i": "_", "b": "_max_rows"})
@@ -184,10 +184,10 @@ def test_columns_whose_names_begin_with_an_underscore_are_attributes_too(
 @pytest.mark.parametrize(
     "pattern", [r"\bb\b", r"\b\w+\b", r"\w\b", r"\Bt", r"(?m:\w$)", r"\u00e9", r"\w$"]
 )
-def test_edges_of_words_and_texts_are_where_python_has_them_or_the_query_fails(
+def test_word_boundaries_and_anchors_match_python_or_fail(
     df: Any, theirs: pd.DataFrame, pattern: str
 ) -> None:
-    """The engine takes only letters of ASCII for parts of words, and has `$` at the very end."""
+    """In DuckDB, only ASCII letters are word characters, and `$` matches only at the very end."""
     answered = 0
     for found, expected in (
         (df.w.str.contains(pattern), theirs.w.str.contains(pattern)),
@@ -204,11 +204,11 @@ def test_edges_of_words_and_texts_are_where_python_has_them_or_the_query_fails(
             same(found.compute(), expected)
             answered += 1
         except InvalidQuery as error:
-            assert repr(pattern) in str(error)  # noqa: PT017 - either is right
+            assert repr(pattern)[1:-1] in str(error)  # noqa: PT017 - either is right
     assert answered >= 3
 
 
-# 2024-03-31 and 2024-10-27: in Berlin an hour is left out, and one comes twice.
+# Berlin skips an hour on 2024-03-31 and repeats an hour on 2024-10-27.
 CHANGES = [1_711_846_800 + 900 * n for n in range(-16, 16)]
 CHANGES += [1_729_990_800 + 900 * n for n in range(-16, 16)]
 
@@ -226,7 +226,7 @@ CHANGES += [1_729_990_800 + 900 * n for n in range(-16, 16)]
         lambda df: df.sort_values("n")["at"],
     ],
 )
-def test_times_are_in_the_zone_that_the_source_has_them_in(
+def test_timestamps_keep_the_source_time_zone(
     world: tuple[Session, LocalTransport], ask: Any, zone: str
 ) -> None:
     at = pa.array([second * 1_000_000 for second in CHANGES], pa.timestamp("us", zone))
@@ -238,7 +238,7 @@ def test_times_are_in_the_zone_that_the_source_has_them_in(
     same(found.compute() if hasattr(found, "compute") else found, expected)
 
 
-def test_an_hour_that_clocks_show_twice_is_two_hours(
+def test_repeated_hour_at_clock_change_is_two_bins(
     world: tuple[Session, LocalTransport],
 ) -> None:
     at = pa.array([second * 1_000_000 for second in CHANGES], pa.timestamp("us", "Europe/Berlin"))

@@ -1,4 +1,4 @@
-"""The user's token stays in its process: it is not in pickles, task graphs or printed objects."""
+"""The user's token never appears in pickles, task graphs or printed objects."""
 
 from __future__ import annotations
 
@@ -102,7 +102,7 @@ def test_a_temporary_token_expires_and_cannot_be_renewed(world: World, session: 
         gateway_after(TEMPORARY_SECONDS + 1).authenticate(header)
 
 
-def test_a_task_is_the_frame_as_it_was_when_the_task_was_made(session: Session) -> None:
+def test_task_is_unaffected_by_later_assignments(session: Session) -> None:
     df = session.table("flights")[["id"]]
     before = dask.delayed(list)(df)
     df["twice"] = df.id * 2

@@ -1,4 +1,4 @@
-"""Frames on their way to Dask: whatever columns they have, the answer is that of `compute()`."""
+"""`to_dask_dataframe()` gives the same result as `compute()` for every column type."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ TWO_SHARDS = {
 
 
 class Sharded(LocalTransport):
-    """Each of whose shards has all rows."""
+    """A transport in which every shard contains all rows."""
 
     def action(self, name: str, body: Mapping[str, Any], _pins: object = None) -> Any:
         return TWO_SHARDS if name == "accel.shards" else super().action(name, body)
@@ -49,7 +49,7 @@ def transport(monkeypatch: pytest.MonkeyPatch) -> Sharded:
 @pytest.mark.property
 @pytest.mark.parametrize("backend", ["numpy", "numpy_nullable", "pyarrow"])
 @pytest.mark.parametrize("kind", VALUES, ids=str)
-def test_columns_of_every_type_come_through_dask_as_they_do_without(
+def test_dask_dataframe_matches_compute_for_every_type(
     transport: Sharded, kind: pa.DataType, backend: str
 ) -> None:
     transport.put("t", pa.table({"v": pa.array([VALUES[kind]] * 2, kind)}), loaded=True)
@@ -66,7 +66,7 @@ def test_columns_of_every_type_come_through_dask_as_they_do_without(
     assert list(df.dtypes) == list(again.dtypes)
 
 
-def test_of_the_columns_that_dask_needs_each_keeps_its_own_type(transport: Sharded) -> None:
+def test_column_projection_preserves_dtypes(transport: Sharded) -> None:
     columns = {f"c{i}": pa.array([value], kind) for i, (kind, value) in enumerate(VALUES.items())}
     transport.put("t", pa.table(columns), loaded=True)
     df = Session(transport).table("t")
@@ -76,7 +76,7 @@ def test_of_the_columns_that_dask_needs_each_keeps_its_own_type(transport: Shard
     assert list(found.iloc[0]) == [2.5, pd.Timestamp(DAY, tz="UTC"), 1.25]
 
 
-def test_nullable_types_of_the_files_stay_what_they_are(transport: Sharded) -> None:
+def test_nullable_dtypes_are_preserved(transport: Sharded) -> None:
     frame = pd.DataFrame({"n": [1, None], "b": [None, True], "s": ["a", None]})
     frame = frame.astype({"n": "Int64", "b": "boolean", "s": "string"})
     transport.put("t", pa.Table.from_pandas(frame), loaded=True)
@@ -90,14 +90,12 @@ def test_nullable_types_of_the_files_stay_what_they_are(transport: Sharded) -> N
 
 
 @pytest.mark.parametrize("backend", ["numpy", "numpy_nullable"])
-def test_decimals_that_floats_do_not_hold_are_refused_with_a_way_out(
-    transport: Sharded, backend: str
-) -> None:
+def test_high_precision_decimals_are_rejected_with_advice(transport: Sharded, backend: str) -> None:
     long = Decimal("12345678901234567890.25")
     transport.put("t", pa.table({"v": pa.array([long], pa.decimal128(30, 2))}))
     df = Session(transport).table("t")
     with dask.config.set(scheduler="synchronous"):
-        with pytest.raises(UnsupportedOperation, match="'v'.* 15 digits"):
+        with pytest.raises(UnsupportedOperation, match=r"'v'.* 15 digits"):
             df.to_dask_dataframe(dtype_backend=backend).compute()
         found = df.to_dask_dataframe(dtype_backend="pyarrow").compute()
     assert list(found.v) == [long, long]

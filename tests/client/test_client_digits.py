@@ -1,4 +1,4 @@
-"""Values with more digits than a float, a microsecond or a 64-bit integer holds: none is lost."""
+"""No precision is lost for values that exceed a float, a microsecond or a 64-bit integer."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from accel_dask.client.session import Session
 from accel_dask.errors import InvalidQuery
 
 LAST = pd.Timestamp("2023-12-31 23:59:59.999999999").value
-"""Rounded to microseconds it would be in the next year."""
+"""A timestamp that rounding to microseconds would move into the next year."""
 INSTANTS = pa.array([LAST, LAST + 1, LAST - 1, -1, None, LAST + 86_400 * 10**9], pa.timestamp("ns"))
 WIDE = [
     Decimal("1234567890123456789.25"), Decimal("-3.50"), None, Decimal("0.10"),
@@ -159,7 +159,7 @@ def run(probe: str, frame: Any, module: Any) -> Any:
     return found.compute() if hasattr(found, "compute") else found
 
 
-def test_no_digit_is_lost_on_any_way(world: tuple[Session, LocalTransport]) -> None:
+def test_no_operation_loses_precision(world: tuple[Session, LocalTransport]) -> None:
     theirs = ROWS.to_pandas()
     for probe in PROBES:
         is_ordered = not any(word in probe for word in ("groupby", "merge", "concat", "counts"))
@@ -170,7 +170,7 @@ def test_no_digit_is_lost_on_any_way(world: tuple[Session, LocalTransport]) -> N
         same(ours, expected, ordered=is_ordered)
 
 
-def test_decimals_that_a_float_holds_come_as_one_and_others_as_they_are(
+def test_decimals_become_floats_only_without_loss(
     world: tuple[Session, LocalTransport],
 ) -> None:
     df = world[0].table("t")
@@ -182,7 +182,7 @@ def test_decimals_that_a_float_holds_come_as_one_and_others_as_they_are(
     assert set(map(str, exact.dtypes)) == {"decimal128(38, 2)[pyarrow]"}
 
 
-def test_a_text_with_an_offset_is_no_time_without_a_zone(
+def test_string_with_utc_offset_requires_utc(
     world: tuple[Session, LocalTransport],
 ) -> None:
     df = world[0].table("t")
@@ -191,7 +191,7 @@ def test_a_text_with_an_offset_is_no_time_without_a_zone(
             make().compute()
 
 
-def test_a_text_with_more_digits_than_its_new_type_has_is_not_cut(
+def test_string_conversion_fails_instead_of_truncating(
     world: tuple[Session, LocalTransport],
 ) -> None:
     df = world[0].table("t")
@@ -206,7 +206,7 @@ def test_a_text_with_more_digits_than_its_new_type_has_is_not_cut(
     assert number.astype(float).astype(int).compute().tolist() == list(range(6))
 
 
-def test_means_of_decimals_whose_sum_has_too_many_digits_are_answered() -> None:
+def test_mean_of_wide_decimals_does_not_overflow() -> None:
     session, transport = local_session()
     most = Decimal("9" * 36 + ".25")
     values = pa.array([most, most, None, most], pa.decimal128(38, 2))
@@ -221,8 +221,8 @@ def test_means_of_decimals_whose_sum_has_too_many_digits_are_answered() -> None:
 
 
 @pytest.mark.parametrize(("digits", "scale"), [(5, 2), (15, 6), (18, 4), (38, 10), (38, 30)])
-def test_decimals_become_the_floats_that_are_written_alike(digits: int, scale: int) -> None:
-    """Arrow's own cast gives a neighbour for many; see findings/."""
+def test_decimals_convert_to_the_nearest_float(digits: int, scale: int) -> None:
+    """Arrow's own cast is often off by one bit. See findings/."""
     random = Random(scale)
     largest = 10 ** min(digits, 15)
     written = [Decimal(random.randrange(-largest, largest)).scaleb(-scale) for _ in range(2000)]

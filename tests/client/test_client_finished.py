@@ -1,5 +1,4 @@
-"""Steps behind answers whose last step is made by pandas: each gives what pandas gives, or says
-that `.compute()` comes first."""
+"""Each operation after a finishing step either matches pandas or suggests `.compute()`."""
 
 from __future__ import annotations
 
@@ -183,13 +182,13 @@ def attempt(step: str, answer: Any) -> Any:
 
 @pytest.mark.property
 @pytest.mark.parametrize("what", ANSWERS)
-def test_every_step_behind_a_finished_answer_is_right_or_says_what_to_write(
+def test_step_after_finishing_matches_pandas_or_suggests_compute(
     what: str, world: tuple[Session, LocalTransport], theirs: pd.DataFrame
 ) -> None:
     answer, expected = ANSWERS[what](world[0].table("t"), apd), ANSWERS[what](theirs, pd)
     same(answer.compute(), expected)
     answered = 0
-    with warnings.catch_warnings(), world[0].snapshot():  # in which each query is sent once
+    with warnings.catch_warnings(), world[0].snapshot():  # The snapshot caches repeated queries.
         warnings.simplefilter("ignore")
         for step in STEPS:
             try:
@@ -207,7 +206,7 @@ def test_every_step_behind_a_finished_answer_is_right_or_says_what_to_write(
     assert answered > 40
 
 
-def test_an_answer_is_asked_for_once_and_anew_each_time(
+def test_each_compute_sends_one_query(
     world: tuple[Session, LocalTransport],
 ) -> None:
     df, sent = world[0].table("t"), world[1].sent
@@ -220,7 +219,7 @@ def test_an_answer_is_asked_for_once_and_anew_each_time(
     assert len(sent) == before + 2
 
 
-def test_an_answer_beside_rows_must_be_computed_first(
+def test_finished_result_cannot_be_combined_with_lazy_rows(
     world: tuple[Session, LocalTransport], theirs: pd.DataFrame
 ) -> None:
     df = world[0].table("t")[["i", "f"]]
@@ -240,7 +239,7 @@ def test_an_answer_beside_rows_must_be_computed_first(
     same(filled, theirs[["i", "f"]].fillna(theirs[["i", "f"]].mean()))
 
 
-def test_an_answer_is_an_arrow_table_unless_a_column_has_several_types(
+def test_to_arrow_rejects_mixed_type_columns(
     world: tuple[Session, LocalTransport],
 ) -> None:
     df = world[0].table("t")
@@ -250,7 +249,7 @@ def test_an_answer_is_an_arrow_table_unless_a_column_has_several_types(
         df[["i", "t"]].describe().to_arrow()
 
 
-def test_columns_and_labels_of_an_answer_can_be_assigned(
+def test_columns_and_labels_of_finished_result_can_be_assigned(
     world: tuple[Session, LocalTransport], theirs: pd.DataFrame
 ) -> None:
     def table(df: Any) -> Any:
@@ -267,8 +266,8 @@ def test_columns_and_labels_of_an_answer_can_be_assigned(
         ours.share  # noqa: B018
 
 
-def test_warnings_and_errors_of_pandas_are_about_the_line_that_asked_for_the_step() -> None:
-    """As if pandas had been called there, and not where the answer is fetched."""
+def test_pandas_warnings_and_errors_point_at_the_calling_line() -> None:
+    """Warnings point at the line that recorded the step, not at the line that fetched it."""
     session, transport = local_session()
     transport.put("t", client_probes.table(), ("row",), loaded=True)
     local = client_probes.table().to_pandas()
@@ -295,7 +294,7 @@ def test_warnings_and_errors_of_pandas_are_about_the_line_that_asked_for_the_ste
     session.close()
 
 
-def test_a_key_without_a_name_has_none_in_the_answer(
+def test_unnamed_key_stays_unnamed(
     world: tuple[Session, LocalTransport], theirs: pd.DataFrame
 ) -> None:
     session, _ = world

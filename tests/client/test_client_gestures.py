@@ -1,4 +1,4 @@
-"""What people do with a frame costs one query each, counted by the gateway's own receipts."""
+"""Each notebook action on a frame sends one query, as counted by the gateway's receipts."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def world() -> Iterator[World]:
 @pytest.fixture
 def df(session: Session) -> DataFrame:
     frame = session.table("flights")
-    frame.peek(1).compute()  # from now on its columns are known to be those of the epoch
+    frame.peek(1).compute()  # The first query also verifies the epoch's columns.
     return frame[["id", "carrier", "delay"]]
 
 
@@ -47,7 +47,7 @@ def no_figures_left() -> Iterator[None]:
 
 
 def queries(world: World) -> int:
-    """Statements that the gateway has answered, failed ones included."""
+    """Return the number of statements that the gateway has handled, including failed ones."""
     return len(world.app._receipts.last("acme", 1000))  # type: ignore[arg-type]
 
 
@@ -112,7 +112,7 @@ GESTURES: dict[str, Callable[[DataFrame], Any]] = {
 
 
 @pytest.mark.parametrize("name", GESTURES)
-def test_a_gesture_is_one_query(world: World, df: DataFrame, name: str) -> None:
+def test_notebook_action_sends_one_query(world: World, df: DataFrame, name: str) -> None:
     before = queries(world)
     GESTURES[name](df)
     assert queries(world) == before + 1
@@ -130,13 +130,13 @@ FREE: dict[str, Callable[[DataFrame], Any]] = {
 
 
 @pytest.mark.parametrize("name", FREE)
-def test_looking_costs_nothing(world: World, df: DataFrame, name: str) -> None:
+def test_inspection_sends_no_query(world: World, df: DataFrame, name: str) -> None:
     before = queries(world)
     FREE[name](df)
     assert queries(world) == before
 
 
-def test_columns_complete_and_a_slip_is_told_what_was_meant(df: DataFrame) -> None:
+def test_column_completion_and_typo_suggestions(df: DataFrame) -> None:
     from IPython.core.completer import provisionalcompleter
     from IPython.core.interactiveshell import InteractiveShell
 
@@ -150,15 +150,15 @@ def test_columns_complete_and_a_slip_is_told_what_was_meant(df: DataFrame) -> No
     finally:
         del shell.user_ns["df"]
         InteractiveShell.clear_instance()
-    with pytest.raises(UnknownColumn, match="'carrier'"):
+    with pytest.raises(UnknownColumn, match=r"'carrier'\?"):
         df["carier"]
-    with pytest.raises(AttributeError, match="'delay'"):
+    with pytest.raises(AttributeError, match=r"'delay'\?"):
         _ = df.dely
-    with pytest.raises(UnsupportedOperation, match="DataFrame.apply.*case_when"):
+    with pytest.raises(UnsupportedOperation, match=r"DataFrame.apply.*case_when"):
         _ = df.apply
 
 
-def test_a_cell_of_sql_is_one_query_and_may_be_kept(world: World, session: Session) -> None:
+def test_sql_cell_sends_one_query_and_stores_its_result(world: World, session: Session) -> None:
     from IPython.core.interactiveshell import InteractiveShell
 
     import accel_dask.client.pandas as apd
@@ -177,7 +177,7 @@ def test_a_cell_of_sql_is_one_query_and_may_be_kept(world: World, session: Sessi
         InteractiveShell.clear_instance()
 
 
-def test_cells_use_the_open_session_and_show_plans_and_refusals_plainly(world: World) -> None:
+def test_sql_cells_use_the_open_session_and_display_plain_text(world: World) -> None:
     from IPython.core.interactiveshell import InteractiveShell
 
     import accel_dask.client.pandas as apd
@@ -220,7 +220,7 @@ df = session.table("flights")
                      "delay": "double[pyarrow]"}),
     ],
 )  # fmt: skip
-def test_dtypes_are_those_of_the_backend_whole_or_in_batches(
+def test_dtype_backend_applies_to_whole_results_and_batches(
     df: DataFrame, backend: str, kinds: dict[str, str]
 ) -> None:
     whole = df.compute(dtype_backend=backend)
@@ -230,7 +230,7 @@ def test_dtypes_are_those_of_the_backend_whole_or_in_batches(
     assert df.to_polars().schema == {"id": pl.Int64, "carrier": pl.String, "delay": pl.Float64}
 
 
-def test_progress_is_shown_for_what_takes_long_and_for_nothing_else(
+def test_progress_is_shown_only_for_slow_queries(
     world: World, session: Session, df: DataFrame, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     shown: list[tuple[float, int]] = []
@@ -255,7 +255,7 @@ def test_progress_is_shown_for_what_takes_long_and_for_nothing_else(
     assert shown[0][0] >= 0.3
 
 
-def test_the_terminal_shows_progress_on_one_line_and_wipes_it(
+def test_terminal_progress_uses_one_line_and_clears_it(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     class Terminal(io.StringIO):

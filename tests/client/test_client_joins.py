@@ -1,4 +1,4 @@
-"""Merges of merges, in every nesting and kind, as pandas joins them."""
+"""Nested merges of every shape and kind match pandas."""
 
 from __future__ import annotations
 
@@ -82,7 +82,7 @@ def tables() -> Iterator[Tables]:
 @pytest.mark.property
 @pytest.mark.filterwarnings("ignore:You are merging on int and float columns")
 @pytest.mark.parametrize("shape", SHAPES)
-def test_a_merge_with_a_merge_has_the_rows_that_pandas_gives(shape: str, tables: Tables) -> None:
+def test_nested_merges_match_pandas(shape: str, tables: Tables) -> None:
     for outer, inner in product(HOWS, HOWS):
         found = SHAPES[shape](tables, outer, inner).compute()
         same(found, SHAPES[shape](TABLES, outer, inner), ordered=False)
@@ -116,7 +116,7 @@ ON_INDEX: dict[str, Callable[[Any, Any, str], Any]] = {
 
 @pytest.mark.parametrize("how", HOWS)
 @pytest.mark.parametrize("keys", ON_INDEX)
-def test_keys_of_an_index_are_where_pandas_has_them(keys: str, how: str) -> None:
+def test_index_keys_are_placed_as_in_pandas(keys: str, how: str) -> None:
     one = pd.DataFrame({"v": [1, 2, 3], "k": ["x", "y", "w"]})
     other = pd.DataFrame({"u": [5, 6], "k": ["x", "z"], "s": [True, False]})
     session, transport = local_session()

@@ -1,4 +1,4 @@
-"""Frames with structs, lists and maps, against pandas on the same rows."""
+"""Frames with structs, lists and maps, compared with pandas."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def frames() -> tuple[DataFrame, pd.DataFrame]:
     return session.table("t"), theirs
 
 
-def test_values_are_those_that_pandas_reads_of_arrow(
+def test_nested_values_match_pandas(
     frames: tuple[DataFrame, pd.DataFrame],
 ) -> None:
     ours, theirs = frames[0].compute(), ROWS.to_pandas()
@@ -69,7 +69,7 @@ def test_values_are_those_that_pandas_reads_of_arrow(
         lambda df: df.assign(y=df.s.struct.field("y")).groupby("y").id.max(),
     ],
 )
-def test_what_is_in_them_is_reached_as_in_pandas(
+def test_struct_and_list_accessors_match_pandas(
     frames: tuple[DataFrame, pd.DataFrame], step: object
 ) -> None:
     assert callable(step)
@@ -83,7 +83,7 @@ def test_what_is_in_them_is_reached_as_in_pandas(
         )
 
 
-def test_elements_are_counted_from_the_end_too_and_missing_beyond_the_ends(
+def test_list_index_can_be_negative_or_out_of_range(
     frames: tuple[DataFrame, pd.DataFrame],
 ) -> None:
     lists = frames[0].l.list
@@ -97,7 +97,7 @@ def test_elements_are_counted_from_the_end_too_and_missing_beyond_the_ends(
 
 
 @pytest.mark.parametrize(
-    ("step", "way_out"),
+    ("step", "advice"),
     [
         (lambda df: df.sort_values("s"), r"\.struct\.field\("),
         (lambda df: df.groupby("l").id.sum(), r"\.explode\(\)"),
@@ -112,16 +112,16 @@ def test_elements_are_counted_from_the_end_too_and_missing_beyond_the_ends(
         (lambda df: df.m.list, r"session\.sql"),
     ],
 )
-def test_what_cannot_be_done_with_them_is_refused_with_the_way_out(
-    frames: tuple[DataFrame, pd.DataFrame], step: object, way_out: str
+def test_unsupported_nested_operation_suggests_an_alternative(
+    frames: tuple[DataFrame, pd.DataFrame], step: object, advice: str
 ) -> None:
     assert callable(step)
-    with pytest.raises(UnsupportedOperation, match=way_out):
+    with pytest.raises(UnsupportedOperation, match=advice):
         step(frames[0])
 
 
-def test_an_unknown_field_is_told_with_those_that_there_are(
+def test_unknown_field_suggests_similar_fields(
     frames: tuple[DataFrame, pd.DataFrame],
 ) -> None:
-    with pytest.raises(UnknownColumn, match="field 'yy'.*'y'"):
+    with pytest.raises(UnknownColumn, match=r"field 'yy'.*'y'\?"):
         frames[0].s.struct.field("yy")

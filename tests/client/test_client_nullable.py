@@ -1,5 +1,7 @@
-"""Columns that a Parquet file has in pandas' nullable types: missing values are `pd.NA`, and so is
-what comes of comparing them, as in what `pandas.read_parquet` gives of the same file."""
+"""Parquet columns with nullable pandas dtypes behave as they do after `pandas.read_parquet`.
+
+Missing values are `pd.NA`, and so are comparisons with them.
+"""
 
 from __future__ import annotations
 
@@ -36,7 +38,7 @@ WRITTEN = pd.DataFrame(
 
 @pytest.fixture(scope="module")
 def world(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Session, pd.DataFrame]]:
-    """The file as the client has it by way of source and gateway, and as pandas reads it."""
+    """Yield a session that serves the file, and the same file as read by pandas."""
     root: Path = tmp_path_factory.mktemp("files")
     WRITTEN.to_parquet(root / "1.parquet")
     source = SourceSpec(connector="parquet", options=(("path", str(root)),))
@@ -52,7 +54,7 @@ def world(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Session, p
     session.close()
 
 
-def test_columns_have_the_types_that_pandas_reads(world: tuple[Session, pd.DataFrame]) -> None:
+def test_dtypes_match_read_parquet(world: tuple[Session, pd.DataFrame]) -> None:
     session, theirs = world
     ours = session.table("t")
     assert dict(ours.dtypes) == dict(theirs.dtypes)
@@ -148,9 +150,7 @@ df.select_dtypes('number')
 
 
 @pytest.mark.parametrize("probe", PROBES)
-def test_answers_have_pandas_values_and_types(
-    world: tuple[Session, pd.DataFrame], probe: str
-) -> None:
+def test_values_and_dtypes_match_pandas(world: tuple[Session, pd.DataFrame], probe: str) -> None:
     session, local = world
     ours = eval(probe, {"df": session.table("t"), "pd": apd, "np": np})
     ours = ours.compute() if hasattr(ours, "compute") else ours
@@ -170,7 +170,7 @@ def test_answers_have_pandas_values_and_types(
     assert list(types[0]) == list(types[1])
 
 
-def test_filters_stay_raw_so_that_shards_are_pruned_by_them() -> None:
+def test_nullable_filters_stay_prunable() -> None:
     session, transport = local_session()
     transport.put("t", pa.Table.from_pandas(WRITTEN), loaded=True)
     df = session.table("t")
@@ -184,8 +184,8 @@ def test_filters_stay_raw_so_that_shards_are_pruned_by_them() -> None:
     session.close()
 
 
-def test_sql_made_for_the_other_family_of_types_is_not_used() -> None:
-    """It compares otherwise."""
+def test_change_of_nullability_raises_schema_changed() -> None:
+    """NumPy and nullable dtypes compare missing values differently, so their SQL differs."""
     fields = [_fields(pa.schema([pa.field("n", pa.int64(), metadata=told)]))
               for told in ({"accel:na": "1"}, None)]  # fmt: skip
     made_for = Text("SELECT n FROM t", fields[0])

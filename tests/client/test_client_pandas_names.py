@@ -1,4 +1,4 @@
-"""Whatever pandas has is there, or refused as such with what to write: names and arguments."""
+"""Every pandas attribute and argument is either supported or rejected with an alternative."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ OWNERS: dict[str, Callable[[Any], Any]] = {
     "dt": lambda df: df["t"].dt,
     "module": lambda _: apd,
 }
-NOT_PANDAS_OWN = {"plot"}  # computes
+NOT_PANDAS_OWN = {"plot"}  # Reading it runs a query.
 
 
 @pytest.fixture(scope="module")
@@ -49,7 +49,7 @@ def frame() -> Iterator[Any]:
 
 
 @pytest.mark.parametrize("owner", OWNERS)
-def test_every_name_of_pandas_is_there_or_refused_with_advice(owner: str, frame: Any) -> None:
+def test_every_pandas_attribute_exists_or_is_rejected_with_advice(owner: str, frame: Any) -> None:
     ours = OWNERS[owner](frame)
     unclear = {}
     for name in dir(pandas_owner(owner)):
@@ -62,7 +62,7 @@ def test_every_name_of_pandas_is_there_or_refused_with_advice(owner: str, frame:
 
 
 @pytest.mark.parametrize("owner", OWNERS)
-def test_every_argument_of_pandas_is_taken_or_refused_by_name(owner: str, frame: Any) -> None:
+def test_every_pandas_argument_is_accepted_or_rejected_by_name(owner: str, frame: Any) -> None:
     ours = OWNERS[owner](frame)
     unclear = {}
     for name, argument in _arguments(pandas_owner(owner), ours):
@@ -105,7 +105,7 @@ def _advises(error: Exception) -> bool:
 
 
 def _arguments(theirs: Any, ours: Any) -> Iterator[tuple[str, str]]:
-    """Of methods that both have, the arguments that only pandas has, and that make a difference."""
+    """Yield the arguments of shared methods that only pandas has and that affect the result."""
     taken_anyway = {"self", "copy", "engine", "engine_kwargs", "group_keys", "ignore_index"}
     taken_anyway |= {"verify_integrity", "args", "kwargs"}
     for name in dir(theirs):
@@ -123,7 +123,7 @@ def _arguments(theirs: Any, ours: Any) -> Iterator[tuple[str, str]]:
                 yield name, argument
 
 
-def test_explicit_defaults_of_pandas_are_let_through(frame: Any) -> None:
+def test_explicit_pandas_defaults_are_accepted(frame: Any) -> None:
     assert frame["i"].sum(axis=0, skipna=True) == 6
     assert frame["i"].quantile(0.5, interpolation="linear") == 2.0
     found = frame.merge(frame[["row"]], on="row", sort=False, copy=None).sort_values("row", axis=0)
@@ -132,7 +132,7 @@ def test_explicit_defaults_of_pandas_are_let_through(frame: Any) -> None:
     assert frame.groupby("k", group_keys=False)["i"].sum().compute().to_dict() == {"a": 1, "b": 2}
 
 
-def test_an_error_of_the_caller_stays_what_it_is(frame: Any) -> None:
+def test_caller_errors_propagate_unchanged(frame: Any) -> None:
     with pytest.raises(TypeError, match="right"):
         frame.merge()
     with pytest.raises(TypeError, match="of mine"):
@@ -143,7 +143,7 @@ def _raising(_: Any) -> None:
     raise TypeError("unexpected keyword argument of mine")
 
 
-def test_a_refusal_names_the_argument_what_is_taken_and_what_to_write(frame: Any) -> None:
+def test_rejection_names_the_argument_and_the_alternatives(frame: Any) -> None:
     with pytest.raises(
         UnsupportedOperation, match=r"sum\(axis=...\).*numeric_only.*df\.a\.fillna\(0\) \+"
     ):
@@ -158,7 +158,7 @@ def test_a_refusal_names_the_argument_what_is_taken_and_what_to_write(frame: Any
         frame["k"].str.upper(1)
 
 
-def test_arguments_by_place_mean_what_they_mean_in_pandas(frame: Any) -> None:
+def test_positional_arguments_follow_pandas(frame: Any) -> None:
     assert (
         frame.groupby("k")
         .sum(True)
@@ -194,7 +194,7 @@ def test_arguments_by_place_mean_what_they_mean_in_pandas(frame: Any) -> None:
         lambda df: df["i"].rolling(2).agg("nunique"),
     ],
 )
-def test_what_is_local_or_has_no_sql_is_refused_and_nothing_is_fetched(
+def test_unsupported_operands_are_rejected_without_a_query(
     make: Callable[[Any], Any], frame: Any
 ) -> None:
     before = len(frame._session._transport.sent)
@@ -207,7 +207,7 @@ def test_what_is_local_or_has_no_sql_is_refused_and_nothing_is_fetched(
     "path",
     ["t.parquet", Path("data") / "t", "s3://lake/t/*.parquet", "/data/t/day=2024-01-01/*", "t.csv"],
 )
-def test_a_script_that_reads_a_file_is_told_the_name_to_read_instead(path: Any) -> None:
+def test_file_readers_suggest_the_dataset_name(path: Any) -> None:
     for name in ("read_parquet", "read_csv"):
         with pytest.raises(UnsupportedOperation, match=r"pd\.read_table\('t'\)"):
             getattr(apd, name)(path, columns=["i"])
@@ -215,16 +215,14 @@ def test_a_script_that_reads_a_file_is_told_the_name_to_read_instead(path: Any) 
         _ = apd.read_nothing
 
 
-def test_queries_are_read_with_the_connection_that_scripts_give(
-    frame: Any, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_read_sql_uses_the_given_connection(frame: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     session = frame._session
     query, rows = "SELECT\ni\nFROM\tt", [1, 2, 3]
     assert sorted(apd.read_sql(query, session).compute().i) == rows
     monkeypatch.setitem(apd._DEFAULT, "session", session)
     assert sorted(apd.read_sql_query(query, session._transport.where[0]).compute().i) == rows
     for other in (sqlite3.connect(":memory:"), "sqlite:///rows.db"):
-        with pytest.warns(UserWarning, match="grpc://localhost:0.* ann"):
+        with pytest.warns(UserWarning, match=r"grpc://localhost:0.* ann"):
             found = apd.read_sql_table("t", other, columns=["i"])
         assert list(found.columns) == ["i"]
     with pytest.raises(UnsupportedOperation, match=r"parse_dates.*to_datetime"):
@@ -253,8 +251,6 @@ def test_queries_are_read_with_the_connection_that_scripts_give(
         (lambda df: apd.cut(df.k, 2), "k"),
     ],
 )
-def test_what_a_columns_type_does_not_allow_names_the_column(
-    make: Callable[[Any], Any], column: str, frame: Any
-) -> None:
+def test_type_errors_name_the_column(make: Callable[[Any], Any], column: str, frame: Any) -> None:
     with pytest.raises(UnsupportedOperation, match=f"[Cc]olumn.*'{column}'"):
         make(frame)

@@ -1,4 +1,4 @@
-"""The parity scoreboard of the docs, our side: nothing wrong, nothing that ends in other errors."""
+"""The client matches pandas on every probe in docs/reference/pandas-parity.md."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ NULLABLE = {
     "k": "string", "i": "Int64", "j": "Int64", "g": "Int64", "f": "Float64", "b": "boolean",
 }  # fmt: skip
 LIKE_A_COLUMN = "df[['i', 'f']].rank()"
-"""Of a column pandas gives `Float64`, of a frame `float64`; the client gives one."""
+"""pandas returns `Float64` for a series but `float64` for a frame. The client uses one dtype."""
 
 
 @pytest.mark.property

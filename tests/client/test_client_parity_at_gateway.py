@@ -1,4 +1,4 @@
-"""The probes of the parity scoreboard through a real gateway, on a dataset of three shards."""
+"""The pandas parity probes through a real gateway, on a dataset with three shards."""
 
 from __future__ import annotations
 

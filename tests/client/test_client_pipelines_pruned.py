@@ -1,5 +1,4 @@
-"""Random pipelines of the client: each statement passes the gate, is bounded, and keeps predicates
-on the shard key so that the planner prunes by them as if they had been written by hand."""
+"""Random client pipelines pass the gate, are bounded, and are pruned by the shard key."""
 
 from __future__ import annotations
 
@@ -198,10 +197,10 @@ def test_pipelines_are_bounded_and_pruned_by_the_shard_key(
     df = found if predicate == "query" else df[found]
     for step in after:
         joins += "join" in step
-        # More joins than the gate lets through are an error, which is told elsewhere.
+        # The query exceeds the gate's join limit, which is tested elsewhere.
         df = AFTER[step](df, session) if "join" not in step or joins < 4 else df
     made = LAST[last](df)
-    # The columns that nothing is known of are those of the same dataset.
+    # The columns without statistics belong to the same dataset.
     sql = made.sql.replace('"unknown"', '"flights"')
     plan = planned(sql)
     wanted = planned(f"SELECT n FROM flights WHERE {written(*days)}")

@@ -1,5 +1,4 @@
-"""One column in several roles, names that mean something elsewhere, and rows by their place: as
-pandas has them."""
+"""Columns in several roles, names with special meanings and positional selection match pandas."""
 
 from __future__ import annotations
 
@@ -16,7 +15,7 @@ import accel_dask.client.pandas as apd
 from accel_dask.client.session import Session
 from accel_dask.errors import AlignmentError, OrderRequired, UnsupportedOperation
 
-# `o` and `p` are the names of two columns, `df` has more.
+# `o` and `p` are the names of two of the columns of `df`.
 ROLES = r"""
 df[[o, p]].pivot_table(index=o, columns=p, values=p, aggfunc='count')
 df[[o, p]].pivot_table(index=p, columns=o, values=o, aggfunc='count')
@@ -137,7 +136,7 @@ def check(probe: str, ours: Any, theirs: pd.DataFrame, **variables: Any) -> None
     try:
         expected = eval(probe, {"df": theirs, "pd": pd, **variables})
     except (ValueError, TypeError):
-        return  # two columns of one name, or an argument's: pandas has no answer
+        return  # pandas fails if a name is duplicated or collides with an argument.
     found = eval(probe, {"df": ours, "pd": apd, **variables})
     found = found.compute() if hasattr(found, "compute") else found
     is_sorted = "sort_values" in probe or "nlargest" in probe or "nsmallest" in probe
@@ -161,20 +160,20 @@ def test_columns_of_any_name_can_have_any_role(
     renamed = {"i": one, "j": other}
     theirs, ours = as_pandas().rename(columns=renamed), world[0].table("t").rename(columns=renamed)
     for frame in (ours, theirs):
-        frame["i"] = frame[one] + frame[other]  # next to all that the frame has
+        frame["i"] = frame[one] + frame[other]  # This is in addition to the existing columns.
         frame.insert(1, "inserted", frame[one])
     for probe in ROLES:
         check(probe, ours, theirs, o=one, p=other)
 
 
 @pytest.mark.parametrize("probe", PLACES)
-def test_rows_by_their_place_and_other_habits_of_scripts(
+def test_positional_selection_and_common_idioms_match_pandas(
     probe: str, world: tuple[Session, LocalTransport]
 ) -> None:
     check(probe, world[0].table("t"), as_pandas())
 
 
-def test_ties_at_the_end_of_an_order_are_chosen_by_the_declared_one(
+def test_declared_order_breaks_ties_at_the_cutoff(
     world: tuple[Session, LocalTransport],
 ) -> None:
     df = world[0].table("t")
@@ -182,7 +181,7 @@ def test_ties_at_the_end_of_an_order_are_chosen_by_the_declared_one(
         assert re.search(r'ORDER BY t0\."[ibk]" [^,]*, t0\."row" ASC LIMIT 3$', frame.sql)
 
 
-def test_rows_in_no_order_have_a_head_but_no_other_place() -> None:
+def test_unordered_rows_support_only_head() -> None:
     session, transport = local_session()
     transport.put("t", client_probes.table())
     df = session.table("t")
@@ -194,7 +193,7 @@ def test_rows_in_no_order_have_a_head_but_no_other_place() -> None:
     assert df.duplicated("k", keep=False).sum() == 60
 
 
-def test_groups_of_bins_without_rows_are_refused_with_a_way_out(
+def test_observed_false_is_rejected_with_advice(
     world: tuple[Session, LocalTransport],
 ) -> None:
     df = world[0].table("t")
@@ -205,7 +204,7 @@ def test_groups_of_bins_without_rows_are_refused_with_a_way_out(
     assert found.isna().tolist() == [False, False, True]
 
 
-def test_frames_beside_each_other_are_of_the_same_rows(
+def test_concat_of_columns_requires_the_same_rows(
     world: tuple[Session, LocalTransport],
 ) -> None:
     df = world[0].table("t")
@@ -215,7 +214,7 @@ def test_frames_beside_each_other_are_of_the_same_rows(
         apd.concat([df[df.i > 0][["i"]], df.f], axis=1)
 
 
-def test_a_constant_column_is_no_place_of_another(world: tuple[Session, LocalTransport]) -> None:
+def test_constant_column_is_not_read_as_a_position(world: tuple[Session, LocalTransport]) -> None:
     for probe in (
         "df.assign(one=1).sort_values(['one', 'row'])[['i', 'row']]",
         "df.assign(one=2).groupby('one').i.sum()",
@@ -229,7 +228,7 @@ def test_a_constant_column_is_no_place_of_another(world: tuple[Session, LocalTra
         check(probe, world[0].table("t"), as_pandas())
 
 
-def test_groups_made_apart_combine_by_their_keys(world: tuple[Session, LocalTransport]) -> None:
+def test_separate_groupings_align_by_key(world: tuple[Session, LocalTransport]) -> None:
     for probe in (
         "df.groupby('k').i.sum() / df.groupby('k').j.sum()",
         "df[df.i > 4].groupby('k').i.sum() - df.groupby('k').j.sum()",

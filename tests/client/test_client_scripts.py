@@ -1,8 +1,8 @@
-"""Random scripts over hostile tables give what pandas gives, or are refused; none is answered
-otherwise, and none becomes SQL that an engine does not know.
+"""Random scripts over adversarial tables either match pandas or are rejected by the client.
 
-A quick run writes a hundred; ACCEL_CLIENT_EXAMPLES=400 some thousands. ACCEL_CLIENT_SEED is the
-first one's number.
+No script may give a different result or produce invalid SQL. A quick run generates a hundred
+scripts, and ACCEL_CLIENT_EXAMPLES=400 generates several thousand. ACCEL_CLIENT_SEED sets the first
+seed.
 """
 
 from __future__ import annotations
@@ -29,8 +29,11 @@ FIRST = int(os.environ.get("ACCEL_CLIENT_SEED", "0"))
 
 
 def put(session: Session, transport: LocalTransport, name: str, table: pa.Table) -> Any:
-    """The table as a frame. A dataset has no column without a name, nor two whose names differ in
-    case only: those are named afterwards."""
+    """Serve `table` and return it as a frame.
+
+    A dataset cannot have empty column names or names that differ only in case, so those columns are
+    renamed on the frame.
+    """
     seen: set[str] = set()
     plain, renamed = [], {}
     for index, label in enumerate(table.column_names):
@@ -47,7 +50,7 @@ def put(session: Session, transport: LocalTransport, name: str, table: pa.Table)
     return session.table(name).rename(columns=renamed)
 
 
-def answer_of(lines: list[str], frames: dict[str, Any], module: Any) -> Any:
+def result_of(lines: list[str], frames: dict[str, Any], module: Any) -> Any:
     from decimal import Decimal
 
     scope = {"pd": module, "D": Decimal, **{name: one.copy() for name, one in frames.items()}}
@@ -57,13 +60,16 @@ def answer_of(lines: list[str], frames: dict[str, Any], module: Any) -> Any:
 
 
 def fault(lines: list[str], lazy: dict[str, Any], local: dict[str, Any]) -> str | None:
-    """How the client's answer differs from pandas'; None: it does not, or is refused."""
+    """Describe how the client's result differs from pandas', or return None if it does not.
+
+    A rejected script also returns None.
+    """
     try:
-        theirs = answer_of(lines, local, pd)
+        theirs = result_of(lines, local, pd)
     except Exception:  # noqa: BLE001 - no script any more
         return None
     try:
-        ours = answer_of(lines, lazy, apd)
+        ours = result_of(lines, lazy, apd)
     except ClientError:
         return None
     except Exception as error:  # noqa: BLE001 - neither an answer nor a refusal
@@ -76,7 +82,7 @@ def fault(lines: list[str], lazy: dict[str, Any], local: dict[str, Any]) -> str 
 
 
 def check(seed: int) -> str | None:
-    """Run the script number `seed`: why it is refused; None: it gives what pandas gives."""
+    """Run the script for `seed`, and return why it was rejected, or None if it matched pandas."""
     tables, lines, _ = write_script(seed)
     session, transport = local_session()
     try:
@@ -87,7 +93,7 @@ def check(seed: int) -> str | None:
             data = "\n".join(f"{name}:\n{frame}" for name, frame in local.items())
             text = "\n".join(few)
             pytest.fail(f"script {seed}:\n{text}\n\n{data}\n\n{fault(few, lazy, local)}")
-        answer_of(lines, lazy, apd)
+        result_of(lines, lazy, apd)
     except ClientError as refusal:
         return str(refusal)
     finally:

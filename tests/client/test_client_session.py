@@ -1,4 +1,4 @@
-"""The notebook client through a real gateway, with executors that stand in for real ones."""
+"""The notebook client through a real gateway with fake executors."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ def world() -> Iterator[World]:
     made.close()
 
 
-def test_the_messages_are_those_of_flight_sql() -> None:
+def test_commands_are_encoded_as_flight_sql() -> None:
     sql = "SELECT '" + "é" * 300 + "'"
     command = messages.new("CommandStatementQuery", query=sql)
     assert _command("CommandStatementQuery", sql) == messages.wrap(command)
@@ -58,18 +58,20 @@ def test_the_messages_are_those_of_flight_sql() -> None:
     assert _wrapped("CommandGetTables", b"\x28\x01") == messages.wrap(tables)
 
 
-def test_a_frame_runs_and_says_where_it_ran(session: Session) -> None:
+def test_result_records_its_provenance(session: Session) -> None:
     df = session.table("flights")
     out = df[df.delay >= 1].groupby("carrier").agg(n=("id", "count"), last=("id", "max")).compute()
     assert out["n"].to_dict() == {"C0": 33, "C1": 32, "C2": 33}
-    told = out.attrs["accel"]
-    assert told["route"] == "hot"
-    assert [(one["dataset"], one["epoch"]) for one in told["datasets"]] == [("flights", 1)]
+    change_pattern = out.attrs["accel"]
+    assert change_pattern["route"] == "hot"
+    assert [(one["dataset"], one["epoch"]) for one in change_pattern["datasets"]] == [
+        ("flights", 1)
+    ]
     assert session.last_query is not None
     assert session.last_query.server_ms > 0
 
 
-def test_the_environment_may_say_where(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_connect_reads_environment_variables(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("ACCEL_URL", world.url)
     monkeypatch.setenv("ACCEL_USER", "acme")
     monkeypatch.setenv("ACCEL_TOKEN", "secret-of-acme")
@@ -77,12 +79,12 @@ def test_the_environment_may_say_where(world: World, monkeypatch: pytest.MonkeyP
         assert session.tables() == ["flights"]
 
 
-def test_errors_are_those_of_the_tree(world: World, session: Session) -> None:
+def test_gateway_errors_keep_their_classes(world: World, session: Session) -> None:
     with pytest.raises(InvalidQuery):
         session.sql("SELECT nonsense FROM flights").compute()
     with pytest.raises(Unauthenticated):
         connect(world.url, user="acme", token="wrong")
-    with pytest.raises(ExecutorUnavailable, match="127.0.0.1:1"):
+    with pytest.raises(ExecutorUnavailable, match=r"127.0.0.1:1"):
         connect("grpc://127.0.0.1:1", user="acme", token="x")
 
 
@@ -92,12 +94,12 @@ def test_explain_shows_the_sql_and_the_plan(session: Session) -> None:
     assert "reads    flights.carrier" in text
 
 
-def test_batches_come_while_they_arrive(session: Session) -> None:
+def test_batches_are_streamed(session: Session) -> None:
     df = session.table("flights")
     assert sum(len(batch) for batch in df.to_pandas_batches()) == 100
 
 
-def test_a_snapshot_pins_epochs_and_keeps_answers(world: World, session: Session) -> None:
+def test_snapshot_pins_epochs_and_caches_results(world: World, session: Session) -> None:
     df = session.table("flights")
     with session.snapshot() as epochs:
         assert epochs == {"flights": 1}
@@ -107,7 +109,7 @@ def test_a_snapshot_pins_epochs_and_keeps_answers(world: World, session: Session
         assert session.last_query.is_cached
 
 
-def test_a_pinned_epoch_that_is_gone_is_an_error_and_never_another_answer() -> None:
+def test_retired_pinned_epoch_raises_an_error() -> None:
     made = World()
     try:
         made.start()
@@ -126,7 +128,7 @@ def test_a_pinned_epoch_that_is_gone_is_an_error_and_never_another_answer() -> N
 
 
 @pytest.mark.parametrize("pins", ["FLIGHTS@1", "Flights@1,other@7"])
-def test_a_pin_holds_in_whatever_case_its_dataset_is_named(pins: str) -> None:
+def test_pins_ignore_the_case_of_dataset_names(pins: str) -> None:
     made = World()
     try:
         made.start()
@@ -148,7 +150,7 @@ def test_a_dataset_pinned_to_two_epochs_is_refused() -> None:
         read_options({"x-accel-epochs": ["flights@1", "flights@2"]}, "acme")
 
 
-def test_columns_that_change_with_an_epoch_are_an_error_and_not_a_guess() -> None:
+def test_changed_column_type_raises_schema_changed() -> None:
     made = World()
     try:
         made.start()
@@ -167,14 +169,14 @@ def test_columns_that_change_with_an_epoch_are_an_error_and_not_a_guess() -> Non
                     frame.version.max()
             session.refresh()
             assert session.table("flights").version.max() == 2.0
-            for frame in (df, text):  # which were made for other types
+            for frame in (df, text):  # Both were compiled for the old types.
                 with pytest.raises(SchemaChanged, match=r"session\.(table|sql)\("):
                     frame[["version"]].compute()
     finally:
         made.close()
 
 
-def test_a_frame_goes_on_when_its_dataset_gets_a_column_and_a_new_one_has_it() -> None:
+def test_added_column_does_not_break_existing_frames() -> None:
     made = World()
     try:
         made.start()
@@ -198,7 +200,7 @@ def test_a_frame_goes_on_when_its_dataset_gets_a_column_and_a_new_one_has_it() -
 
 
 @pytest.mark.parametrize(
-    ("change", "told"),
+    ("change", "change_pattern"),
     [
         (lambda rows: rows.drop_columns(["version"]), "'version' was removed"),
         (
@@ -207,8 +209,8 @@ def test_a_frame_goes_on_when_its_dataset_gets_a_column_and_a_new_one_has_it() -
         ),
     ],
 )
-def test_a_frame_whose_column_is_gone_or_another_says_so(
-    change: Callable[[pa.Table], pa.Table], told: str
+def test_schema_changed_names_the_removed_or_retyped_column(
+    change: Callable[[pa.Table], pa.Table], change_pattern: str
 ) -> None:
     made = World()
     try:
@@ -218,17 +220,17 @@ def test_a_frame_whose_column_is_gone_or_another_says_so(
         with connect(made.url, user="acme", token="secret-of-acme") as session:
             df = session.table("flights")
             made.serve("acme", {"flights": (2, [change(flights(2, 10))])}, generation=2)
-            with pytest.raises(SchemaChanged, match=rf"{told}\..*session\.table\("):
+            with pytest.raises(SchemaChanged, match=rf"{change_pattern}\..*session\.table\("):
                 df.version.sum()
-            with pytest.raises(SchemaChanged, match=rf"{told}\..*session\.table\("):
+            with pytest.raises(SchemaChanged, match=rf"{change_pattern}\..*session\.table\("):
                 list(df[["version"]].to_pandas_batches())
-            with pytest.raises(SchemaChanged, match=rf"{told}\..*session\.table\("):
+            with pytest.raises(SchemaChanged, match=rf"{change_pattern}\..*session\.table\("):
                 len(df)
     finally:
         made.close()
 
 
-def test_a_dataset_whose_first_publish_failed_says_why() -> None:
+def test_table_reports_why_the_first_publish_failed() -> None:
     made = World()
     try:
         made.start()
@@ -245,19 +247,19 @@ def test_a_dataset_whose_first_publish_failed_says_why() -> None:
                 with pytest.raises(NotResident, match=r"failed .*no directory /data/orders"):
                     ask("orders")
             made.serve("acme", {"flights": (1, [flights(1, 10)])})
-            with pytest.raises(UnknownTable, match="'flights'"):
+            with pytest.raises(UnknownTable, match=r"'flights'\?"):
                 session.table("flight")
     finally:
         made.close()
 
 
-def test_what_shells_of_databases_answer_is_a_frame(session: Session) -> None:
+def test_metadata_statements_return_frames(session: Session) -> None:
     assert list(session.sql("show tables").compute()["name"]) == ["flights"]
     described = session.sql("DESCRIBE flights")
     assert list(described[described.column_type == "DOUBLE"].compute().column_name) == ["delay"]
 
 
-def test_an_interrupted_query_ends_at_the_server(world: World, session: Session) -> None:
+def test_interrupt_cancels_the_query_on_the_server(world: World, session: Session) -> None:
     started, cancelled = threading.Event(), threading.Event()
     executor = world.executors[0]
 
@@ -268,7 +270,7 @@ def test_an_interrupted_query_ends_at_the_server(world: World, session: Session)
 
     df = session.table("flights")
     executor.before = hang
-    # Shells have what they start in the background ignore the signal.
+    # Shells make their background jobs ignore SIGINT.
     usual = signal.signal(signal.SIGINT, signal.default_int_handler)
     try:
         interrupter = threading.Thread(
@@ -284,7 +286,7 @@ def test_an_interrupted_query_ends_at_the_server(world: World, session: Session)
         executor.before = lambda order: None
 
 
-def test_a_declared_order_is_known(world: World, session: Session) -> None:
+def test_declared_order_is_available_to_frames(world: World, session: Session) -> None:
     made = Dataset(
         tenant=TenantId("acme"), name="flights", source=SourceSpec(connector="parquet"),
         sort_by=("id",),
@@ -305,7 +307,7 @@ def test_frames_are_dask_collections(session: Session) -> None:
     assert dask.compute(dask.delayed(len)(counts))[0] == 3
 
 
-def test_a_frame_travels_and_connects_again(session: Session) -> None:
+def test_unpickled_frame_reconnects(session: Session) -> None:
     frame = pickle.loads(pickle.dumps(session.table("flights").groupby("carrier").size()))
     try:
         assert frame.compute().to_dict() == {"C0": 34, "C1": 33, "C2": 33}
@@ -313,7 +315,7 @@ def test_a_frame_travels_and_connects_again(session: Session) -> None:
         frame._session.close()
 
 
-def test_cells_of_sql_run_on_the_default_session(session: Session) -> None:
+def test_sql_cells_run_on_the_default_session(session: Session) -> None:
     shell = FakeShell()
     magic.load_ipython_extension(shell)
     apd.use_session(session)
@@ -324,7 +326,7 @@ def test_cells_of_sql_run_on_the_default_session(session: Session) -> None:
 
 
 class FakeShell:
-    """What of IPython's shell the magic uses."""
+    """The part of IPython's shell that the magic uses."""
 
     def __init__(self) -> None:
         self.magics: dict[str, Any] = {}
@@ -338,7 +340,7 @@ class FakeShell:
         self.variables.update(variables)
 
 
-def test_a_login_that_another_thread_has_renewed_is_used(
+def test_login_renewed_by_another_thread_is_reused(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     transport = FlightTransport.later(world.url, "acme", "secret-of-acme", b"")
@@ -354,7 +356,7 @@ def test_a_login_that_another_thread_has_renewed_is_used(
 
     def call() -> str:
         sent.append(transport._headers.bearer)
-        if len(sent) == 1:  # another thread was refused, too, and was quicker
+        if len(sent) == 1:  # Another thread was also rejected, and logged in first.
             log_in()
             raise flight.FlightUnauthenticatedError("[UNAUTHENTICATED] no token")
         return "answer"
@@ -366,8 +368,8 @@ def test_a_login_that_another_thread_has_renewed_is_used(
     transport.close()
 
 
-def test_who_asks_a_gateway_that_has_gone_is_told_to_connect_again() -> None:
-    """A cluster that was started again may have it at another port."""
+def test_unreachable_gateway_suggests_reconnecting() -> None:
+    """After a cluster restart, the gateway may listen on another port."""
     with socket.create_server(("127.0.0.1", 0)) as server:
         url = f"grpc://127.0.0.1:{server.getsockname()[1]}"
     with closing(FlightTransport.later(url, "acme", "secret", b"")) as transport:

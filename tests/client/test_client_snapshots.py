@@ -1,4 +1,4 @@
-"""Snapshots of a session: several threads, one in another, and answers that are kept."""
+"""Session snapshots with several threads, nesting and cached results."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from accel_dask.errors import EpochRetired
 
 
 class Epochs(LocalTransport):
-    """`flights` has as many rows as its epoch's number."""
+    """A transport in which the row count of `flights` equals its epoch number."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -54,9 +54,7 @@ def session(transport: Epochs) -> Session:
     return Session(transport, Options())
 
 
-def test_a_count_and_a_text_in_a_newer_snapshot_are_not_those_of_the_one_around_it(
-    transport: Epochs, session: Session
-) -> None:
+def test_nested_snapshot_does_not_reuse_outer_results(transport: Epochs, session: Session) -> None:
     df = session.table("flights")
     text = session.sql("SELECT count(*) AS n FROM flights")
     with session.snapshot():
@@ -67,9 +65,7 @@ def test_a_count_and_a_text_in_a_newer_snapshot_are_not_those_of_the_one_around_
         assert (len(df), text.compute()["n"][0]) == (1, 1)
 
 
-def test_snapshots_of_two_threads_do_not_end_each_other(
-    transport: Epochs, session: Session
-) -> None:
+def test_snapshots_of_two_threads_are_independent(transport: Epochs, session: Session) -> None:
     df = session.table("flights")
     first_open, second_open, first_closed = (threading.Event() for _ in range(3))
 
@@ -93,7 +89,7 @@ def test_snapshots_of_two_threads_do_not_end_each_other(
     assert transport.pins == ["flights@1", "flights@2", ""]
 
 
-def test_a_thread_without_a_snapshot_of_its_own_is_in_the_one_that_is_open(
+def test_thread_without_snapshot_uses_the_open_snapshot(
     transport: Epochs, session: Session
 ) -> None:
     df = session.table("flights")
@@ -104,7 +100,7 @@ def test_a_thread_without_a_snapshot_of_its_own_is_in_the_one_that_is_open(
     assert transport.pins == ["flights@1"]
 
 
-def test_a_snapshot_travels_with_its_session_and_what_it_keeps_stays() -> None:
+def test_pickling_preserves_pins_and_drops_cached_results() -> None:
     snapshots, cache = Snapshots(), ResultCache()
     cache.put("q", {"a": 1}, pa.table({"x": [1]}), Provenance(sql="q"), 10**6)
     with snapshots.opened({"a": 1}):
@@ -114,7 +110,7 @@ def test_a_snapshot_travels_with_its_session_and_what_it_keeps_stays() -> None:
     assert pickle.loads(pickle.dumps(snapshots)).current() is None
 
 
-def test_answers_are_kept_up_to_a_size_however_often_the_same_is_put() -> None:
+def test_result_cache_respects_its_size_limit() -> None:
     cache, table = ResultCache(), pa.table({"x": pa.array(range(1000), pa.int64())})
     for _ in range(5):
         cache.put("q", {"a": 1}, table, Provenance(sql="q"), 2 * table.nbytes)
@@ -125,9 +121,7 @@ def test_answers_are_kept_up_to_a_size_however_often_the_same_is_put() -> None:
     assert cache.get("r", {"a": 1}) is None
 
 
-def test_bins_of_values_that_were_asked_first_are_of_the_same_epoch(
-    transport: Epochs, session: Session
-) -> None:
+def test_computed_bins_are_pinned_to_their_epoch(transport: Epochs, session: Session) -> None:
     df = session.table("flights")
     transport.publish(4)
     bins = pd.cut(df.id, 2, labels=["low", "high"])

@@ -1,4 +1,4 @@
-"""What the client's frames compile to, what they refuse, and how they are bounded."""
+"""The SQL that frames compile to, the operations that they reject, and their row limits."""
 
 from __future__ import annotations
 
@@ -66,7 +66,7 @@ def test_filters_on_both_sides_of_a_join_stay_on_the_scans(
     assert "COALESCE" not in out.sql.partition("WHERE")[2]
 
 
-def test_an_answer_larger_than_the_bound_is_an_error_with_three_ways_out(
+def test_oversized_result_suggests_three_remedies(
     world: tuple[Session, LocalTransport],
 ) -> None:
     df = world[0].table("flights")
@@ -94,7 +94,7 @@ def test_plain_repr_runs_no_query_and_the_html_preview_one(
     assert transport.sent[0].endswith("LIMIT 21")
 
 
-def test_arrow_streams_asked_several_times_send_one_query(
+def test_repeated_arrow_stream_export_sends_one_query(
     world: tuple[Session, LocalTransport],
 ) -> None:
     session, transport = world
@@ -103,7 +103,7 @@ def test_arrow_streams_asked_several_times_send_one_query(
     assert len(transport.sent) == 1
 
 
-def test_what_depends_on_order_asks_for_one(world: tuple[Session, LocalTransport]) -> None:
+def test_order_dependent_methods_require_an_order(world: tuple[Session, LocalTransport]) -> None:
     df = world[0].table("flights")
     for operation in (
         lambda: df.tail(2),
@@ -137,11 +137,13 @@ def test_series_of_other_rows_do_not_align(world: tuple[Session, LocalTransport]
         _ = df.delay + df[df.distance > 1].delay
     with pytest.raises(AlignmentError):
         df.assign(x=df[df.distance > 1].delay)
-    # A mask of the rows that these were filtered from is one of these, too.
+    # A mask over the unfiltered rows also applies to the filtered rows.
     assert len(df[df.distance > 100][df.delay > 0].compute()) == 1
 
 
-def test_what_is_not_served_says_what_to_write(world: tuple[Session, LocalTransport]) -> None:
+def test_unsupported_operation_suggests_an_alternative(
+    world: tuple[Session, LocalTransport],
+) -> None:
     df = world[0].table("flights")
     assert not hasattr(df, "iloc"), "tools that look for pandas must not trip"
     for operation, advice in (
@@ -169,11 +171,11 @@ def test_what_is_not_served_says_what_to_write(world: tuple[Session, LocalTransp
 
 def test_unknown_names_suggest_known_ones(world: tuple[Session, LocalTransport]) -> None:
     df = world[0].table("flights")
-    with pytest.raises(UnknownColumn, match="'delay'"):
+    with pytest.raises(UnknownColumn, match=r"'delay'\?"):
         df["dealy"]
-    with pytest.raises(AttributeError, match="'carrier'"):
+    with pytest.raises(AttributeError, match=r"'carrier'\?"):
         _ = df.carier
-    with pytest.raises(UnknownTable, match="'flights'"):
+    with pytest.raises(UnknownTable, match=r"'flights'\?"):
         world[0].table("flight")
     assert "carrier" in dir(df)
     assert df._ipython_key_completions_() == ["flight_date", "carrier", "delay", "distance"]
@@ -190,7 +192,7 @@ def test_a_frame_can_be_assigned_to_and_its_copies_do_not_change(
     assert other["double"].sum() == 1000
 
 
-def test_answers_carry_where_they_came_from(world: tuple[Session, LocalTransport]) -> None:
+def test_results_carry_provenance(world: tuple[Session, LocalTransport]) -> None:
     session, _ = world
     out = session.table("flights").groupby("carrier").size().compute()
     assert out.attrs["accel"]["route"] == "hot"
@@ -198,7 +200,7 @@ def test_answers_carry_where_they_came_from(world: tuple[Session, LocalTransport
     assert session.last_query.sql == out.attrs["accel"]["sql"]
 
 
-def test_whole_numbers_are_exact_and_wide(world: tuple[Session, LocalTransport]) -> None:
+def test_integers_stay_exact(world: tuple[Session, LocalTransport]) -> None:
     session, transport = world
     transport.put("big", pa.table({"x": pa.array([2**53 + 1, None, 5], pa.int64())}))
     df = session.table("big")
@@ -209,12 +211,12 @@ def test_whole_numbers_are_exact_and_wide(world: tuple[Session, LocalTransport])
     assert out["x"][0] == 2**53 + 1
 
 
-def test_own_sql_can_be_gone_on_from(world: tuple[Session, LocalTransport]) -> None:
+def test_user_sql_can_be_extended(world: tuple[Session, LocalTransport]) -> None:
     df = world[0].sql("SELECT carrier, distance * 2 AS twice FROM flights;")
     assert df.groupby("carrier").twice.sum().compute().to_dict() == {"AA": 1000, "UA": 400}
 
 
-def test_expressions_that_use_one_another_do_not_grow_without_end(
+def test_chained_expressions_do_not_grow_exponentially(
     world: tuple[Session, LocalTransport],
 ) -> None:
     df = world[0].table("flights")
@@ -224,7 +226,7 @@ def test_expressions_that_use_one_another_do_not_grow_without_end(
     assert len(df.sql) < 20_000
 
 
-def test_columns_are_shown_in_notebooks_too(world: tuple[Session, LocalTransport]) -> None:
+def test_series_have_html_previews(world: tuple[Session, LocalTransport]) -> None:
     df = world[0].table("flights")
     assert "UA" in df.carrier._repr_html_()
     assert "AA" in df.carrier.value_counts()._repr_html_()
@@ -240,7 +242,7 @@ def test_tools_that_take_narwhals_send_one_query(world: tuple[Session, LocalTran
     assert len(transport.sent) == 1
 
 
-def test_what_is_known_of_missing_values_shapes_sql_and_dtypes(
+def test_null_statistics_affect_sql_and_dtypes(
     world: tuple[Session, LocalTransport],
 ) -> None:
     session, transport = world
@@ -258,7 +260,7 @@ def test_what_is_known_of_missing_values_shapes_sql_and_dtypes(
     }
 
 
-def test_means_of_decimals_add_them_up_as_they_are(world: tuple[Session, LocalTransport]) -> None:
+def test_decimal_mean_does_not_cast_each_row(world: tuple[Session, LocalTransport]) -> None:
     session, transport = world
     money = pa.table({"price": pa.array([1, 2, 4], pa.int32()).cast(pa.decimal128(15, 2))})
     transport.put("money", money)
@@ -266,15 +268,16 @@ def test_means_of_decimals_add_them_up_as_they_are(world: tuple[Session, LocalTr
     assert session.table("money").price.mean() == pytest.approx(7 / 3)
 
 
-def test_a_column_that_may_be_missing_from_now_on_is_another_column() -> None:
+def test_column_that_becomes_nullable_is_a_schema_change() -> None:
     always, maybe = Field("n", dtypes.INT, may_null=False), Field("n", dtypes.INT)
     _check_fields(Scan("t", (always,)), (always,))
-    _check_fields(Scan("t", (maybe,)), (always,))  # a frame that expects them is right without
-    with pytest.raises(SchemaChanged, match="'n'.* missing"):
+    # SQL that allows for NULLs is also valid without them.
+    _check_fields(Scan("t", (maybe,)), (always,))
+    with pytest.raises(SchemaChanged, match=r"'n'.* missing"):
         _check_fields(Scan("t", (always,)), (maybe,))
 
 
-def test_windows_over_time_need_an_order_of_rows_of_one_instant(
+def test_duration_windows_require_an_order(
     world: tuple[Session, LocalTransport],
 ) -> None:
     df = world[0].table("flights")
@@ -298,12 +301,12 @@ def test_windows_over_time_need_an_order_of_rows_of_one_instant(
         ("grpc://gateway:999999", "grpc://host:port"),
     ],
 )
-def test_an_address_of_something_else_is_told_from_a_gateways(url: str, wanted: str) -> None:
+def test_invalid_gateway_url_suggests_a_correction(url: str, wanted: str) -> None:
     with pytest.raises(ConfigError, match=f" {wanted}"):
         FlightTransport.later(url, "ann", "secret", b"")
 
 
-def test_a_session_says_who_asks_where_and_how_to_go_on(
+def test_session_repr_shows_user_url_and_next_steps(
     world: tuple[Session, LocalTransport],
 ) -> None:
     session, transport = world

@@ -1,5 +1,4 @@
-"""TPC-H as people write it in pandas, in three styles: the client gives what pandas gives, or says
-what to write instead, which then is right."""
+"""TPC-H in three pandas styles. The client matches pandas, or suggests an alternative that does."""
 
 from __future__ import annotations
 
@@ -40,7 +39,7 @@ def files() -> dict[str, pa.Table]:
 
 @pytest.fixture(scope="module")
 def local(files: dict[str, pa.Table]) -> Tables:
-    """As pandas users have them: numbers are floats, days are timestamps."""
+    """Return the tables as pandas users have them, with floats and timestamps."""
     return {name: table_of(table) for name, table in files.items()}
 
 
@@ -83,7 +82,7 @@ def test_tpch_in_any_style_gives_what_pandas_gives(
 
 
 @pytest.mark.parametrize("script", tpch_stars.REFUSED, ids=lambda script: script.__name__)
-def test_what_is_refused_has_another_way_that_gives_the_same(
+def test_rejected_idiom_has_an_equivalent_alternative(
     script: Callable[..., Any], lazy: Tables, local: Tables
 ) -> None:
     with pytest.raises(UnsupportedOperation):

@@ -1,4 +1,4 @@
-"""Reading shard by shard through a real gateway, beside executors that misbehave."""
+"""Reading single shards through a real gateway, including with failing executors."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def count(session: Session, shard: str, sql: str = "SELECT count(*) AS n FROM fl
     return int(next(iter(answer.batches()))["n"][0].as_py())
 
 
-def test_a_call_narrowed_to_a_shard_reads_it_and_nothing_else(session: Session) -> None:
+def test_shard_header_restricts_the_query_to_one_shard(session: Session) -> None:
     found = shards(session)
     assert [count(session, one) for one in found] == [10, 20, 30]
     plain = session.table("flights")
@@ -48,7 +48,7 @@ def test_a_call_narrowed_to_a_shard_reads_it_and_nothing_else(session: Session) 
     assert [count(session, one) for one in found] == [10, 20, 30]
 
 
-def test_what_names_no_shard_is_refused(session: Session) -> None:
+def test_invalid_shard_header_is_rejected(session: Session) -> None:
     (one, *_) = shards(session)
     with pytest.raises(InvalidQuery, match="must look like dataset@epoch/shard"):
         count(session, "flights")
@@ -62,9 +62,7 @@ def test_what_names_no_shard_is_refused(session: Session) -> None:
         session._transport.action("accel.shards", {"sql": "SELECT 1"})
 
 
-def test_a_ticket_is_the_users_own_and_bounded_as_a_query_is(
-    world: World, session: Session
-) -> None:
+def test_shard_ticket_has_the_users_identity_and_limits(world: World, session: Session) -> None:
     (_, one, _) = shards(session)
     told = session._transport.action(
         "accel.ticket", {"sql": "SELECT id FROM flights", "shard": one}
@@ -80,7 +78,7 @@ def test_a_ticket_is_the_users_own_and_bounded_as_a_query_is(
 
 
 @pytest.mark.parametrize("error", [StaleEpoch("gone"), ExecutorUnavailable("ended")])
-def test_a_ticket_that_its_executor_does_not_take_becomes_a_read_through_the_gateway(
+def test_rejected_ticket_falls_back_to_the_gateway(
     world: World, session: Session, monkeypatch: pytest.MonkeyPatch, error: Exception
 ) -> None:
     monkeypatch.setattr(dask_reads, "_this_host", lambda: "w1")
@@ -98,7 +96,7 @@ def test_a_ticket_that_its_executor_does_not_take_becomes_a_read_through_the_gat
     assert len(asked) == 2
 
 
-def test_a_stream_that_breaks_is_read_anew_and_never_continued(
+def test_broken_stream_is_restarted_rather_than_resumed(
     world: World, session: Session, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     world.serve("acme", {"flights": (2, [flights(2, 5000)])}, generation=2)

@@ -1,4 +1,4 @@
-"""Snapshots of the client while epochs are switched under it, through a real gateway."""
+"""Client snapshots through a real gateway while epochs are being switched."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ EPOCHS, CLIENTS = 6, 3
 
 
 def report(session: Session, seen: Counter[str]) -> None:
-    """What a report of several queries sees: one epoch, or an error that says so."""
+    """Run a report of several queries, which must see a single epoch or fail."""
     df = session.table("flights")
     with session.snapshot() as pinned:
         epoch = pinned["flights"]

@@ -286,7 +286,7 @@ def test_non_rowwise_frame_is_rejected(site: Site) -> None:
         facts.assign(r=facts.x.rank()),
         site.session.sql("SELECT id FROM facts"),
     ):
-        with pytest.raises(UnsupportedOperation, match="to_dask_dataframe.*dask.delayed"):
+        with pytest.raises(UnsupportedOperation, match=r"to_dask_dataframe.*dask.delayed"):
             frame.to_dask_dataframe()
 
 

@@ -22,6 +22,7 @@ from base_install import PROJECT, declared, register_dialects, run_with_base
 from gateway_world import World, flights
 from waiting import wait_until
 
+from accel_dask import __version__
 from accel_dask.client.drivers import dbapi
 from accel_dask.client.drivers.estimate import estimate_of
 from accel_dask.errors import QueryCancelled
@@ -87,7 +88,7 @@ def reflected(engine: Any, name: str) -> Any:
     return sa.Table(name, sa.MetaData(), schema="acme", autoload_with=engine).c
 
 
-def test_reflection_shows_the_own_tenant_alone(engine: Any) -> None:
+def test_reflection_shows_only_the_users_tenant(engine: Any) -> None:
     inspector, everything = sa.inspect(engine), sa.MetaData()
     everything.reflect(engine)
     assert sorted(everything.tables) == ["flights", "kinds"]
@@ -101,7 +102,7 @@ def test_reflection_shows_the_own_tenant_alone(engine: Any) -> None:
 
 
 @pytest.mark.parametrize("kind", VALUES)
-def test_a_type_is_reflected_and_its_value_finds_itself(engine: Any, kind: str) -> None:
+def test_reflected_type_round_trips_its_value(engine: Any, kind: str) -> None:
     column, value = reflected(engine, "kinds")[kind], VALUES[kind]
     assert column.type.compile(engine.dialect) == kind
     query = sa.select(column).where(column == value)
@@ -118,23 +119,25 @@ def test_a_type_is_reflected_and_its_value_finds_itself(engine: Any, kind: str) 
     [None, "", "a\0'b", "\\'", 1e-7, 1.5, float("-inf"), pd.Timestamp(1), [["a"], [None]], -5],
     ids=ascii,
 )
-def test_a_parameter_comes_back_as_it_was(cursor: dbapi.Cursor, value: Any) -> None:
+def test_parameter_round_trips(cursor: dbapi.Cursor, value: Any) -> None:
     ((found,),) = cursor.execute("SELECT ? AS v FROM kinds", [value])
     assert (found, type(found)) == (value, type(value))
 
 
-def test_marks_in_texts_names_and_comments_are_no_parameters(cursor: dbapi.Cursor) -> None:
+def test_question_marks_in_strings_names_and_comments_are_not_parameters(
+    cursor: dbapi.Cursor,
+) -> None:
     cursor.execute("""SELECT '?''?' AS "?", /* ? /* ? */ ' */ 1-? AS n -- ?""", [-2])
     assert cursor.fetchall() == [("?'?", 3)]
 
 
 @pytest.mark.parametrize("values", [[1, 2], {"a": 1}, "a", [object()]])
-def test_parameters_that_do_not_fit_are_refused(cursor: dbapi.Cursor, values: Any) -> None:
-    with pytest.raises(dbapi.ProgrammingError, match="parameter"):
+def test_invalid_parameters_are_rejected(cursor: dbapi.Cursor, values: Any) -> None:
+    with pytest.raises(dbapi.ProgrammingError, match=r"(?i)parameter"):
         cursor.execute("SELECT ?", values)
 
 
-def test_expressions_mean_what_they_mean_in_python(engine: Any) -> None:
+def test_expressions_match_python_semantics(engine: Any) -> None:
     c = reflected(engine, "flights")
     ids, rest = sa.select(c.id).order_by(c.id), (c.id % 3).label("pivot")
     for query, expected in [
@@ -173,12 +176,12 @@ def test_pandas_reads_tables_and_queries(engine: Any) -> None:
         ("SELECT CAST('infinity' AS DATE) FROM kinds", sa.exc.DataError, "VARCHAR"),
     ],
 )
-def test_errors_have_sqlalchemys_classes(engine: Any, sql: str, error: Any, text: str) -> None:
+def test_errors_map_to_sqlalchemy_classes(engine: Any, sql: str, error: Any, text: str) -> None:
     with pytest.raises(error, match=text):
         rows(engine, sa.text(sql))
 
 
-def test_a_failed_query_leaves_no_rows_of_the_one_before(cursor: dbapi.Cursor) -> None:
+def test_failed_query_discards_previous_rows(cursor: dbapi.Cursor) -> None:
     assert cursor.execute("SELECT id FROM flights ORDER BY id").fetchmany(2) == [(0,), (1,)]
     with pytest.raises(dbapi.ProgrammingError):
         cursor.execute("SELECT missing FROM flights")
@@ -192,12 +195,12 @@ def test_a_wrong_token_is_refused(engine: Any) -> None:
 
 
 @pytest.mark.parametrize("end", ["?ssl=true", "?tls=maybe", "?tls=1&tls=0", "rival"])
-def test_nothing_in_an_address_is_ignored(engine: Any, end: str) -> None:
+def test_unknown_url_parts_are_rejected(engine: Any, end: str) -> None:
     with pytest.raises(sa.exc.ArgumentError):
         sa.create_engine(f"accel://a:b@localhost/{end}")
 
 
-def test_options_of_the_address_take_effect(engine: Any, world: World) -> None:
+def test_url_options_take_effect(engine: Any, world: World) -> None:
     limited = sa.create_engine(engine.url.set(query={"timeout_ms": "98765"}))
     assert "limits: 98765 ms" in str(rows(limited, sa.text("EXPLAIN SELECT id FROM flights")))
     limited.dispose()
@@ -242,7 +245,7 @@ def test_a_transaction_keeps_its_epoch_and_the_pool_ends_it(
     own.dispose()
 
 
-def test_the_estimate_has_the_figures_of_the_plan(cursor: dbapi.Cursor) -> None:
+def test_cost_estimate_matches_the_plan(cursor: dbapi.Cursor) -> None:
     cursor.execute("EXPLAIN SELECT id FROM flights ORDER BY delay LIMIT 5")
     assert estimate_of(line for (line,) in cursor) == {
         "Shards read": "acme.flights: 2 of 2",
@@ -283,7 +286,7 @@ def test_superset_distribution_has_the_same_version_and_dialects(
     superset_project: dict[str, Any],
 ) -> None:
     group = "sqlalchemy.dialects"
-    assert superset_project["version"] == declared()["version"]
+    assert superset_project["version"] == __version__
     assert superset_project["entry-points"][group] == {
         name: target.replace("accel_dask.", "accel_dask_superset.")
         for name, target in declared()["entry-points"][group].items()

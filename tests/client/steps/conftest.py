@@ -1,4 +1,4 @@
-"""Steps of pandas on a table of the module's own, `local`, in memory."""
+"""Fixtures that serve each test module's own pandas frame, `local`, from an in-process DuckDB."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from accel_dask.client.session import Session
 
 @pytest.fixture(scope="module")
 def session(local: pd.DataFrame, request: pytest.FixtureRequest) -> Iterator[Session]:
-    """It has `local` as the table `t`, sorted by the module's `SORTED_BY`, if it has one."""
+    """Yield a session with `local` as table `t`, sorted by the module's `SORTED_BY` if defined."""
     session, transport = local_session()
     sorted_by = getattr(request.module, "SORTED_BY", ())
     transport.put("t", pa.Table.from_pandas(local), sorted_by, loaded=True)

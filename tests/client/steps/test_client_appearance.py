@@ -1,5 +1,4 @@
-"""Groups and distinct values of sorted rows come in the order in which they first appear, as in
-pandas."""
+"""Groups and distinct values of sorted rows are in order of first appearance, as in pandas."""
 
 from __future__ import annotations
 
@@ -48,7 +47,7 @@ def local() -> pd.DataFrame:
 
 
 @pytest.mark.parametrize("order", ORDERS)
-def test_unsorted_groups_come_as_they_first_appear(
+def test_unsorted_groups_are_in_order_of_first_appearance(
     session: Session, local: pd.DataFrame, order: str
 ) -> None:
     for step in STEPS:
@@ -63,5 +62,5 @@ def test_unsorted_groups_come_as_they_first_appear(
         compared(found, expected)
 
 
-def test_groups_of_rows_in_no_order_ask_for_none(session: Session) -> None:
+def test_groups_of_unordered_rows_have_no_order_by(session: Session) -> None:
     assert "ORDER BY" not in session.table("t").groupby("s", sort=False).p.sum().sql

@@ -1,5 +1,4 @@
-"""Grouped answers that are grouped, ranked or thinned out again keep the labels of their rows, as
-in pandas: the top of each group is told by name."""
+"""Grouped results keep their row labels when they are grouped, ranked or filtered again."""
 
 from __future__ import annotations
 
@@ -44,9 +43,7 @@ def local() -> pd.DataFrame:
 
 
 @pytest.mark.parametrize("step", STEPS)
-def test_labels_and_order_are_those_of_pandas(
-    session: Session, local: pd.DataFrame, step: str
-) -> None:
+def test_labels_and_order_match_pandas(session: Session, local: pd.DataFrame, step: str) -> None:
     def run(df: Any) -> Any:
         return eval(step, {"df": df})
 

@@ -1,5 +1,4 @@
-"""Rows are looked up by the labels of their index, as in pandas: the groups' keys, or columns that
-were made the index."""
+"""Lookup of rows by index label, for group keys and for `set_index`, compared with pandas."""
 
 from __future__ import annotations
 
@@ -147,16 +146,14 @@ def local() -> pd.DataFrame:
     ).assign(s=lambda df: df.s.where(df.i != 17, "f"))
 
 
-def answer(step: str, df: Any, module: Any) -> Any:
+def evaluate(step: str, df: Any, module: Any) -> Any:
     found = eval(step, {"df": df, "pd": module, "np": np})
     return found.compute() if hasattr(found, "compute") else found
 
 
 @pytest.mark.parametrize("step", LOOKUPS)
-def test_a_lookup_gives_the_value_row_or_rows_of_pandas(
-    session: Session, local: pd.DataFrame, step: str
-) -> None:
-    expected, found = answer(step, local, pd), answer(step, session.table("t"), apd)
+def test_label_lookup_matches_pandas(session: Session, local: pd.DataFrame, step: str) -> None:
+    expected, found = evaluate(step, local, pd), evaluate(step, session.table("t"), apd)
     if isinstance(expected, pd.DataFrame):
         pd.testing.assert_frame_equal(found, expected, check_freq=False)
     elif isinstance(expected, pd.Series):
@@ -165,18 +162,16 @@ def test_a_lookup_gives_the_value_row_or_rows_of_pandas(
         assert (found, type(found)) == (expected, type(expected))
 
 
-def test_more_labels_than_the_index_has_levels_are_a_key_error(session: Session) -> None:
+def test_key_with_too_many_levels_raises_key_error(session: Session) -> None:
     totals = session.table("t").groupby("s")[["p"]].sum()
     for make in (lambda: totals.p.loc["a", 2], lambda: totals.loc["a", "p", 2]):
-        with pytest.raises(UnknownLabel, match="levels.*'s'"):
+        with pytest.raises(UnknownLabel, match=r"levels.*'s'"):
             make()
 
 
 @pytest.mark.parametrize("step", ABSENT)
-def test_a_label_that_no_row_has_is_a_key_error(
-    session: Session, local: pd.DataFrame, step: str
-) -> None:
+def test_unknown_label_raises_key_error(session: Session, local: pd.DataFrame, step: str) -> None:
     with pytest.raises(KeyError):
-        answer(step, local, pd)
-    with pytest.raises(UnknownLabel, match="label.* index "):
-        answer(step, session.table("t"), apd)
+        evaluate(step, local, pd)
+    with pytest.raises(UnknownLabel, match=r"index '\w+'"):
+        evaluate(step, session.table("t"), apd)

@@ -1,4 +1,4 @@
-"""Small frames, series and dicts of pandas go along in the query."""
+"""Small pandas frames, series and dicts are inlined in the query."""
 
 from __future__ import annotations
 
@@ -62,9 +62,7 @@ def local() -> pd.DataFrame:
 
 
 @pytest.mark.parametrize("step", STEPS)
-def test_local_values_beside_rows_are_as_in_pandas(
-    session: Session, local: pd.DataFrame, step: str
-) -> None:
+def test_local_operands_match_pandas(session: Session, local: pd.DataFrame, step: str) -> None:
     names = {"names": NAMES, "defaultdict": defaultdict, "Counter": Counter}
     expected = eval(step, {"df": local, "pd": pd, **names})
     found = eval(step, {"df": session.table("t"), "pd": apd, **names}).compute()
@@ -76,7 +74,7 @@ def test_local_values_beside_rows_are_as_in_pandas(
 @pytest.mark.parametrize(
     ("rule", "side"), [("one_to_one", "left"), ("1:m", "left"), ("m:1", "right"), ("1:1", "left")]
 )
-def test_keys_that_come_twice_are_told_as_in_pandas(
+def test_merge_validation_rejects_duplicate_keys_as_pandas_does(
     session: Session, local: pd.DataFrame, rule: str, side: str
 ) -> None:
     twice = pd.concat([NAMES, NAMES])
@@ -85,13 +83,13 @@ def test_keys_that_come_twice_are_told_as_in_pandas(
             df.merge(twice, on="k", validate=rule)
 
 
-def test_what_does_not_go_along_says_what_to_do(session: Session) -> None:
+def test_oversized_local_operands_are_rejected_with_advice(session: Session) -> None:
     df: Any = session.table("t")
     large = pd.DataFrame({"k": [f"key {i}" for i in range(9000)], "x": 1})
     with pytest.raises(UnsupportedOperation, match=r"9,000 rows.*49,152.*dataset"):
         df.merge(large, on="k")
     df.merge(large[large.x > 1], on="k").compute()
-    with pytest.raises(TextLimit, match="dataset.*merge"):
+    with pytest.raises(TextLimit, match=r"dataset.*merge"):
         df.k.map({key: key for key in large.k}).compute()
     assert df.k.map(dict.fromkeys([*large.k[:3000], "a"], "known")).compute()[0] == "known"
     totals = df.groupby("k").i.sum()

@@ -1,5 +1,4 @@
-"""A missing key of groups stands where pandas has it: behind all others, and first in descending
-order."""
+"""As in pandas, a missing group key sorts last in ascending order and first in descending order."""
 
 from __future__ import annotations
 
@@ -42,9 +41,7 @@ def local() -> pd.DataFrame:
 
 
 @pytest.mark.parametrize("step", STEPS)
-def test_missing_keys_stand_where_pandas_has_them(
-    session: Session, local: pd.DataFrame, step: str
-) -> None:
+def test_missing_keys_sort_as_in_pandas(session: Session, local: pd.DataFrame, step: str) -> None:
     expected, found = (
         eval(step, {"df": df.assign(c=module.cut(df.v, [0, 2, 5], labels=["low", "high"]))})
         for df, module in ((local, pd), (session.table("t"), apd))

@@ -1,5 +1,4 @@
-"""NumPy's functions, quantiles of groups and texts filled up are as pandas has them; and what is
-refused names what works."""
+"""NumPy ufuncs, group quantiles and string padding match pandas, or suggest an alternative."""
 
 from __future__ import annotations
 
@@ -15,7 +14,7 @@ import accel_dask.client.pandas as apd
 from accel_dask.client.session import Session
 from accel_dask.errors import AlignmentError, UnsupportedOperation
 
-SERVED = """
+SUPPORTED = """
 np.log(df.f)
 np.log(df.i - 3)
 np.log(df.i).mean()
@@ -74,10 +73,11 @@ def local() -> pd.DataFrame:
     )
 
 
-@pytest.mark.parametrize("step", SERVED)
-def test_the_answer_is_that_of_pandas(session: Session, local: pd.DataFrame, step: str) -> None:
+@pytest.mark.parametrize("step", SUPPORTED)
+def test_result_matches_pandas(session: Session, local: pd.DataFrame, step: str) -> None:
     with warnings.catch_warnings():
-        warnings.simplefilter("ignore", RuntimeWarning)  # NumPy's of what it makes NaN or infinite
+        # NumPy warns about NaN and infinite results.
+        warnings.simplefilter("ignore", RuntimeWarning)
         expected = eval(step, {"df": local, "np": np})
     found = eval(step, {"df": session.table("t"), "np": np})
     if not hasattr(expected, "index"):
@@ -89,13 +89,13 @@ def test_the_answer_is_that_of_pandas(session: Session, local: pd.DataFrame, ste
 
 
 @pytest.mark.parametrize("step", REFUSED)
-def test_what_is_refused_names_what_works(session: Session, step: str) -> None:
+def test_unsupported_step_suggests_an_alternative(session: Session, step: str) -> None:
     with pytest.raises((UnsupportedOperation, AttributeError), match=REFUSED[step]) as refused:
         eval(step, {"df": session.table("t"), "np": np, "pd": apd})
     assert "head(n)" not in str(refused.value)
 
 
-def test_frames_of_two_connections_are_told_to_share_one(session: Session) -> None:
+def test_merge_rejects_frames_of_different_sessions(session: Session) -> None:
     other, transport = local_session()
     transport.put("t", pa.table({"k": ["a"]}))
     with other, pytest.raises(AlignmentError, match=r"connect\(\)"):

@@ -1,4 +1,4 @@
-"""Tables of groups in rows and columns are those of pandas, with their totals."""
+"""Pivot tables and crosstabs, including their margins, match pandas."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ def local() -> pd.DataFrame:
 
 
 @pytest.mark.parametrize("step", TABLES)
-def test_a_table_is_that_of_pandas(session: Session, local: pd.DataFrame, step: str) -> None:
+def test_pivot_table_matches_pandas(session: Session, local: pd.DataFrame, step: str) -> None:
     expected, found = (
         eval(step, {"df": df, "pd": module})
         for df, module in ((local, pd), (session.table("t"), apd))
@@ -77,14 +77,16 @@ def test_a_table_is_that_of_pandas(session: Session, local: pd.DataFrame, step: 
         'pd.crosstab(df.k, df.m, margins=True, margins_name="x")',
     ],
 )
-def test_totals_need_a_name_of_their_own(session: Session, local: pd.DataFrame, step: str) -> None:
+def test_margins_name_must_not_collide_with_a_key(
+    session: Session, local: pd.DataFrame, step: str
+) -> None:
     with pytest.raises(ValueError, match="margins"):
         eval(step, {"df": local, "pd": pd})
     with pytest.raises(ValueError, match="margins_name"):
         eval(step, {"df": session.table("t"), "pd": apd}).compute()
 
 
-def test_totals_of_columns_alone_are_had_the_other_way_round(session: Session) -> None:
+def test_margins_without_index_suggest_transposing(session: Session) -> None:
     df = session.table("t")
     with pytest.raises(UnsupportedOperation, match=r"index=.*\.T"):
         df.pivot_table("i", columns="k", aggfunc="sum", margins=True)

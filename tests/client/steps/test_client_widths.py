@@ -1,4 +1,4 @@
-"""Integers are as wide, and categories as unordered, as pandas has them."""
+"""Integer widths and the ordering of categoricals match pandas."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def local() -> pd.DataFrame:
 
 
 @pytest.mark.parametrize("step", STEPS)
-def test_types_are_those_of_pandas(session: Session, local: pd.DataFrame, step: str) -> None:
+def test_dtypes_match_pandas(session: Session, local: pd.DataFrame, step: str) -> None:
     lazy = eval(step, {"df": session.table("t")})
     found, expected = lazy.compute(), eval(step, {"df": local})
     if expected.ndim == 2:
@@ -49,6 +49,6 @@ def test_types_are_those_of_pandas(session: Session, local: pd.DataFrame, step: 
     pd.testing.assert_series_equal(found, expected, check_index_type="groupby" in step)
 
 
-def test_calculating_with_parts_of_times_does_not_wrap_as_pandas_does(session: Session) -> None:
+def test_arithmetic_on_timestamp_fields_does_not_overflow(session: Session) -> None:
     found = (session.table("t").t.dt.year * 100_000_000).compute()
     assert set(found) == {202_400_000_000}

@@ -1,4 +1,4 @@
-"""Counts, shares and descriptions of groups have pandas' values, labels, order and dtypes."""
+"""Group counts, proportions and descriptions match pandas in values, labels, order and dtypes."""
 
 from __future__ import annotations
 
@@ -55,15 +55,13 @@ def local() -> pd.DataFrame:
 
 
 @pytest.mark.parametrize("step", STEPS)
-def test_figures_of_groups_are_those_of_pandas(
-    session: Session, local: pd.DataFrame, step: str
-) -> None:
+def test_group_statistics_match_pandas(session: Session, local: pd.DataFrame, step: str) -> None:
     expected, found = (eval(step, {"df": df}) for df in (local, session.table("t")))
     found = found.compute() if hasattr(found, "compute") else found
     if isinstance(expected, pd.DataFrame):
         pd.testing.assert_frame_equal(found, expected)
     elif isinstance(expected, pd.Series):
-        if "value_counts" in step:  # ties come in the order of values, which pandas leaves open
+        if "value_counts" in step:  # pandas does not define the order of ties.
             assert list(found) == list(expected)
             found, expected = found.sort_index(), expected.sort_index()
         pd.testing.assert_series_equal(found, expected)
@@ -71,6 +69,6 @@ def test_figures_of_groups_are_those_of_pandas(
         assert found == pytest.approx(expected)
 
 
-def test_groups_without_numbers_are_not_described(session: Session) -> None:
+def test_describe_rejects_groups_without_numeric_columns(session: Session) -> None:
     with pytest.raises(UnsupportedOperation, match="value_counts"):
         session.table("t").groupby("m").s.describe()
