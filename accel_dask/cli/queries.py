@@ -26,7 +26,7 @@ from accel_dask.model.tenant import User
 if TYPE_CHECKING:
     import pyarrow as pa
 
-    from accel_dask.client.transport import ResultStream, FlightTransport
+    from accel_dask.client.transport import FlightTransport, ResultStream
 
 _TIMEOUT_MS: Final = 24 * 3600 * 1000
 """Effectively no client-side timeout, so that the tenant's deadline applies."""
@@ -135,7 +135,9 @@ def _print_first(transport: FlightTransport, sql: str, limit: int) -> ResultStre
     return result
 
 
-def _run_query(transport: FlightTransport, sql: str, bounded: str | None) -> tuple[ResultStream, bool]:
+def _run_query(
+    transport: FlightTransport, sql: str, bounded: str | None
+) -> tuple[ResultStream, bool]:
     """Run `bounded` if it is given and valid, or else `sql`.
 
     Return the result and whether it came from `bounded`.

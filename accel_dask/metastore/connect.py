@@ -5,7 +5,6 @@ from __future__ import annotations
 from accel_dask.config import StoreSettings
 from accel_dask.metastore.base import StateStore
 from accel_dask.metastore.etcd.store import EtcdStore
-from accel_dask.system import server_extra  # noqa: F401 - before what it looks for
 
 
 def open_store(settings: StoreSettings, *, renew_in_subprocess: bool = False) -> StateStore:

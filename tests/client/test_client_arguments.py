@@ -110,7 +110,17 @@ DIFFERENT = re.compile(
 ABOUT_THE_INDEX = frozenset(["ignore_index", "level", "drop", "index", "left_index", "name"])
 NOT_COMPARED = frozenset(["plot", "read_sql", "read_sql_query", "read_sql_table", "read_table"])
 """Methods that return a pandas object, or that read a file or database in pandas."""
-INTERNAL = ("connection_file", "drivers", "results", "lowering", "dask.", "display", "transport", "user_lines", "options")
+INTERNAL = (
+    "connection_file",
+    "drivers",
+    "results",
+    "lowering",
+    "dask.",
+    "display",
+    "transport",
+    "user_lines",
+    "options",
+)
 RECORDS = frozenset(["Bins", "GroupKeys", "WindowSpan", "AggregateSpec"])
 
 

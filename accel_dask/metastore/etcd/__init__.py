@@ -1,1 +1,5 @@
 """The etcd implementation of the metastore, and an embedded etcd server. Start with `store`."""
+
+from __future__ import annotations
+
+from accel_dask.system import server_extra  # noqa: F401 - must run before grpc is imported
