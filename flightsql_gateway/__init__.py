@@ -1,5 +1,5 @@
-"""The Flight SQL gateway: `python -m flightsql_gateway`."""
+"""The gateway for Flight SQL, PostgreSQL and MySQL clients. Start at `app`."""
 
 from __future__ import annotations
 
-from accel_dask.system import server_extra  # noqa: F401 - before what it looks for
+from accel_dask.system import server_extra  # noqa: F401 - report a missing extra first

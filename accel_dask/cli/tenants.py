@@ -37,7 +37,7 @@ from accel_dask.scheduler_plugin.status.health import above_budget
 from accel_dask.scheduler_plugin.status.tables import mib
 
 tenants = typer.Typer(
-    help="Manage tenants, which are teams with their own datasets, users and quota.",
+    help="Manage tenants: teams with their own data, users and quota.",
     no_args_is_help=True,
 )
 users = typer.Typer(help="Manage users and their tokens.", no_args_is_help=True)

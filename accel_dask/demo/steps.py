@@ -312,8 +312,8 @@ class Demo:
         )
         self._print(f"From memory: {len(expected)} rows in {memory_ms:.0f} ms")
         self._print("Repeating the query with x-accel-max-scan-rows: 100000")
-        self._print(f"Reason for the fallback ({receipt['fallback']}): {receipt['reason']}")
-        self._print(f"From {receipt['engine']}: the same rows in {engine_ms:.0f} ms", "green")
+        self._print(f"Receipt: {receipt['reason']}")
+        self._print(f"From Sail: the same rows in {engine_ms:.0f} ms", "green")
         admin.change_fallback(self._cluster.store, flights, None)
 
     def _summary(self) -> None:

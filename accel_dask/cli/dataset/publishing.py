@@ -53,7 +53,7 @@ def publish(
     check: CheckOption = True,
     config: ConfigOption = None,
 ) -> None:
-    """Load a dataset's newest snapshot into memory and start serving it.
+    """Load a dataset's newest snapshot into memory and serve it.
 
     With --snapshot, the dataset is held at that snapshot until you run `accel-dask dataset
     release`. A * in the name publishes all matching datasets in parallel.

@@ -21,7 +21,10 @@ def rollup(
     dataset: DatasetArgument,
     declared: Annotated[
         list[str] | None,
-        typer.Argument(help='Rollups to add or replace, each as "NAME: DIMENSIONS; MEASURES".'),
+        typer.Argument(
+            metavar="[ROLLUP]...",
+            help='Rollups to add or replace, each as "NAME: DIMENSIONS; MEASURES".',
+        ),
     ] = None,
     drop: Annotated[
         list[str] | None, typer.Option(help="Name of a rollup to drop. Can be repeated.")

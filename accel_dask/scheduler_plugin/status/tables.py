@@ -314,7 +314,7 @@ _EXECUTORS: Final[tuple[Column[ExecutorRow], ...]] = (
     _extra("reason", lambda row: row.reason, LONG),
 )
 _GATEWAYS: Final[tuple[Column[GatewayRow], ...]] = (
-    Column("gateway", lambda row: " ".join(row.endpoints), NAME),
+    Column("gateway", lambda row: "\n".join(row.endpoints), NAME),
     Column("up for", lambda row: _optional_age(row.up_seconds), NUMBER),
     *_COUNTS,
     Column("per second", lambda row: f"{row.queries_per_second:,.1f}", NUMBER),
