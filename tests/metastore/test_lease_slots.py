@@ -1,4 +1,4 @@
-"""The memory that a holder of leases shares with the process that renews them."""
+"""The memory that a lease holder shares with its renewal process."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from accel_dask.metastore.etcd.renewal_process import _Renewer
 from accel_dask.metastore.etcd.renewal_slots import LeaseSlots
 
 
-def test_memory_is_shared_also_where_python_has_no_memfd(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_shared_memory_works_without_memfd(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delattr(os, "memfd_create", raising=False)
     descriptor = LeaseSlots.make()
     try:
@@ -28,7 +28,7 @@ def test_memory_is_shared_also_where_python_has_no_memfd(monkeypatch: pytest.Mon
         os.close(descriptor)
 
 
-def test_a_lease_may_be_asked_about_while_another_thread_closes_it(
+def test_lease_can_be_read_while_another_thread_closes_it(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     kept = SimpleNamespace(renewed_at=5.0, unanswered=2, is_lost=lambda: True)
@@ -43,11 +43,11 @@ def test_a_lease_may_be_asked_about_while_another_thread_closes_it(
         (lease.is_unanswered, True),
         (lease.valid_until, 14),
     ):
-        looks[:] = [kept]  # there at the first look, gone at the second
+        looks[:] = [kept]  # Present on the first read and gone on the second.
         assert ask() == answer
 
 
-def test_a_lost_lease_gives_its_slot_back_though_nobody_closes_it() -> None:
+def test_lost_lease_frees_its_slot_without_close() -> None:
     ended: list[bool] = []
     lease = EtcdLease.__new__(EtcdLease)
     lease._id, lease._renewed_at, lease._on_lost = 7, 1.0, None
@@ -60,8 +60,8 @@ def test_a_lost_lease_gives_its_slot_back_though_nobody_closes_it() -> None:
     assert ended == [True]
 
 
-def test_leases_of_a_holder_that_ended_during_a_renewal_are_not_renewed_after_it() -> None:
-    """Where the store is slow, each renewal may take seconds, and a host has hundreds of leases."""
+def test_renewals_stop_when_holder_exits_mid_round() -> None:
+    """With a slow metastore each renewal may take seconds, and a host has hundreds of leases."""
     descriptor = LeaseSlots.make()
     slots = LeaseSlots(descriptor)
     for index in range(3):

@@ -28,7 +28,7 @@ pytestmark = pytest.mark.contract
 
 
 class ObservedStore(EtcdStore):
-    """Records its watches, and fails as many listings as `failing_reads` says."""
+    """Records its watches, and fails the next `failing_reads` listings."""
 
     def __init__(self, *args: Any) -> None:
         super().__init__(*args)

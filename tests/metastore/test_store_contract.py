@@ -1,4 +1,4 @@
-"""What every state store must do, run against memory and a real etcd."""
+"""The metastore's contract, tested against the in-memory store and a real etcd."""
 
 from __future__ import annotations
 
@@ -71,7 +71,7 @@ def keys(store: StateStore, prefix: str = "") -> list[str]:
 # Reading and writing
 
 
-def test_what_is_written_is_read_with_its_revisions(store: StateStore) -> None:
+def test_read_returns_value_and_revisions(store: StateStore) -> None:
     created = put(store, "a/x", b"1")
     written = put(store, "a/x", b"2")
     assert written > created
@@ -88,7 +88,7 @@ def test_a_key_created_again_has_a_new_create_revision(store: StateStore) -> Non
     assert found.create_revision == second > first
 
 
-def test_a_listing_holds_the_keys_under_the_prefix_in_order(store: StateStore) -> None:
+def test_listing_returns_keys_under_prefix_in_order(store: StateStore) -> None:
     for key in ("b/2", "a/1", "b/10", "bc", "b/1"):
         last = put(store, key, key.encode())
     listing = store.read("b/")
@@ -99,13 +99,13 @@ def test_a_listing_holds_the_keys_under_the_prefix_in_order(store: StateStore) -
     assert store.read("nothing/").items == ()
 
 
-def test_a_listing_without_values_has_all_else(store: StateStore) -> None:
+def test_keys_only_listing_omits_only_values(store: StateStore) -> None:
     revision = put(store, "a", b"long")
     assert store.read(keys_only=True).items == (KeyValue("a", b"", revision, revision),)
 
 
-def test_a_long_listing_is_of_one_revision(store: StateStore) -> None:
-    """More keys than a page, all rewritten together while the listing is read."""
+def test_paged_listing_has_one_revision(store: StateStore) -> None:
+    """List more than one page of keys while another thread keeps rewriting them."""
     names = [f"n/{i:04d}" for i in range(1300)]
 
     def rewrite(value: bytes) -> None:
@@ -127,7 +127,7 @@ def test_a_long_listing_is_of_one_revision(store: StateStore) -> None:
         listing = store.read("n/")
         assert [item.key for item in listing.items] == names
         assert max(item.mod_revision for item in listing.items) <= listing.revision
-        # Later keys are rewritten after earlier ones: no value may be ahead of those before it.
+        # Keys are rewritten in order, so no value may be newer than the values before it.
         values = [int(item.value) for item in listing.items]
         assert values == sorted(values, reverse=True)
         seen += 1
@@ -135,7 +135,7 @@ def test_a_long_listing_is_of_one_revision(store: StateStore) -> None:
     assert seen > 1
 
 
-def test_values_are_any_bytes_and_keys_any_text(store: StateStore) -> None:
+def test_arbitrary_keys_and_values_round_trip(store: StateStore) -> None:
     value = bytes(range(256)) * 100
     put(store, "k/ü/€", value)
     found = store.get("k/ü/€")
@@ -154,7 +154,7 @@ def test_a_transaction_is_one_revision(store: StateStore) -> None:
     assert keys(store) == ["a", "b"]
 
 
-def test_a_prefix_is_deleted_at_once(store: StateStore) -> None:
+def test_prefix_delete_is_atomic(store: StateStore) -> None:
     for key in ("p/1", "p/2", "q"):
         put(store, key)
     delete(store, "p/", prefix=True)
@@ -188,7 +188,7 @@ def test_a_transaction_that_changes_nothing_takes_no_revision(store: StateStore)
         (lambda created, written: NoneNewerUnder("nothing/", 1), True),
     ],
 )
-def test_a_compare_decides(
+def test_comparison_controls_transaction(
     store: StateStore, make: Callable[[int, int], Compare], holds: bool
 ) -> None:
     put(store, "b/old")
@@ -214,7 +214,7 @@ def test_a_failed_compare_changes_nothing_at_all(store: StateStore) -> None:
     assert store.read().items == (KeyValue("a", b"1", revision, revision),)
 
 
-def test_a_full_transaction_is_taken_and_a_larger_one_refused(store: StateStore) -> None:
+def test_transaction_operation_limit(store: StateStore) -> None:
     ops = tuple(PutOp(f"k/{i}", b"x") for i in range(MAX_TRANSACTION_OPS))
     compares = tuple(ModRevisionIs(f"k/{i}", 0) for i in range(MAX_TRANSACTION_OPS))
     store.commit(Transaction(compares=compares, ops=ops))
@@ -241,7 +241,7 @@ def test_a_malformed_transaction_is_refused(
     assert keys(store) == []
 
 
-def test_the_largest_transaction_allowed_is_taken(store: StateStore) -> None:
+def test_largest_allowed_transaction_is_accepted(store: StateStore) -> None:
     put(store, "a", b"x" * 1_499_999)
     found = store.get("a")
     assert found is not None
@@ -277,7 +277,7 @@ def test_no_update_is_lost_between_writers(store: StateStore) -> None:
 # Watches
 
 
-def test_a_watch_replays_and_goes_on(store: StateStore) -> None:
+def test_watch_replays_history_and_continues(store: StateStore) -> None:
     first = put(store, "w/a", b"1")
     put(store, "other")
     second = put(store, "w/a", b"2")
@@ -311,7 +311,7 @@ def test_a_watch_from_a_future_revision_waits_for_it(store: StateStore) -> None:
     watch.close()
 
 
-def test_a_batch_holds_whole_revisions(store: StateStore) -> None:
+def test_batch_contains_whole_revisions(store: StateStore) -> None:
     start = store.read().revision + 1
     watch = store.watch("", start)
     for turn in range(20):
@@ -332,7 +332,7 @@ def test_a_batch_holds_whole_revisions(store: StateStore) -> None:
     watch.close()
 
 
-def test_a_silent_watch_returns_in_time_and_knows_the_store_lives(store: StateStore) -> None:
+def test_idle_watch_times_out_and_updates_last_contact(store: StateStore) -> None:
     watch = store.watch("", store.read().revision + 1)
     before = time.monotonic()
     assert watch.next(0) is None
@@ -342,7 +342,7 @@ def test_a_silent_watch_returns_in_time_and_knows_the_store_lives(store: StateSt
     watch.close()
 
 
-def test_a_closed_watch_lets_its_waiter_go(store: StateStore) -> None:
+def test_closing_watch_unblocks_consumer(store: StateStore) -> None:
     watch = store.watch("", store.read().revision + 1)
     answers: list[object] = []
     waiter = threading.Thread(target=lambda: answers.append(watch.next(30)))
@@ -363,7 +363,7 @@ def test_a_long_history_is_replayed_whole(store: StateStore) -> None:
     watch.close()
 
 
-def test_a_watch_from_before_a_compaction_says_so_for_ever(store: StateStore) -> None:
+def test_watch_of_compacted_revision_keeps_raising(store: StateStore) -> None:
     first = put(store, "a", b"1")
     for n in range(5):
         last = put(store, "a", str(n).encode())
@@ -398,7 +398,7 @@ def test_a_watch_that_has_kept_up_survives_a_compaction(store: StateStore) -> No
     watch.close()
 
 
-def test_a_store_tells_which_revisions_it_still_has(store: StateStore) -> None:
+def test_has_revision_reflects_compaction(store: StateStore) -> None:
     first, last = put(store, "a"), put(store, "a")
     assert store.has_revision(first)
     store.compact(last)
@@ -406,7 +406,7 @@ def test_a_store_tells_which_revisions_it_still_has(store: StateStore) -> None:
     assert store.has_revision(last)
 
 
-def test_compacting_twice_is_fine_and_the_future_is_refused(store: StateStore) -> None:
+def test_compact_is_idempotent_and_rejects_future_revision(store: StateStore) -> None:
     put(store, "a")
     revision = put(store, "a")
     store.compact(revision)
@@ -439,8 +439,8 @@ def test_a_lease_is_renewed_until_it_is_closed(store: StateStore) -> None:
     lease.close()
 
 
-def test_what_killed_processes_held_is_free_at_the_next_start(store: StateStore) -> None:
-    """Their leases would live for seconds: no query would have a slot, no master would lead."""
+def test_records_of_killed_processes_are_cleared_at_next_start(store: StateStore) -> None:
+    """Otherwise their leases would block query slots and leader election for seconds."""
     lease = store.lease(60)
     left = [PutOp(f"dead/{number}", b"", lease.lease_id) for number in range(MAX_TRANSACTION_OPS)]
     store.commit(Transaction(ops=tuple(left)))
@@ -448,10 +448,10 @@ def test_what_killed_processes_held_is_free_at_the_next_start(store: StateStore)
     put(store, "kept")
     forget_members(store)
     assert keys(store) == ["kept"]
-    forget_members(store)  # of a cluster that was stopped in good order
+    forget_members(store)  # This also works after a clean shutdown.
 
 
-def test_a_lease_that_may_not_be_renewed_vanishes_with_its_keys(store: StateStore) -> None:
+def test_unrenewed_lease_expires_with_its_keys(store: StateStore) -> None:
     alive = threading.Event()
     alive.set()
     lost = threading.Event()
@@ -475,7 +475,7 @@ def test_a_lease_that_may_not_be_renewed_vanishes_with_its_keys(store: StateStor
     assert keys(store) == ["plain"]
 
 
-def test_a_watchdog_that_fails_does_not_vouch(store: StateStore) -> None:
+def test_failing_health_check_stops_renewal(store: StateStore) -> None:
     lost = threading.Event()
 
     def broken() -> bool:
@@ -494,7 +494,7 @@ def test_a_watchdog_that_fails_does_not_vouch(store: StateStore) -> None:
     eventually(lambda: other.valid_until() > granted)
 
 
-def test_a_write_on_a_lease_that_never_was_is_refused(store: StateStore) -> None:
+def test_write_with_unknown_lease_is_rejected(store: StateStore) -> None:
     with pytest.raises(LeaseLost):
         put(store, "a", lease_id=0x1234567)
     assert keys(store) == []
@@ -508,7 +508,7 @@ def test_a_key_written_again_without_the_lease_outlives_it(store: StateStore) ->
     assert keys(store) == ["a"]
 
 
-def test_closing_the_store_ends_its_leases_watches_and_itself(store: StateStore) -> None:
+def test_close_ends_leases_and_watches(store: StateStore) -> None:
     lease = store.lease(30.0)
     store.watch("", 1)
     store.close()
@@ -532,12 +532,12 @@ class store_watch:  # noqa: N801  used as a function
         self._watch.close()
 
 
-# The twins against each other
+# The in-memory store compared with etcd
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_memory_and_etcd_do_the_same(etcd: EmbeddedEtcd, seed: int) -> None:
-    """A random history on both: same answers, same revisions, same events."""
+def test_memory_store_matches_etcd(etcd: EmbeddedEtcd, seed: int) -> None:
+    """A random history must give the same responses, revisions and events on both."""
     with MemoryStore() as memory, EtcdStore(fresh_settings(*etcd.endpoints)) as real:
         chance = random.Random(seed)
         base = {memory: memory.read().revision, real: real.read().revision}
@@ -568,7 +568,7 @@ def random_transaction(chance: random.Random) -> Transaction:
 
 
 def outcome(store: StateStore, transaction: Transaction, base: int) -> object:
-    """What the store answers, with revisions counted from `base`."""
+    """Return the transaction's outcome, with revisions relative to `base`."""
     shifted = Transaction(
         compares=tuple(_shift(compare, base) for compare in transaction.compares),
         ops=transaction.ops,
@@ -599,7 +599,7 @@ def shifted_items(store: StateStore, base: int) -> list[tuple[str, bytes, int, i
 
 
 def shifted_events(store: StateStore, base: int) -> list[object]:
-    """All events since `base`, each revision's sorted: their order within one is free."""
+    """Return all events since `base`, sorted within each revision, where order is unspecified."""
     end = store.commit(Transaction(ops=(PutOp("the end", b""),)))
     watch = store.watch("", base + 1)
     events = events_until(

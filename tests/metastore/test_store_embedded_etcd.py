@@ -1,4 +1,4 @@
-"""Embedded etcd as a laptop uses it: starts, survives, refuses what is not its own, ends."""
+"""The embedded etcd: starting, surviving kills, rejecting foreign data and stopping."""
 
 from __future__ import annotations
 
@@ -78,7 +78,7 @@ def test_three_members_start_survive_kills_and_stop(data_dir: Path, binary: Etcd
     assert {f.name for f in data_dir.iterdir()} >= {"cluster.json", "m0", "m0.log", "m1", "m2"}
 
 
-def test_data_and_ports_stay_over_a_restart(data_dir: Path, binary: EtcdBinary) -> None:
+def test_data_and_ports_survive_restart(data_dir: Path, binary: EtcdBinary) -> None:
     with EmbeddedEtcd(data_dir, binary=binary) as etcd:
         settings = fresh_settings(*etcd.endpoints)
         with EtcdStore(settings) as store:
@@ -98,7 +98,7 @@ def test_a_directory_in_use_is_refused(data_dir: Path, binary: EtcdBinary) -> No
         EmbeddedEtcd(data_dir, binary=binary).start()
 
 
-def test_environment_variables_of_etcd_are_not_taken(
+def test_etcd_environment_variables_are_ignored(
     data_dir: Path, binary: EtcdBinary, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("ETCD_NAME", "somebody")
@@ -107,11 +107,9 @@ def test_environment_variables_of_etcd_are_not_taken(
         assert health_of(etcd)[0].answers
 
 
-def test_with_certificates_members_take_clients_and_each_other_by_them_alone(
-    data_dir: Path, binary: EtcdBinary
-) -> None:
+def test_tls_members_require_certificates(data_dir: Path, binary: EtcdBinary) -> None:
     tls = cluster_certificates(data_dir / "tls")
-    for _ in range(2):  # the second start finds what the first has stored
+    for _ in range(2):  # The second start must find the data of the first.
         with EmbeddedEtcd(data_dir / "etcd", 3, binary=binary, tls=tls) as etcd:
             plain = fresh_settings(*etcd.endpoints)
             settings = replace(
@@ -127,14 +125,14 @@ def test_with_certificates_members_take_clients_and_each_other_by_them_alone(
                     store.get("k")
 
 
-def test_a_kept_member_takes_certificates_from_its_next_start_on(data_dir: Path) -> None:
+def test_existing_member_can_enable_tls_on_restart(data_dir: Path) -> None:
     tls = cluster_certificates(data_dir / "tls")
     made_without_and_started_with_certificates(data_dir / "one", 1, tls)
     with pytest.raises(StoreMismatch, match="without certificates"):
         made_without_and_started_with_certificates(data_dir / "three", 3, tls)
 
 
-def test_a_fresh_cluster_moves_away_from_a_port_in_use(
+def test_new_cluster_avoids_port_in_use(
     data_dir: Path, binary: EtcdBinary, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
@@ -147,7 +145,7 @@ def test_a_fresh_cluster_moves_away_from_a_port_in_use(
             assert etcd.endpoints == (made[1].members[0].client_address,)
 
 
-def test_a_known_cluster_does_not_move_from_its_ports(data_dir: Path, binary: EtcdBinary) -> None:
+def test_existing_cluster_keeps_its_ports(data_dir: Path, binary: EtcdBinary) -> None:
     with EmbeddedEtcd(data_dir, binary=binary) as etcd:
         port = int(etcd.endpoints[0].rpartition(":")[2])
     with (
@@ -185,7 +183,7 @@ def test_data_of_another_cluster_is_refused(data_dir: Path, binary: EtcdBinary) 
         EmbeddedEtcd(other, binary=binary).start()
 
 
-def test_a_server_that_does_not_start_tells_why(data_dir: Path) -> None:
+def test_start_failure_includes_log(data_dir: Path) -> None:
     fake = data_dir / "etcd"
     fake.write_text("#!/bin/sh\necho the disk is on fire >&2\nexit 3\n")
     fake.chmod(0o755)
@@ -203,7 +201,7 @@ def test_a_server_that_does_not_start_tells_why(data_dir: Path) -> None:
     assert not any(map(is_alive, etcd.pids()))
 
 
-def test_members_end_with_the_process_that_started_them(data_dir: Path) -> None:
+def test_members_exit_with_parent(data_dir: Path) -> None:
     program = (
         "import sys, threading\n"
         "from pathlib import Path\n"

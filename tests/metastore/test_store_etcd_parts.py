@@ -62,9 +62,7 @@ class Failure(grpc.RpcError, grpc.Call):
         ("NOT_FOUND", "etcdserver: requested lease not found", Meaning.REFUSED),
     ],
 )
-def test_a_failed_call_is_only_harmless_if_it_is_known_to_be(
-    code: str, details: str, meaning: Meaning
-) -> None:
+def test_failure_classification(code: str, details: str, meaning: Meaning) -> None:
     assert meaning_of(Failure(grpc.StatusCode[code], details)) is meaning
 
 
@@ -83,7 +81,7 @@ def test_a_failed_call_is_only_harmless_if_it_is_known_to_be(
         ("INVALID_ARGUMENT", "etcdserver: authentication failed, invalid user", ConfigError),
     ],
 )
-def test_a_refusal_says_what_to_do(code: str, details: str, error: type[Exception]) -> None:
+def test_rejection_maps_to_error_class(code: str, details: str, error: type[Exception]) -> None:
     raised = refusal(Failure(grpc.StatusCode[code], details), "Txn")
     assert type(raised) is error
     assert "Txn" in str(raised)
@@ -93,7 +91,7 @@ def header(revision: int = 0, cluster_id: int = 7, raft_term: int = 1) -> Simple
     return SimpleNamespace(revision=revision, cluster_id=cluster_id, raft_term=raft_term)
 
 
-def test_answers_may_overtake_each_other_but_not_the_past() -> None:
+def test_header_guard_allows_reordering_but_not_rollback() -> None:
     guard = HeaderGuard()
     slow = guard.floor()
     guard.check(header(10), guard.floor(), "a")
@@ -109,7 +107,7 @@ def test_answers_may_overtake_each_other_but_not_the_past() -> None:
     assert guard.floor().revision == 10
 
 
-def test_the_messages_are_in_a_pool_of_their_own() -> None:
+def test_messages_use_private_descriptor_pool() -> None:
     put = pb.PutRequest(key=b"k", value=b"v", lease=5)
     assert put.SerializeToString() == b"\x0a\x01k\x12\x01v\x18\x05"
     assert pb.PutRequest.FromString(put.SerializeToString()) == put
@@ -136,7 +134,7 @@ def fake_etcd(directory: Path, answer: str) -> Path:
         ("3.7.1", ""),
     ],
 )
-def test_what_is_wrong_with_a_version_is_said(tmp_path: Path, version: str, warning: str) -> None:
+def test_version_warning(tmp_path: Path, version: str, warning: str) -> None:
     path = fake_etcd(tmp_path, f"etcd Version: {version}")
     found = find_etcd(environ={"ACCEL_ETCD_BIN": str(path)})
     assert found.version_text == version
@@ -152,7 +150,7 @@ def test_versions_that_may_lose_data_are_refused_unless_allowed(tmp_path: Path) 
     assert find_etcd(environ=environ | {"ACCEL_ETCD_ALLOW_FAULTY": "1"}).version == (3, 5, 1)
 
 
-def test_what_is_no_usable_etcd_is_refused(tmp_path: Path) -> None:
+def test_unusable_executable_is_rejected(tmp_path: Path) -> None:
     with pytest.raises(ConfigError, match="not an etcd"):
         examine(fake_etcd(tmp_path, "hello"))
     with pytest.raises(ConfigError, match=r"3\.4 or later"):

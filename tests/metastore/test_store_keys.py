@@ -1,4 +1,4 @@
-"""Paths to keys and back."""
+"""Conversion between record paths and keys."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ paths = st.lists(segments, min_size=1, max_size=4).map(tuple)
 @pytest.mark.property
 @settings(max_examples=60)
 @given(paths)
-def test_every_path_has_a_key_and_every_such_key_its_path(path: tuple[str, ...]) -> None:
+def test_path_round_trips_through_key(path: tuple[str, ...]) -> None:
     key = key_of(path)
     assert path_of(key) == path
     assert key.isascii()
@@ -25,9 +25,7 @@ def test_every_path_has_a_key_and_every_such_key_its_path(path: tuple[str, ...])
 @pytest.mark.property
 @settings(max_examples=60)
 @given(paths, paths)
-def test_a_key_lies_under_another_exactly_if_its_path_does(
-    path: tuple[str, ...], prefix: tuple[str, ...]
-) -> None:
+def test_key_prefix_matches_path_prefix(path: tuple[str, ...], prefix: tuple[str, ...]) -> None:
     below = path[: len(prefix)] == prefix and len(path) > len(prefix)
     assert key_of(path).startswith(keys_under(prefix)) == below
     assert key_of(path).startswith(keys_under(()))
@@ -44,12 +42,12 @@ def test_no_two_keys_mean_the_same_path(text: str) -> None:
 @pytest.mark.parametrize(
     "key", ["", "x", "blob/abc/0", "record/a b", "record/%", "record/%zz/x", "record/%ff", "record"]
 )
-def test_a_key_that_no_path_has_is_nobodys(key: str) -> None:
+def test_foreign_key_has_no_path(key: str) -> None:
     assert path_of(key) in (None, ("",))
     assert (path_of(key) == ("",)) == (key == "record/%")
 
 
-def test_plain_names_are_spelled_plainly() -> None:
+def test_simple_names_are_not_escaped() -> None:
     assert key_of(("serving", "acme", "flights")) == "record/serving/acme/flights"
     assert key_of(("tenant", "a/b")) == "record/tenant/a%2Fb"
     assert blob_key("ab12", 3) == "blob/ab12/3"

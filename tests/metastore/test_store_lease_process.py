@@ -1,4 +1,4 @@
-"""Leases that another process renews, while their holder gets no CPU, hangs or ends."""
+"""Leases that a helper process renews while their holder is busy, hung or dead."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ def etcd() -> Iterator[EmbeddedEtcd]:
 
 @contextmanager
 def holder(settings: StoreSettings) -> Iterator[subprocess.Popen[bytes]]:
-    """A process with a lease, and the key `held` on it."""
+    """Start a process that holds a lease with the key `held` attached."""
     command = (sys.executable, "-c", _HOLDER, encode(settings).decode(), str(TTL))
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
         assert process.stdout is not None
@@ -60,7 +60,7 @@ def holder(settings: StoreSettings) -> Iterator[subprocess.Popen[bytes]]:
             process.kill()
 
 
-def test_a_lease_outlives_long_work_that_lets_no_other_python_run(etcd: EmbeddedEtcd) -> None:
+def test_lease_survives_while_holder_hogs_gil(etcd: EmbeddedEtcd) -> None:
     settings = fresh_settings(*etcd.endpoints)
     with EtcdStore(settings) as store, holder(settings) as process:
         assert process.stdin is not None
@@ -73,7 +73,7 @@ def test_a_lease_outlives_long_work_that_lets_no_other_python_run(etcd: Embedded
         assert process.stdout.readline() == b"worked\n"
 
 
-def test_a_lease_runs_out_when_its_holder_was_stopped(etcd: EmbeddedEtcd) -> None:
+def test_lease_expires_when_holder_is_stopped(etcd: EmbeddedEtcd) -> None:
     settings = fresh_settings(*etcd.endpoints)
     with EtcdStore(settings) as store, holder(settings) as process:
         stopped_at = time.monotonic()
@@ -82,7 +82,7 @@ def test_a_lease_runs_out_when_its_holder_was_stopped(etcd: EmbeddedEtcd) -> Non
         assert time.monotonic() > stopped_at + TTL / 3
 
 
-def test_a_lease_runs_out_when_its_holder_was_killed(etcd: EmbeddedEtcd) -> None:
+def test_lease_expires_when_holder_is_killed(etcd: EmbeddedEtcd) -> None:
     settings = fresh_settings(*etcd.endpoints)
     with EtcdStore(settings) as store, holder(settings) as process:
         (renewing,) = psutil.Process(process.pid).children()
@@ -91,7 +91,7 @@ def test_a_lease_runs_out_when_its_holder_was_killed(etcd: EmbeddedEtcd) -> None
         eventually(lambda: not renewing.is_running())
 
 
-def test_a_lease_runs_out_when_its_holder_hangs_for_long(
+def test_lease_expires_when_holder_hangs(
     etcd: EmbeddedEtcd, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     released = threading.Event()
@@ -103,7 +103,7 @@ def test_a_lease_runs_out_when_its_holder_hangs_for_long(
         released.set()
 
 
-def test_leases_are_renewed_when_the_process_that_does_it_is_killed(
+def test_leases_survive_killed_renewal_process(
     etcd: EmbeddedEtcd, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(renewal_client, "_RESTART_SECONDS", 0.5)
@@ -119,8 +119,8 @@ def test_leases_are_renewed_when_the_process_that_does_it_is_killed(
         assert not any(lease.is_lost() for lease in leases)
 
 
-def test_renewals_keep_their_weight_when_their_process_steps_back() -> None:
-    """In a process of its own, since nobody can be sure to step forward again."""
+def test_renewal_process_keeps_normal_priority() -> None:
+    """This runs in a separate process, because the priority may not be restorable."""
     code = """
 import os, psutil
 from accel_dask.config import StoreSettings

@@ -1,4 +1,4 @@
-"""Leases of the in-memory store under a clock of the test's own."""
+"""Leases of the in-memory store, with a fake clock."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ class Clock:
         return self.now
 
 
-def test_a_lease_lives_while_it_is_renewed_and_ends_to_the_second() -> None:
+def test_lease_expires_exactly_after_last_renewal() -> None:
     clock = Clock()
     store = MemoryStore(clock)
     lost: list[float] = []
@@ -43,7 +43,7 @@ def test_a_lease_lives_while_it_is_renewed_and_ends_to_the_second() -> None:
     assert batch.events == (DeleteEvent("k", revision + 1),)
 
 
-def test_a_watchdog_that_comes_back_in_time_saves_the_lease() -> None:
+def test_health_check_that_recovers_in_time_saves_lease() -> None:
     clock = Clock()
     store = MemoryStore(clock)
     alive = [False]

@@ -1,4 +1,4 @@
-"""etcd behind a network that cuts, swallows and goes silent; and members of the wrong cluster."""
+"""The etcd client with dropped connections, lost responses and members of the wrong cluster."""
 
 from __future__ import annotations
 
@@ -69,7 +69,7 @@ def proxy(etcd: EmbeddedEtcd) -> Iterator[FaultyProxy]:
 
 
 def direct(etcd: EmbeddedEtcd, settings: StoreSettings) -> EtcdStore:
-    """A client of the same keys that does not go through the proxy."""
+    """Return a client for the same keys that bypasses the proxy."""
     return EtcdStore(replace(settings, endpoints=etcd.endpoints))
 
 
@@ -95,7 +95,7 @@ def test_connections_cut_during_a_replay_lose_and_repeat_nothing(
     assert proxy.connections > 5
 
 
-def test_a_watch_cut_again_and_again_loses_nothing(etcd: EmbeddedEtcd, proxy: FaultyProxy) -> None:
+def test_repeatedly_cut_watch_loses_no_events(etcd: EmbeddedEtcd, proxy: FaultyProxy) -> None:
     settings = fresh_settings(proxy.address)
     with direct(etcd, settings) as writer, EtcdStore(settings) as store:
         watch = store.watch("", writer.read().revision + 1)
@@ -121,7 +121,7 @@ def test_a_watch_cut_again_and_again_loses_nothing(etcd: EmbeddedEtcd, proxy: Fa
         watch.close()
 
 
-def test_a_compaction_while_cut_off_ends_the_watch_and_renews_the_mirror(
+def test_compaction_during_disconnect_ends_watch_and_relists_mirror(
     etcd: EmbeddedEtcd, proxy: FaultyProxy
 ) -> None:
     settings = fresh_settings(proxy.address)
@@ -150,7 +150,7 @@ def test_a_compaction_while_cut_off_ends_the_watch_and_renews_the_mirror(
         mirror.close()
 
 
-def test_a_silent_connection_is_left_within_seconds(etcd: EmbeddedEtcd, proxy: FaultyProxy) -> None:
+def test_silent_connection_is_abandoned(etcd: EmbeddedEtcd, proxy: FaultyProxy) -> None:
     settings = fresh_settings(proxy.address, etcd.endpoints[0])
     with direct(etcd, settings) as writer, EtcdStore(settings) as store:
         watch = store.watch("", writer.read().revision + 1)
@@ -167,10 +167,8 @@ def test_a_silent_connection_is_left_within_seconds(etcd: EmbeddedEtcd, proxy: F
         watch.close()
 
 
-def test_a_lone_member_that_went_silent_is_found_again(
-    etcd: EmbeddedEtcd, proxy: FaultyProxy
-) -> None:
-    """Only the connection is dead; a new one works."""
+def test_reconnects_to_single_silent_member(etcd: EmbeddedEtcd, proxy: FaultyProxy) -> None:
+    """Only the connection is dead, and a new one works."""
     settings = fresh_settings(proxy.address)
     with direct(etcd, settings) as writer, EtcdStore(settings) as store:
         watch = store.watch("", writer.read().revision + 1)
@@ -189,9 +187,7 @@ def test_a_lone_member_that_went_silent_is_found_again(
 # Writes
 
 
-def test_a_write_whose_answer_is_lost_is_unknown_and_not_repeated(
-    etcd: EmbeddedEtcd, proxy: FaultyProxy
-) -> None:
+def test_lost_write_response_raises_outcome_unknown(etcd: EmbeddedEtcd, proxy: FaultyProxy) -> None:
     settings = fresh_settings(proxy.address)
     with direct(etcd, settings) as witness:
         for turn in range(5):
@@ -213,7 +209,7 @@ def test_a_write_whose_answer_is_lost_is_unknown_and_not_repeated(
         assert witness.read("cas/").revision == revision + 1
 
 
-def test_an_idempotent_write_whose_answer_is_lost_is_repeated_elsewhere(
+def test_lost_idempotent_write_is_retried_on_another_member(
     etcd: EmbeddedEtcd, proxy: FaultyProxy
 ) -> None:
     settings = fresh_settings(proxy.address, etcd.endpoints[0])
@@ -226,7 +222,7 @@ def test_an_idempotent_write_whose_answer_is_lost_is_repeated_elsewhere(
         assert found.mod_revision == revision > found.create_revision
 
 
-def test_an_idempotent_swap_that_met_itself_is_unknown_not_a_conflict(
+def test_retried_swap_raises_outcome_unknown_not_conflict(
     etcd: EmbeddedEtcd, proxy: FaultyProxy
 ) -> None:
     settings = fresh_settings(proxy.address, etcd.endpoints[0])
@@ -267,7 +263,7 @@ def _found(store: EtcdStore, key: str) -> bool:
 
 
 def _outcome(store: EtcdStore) -> type[Exception] | None:
-    """Of one more write; the first may still meet the dying connection and be unknown."""
+    """Try one write and return its error class. The first may still hit the dying connection."""
     try:
         put(store, "theirs")
     except (OutcomeUnknown, StoreUnavailable, StoreMismatch) as error:
@@ -275,9 +271,7 @@ def _outcome(store: EtcdStore) -> type[Exception] | None:
     return None
 
 
-def test_reads_turn_to_another_member_when_one_is_silent(
-    etcd: EmbeddedEtcd, proxy: FaultyProxy
-) -> None:
+def test_reads_fail_over_from_silent_member(etcd: EmbeddedEtcd, proxy: FaultyProxy) -> None:
     settings = fresh_settings(proxy.address, etcd.endpoints[0])
     with EtcdStore(settings) as store:
         revision = put(store, "k")
@@ -305,9 +299,7 @@ def test_a_lease_survives_a_silent_member(etcd: EmbeddedEtcd, proxy: FaultyProxy
         assert store.get("k") is not None
 
 
-def test_a_lease_that_ended_while_we_were_cut_off_is_reported(
-    etcd: EmbeddedEtcd, proxy: FaultyProxy
-) -> None:
+def test_lease_lost_during_disconnect_is_reported(etcd: EmbeddedEtcd, proxy: FaultyProxy) -> None:
     settings = fresh_settings(proxy.address)
     with direct(etcd, settings) as witness, EtcdStore(settings, IMPATIENT) as store:
         lost = threading.Event()
@@ -323,7 +315,7 @@ def test_a_lease_that_ended_while_we_were_cut_off_is_reported(
         assert lease.is_lost()
 
 
-def test_closing_is_quick_when_the_store_is_away(proxy: FaultyProxy) -> None:
+def test_close_is_fast_during_outage(proxy: FaultyProxy) -> None:
     store = EtcdStore(fresh_settings(proxy.address))
     leases = [store.lease(20.0) for _ in range(5)]
     watch = store.watch("", 1)
@@ -336,7 +328,7 @@ def test_closing_is_quick_when_the_store_is_away(proxy: FaultyProxy) -> None:
     assert all(lease.is_lost() for lease in leases)
 
 
-# The wrong members
+# Wrong or missing members
 
 
 def test_a_member_of_another_cluster_is_never_used(proxy: FaultyProxy) -> None:
@@ -359,7 +351,7 @@ def test_a_member_of_another_cluster_is_never_used(proxy: FaultyProxy) -> None:
             assert witness.read().items == ()
 
 
-def test_a_store_that_is_not_there_is_unavailable_in_time(proxy: FaultyProxy) -> None:
+def test_unreachable_metastore_times_out(proxy: FaultyProxy) -> None:
     proxy.refuse = True
     with EtcdStore(fresh_settings(proxy.address), IMPATIENT) as store:
         before = time.monotonic()
@@ -376,7 +368,7 @@ def test_a_store_that_is_not_there_is_unavailable_in_time(proxy: FaultyProxy) ->
 # Users and TLS
 
 
-def test_a_user_logs_in_and_again_when_the_token_is_void() -> None:
+def test_user_logs_in_again_when_token_expires() -> None:
     with etcd_members() as etcd:
         address = etcd.endpoints[0]
         for path, body in (
@@ -399,7 +391,7 @@ def test_a_user_logs_in_and_again_when_the_token_is_void() -> None:
             _ask(address, "auth/enable", {})
             revision = put(store, "k", lease_id=lease.lease_id)
             assert [revision_of(e) for e in events_until(watch, bool)] == [revision]
-            etcd.kill(0)  # tokens do not outlive the member
+            etcd.kill(0)  # Tokens do not survive a restart.
             eventually(lambda: _put_after_restart(store), 20)
             events_until(watch, lambda e: any(_key(event) == "k2" for event in e), 15)
             now = time.monotonic()
@@ -442,7 +434,7 @@ def _key(event: Event) -> str:
 
 
 def _all_under(prefix: str) -> dict[str, str]:
-    """Permission to read and write these keys and no others."""
+    """Return a permission to read and write only the keys under `prefix`."""
     first = prefix.encode()
     end = first[:-1] + bytes((first[-1] + 1,))
     as_text = [base64.b64encode(key).decode() for key in (first, end)]

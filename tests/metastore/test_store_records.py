@@ -1,4 +1,4 @@
-"""Records, blobs, the mirror and the campaign for leadership, on memory and a real etcd."""
+"""Records, blobs, the mirror and leader election, on the in-memory store and a real etcd."""
 
 from __future__ import annotations
 
@@ -88,7 +88,7 @@ def same(one: ClusterView, other: ClusterView) -> bool:
 # Records and commits
 
 
-def test_records_come_back_under_their_paths_whatever_their_names(store: StateStore) -> None:
+def test_records_round_trip_with_any_name(store: StateStore) -> None:
     names = ("plain", "a/b", "a", "..", "%2F", "é€", "", " ", "a b?c#d")
     revisions = {name: put_record(store, tenant(name)) for name in names}
     view = read_view(store)
@@ -146,7 +146,7 @@ def test_requirements_mean_the_same_as_in_the_model(store: StateStore) -> None:
                 commit_records(store, commit)
 
 
-def test_a_path_does_not_stand_for_its_namesakes(store: StateStore) -> None:
+def test_path_requirement_ignores_paths_with_same_prefix(store: StateStore) -> None:
     put_record(store, serving("d", 1))
     before = read_view(store).revision
     put_record(store, serving("d2", 1))
@@ -160,7 +160,7 @@ def test_a_path_does_not_stand_for_its_namesakes(store: StateStore) -> None:
     )
 
 
-def test_a_commit_that_is_too_large_says_so(store: StateStore) -> None:
+def test_oversized_commit_is_rejected(store: StateStore) -> None:
     changes = tuple(Put(tenant(f"t{i}")) for i in range(513))
     with pytest.raises(StoreError, match="'all at once' has 0 requirements and 513 changes"):
         commit_records(store, Commit(requirements=(), changes=changes, because="all at once"))
@@ -173,7 +173,7 @@ def test_a_record_is_created_once(store: StateStore) -> None:
         create_record(store, tenant("t"))
 
 
-def test_what_does_not_decode_is_left_out_and_logged(
+def test_malformed_record_is_skipped_and_logged(
     store: StateStore, caplog: pytest.LogCaptureFixture
 ) -> None:
     put_record(store, tenant("good"))
@@ -211,7 +211,7 @@ def test_the_meta_record_is_written_once_even_in_a_race(store: StateStore) -> No
 
 
 @pytest.mark.parametrize("size", [0, 1, CHUNK_BYTES, 3 * CHUNK_BYTES + 17])
-def test_a_blob_comes_back_whole(store: StateStore, size: int) -> None:
+def test_blob_round_trips(store: StateStore, size: int) -> None:
     data = random.Random(size).randbytes(size)
     digest = put_blob(store, data)
     assert get_blob(store, digest) == data
@@ -224,7 +224,7 @@ def test_a_blob_comes_back_whole(store: StateStore, size: int) -> None:
     delete_blob(store, digest)
 
 
-def test_a_blob_that_was_not_stored_to_the_end_is_not_there(store: StateStore) -> None:
+def test_incomplete_blob_is_not_readable(store: StateStore) -> None:
     data = random.Random(1).randbytes(2 * CHUNK_BYTES)
     digest = put_blob(store, data)
     header = store.get(blob_key(digest, 0))
@@ -240,7 +240,7 @@ def test_a_blob_that_was_not_stored_to_the_end_is_not_there(store: StateStore) -
     assert get_blob(store, digest) == data
 
 
-def test_a_damaged_blob_is_noticed(store: StateStore) -> None:
+def test_damaged_blob_is_detected(store: StateStore) -> None:
     data = random.Random(2).randbytes(CHUNK_BYTES)
     digest = put_blob(store, data)
     other = put_blob(store, data[::-1])
@@ -299,7 +299,7 @@ def test_a_mirror_follows_a_random_history(store: StateStore) -> None:
 
 
 def test_a_mirror_never_shows_half_a_commit(store: StateStore) -> None:
-    """Every commit writes the same epoch to all pointers; every view must agree with itself."""
+    """Every commit writes the same epoch to all pointers, so they must agree in every view."""
     pointers = [f"d{i}" for i in range(20)]
     torn: list[ClusterView] = []
 
@@ -316,7 +316,7 @@ def test_a_mirror_never_shows_half_a_commit(store: StateStore) -> None:
     assert torn == []
 
 
-def test_waiting_in_vain_names_what_for(store: StateStore) -> None:
+def test_wait_timeout_names_condition(store: StateStore) -> None:
     with Mirror(store).start() as mirror:
         with pytest.raises(WaitTimedOut, match=r"0\.2 s .*a tenant t.*revision"):
             mirror.wait_for(lambda v: v.tenant(TenantId("t")) is not None, 0.2, "a tenant t;")
@@ -332,14 +332,14 @@ def test_a_listener_that_fails_does_not_stop_the_mirror(store: StateStore) -> No
         mirror.wait_for(lambda v: v.tenant(TenantId("t")) is not None, 5)
 
 
-def test_a_mirror_ends_at_once(store: StateStore) -> None:
+def test_mirror_closes_promptly(store: StateStore) -> None:
     mirror = Mirror(store).start()
     before = time.monotonic()
     mirror.close()
     assert time.monotonic() - before < 1
 
 
-def test_a_mirror_without_a_store_says_so() -> None:
+def test_mirror_start_fails_without_metastore() -> None:
     store = MemoryStore()
     store.close()
     mirror = Mirror(store)
@@ -351,7 +351,7 @@ def test_a_mirror_without_a_store_says_so() -> None:
 
 
 class Master:
-    """A campaign that notes what happens to it."""
+    """A campaign that records its events."""
 
     def __init__(self, store: StateStore, name: str) -> None:
         self.alive = True
@@ -424,10 +424,8 @@ def test_a_master_that_makes_no_progress_is_replaced_and_fenced(store: StateStor
         master.campaign.close()
 
 
-def test_a_token_ends_with_the_lease_by_our_own_clock(
-    store: StateStore, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """Before anybody has told us that the lease is gone."""
+def test_token_expires_by_local_clock(store: StateStore, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The token must expire even before the metastore reports that the lease is gone."""
     ensure_meta(store)
     probe = store.lease(5.0)
     master = Master(store, "m")
@@ -452,7 +450,7 @@ def test_a_leader_record_deleted_by_hand_ends_the_term(store: StateStore) -> Non
     master.campaign.close()
 
 
-def test_nobody_leads_a_cluster_without_a_meta_record(store: StateStore) -> None:
+def test_no_election_without_meta_record(store: StateStore) -> None:
     master = Master(store, "m")
     assert get_record(store, META_PATH) is None
     ensure_meta(store)
@@ -461,7 +459,7 @@ def test_nobody_leads_a_cluster_without_a_meta_record(store: StateStore) -> None
     assert store.read(key_of(LEADER_PATH)).items == ()
 
 
-def test_a_dataset_with_options_survives_the_store(store: StateStore) -> None:
+def test_dataset_options_round_trip(store: StateStore) -> None:
     source = SourceSpec(connector="iceberg", options=(("table", "ns.t"), ("uri", "sqlite:///x")))
     dataset = Dataset(tenant=TenantId("t"), name="d", source=source)
     put_record(store, dataset)

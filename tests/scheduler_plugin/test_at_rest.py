@@ -1,4 +1,4 @@
-"""What has not changed costs nothing. Work is counted in lines of Python, not in time."""
+"""Unchanged records cost no work. Work is measured in executed lines of Python, not in time."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ def lines_run(work: Callable[[], object]) -> int:
 
 
 def noise(view: ClusterView, number: int) -> list[Record]:
-    """What a cluster at rest writes."""
+    """Return the records that an idle cluster keeps writing."""
     executor = next(view.records(Executor))
     return [
         Gateway(gateway="other", address="", applied_revision=number),
@@ -63,7 +63,7 @@ def of_master(shape: Shape) -> int:
                 for record in noise(master.view, number):
                     master.hears(record)
                 counts.append(lines_run(master.round))
-    return min(counts)  # what has a timer of its own may fall into one of them
+    return min(counts)  # Periodic work may fall into one of the samples.
 
 
 def of_gateway(shape: Shape) -> int:
@@ -77,11 +77,11 @@ def of_gateway(shape: Shape) -> int:
 
 
 @pytest.mark.parametrize("work", [of_master, of_gateway])
-def test_thirty_times_the_datasets_are_no_more_work(work: Callable[[Shape], int]) -> None:
+def test_idle_work_is_independent_of_dataset_count(work: Callable[[Shape], int]) -> None:
     assert work(MANY) <= 1.1 * work(FEW)
 
 
-def test_sources_are_polled_in_turn_when_more_are_due_than_can_be_asked() -> None:
+def test_overdue_sources_are_polled_fairly() -> None:
     view, poller, asked = view_at_rest(FEW), Poller(), []
     for hour in range(1, 17):
         dataset = next(poller.due(view, hour * 3600 * SECOND))
@@ -100,7 +100,7 @@ def test_the_report_of_ten_thousand_failing_polls_fits_the_store() -> None:
     assert len(encode(report)) < MAX_REQUEST_BYTES
 
 
-def test_a_retained_epoch_is_not_looked_at_until_its_time_is_over() -> None:
+def test_retained_epoch_is_not_reevaluated_before_expiry() -> None:
     world, dataset = World().begin(), make_dataset(retain_seconds=100)
     world.declare(dataset)
     for sequence, shard in enumerate("ab", start=1):

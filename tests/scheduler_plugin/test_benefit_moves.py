@@ -1,4 +1,4 @@
-"""Shards move by their benefit: the balancer and reconcile, on simulated hosts and time."""
+"""Shard moves by benefit: the balancer and the reconciler, on simulated hosts and time."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ OTHER = replace(SALES, name="other")
 
 
 def days(names: str) -> list[LoadTask]:
-    """A shard for each letter: `a` and `A` have the first day."""
+    """Return one shard per letter. Both `a` and `A` cover the first day."""
     dates = {name: f"2025-01-{ord(name.lower()) - ord('a') + 1:02}" for name in names}
     return [
         replace(shard_task(name), stats=(ColumnStats(name="day", lower=day, upper=day),))
@@ -47,7 +47,7 @@ def days(names: str) -> list[LoadTask]:
 
 
 class Site:
-    """A world in which two shards fit on each host; the store has only reports and ledgers."""
+    """A world in which two shards fit on each host. Its store has only reports and ledgers."""
 
     def __init__(self, store: MemoryStore) -> None:
         self.world = World().begin(
@@ -101,15 +101,18 @@ class Site:
             assert not any(r.missing_because for r in build_routing(world.view).datasets.values())
 
     def hot(self) -> str:
-        """What queries are routed to in memory."""
+        """Return the shards that queries read from memory."""
         routes = build_routing(self.world.view).datasets.values()
         executors = (e for route in routes for e in route.executors if not e.is_cold)
         return "".join(sorted({a.shard_id for e in executors for a in e.attachments}))
 
-    def told(self, more_bytes: int = MIB) -> dict[str, Any]:
-        """The stored ledgers' rows, by the name of their shard or dataset."""
-        told = to_json(explain(read_ledgers(self.store), self.world.now_ns, more_bytes))
-        return {row.get("shard", row["dataset"]): row for row in told["shards"] + told["residency"]}
+    def rows_by_name(self, more_bytes: int = MIB) -> dict[str, Any]:
+        """Return the rows of the stored ledgers, keyed by shard or dataset name."""
+        rows_by_name = to_json(explain(read_ledgers(self.store), self.world.now_ns, more_bytes))
+        return {
+            row.get("shard", row["dataset"]): row
+            for row in rows_by_name["shards"] + rows_by_name["residency"]
+        }
 
 
 @pytest.fixture
@@ -126,18 +129,22 @@ def site(empty: Site) -> Site:
     return empty
 
 
-def test_a_shard_that_is_read_displaces_one_that_is_not_and_the_ledger_says_so(site: Site) -> None:
+def test_read_shard_displaces_unread_shard(site: Site) -> None:
     site.read(SALES, a=100, b=10, d=50)
     for _ in range(20):
         site.run(1)
         assert all(len(files) <= 2 for files in site.world.files.values())
     assert (site.hot(), site.world.states(SALES)) == ("ad", [(1, "READY")])
-    told = site.told()
-    assert told["a"]["moved"].endswith("in place of 1 shard")
-    assert told["c"]["moved"].startswith("evicted at benefit 0 for sales/a")
-    assert told["b"]["why"].startswith("needs a benefit above")
-    assert told["sales"]["more_seconds_per_hour"] == told["b"]["saved_seconds_per_hour"] > 0
-    assert site.told(MIB - 1)["sales"]["more_shards"] == 0
+    rows_by_name = site.rows_by_name()
+    assert rows_by_name["a"]["moved"].endswith("in place of 1 shard")
+    assert rows_by_name["c"]["moved"].startswith("evicted at benefit 0 for sales/a")
+    assert rows_by_name["b"]["why"].startswith("needs a benefit above")
+    assert (
+        rows_by_name["sales"]["more_seconds_per_hour"]
+        == rows_by_name["b"]["saved_seconds_per_hour"]
+        > 0
+    )
+    assert site.rows_by_name(MIB - 1)["sales"]["more_shards"] == 0
 
 
 @pytest.mark.parametrize("spread", list(Spread))
@@ -152,7 +159,7 @@ def test_an_admitted_shard_gets_all_of_its_replicas(empty: Site, spread: Spread)
     assert all(len(files) <= 2 for files in empty.world.files.values())
 
 
-def test_of_datasets_read_alike_the_one_with_the_slower_source_gets_the_memory(site: Site) -> None:
+def test_slower_source_wins_among_equally_read_datasets(site: Site) -> None:
     site.publish(OTHER, "xy")
     site.read(SALES, cold_ms=10, c=100, d=100)
     site.read(OTHER, cold_ms=50, x=100, y=100)
@@ -160,17 +167,17 @@ def test_of_datasets_read_alike_the_one_with_the_slower_source_gets_the_memory(s
     assert site.hot() == "xy"
 
 
-def test_a_guarantee_brings_back_a_datasets_best_shard_and_keeps_it(site: Site) -> None:
+def test_guarantee_readmits_and_keeps_best_shard(site: Site) -> None:
     site.publish(OTHER, "xy")
     site.read(SALES, b=1)
     site.read(OTHER, x=200, y=100)
     site.run()
     site.world.declare(replace(SALES, guaranteed_bytes=MIB))
     site.run()
-    assert (site.hot(), site.told()["b"]["why"]) == ("bx", "guaranteed")
+    assert (site.hot(), site.rows_by_name()["b"]["why"]) == ("bx", "guaranteed")
 
 
-def test_a_pinned_shard_is_in_memory_unread_and_from_the_start_of_a_refresh(site: Site) -> None:
+def test_pinned_shard_is_hot_unread_and_across_refresh(site: Site) -> None:
     pinned = replace(SALES, pin_where="day < '2025-01-02'")
     site.read(SALES, c=50, d=100)
     site.run()
@@ -181,13 +188,13 @@ def test_a_pinned_shard_is_in_memory_unread_and_from_the_start_of_a_refresh(site
     assert "A" in site.hot()
 
 
-def test_pins_without_room_are_told(site: Site) -> None:
+def test_pins_that_do_not_fit_are_reported(site: Site) -> None:
     site.world.declare(replace(SALES, pin_where="true"))
     site.run()
-    assert (site.hot(), site.told()["sales"]["pinned_cold"]) == ("cd", 2)
+    assert (site.hot(), site.rows_by_name()["sales"]["pinned_cold"]) == ("cd", 2)
 
 
-def test_heat_outlives_the_master_and_a_refresh_that_renames_every_shard(site: Site) -> None:
+def test_heat_survives_failover_and_refresh(site: Site) -> None:
     site.read(SALES, a=100, b=50)
     site.run()
     site.restart()
@@ -196,7 +203,7 @@ def test_heat_outlives_the_master_and_a_refresh_that_renames_every_shard(site: S
     assert site.hot() == "AB"
 
 
-def test_a_refresh_keeps_what_heat_has_chosen(site: Site) -> None:
+def test_refresh_preserves_residency(site: Site) -> None:
     site.read(SALES, a=100, b=50)
     site.run()
     change_quota(site.world, memory_bytes_per_host=19 * MIB)
@@ -223,7 +230,7 @@ def test_memory_follows_the_quota(site: Site) -> None:
 
 
 @pytest.mark.parametrize(("names", "hot"), [("x", "cx"), ("xyz", "cd")])
-def test_shards_make_way_for_a_publish_only_if_it_fits_then(
+def test_shards_are_evicted_for_publish_only_if_it_then_fits(
     site: Site, names: str, hot: str
 ) -> None:
     site.read(SALES, c=100, d=50)
@@ -238,15 +245,15 @@ def test_a_shard_whose_files_are_gone_is_not_evicted(site: Site) -> None:
     site.read(SALES, a=100)
     site.run()
     assert site.hot() == "cd"
-    assert "a file is gone" in site.told()["sales"]["held_up"]
+    assert "a file is gone" in site.rows_by_name()["sales"]["held_up"]
 
 
-def test_a_shard_that_cannot_be_loaded_is_cold_again_and_is_tried_later(site: Site) -> None:
+def test_failed_admission_is_retried_later(site: Site) -> None:
     site.world.lost_sources.add(ShardId("a"))
     site.read(SALES, a=100, b=100)
     site.run()
     assert site.hot() == "b"
-    assert "its load failed: SNAPSHOT_GONE" in site.told()["a"]["moved"]
+    assert "its load failed: SNAPSHOT_GONE" in site.rows_by_name()["a"]["moved"]
     site.world.lost_sources.clear()
     site.run()
     assert site.hot() == "b"
@@ -255,7 +262,7 @@ def test_a_shard_that_cannot_be_loaded_is_cold_again_and_is_tried_later(site: Si
     assert site.hot() == "ab"
 
 
-def test_a_shard_that_outgrows_its_room_is_given_more(site: Site) -> None:
+def test_underestimated_shard_gets_larger_estimate(site: Site) -> None:
     change_quota(site.world, memory_bytes_per_host=19 * MIB)
     site.read(SALES, a=100)
     site.run(hosts_act=False)
@@ -268,7 +275,7 @@ def test_a_shard_that_outgrows_its_room_is_given_more(site: Site) -> None:
 
 
 @pytest.mark.parametrize("seconds", range(4, 11))
-def test_a_new_master_ends_a_move_wherever_the_last_one_left_it(site: Site, seconds: int) -> None:
+def test_new_master_completes_interrupted_move(site: Site, seconds: int) -> None:
     site.read(SALES, a=100, d=50)
     site.run(seconds)
     site.restart()
@@ -278,7 +285,7 @@ def test_a_new_master_ends_a_move_wherever_the_last_one_left_it(site: Site, seco
     assert site.hot() == "ad"
 
 
-def test_nothing_is_written_at_rest_and_nothing_stays_of_a_deleted_dataset(site: Site) -> None:
+def test_no_writes_when_idle_and_ledger_deleted_with_dataset(site: Site) -> None:
     site.read(SALES, a=100)
     site.run()
     before = site.store.read().revision, site.world.view.revision
@@ -289,7 +296,7 @@ def test_nothing_is_written_at_rest_and_nothing_stays_of_a_deleted_dataset(site:
     assert site.store.read(LEDGERS).items == site.store.read(HEAT).items == ()
 
 
-def test_damaged_reports_and_ledgers_are_left_out(site: Site) -> None:
+def test_damaged_reports_and_ledgers_are_skipped(site: Site) -> None:
     site.store.commit(Transaction(ops=(PutOp(f"{HEAT}g", b"?"), PutOp(f"{LEDGERS}a/b", b"?"))))
     site.restart()
     site.read(SALES, a=100)
@@ -297,7 +304,7 @@ def test_damaged_reports_and_ledgers_are_left_out(site: Site) -> None:
     assert site.hot() == "ad"
 
 
-def test_shards_chosen_by_hand_stay(empty: Site) -> None:
+def test_hot_shards_setting_disables_moves(empty: Site) -> None:
     empty.publish(replace(SALES, hot_shards=1), "abcd")
     empty.read(SALES, a=100)
     empty.run()
@@ -316,7 +323,7 @@ def test_shards_chosen_by_hand_stay(empty: Site) -> None:
         ({"pin_where": "dya > '2025-01-01'"}, "'dya'"),
     ],
 )
-def test_pins_and_guarantees_that_cannot_hold_are_refused(
+def test_impossible_pins_and_guarantees_are_rejected(
     site: Site, fields: dict[str, Any], message: str
 ) -> None:
     site.world.declare(replace(OTHER, guaranteed_bytes=MIB))

@@ -1,4 +1,4 @@
-"""Heat, how it is inherited, and the policy's choices."""
+"""Heat estimation, heat inheritance and the residency policy."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def rate_after(minutes: list[int]) -> float:
         pytest.param(([20] + [0] * 29) * 48, 35, 45, id="between dashboards"),
     ],
 )
-def test_heat_follows_changes_and_not_chance(minutes: list[int], least: float, most: float) -> None:
+def test_heat_follows_changes_but_not_noise(minutes: list[int], least: float, most: float) -> None:
     assert least <= rate_after(minutes) <= most
 
 
@@ -54,13 +54,13 @@ def test_heat_follows_changes_and_not_chance(minutes: list[int], least: float, m
         pytest.param((None, None), [0], id="without bounds"),
     ],
 )
-def test_a_shard_succeeds_those_within_its_bounds(new: Bounds, expected: list[int]) -> None:
+def test_predecessors_are_matched_by_bounds(new: Bounds, expected: list[int]) -> None:
     old = [("2", "10"), ("10", "20"), ("20", "30")]
     assert predecessors(Column(name="n", type="BIGINT"), old, [new]) == [expected]
 
 
 def shard(name: str, saves: float, size: int = 1, on: str = "x", load_ms: float = 0) -> Shard:
-    """Capitals are in memory."""
+    """Create a shard, which is hot if its name is in uppercase."""
     worth = Worth(saves, saves, size, load_ms, saves / size)
     return Shard("d", ShardId(name), worth, name.isupper(), tuple(map(WorkerId, on)))
 
@@ -82,11 +82,11 @@ def moved(shards: Iterable[Shard]) -> str:
         pytest.param([shard("A", 1), shard("b", 99, size=2)], "", id="never fits"),
     ],
 )
-def test_a_shard_displaces_others_only_where_that_pays(shards: list[Shard], expected: str) -> None:
+def test_shard_displaces_others_only_if_worthwhile(shards: list[Shard], expected: str) -> None:
     assert moved(shards) == expected
 
 
-def test_favourites_that_change_every_minute_move_no_more_than_the_turnover() -> None:
+def test_turnover_limits_thrashing() -> None:
     shards = [shard(name, 1 if name.isupper() else 99) for name in "ABCDEabcde"]
     turnover, admitted = Turnover(), 0
     for minute in range(10 * 60):
@@ -112,7 +112,7 @@ def any_shards(draw: st.DrawFn) -> list[Shard]:
 
 @pytest.mark.property
 @given(any_shards(), st.integers(0, 4), st.integers(0, 9), st.integers(0, 9), st.integers(0, 9))
-def test_moves_keep_budgets_pins_and_guarantees_and_come_to_an_end(
+def test_moves_respect_budgets_pins_and_guarantees_and_converge(
     drawn: list[Shard], on_each: int, in_all: int, for_d: int, for_e: int
 ) -> None:
     shards = {one.shard_id: one for one in drawn}

@@ -1,4 +1,4 @@
-"""The control loop against a real store protocol (in memory), simulated hosts and sources."""
+"""The control loop, with the in-memory metastore and simulated hosts and sources."""
 
 from __future__ import annotations
 
@@ -109,14 +109,14 @@ class FakeSource(SnapshotSource):
 
 
 class FreeThreads:
-    """Of hosts where no other tasks run."""
+    """Reports that no host is busy with other tasks."""
 
     def busy_hosts(self) -> frozenset[WorkerId]:
         return frozenset()
 
 
 class FakeHost(FreeThreads):
-    """Does at once what the master's records ask of one host. Acts on its own mirror."""
+    """A host that applies the master's records immediately, using its own mirror."""
 
     def __init__(self, store: MemoryStore, name: str, *, loads: bool = True) -> None:
         self.store = store
@@ -302,7 +302,7 @@ def test_a_publish_of_the_snapshot_that_is_served_makes_no_new_epoch(
     assert [(e.number, e.publish_nonce) for e in view.epochs_of(FLIGHTS.dataset_id)] == [(1, "n1")]
 
 
-def test_a_source_that_fails_makes_a_failed_epoch_and_the_old_one_serves_on(
+def test_source_failure_fails_epoch_and_old_epoch_keeps_serving(
     bench: Bench, master: Controller
 ) -> None:
     bench.publish(FLIGHTS, "n1")
@@ -318,7 +318,7 @@ def test_a_source_that_fails_makes_a_failed_epoch_and_the_old_one_serves_on(
 
 
 @pytest.mark.parametrize("fault", [ZeroDivisionError, BaseException])
-def test_a_fault_inside_a_connector_is_told_without_its_inside(
+def test_connector_bug_is_reported_without_details(
     bench: Bench, master: Controller, fault: type[BaseException]
 ) -> None:
     bench.sources["flights"].error = fault("secret /etc/path")
@@ -329,7 +329,7 @@ def test_a_fault_inside_a_connector_is_told_without_its_inside(
     assert "secret" not in reason
 
 
-def test_a_slow_source_does_not_hold_up_other_datasets(bench: Bench, master: Controller) -> None:
+def test_slow_source_does_not_block_other_datasets(bench: Bench, master: Controller) -> None:
     slow = make_dataset(name="slow")
     gate = threading.Event()
     bench.sources["slow"] = FakeSource(gate=gate)
@@ -360,7 +360,7 @@ def test_a_request_that_changes_while_it_is_planned_is_planned_again(
     assert epoch.sequence == 4
 
 
-def test_a_burst_of_notices_is_one_write_and_one_more_look_at_the_source(
+def test_notification_burst_causes_one_write_and_one_extra_plan(
     bench: Bench, master: Controller
 ) -> None:
     source, key = bench.sources["flights"], FLIGHTS.dataset_id
@@ -376,7 +376,7 @@ def test_a_burst_of_notices_is_one_write_and_one_more_look_at_the_source(
 
 
 @pytest.mark.parametrize("is_changing", [True, False])
-def test_every_publish_ends_with_what_was_there_though_notices_never_pause(
+def test_publishes_finish_under_continuous_notifications(
     bench: Bench, master: Controller, monkeypatch: pytest.MonkeyPatch, is_changing: bool
 ) -> None:
     source, key = bench.sources["flights"], FLIGHTS.dataset_id
@@ -395,7 +395,7 @@ def test_every_publish_ends_with_what_was_there_though_notices_never_pause(
         assert published.epoch.sequence >= written
 
 
-def test_a_source_that_hangs_is_told_and_does_not_block_the_publish_from_another(
+def test_hung_source_is_reported_and_corrected_source_is_published(
     bench: Bench, master: Controller, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(requests, "_REPORT_AFTER_SECONDS", 0)
@@ -413,7 +413,7 @@ def test_a_source_that_hangs_is_told_and_does_not_block_the_publish_from_another
     assert not hanging.pins
 
 
-def test_hanging_sources_of_one_tenant_hold_up_no_other_tenant(
+def test_hung_sources_do_not_block_other_tenants(
     bench: Bench, master: Controller, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(jobs, "_MAX_JOBS", 1)
@@ -432,7 +432,7 @@ def test_hanging_sources_of_one_tenant_hold_up_no_other_tenant(
     bench.wait(serves(1, own))
 
 
-def test_who_leads_no_longer_does_not_want_what_it_reads(bench: Bench, master: Controller) -> None:
+def test_deposed_master_cancels_its_planning(bench: Bench, master: Controller) -> None:
     source = bench.sources["flights"]
     source.gate = threading.Event()
     bench.publish(FLIGHTS, "n1")
@@ -443,9 +443,7 @@ def test_who_leads_no_longer_does_not_want_what_it_reads(bench: Bench, master: C
     source.gate.set()
 
 
-def test_a_source_that_went_back_is_followed_and_the_epoch_says_so(
-    bench: Bench, master: Controller
-) -> None:
+def test_rolled_back_source_is_followed_and_noted(bench: Bench, master: Controller) -> None:
     source = bench.sources["flights"]
     source.newest = 3
     bench.publish(FLIGHTS, "n1")
@@ -475,15 +473,13 @@ def test_load_plans_of_epochs_that_are_gone_are_removed(bench: Bench, master: Co
         bench.sources["flights"].newest = number
         bench.publish(FLIGHTS, f"n{number}")
         bench.wait(only(number))
-    bench.wait(lambda view: bool(view.of(Merge)))  # it has a load plan too
+    bench.wait(lambda view: bool(view.of(Merge)))  # A merge also has a load plan.
     put_record(bench.store, replace(FLIGHTS, merged_shard_bytes=0))
     wait_until(lambda: len(list_blobs(bench.store)) <= 1)
     assert len(list_blobs(bench.store)) == 1
 
 
-def test_the_load_plan_of_a_publish_with_nothing_new_goes_with_its_dataset(
-    bench: Bench, master: Controller
-) -> None:
+def test_unused_load_plan_is_deleted_with_its_dataset(bench: Bench, master: Controller) -> None:
     for nonce in ("n1", "again"):
         bench.publish(FLIGHTS, nonce)
         bench.wait(only(1))
@@ -492,9 +488,7 @@ def test_the_load_plan_of_a_publish_with_nothing_new_goes_with_its_dataset(
     wait_until(lambda: not list_blobs(bench.store), 10)
 
 
-def test_a_merge_that_begins_again_does_not_lose_its_load_plan_with_the_one_that_ended(
-    bench: Bench, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_restarted_merge_keeps_its_load_plan(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
     may_delete = threading.Event()
     monkeypatch.setattr(merging, "_RETRY_TICKS", 0)
     monkeypatch.setattr(
@@ -524,9 +518,7 @@ def merges(master: Controller) -> list[Merge]:
     return list(master.view.records(Merge))
 
 
-def test_a_member_that_may_be_cold_leaves_its_set_the_memory_that_the_others_need(
-    bench: Bench, master: Controller
-) -> None:
+def test_cold_capable_set_member_is_placed_last(bench: Bench, master: Controller) -> None:
     facts = make_dataset(name="facts", epoch_set="sales", cold=ColdPolicy.ALLOW)
     shops = make_dataset(name="shops", epoch_set="sales")
     gate, bench.host.loads = threading.Event(), False
@@ -545,11 +537,13 @@ def test_a_member_that_may_be_cold_leaves_its_set_the_memory_that_the_others_nee
     assert serves(1, shops)(bench.wait(serves(1, facts)))
 
 
-def test_a_publish_gets_the_memory_of_retained_epochs_and_of_evicted_shards_together(
+def test_publish_combines_memory_of_retained_epochs_and_evictions(
     bench: Bench, master: Controller, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Of 3,712 MiB the served epoch has 900, the retained one 900, and shards that may be cold
-    1,000. Hosts build shards of half their source's size."""
+    """The budget is 3,712 MiB: 900 serving, 900 retained and 1,000 in evictable shards.
+
+    Hosts build shards that are half the size of their source files.
+    """
     monkeypatch.setattr(Balancer, "_check_sources", lambda *_: {})
     facts = make_dataset(name="facts", cold=ColdPolicy.ALLOW)
     bench.sources["facts"] = FakeSource(newest=4, file_bytes=500 * MIB)
@@ -581,7 +575,7 @@ def test_a_load_plan_that_the_first_round_of_a_term_frees_is_removed(bench: Benc
         wait_until(lambda: not list_blobs(bench.store), 10)
 
 
-def test_what_an_earlier_master_left_is_swept_when_a_term_begins(bench: Bench) -> None:
+def test_new_term_sweeps_leftovers(bench: Bench) -> None:
     from accel_dask.metastore.blobs import put_blob
 
     put_blob(bench.store, b"left over")
@@ -613,7 +607,7 @@ def test_a_dataset_is_polled_and_published_when_its_source_changes(
 def test_a_second_master_takes_over_and_finishes_what_the_first_began(bench: Bench) -> None:
     class Nobody(FreeThreads):
         def want(self, loads: tuple[Load, ...]) -> None:
-            """Loads are ordered and never done."""
+            """Accept loads but never run them."""
 
     first = bench.controller("m1", Nobody())
     first.start()
@@ -637,7 +631,7 @@ def test_a_second_master_takes_over_and_finishes_what_the_first_began(bench: Ben
 
 @pytest.fixture
 def driven(bench: Bench) -> Iterator[DrivenController]:
-    """A leader whose rounds the test runs."""
+    """Yield a leader whose rounds the test runs explicitly."""
     bench.settings = Settings(master=replace(FAST, lease_seconds=30))
     with closing(bench.controller(kind=DrivenController)) as master:
         assert isinstance(master, DrivenController)
@@ -790,7 +784,7 @@ def test_a_loop_that_is_stuck_loses_leadership(
         second.close()
 
 
-def test_a_lost_answer_is_resolved_by_reading_and_not_by_guessing(
+def test_lost_commit_response_is_resolved_by_reading(
     bench: Bench, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     commit = bench.store.commit
@@ -898,10 +892,10 @@ def test_an_unreachable_source_is_not_polled_into_failed_epochs(
     assert not bench.mirror.view.epochs_of(polled.dataset_id)
 
 
-def test_an_epoch_whose_load_plan_is_gone_fails_instead_of_waiting_for_ever(bench: Bench) -> None:
+def test_epoch_fails_if_its_load_plan_is_missing(bench: Bench) -> None:
     class Nobody(FreeThreads):
         def want(self, loads: tuple[Load, ...]) -> None:
-            """Loads are ordered and never done."""
+            """Accept loads but never run them."""
 
     first = bench.controller("m1", Nobody())
     first.start()
@@ -922,7 +916,7 @@ def test_an_epoch_whose_load_plan_is_gone_fails_instead_of_waiting_for_ever(benc
 def test_a_full_budget_waits_for_the_memory_of_a_retiring_epoch(
     bench: Bench, master: Controller
 ) -> None:
-    """A refresh right after a refresh must not fail for the epoch that is on its way out."""
+    """A second refresh must not fail because the replaced epoch still uses memory."""
     source = bench.sources["flights"]
     source.file_bytes = 1000 * MIB
     put_record(
@@ -947,7 +941,7 @@ def test_a_full_budget_waits_for_the_memory_of_a_retiring_epoch(
     bench.wait(serves(3))
 
 
-def test_a_budget_that_will_not_do_fails_at_once(bench: Bench, master: Controller) -> None:
+def test_insufficient_budget_fails_immediately(bench: Bench, master: Controller) -> None:
     bench.sources["flights"].file_bytes = 5000 * MIB
     bench.publish(FLIGHTS, "n1")
     view = bench.wait(lambda v: bool(v.epochs_of(FLIGHTS.dataset_id)))
@@ -957,7 +951,7 @@ def test_a_budget_that_will_not_do_fails_at_once(bench: Bench, master: Controlle
 
 
 @pytest.mark.parametrize("asked", ["current_version", "renew_pins", "unpin"])
-def test_a_publish_waits_for_nothing_else_that_its_source_is_asked(
+def test_publish_preempts_other_source_jobs(
     bench: Bench, master: Controller, monkeypatch: pytest.MonkeyPatch, asked: str
 ) -> None:
     released, hanging, threads = threading.Event(), threading.Event(), []
@@ -981,7 +975,7 @@ def test_a_publish_waits_for_nothing_else_that_its_source_is_asked(
         released.set()
 
 
-def test_a_pin_is_not_taken_back_by_who_still_releases_the_one_before(
+def test_pending_unpin_does_not_remove_new_pin(
     bench: Bench, master: Controller, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     released, hanging = threading.Event(), threading.Event()
@@ -1004,7 +998,7 @@ def test_a_pin_is_not_taken_back_by_who_still_releases_the_one_before(
     assert "1" in {label.rsplit("-", 1)[1] for label in source.pins}
 
 
-def test_a_new_version_is_published_although_the_store_was_away_when_it_was_seen(
+def test_version_seen_during_metastore_outage_is_published(
     bench: Bench, master: Controller, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     polled = make_dataset(name="polled", poll_seconds=0.05)
@@ -1049,7 +1043,7 @@ def test_a_snapshot_pinned_for_a_request_that_was_replaced_is_released(
     assert [label.rsplit("-", 1)[1] for label in source.pins] == ["4"]
 
 
-def test_a_new_leader_does_not_undo_what_an_operator_went_back_to(bench: Bench) -> None:
+def test_new_leader_keeps_operator_rollback(bench: Bench) -> None:
     polled = make_dataset(name="polled", poll_seconds=0.02)
     source = bench.sources["polled"] = FakeSource(newest=3)
     put_record(bench.store, polled)
@@ -1084,7 +1078,7 @@ def test_a_new_leader_does_not_undo_what_an_operator_went_back_to(bench: Bench) 
         second.close()
 
 
-def test_a_new_leader_releases_what_the_last_one_had_pinned_for_nothing(bench: Bench) -> None:
+def test_new_leader_releases_orphaned_pins(bench: Bench) -> None:
     source = bench.sources["flights"]
     first = bench.controller("m1")
     first.start()
@@ -1103,7 +1097,7 @@ def test_a_new_leader_releases_what_the_last_one_had_pinned_for_nothing(bench: B
         second.close()
 
 
-def test_a_commit_that_no_store_takes_does_not_hold_up_the_others(
+def test_oversized_commit_does_not_block_others(
     bench: Bench, master: Controller, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     large = make_dataset(name="a_large_one")
@@ -1127,7 +1121,7 @@ def test_a_commit_that_no_store_takes_does_not_hold_up_the_others(
 def test_a_held_dataset_stays_at_its_snapshot_until_it_is_released(
     bench: Bench, master: Controller
 ) -> None:
-    """Neither a poll nor a hint from outside undoes a rollback."""
+    """Neither a poll nor an external notification undoes a rollback."""
     polled = make_dataset(name="polled", poll_seconds=0.02)
     source = bench.sources["polled"] = FakeSource(newest=3)
     put_record(bench.store, polled)
@@ -1149,10 +1143,10 @@ def test_a_held_dataset_stays_at_its_snapshot_until_it_is_released(
 
 
 @pytest.mark.parametrize("fails", ["planning", "loading"])
-def test_a_hold_ends_with_the_failure_of_its_snapshot_and_polling_goes_on(
+def test_failed_snapshot_ends_hold_and_polling_resumes(
     bench: Bench, master: Controller, fails: str
 ) -> None:
-    """Whoever asked for it may not wait for its end."""
+    """The operator who placed the hold may not wait for the outcome."""
     polled = make_dataset(name="polled", poll_seconds=0.02)
     source = bench.sources["polled"] = FakeSource(newest=1)
     put_record(bench.store, polled)
@@ -1176,7 +1170,7 @@ def test_a_hold_ends_with_the_failure_of_its_snapshot_and_polling_goes_on(
 
 
 @pytest.mark.parametrize("hangs", [False, True])
-def test_operators_see_which_sources_do_not_answer(
+def test_failed_polls_are_reported(
     bench: Bench, master: Controller, monkeypatch: pytest.MonkeyPatch, hangs: bool
 ) -> None:
     monkeypatch.setitem(requests._TIMEOUT_SECONDS, "poll", 0.2)

@@ -1,4 +1,4 @@
-"""The /accel page's tables, the metrics and the webhook's body: all that needs no process."""
+"""The /accel page's tables, the metrics and webhook parsing, tested without a scheduler."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ def render_tables(state: Summary, wanted: str = "") -> str:
 
 
 def busy_world() -> World:
-    """Epoch 1 serves, epoch 2 loads, a gateway reports, a request waits."""
+    """Return a world with epoch 1 serving, epoch 2 loading, a gateway and a waiting request."""
     world = World().begin(hosts=1)
     world.declare(FLIGHTS)
     world.publish(FLIGHTS, ["a"])
@@ -70,7 +70,7 @@ def busy_world() -> World:
     return world
 
 
-def test_an_empty_cluster_has_a_page_that_says_so() -> None:
+def test_page_of_empty_cluster() -> None:
     html = render_tables(state_of(World()))
     assert "No datasets" in html
     assert "No live hosts" in html
@@ -80,7 +80,7 @@ def test_an_empty_cluster_has_a_page_that_says_so() -> None:
     assert "has no gateway" in overview
 
 
-def test_the_page_shows_what_operators_ask_for() -> None:
+def test_page_shows_cluster_state() -> None:
     world = busy_world()
     html = render_tables(state_of(world))
     for text in (
@@ -109,7 +109,7 @@ def test_a_failed_executor_is_shown_with_its_reason() -> None:
     assert 'class="tile bad"><b>0 / 1</b>' in render_overview(state_of(world))
 
 
-def test_old_failures_do_not_hide_what_lives() -> None:
+def test_old_failures_are_hidden() -> None:
     world = World().begin(hosts=1)
     world.gateway_applies("g")
     world.declare(FLIGHTS)
@@ -128,7 +128,7 @@ def test_old_failures_do_not_hide_what_lives() -> None:
     assert 'class="ill"' in render_overview(state_of(world))
 
 
-def test_whatever_a_record_says_is_only_text_on_the_page() -> None:
+def test_page_escapes_record_values() -> None:
     world = World().begin(hosts=1)
     evil = make_dataset(name="<script>alert(1)</script>")
     world.declare(evil)
@@ -200,7 +200,7 @@ def test_queries_of_all_gateways_are_shown_together() -> None:
     assert "SELECT a &lt;b" in render_tables(state)
 
 
-def test_of_many_datasets_the_troubled_and_the_old_are_shown_and_the_filter_finds_all() -> None:
+def test_large_table_shows_unhealthy_rows_first_and_filter_finds_all() -> None:
     state = state_of(busy_world())
     served = replace(state.datasets[0], coming="")
     datasets = [replace(served, dataset=f"d{n:03}", data_seconds=n) for n in range(200)]
@@ -216,7 +216,7 @@ def test_of_many_datasets_the_troubled_and_the_old_are_shown_and_the_filter_find
     assert (matching_tenants(state, "d007"), matching_tenants(state, "x1")) == ({"acme"}, set())
 
 
-def test_the_busiest_tenants_have_lines_with_gaps_where_they_asked_nothing() -> None:
+def test_plots_show_busiest_tenants_with_gaps_when_idle() -> None:
     rates = {f"t{number:02}": float(number) for number in range(12)}
     samples = [
         (1.0, {"queries_per_second": rates, "p99_ms": {"t01": 5.0}}),
@@ -228,7 +228,7 @@ def test_the_busiest_tenants_have_lines_with_gaps_where_they_asked_nothing() -> 
     assert plot.source.data["y"] == [[5.0, math.nan]]
 
 
-def test_the_metrics_are_what_the_summary_says() -> None:
+def test_metrics_match_summary() -> None:
     world = busy_world()
     registry = CollectorRegistry()
     collector = AccelCollector(lambda: state_of(world))
@@ -241,7 +241,7 @@ def test_the_metrics_are_what_the_summary_says() -> None:
     assert 'accel_host_shard_bytes{host="host-1"} 1.048576e+06' in text
 
 
-def test_registering_the_metrics_asks_for_no_state_yet() -> None:
+def test_registering_collector_does_not_read_summary() -> None:
     def not_there_yet() -> Summary:
         raise AssertionError("half built")
 
@@ -281,16 +281,16 @@ def test_a_good_webhook_body_is_understood() -> None:
         (266_400, "3 d 2 h"),
     ],
 )
-def test_ages_are_for_people(seconds: float, text: str) -> None:
+def test_age_formatting(seconds: float, text: str) -> None:
     assert age(seconds) == text
 
 
-def test_sizes_are_for_people() -> None:
+def test_size_formatting() -> None:
     assert mib(0) == "0.0 MiB"
     assert mib(3 * 512 * MIB) == "1.50 GiB"
 
 
-def test_dask_may_take_away_only_hosts_that_hold_nothing() -> None:
+def test_downscaling_spares_hosts_with_shards() -> None:
     world = busy_world()
     world.host_up("host-2")
     plugin = AccelSchedulerPlugin()

@@ -1,4 +1,4 @@
-"""How stale a dataset is, what that means for its loads, and what operators are told."""
+"""Dataset staleness, its effect on load priority, and how it is reported."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ def order(epoch: int, shard: str) -> LoadOrder:
     )
 
 
-def test_data_is_as_old_as_its_commit_and_not_stale_while_nothing_is_newer(world: World) -> None:
+def test_data_age_follows_commit_time_without_staleness(world: World) -> None:
     world.now_ns += 9000 * SECOND
     world.request(FLIGHTS)
     planned = world.planned(FLIGHTS, [shard_task("b")], 2)
@@ -80,7 +80,7 @@ def test_staleness_counts_from_the_first_notice_through_failures_until_ready(wor
     assert row(world).stale_seconds == 0
 
 
-def test_a_source_that_cannot_be_polled_is_not_called_fresh(world: World) -> None:
+def test_failing_polls_count_as_staleness(world: World) -> None:
     poller = Poller()
     for _ in range(3):
         poller.record_failure(FLIGHTS, world.now_ns, "down")
@@ -101,7 +101,7 @@ def test_urgency_grows_with_age_even_on_a_host_whose_clock_is_behind(
     assert urgency(world.view, order(2, "b"), world.now_ns + clock * SECOND, loading) == expected
 
 
-def test_a_shard_that_queries_lack_is_urgent_at_once(world: World) -> None:
+def test_missing_serving_shard_is_immediately_urgent(world: World) -> None:
     assert urgency(world.view, order(1, "a"), world.now_ns, 0) == 0
     world.write(delete=[replica.path for replica in world.view.records(Replica)])
     assert urgency(world.view, order(1, "a"), world.now_ns, 0) == 1
@@ -115,7 +115,7 @@ def test_a_shard_that_is_read_cold_meanwhile_is_never_urgent(world: World) -> No
     assert urgency(world.view, load, world.now_ns, 999) is None
 
 
-def test_a_failed_publish_is_tried_again_soon_and_then_ever_more_rarely(world: World) -> None:
+def test_failed_publish_is_retried_with_backoff(world: World) -> None:
     poller, tried = Poller(), []
     for second in range(200):
         if poller.is_new(world.view, FLIGHTS, "2", world.now_ns):

@@ -1,4 +1,4 @@
-"""No host ever promises more than it has: not by placing, not by quotas, not by both at once."""
+"""No host is ever overcommitted by placements, quota changes, or both concurrently."""
 
 from __future__ import annotations
 
@@ -63,7 +63,7 @@ def a_quota(executor_mib: int, cpu_percent: int) -> Quota:
 
 
 def start() -> ClusterView:
-    """Two hosts; four tenants that are nowhere yet."""
+    """Return a view with two hosts and four tenants that have no shards yet."""
     records = (
         *(a_host(host) for host in HOSTS),
         *(Tenant(tenant=tenant, quota=a_quota(100, 20)) for tenant in TENANTS),
@@ -73,7 +73,7 @@ def start() -> ClusterView:
 
 
 def place(view: ClusterView, tenant: TenantId, host: WorkerId) -> Commit | None:
-    """As the master does: a shard of the tenant on the host if the ledger has room for it."""
+    """Place one shard of the tenant on the host if it fits, as the master would."""
     shard = ShardId(f"s-{tenant}-{host}")
     if Ledger(view, tenant).shortage(host, [shard]):
         return None
@@ -88,7 +88,7 @@ def place(view: ClusterView, tenant: TenantId, host: WorkerId) -> Commit | None:
 
 
 def place_on(store: StateStore, tenant: TenantId, host: WorkerId) -> bool:
-    """Whether there was room; others who write meanwhile make it decide again."""
+    """Place a shard, retrying after conflicts, and return whether it fit."""
     while (commit := place(read_view(store), tenant, host)) is not None:
         with suppress(CommitConflict):
             commit_records(store, commit)
@@ -104,7 +104,7 @@ PLACES = st.tuples(st.just("place"), st.sampled_from(TENANTS), st.sampled_from(H
 
 @settings(max_examples=300)
 @given(steps=st.lists(st.tuples(QUOTAS | PLACES, st.integers(0, 3)), max_size=25))
-def test_decisions_on_stale_views_never_promise_more_than_a_host_has(
+def test_stale_decisions_never_overcommit_host(
     steps: list[tuple[tuple[str, TenantId, object], int]],
 ) -> None:
     history = [start()]
@@ -121,7 +121,7 @@ def test_decisions_on_stale_views_never_promise_more_than_a_host_has(
             commit = place(seen, tenant, WorkerId(str(what)))
         if commit is None:
             continue
-        # The master alone places, and its fencing token makes its view of placements its own.
+        # Only the master places shards, and fencing guarantees that it sees all placements.
         if kind == "place" and [*seen.records(Placement)] != [*now.records(Placement)]:
             continue
         try:
@@ -132,7 +132,7 @@ def test_decisions_on_stale_views_never_promise_more_than_a_host_has(
         assert broken_promises(after) == ()
 
 
-def test_what_a_draining_generation_was_promised_counts_until_it_is_gone() -> None:
+def test_draining_generation_counts_until_gone() -> None:
     view = start()
     plan = ExecutorPlan(
         worker=HOSTS[0],
@@ -145,12 +145,13 @@ def test_what_a_draining_generation_was_promised_counts_until_it_is_gone() -> No
     assert promises(view)[HOSTS[0]].memory_bytes == 700 * MIB
     with pytest.raises(QuotaExceeded, match=r"tenant t0: host h0 .* offers 1000.0 MiB"):
         quota_commit(view, Tenant(tenant=TENANTS[0], quota=a_quota(1001, 20)))
-    quota_commit(view, Tenant(tenant=TENANTS[1], quota=a_quota(1001, 20)))  # is not there
+    # This tenant is not on the host.
+    quota_commit(view, Tenant(tenant=TENANTS[1], quota=a_quota(1001, 20)))
     with pytest.raises(QuotaExceeded, match="cpu_guarantee_percent"):
         quota_commit(view, Tenant(tenant=TENANTS[0], quota=a_quota(100, 201)))
 
 
-def test_a_promise_of_a_host_that_is_away_grows_only_once_it_is_back() -> None:
+def test_quota_cannot_grow_while_host_is_down() -> None:
     view = start()
     placed = place(view, TENANTS[0], HOSTS[0])
     assert placed is not None
@@ -162,12 +163,13 @@ def test_a_promise_of_a_host_that_is_away_grows_only_once_it_is_back() -> None:
     with pytest.raises(QuotaExceeded, match=r"t0: the cpu_guarantee_percent .* host is away"):
         quota_commit(view, Tenant(tenant=TENANTS[0], quota=a_quota(100, 21)))
     quota_commit(view, Tenant(tenant=TENANTS[0], quota=a_quota(90, 10)))
-    quota_commit(view, Tenant(tenant=TENANTS[1], quota=a_quota(900, 150)))  # is not there
+    # This tenant is not on the host.
+    quota_commit(view, Tenant(tenant=TENANTS[1], quota=a_quota(900, 150)))
     back = Commit(requirements=(), changes=(Put(a_host(HOSTS[0])),), because="it is back")
     quota_commit(apply_commit(view, back), Tenant(tenant=TENANTS[0], quota=a_quota(900, 150)))
 
 
-def test_a_host_that_has_promised_too_much_already_takes_lower_quotas_only() -> None:
+def test_overcommitted_host_accepts_only_lower_quotas() -> None:
     plans = (
         ExecutorPlan(
             worker=HOSTS[0],
@@ -209,7 +211,7 @@ def store(request: pytest.FixtureRequest) -> Iterator[StateStore]:
 
 
 def _wanted(step: int, seed: int) -> dict[str, int]:
-    """Now more, now less; together far more than a host has."""
+    """Return a varying quota. Together, the tenants' quotas far exceed a host's capacity."""
     return {
         "executor_memory_bytes": (150 + 90 * ((step * 7 + seed * 3) % 9)) * MIB,
         "cpu_guarantee_percent": 10 + 20 * ((step + seed) % 7),
@@ -217,12 +219,12 @@ def _wanted(step: int, seed: int) -> dict[str, int]:
     }
 
 
-def test_operators_and_a_master_that_race_leave_every_promise_kept(store: StateStore) -> None:
+def test_racing_operators_and_master_keep_guarantees(store: StateStore) -> None:
     for host in HOSTS:
         put_record(store, a_host(host))
     for tenant in TENANTS:
         admin.create_tenant(store, tenant, a_quota(100, 20))
-        # All share a host from the start, so that each operator asks too much of it at some step.
+        # All tenants share a host from the start, so each operator eventually exceeds its capacity.
         assert place_on(store, tenant, HOSTS[0])
     changed: list[bool] = []
     placed: list[bool] = []
@@ -265,7 +267,7 @@ def test_operators_and_a_master_that_race_leave_every_promise_kept(store: StateS
     assert broken_promises(read_view(store)) == ()
 
 
-def test_two_operators_who_change_different_fields_both_have_their_way(store: StateStore) -> None:
+def test_concurrent_changes_to_different_fields_both_apply(store: StateStore) -> None:
     admin.create_tenant(store, "acme")
     fields = ("cpu_weight", "concurrency", "queue_length", "deadline_ms", "cpu_limit_percent")
     threads = [
@@ -281,7 +283,7 @@ def test_two_operators_who_change_different_fields_both_have_their_way(store: St
     assert [getattr(found.quota, field) for field in fields] == [77] * len(fields)
 
 
-def test_what_makes_no_sense_is_refused(store: StateStore) -> None:
+def test_invalid_quota_changes_are_rejected(store: StateStore) -> None:
     admin.create_tenant(store, "acme")
     with pytest.raises(ConfigError, match="cpu_wait"):
         admin.change_quota(store, "acme", cpu_wait=1)

@@ -1,4 +1,4 @@
-"""What `accel-dask status` calls wrong, and what it leaves alone."""
+"""The problems that `accel-dask status` reports, and the situations that it does not report."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ FLIGHTS = make_dataset()
 
 @pytest.fixture
 def world() -> World:
-    """One dataset, served by one host."""
+    """Return a world in which one host serves one dataset."""
     world = World().begin(hosts=1)
     world.gateway_applies("g")
     world.declare(FLIGHTS)
@@ -51,7 +51,7 @@ def fail_publish(world: World, reason: str) -> None:
     world.apply(refuse(world.round(), request, SourceUnavailable(reason)))
 
 
-def told(world: World) -> list[str]:
+def findings(world: World) -> list[str]:
     return [f"{one.severity} {one} -> {one.advice}" for one in problems(world.view, world.now_ns)]
 
 
@@ -69,53 +69,53 @@ def shown(world: World, *, is_all: bool = False) -> str:
     return "\n".join((out.getvalue(), *dataset_notes(state.datasets)))
 
 
-def test_a_cluster_that_serves_everything_is_well(world: World) -> None:
-    assert told(world) == []
+def test_healthy_cluster_has_no_problems(world: World) -> None:
+    assert findings(world) == []
     assert headline(world) == "all is well: 1 dataset served"
 
 
-def test_a_tenant_that_holds_more_than_its_lowered_quota_is_told(world: World) -> None:
-    """What decides over the next publish is what is compared."""
+def test_tenant_above_lowered_quota_is_reported(world: World) -> None:
+    """The check uses the same limit that decides whether the next publish fits."""
     change_quota(world, memory_bytes_per_host=385 * MIB)
-    (one,) = told(world)
+    (one,) = findings(world)
     assert one.startswith(
         "warning tenant acme has 2.0 MiB of shards on host host-1, above its limit of 1.0 MiB"
     )
     assert one.endswith("accel-dask tenant quota acme memory_bytes_per_host=386MiB")
     world.publish(FLIGHTS, ["a", "b", "c"], sequence=2)
-    assert any("QUOTA_EXCEEDED" in line for line in told(world))
+    assert any("QUOTA_EXCEEDED" in line for line in findings(world))
     world.request(FLIGHTS)
     world.answer(FLIGHTS, [shard_task("a"), shard_task("b")], 1)
     change_quota(world, memory_bytes_per_host=386 * MIB)
-    assert told(world) == []
+    assert findings(world) == []
     change_quota(world, memory_bytes_on_all_hosts=MIB)
-    (one,) = told(world)
+    (one,) = findings(world)
     assert one.endswith("accel-dask tenant quota acme memory_bytes_on_all_hosts=2MiB")
 
 
-def test_an_executors_memory_is_compared_with_what_its_process_may_have(world: World) -> None:
-    """Which is more than its engine's part."""
+def test_executor_memory_is_compared_with_process_limit(world: World) -> None:
+    """The process's limit is higher than DuckDB's share of it."""
     change_quota(world, memory_bytes_per_host=64 * MIB, executor_memory_bytes=32 * MIB)
     (executor,) = summarize(world.view, world.now_ns).executors
     assert executor.limit_bytes == MIN_EXECUTOR_BYTES
     assert executor.shard_budget_bytes == 32 * MIB
 
 
-def test_what_is_on_its_way_is_no_problem(world: World) -> None:
+def test_publish_in_progress_is_not_a_problem(world: World) -> None:
     world.request(FLIGHTS, "next")
     assert headline(world) == "all is well: 1 dataset served, 1 being published"
     other = make_dataset(name="hops")
     world.declare(other)
     world.publish(other, ["c"])
-    assert told(world) == []
+    assert findings(world) == []
     assert "epoch 1 LOADING: 0 of 1 replicas are READY" in shown(world)
 
 
-def test_a_dataset_that_never_loaded_says_why_and_what_to_do() -> None:
+def test_never_loaded_dataset_reports_reason_and_remedy() -> None:
     world = World().begin(hosts=1)
     world.gateway_applies("g")
     world.declare(FLIGHTS)
-    assert told(world) == [
+    assert findings(world) == [
         "warning acme.flights was never published -> accel-dask publish acme.flights"
     ]
     fail_publish(world, "the catalog does not answer")
@@ -125,7 +125,7 @@ def test_a_dataset_that_never_loaded_says_why_and_what_to_do() -> None:
     )
 
 
-def test_who_asks_a_dataset_that_never_loaded_is_told_why() -> None:
+def test_query_on_never_loaded_dataset_reports_reason() -> None:
     world = World().begin(hosts=1)
     world.declare(FLIGHTS)
     fail_publish(world, "the catalog does not answer")
@@ -134,7 +134,7 @@ def test_who_asks_a_dataset_that_never_loaded_is_told_why() -> None:
         plan_query("SELECT 1 FROM flights", context)
 
 
-def test_a_failed_publish_is_told_until_a_later_one_succeeds(world: World) -> None:
+def test_failed_publish_is_reported_until_next_success(world: World) -> None:
     fail_publish(world, "the catalog does not answer")
     (one,) = problems(world.view, world.now_ns)
     assert one.severity is Severity.WARNING
@@ -142,21 +142,21 @@ def test_a_failed_publish_is_told_until_a_later_one_succeeds(world: World) -> No
     assert "newest publish failed 0 s ago" in shown(world)
     world.publish(FLIGHTS, ["c"], sequence=2)
     world.settle()
-    assert told(world) == []
+    assert findings(world) == []
     assert "does not answer" not in shown(world)
     assert "does not answer" in shown(world, is_all=True)
 
 
-def test_what_is_held_is_to_be_released_where_its_snapshot_cannot_be_loaded_again(
+def test_release_is_advised_if_held_snapshot_cannot_reload(
     world: World,
 ) -> None:
     world.write(replace(FLIGHTS, hold=Hold(snapshot="1", since_ns=world.now_ns)))
     fail_publish(world, "the files are others by now")
-    (one,) = told(world)
+    (one,) = findings(world)
     assert one.endswith("accel-dask dataset release acme.flights")
 
 
-def test_a_failed_publish_is_made_good_by_one_that_finds_nothing_new(world: World) -> None:
+def test_no_op_publish_clears_failure(world: World) -> None:
     fail_publish(world, "the directory is not there")
     tasks = [shard_task("a"), shard_task("b")]
     poller, later = Poller(), world.now_ns + 3600 * SECOND
@@ -166,17 +166,17 @@ def test_a_failed_publish_is_made_good_by_one_that_finds_nothing_new(world: Worl
     world.apply(open_epoch(world.round(), world.planned(FLIGHTS, tasks, 1)))
     assert not poller.is_new(world.view, FLIGHTS, "v1", later)
     assert world.states(FLIGHTS) == [(1, "READY"), (2, "FAILED")], "its story is kept"
-    assert told(world) == []
+    assert findings(world) == []
     assert "newest publish failed" not in shown(world)
     assert next_number(world.view, FLIGHTS.dataset_id) == 3
     fail_publish(world, "it is away again")
     assert "it is away again" in headline(world)
 
 
-def test_what_is_to_be_copied_ends_the_headline(world: World) -> None:
+def test_headline_ends_with_command(world: World) -> None:
     fail_publish(world, "the directory is not there")
     world.declare(make_dataset(name="hops"))
-    first, second = told(world)
+    first, second = findings(world)
     assert "hops" in second
     assert first not in headline(world)
     assert "is not there (and 1 more) -> " in headline(world)
@@ -197,7 +197,7 @@ def test_missing_replicas_are_a_warning() -> None:
     world.declare(both)
     world.publish(both, ["a", "b"])
     world.settle()
-    assert told(world) == []
+    assert findings(world) == []
     world.host_down("host-2", with_files=True)
     assert [one.severity for one in problems(world.view, world.now_ns)] == [Severity.WARNING]
     world.host_up("host-2")
@@ -206,7 +206,7 @@ def test_missing_replicas_are_a_warning() -> None:
     assert "2 replicas missing" in shown(world)
 
 
-def test_missing_processes_are_named_worst_first(world: World) -> None:
+def test_missing_processes_are_reported_worst_first(world: World) -> None:
     world.host_down("host-1")
     world.write(delete=[LEADER_PATH, *(g.path for g in world.view.records(Gateway))])
     found = problems(world.view, world.now_ns)
@@ -215,7 +215,7 @@ def test_missing_processes_are_named_worst_first(world: World) -> None:
     assert "(and 3 more)" in headline(world)
 
 
-def test_a_source_that_does_not_answer_polls_is_a_warning(world: World) -> None:
+def test_failing_polls_are_a_warning(world: World) -> None:
     polled = replace(FLIGHTS, poll_seconds=60)
     poll = Poll(
         tenant=polled.tenant,
@@ -225,7 +225,7 @@ def test_a_source_that_does_not_answer_polls_is_a_warning(world: World) -> None:
         error="no route to host",
     )
     world.write(polled, Polls(polls=(replace(poll, failures=0, error=""),)))
-    assert told(world) == []
+    assert findings(world) == []
     assert "every 60 s" in shown(world)
     late = replace(poll, failures=0, checked_ns=world.now_ns - 600 * SECOND)
     world.write(Polls(polls=(late,)))
@@ -235,7 +235,7 @@ def test_a_source_that_does_not_answer_polls_is_a_warning(world: World) -> None:
     assert "3 failed" in shown(world)
 
 
-def test_a_secret_that_was_stored_before_is_told_with_the_command_that_takes_it_away(
+def test_stored_secret_is_reported_with_removal_command(
     world: World,
 ) -> None:
     (dataset,) = world.view.records(Dataset)
@@ -255,7 +255,7 @@ def test_a_secret_that_was_stored_before_is_told_with_the_command_that_takes_it_
 def test_a_hold_is_shown_until_it_is_released_and_is_no_problem(world: World) -> None:
     hold = Hold(snapshot="1", since_ns=world.now_ns - 3600 * SECOND, because="wrong prices")
     world.write(replace(FLIGHTS, hold=hold, poll_seconds=60))
-    assert told(world) == []
+    assert findings(world) == []
     assert "held at 1 for 1 h 0 min (wrong prices)" in shown(world)
     world.write(replace(FLIGHTS, hold=replace(hold, snapshot="7")))
     assert "is held at 7 but serves 1" in headline(world)
@@ -274,9 +274,9 @@ def test_a_dataset_whose_files_cannot_be_read_is_named(world: World) -> None:
         assert why in problem.problem
         assert problem.advice.endswith(f"accel-dask publish {FLIGHTS.dataset_id}")
     world.write(replace(executor, unread=((f"{FLIGHTS.name}@7", why),)))
-    assert told(world) == [], "that epoch is not served"
+    assert findings(world) == [], "that epoch is not served"
     world.write(executor)
-    assert told(world) == []
+    assert findings(world) == []
 
 
 def test_failing_queries_are_reported_until_the_dataset_is_published(world: World) -> None:
@@ -293,7 +293,7 @@ def test_failing_queries_are_reported_until_the_dataset_is_published(world: Worl
     world.publish(FLIGHTS, ["a", "c"], 2)
     world.settle()
     world.write(replace(gateway, activity=Activity(dataset_failures=failures)))
-    assert told(world) == []
+    assert findings(world) == []
 
 
 # The command
@@ -324,11 +324,11 @@ def test_monitoring_gets_an_exit_code(seen: World, monkeypatch: pytest.MonkeyPat
     assert check() == (2, "no member of")
 
 
-def test_the_first_line_of_the_status_says_whether_all_is_well(seen: World) -> None:
+def test_status_starts_with_headline(seen: World) -> None:
     assert CliRunner().invoke(app, ["status"]).output.startswith("all is well: 1 dataset served\n")
     fail_publish(seen, "away")
-    told = CliRunner().invoke(app, ["status"]).output
-    assert told.startswith("acme.flights stays at epoch 1")
+    findings = CliRunner().invoke(app, ["status"]).output
+    assert findings.startswith("acme.flights stays at epoch 1")
     seen.declare(make_dataset(name="hops"))
     first, second = CliRunner().invoke(app, ["status"]).output.splitlines()[:2]
     assert "hops" in second

@@ -1,4 +1,4 @@
-"""The master tells of a real etcd that does not compact, and of no other."""
+"""The master reports a real etcd that does not compact, and only such an etcd."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ WARNING = (
 
 
 class Site:
-    """A leading master whose hours pass when they are told to."""
+    """A leading master whose clock the test advances."""
 
     def __init__(self, store: StateStore, master: DrivenController) -> None:
         self.store, self.master = store, master
@@ -40,7 +40,7 @@ class Site:
     def etcd_compacts(self) -> None:
         self.store.compact(self.store.read().revision)
 
-    def told(self) -> list[str]:
+    def findings(self) -> list[str]:
         found = problems(read_view(self.store), 0)
         return [f"{one} -> {one.advice}" for one in found if one.subject == "etcd"]
 
@@ -65,22 +65,22 @@ def site(monkeypatch: pytest.MonkeyPatch) -> Iterator[Site]:
             yield made
 
 
-def test_three_hours_of_history_are_told_until_etcd_has_compacted(site: Site) -> None:
+def test_long_history_is_reported_until_compaction(site: Site) -> None:
     for _ in range(2):
         site.an_hour_passes()
-        assert site.told() == []
+        assert site.findings() == []
     for _ in range(2):
         site.an_hour_passes()
-        assert site.told() == [WARNING]
+        assert site.findings() == [WARNING]
     site.etcd_compacts()
     for _ in range(3):
         site.an_hour_passes()
-        assert site.told() == []
+        assert site.findings() == []
 
 
 @pytest.mark.parametrize("is_written", [True, False])
-def test_nothing_is_told_of_an_etcd_that_compacts(site: Site, is_written: bool) -> None:
+def test_compacting_etcd_is_not_reported(site: Site, is_written: bool) -> None:
     for _ in range(5):
         site.etcd_compacts()
         site.an_hour_passes(is_written=is_written)
-        assert site.told() == []
+        assert site.findings() == []

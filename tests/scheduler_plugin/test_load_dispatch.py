@@ -1,4 +1,4 @@
-"""Handing loads to a real Dask scheduler and worker, all in this process."""
+"""Submitting loads to a real in-process Dask scheduler and worker."""
 
 from __future__ import annotations
 
@@ -31,13 +31,13 @@ MAY_END = threading.Event()
 
 
 def compute(number: int) -> int:
-    """A user's task that takes its time."""
+    """Simulate a slow user task."""
     MAY_END.wait(30)
     return number
 
 
 async def fake_load(packed_order: bytes) -> bytes:
-    """Stands for a loader; tests say how it ends, and when."""
+    """Simulate a loader. The test controls when and how it finishes."""
     order = decode(zlib.decompress(packed_order), LoadOrder)
     shard = order.task.shard_id
     STARTED.append(shard)
@@ -84,7 +84,7 @@ def quick(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "_SETTLE_SECONDS", 0.2)
 
 
-def test_a_load_runs_on_its_own_host_and_is_forgotten() -> None:
+def test_load_runs_on_its_host_and_is_released() -> None:
     async def run() -> None:
         async with (
             dispatching() as (scheduler, dispatcher),
@@ -106,7 +106,7 @@ def test_a_load_runs_on_its_own_host_and_is_forgotten() -> None:
     asyncio.run(run())
 
 
-def test_dask_keeps_no_note_of_every_load(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_span_metadata_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "_MAX_SPAN_ENTRIES", 2)
 
     async def run() -> None:
@@ -134,7 +134,7 @@ def test_a_load_waits_for_its_host() -> None:
     asyncio.run(run())
 
 
-def test_a_failed_load_is_tried_again_after_a_pause() -> None:
+def test_failed_load_is_retried_after_delay() -> None:
     async def run() -> None:
         async with (
             dispatching() as (scheduler, dispatcher),
@@ -157,7 +157,7 @@ def test_a_load_follows_its_host_to_another_address() -> None:
                 GATES["a"] = asyncio.Event()
                 dispatcher.want((wanted_load("a"),))
                 await until(lambda: STARTED == ["a"])
-            RUNNING.clear()  # the process is gone with all it ran
+            RUNNING.clear()  # The process and all of its tasks are gone.
             GATES.clear()
             async with host(scheduler):
                 await until(lambda: STARTED == ["a", "a"])
@@ -168,7 +168,7 @@ def test_a_load_follows_its_host_to_another_address() -> None:
 
 
 def test_the_same_load_never_runs_twice_at_once() -> None:
-    """Not even when another epoch comes to want the same shard."""
+    """This holds even if another epoch starts to need the same shard."""
 
     async def run() -> None:
         async with (
@@ -188,8 +188,8 @@ def test_the_same_load_never_runs_twice_at_once() -> None:
     asyncio.run(run())
 
 
-def test_a_load_that_dask_has_lost_is_handed_to_it_again(monkeypatch: pytest.MonkeyPatch) -> None:
-    """As one shows that its host does not say to be under way, while nothing is before it."""
+def test_lost_load_is_resubmitted(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A load counts as lost if it is first in its host's queue but the host never starts it."""
     monkeypatch.setattr(module, "_START_TIMEOUT_SECONDS", 0.3)
 
     async def run() -> None:
@@ -204,13 +204,14 @@ def test_a_load_that_dask_has_lost_is_handed_to_it_again(monkeypatch: pytest.Mon
             await until(lambda: STARTED.count("s0") > 1)
             assert STARTED.count("s1") == 1
             assert any("#0/host-1 (" in str(key) for key in scheduler.tasks)
-            dispatcher.want((wanted_load("s0"), wanted_load("s1")))  # its host says that it failed
+            # Its host reports that it failed.
+            dispatcher.want((wanted_load("s0"), wanted_load("s1")))
             await until(lambda: STARTED.count("s1") == 2)
 
     asyncio.run(run())
 
 
-def test_a_load_waits_for_other_tasks_to_end_and_the_master_knows(
+def test_load_blocked_by_other_tasks_marks_host_busy(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(module, "_BUSY_SECONDS", 0.1)
@@ -241,14 +242,14 @@ def test_a_load_waits_for_other_tasks_to_end_and_the_master_knows(
     asyncio.run(run())
 
 
-def test_a_load_waits_for_a_worker_whose_memory_other_tasks_have(
+def test_load_waits_for_paused_worker(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(module, "_BUSY_SECONDS", 0.1)
 
     async def run() -> None:
         async with dispatching() as (scheduler, dispatcher), host(scheduler) as worker:
-            worker.status = Status.paused  # as Dask does at 80 % of its memory
+            worker.status = Status.paused  # Dask does this at 80% of the worker's memory.
             dispatcher.want((wanted_load("a"),))
             await until(lambda: dispatcher.busy_hosts() == {"host-1"})
             worker.status = Status.running
@@ -258,7 +259,7 @@ def test_a_load_waits_for_a_worker_whose_memory_other_tasks_have(
     asyncio.run(run())
 
 
-def test_a_worker_full_of_loads_is_not_kept_from_them(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_worker_running_loads_is_not_busy(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "_BUSY_SECONDS", 0.0)
 
     async def run() -> None:
@@ -276,7 +277,7 @@ def test_a_worker_full_of_loads_is_not_kept_from_them(monkeypatch: pytest.Monkey
     asyncio.run(run())
 
 
-def test_a_load_that_nobody_wants_any_more_is_cancelled() -> None:
+def test_unneeded_load_is_canceled() -> None:
     async def run() -> None:
         async with (
             dispatching() as (scheduler, dispatcher),
@@ -293,7 +294,7 @@ def test_a_load_that_nobody_wants_any_more_is_cancelled() -> None:
     asyncio.run(run())
 
 
-def test_many_loads_are_handed_out_a_few_at_a_time_and_leave_nothing_in_dask() -> None:
+def test_loads_are_throttled_per_host_and_released() -> None:
     async def run() -> None:
         async with (
             dispatching() as (scheduler, dispatcher),

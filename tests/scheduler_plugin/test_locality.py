@@ -1,4 +1,4 @@
-"""Where Dask tasks that read shards are sent."""
+"""Host preferences for Dask tasks that read shards."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ def scheduler_of(**tasks: Any) -> Any:
     return SimpleNamespace(tasks=states, aliases={"w1": "tcp://1", "w2": "tcp://2"})
 
 
-def test_hosts_are_those_whose_ready_hot_executors_have_the_shard() -> None:
+def test_shard_hosts_lists_ready_hot_executors() -> None:
     gone = records("w4")[1:]
     view = view_of(
         records("w1"),
@@ -73,7 +73,7 @@ def test_a_shard_is_found_in_plain_fused_and_nested_tasks() -> None:
     assert shard_of(Task("none", print, 1, "facts@3/aa", b=[2])) is None
 
 
-def test_tasks_prefer_the_host_of_the_moment_and_may_run_elsewhere() -> None:
+def test_tasks_get_loose_preference_for_current_host() -> None:
     places = ShardPlaces()
     for revision, worker, address in ((1, "w1", "tcp://1"), (2, "w2", "tcp://2")):
         scheduler = scheduler_of(read=Task("read", print, REF), other=Task("other", print, 1))
@@ -84,7 +84,7 @@ def test_tasks_prefer_the_host_of_the_moment_and_may_run_elsewhere() -> None:
         assert scheduler.tasks["other"].worker_restrictions is None
 
 
-def test_a_choice_of_the_user_and_an_unknown_host_are_left_alone() -> None:
+def test_user_restrictions_and_unknown_hosts_are_unchanged() -> None:
     scheduler = scheduler_of(mine=Task("mine", print, REF), far=Task("far", print, REF))
     scheduler.tasks["mine"].worker_restrictions = {"tcp://9"}
     assert ShardPlaces().prefer(scheduler, ["mine", "far"], view_of(records("w7"))) == 0

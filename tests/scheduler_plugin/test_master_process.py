@@ -1,4 +1,4 @@
-"""The master in a real Dask scheduler process on a real etcd: its start, page, routes, RPC."""
+"""The master in a real Dask scheduler process with a real etcd: startup, page, routes and RPC."""
 
 from __future__ import annotations
 
@@ -138,7 +138,7 @@ def master(
             started.stop()
 
 
-def test_the_page_its_tab_its_plot_and_its_metrics_are_there(master: MasterProcess) -> None:
+def test_page_tab_plot_and_metrics_are_served(master: MasterProcess) -> None:
     status, html = master.get("accel")
     assert status == 200
     assert 'href="accel"' in html
@@ -150,13 +150,14 @@ def test_the_page_its_tab_its_plot_and_its_metrics_are_there(master: MasterProce
     assert master.get("health")[0] == 200, "Dask's own routes are still there"
 
 
-def test_the_master_lets_queries_go_first(master: MasterProcess) -> None:
+def test_master_runs_at_low_priority(master: MasterProcess) -> None:
     assert master.process is not None
     pid, behind = master.process.pid, max(os.getpriority(os.PRIO_PROCESS, 0), background_nice())
-    wait_until(lambda: os.getpriority(os.PRIO_PROCESS, pid) == behind)  # it competes if starved
+    # It is boosted while starved.
+    wait_until(lambda: os.getpriority(os.PRIO_PROCESS, pid) == behind)
 
 
-def test_the_webhook_writes_a_request_and_refuses_nonsense(
+def test_webhook_writes_request_and_rejects_invalid_input(
     master: MasterProcess, store: EtcdStore
 ) -> None:
     flights = make_dataset()
@@ -170,7 +171,7 @@ def test_the_webhook_writes_a_request_and_refuses_nonsense(
         deadline = time.monotonic() + 10
         body = b'{"tenant": "acme", "dataset": "flights"}'
         status, text = master.publish(body)
-        while status == 400 and time.monotonic() < deadline:  # its view may be a moment behind
+        while status == 400 and time.monotonic() < deadline:  # The master's view may lag briefly.
             status, text = master.publish(body)
         assert status == 202
         view = mirror.wait_for(is_asked, 10)
@@ -186,7 +187,7 @@ def test_the_webhook_writes_a_request_and_refuses_nonsense(
     assert master.state()["requests"][0]["waiting_for"] == "no host is alive"
 
 
-def test_status_and_publish_answer_over_dasks_own_rpc(master: MasterProcess) -> None:
+def test_status_and_publish_over_dask_rpc(master: MasterProcess) -> None:
     async def ask() -> tuple[dict[str, Any], str]:
         async with rpc(master.address) as scheduler:
             state = await scheduler.accel_status()
@@ -201,7 +202,7 @@ def test_status_and_publish_answer_over_dasks_own_rpc(master: MasterProcess) -> 
     assert "no dataset no.such" in refused
 
 
-def test_the_page_is_alive_in_a_browser(master: MasterProcess, tmp_path: Path) -> None:
+def test_page_renders_in_browser(master: MasterProcess, tmp_path: Path) -> None:
     chromium = shutil.which("chromium")
     if chromium is None:
         pytest.skip("no chromium here")
@@ -232,7 +233,7 @@ def test_the_page_is_alive_in_a_browser(master: MasterProcess, tmp_path: Path) -
 
 
 async def look_at(port: int, url: str) -> tuple[str, bytes]:
-    """The page's text, shadow roots included, and a picture of it, once it shows its tables."""
+    """Wait for the page's tables, then return its text (with shadow roots) and a screenshot."""
     read_text = """(() => { const read = node => [...node.childNodes].map(child =>
         child.nodeType === 3 ? child.textContent : child.tagName === 'STYLE' ? '' :
         read(child.shadowRoot || child)).join(' '); return read(document.body); })()"""
@@ -281,7 +282,7 @@ async def debugger_of(port: int) -> str:
             await asyncio.sleep(0.2)
 
 
-def test_a_stopped_master_gives_up_its_leadership_at_once(
+def test_stopped_master_resigns_immediately(
     settings: StoreSettings, store: EtcdStore, tmp_path: Path
 ) -> None:
     own = StoreSettings(endpoints=settings.endpoints, prefix="/accel/stop-test/v1")
@@ -307,7 +308,7 @@ def test_a_killed_master_is_replaced_when_its_lease_ends(
         second.stop()
 
 
-def test_a_scheduler_without_a_store_ends_with_one_clear_line(tmp_path: Path) -> None:
+def test_scheduler_without_metastore_exits_with_one_line(tmp_path: Path) -> None:
     nowhere = StoreSettings(endpoints=(f"127.0.0.1:{free_port()}",), prefix="/accel/none/v1")
     lost = MasterProcess(nowhere, tmp_path / "log").start()
     assert lost.process is not None

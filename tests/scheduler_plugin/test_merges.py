@@ -1,4 +1,4 @@
-"""Merges at the master: they go on beside refreshes, and give way to everything."""
+"""Merges in the master, which run alongside refreshes and have the lowest priority."""
 
 from __future__ import annotations
 
@@ -71,7 +71,7 @@ class Site:
         world.apply(open_epoch(world.round(), replace(planned, plan_digest=digest)))
 
     def step(self, seconds: int = 0) -> None:
-        """Let time pass, and the master take one step of merging."""
+        """Advance the clock and let the master take one merge step."""
         self.world.now_ns += seconds * SECOND
         assert list(self._merging.commits(self.world.round())) == []
         if self._jobs.values():
@@ -99,7 +99,7 @@ def site() -> Iterator[Site]:
     store.close()
 
 
-def test_refreshes_pass_a_merge_by_and_take_it_over_once_it_is_built(site: Site) -> None:
+def test_refresh_ignores_running_merge_and_adopts_finished_one(site: Site) -> None:
     merge = site.begin()
     site.refresh(12)
     assert (len(site.serving.shards), site.merge) == (12, merge)
@@ -110,7 +110,7 @@ def test_refreshes_pass_a_merge_by_and_take_it_over_once_it_is_built(site: Site)
     assert len(site.world.files[WorkerId("host-1")]) == 4
 
 
-def test_a_dataset_at_rest_gets_an_epoch_of_the_same_snapshot_and_age(site: Site) -> None:
+def test_idle_dataset_gets_merged_epoch_with_same_snapshot_and_age(site: Site) -> None:
     site.refresh(10)
     published = site.serving
     site.step(299)
@@ -125,7 +125,7 @@ def test_a_dataset_at_rest_gets_an_epoch_of_the_same_snapshot_and_age(site: Site
     assert (merged.snapshot_id, merged.story[0]) == (published.snapshot_id, published.story[0])
 
 
-def test_the_epoch_of_a_merge_gives_way_to_a_publish_and_is_no_failure(site: Site) -> None:
+def test_publish_preempts_merged_epoch_without_failure(site: Site) -> None:
     site.build(site.begin())
     site.step(301)
     key = site.dataset.dataset_id
@@ -136,7 +136,7 @@ def test_the_epoch_of_a_merge_gives_way_to_a_publish_and_is_no_failure(site: Sit
     site.refresh(12)
 
 
-def test_the_epoch_of_a_merge_gives_way_to_a_publish_of_its_set(site: Site) -> None:
+def test_set_publish_preempts_merged_epoch(site: Site) -> None:
     site.build(site.begin())
     site.step(301)
     other = make_dataset(name="other", epoch_set="daily")
@@ -170,7 +170,7 @@ def test_another_tenant_may_fill_the_host_although_a_merged_shard_waits(site: Si
     assert (site.world.states(other), site.merge) == ([(1, "LOADING")], None)
 
 
-def test_a_failed_merge_changes_nothing_and_is_tried_again_later(site: Site) -> None:
+def test_failed_merge_is_retried_later(site: Site) -> None:
     merge = site.begin()
     site.world.fail_load("host-1", merge.shard_id, retryable=False)
     site.world.settle()
@@ -181,7 +181,7 @@ def test_a_failed_merge_changes_nothing_and_is_tried_again_later(site: Site) -> 
 
 
 @pytest.mark.parametrize("lost", ["host", "dataset", "setting"])
-def test_a_merge_ends_with_what_it_rests_on(site: Site, lost: str) -> None:
+def test_merge_ends_when_its_inputs_are_lost(site: Site, lost: str) -> None:
     site.begin()
     if lost == "host":
         site.world.host_down("host-1")
@@ -209,7 +209,7 @@ def test_a_spread_dataset_stays_balanced_while_it_is_merged(site: Site) -> None:
     assert abs(one - other) <= max(sizes.values())
 
 
-def test_a_merge_is_no_step_for_retention_or_a_rollback(site: Site) -> None:
+def test_merged_epoch_does_not_count_for_retention_or_rollback(site: Site) -> None:
     site.dataset = replace(site.dataset, retain_epochs=1)
     site.build(site.begin())
     site.step(301)
@@ -228,7 +228,7 @@ def test_a_merge_is_no_step_for_retention_or_a_rollback(site: Site) -> None:
 
 
 @pytest.mark.parametrize("seed", range(6))
-def test_an_epoch_answers_for_all_that_had_its_rows_and_for_no_other(site: Site, seed: int) -> None:
+def test_epoch_serves_exactly_the_epochs_with_its_rows(site: Site, seed: int) -> None:
     draw, world, key = Random(seed), site.world, site.dataset.dataset_id
     world.host_up("host-2")
     site.dataset = replace(

@@ -1,4 +1,4 @@
-"""What a temporary cluster leaves at its sources when it ends: nothing, if they answer."""
+"""A temporary cluster releases its pins at every source that responds when it shuts down."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def test_only_the_clusters_own_pins_are_released() -> None:
 
 
 @pytest.mark.parametrize("is_temporary", [True, False])
-def test_a_cluster_that_does_not_come_back_releases_its_pins_when_it_ends(
+def test_temporary_cluster_releases_pins_on_shutdown(
     is_temporary: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     world = World().begin()

@@ -39,13 +39,13 @@ def summaries(sizes: dict[str, int]) -> tuple[ShardSummary, ...]:
 @st.composite
 def shard_sets(draw: st.DrawFn, most: int = 8) -> dict[str, int]:
     chosen = draw(st.lists(st.sampled_from(SHARDS), min_size=1, max_size=most, unique=True))
-    # A shard's content decides its size, so it has one size everywhere.
+    # A shard's size follows from its content, so it is the same everywhere.
     return {shard: (3 + 7 * SHARDS.index(shard) % 40) * MIB for shard in chosen}
 
 
 @st.composite
 def held_worlds(draw: st.DrawFn) -> World:
-    """A cluster that holds what earlier placements gave it."""
+    """Generate a cluster that already contains the results of earlier placements."""
     world = World(check_each=False)
     world.begin(hosts=0)
     world.write(
@@ -76,7 +76,7 @@ def held_worlds(draw: st.DrawFn) -> World:
 
 
 def hold(world: World, dataset: Dataset, sizes: dict[str, int], is_loaded: bool) -> bool:
-    """Place an epoch of `dataset`, and load it; False where there is no room."""
+    """Place and load an epoch of `dataset`, or return False if it does not fit."""
     try:
         hosts = place(world.view, dataset, summaries(sizes))
     except QuotaExceeded:
@@ -103,7 +103,7 @@ def hold(world: World, dataset: Dataset, sizes: dict[str, int], is_loaded: bool)
 
 
 def budgets_hold(view: ClusterView, dataset: Dataset, shards: object, hosts: Hosts) -> None:
-    """No host that gets something new is over the tenant's budget or its own."""
+    """Assert that no host that receives a shard exceeds the tenant's budget or its own."""
     before = Ledger(view, dataset.tenant, summaries(dict.fromkeys([], 0)))
     after = Ledger(view, dataset.tenant, shards)  # type: ignore[arg-type]
     for shard_id, workers in hosts:
@@ -145,7 +145,7 @@ def test_a_placement_never_breaks_a_budget_and_is_complete_or_refused(
 
 
 @given(held_worlds(), shard_sets(), st.integers(1, 3))
-def test_a_spread_shard_that_is_held_already_is_not_moved(
+def test_placed_spread_shard_does_not_move(
     world: World, sizes: dict[str, int], replicas: int
 ) -> None:
     dataset = make_dataset(name="wide", spread=Spread.SPREAD, replicas=replicas)
@@ -218,7 +218,7 @@ def test_spread_shards_are_balanced_by_bytes(sizes: dict[str, int], hosts: int) 
 def test_together_datasets_always_share_a_host(
     datasets: list[dict[str, int]], data: st.DataObject
 ) -> None:
-    """Whatever the number of replicas of each: a join needs one host with all of them."""
+    """A join needs one host with all of the datasets, whatever their replica counts."""
     world = World(check_each=False).begin(hosts=4, memory_bytes_per_host=1024 * MIB)
     declared = []
     for number, sizes in enumerate(datasets):
@@ -247,10 +247,10 @@ def test_together_datasets_always_share_a_host(
 
 
 @given(held_worlds(), shard_sets(), st.sampled_from(list(Spread)))
-def test_what_admission_refuses_could_not_have_been_placed_beside_the_serving_epoch(
+def test_admission_agrees_with_placement_on_one_host(
     world: World, sizes: dict[str, int], spread: Spread
 ) -> None:
-    """On one host both checks count the same; admission only says it in the tenant's terms."""
+    """On one host both checks are equivalent, and only their error messages differ."""
     if len(world.view.workers) != 1:
         return
     dataset = make_dataset(name="d0", spread=spread)
@@ -289,7 +289,7 @@ def test_a_measured_file_counts_with_its_own_size() -> None:
     st.one_of(st.none(), st.integers(0, 8)),
     st.integers(1, 200),
 )
-def test_what_may_be_cold_is_hot_from_the_end_as_far_as_budgets_go_with_room_to_read_the_rest(
+def test_cold_capable_dataset_loads_last_shards_that_fit(
     world: World,
     sizes: dict[str, int],
     spread: Spread,
@@ -334,7 +334,7 @@ def many_hosts(memory_bytes: int) -> World:
 
 
 @pytest.mark.parametrize("spread", [Spread.TOGETHER, Spread.SPREAD])
-def test_of_many_hosts_with_room_one_sample_is_read(spread: Spread) -> None:
+def test_placement_reads_one_sample_of_hosts(spread: Spread) -> None:
     reads = Reads()
     view = many_hosts(4096 * MIB).view.tracked(reads)
     hosts = place(view, make_dataset(spread=spread), summaries(dict.fromkeys(SHARDS, MIB)))

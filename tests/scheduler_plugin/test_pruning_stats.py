@@ -1,4 +1,4 @@
-"""Which statistics reach the planner: those of partitions, and not more than a record holds."""
+"""The statistics that reach the planner, including partition values, within the record limit."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ def task(index: int, stats: Sequence[ColumnStats], sort_by: tuple[str, ...] = ()
 
 
 def wide(index: int, columns: int) -> list[ColumnStats]:
-    """Every second column is different in each shard."""
+    """Return statistics in which every second column differs between shards."""
     return [
         ColumnStats(
             name=f"some_column_{column}",
@@ -83,7 +83,7 @@ def test_a_wide_epoch_of_many_shards_fits_into_one_transaction() -> None:
         assert len(encode(commit.changes)) < MAX_REQUEST_BYTES, shards
 
 
-def test_an_epoch_that_is_served_knows_of_fields_what_was_measured_and_fits() -> None:
+def test_serving_epoch_stores_measured_field_statistics_that_fit() -> None:
     dataset, world = make_dataset(), World().begin(hosts=1)
     world.declare(dataset)
     world.publish(dataset, ["a", "b"])
@@ -92,7 +92,7 @@ def test_an_epoch_that_is_served_knows_of_fields_what_was_measured_and_fits() ->
     loaded = next(one for one in world.view.records(Replica) if one.shard_id == "a")
     column = ColumnStats(name="delay", null_count=0, lower="1", upper="2", exact=True)
     loaded = replace(loaded, stats=(column,))
-    world.write(replace(loaded, fields=(measured,)))  # the other is of an older host
+    world.write(replace(loaded, fields=(measured,)))  # The other replica is on an older host.
     world.settle()
     epoch = world.view.serving_epoch(dataset.dataset_id)
     assert epoch is not None
@@ -104,7 +104,7 @@ def test_an_epoch_that_is_served_knows_of_fields_what_was_measured_and_fits() ->
     assert len(encode(many)) < len(encode(full)) < len(encode(many)) + MAX_FIELDS_BYTES * 1.1
 
 
-def test_long_bounds_are_cut_and_still_bound() -> None:
+def test_truncated_bounds_are_still_valid() -> None:
     long = "x" * 500
     cases = [(long, long), ("a", "😀" * 200), ("a", "ab" + "😀" * 200), ("a", "b"), (None, long)]
     tasks = [
@@ -127,7 +127,7 @@ def test_long_bounds_are_cut_and_still_bound() -> None:
     ]
 
 
-def test_columns_of_which_nothing_is_known_are_left_out() -> None:
+def test_columns_without_statistics_are_omitted() -> None:
     assert summary_stats([task(0, [ColumnStats(name="s")])]) == ((),)
 
 

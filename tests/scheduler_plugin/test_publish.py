@@ -1,4 +1,4 @@
-"""Publish requests and the commits that answer them."""
+"""Publish requests and the commits that resolve them."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ def world_with(hosts: int = 1, **quota: int) -> World:
     return world
 
 
-def test_one_commit_opens_the_epoch_places_it_and_answers_the_request() -> None:
+def test_one_commit_opens_and_places_epoch_and_resolves_request() -> None:
     world = world_with()
     request = world.request(FLIGHTS, "nonce-1")
     commit = open_epoch(world.round(), world.planned(FLIGHTS, [shard_task("a")], 7))
@@ -61,7 +61,7 @@ def test_one_commit_opens_the_epoch_places_it_and_answers_the_request() -> None:
     assert not can_start(world.view, request), "one epoch at a time"
 
 
-def test_a_request_that_was_replaced_meanwhile_is_not_answered() -> None:
+def test_replaced_request_is_not_resolved() -> None:
     world = world_with()
     world.request(FLIGHTS, "nonce-1")
     planned = world.planned(FLIGHTS, [shard_task("a")], 1)
@@ -73,7 +73,7 @@ def test_a_request_that_was_replaced_meanwhile_is_not_answered() -> None:
 
 
 @pytest.mark.parametrize("changed", ["dataset", "tenant"])
-def test_a_declaration_that_changed_meanwhile_is_not_published_by(changed: str) -> None:
+def test_changed_declaration_invalidates_plan(changed: str) -> None:
     world = world_with()
     world.request(FLIGHTS)
     planned = world.planned(FLIGHTS, [shard_task("a")], 1)
@@ -110,7 +110,7 @@ def test_the_same_snapshot_under_another_declaration_is_a_new_epoch() -> None:
     assert world.states(FLIGHTS) == [(2, "READY")]
 
 
-def test_a_table_that_was_rolled_back_is_followed_and_the_epoch_says_so() -> None:
+def test_rolled_back_table_is_followed_and_noted() -> None:
     world = world_with()
     world.publish(FLIGHTS, ["a"], sequence=9)
     world.settle()
@@ -151,10 +151,10 @@ def test_a_load_plan_keeps_its_tasks_in_the_epochs_order() -> None:
     assert [t.shard_id for t in planned.plan.tasks] == ["b", "a"]
 
 
-# -- admission
+# -- Admission
 
 
-def test_a_tenant_over_its_budget_is_told_the_figures_and_the_way_out() -> None:
+def test_over_budget_error_has_sizes_and_remedies() -> None:
     world = world_with(memory_bytes_per_host=484 * MIB, executor_memory_bytes=384 * MIB)
     world.publish(FLIGHTS, [shard_task("a", 60 * MIB)])
     world.load_missing()
@@ -162,11 +162,11 @@ def test_a_tenant_over_its_budget_is_told_the_figures_and_the_way_out() -> None:
     shards = world.planned_shards(FLIGHTS, [shard_task("b", 100 * MIB)])
     with pytest.raises(QuotaExceeded) as refused:
         admit(world.view, FLIGHTS, shards)
-    told = str(refused.value)
-    assert "acme.flights needs 101.0 MiB for shards on one host" in told
-    assert "100.0 MiB new and 1.0 MiB that tenant acme" in told
-    assert "The budget is 100.0 MiB" in told
-    assert "Raise memory_bytes_per_host" in told
+    message = str(refused.value)
+    assert "acme.flights needs 101.0 MiB for shards on one host" in message
+    assert "100.0 MiB new and 1.0 MiB that tenant acme" in message
+    assert "The budget is 100.0 MiB" in message
+    assert "Raise memory_bytes_per_host" in message
 
 
 def test_shards_that_both_epochs_share_are_counted_once() -> None:
@@ -207,7 +207,7 @@ def more(number: int) -> object:
     return shard_task(f"more{number}", 20 * MIB)
 
 
-def test_memory_that_is_on_its_way_back_is_worth_waiting_for() -> None:
+def test_publish_waits_for_memory_being_freed() -> None:
     world = world_with()
     world.publish(FLIGHTS, ["a"])
     world.settle()
@@ -219,10 +219,10 @@ def test_memory_that_is_on_its_way_back_is_worth_waiting_for() -> None:
     assert is_memory_being_freed(world.view, FLIGHTS)
 
 
-# -- what operators are told
+# -- Status for operators
 
 
-def test_a_waiting_request_says_what_it_waits_for() -> None:
+def test_request_waiting_reasons() -> None:
     world = world_with(hosts=0)
     request = world.request(FLIGHTS)
     assert request_waits_for(world.view, request) == "no host is alive"
@@ -236,7 +236,7 @@ def test_a_waiting_request_says_what_it_waits_for() -> None:
     assert request_waits_for(world.view, request).startswith("epoch 1 ")
 
 
-def test_a_load_says_how_far_it_is_how_long_it_takes_and_what_keeps_it() -> None:
+def test_load_progress_has_estimate_and_blockers() -> None:
     world = world_with(hosts=1)
     world.publish(FLIGHTS, ["a", "b", "c", "d"])
     world.load(WorkerId("host-1"), ShardId("a"), load_ms=60_000)
@@ -275,7 +275,7 @@ def test_the_summary_follows_an_epoch_through_its_life() -> None:
     assert TenantId("acme") in {row.tenant for row in state.datasets}
 
 
-def test_what_a_dataset_is_held_at_and_serves_is_published_without_its_source() -> None:
+def test_held_serving_snapshot_is_resolved_without_source() -> None:
     world = world_with()
     world.publish(FLIGHTS, ["a"], sequence=3)
     world.settle()
@@ -293,7 +293,7 @@ def test_what_a_dataset_is_held_at_and_serves_is_published_without_its_source() 
 @pytest.mark.parametrize(
     "changed", [{"row_filter": "delay > 0"}, {"sort_by": ("delay",)}, {"replicas": 2}]
 )
-def test_settings_that_have_changed_are_not_ignored_because_of_a_hold(
+def test_hold_does_not_hide_changed_settings(
     changed: dict[str, object],
 ) -> None:
     world = world_with()
@@ -313,12 +313,12 @@ def test_settings_that_have_changed_are_not_ignored_because_of_a_hold(
     assert declared.hold == held
 
 
-def test_an_epoch_knows_the_snapshots_that_were_served_before_it() -> None:
+def test_epoch_records_previously_served_snapshots() -> None:
     world = World().begin(hosts=1, cold_memory_bytes=64 * MIB)
     flights = make_dataset()
 
     def before(dataset: Dataset, sequence: int) -> tuple[int, str, str]:
-        """Its number, what was served before it, and what of that there is to go back to."""
+        """Return the epoch's number, its previous snapshots, and the rollback target among them."""
         world.write(dataset)
         world.publish(dataset, [f"s{sequence}"], sequence=sequence)
         world.settle()
@@ -342,7 +342,7 @@ def test_an_epoch_knows_the_snapshots_that_were_served_before_it() -> None:
     assert before(replace(flights, hold=Hold(snapshot="8", since_ns=1)), 8) == (7, "9 5 7", "5 7")
 
 
-def test_a_snapshot_that_is_served_again_with_another_schema_is_nothing_to_go_back_to() -> None:
+def test_same_snapshot_with_new_schema_is_not_a_rollback_target() -> None:
     world = world_with()
     for sequence in (5, 7):
         world.publish(FLIGHTS, [f"s{sequence}"], sequence=sequence)
@@ -359,8 +359,8 @@ def test_a_snapshot_that_is_served_again_with_another_schema_is_nothing_to_go_ba
     assert [one.snapshot_id.snapshot for one in epoch.served_before] == ["5"]
 
 
-def test_files_without_a_byte_are_told_until_a_publish_finds_none() -> None:
-    """Though the snapshot, which is of the others, stays the same."""
+def test_empty_files_are_reported_until_gone() -> None:
+    """The snapshot consists of the other files, so it does not change."""
     world = world_with()
     world.gateway_applies("g")
 
@@ -376,10 +376,10 @@ def test_files_without_a_byte_are_told_until_a_publish_finds_none() -> None:
         assert epoch.notices == notices
         return [str(one) for one in problems(world.view, world.now_ns)]
 
-    (told,) = publish("day3.parquet without a single byte: not read")
-    assert told.startswith("acme.flights ")
-    assert told.endswith("day3.parquet without a single byte: not read")
-    (told,) = publish("day4.parquet without a single byte: not read")
-    assert "day4.parquet" in told
+    (message,) = publish("day3.parquet without a single byte: not read")
+    assert message.startswith("acme.flights ")
+    assert message.endswith("day3.parquet without a single byte: not read")
+    (message,) = publish("day4.parquet without a single byte: not read")
+    assert "day4.parquet" in message
     assert publish("") == []
     assert world.states(FLIGHTS) == [(1, "READY")]

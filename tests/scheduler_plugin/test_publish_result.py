@@ -1,4 +1,4 @@
-"""How those who wait for a publish request learn of its end, whatever comes between."""
+"""How callers that wait for a publish request learn its outcome, despite concurrent changes."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ FLIGHTS = make_dataset()
 
 
 def reason_of(commit: Commit) -> str:
-    """Of the epoch that it writes."""
+    """Return the reason of the epoch that `commit` writes."""
     (reason,) = (
         change.record.reason
         for change in commit.changes
@@ -40,12 +40,12 @@ def serving_world() -> World:
     return world
 
 
-def test_a_replaced_request_is_not_answered_by_the_epoch_from_before_it() -> None:
+def test_replaced_request_is_not_resolved_by_earlier_epoch() -> None:
     world = serving_world()
     first = requested(world, "first")
     second = requested(world, "second")
     assert publish_result(world.view, first) is None, "the later request is still to be answered"
-    world.publish(FLIGHTS, ["b"], sequence=2)  # replaces it once more
+    world.publish(FLIGHTS, ["b"], sequence=2)  # This replaces the request again.
     assert publish_result(world.view, first) is None
     world.settle()
     for waiting in (first, second):
@@ -54,7 +54,7 @@ def test_a_replaced_request_is_not_answered_by_the_epoch_from_before_it() -> Non
         assert (result.epoch.number, result.is_new) == (2, True)
 
 
-def test_a_replaced_request_fails_with_the_one_that_took_its_place() -> None:
+def test_replaced_request_fails_with_its_replacement() -> None:
     world = serving_world()
     first = requested(world, "first")
     later = world.request(FLIGHTS, "second")
@@ -74,7 +74,7 @@ def test_a_first_publish_that_was_replaced_ends_when_the_later_one_fails() -> No
     assert publish_result(world.view, first) is not None
 
 
-def test_an_old_failure_does_not_answer_a_request_with_nothing_new() -> None:
+def test_no_op_request_ignores_old_failure() -> None:
     world = serving_world()
     failing = world.request(FLIGHTS, "failing")
     world.apply(refuse(world.round(), failing, SourceUnavailable("away")))
@@ -95,8 +95,8 @@ def test_a_wait_for_a_dataset_that_was_deleted_ends() -> None:
         publish_result(world.view, waiting)
 
 
-def test_an_older_snapshot_of_the_same_table_is_told_apart_from_another_table() -> None:
-    """Sequences order one table's history only."""
+def test_older_snapshot_is_distinguished_from_another_table() -> None:
+    """Sequence numbers order snapshots only within one table."""
     world = serving_world()
     world.request(FLIGHTS, "moved")
     older = world.planned(FLIGHTS, [shard_task("b")], 0)

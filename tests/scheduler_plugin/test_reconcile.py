@@ -1,4 +1,4 @@
-"""The master's decisions, one situation each. `test_reconcile_machine` mixes them all."""
+"""The master's decisions, one scenario per test. `test_reconcile_machine` combines them."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def world_with(hosts: int = 1, dataset: object = FLIGHTS, **quota: int) -> World
 
 
 def serving_world(hosts: int = 1) -> World:
-    """Epoch 1 with shards a and b is served."""
+    """Return a world that serves epoch 1 with shards a and b."""
     world = world_with(hosts)
     world.publish(FLIGHTS, ["a", "b"])
     world.settle()
@@ -51,7 +51,7 @@ def placed_on(world: World, number: int, dataset: object = FLIGHTS) -> dict[str,
     return dict(placement.hosts)
 
 
-# -- the walk
+# -- The normal life cycle
 
 
 def test_each_step_waits_for_the_one_before_it() -> None:
@@ -72,7 +72,7 @@ def test_each_step_waits_for_the_one_before_it() -> None:
     assert world.reconcile() == 0, "it is at rest"
 
 
-def test_the_switch_is_one_commit_that_rests_on_all_it_has_seen() -> None:
+def test_switch_is_one_commit_with_all_requirements() -> None:
     world = world_with(hosts=2, dataset=make_dataset(replicas=2))
     world.publish(make_dataset(replicas=2), ["a", "b"])
     for _ in range(3):
@@ -123,7 +123,7 @@ def test_a_switch_with_very_many_replicas_stays_within_a_transaction() -> None:
     assert apply_commit(view, switch)
 
 
-def test_the_old_epoch_stays_until_every_gateway_has_moved_on() -> None:
+def test_old_epoch_stays_until_all_gateways_apply_switch() -> None:
     world = serving_world()
     world.gateway_applies("fast")
     world.gateway_applies("slow", revision=3)
@@ -141,7 +141,7 @@ def test_the_old_epoch_stays_until_every_gateway_has_moved_on() -> None:
     assert world.files[HOST_1] == {"b", "c"}
 
 
-def test_a_gateway_that_is_gone_holds_nothing_up() -> None:
+def test_lost_gateway_does_not_block_retirement() -> None:
     world = serving_world()
     world.gateway_applies("dead", revision=3)
     world.publish(FLIGHTS, ["c"], sequence=2)
@@ -181,7 +181,7 @@ def test_a_load_that_cannot_succeed_fails_the_epoch_and_returns_its_memory() -> 
     assert world.files[HOST_1] == {"a", "b"}
 
 
-def test_a_load_is_tried_again_until_its_attempts_are_used_up() -> None:
+def test_load_is_retried_up_to_attempt_limit() -> None:
     world = world_with()
     world.publish(FLIGHTS, ["x"])
     for attempt in (1, 2):
@@ -206,7 +206,7 @@ def test_a_failure_of_an_earlier_epoch_does_not_fail_the_next_one() -> None:
     assert world.states(FLIGHTS) == [(1, "FAILED"), (2, "READY")]
 
 
-def test_an_executor_that_does_not_come_up_fails_the_epoch_and_the_old_one_serves_on() -> None:
+def test_failed_executor_fails_epoch_and_old_epoch_keeps_serving() -> None:
     world = serving_world()
     world.publish(FLIGHTS, ["a", "c"], sequence=2)
     world.load_missing()
@@ -219,7 +219,7 @@ def test_an_executor_that_does_not_come_up_fails_the_epoch_and_the_old_one_serve
     assert plans(world) == [["flights@1/a", "flights@1/b"]]
 
 
-def test_validation_that_takes_too_long_fails_the_epoch_and_says_who_was_late() -> None:
+def test_validation_timeout_fails_epoch_and_names_host() -> None:
     world = world_with()
     world.publish(FLIGHTS, ["a"])
     world.load_missing()
@@ -234,7 +234,7 @@ def test_validation_that_takes_too_long_fails_the_epoch_and_says_who_was_late() 
     assert plans(world) == []
 
 
-def test_only_the_newest_failures_are_kept_and_no_number_comes_twice() -> None:
+def test_only_recent_failures_are_kept_and_numbers_are_unique() -> None:
     world = world_with()
     world.settings = MasterSettings(keep_failed=0)
     for sequence in range(1, 5):
@@ -244,10 +244,10 @@ def test_only_the_newest_failures_are_kept_and_no_number_comes_twice() -> None:
         assert world.states(FLIGHTS) == [(sequence, "FAILED")]
 
 
-# -- hosts come and go
+# -- Hosts joining and leaving
 
 
-def test_what_a_lost_host_held_is_placed_elsewhere_and_served_from_there() -> None:
+def test_shards_of_lost_host_are_placed_elsewhere() -> None:
     world = serving_world(hosts=2)
     (before,) = set(placed_on(world, 1).values())
     (other,) = {"host-1", "host-2"} - set(before)
@@ -275,7 +275,7 @@ def test_without_another_host_the_placement_waits_for_the_hosts_return() -> None
 
 
 def test_a_restarting_host_does_not_make_new_generations() -> None:
-    """Its files are checked one by one; the plan that wants them all just waits."""
+    """The host verifies its files one by one, and the existing plan waits for all of them."""
     world = serving_world()
     (generation,) = [plan.generation for plan in world.plans("host-1")]
     world.host_down("host-1")
@@ -313,7 +313,7 @@ def test_a_host_lost_while_validating_sends_the_epoch_back_to_loading() -> None:
     assert world.serving_number(FLIGHTS) == 1
 
 
-def test_a_lost_host_with_no_room_elsewhere_fails_the_coming_epoch_only() -> None:
+def test_lost_host_without_replacement_fails_only_open_epoch() -> None:
     world = World().begin(hosts=1, memory_bytes_per_host=500 * MIB)
     world.host_up("small", memory_bytes=100 * MIB)
     world.declare(FLIGHTS)
@@ -340,7 +340,7 @@ def test_a_new_host_brings_replicas_that_were_missing() -> None:
     assert plans(world, "host-2") == [["wide@1/a", "wide@1/b"]]
 
 
-def test_a_damaged_shard_leaves_the_executor_and_comes_back_loaded() -> None:
+def test_damaged_shard_is_detached_and_reloaded() -> None:
     world = serving_world()
     world.files[HOST_1].discard(ShardId("a"))
     world.fail_load("host-1", "a", retryable=True, attempt=0)
@@ -409,7 +409,7 @@ def test_a_changed_quota_starts_a_new_generation_before_the_old_one_ends() -> No
 @pytest.mark.parametrize(
     "limit", ["max_result_rows", "max_result_bytes", "max_cpu_ms", "queue_length"]
 )
-def test_a_limit_that_executors_check_too_brings_new_ones_when_it_is_raised(limit: str) -> None:
+def test_raising_executor_limit_starts_new_generation(limit: str) -> None:
     world = serving_world()
     (old,) = world.plans("host-1")
     was = getattr(old.quota, limit)
@@ -445,7 +445,7 @@ def test_generation_numbers_only_grow_even_when_all_plans_were_deleted() -> None
     assert plan.generation > max(seen)
 
 
-# -- what the operator takes away
+# -- Deleted datasets and tenants
 
 
 def test_a_deleted_dataset_leaves_nothing_behind() -> None:
@@ -460,7 +460,7 @@ def test_a_deleted_dataset_leaves_nothing_behind() -> None:
     assert world.files[HOST_1] == set()
 
 
-def test_the_epochs_of_a_dataset_that_was_deleted_and_declared_again_are_numbered_on() -> None:
+def test_epoch_numbers_continue_after_dataset_is_recreated() -> None:
     world = serving_world()
     for sequence in (2, 3):
         before = max(epoch.number for epoch in world.view.epochs_of(FLIGHTS.dataset_id))
@@ -509,8 +509,8 @@ def test_a_decision_does_not_depend_on_anything_but_its_arguments() -> None:
 
 
 @pytest.mark.parametrize("keeps_files", [True, False])
-def test_after_a_reboot_datasets_are_answered_one_by_one(keeps_files: bool) -> None:
-    """Also beside one that can never be loaded again."""
+def test_datasets_recover_independently_after_reboot(keeps_files: bool) -> None:
+    """This holds even if another dataset can never be reloaded."""
     world = World().begin()
     datasets = [make_dataset(name=name) for name in ("one", "two", "lost")]
     world.declare(*datasets)
@@ -540,8 +540,8 @@ def test_after_a_reboot_datasets_are_answered_one_by_one(keeps_files: bool) -> N
     assert "failed (SNAPSHOT_GONE): the test says so" in lost.missing_because
 
 
-def test_who_misses_a_dataset_is_told_why_its_executor_does_not_start() -> None:
-    """As where the credentials of its object store are missing: nothing comes back by itself."""
+def test_missing_dataset_reports_executor_failure() -> None:
+    """If object store credentials are missing, the dataset cannot recover on its own."""
     world = serving_world()
     world.put_executor(world.plans("host-1")[-1], ExecutorState.FAILED, "no credentials")
     (route,) = build_routing(world.view).datasets.values()

@@ -1,4 +1,4 @@
-"""Decisions at the edges: clocks that jump, many datasets, wide epochs, shared shards."""
+"""Edge cases of decisions: clock jumps, many datasets, wide epochs and shared shards."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ def test_an_epoch_retires_although_the_clock_was_set_back(grace_seconds: float) 
 
 
 @pytest.mark.parametrize("clock_seconds", [-3600, 0, 3600])
-def test_validation_takes_as_long_by_the_clock_of_another_master(clock_seconds: int) -> None:
+def test_validation_timeout_ignores_other_masters_clock(clock_seconds: int) -> None:
     world = World().begin()
     world.declare(FLIGHTS)
     world.publish(FLIGHTS, ["a"])
@@ -89,7 +89,7 @@ def test_very_many_datasets_of_a_tenant_stay_within_a_transaction() -> None:
 
 
 def _compares(commit: Commit) -> int:
-    return 2 * len(commit.requirements)  # at most two of the store's for one of ours
+    return 2 * len(commit.requirements)  # Each requirement needs at most two comparisons.
 
 
 def wide_task(number: int, columns: int) -> object:
@@ -115,7 +115,7 @@ def test_the_record_of_a_wide_epoch_keeps_the_bounds_that_fit() -> None:
     assert len(kept) < 150
 
 
-def test_an_epoch_with_more_shards_than_a_record_takes_is_refused_with_the_way_out() -> None:
+def test_epoch_with_too_many_shards_is_rejected_with_remedy() -> None:
     world = World(check_each=False).begin()
     world.declare(FLIGHTS)
     world.request(FLIGHTS)
@@ -124,7 +124,7 @@ def test_an_epoch_with_more_shards_than_a_record_takes_is_refused_with_the_way_o
         open_epoch(world.round(), world.planned(FLIGHTS, tasks, 1))  # type: ignore[arg-type]
 
 
-def test_a_shard_that_tenants_share_may_take_what_the_one_with_most_room_has_left() -> None:
+def test_shared_shard_gets_largest_size_limit() -> None:
     world = World().begin(memory_bytes_per_host=30 * MIB, executor_memory_bytes=20 * MIB)
     roomy = Quota(memory_bytes_per_host=300 * MIB, executor_memory_bytes=20 * MIB)
     world.write(Tenant(tenant=TenantId("globex"), quota=roomy))
@@ -137,7 +137,7 @@ def test_a_shard_that_tenants_share_may_take_what_the_one_with_most_room_has_lef
 
 
 def test_hosts_that_loaded_different_rows_of_a_shard_do_not_serve_it() -> None:
-    """A row filter with random() or the time in it would give each host an answer of its own."""
+    """A nondeterministic row filter would give a different result on each host."""
     twice = make_dataset(replicas=2)
     world = World().begin(hosts=2)
     world.declare(twice)
@@ -154,7 +154,7 @@ def test_hosts_that_loaded_different_rows_of_a_shard_do_not_serve_it() -> None:
     assert "row filter" in reason
 
 
-def test_a_commit_of_that_size_is_one_that_the_store_takes() -> None:
+def test_largest_commit_is_accepted_by_metastore() -> None:
     world = World().begin()
     world.declare(FLIGHTS)
     world.request(FLIGHTS)
@@ -164,8 +164,8 @@ def test_a_commit_of_that_size_is_one_that_the_store_takes() -> None:
         commit_records(store, replace(commit, requirements=()))
 
 
-def test_an_epoch_does_not_wait_for_ever_for_a_host_that_loads_nothing() -> None:
-    """As one whose Dask worker is not there; one that is at work has all the time it takes."""
+def test_epoch_fails_if_host_never_loads() -> None:
+    """For example, its Dask worker may be missing. A host that is loading has no time limit."""
     world = World().begin()
     world.declare(FLIGHTS)
     for number, is_loading in enumerate((True, False), 1):
@@ -187,8 +187,8 @@ def test_an_epoch_does_not_wait_for_ever_for_a_host_that_loads_nothing() -> None
     assert world.serving_number(FLIGHTS) == 3
 
 
-def test_a_publish_waits_for_threads_that_other_tasks_have_and_says_so() -> None:
-    """However long they compute, the load begins when they end."""
+def test_publish_waits_for_busy_dask_worker_and_reports_it() -> None:
+    """The load starts when the other tasks finish, however long they take."""
     world = World().begin()
     world.declare(FLIGHTS)
     world.publish(FLIGHTS, ["a"])
@@ -198,8 +198,8 @@ def test_a_publish_waits_for_threads_that_other_tasks_have_and_says_so() -> None
         world.now_ns += 300 * SECOND
     epoch = world.view.open_epoch(FLIGHTS.dataset_id)
     assert epoch is not None
-    told = waiting_for(world.view, epoch)
-    assert "Dask worker on host-1" in told
+    message = waiting_for(world.view, epoch)
+    assert "Dask worker on host-1" in message
     world.busy_hosts = frozenset()
     world.reconcile()
     epoch = world.view.open_epoch(FLIGHTS.dataset_id)
@@ -209,7 +209,7 @@ def test_a_publish_waits_for_threads_that_other_tasks_have_and_says_so() -> None
     assert world.serving_number(FLIGHTS) == 1
 
 
-def test_a_host_with_free_threads_that_begins_no_load_fails_the_epoch() -> None:
+def test_idle_host_with_free_threads_fails_epoch() -> None:
     world = World().begin()
     world.declare(FLIGHTS)
     world.publish(FLIGHTS, ["a"])

@@ -46,7 +46,7 @@ SHARDS = [f"s{n}" for n in range(6)]
 
 
 def check_flip(before: ClusterView, commit: Commit) -> None:
-    """At the moment an epoch goes into service everything of it is in place."""
+    """Assert that an epoch is completely loaded and attached when it begins serving."""
     for change in commit.changes:
         if not (isinstance(change, Put) and isinstance(change.record, Serving)):
             continue
@@ -78,7 +78,7 @@ def check_flip(before: ClusterView, commit: Commit) -> None:
 
 
 def answered(view: ClusterView) -> set[tuple[str, int, str, ExecutorKind]]:
-    """(dataset, epoch, shard, kind) that queries can read now, from an undamaged file or cold."""
+    """Return each (dataset, epoch, shard, kind) that is readable from an intact file or cold."""
     return {
         (dataset.name, route.epoch, attachment.shard_id, executor.kind)
         for dataset, route in build_routing(view).datasets.items()
@@ -90,14 +90,14 @@ def answered(view: ClusterView) -> set[tuple[str, int, str, ExecutorKind]]:
 
 
 def check_still_answered(before: ClusterView, after: ClusterView) -> None:
-    """What a dataset's epoch could be asked, it can still be asked, while it is served."""
+    """Assert that every shard that was readable stays readable while its epoch serves."""
     served = {(s.dataset, s.epoch) for s in after.records(Serving)}
     lost = {one for one in answered(before) if one[:2] in served} - answered(after)
     assert not lost, f"not answered any more: {lost}"
 
 
 class Cluster(RuleBasedStateMachine):
-    """Rules are what may happen at any time; invariants what must hold after each."""
+    """The rules are events that may occur at any time. The invariants must hold after each one."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -108,7 +108,7 @@ class Cluster(RuleBasedStateMachine):
 
     @initialize(budget_mib=st.sampled_from([3, 6, 300]), host_mib=st.sampled_from([164, 1024]))
     def begin(self, budget_mib: int, host_mib: int) -> None:
-        """Every shard has 1 MiB."""
+        """Create the cluster. Every shard is 1 MiB."""
         self.has_room = budget_mib > 100 and host_mib > 1000
         self.host_mib = host_mib
         self.budget_mib = budget_mib
@@ -123,7 +123,7 @@ class Cluster(RuleBasedStateMachine):
         self.world.declare(*DATASETS)
         self.world.gateway_applies("gw-1")
 
-    # -- what operators and the master do
+    # -- Actions of operators and the master
 
     @rule(
         dataset=st.sampled_from(DATASETS),
@@ -156,13 +156,12 @@ class Cluster(RuleBasedStateMachine):
 
     @rule()
     def a_quiet_while(self) -> None:
-        """With whatever hosts there are, everybody comes to rest; nothing is done over and
-        over again."""
+        """Let the cluster settle on the available hosts, without repeating any work forever."""
         self.world.settle(60)
 
     @rule(clock_seconds=st.sampled_from([-3600, 0, 70]))
     def another_master_is_elected(self, clock_seconds: int) -> None:
-        """Whose clock may show another time."""
+        """Elect a master whose clock may differ."""
         assert self.world.token is not None
         self.old = (self.world.view, self.world.token)
         self.world.elect("master-2", clock_seconds)
@@ -179,7 +178,7 @@ class Cluster(RuleBasedStateMachine):
 
     @rule(commits=st.integers(0, 4))
     def the_master_is_killed_in_the_middle(self, commits: int) -> None:
-        """Of a round it has made some commits, and will never make the others."""
+        """Apply only the first commits of a round."""
         world = self.world
         assert world.token is not None
         decided = world.decisions()
@@ -200,7 +199,7 @@ class Cluster(RuleBasedStateMachine):
     def an_operator_changes_the_quota(
         self, executor_mib: int, room: int, concurrency: int, cpu_percent: int
     ) -> None:
-        """Seen from a view that may be older than what the master has placed meanwhile."""
+        """Change the quota, based on a view that may predate the master's latest placements."""
         tenant = self.world.view.tenant(TenantId("acme"))
         assert tenant is not None
         quota = replace(
@@ -225,7 +224,7 @@ class Cluster(RuleBasedStateMachine):
         else:
             self.world.declare(dataset)
 
-    # -- what hosts do
+    # -- Actions of hosts
 
     @rule(name=st.sampled_from(HOSTS), keeps_files=st.booleans())
     def host_ends_or_begins(self, name: str, keeps_files: bool) -> None:
@@ -284,7 +283,7 @@ class Cluster(RuleBasedStateMachine):
     def gateway_moves_on(self) -> None:
         self.world.gateway_applies("gw-1")
 
-    # -- what must always hold
+    # -- Invariants
 
     @invariant()
     def records_do_not_contradict_each_other(self) -> None:
@@ -294,7 +293,8 @@ class Cluster(RuleBasedStateMachine):
     def no_host_holds_more_than_the_budget(self) -> None:
         ledger = Ledger(self.world.view, TenantId("acme"))
         for host in ledger.hosts:
-            assert ledger.tenant_bytes(host) <= self.most_shard_bytes  # a lower one moves nothing
+            # Lowering the budget moves no shards.
+            assert ledger.tenant_bytes(host) <= self.most_shard_bytes
             assert ledger.host_free_bytes(host) >= 0
         assert broken_promises(self.world.view) == ()
 
@@ -304,11 +304,12 @@ class Cluster(RuleBasedStateMachine):
             epochs = self.world.view.epochs_of(dataset.dataset_id)
             opened = [e.number for e in epochs if e.state in OPEN_STATES]
             for number in opened:
-                assert number >= self.numbers.get(dataset.name, 0)  # deleted and back, too
+                # This also holds after it is recreated.
+                assert number >= self.numbers.get(dataset.name, 0)
                 self.numbers[dataset.name] = number
 
     def teardown(self) -> None:
-        """Whatever happened: with everything healthy again all comes to rest in good order."""
+        """Check that the cluster becomes consistent once everything is healthy again."""
         world = self.world
         if not world.view.meta:
             return
@@ -340,7 +341,7 @@ class Cluster(RuleBasedStateMachine):
             self._is_answered(dataset)
 
     def _settle(self) -> None:
-        """A loaded epoch waits a second for each other publish, to share a generation with."""
+        """Settle the cluster, allowing one second of batching delay per pending publish."""
         self.world.settle(60)
         self.world.now_ns += len(DATASETS) * SECOND
         self.world.settle(60)
@@ -409,7 +410,7 @@ WALK = (
     (2, "gateway_moves_on", lambda r: {}),
     (0.5, "a_quiet_while", lambda r: {}),
 )
-"""Weight, rule and its arguments: what a long and busy day is made of."""
+"""The weight, rule and arguments of each event in a long random history."""
 
 
 def some_shards(random: Random) -> list[str]:
@@ -418,13 +419,13 @@ def some_shards(random: Random) -> list[str]:
 
 @pytest.mark.parametrize("block", range(5))
 def test_long_random_histories(block: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The same rules at their natural frequencies: deeper than hypothesis goes by itself."""
+    """Run the same rules at realistic frequencies, for longer than Hypothesis would."""
     monkeypatch.setattr("test_reconcile_machine.note", lambda _: None)
     weights = [weight for weight, _, _ in WALK]
     for seed in range(60 * block, 60 * (block + 1)):
         random = Random(seed)
         cluster = Cluster()
-        cluster.world.check_from_scratch = seed % 8 == 0  # it takes three times as long
+        cluster.world.check_from_scratch = seed % 8 == 0  # This takes three times as long.
         cluster.begin(random.choice([3, 6, 300]), random.choice([164, 1024]))
         for _ in range(random.randint(5, 120)):
             _, name, arguments = random.choices(WALK, weights)[0]

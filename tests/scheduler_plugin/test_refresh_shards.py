@@ -1,4 +1,4 @@
-"""Which shards a refresh keeps, trims and loads, and which are merged, over long histories."""
+"""Which shards are reused, trimmed, loaded and merged over long series of refreshes."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ DAYS = [day_file(day) for day in range(100)]
 
 
 class History:
-    """The shards of one dataset, refresh after refresh."""
+    """The shards of one dataset over a series of refreshes."""
 
     def __init__(self, files: Iterable[DataFile] = DAYS, **fields: Any) -> None:
         self.dataset = make_dataset(**fields)
@@ -41,7 +41,7 @@ class History:
         self.plan, _ = load_plan(self.dataset, EpochNumber(1), snapshot, tasks)
 
     def refresh(self, files: list[DataFile], merged: LoadTask | None = None) -> set[DataFile]:
-        """The files that are read from the source."""
+        """Refresh the dataset and return the files that were read from the source."""
         before = {task.shard_id for task in self.plan.tasks}
         tasks = cut_refresh(self.dataset, snapshot_of(files), self.plan, merged)
         assert Counter(file for task in tasks for file in task.files) == Counter(files)
@@ -55,7 +55,7 @@ class History:
         return merged_task(self.plan, [part.shard_id for part in parts]) if parts else None
 
     def rest(self, quota: Quota = ROOMY) -> list[int]:
-        """MiB of each shard when nothing is left to merge."""
+        """Merge until nothing is left to merge, and return each shard's size in MiB."""
         while merged := self.merge(quota, is_at_rest=True):
             self.plan = replace(self.plan, tasks=with_merged(self.plan.tasks, merged))
         return [task.source_bytes // MIB for task in self.plan.tasks]
@@ -90,7 +90,7 @@ def test_a_shard_whose_rows_cannot_be_counted_is_not_trimmed() -> None:
     assert History(row_filter="n > 0").refresh(DAYS[1:]) == set(DAYS[1:])
 
 
-def test_a_shard_is_loaded_anew_once_it_has_lost_a_quarter() -> None:
+def test_shard_is_reloaded_after_losing_a_quarter() -> None:
     history = History()
     assert [first for first in range(1, 30) if history.refresh(DAYS[first:])] == [26]
 
@@ -105,7 +105,7 @@ def test_a_shard_is_loaded_anew_once_it_has_lost_a_quarter() -> None:
         {"cold": ColdPolicy.ALLOW},
     ],
 )
-def test_other_settings_cut_all_files_anew(change: dict[str, Any]) -> None:
+def test_changed_settings_reshard_all_files(change: dict[str, Any]) -> None:
     history, files = History(), [*DAYS, day_file(100)]
     history.dataset = replace(history.dataset, **change)
     history.refresh(files)
@@ -176,7 +176,8 @@ def test_in_any_history_a_shard_is_made_of_exactly_the_rows_of_its_files(seed: i
     history, merged, derived = History(files, shard_target_bytes=4 * MIB), None, 0
     for _ in range(50):
         before = {task.shard_id: task for task in history.plan.tasks}
-        merged = history.merge() if dice.random() < 0.7 else merged  # else it comes late
+        # Otherwise an outdated merge is offered.
+        merged = history.merge() if dice.random() < 0.7 else merged
         files = [*(file for file in files if dice.random() > 0.015), new_file()]
         history.refresh(files, merged)
         for task in history.plan.tasks:

@@ -1,4 +1,4 @@
-"""What of a snapshot is in memory, what stays at the source, and who reads that."""
+"""Which shards of a snapshot are hot or cold, and which executors read the cold ones."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ COLD = make_dataset(cold=ColdPolicy.ALLOW)
 SHARDS = ["a", "b", "c", "d"]
 ROOMY = {"memory_bytes_per_host": 512 * MIB, "executor_memory_bytes": 16 * MIB}
 FOR_TWO = {"memory_bytes_per_host": 18 * MIB, "executor_memory_bytes": 16 * MIB}
-"""Two shards fit."""
+"""A budget in which two shards fit."""
 
 
 def world_of(dataset: Dataset, hosts: int = 1, memory: int = 1024 * MIB, **quota: int) -> World:
@@ -77,14 +77,14 @@ def test_as_many_of_the_last_shards_as_fit_are_in_memory(spread: Spread) -> None
     assert "memory_bytes_per_host" in route.cold_because
 
 
-def test_the_same_snapshot_is_refused_without_the_policy() -> None:
+def test_oversized_snapshot_is_rejected_without_cold_reads() -> None:
     dataset = make_dataset()
     world = published(dataset, **FOR_TWO)
     assert world.states(dataset) == [(1, "FAILED")]
 
 
 @pytest.mark.parametrize(("hot", "cold"), [(0, "abcd"), (1, "abc"), (3, "a"), (4, ""), (9, "")])
-def test_the_owner_says_how_many_shards_are_in_memory(hot: int, cold: str) -> None:
+def test_hot_shards_limits_loaded_shards(hot: int, cold: str) -> None:
     dataset = replace(COLD, hot_shards=hot)
     world = published(dataset, **ROOMY)
     assert cold_of(world, dataset) == set(cold)
@@ -93,7 +93,7 @@ def test_the_owner_says_how_many_shards_are_in_memory(hot: int, cold: str) -> No
     assert len(plans(world, ExecutorKind.HOT)) == (1 if hot else 0)
 
 
-def test_a_cold_executor_has_all_shards_of_what_is_served_and_two_hosts_run_one() -> None:
+def test_cold_executors_on_two_hosts_attach_all_serving_shards() -> None:
     world = published(replace(COLD, hot_shards=1), hosts=4, **ROOMY)
     cold = plans(world, ExecutorKind.COLD)
     assert len(cold) == 2
@@ -102,7 +102,7 @@ def test_a_cold_executor_has_all_shards_of_what_is_served_and_two_hosts_run_one(
     assert world.settle() == 0, "and it stays so"
 
 
-def test_a_dataset_without_the_policy_is_on_no_cold_executor() -> None:
+def test_dataset_without_cold_reads_has_no_cold_executor() -> None:
     world = published(COLD, **ROOMY)
     other = make_dataset(name="other")
     world.declare(other)
@@ -113,7 +113,7 @@ def test_a_dataset_without_the_policy_is_on_no_cold_executor() -> None:
     ]
 
 
-def test_an_epoch_with_cold_shards_is_not_served_before_someone_reads_them() -> None:
+def test_epoch_with_cold_shards_waits_for_cold_executor() -> None:
     dataset = replace(COLD, hot_shards=0)
     world = world_of(dataset)
     world.publish(dataset, SHARDS)
@@ -168,7 +168,7 @@ def test_shards_of_a_lost_host_that_fit_nowhere_else_do_not_stop_a_load() -> Non
     assert len(cold_of(world, dataset)) == 2
 
 
-def test_a_lost_host_changes_nothing_of_what_is_cold_by_choice() -> None:
+def test_lost_host_does_not_change_configured_cold_shards() -> None:
     dataset = replace(COLD, hot_shards=2, spread=Spread.SPREAD)
     world = published(dataset, hosts=3, **ROOMY)
     world.host_down("host-1")
@@ -181,7 +181,7 @@ def test_a_lost_host_changes_nothing_of_what_is_cold_by_choice() -> None:
     }
 
 
-def test_a_load_that_memory_does_not_hold_leaves_its_shard_cold() -> None:
+def test_shard_that_does_not_fit_stays_cold() -> None:
     world = world_of(COLD, **ROOMY)
     world.publish(COLD, SHARDS)
     world.fail_load("host-1", "b", retryable=False, code="QUOTA_EXCEEDED")
@@ -190,7 +190,7 @@ def test_a_load_that_memory_does_not_hold_leaves_its_shard_cold() -> None:
     assert world.serving_number(COLD) == 1
 
 
-def test_more_of_the_same_snapshot_comes_into_memory_when_it_is_published_with_more_room() -> None:
+def test_republish_with_more_memory_loads_more_shards() -> None:
     world = published(COLD, **FOR_TWO)
     world.publish(COLD, SHARDS, sequence=1)
     world.settle()
@@ -203,7 +203,7 @@ def test_more_of_the_same_snapshot_comes_into_memory_when_it_is_published_with_m
     assert cold_of(world, COLD, 2) == set()
 
 
-def test_a_snapshot_waits_for_memory_that_is_coming_back() -> None:
+def test_snapshot_waits_for_memory_being_freed() -> None:
     world = published(COLD, **FOR_TWO)
     world.gateway_applies("g1", revision=world.view.revision)
     world.publish(COLD, ["e", "f"], sequence=2)
@@ -218,7 +218,7 @@ def test_a_snapshot_waits_for_memory_that_is_coming_back() -> None:
     assert not is_memory_being_freed(world.view, COLD)
 
 
-def test_another_policy_makes_another_epoch_of_the_same_snapshot() -> None:
+def test_changed_cold_policy_opens_new_epoch() -> None:
     world = published(COLD, **ROOMY)
     changed = replace(COLD, hot_shards=1)
     world.declare(changed)
@@ -235,7 +235,7 @@ def test_another_policy_makes_another_epoch_of_the_same_snapshot() -> None:
     assert plans(world, ExecutorKind.COLD) == []
 
 
-def test_cold_memory_is_taken_off_what_its_hosts_offer() -> None:
+def test_cold_executor_memory_is_reserved_on_its_hosts() -> None:
     world = published(replace(COLD, hot_shards=1), hosts=3, cold_memory_bytes=100 * MIB, **ROOMY)
     ledger = Ledger(world.view, COLD.tenant)
     free = {host: ledger.host_free_bytes(host) for host in ledger.hosts}
@@ -282,7 +282,7 @@ def test_a_deleted_dataset_leaves_no_cold_executor() -> None:
         ({"cold": ColdPolicy.REFUSE}, 100, 64),
     ],
 )
-def test_shards_that_come_and_go_are_cut_so_that_several_fit_a_small_memory(
+def test_small_quota_gives_smaller_shards(
     changes: dict[str, Any], days: int, target_mib: int
 ) -> None:
     dataset = replace(COLD, **changes)

@@ -1,4 +1,4 @@
-"""Sets switch as one, replaced epochs stay and come back, and many publishes share generations."""
+"""Atomic switches of epoch sets, retention and rollback, and batching of publishes."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def tasks_of(dataset: Dataset, day: int) -> list[LoadTask]:
 
 
 class Sales(World):
-    """Looks after every commit that orders and lines serve one day."""
+    """Checks after every commit that `orders` and `lines` serve the same day."""
 
     def apply(self, commit: Commit) -> None:
         super().apply(commit)
@@ -106,14 +106,14 @@ def test_a_loaded_member_waits_for_the_others_and_all_share_one_generation() -> 
     world.open(2)
     world.load("host-1", "orders2")
     assert not world.decisions()
-    told = waiting_for(world.view, world.view.open_epoch(ORDERS.dataset_id))
-    assert told == "loaded; set acme.sales is waiting for lines"
+    message = waiting_for(world.view, world.view.open_epoch(ORDERS.dataset_id))
+    assert message == "loaded; set acme.sales is waiting for lines"
     world.settle()
     world.serve(3, 4, 5)
     assert (world.days(), generations(world)) == ({5}, 5)
 
 
-def test_a_member_that_fails_takes_the_others_along_and_the_next_publish_succeeds() -> None:
+def test_failed_member_fails_set_and_next_publish_succeeds() -> None:
     world = sales()
     world.lost_sources.add("lines2")
     world.serve(2)
@@ -123,7 +123,7 @@ def test_a_member_that_fails_takes_the_others_along_and_the_next_publish_succeed
 
 
 @pytest.mark.parametrize("lines", [1, 3])
-def test_sources_that_are_not_written_equally_far_fail_before_executors_start(
+def test_differing_watermarks_fail_before_executors_start(
     lines: int,
 ) -> None:
     world = sales()
@@ -142,7 +142,7 @@ def test_sources_that_are_not_written_equally_far_fail_before_executors_start(
         ({"watermark": "day"}, "lines.day has no greatest value"),
     ],
 )
-def test_a_set_that_cannot_switch_says_why(change: dict[str, object], why: str) -> None:
+def test_set_that_cannot_switch_reports_reason(change: dict[str, object], why: str) -> None:
     world = sales()
     world.open(2)
     world.declare(replace(LINES, **change))
@@ -151,7 +151,7 @@ def test_a_set_that_cannot_switch_says_why(change: dict[str, object], why: str) 
     assert world.days() == {1}
 
 
-def test_a_switch_that_no_store_takes_fails(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_oversized_switch_fails(monkeypatch: pytest.MonkeyPatch) -> None:
     world = sales()
     monkeypatch.setattr(switch, "_MAX_BYTES", 1000)
     world.serve(2)
@@ -168,7 +168,7 @@ def test_a_set_that_is_deleted_in_its_publish_leaves_nothing() -> None:
     assert not [*world.view.records(SetSwitch), *world.view.records(Epoch), *world.plans("host-1")]
 
 
-def test_a_rollback_is_answered_by_its_one_commit_and_ends_what_is_on_its_way() -> None:
+def test_rollback_is_one_commit_and_cancels_open_epoch() -> None:
     world = sales()
     world.serve(2, 3)
     world.open(4)
@@ -181,7 +181,7 @@ def test_a_rollback_is_answered_by_its_one_commit_and_ends_what_is_on_its_way() 
     assert back(world, LINES) is None
 
 
-def test_a_rollback_does_not_bring_back_a_failure_that_was_over() -> None:
+def test_rollback_does_not_revive_old_failure() -> None:
     world = sales()
     world.open(2, lines=1)
     world.settle()
@@ -191,7 +191,7 @@ def test_a_rollback_does_not_bring_back_a_failure_that_was_over() -> None:
     assert world.view.last_failure(ORDERS.dataset_id) is None
 
 
-def test_after_a_release_a_poll_finds_what_the_rollback_broke_off() -> None:
+def test_poll_after_release_republishes_canceled_snapshot() -> None:
     world = alone(2)
     world.publish(ALONE, ["s3"], 3)
     world.write(replace(world.view.open_epoch(ALONE.dataset_id), source_version="3"))
@@ -227,7 +227,7 @@ def test_the_watermark_is_known_where_an_epoch_has_no_room_for_all_statistics() 
 @pytest.mark.parametrize(
     ("change", "retained"), [({"row_filter": "day > 1"}, 0), ({"columns": ("day",)}, 0), ({}, 2)]
 )
-def test_what_the_operator_takes_from_a_tenant_is_not_retained(
+def test_epoch_with_newly_hidden_data_is_not_retained(
     change: dict[str, object], retained: int
 ) -> None:
     world, dataset = alone(2), replace(ALONE, **change)
@@ -241,7 +241,7 @@ def test_what_the_operator_takes_from_a_tenant_is_not_retained(
     ("change", "retained"),
     [({"query": "SELECT * FROM t WHERE is_public"}, 0), ({"table": "v"}, 0), ({"user": "new"}, 2)],
 )
-def test_what_is_asked_of_a_database_no_more_is_not_retained(
+def test_epoch_of_changed_source_query_is_not_retained(
     change: dict[str, str], retained: int
 ) -> None:
     source = SourceSpec(connector="engine").with_options(query="SELECT * FROM t")
@@ -253,7 +253,7 @@ def test_what_is_asked_of_a_database_no_more_is_not_retained(
     assert len(build_routing(world.view).retained(ALONE.dataset_id)) == retained
 
 
-def test_retained_epochs_give_way_before_a_generation_is_too_large_for_the_store() -> None:
+def test_retained_epochs_retire_before_generation_is_too_large() -> None:
     world, dataset = World(check_each=False).begin(), make_dataset(name="d" * 60, retain_epochs=32)
     world.declare(dataset)
     for day in range(1, 12):
@@ -263,7 +263,7 @@ def test_retained_epochs_give_way_before_a_generation_is_too_large_for_the_store
     assert world.states(dataset)[-2:] == [(10, "RETAINED"), (11, "READY")]
 
 
-def test_numbers_go_on_after_a_rollback_to_a_named_snapshot() -> None:
+def test_numbers_continue_after_rollback_to_named_snapshot() -> None:
     world = alone(3)
     world.apply(back(world, ALONE, "1"))
     world.settle()
@@ -273,7 +273,7 @@ def test_numbers_go_on_after_a_rollback_to_a_named_snapshot() -> None:
     assert world.states(ALONE) == [(1, "RETAINED"), (4, "READY")]
 
 
-def test_a_rollback_after_one_by_the_source_does_not_go_forward_to_what_that_replaced() -> None:
+def test_rollback_after_source_rollback_does_not_move_forward() -> None:
     world, held = alone(3), replace(ALONE, hold=Hold(snapshot="1", since_ns=0))
     world.declare(held)
     world.publish(held, ["s1"], 1)
@@ -283,7 +283,7 @@ def test_a_rollback_after_one_by_the_source_does_not_go_forward_to_what_that_rep
     assert back(world, ALONE, "3") is not None, "who names it means it"
 
 
-def test_a_member_that_had_nothing_new_stays_in_a_rollback_and_beside_a_pin() -> None:
+def test_unchanged_member_is_included_in_rollback_and_pin() -> None:
     world, shops = sales(), make_dataset(name="shops", epoch_set="sales")
     world.declare(shops)
     for day in (2, 3):
@@ -306,7 +306,7 @@ def test_epochs_are_retained_by_count_and_time() -> None:
     assert (world.states(ALONE), world.files["host-1"]) == ([(5, "READY")], {"s5"})
 
 
-def test_settings_that_change_no_shard_leave_the_declaration_of_earlier_versions() -> None:
+def test_unrelated_settings_keep_declaration_hash_stable() -> None:
     assert alone(1).view.serving_epoch(ALONE.dataset_id).declaration.startswith("16ef9a1ec6e899bc")
 
 
@@ -319,7 +319,7 @@ def test_a_retained_epoch_is_not_loaded_again() -> None:
     assert world.files["host-2"] == {"s2"}
 
 
-def test_as_few_retained_epochs_give_way_as_a_publish_needs_and_none_in_vain() -> None:
+def test_publish_retires_only_the_retained_epochs_it_needs() -> None:
     world = alone(3, memory_bytes_per_host=103 * MIB, executor_memory_bytes=100 * MIB)
     world.request(ALONE)
     freed = partial(make_room, could_evict=lambda *_: False)
@@ -342,12 +342,12 @@ def test_as_few_retained_epochs_give_way_as_a_publish_needs_and_none_in_vain() -
         {"epoch_set": "a b"},
     ],
 )
-def test_what_cannot_be_kept_is_not_declared(change: dict[str, object]) -> None:
+def test_invalid_retention_settings_are_rejected(change: dict[str, object]) -> None:
     with pytest.raises(ConfigError, match=r"retain|set name"):
         check_dataset(World().begin().view, replace(ALONE, **change))
 
 
-def test_many_publishes_share_few_generations_and_a_stuck_load_holds_up_none_for_long() -> None:
+def test_publishes_are_batched_and_stuck_load_delays_only_briefly() -> None:
     world = World(check_each=False).begin()
     datasets = [make_dataset(name=f"d{n:02}") for n in range(40)]
     world.declare(*datasets)

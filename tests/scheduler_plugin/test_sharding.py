@@ -1,4 +1,4 @@
-"""Shard cutting: the figures and texts of its load tasks."""
+"""Sharding: the sizes, IDs and statistics of the resulting load tasks."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ def test_an_empty_snapshot_is_one_empty_shard() -> None:
 
 
 def test_shard_ids_change_only_with_the_shard_format() -> None:
-    """Another ID reloads the shard after an upgrade. Hints for clients are not part of it."""
+    """A changed ID would reload the shard after an upgrade. Hints for clients do not affect it."""
     found = snapshot(day_file(1))
     known = "ab558f192563fb64cd84ff5509e60c71"
     assert cut_shards(DATASET, found)[0].shard_id == known
@@ -110,25 +110,25 @@ def test_a_large_partition_is_cut_by_its_files_in_their_order() -> None:
     assert order == [f"/{n}.parquet" for n in reversed(range(12))]
 
 
-def test_rows_are_promised_only_where_they_are_known() -> None:
+def test_row_count_is_set_only_if_exact() -> None:
     gone = (DeleteFile(path="/d", size_bytes=1, record_count=2),)
     assert cut_shards(DATASET, snapshot(day_file(1)))[0].rows == 10
     assert cut_shards(DATASET, snapshot(day_file(1, deletes=gone)))[0].rows is None
-    # Its NULLs may be among the two: with 8 rows and 8 NULLs known, it would pass for empty.
+    # The two deleted rows may be NULLs. With 8 rows and 8 NULLs, the shard would appear empty.
     vector = DeletionVector(record_count=2, path="/v", size_bytes=9)
     assert cut_shards(DATASET, snapshot(day_file(1, deletion_vector=vector)))[0].rows is None
     filtered = replace(DATASET, row_filter="n > 0")
     assert cut_shards(filtered, snapshot(day_file(1)))[0].rows is None
 
 
-def test_statistics_are_merged_by_value_and_only_where_every_file_knows() -> None:
+def test_statistics_merge_by_value_only_if_all_files_have_them() -> None:
     (task,) = cut_shards(DATASET, snapshot(day_file(2), day_file(3)))
     merged = {stats.name: stats for stats in task.stats}
     assert merged["n"] == ColumnStats(name="n", null_count=5, lower="2", upper="1000")
     assert merged["s"] == ColumnStats(name="s")
 
 
-def test_the_sort_is_the_declared_one_else_what_is_held_of_the_sources() -> None:
+def test_sort_defaults_to_loaded_source_sort_columns() -> None:
     assert cut_shards(DATASET, snapshot(day_file(1)))[0].sort_by == ("day",)
     declared = replace(DATASET, sort_by=("s", "n"))
     assert cut_shards(declared, snapshot(day_file(1)))[0].sort_by == ("s", "n")
@@ -152,7 +152,7 @@ def test_the_sort_is_the_declared_one_else_what_is_held_of_the_sources() -> None
         ("BOOLEAN", ["false", "true"]),
     ],
 )
-def test_bounds_order_as_the_engine_orders_the_values(kind: str, ordered: list[str]) -> None:
+def test_bounds_order_like_duckdb(kind: str, ordered: list[str]) -> None:
     keys = [bound_key(kind, text) for text in ordered]
     assert None not in keys
     assert keys == sorted(keys)  # type: ignore[type-var]
@@ -169,7 +169,7 @@ def test_bounds_order_as_the_engine_orders_the_values(kind: str, ordered: list[s
         ("BIGINT", "many"),
     ],
 )
-def test_a_bound_that_we_cannot_order_is_no_bound(kind: str, text: str) -> None:
+def test_unorderable_bound_is_dropped(kind: str, text: str) -> None:
     assert bound_key(kind, text) is None
     part = (ColumnStats(name="c", null_count=0, lower=text, upper=text), 3)
     assert merge_stats("c", kind, [part]) == ColumnStats(name="c", null_count=0)
@@ -185,7 +185,7 @@ def test_files_without_values_do_not_hide_the_bounds_of_others() -> None:
     assert merge_stats("c", "INTEGER", [full, (None, 1)]) == ColumnStats(name="c")
 
 
-def test_one_time_in_two_spellings_is_one_bound() -> None:
+def test_equal_timestamps_in_different_formats_are_one_bound() -> None:
     for kind, zone in (("TIMESTAMP", ""), ("TIMESTAMP WITH TIME ZONE", "+00")):
         texts = ["2024-05-01 10:00:00", "2024-05-01 10:00:00.0", "2024-05-01 10:00:00.000000"]
         assert len({bound_key(kind, text + zone) for text in texts}) == 1

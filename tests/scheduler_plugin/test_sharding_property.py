@@ -1,4 +1,4 @@
-"""What must hold of shard cutting for every snapshot."""
+"""Properties of sharding that hold for every snapshot."""
 
 from __future__ import annotations
 
@@ -92,7 +92,7 @@ def test_shards_are_neither_far_too_large_nor_cut_through_small_partitions(
             if whole <= 2 * TARGET:
                 held = sum(file.size_bytes for file in task.files if file.partition == label)
                 assert held == whole
-        # Twice the target, with what a few small neighbours add; a single file may be larger.
+        # The limit is twice the target plus a few small neighbors. A single file may be larger.
         assert task.source_bytes <= 3 * TARGET or len(task.files) == 1
 
 
@@ -107,7 +107,7 @@ def test_the_order_in_which_files_are_listed_does_not_matter(
 
 
 @given(partitions, st.data())
-def test_a_change_in_one_partition_changes_only_the_shards_that_hold_or_held_it(
+def test_partition_change_affects_only_its_shards(
     drawn: dict[str, list[tuple[int, int]]], data: st.DataObject
 ) -> None:
     if not drawn:
@@ -147,11 +147,11 @@ FILE = files_of("day=000", [(10, 5)])[0]
         ]
     )
 )
-def test_the_id_changes_with_what_decides_the_rows(changed: DataFile) -> None:
+def test_shard_id_depends_on_row_content(changed: DataFile) -> None:
     assert cut([FILE])[0].shard_id != cut([changed])[0].shard_id
 
 
-def test_the_id_changes_with_the_dataset_and_not_with_what_is_only_known() -> None:
+def test_shard_id_depends_on_settings_but_not_metadata() -> None:
     known = cut([FILE])[0].shard_id
     for changes in ({"row_filter": "n > 1"}, {"sort_by": ("n",)}):
         assert cut([FILE], replace(DATASET, **changes))[0].shard_id != known  # type: ignore[arg-type]

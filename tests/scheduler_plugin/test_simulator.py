@@ -1,4 +1,4 @@
-"""Masters, hosts and gateways on virtual time, each with a late view, over a faulty network."""
+"""Masters, hosts and gateways in virtual time, with delayed views and a faulty network."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ FAULTS = Faults(lost=0.1, delayed=0.15, doubled=0.15)
 def stormed(shape: Shape, seed: int, *, is_checked: bool = False) -> Simulation:
     simulation = Simulation(shape, seed, is_checked=is_checked)
     simulation.storm(60, FAULTS)
-    simulation.clock.run(45)  # until all hosts are back
+    simulation.clock.run(45)  # Wait until all hosts have returned.
     simulation.settle()
     return simulation
 
@@ -39,12 +39,12 @@ def check_next_publishes(simulation: Simulation) -> None:
 
 
 @pytest.mark.parametrize("seed", range(2))
-def test_after_a_storm_all_is_answered_and_the_next_publishes_succeed(seed: int) -> None:
+def test_cluster_recovers_after_fault_storm(seed: int) -> None:
     check_next_publishes(stormed(SMALL, seed, is_checked=seed == 0))
 
 
 @pytest.mark.parametrize("seed", range(2))
-def test_hosts_that_are_nearly_full_promise_no_more_than_they_have(seed: int) -> None:
+def test_nearly_full_hosts_are_never_overcommitted(seed: int) -> None:
     stormed(TIGHT, seed, is_checked=seed == 0)
 
 
@@ -72,11 +72,11 @@ def test_one_seed_gives_one_history() -> None:
         ("placement.budget.Ledger.shortage", lambda *_: "", "has promised"),
     ],
 )
-def test_storms_find_a_safeguard_that_is_taken_out(
-    name: str, broken: object, told: str, monkeypatch: pytest.MonkeyPatch
+def test_fault_storms_detect_removed_safeguard(
+    name: str, broken: object, message: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(f"accel_dask.scheduler_plugin.{name}", broken)
-    with pytest.raises(InvariantViolated, match=told):
+    with pytest.raises(InvariantViolated, match=message):
         all(stormed(TIGHT, seed) for seed in range(40))
 
 

@@ -1,4 +1,4 @@
-"""Which loads are wanted, in which order, and how large their files may become."""
+"""Which loads should run, in which order, and with which size limits."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from accel_dask.scheduler_plugin.placement.wanted import wanted_loads
 
 
 def test_each_placed_shard_without_a_ready_replica_is_wanted_once() -> None:
-    """Two epochs that share a shard want it loaded once."""
+    """A shard that two epochs share is loaded once."""
     one, two = make_dataset(name="one"), make_dataset(name="two")
     world = World().begin(hosts=1)
     world.declare(one, two)
@@ -27,7 +27,7 @@ def test_each_placed_shard_without_a_ready_replica_is_wanted_once() -> None:
     assert [load.shard_id for load in wanted_loads(world.view)] == ["a", "c"]
 
 
-def test_tenants_take_turns() -> None:
+def test_loads_of_tenants_are_interleaved() -> None:
     world = World().begin(hosts=1, memory_bytes=4096 * MIB)
     world.write(Tenant(tenant=TenantId("globex"), quota=Quota()))
     large, small = make_dataset(name="large"), make_dataset(tenant="globex", name="small")
@@ -51,7 +51,7 @@ def test_files_that_all_grow_to_their_limit_still_fit_the_budget() -> None:
     assert load.max_file_bytes == 68 * MIB
 
 
-def test_nothing_is_wanted_of_hosts_that_are_gone_or_epochs_that_are_over() -> None:
+def test_no_loads_for_lost_hosts_or_finished_epochs() -> None:
     flights = make_dataset()
     world = World().begin(hosts=1)
     world.declare(flights)

@@ -1,4 +1,4 @@
-"""The scheduler's pages ask for the token, all but those that are for anybody."""
+"""The scheduler's pages require the token, except for the public ones."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ class Page(RequestHandler):
         self.write(f"a page about {self.get_argument('of', 'tenants')}")
 
 
-class AsksByItself(RequestHandler):
+class SelfAuthenticating(RequestHandler):
     def post(self) -> None:
         self.write("asked")
 
@@ -31,13 +31,15 @@ class AsksByItself(RequestHandler):
 @pytest.fixture
 def application(monkeypatch: pytest.MonkeyPatch) -> GuardedApplication:
     monkeypatch.setattr(GuardedApplication, "web_token", TOKEN)
-    monkeypatch.setattr(GuardedApplication, "open_handlers", {HealthHandler, AsksByItself})
-    routes = [("/status", Page), ("/health", HealthHandler), ("/accel/publish", AsksByItself)]
+    monkeypatch.setattr(GuardedApplication, "open_handlers", {HealthHandler, SelfAuthenticating})
+    routes = [("/status", Page), ("/health", HealthHandler), ("/accel/publish", SelfAuthenticating)]
     return GuardedApplication(routes)
 
 
-def ask(application: GuardedApplication, path: str, **options: Any) -> tuple[int, str, Any]:
-    """Status, body and headers."""
+def request_page(
+    application: GuardedApplication, path: str, **options: Any
+) -> tuple[int, str, Any]:
+    """Request a page and return the status, body and headers."""
 
     async def fetch() -> tuple[int, str, Any]:
         socket, port = bind_unused_port()
@@ -55,34 +57,36 @@ def ask(application: GuardedApplication, path: str, **options: Any) -> tuple[int
     return asyncio.run(fetch())
 
 
-def test_a_page_is_for_who_shows_the_token(application: GuardedApplication) -> None:
-    status, body, _ = ask(application, "/status")
+def test_page_requires_token(application: GuardedApplication) -> None:
+    status, body, _ = request_page(application, "/status")
     assert status == 403
     assert "token" in body
     assert "a page" not in body
     shown = {"Authorization": f"Bearer {TOKEN}"}
-    assert ask(application, "/status", headers=shown)[:2] == (200, "a page about tenants")
-    assert ask(application, "/sitemap.json")[0] == 403
-    assert ask(application, "/no/such/page")[0] == 403, "nor is there a way to find out what is"
+    assert request_page(application, "/status", headers=shown)[:2] == (200, "a page about tenants")
+    assert request_page(application, "/sitemap.json")[0] == 403
+    assert request_page(application, "/no/such/page")[0] == 403, (
+        "nor is there a way to find out what is"
+    )
 
 
-def test_a_link_with_the_token_leaves_it_in_a_cookie_and_out_of_the_address(
+def test_token_in_url_is_exchanged_for_cookie(
     application: GuardedApplication,
 ) -> None:
     link = f"/status?of=hosts&token={TOKEN.replace(' ', '+')}"
-    status, _, headers = ask(application, link)
+    status, _, headers = request_page(application, link)
     assert (status, headers["Location"]) == (302, "./status?of=hosts")
     assert "HttpOnly" in headers["Set-Cookie"]
     assert TOKEN not in headers["Set-Cookie"]
-    assert ask(application, "/status?token=wrong")[0] == 403
+    assert request_page(application, "/status?token=wrong")[0] == 403
 
 
-def test_probes_and_the_webhook_are_not_asked_for_it(application: GuardedApplication) -> None:
-    assert ask(application, "/health")[:2] == (200, "ok")
-    assert ask(application, "/accel/publish", method="POST", body="")[:2] == (200, "asked")
+def test_health_probes_and_webhook_bypass_page_token(application: GuardedApplication) -> None:
+    assert request_page(application, "/health")[:2] == (200, "ok")
+    assert request_page(application, "/accel/publish", method="POST", body="")[:2] == (200, "asked")
 
 
-def test_a_dask_whose_pages_are_not_guarded_is_noticed(application: GuardedApplication) -> None:
+def test_unguarded_dask_is_detected(application: GuardedApplication) -> None:
     check_guarded(type("Scheduler", (), {"http_application": application}))
     with pytest.raises(ConfigError, match="Dask"):
         check_guarded(type("Scheduler", (), {"http_application": object()}))

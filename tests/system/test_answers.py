@@ -1,4 +1,4 @@
-"""The comparison that the query tests rest on must see what is wrong."""
+"""The result comparison that the query tests rely on must detect wrong results."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ def changed(rows: tuple[tuple[object, ...], ...]) -> Answer:
     return Answer(RIGHT.names, RIGHT.types, rows)
 
 
-def test_the_same_rows_in_another_order_are_the_same_unless_the_order_is_asked_for() -> None:
+def test_row_order_matters_only_if_requested() -> None:
     other = changed((RIGHT.rows[2], RIGHT.rows[0], RIGHT.rows[1]))
     assert difference(RIGHT, other) == ""
     assert "order" in difference(RIGHT, other, order=(0,))
@@ -50,19 +50,19 @@ def test_doubles_may_differ_in_their_last_digits_only() -> None:
     ],
     ids=["lost", "twice", "replaced", "null", "type", "none"],
 )
-def test_a_wrong_row_is_seen(rows: tuple[tuple[object, ...], ...]) -> None:
+def test_wrong_row_is_detected(rows: tuple[tuple[object, ...], ...]) -> None:
     assert difference(RIGHT, changed(rows)) != ""
     assert difference(RIGHT, changed(rows), order=(0,)) != ""
 
 
-def test_a_column_of_another_name_or_type_is_seen() -> None:
+def test_wrong_column_name_or_type_is_detected() -> None:
     assert difference(RIGHT, Answer(("day", "sum", "mean"), RIGHT.types, RIGHT.rows)) != ""
     types = ("date32[day]", "decimal128(38, 2)", "double")
     assert difference(RIGHT, Answer(RIGHT.names, types, RIGHT.rows)) != ""
     assert difference(RIGHT, Answer(RIGHT.names[:2], RIGHT.types[:2], ())) != ""
 
 
-def test_only_typed_refusals_count_as_such() -> None:
+def test_only_typed_errors_count_as_refusals() -> None:
     assert refusal("INVALID_ARGUMENT: [SCAN_LIMIT] too many rows").is_by_design
     assert not refusal("INVALID_ARGUMENT: [INVALID_QUERY] no such column").is_by_design
     for text in ("IO: [ACCEL_ERROR] internal error", "connection reset", "[STALE_EPOCH] late"):

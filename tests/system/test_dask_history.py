@@ -1,4 +1,4 @@
-"""Dask's histories are short, unless an operator asks for others."""
+"""Dask's histories are shortened unless an operator has configured their lengths."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ print(dask.config.get("distributed.scheduler.dashboard.tasks.task-stream-length"
 """
 
 
-def test_a_length_of_the_operator_stays_even_if_it_is_the_default_of_dask(tmp_path: Path) -> None:
+def test_configured_length_is_kept_even_if_default(tmp_path: Path) -> None:
     (tmp_path / "dask.yaml").write_text("distributed: {admin: {low-level-log-length: 1000}}")
     chosen = {
         "DASK_CONFIG": str(tmp_path),

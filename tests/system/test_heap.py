@@ -1,4 +1,4 @@
-"""A process that lives for months keeps nothing of threads and file names that have gone."""
+"""The threads of a long-running process share one malloc arena."""
 
 from __future__ import annotations
 

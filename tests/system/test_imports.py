@@ -1,4 +1,4 @@
-"""What must stay light stays light, at run time: static contracts do not see package inits."""
+"""Lightweight processes import no heavy packages. Static contracts miss package `__init__`s."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ CASES = {
     "accel_dask.client.transport": HEAVY | {"duckdb", "grpc", "sqlglot"},
     "accel_dask.client.drivers.sqlalchemy": HEAVY | {"duckdb", "grpc", "sqlglot", "rich", "typer"},
     "accel_dask.cli.main": HEAVY | {"duckdb", "grpc", "pyarrow", "sqlglot"},
-    # What `status` works with, besides the store's own client.
+    # The modules that `status` uses, apart from the metastore client.
     "accel_dask.cli.status_tables": HEAVY | {"duckdb", "grpc", "pyarrow", "sqlglot"},
     "accel_dask.metastore.connect": HEAVY | {"duckdb", "pyarrow", "sqlglot"},
     "accel_dask": HEAVY | {"duckdb", "grpc", "pyarrow", "sqlglot"},

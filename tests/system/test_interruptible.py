@@ -1,4 +1,4 @@
-"""Calls that Ctrl-C must not cut off in the middle."""
+"""Calls that Ctrl-C must not interrupt."""
 
 from __future__ import annotations
 
@@ -12,13 +12,13 @@ from accel_dask.metastore.etcd.channel import Member
 from accel_dask.system.interruptible import off_main_thread
 
 
-def test_what_a_call_returns_or_raises_comes_back() -> None:
+def test_result_and_exception_are_propagated() -> None:
     assert off_main_thread(lambda: 7) == 7
     with pytest.raises(ZeroDivisionError):
         off_main_thread(lambda: 1 // 0)
 
 
-def test_an_interrupted_call_goes_on_to_its_end() -> None:
+def test_interrupted_call_runs_to_completion() -> None:
     may_end, has_ended = threading.Event(), threading.Event()
 
     def call() -> None:
@@ -33,7 +33,7 @@ def test_an_interrupted_call_goes_on_to_its_end() -> None:
     assert has_ended.wait(20)
 
 
-def test_no_call_to_etcd_is_made_on_the_thread_that_signals_interrupt() -> None:
+def test_etcd_calls_avoid_main_thread() -> None:
     member = Member("127.0.0.1:1", None)
 
     def caller(*_: Any, **__: Any) -> threading.Thread:

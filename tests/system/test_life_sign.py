@@ -1,4 +1,4 @@
-"""Whether a process has ended is told by the kernel alone, and only where it can know."""
+"""A process is considered dead only if the kernel confirms it."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ sys.stdin.read()
 """
 
 
-def test_a_killed_process_has_ended_and_not_before() -> None:
+def test_exit_is_detected_only_after_kill() -> None:
     name = "test-of-a-killed-process"
     with subprocess.Popen(
         [sys.executable, "-c", HOLD, name],
@@ -34,12 +34,12 @@ def test_a_killed_process_has_ended_and_not_before() -> None:
         assert has_ended(name, seen_in)
 
 
-def test_nobody_is_taken_for_dead_who_could_not_be_seen() -> None:
+def test_process_outside_scope_is_not_considered_dead() -> None:
     assert not has_ended("test-of-nobody", "another machine/1")
     assert not has_ended("test-of-nobody", "")
 
 
-def test_a_name_that_is_taken_is_no_sign_of_life() -> None:
+def test_marker_with_taken_name_is_not_visible() -> None:
     first, second = LivenessMarker("test-of-a-taken-name"), LivenessMarker("test-of-a-taken-name")
     assert first.seen_in
     assert second.seen_in == "", "else it would seem to have ended with the first"

@@ -1,4 +1,4 @@
-"""Signed links open an object for whoever has them: none is in a log, an error or a status."""
+"""Signed URLs grant access to their objects, so they must not appear in logs, errors or status."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from accel_dask.system.logs import redact_logs
 
 @pytest.fixture
 def written() -> Iterator[io.StringIO]:
-    """What loggers of any library write, by a formatter that knows nothing of links."""
+    """Capture the output of all loggers, with a formatter that does no redaction itself."""
     text, before = io.StringIO(), logging.getLogRecordFactory()
     handler = logging.StreamHandler(text)
     logging.getLogger().addHandler(handler)
@@ -45,9 +45,7 @@ def links(port: int) -> dict[str, str]:
 
 
 @pytest.mark.parametrize("kind", ["Signature", "sig", "X-Goog-Signature"])
-def test_no_log_and_no_error_has_the_query_of_a_signed_link(
-    written: io.StringIO, kind: str
-) -> None:
+def test_signatures_are_removed_from_logs_and_errors(written: io.StringIO, kind: str) -> None:
     link = links(free_port())[kind]
     query = urlsplit(link).query
     assert kind in query

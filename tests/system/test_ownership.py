@@ -1,4 +1,4 @@
-"""Directories that others could have made or changed are refused, with their name."""
+"""Directories that another user could have tampered with are rejected by name."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from accel_dask.system.ownership import make_own_directory
 
 @pytest.fixture
 def shared(tmp_path: Path) -> Path:
-    """A directory that all may write into, as `/tmp`."""
+    """Return a world-writable directory like `/tmp`."""
     directory = tmp_path / "shared"
     directory.mkdir()
     directory.chmod(0o1777)
@@ -25,7 +25,7 @@ def mode_of(path: Path) -> int:
     return path.stat().st_mode & 0o777
 
 
-def test_all_that_is_made_is_for_one_user_whatever_the_umask(shared: Path) -> None:
+def test_created_directories_are_private_despite_umask(shared: Path) -> None:
     before = os.umask(0)
     try:
         make_own_directory(shared / "hosts" / "host-1")
@@ -34,7 +34,7 @@ def test_all_that_is_made_is_for_one_user_whatever_the_umask(shared: Path) -> No
     assert mode_of(shared / "hosts") == mode_of(shared / "hosts" / "host-1") == 0o700
 
 
-def test_ones_own_that_others_may_read_is_closed(shared: Path) -> None:
+def test_existing_readable_directory_is_made_private(shared: Path) -> None:
     own = shared / "own"
     own.mkdir()
     own.chmod(0o755)
@@ -44,9 +44,7 @@ def test_ones_own_that_others_may_read_is_closed(shared: Path) -> None:
 
 
 @pytest.mark.parametrize("below", ["", "host-1", "deeper/host-1"])
-def test_a_link_is_refused_wherever_it_stands_among_others(
-    shared: Path, tmp_path: Path, below: str
-) -> None:
+def test_link_below_shared_directory_is_rejected(shared: Path, tmp_path: Path, below: str) -> None:
     (tmp_path / "elsewhere").mkdir()
     (shared / "link").symlink_to(tmp_path / "elsewhere")
     with pytest.raises(ConfigError, match=r"shared/link "):
@@ -54,14 +52,14 @@ def test_a_link_is_refused_wherever_it_stands_among_others(
     assert list((tmp_path / "elsewhere").iterdir()) == []
 
 
-def test_a_directory_that_all_may_write_into_is_refused(shared: Path) -> None:
+def test_world_writable_directory_is_rejected(shared: Path) -> None:
     with pytest.raises(ConfigError, match="world-writable"):
         make_own_directory(shared)
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can give a directory away")
 @pytest.mark.parametrize("below", ["", "host-1"])
-def test_what_another_user_made_beforehand_is_refused(shared: Path, below: str) -> None:
+def test_directory_of_another_user_is_rejected(shared: Path, below: str) -> None:
     theirs = shared / "accel-dask-0"
     theirs.mkdir(mode=0o755)
     os.chown(theirs, 12345, 12345)
@@ -81,5 +79,5 @@ def test_a_directory_with_other_files_is_not_taken_for_a_cluster(tmp_path: Path)
         make_cluster_directory(data)
     assert data.stat().st_mode & 0o777 == 0o755
     (data / CLUSTER_NAME).touch()
-    make_cluster_directory(data)  # a cluster's from before its directory was closed to others
+    make_cluster_directory(data)  # A cluster directory from before directories were made private.
     assert data.stat().st_mode & 0o777 == 0o700

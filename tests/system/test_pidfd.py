@@ -29,4 +29,4 @@ def test_descriptor_kills_its_process_and_no_later_one() -> None:
 
 def test_process_that_does_not_exist_has_no_descriptor() -> None:
     with pytest.raises(ProcessLookupError):
-        open_pidfd(2**22 + 1)  # above the largest process ID of Linux
+        open_pidfd(2**22 + 1)  # This exceeds Linux's largest process ID.

@@ -1,4 +1,4 @@
-"""Processes that no query waits for take less of the CPU, without harm to anybody else's share."""
+"""Background processes lower their own CPU weight without affecting other processes."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ print(group.read_text().strip() if group.exists() else "")
 """
 
 
-def told_by_a_process(*, leads_a_session: bool) -> list[str]:
+def output_of_process(*, leads_a_session: bool) -> list[str]:
     done = subprocess.run(
         [sys.executable, "-c", _TELL],
         capture_output=True,
@@ -66,8 +66,8 @@ def own_autogroup() -> str:
     return Path("/proc/self/autogroup").read_text().strip() if has_autogroups() else ""
 
 
-def test_all_threads_step_back_but_the_spared_one_and_those_that_it_starts() -> None:
-    threads, autogroup = told_by_a_process(leads_a_session=True)
+def test_priority_is_lowered_except_for_spared_thread_and_its_children() -> None:
+    threads, autogroup = output_of_process(leads_a_session=True)
     before, main, there, spared, *later = (int(found) for found in threads.split())
     behind = max(before, background_nice())
     assert (main, there, spared) == (behind, behind, before)
@@ -76,12 +76,12 @@ def test_all_threads_step_back_but_the_spared_one_and_those_that_it_starts() -> 
 
 
 @pytest.mark.skipif(not has_autogroups(), reason="sessions do not compete on this kernel")
-def test_a_session_that_others_lead_keeps_its_weight() -> None:
-    _, autogroup = told_by_a_process(leads_a_session=False)
+def test_shared_session_keeps_its_weight() -> None:
+    _, autogroup = output_of_process(leads_a_session=False)
     assert autogroup == own_autogroup()
 
 
-def test_who_is_further_behind_stays_there() -> None:
+def test_already_lower_priority_is_kept() -> None:
     code = (
         "import os; from accel_dask.system.priority import lower_priority;"
         "os.nice(19); lower_priority(); print(os.getpriority(os.PRIO_PROCESS, 0))"
@@ -90,13 +90,13 @@ def test_who_is_further_behind_stays_there() -> None:
     assert done.stdout.strip() == "19"
 
 
-def test_a_thread_that_has_just_ended_is_nobodys_trouble(tmp_path: Path) -> None:
+def test_priority_ignores_exited_thread(tmp_path: Path) -> None:
     (tmp_path / "self" / "task" / str(2**22 - 1)).mkdir(parents=True)
     lower_priority(proc=tmp_path)
 
 
 @pytest.mark.parametrize("is_quick", [False, True])
-def test_a_process_that_ends_quickly_looks_for_no_garbage(is_quick: bool) -> None:
+def test_skip_final_gc(is_quick: bool) -> None:
     code = f"""
 import os
 from accel_dask.system.priority import skip_final_gc
@@ -111,7 +111,7 @@ if {is_quick}: skip_final_gc()
 
 
 @pytest.mark.skipif(not may_lower(), reason="no nice value can be taken back here")
-def test_a_process_that_is_starved_competes_for_a_while() -> None:
+def test_starved_process_is_boosted_temporarily() -> None:
     code = """
 import sys
 from accel_dask.system import priority
@@ -130,14 +130,14 @@ sys.stdin.read()
 
         def competes_after_a_wait() -> bool:
             with frozen(child.pid):
-                time.sleep(0.5)  # the fault itself
+                time.sleep(0.5)  # This delay simulates the starvation.
                 return os.getpriority(os.PRIO_PROCESS, child.pid) == usual
 
         wait_until(competes_after_a_wait)
         wait_until(lambda: os.getpriority(os.PRIO_PROCESS, child.pid) >= BACKGROUND_NICE)
 
 
-def test_threads_that_could_not_come_back_keep_half_of_their_weight() -> None:
+def test_irreversible_nice_keeps_half_weight() -> None:
     code = """
 import os, resource
 from accel_dask.system.priority import lower_priority

@@ -12,7 +12,7 @@ def test_whole_clusters_run_one_after_the_other() -> None:
     assert group_of("tests/chaos/test_spine_chaos.py::test_x") == CLUSTERS
 
 
-def test_the_engines_of_a_run_are_started_in_as_few_processes_as_may_be() -> None:
+def test_database_servers_start_in_fewest_processes() -> None:
     assert group_of("tests/connectors/test_olap_engines.py::test_x") == ENGINES
 
 
@@ -23,7 +23,7 @@ def test_any_other_file_is_a_group_of_its_own() -> None:
     assert file in FILES
 
 
-def test_clusters_come_first_and_what_has_deadlines_last() -> None:
+def test_clusters_run_first_and_timing_tests_last() -> None:
     files = sorted(FILES, key=order_of)
     assert [group_of(file) for file in files[:3]] == [CLUSTERS] * 3
     assert order_of("tests/query_planner/test_pruning_property.py") < order_of(

@@ -1,4 +1,4 @@
-"""The supervisor of processes: of a local cluster, and of an embedded etcd."""
+"""The process supervisor that local clusters and the embedded etcd use."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ STUBBORN = (
 )
 
 
-def test_a_killed_process_is_started_again(supervisor: Supervisor) -> None:
+def test_killed_process_is_restarted(supervisor: Supervisor) -> None:
     supervisor.start(ProcessSpec(name="sleeper", argv=SLEEPER))
     first = supervisor.pids()["sleeper"]
     os.kill(first, signal.SIGKILL)
@@ -72,7 +72,7 @@ def test_a_process_that_ignores_sigterm_is_killed(supervisor: Supervisor) -> Non
     assert not _alive(pid)
 
 
-def test_a_process_that_ends_too_often_is_given_up(supervisor: Supervisor) -> None:
+def test_supervisor_gives_up_after_restart_limit(supervisor: Supervisor) -> None:
     argv = (sys.executable, "-c", "print('again', flush=True); raise SystemExit(3)")
     supervisor.start(ProcessSpec(name="hopeless", argv=argv, max_restarts=2))
     _until(lambda: supervisor.has_given_up("hopeless"))
@@ -82,7 +82,7 @@ def test_a_process_that_ends_too_often_is_given_up(supervisor: Supervisor) -> No
     assert supervisor.pids() == {}
 
 
-def test_a_frozen_process_ends_when_it_is_stopped(supervisor: Supervisor) -> None:
+def test_suspended_process_can_be_stopped(supervisor: Supervisor) -> None:
     supervisor.start(ProcessSpec(name="frozen", argv=SLEEPER))
     pid = supervisor.pids()["frozen"]
     supervisor.send("frozen", signal.SIGSTOP)
@@ -92,7 +92,7 @@ def test_a_frozen_process_ends_when_it_is_stopped(supervisor: Supervisor) -> Non
     assert time.monotonic() - begun < 5
 
 
-def test_a_killed_process_stays_down_as_long_as_it_should(supervisor: Supervisor) -> None:
+def test_killed_process_restarts_after_delay(supervisor: Supervisor) -> None:
     supervisor.start(ProcessSpec(name="sleeper", argv=SLEEPER))
     begun = time.monotonic()
     supervisor.kill("sleeper", down_seconds=0.5)
@@ -101,7 +101,7 @@ def test_a_killed_process_stays_down_as_long_as_it_should(supervisor: Supervisor
     assert time.monotonic() - begun >= 0.5
 
 
-def test_a_program_that_does_not_exist_is_an_error_that_names_it(supervisor: Supervisor) -> None:
+def test_missing_program_is_named_in_error(supervisor: Supervisor) -> None:
     with pytest.raises(ConfigError, match="no-such-program"):
         supervisor.start(ProcessSpec(name="x", argv=("no-such-program",)))
 

@@ -1,5 +1,5 @@
-"""A cluster of any size on virtual time. Entry: `simulation`.
+"""Simulates a cluster of any size in virtual time. Start with `simulation`.
 
-Masters, hosts and gateways decide by the product's own code, each on a view that is as late as the
-network makes it. Simulated are the store, the network, sources, loaders and executors.
+Masters, hosts and gateways use the product's own decision code, each on a view that the network
+delays. The metastore, the network, sources, loaders and executors are simulated.
 """

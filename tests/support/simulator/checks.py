@@ -1,4 +1,4 @@
-"""What must hold after every commit, at the cost of what it touches, and when all is at rest."""
+"""Invariants that are checked incrementally after every commit, and once the cluster is idle."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from accel_dask.scheduler_plugin.round import is_up
 def violations(
     before: ClusterView, after: ClusterView, tables: Iterable[RoutingTable]
 ) -> Iterator[str]:
-    """What is wrong with one commit, while gateways route by `tables`."""
+    """Yield the invariants that one commit violates while gateways route by `tables`."""
     changes = {kind: [*after.changes_since(before, kind)] for kind in (Epoch, Placement, Serving)}
     for dataset in {DatasetId(*path[1:3]) for kind in changes.values() for path, _, _ in kind}:
         yield from dataset_contradictions(after, dataset)
@@ -78,7 +78,7 @@ def _answered(view: ClusterView, epoch: Epoch) -> set[str]:
 
 
 def unfinished(view: ClusterView, tables: Iterable[RoutingTable]) -> Iterator[str]:
-    """What a healthy cluster has still to do, or to clear away."""
+    """Yield the work and cleanup that a healthy cluster has not finished yet."""
     yield from (f"{r.dataset_id} is to be published" for r in view.records(PublishRequest))
     yield from (f"{switch.path} is under way" for switch in view.records(SetSwitch))
     for epoch in view.records(Epoch):

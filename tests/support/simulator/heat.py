@@ -1,4 +1,4 @@
-"""The master's balancer without threads and real time."""
+"""The master's balancer, without threads or real time."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from accel_dask.scheduler_plugin.round import Round
 
 
 class HeatStore(MemoryStore):
-    """Has reports and ledgers. The leader's record is not here, so any master may write them."""
+    """Stores reports and ledgers. It has no leader record, so any master may write to it."""
 
     def commit(self, transaction: Transaction) -> int:
         return super().commit(replace(transaction, compares=()))

@@ -1,4 +1,4 @@
-"""Virtual time, and a store behind a network that loses, delays and doubles messages."""
+"""Virtual time, and a metastore behind a network that loses, delays and duplicates messages."""
 
 from __future__ import annotations
 
@@ -17,11 +17,11 @@ from accel_dask.model.commit import Commit, Delete, Put, apply_commit
 from accel_dask.model.ids import Path
 
 TIMEOUT_SECONDS = 1.0
-"""A sender waits so long for an answer, and a watch that broke is taken up again after it."""
+"""The timeout for a response, and the delay before a broken watch reconnects."""
 
 
 class Clock:
-    """Runs what is due in order of time, and then of arrival."""
+    """Runs scheduled actions in order of their time, and then of their scheduling."""
 
     def __init__(self) -> None:
         self.now = 0.0
@@ -41,7 +41,7 @@ class Clock:
 
 @dataclass(frozen=True)
 class Faults:
-    """The share of messages to which each happens."""
+    """The fraction of messages that each fault affects."""
 
     lost: float = 0.0
     delayed: float = 0.0
@@ -50,7 +50,7 @@ class Faults:
 
 
 class Network:
-    """The store, and the ways to it."""
+    """The metastore and the connections to it."""
 
     def __init__(self, view: ClusterView, seed: int) -> None:
         self.view = view
@@ -61,7 +61,7 @@ class Network:
         self.observers: list[Callable[[ClusterView, Commit, ClusterView], None]] = []
 
     def write(self, *records: Record, delete: Iterable[Path] = ()) -> None:
-        """At once: what operators write, and what goes with a lease."""
+        """Apply changes immediately, as for an operator's write or a lease expiry."""
         changes = (*map(Put, records), *map(Delete, delete))
         self.apply(Commit(requirements=(), changes=changes, because="from outside"))
 
@@ -79,7 +79,7 @@ class Network:
             observer(before, commit, self.view)
 
     def send(self, commit: Commit, then: Callable[[], object]) -> None:
-        """Call `then` at the answer or the timeout, after which the commit may still arrive."""
+        """Send a commit and call `then` on response or timeout. It may still arrive later."""
         seconds = TIMEOUT_SECONDS
         if not self._happens("lost"):
             seconds = self._travel_seconds()
@@ -89,7 +89,7 @@ class Network:
         self.clock.after(min(seconds, TIMEOUT_SECONDS), then)
 
     def watch_seconds(self) -> float:
-        """How late a view arrives. A watch goes on from its revision, so lost is late."""
+        """Return the delay of a view. A watch resumes at its revision, so loss only delays it."""
         return TIMEOUT_SECONDS * self._happens("lost") + self._travel_seconds()
 
     def _travel_seconds(self) -> float:
@@ -107,7 +107,7 @@ class Network:
 
 
 class Process:
-    """Gets a view, decides, sends its commits one by one, and begins again if there is news."""
+    """Receives a view, decides, sends its commits one by one, and repeats when the view changes."""
 
     def __init__(self, network: Network) -> None:
         self.network = network

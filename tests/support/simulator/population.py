@@ -1,4 +1,4 @@
-"""The records of a cluster at rest, written down directly: a million loads would take an hour."""
+"""Generates the records of an idle cluster directly, since a million loads would take an hour."""
 
 from __future__ import annotations
 
@@ -28,17 +28,20 @@ SOURCE_VERSION = "0"
 
 @dataclass(frozen=True)
 class Shape:
-    """How large a cluster is. Of ten tenants one has an epoch set, one has two replicas and retains
-    epochs, and one has room for half of its shards; of a hundred one has a spread dataset."""
+    """The size of a cluster.
+
+    Of every ten tenants, one has an epoch set, one has two replicas and retains epochs, and one has
+    memory for only half of its shards. Of every hundred, one has a spread dataset.
+    """
 
     hosts: int = 1000
     tenants: int = 1000
     datasets: int = 10
-    """Of each tenant."""
+    """The number of datasets per tenant."""
     shards: int = 100
-    """Of each dataset."""
+    """The number of shards per dataset."""
     columns: int = 0
-    """With statistics in each shard."""
+    """The number of columns with statistics in each shard."""
     poll_seconds: float = 0.0
     rack_hosts: int = 20
     host_mib: int = 16 * 1024
@@ -99,7 +102,7 @@ def view_at_rest(shape: Shape) -> ClusterView:
 
 
 def records_at_rest(shape: Shape, incarnation: int = 1) -> Iterator[Record]:
-    """`incarnation`: the revision at which the hosts are created."""
+    """Yield the records of an idle cluster whose hosts were created at revision `incarnation`."""
     yield ClusterMeta(cluster_id="c", format_version=1, incarnation=1, ticket_key="00" * 32)
     yield from (worker_of(shape, shape.host(number)) for number in range(shape.hosts))
     for number in range(shape.tenants):

@@ -1,4 +1,4 @@
-"""Masters, hosts and gateways: the product's decisions, with simulated hands."""
+"""Simulated masters, hosts and gateways, which make the product's real decisions."""
 
 from __future__ import annotations
 
@@ -43,11 +43,11 @@ from simulator.population import executor_for, replica_of
 
 SETTINGS = MasterSettings(residency_seconds=5, turnover_per_hour=100)
 _BATCH = 200
-"""Records that a host writes at once."""
+"""The number of records that a host writes in one commit."""
 
 
 class Master(Process):
-    """Elected when it is made. It never asks whether it still leads: the fence must stop it."""
+    """A master that leads from its creation and never checks again, so fencing must stop it."""
 
     def __init__(
         self,
@@ -64,7 +64,7 @@ class Master(Process):
         self.token = fencing_token(network.view)
         self.ahead_seconds = 0.0
         self.reconcile_seconds: list[float] = []
-        """CPU time of each round."""
+        """The CPU time of each round."""
         self.opening_seconds: list[float] = []
         self.is_at_rest = False
         followers = Followers()
@@ -112,13 +112,13 @@ class Master(Process):
 
 
 class Host(Process):
-    """Carries out what `desired.decide` says, on files and executors that are only names."""
+    """Carries out the instructions of `desired.decide` on simulated files and executors."""
 
     def __init__(self, network: Network, record: Worker) -> None:
         super().__init__(network)
         self.record, self.name = record, record.worker
         self.incarnation = network.view.workers[self.name].create_revision
-        """0 while it is down."""
+        """The host's incarnation, or 0 while it is down."""
         self.files = set(network.view.names(Replica, self.name))
         self._loads: set[str] = set()
         self._plans = {
@@ -132,7 +132,7 @@ class Host(Process):
             self.files.clear()
 
     def expire(self) -> None:
-        """The leases of a host that is down end."""
+        """Expire the leases of a host that is down."""
         if not self.incarnation:
             executors = self.network.view.records(Executor, self.name)
             self.network.write(delete=[self.record.path, *(e.path for e in executors)])
@@ -219,7 +219,7 @@ class Host(Process):
 
 
 class RoutingGateway(Process):
-    """Keeps a routing table, and tells the master how far that has come."""
+    """Maintains a routing table and reports its revision to the master."""
 
     def __init__(self, network: Network, name: str) -> None:
         super().__init__(network)

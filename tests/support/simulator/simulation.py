@@ -1,4 +1,4 @@
-"""A simulated cluster, and what can be done to it. One seed gives one history."""
+"""A simulated cluster and the operations on it. Each seed gives a reproducible history."""
 
 from __future__ import annotations
 
@@ -26,11 +26,11 @@ from simulator.population import SHARD_BYTES, Shape, shard_id, view_at_rest
 from simulator.processes import SETTINGS, Host, Master, RoutingGateway
 
 _DEPOSED_SECONDS = 0.05
-"""A replaced leader goes on for so long after its pause."""
+"""How long a deposed leader keeps running after its pause."""
 
 
 class Simulation:
-    """Begins at rest. Raises `InvariantViolated` at the commit that breaks one."""
+    """A cluster that starts idle. It raises `InvariantViolated` at the first invalid commit."""
 
     def __init__(
         self,
@@ -40,8 +40,10 @@ class Simulation:
         is_checked: bool = False,
         view: ClusterView | None = None,
     ) -> None:
-        """`is_checked`: every round is also decided from scratch, and must come to the same.
-        `view`: the records of `shape` at rest, if they are at hand."""
+        """Create the cluster, from `view` if the idle records of `shape` are already available.
+
+        With `is_checked`, every round is also decided from scratch, and both results must match.
+        """
         self.shape = shape
         self.network = network = Network(view or view_at_rest(shape), seed)
         self.clock, self.random = network.clock, network.random
@@ -49,7 +51,7 @@ class Simulation:
         self.gateways = [RoutingGateway(network, f"gateway-{number}") for number in (1, 2)]
         self.datasets = tuple(self.view.records(Dataset))
         self.snapshots: Counter[DatasetId] = Counter()
-        """The newest one at each dataset's source."""
+        """The newest snapshot at each dataset's source."""
         self.masters: list[Master] = []
         self._heat = HeatStore()
         self._is_checked = is_checked
@@ -66,7 +68,7 @@ class Simulation:
         return self.masters[-1]
 
     def publish(self, dataset: Dataset) -> None:
-        """A new snapshot, which has one new shard in place of the oldest."""
+        """Publish a snapshot in which one new shard replaces the oldest."""
         self.snapshots[dataset.dataset_id] += 1
         notice = PublishRequest(
             tenant=dataset.tenant,
@@ -79,7 +81,7 @@ class Simulation:
         self.network.write(waiting.joined_by(notice) if waiting else notice)
 
     def read(self, dataset: Dataset) -> None:
-        """A gateway reports many reads of one of its shards."""
+        """Report many reads of one of the dataset's shards, as a gateway would."""
         shard = self.random.choice(self.view.serving_epoch(dataset.dataset_id).shards)
         reads = {shard.shard_id: 10 ** self.random.randint(1, 5)}
         report = HeatReport(
@@ -92,7 +94,7 @@ class Simulation:
         return [self.shape.host(number * size + at) for at in range(size)]
 
     def lose(self, hosts: Iterable[str], *, keeps_files: bool = False) -> None:
-        """The hosts end now, and the store learns of each when its lease does."""
+        """Crash the hosts now. The metastore notices each one when its lease expires."""
         for host in map(self.hosts.__getitem__, hosts):
             host.crash(keeps_files=keeps_files)
             self.clock.after(
@@ -105,7 +107,7 @@ class Simulation:
                 host.boot()
 
     def pause_leader(self, seconds: float) -> None:
-        """If that outlasts its lease, another leads meanwhile, whose clock is up to an hour off."""
+        """Pause the leader. If its lease expires, elect one whose clock is up to an hour off."""
         paused = self.leader
         if paused.paused_until > self.clock.now:
             return
@@ -120,7 +122,7 @@ class Simulation:
         self.leader.ahead_seconds = self.random.uniform(-3600, 3600)
 
     def storm(self, seconds: float, faults: Faults) -> None:
-        """Something happens about once a second, over a network with `faults`."""
+        """Trigger a random event about once a second, over a network with `faults`."""
         self.network.faults = faults
         random, end = self.random, self.clock.now + seconds
         cold = [dataset for dataset in self.datasets if dataset.cold is ColdPolicy.ALLOW]
@@ -138,7 +140,7 @@ class Simulation:
         self.network.faults = Faults()
 
     def settle(self, seconds: float = 300.0) -> None:
-        """Run until nothing is written any more, and nothing is left to do."""
+        """Run until there are no more writes and no work is left."""
         end, left = self.clock.now + seconds, "commits go on"
         while self.clock.now < end:
             before = self.view
@@ -179,7 +181,7 @@ class Simulation:
             broken.append("its master leads no longer")
         if broken:
             raise InvariantViolated(f"at {self.clock.now:.3f} s, '{commit.because}': {broken}")
-        # Hosts that a commit does not name would find nothing to do.
+        # Wake only the hosts that the commit names, since the others have nothing to do.
         named = {name for change in commit.changes for name in path_of(change)[1:2]}
         for _, *placements in after.changes_since(before, Placement):
             named.update(*(entry.record.by_host for entry in placements if entry))
