@@ -121,7 +121,7 @@ def test_never_loaded_dataset_reports_reason_and_remedy() -> None:
     fail_publish(world, "the catalog does not answer")
     assert headline(world) == (
         "acme.flights is not served: SOURCE_UNAVAILABLE: the catalog does not answer "
-        "-> fix that, then: accel-dask publish acme.flights"
+        "-> fix the cause, then run: accel-dask publish acme.flights"
     )
 
 

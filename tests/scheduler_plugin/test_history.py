@@ -53,11 +53,11 @@ def site(monkeypatch: pytest.MonkeyPatch) -> Iterator[Site]:
     ):
         ensure_meta(store)
         with closing(DrivenController.without_sources(store)) as master:
-            made, look = Site(store, master), ChangeTimes.look
+            made, observe = Site(store, master), ChangeTimes.observe
             monkeypatch.setattr(
                 ChangeTimes,
-                "look",
-                lambda self, view, _, busy: look(self, view, made.seconds, busy),
+                "observe",
+                lambda self, view, _, busy: observe(self, view, made.seconds, busy),
             )
             master.start()
             eventually(lambda: master.is_leader and master.view.leader is not None, 60)

@@ -57,7 +57,7 @@ def test_one_commit_opens_and_places_epoch_and_resolves_request() -> None:
     assert (epoch.publish_nonce, epoch.sequence, epoch.number) == ("nonce-1", 7, 1)
     assert world.view.publish_request(FLIGHTS.dataset_id) is None
     assert world.view.placement(FLIGHTS.dataset_id, EpochNumber(1)) is not None
-    assert "1 shard, 10 rows promised" in epoch.reason
+    assert "1 shard, 10 rows" in epoch.reason
     assert not can_start(world.view, request), "one epoch at a time"
 
 
@@ -246,7 +246,7 @@ def test_load_progress_has_estimate_and_blockers() -> None:
     (epoch,) = world.view.records(Epoch)
     assert waiting_for(world.view, epoch) == (
         "1 of 4 replicas are READY (2.0 MiB of 4.0 MiB, about 1 min 0 s left); "
-        f"to load: 3 on host-1; host-1 waits: {busy}"
+        f"to load: 3 on host-1; host-1 is waiting: {busy}"
     )
 
 

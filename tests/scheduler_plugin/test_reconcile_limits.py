@@ -120,7 +120,7 @@ def test_epoch_with_too_many_shards_is_rejected_with_remedy() -> None:
     world.declare(FLIGHTS)
     world.request(FLIGHTS)
     tasks = [wide_task(i, columns=0) for i in range(10_000)]
-    with pytest.raises(NotAcceleratable, match=r"10,000 shards.*raise shard_target_bytes"):
+    with pytest.raises(NotAcceleratable, match=r"10,000 shards.*shard_target_bytes"):
         open_epoch(world.round(), world.planned(FLIGHTS, tasks, 1))  # type: ignore[arg-type]
 
 

@@ -64,7 +64,7 @@ def test_one_seed_gives_one_history() -> None:
 
 @pytest.mark.chaos
 @pytest.mark.parametrize(
-    ("name", "broken", "told"),
+    ("name", "broken", "message"),
     [
         ("round.fence_by", lambda *_: (), "its master leads no longer"),
         ("reconcile.gateways_behind", lambda *_: ([], 0), "ends while a gateway routes to it"),
