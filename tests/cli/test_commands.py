@@ -437,7 +437,7 @@ def test_quota_below_usage_is_accepted_with_warning(
     monkeypatch.setattr(cli_tenants, "read_view", lambda _: world.view)
     done = run("tenant", "quota", "acme", "memory_bytes_per_host=385MiB")
     assert done.exit_code == 0
-    assert "tenant acme holds 1.0 MiB of shards on host host-1, above its 0.0 MiB" in done.output
+    assert "1.0 MiB of shards on host host-1, above its limit of 0.0 MiB" in done.output
 
 
 def test_sizes_accept_units(run: Run, store: MemoryStore) -> None:
