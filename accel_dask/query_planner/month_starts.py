@@ -98,6 +98,8 @@ def _is_replaceable(call: exp.Expr, compared: Set[str]) -> bool:
     parent = call.parent
     if is_part_of_name(call):
         return False
+    while isinstance(parent, exp.Cast):  # as in queries translated from PostgreSQL or MySQL
+        parent = parent.parent
     if isinstance(parent, exp.Alias):
         return isinstance(parent.parent, exp.Select) and folded(parent.alias) not in compared
     if isinstance(parent, exp.Ordered):

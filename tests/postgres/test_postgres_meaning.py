@@ -44,6 +44,7 @@ def test_a_query_has_the_answer_of_postgresql_in_both_formats(pair: Pair, case: 
 @pytest.mark.parametrize(
     "case",
     [
+        *cases("rounding and buckets"),
         *cases("name scopes"),
         *cases("aggregate levels"),
         *cases("sorted input"),
@@ -75,7 +76,7 @@ def test_infinite_date_without_representable_result_fails(
 def test_the_time_zone_of_the_session_means_what_it_does_in_postgresql(
     pair: Pair, case: str
 ) -> None:
-    for zone in "UTC", "Europe/Berlin", "America/St_Johns":
+    for zone in "UTC", "Europe/Berlin", "America/St_Johns", "Pacific/Kiritimati":
         with pair[0].transaction(), pair[1].transaction():
             for connection in pair:
                 connection.execute(f"SET LOCAL TIME ZONE '{zone}'")

@@ -95,3 +95,25 @@ def test_shards_are_left_out(world: SpreadWorld, condition: str) -> None:
         translated(world, f"SELECT 1 FROM flights WHERE {condition}"), world.context
     )
     assert len(scan.shards) < len(scan.route.shards)
+
+
+@pytest.mark.parametrize(
+    "bucket",
+    [
+        "floor(extract(epoch FROM at) / 86400) * 86400",
+        "date_trunc('month', day)",
+        "floor(price / 10) * 10",
+        "round(x::numeric / 10.0, 1)",
+    ],
+)
+def test_executors_aggregate_buckets_in_parts(world: SpreadWorld, bucket: str) -> None:
+    sql = translated(world, f"SELECT {bucket}, count(*) FROM flights GROUP BY 1 ORDER BY 1")
+    parts = [part for source in world.plan(sql).fragments[0].inputs for part in source.parts]
+    assert parts
+    assert all("GROUP BY" in part.sql for part in parts)
+    assert world.answer(sql).rows == world.expected(sql).rows
+
+
+def test_month_of_a_date_gets_the_same_optimization_as_native_sql(world: SpreadWorld) -> None:
+    sql = translated(world, "SELECT date_trunc('month', day), count(*) FROM flights GROUP BY 1")
+    assert "date_trunc" not in str(world.plan(sql).fragments)

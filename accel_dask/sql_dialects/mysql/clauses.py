@@ -132,7 +132,15 @@ def grouping(node: exp.Expr, scope: Scope, keys: Sequence[Value], exact: Sequenc
     `exact`: the selected expressions before they are rounded to be shown.
     """
     group = node.args.get("group") or exp.Group()
-    sql, order, tests = ", ".join(_reference(key, scope.aliases) for key in keys), "", []
+    # GROUPING() must name a key literally, and DuckDB matches a subquery by position only.
+    is_literal = any(key.group_key for key in keys) and count_calls(node, "GROUPING")
+    sql = ", ".join(
+        _reference(key, scope.aliases)
+        if is_literal or not key.group_key or "SELECT" in key.sql
+        else key.group_key
+        for key in keys
+    )
+    order, tests = "", []
     if rollup := group.args.get("rollup"):
         only(rollup[0])
         if len(keys) < len(group.expressions) or any(key.is_constant for key in keys):
@@ -160,6 +168,11 @@ def grouping(node: exp.Expr, scope: Scope, keys: Sequence[Value], exact: Sequenc
     return (
         (sql and f" GROUP BY {sql}") + (f" HAVING {' AND '.join(tests)}" if tests else "") + order
     )
+
+
+def count_calls(node: exp.Expr, name: str) -> int:
+    """Return the number of calls of the function `name` in `node`."""
+    return sum(call.name.upper() == name for call in node.find_all(exp.Anonymous))
 
 
 def ordering(node: exp.Expr, scope: Scope) -> str:

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable
+from dataclasses import replace
 from decimal import Decimal
+from fractions import Fraction
 from functools import partial
 from typing import Final
 
@@ -12,6 +15,7 @@ from accel_dask.sql_dialects.mysql.parse import refused
 from accel_dask.sql_dialects.mysql.values import (
     DOUBLE,
     INTEGER,
+    MAX_DIGITS,
     TEXT,
     Kind,
     Value,
@@ -24,6 +28,8 @@ DIV_PRECISION_INCREMENT: Final = 4
 _WORD: Final = 9
 """MySQL computes decimals in groups of this many digits."""
 _ZERO: Final = literal(0)
+_BIGINT_DIGITS: Final = 18
+_MAX_REPEATED: Final = 400
 
 
 def arithmetic(operator: str, left: Value, right: Value) -> Value:
@@ -40,8 +46,14 @@ def arithmetic(operator: str, left: Value, right: Value) -> Value:
     else:
         kind = decimal(max(a.type.places, b.type.places), max(a.type.carried, b.type.carried))
         if operator == "%":  # the engine takes doubles for operands that do not fit each other
-            a, b = a.cast(kind), b.cast(kind)
-    return Value(f"({a} {operator} {f'nullif({b}, 0)' if operator == '%' else b})", kind)
+            common = kind
+            if max(map(_whole_digits, (a, b))) + kind.carried <= _BIGINT_DIGITS:
+                common = replace(kind, engine=f"DECIMAL({_BIGINT_DIGITS},{kind.carried})")
+            remainder = Value(f"({a.cast(common)} % nullif({b.cast(common)}, 0))", kind)
+            return remainder if common == kind else remainder.cast(kind)
+    sql = f"({a} {operator} {f'nullif({b}, 0)' if operator == '%' else b})"
+    keeps_groups = operator == "*" and kind.kind is Kind.DECIMAL and right.constant
+    return Value(sql, kind, group_key=a.group_key if keeps_groups else "")
 
 
 def _wide(number: Value) -> Value:
@@ -75,7 +87,65 @@ def divide(left: Value, right: Value) -> Value:
     digits = f"CAST({_unscaled(a)} AS HUGEINT) * {shift} // nullif({_unscaled(b)}, 0)"
     sql = scaled(digits, carried)
     shown = f"CAST({sql[1:-1]} AS {decimal(places).engine})"  # the gate limits nested parentheses
-    return Value(sql, kind, unscaled=f"({digits})", shown=shown)
+    if places < min(carried, _WORD) and upper <= places and _is_column_like(a, b):
+        shown = _narrow_quotient(a, b, places, shown)
+    ratio = None
+    if isinstance(b.constant, int | Decimal) and b.constant > 0 and _is_repeatable(a):
+        divisor = Fraction(b.constant) * 10**upper
+        # MySQL truncates the quotient to `carried` places, which must not hide a remainder.
+        if divisor.numerator <= 10**carried and carried > places:
+            ratio = _unscaled(a), divisor
+    return Value(sql, kind, unscaled=f"({digits})", shown=shown, ratio=ratio)
+
+
+def _narrow_quotient(a: Value, b: Value, places: int, otherwise: str) -> str:
+    """Return `a / b` rounded to `places`, in 64-bit arithmetic for the rows in which it fits."""
+    factor = 2 * 10 ** (places - a.type.carried + b.type.carried)
+    limit = 10**_BIGINT_DIGITS // factor
+    if not limit:
+        return otherwise
+    halves = f"CAST({_unscaled(a)} AS BIGINT) * {factor} // nullif({_unscaled(b)}, 0)"
+    digits = f"CAST({halves} - {halves} // 2 AS DECIMAL({_BIGINT_DIGITS},0))"
+    return (
+        f"CASE WHEN {_unscaled(a)} BETWEEN -{limit} AND {limit} "
+        f"THEN CAST({digits} * 0.{1:0{places}} AS {decimal(places).engine}) ELSE {otherwise} END"
+    )
+
+
+def _is_column_like(*numbers: Value) -> bool:
+    """Return whether `numbers` are columns, constants or arithmetic on these, without any call."""
+    return all(_is_repeatable(one) and not re.search(r"[a-z]\(", one.sql) for one in numbers)
+
+
+def _is_repeatable(number: Value) -> bool:
+    """Return whether a fast path may contain the SQL of `number` several times."""
+    return len(number.sql) <= _MAX_REPEATED and not re.search(r"SELECT|random\(", number.sql)
+
+
+def _rounded_ratio(function: str, dividend: str, divisor: Fraction) -> str:
+    """Return integer arithmetic that rounds a quotient as `round`, `trunc`, `floor` or `ceil` does.
+
+    DuckDB's `//` truncates toward zero, and its `%` has the sign of the dividend.
+    """
+    if divisor.denominator > 1:
+        narrow, wide = (
+            _rounded_ratio(
+                function,
+                f"CAST({dividend} AS {width}) * {divisor.denominator}",
+                Fraction(divisor.numerator),
+            )
+            for width in ("BIGINT", "HUGEINT")
+        )
+        limit = 10**_BIGINT_DIGITS // divisor.denominator
+        return f"CASE WHEN {dividend} BETWEEN -{limit} AND {limit} THEN {narrow} ELSE {wide} END"
+    remainder = f"{dividend} % {divisor.numerator}"
+    correction = {
+        "trunc": "",
+        "floor": f" - CAST({remainder} < 0 AS INTEGER)",
+        "ceil": f" + CAST({remainder} > 0 AS INTEGER)",
+        "round": f" + {remainder} // {(divisor.numerator + 1) // 2}",
+    }[function]
+    return f"({dividend} // {divisor.numerator}{correction})"
 
 
 def divide_whole(left: Value, right: Value) -> Value:
@@ -101,7 +171,34 @@ def _unscaled(number: Value) -> str:
     wide = number.cast(decimal(0, number.type.carried))
     if number.type.carried > _WORD:  # the product would have its places twice
         return f"CAST(replace({wide.cast(TEXT)}, '.', '') AS HUGEINT)"
-    return f"CAST({wide} * {10**number.type.carried} AS HUGEINT)"
+    scale = number.type.carried
+    if not _is_narrow(number):
+        return f"CAST({wide} * {10**scale} AS HUGEINT)"
+    product = f"CAST({number} * {10**scale} AS BIGINT)"
+    if _precision(number) + scale <= _BIGINT_DIGITS:
+        return product
+    fits = f"abs({number}) < {10 ** (_BIGINT_DIGITS - 2 * scale)}"
+    return f"CASE WHEN {fits} THEN {product} ELSE CAST({wide} * {10**scale} AS BIGINT) END"
+
+
+def _precision(number: Value) -> int:
+    found = re.match(r"DECIMAL\((\d+)", number.type.engine)
+    return int(found[1]) if found else MAX_DIGITS
+
+
+def _whole_digits(number: Value) -> int:
+    """Return an upper bound of the number of digits before the decimal point."""
+    if isinstance(number.constant, int | Decimal):
+        return len(str(abs(int(number.constant))))
+    if number.type.engine in {"TINYINT", "SMALLINT", "INTEGER"}:
+        return 10
+    return _precision(number) - number.type.carried
+
+
+def _is_narrow(number: Value) -> bool:
+    """Return whether `number` is a decimal whose digits can be computed cheaply in 64 bits."""
+    fits = _precision(number) <= _BIGINT_DIGITS and number.type.carried < _WORD
+    return fits and _is_repeatable(number)
 
 
 def _words(digits: int) -> int:
@@ -116,11 +213,24 @@ def _rounded(name: str, value: Value, digits: Value = _ZERO) -> Value:
         there, back = "*/" if places >= 0 else "/*"
         shifted = f"{number} {there} 1e{abs(places)}"
         whole = f"round_even({shifted}, 0)" if name == "round" else f"trunc({shifted})"
+        if name == "round" and not places and _is_repeatable(number):
+            # round() is much faster than round_even(), and differs only for ties.
+            is_tie = f"{number} - floor({number}) = 0.5"
+            return Value(f"CASE WHEN {is_tie} THEN {whole} ELSE round({number}) END", DOUBLE)
         return Value(f"({whole} {back} 1e{abs(places)})", DOUBLE)
+    if number.kind is Kind.INTEGER and places >= 0:
+        return number.cast(INTEGER)
     wide = number.cast(decimal(0, number.type.carried))
     kind = (
         INTEGER if number.kind is Kind.INTEGER else decimal(min(max(places, 0), number.type.places))
     )
+    ratio = number.ratio
+    if _is_narrow(number) and places < number.type.places:
+        ratio = _unscaled(number), Fraction(10**number.type.carried)
+    if ratio and 0 <= places <= number.type.places:
+        whole = _rounded_ratio(name, ratio[0], ratio[1] / 10**places)
+        sql = scaled(whole, places) if places else f"CAST({whole} AS {kind.engine})"
+        return Value(sql, kind, group_key=whole)
     return Value(f"{name}({wide}, {places})", kind).cast(kind)
 
 
@@ -128,6 +238,8 @@ def _whole(name: str, value: Value) -> Value:
     number = as_number(value)
     if number.kind is Kind.INTEGER:
         return number
+    if number.ratio:
+        return Value(_rounded_ratio(name, *number.ratio), INTEGER).cast(INTEGER)
     whole = Value(f"{name}({number})", DOUBLE)
     return whole if number.kind is Kind.DOUBLE else whole.cast(INTEGER)
 

@@ -81,11 +81,14 @@ class _Translator:
     def value(self, node: exp.Expr, scope: Scope) -> Value:
         counts = scope.reference_counts() if scope.rounding.stores_operands else None
         value = translate_expression(node, scope)
+        if scope.parses_formatted_dates:
+            value = replace(value, formatted=None)
         if counts and as_shown(value) != value and any(scope.referenced_since(counts)):
             self.spend(sum(1 for _ in (node.parent or node).walk()))
             value = as_shown(value) if scope.rounding.stores(node) else value
         self.spend(len(value.sql) if len(value.sql) <= _MAX_EXPRESSION else _BUDGET + 1)
-        if value.sql.count("random()") > 1 and value.sql.count("random()") > _random_calls(node):
+        random_calls = value.sql.count("random()")
+        if random_calls > 1 and random_calls > clauses.count_calls(node, "RAND"):
             raise refused("RAND() in this place", "select it in a subquery")
         return value
 
@@ -133,6 +136,10 @@ class _Translator:
         scope = replace(scope, allows_aggregates=True, rounding=rounding_of(node))
         exact = clauses.selected(node, scope)
         keys = clauses.group_keys(node, replace(scope, aliases=_rounded(exact)))
+        if any(key.formatted for key in keys) and clauses.count_calls(node, "STR_TO_DATE"):
+            scope = replace(scope, parses_formatted_dates=True)
+            exact = clauses.selected(node, scope)
+            keys = clauses.group_keys(node, replace(scope, aliases=_rounded(exact)))
         if unrounded := clauses.unrounded_keys(node, scope, keys):
             exact = clauses.selected(node, replace(scope, keys=unrounded))
             scope = replace(scope, keys={sql: as_shown(key) for sql, key in unrounded.items()})
@@ -363,7 +370,3 @@ def _is_dual(table: exp.Expr) -> bool:
     return (
         table.name.upper() == "DUAL" and not table.text("db") and not table.this.args.get("quoted")
     )
-
-
-def _random_calls(node: exp.Expr) -> int:
-    return sum(call.name.upper() == "RAND" for call in node.find_all(exp.Anonymous))

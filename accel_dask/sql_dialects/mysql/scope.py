@@ -111,6 +111,9 @@ class Scope:
     """Selected expressions that count where no column has the name."""
     keys: Mapping[str, Value] = field(default_factory=dict)
     """Replacements for quotient columns that are rounded differently here, by the column's SQL."""
+    parses_formatted_dates: bool = False
+    """Whether to ignore `Value.formatted`, because the query groups by such a string and its other
+    expressions cannot refer to the date."""
     rounding: Rounding = field(default_factory=Rounding)
     allows_aggregates: bool = False
     """Whether the clause being translated may aggregate the rows of this level."""

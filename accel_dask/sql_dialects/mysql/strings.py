@@ -63,7 +63,17 @@ def _concat(first: Value, *others: Value) -> Value:
         return literal("".join(str(part.constant) for part in parts))
     example = "".join(map(_example, (first, *others)))
     # The engine's concat skips NULL.
-    return Value(f"({' || '.join(map(str, parts))})", TEXT, example=example[:100])
+    sql = f"({' || '.join(map(str, parts))})"
+    return Value(sql, TEXT, example=example[:100], formatted=_with_suffix(*parts))
+
+
+def _with_suffix(first: Value, *others: Value) -> tuple[Value, str] | None:
+    """Return `Value.formatted` for a formatted date followed by string constants."""
+    suffixes = [part.constant for part in others if isinstance(part.constant, str)]
+    if not first.formatted or len(suffixes) < len(others):
+        return None
+    moment, pattern = first.formatted
+    return moment, pattern + "".join(suffixes).replace("%", "%%")
 
 
 def _example(part: Value) -> str:

@@ -39,6 +39,14 @@ _READ: Final = {
     "%f": "[0-9]{1,6}",
     **{separator: f"[{separator}]" for separator in "-/.: T"},
 }
+_TRUNCATIONS: Final = {
+    ("%Y-01-01", "%Y-%m-%d"): "year",
+    ("%Y-%m-01", "%Y-%m-%d"): "month",
+    ("%Y-%m-%d", "%Y-%m-%d"): "day",
+    ("%Y-%m-%d %H", "%Y-%m-%d %H"): "hour",
+    ("%Y-%m-%d %H:%i", "%Y-%m-%d %H:%i"): "minute",
+}
+"""The formats of DATE_FORMAT and STR_TO_DATE with which Metabase truncates to each unit."""
 _WEEK_STARTS: Final = {"%X%V %W": ("Sunday", 7), "%x%v %W": ("Monday", 4)}
 """How Metabase asks for a week's first day; that day, and a day of January in the first week."""
 
@@ -73,7 +81,9 @@ def _date_format(value: Value, form: Value) -> Value:
         else:
             parts.append(f"right('0' || {week(moment, literal(_WEEK_MODES[run]))}, 2)")
     example = dt.date(2001, 1, 1).strftime(_strftime(written)) if is_plain else ""
-    return Value(f"({' || '.join(parts)})", TEXT, example=example) if parts else null_of(value)
+    if not parts:
+        return null_of(value)
+    return Value(f"({' || '.join(parts)})", TEXT, example=example, formatted=(moment, written))
 
 
 def _time_format(value: Value, form: Value) -> Value:
@@ -93,6 +103,11 @@ def _str_to_date(value: Value, form: Value) -> Value:
             f"STR_TO_DATE with {written!r}", "write %Y, %m, %d, and %H, %i, %s, %f at will"
         )
     kind = datetime(6 if "%f" in pieces else 0) if _OF_CLOCK.intersection(pieces) else DATE
+    if text.formatted and (unit := _TRUNCATIONS.get((text.formatted[1], written))):
+        source = text.formatted[0]
+        if source.type.engine != "TIMESTAMP_NS":  # date_trunc would round it to microseconds first
+            start = f"date_trunc('{unit}', {source})"
+            return Value(f"CAST({start} AS {kind.engine})", kind, group_key=start)
     pattern, engine_form = "".join(_READ[piece] for piece in pieces), _strftime(written)
     if isinstance(text.constant, str) and len(pieces) < 16 and re.fullmatch(pattern, text.constant):
         with contextlib.suppress(ValueError, re.error):  # shards are pruned by constants

@@ -139,8 +139,10 @@ def year_week(value: Value, mode: Value = _ZERO) -> Value:
 def _unix_timestamp(value: Value) -> Value:
     moment = read_moment(value)
     places, micros = moment.type.places, f"epoch_us({moment})"
-    outside = f"{micros} NOT BETWEEN 1000000 AND {_LAST_SECOND}999999"
-    digits = f"CASE WHEN {outside} THEN 0 ELSE {micros} // {10 ** (6 - places)} END"
+    # MySQL returns 0 outside this range. A multiplication is cheaper than a CASE.
+    is_in_range = f"CAST({micros} BETWEEN 1000000 AND {_LAST_SECOND}999999 AS BIGINT)"
+    division = f" // {10 ** (6 - places)}" if places < 6 else ""
+    digits = f"({micros} * {is_in_range}{division})"
     if not places:
         return Value(digits, INTEGER)
     return Value(scaled(digits, places), decimal(places), unscaled=digits)

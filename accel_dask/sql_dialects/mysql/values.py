@@ -7,6 +7,7 @@ import math
 from dataclasses import dataclass
 from decimal import Decimal
 from enum import StrEnum
+from fractions import Fraction
 from typing import Final
 
 from accel_dask.errors import InvalidQuery
@@ -89,6 +90,14 @@ class Value:
     """A decimal rounded to its displayed places, in place of a cast of `sql`."""
     double: str = ""
     """A decimal as a double, where MySQL does not convert the decimal itself."""
+    ratio: tuple[str, Fraction] | None = None
+    """For a quotient with a constant divisor: an integer expression, and the positive number to
+    divide it by. The quotient can then be rounded without 128-bit decimal arithmetic."""
+    formatted: tuple[Value, str] | None = None
+    """The arguments of DATE_FORMAT that produce this string, so that it need not be parsed."""
+    group_key: str = ""
+    """A cheaper subexpression of `sql` that divides the rows into the same groups. When a query
+    groups by it, DuckDB computes the rest of `sql` once per group."""
 
     @property
     def kind(self) -> Kind:

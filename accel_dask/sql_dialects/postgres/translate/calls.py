@@ -111,10 +111,12 @@ def invoke(
         arguments = value, arguments[1], default
     signature = choose(name, SIGNATURES.get(name, ()), arguments)
     has_floats = any(argument.type in types.FLOATS for argument in arguments)
-    arguments = signature.converted(context, arguments)
+    given, arguments = arguments, signature.converted(context, arguments)
     before, behind, tail = clauses
     inside = listed(arguments) or ("*" if name == "count" else "")
     result = signature.write(context, arguments, f"{name}({before}{inside}{behind}){tail}")
+    if name == "to_timestamp" and given[0].type == types.NUMERIC and not given[0].type.scale:
+        return replace(result, group_key=given[0].group_key)  # whole seconds convert exactly
     return corrected(name, result, arguments, tail) if has_floats else result
 
 

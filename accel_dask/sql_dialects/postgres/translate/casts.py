@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import datetime as dt
+import zoneinfo
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
+from functools import lru_cache
 from typing import Final
 
 from accel_dask.model.names import quoted_text
@@ -28,6 +31,7 @@ _LADDERS: Final = (
 """Each type becomes a later one by itself."""
 _EXACT: Final = (*types.INTEGERS, types.NUMERIC)
 _DOUBLE_DIGITS: Final = 15
+_MAX_FAST_SCALE: Final = 9
 _FLOAT_TEXT: Final = (
     "regexp_replace(replace(regexp_replace(CAST("
     + raising(
@@ -101,6 +105,7 @@ def comparable(context: Context, values: Sequence[Value]) -> list[Value]:
     )
     if kind == types.TIMESTAMPTZ and context.zone == "UTC":
         alike = _LADDERS[1]
+        values = [value.day or value for value in values]
     values = [value if value.type in alike else convert(context, value, kind) for value in values]
     # The engine runs in UTC, and the planner knows constants without a zone only.
     return [
@@ -196,20 +201,69 @@ def to_decimal(value: Value, to: PgType) -> Value:
     """A numeric, rounded half away from zero. No digit is made up for an inexact one."""
     if value.type != types.INEXACT:
         return _engine_cast(value, to)
+    return rounded("round", value, to)
+
+
+def rounded(function: str, value: Value, to: PgType) -> Value:
+    """Round an inexact numeric to the scale of `to` with `round`, `trunc`, `floor` or `ceil`.
+
+    The exact method converts the double to a string, which costs hundreds of nanoseconds. It is
+    applied only to the rows for which floating-point arithmetic cannot decide the result.
+    """
+    scale = to.scale
+    has_fast_path = (
+        bool(scale or value.estimate) and scale <= _MAX_FAST_SCALE and value.is_worth_repeating(600)
+    )
+    if not scale:
+        exact = _range_checked(
+            composed(f"{function}({{0}})", value.type, value), 0, value.magnitude
+        )
+        digits = exact.sql
+    else:
+        exact = value
+        if function != "round":
+            shifted = snapped(composed(f"({{0}} * 1e{scale})", value.type, value))
+            exact = composed(f"({function}({{0}}) * 1e-{scale})", value.type, shifted)
+        exact = _range_checked(exact, scale, value.magnitude)
+        exact = composed(f"CAST(CAST({{0}} AS VARCHAR) AS {to.engine})", to, exact)
+        if not has_fast_path:
+            return exact
+        digits = f"CAST({exact.sql} * {10**scale} AS BIGINT)"
+    if has_fast_path:
+        low, high = (
+            f"{function}({value.estimate or value.sql} * {margin}e{scale})"
+            for margin in ("0.999999999999", "1.000000000001")
+        )
+        # A subtraction, unlike a comparison, sends NaN and infinity to the exact method.
+        digits = f"CASE WHEN {high} - {low} = 0 THEN {high} ELSE {digits} END"
+    sql = f"CAST({digits} AS DECIMAL(18,0)) * 0.{1:0{scale}}" if scale else digits
+    return Value(f"CAST({sql} AS {to.engine})", to, group_key=digits)
+
+
+def _range_checked(value: Value, scale: int, magnitude: float) -> Value:
+    """Return a double that fails if `scale` decimal places would exceed its precision."""
+    # A random number has no true digits to lose, and must not be evaluated twice.
+    if "random()" in value.sql or magnitude + 1 < 10 ** (_DOUBLE_DIGITS - scale):
+        return value
     checked = raising(
-        f"abs({{0}}) >= 1e{_DOUBLE_DIGITS - to.scale}",
+        f"abs({{0}}) >= 1e{_DOUBLE_DIGITS - scale}",
         f"a quotient, an average or a float must be finite and has {_DOUBLE_DIGITS} digits here, "
         f"so use fewer places or cast it to double precision",
         "{0}",
     )
-    if "random()" in value.sql:  # it has no true digits to miss
-        checked = "{0}"
-    return composed(f"CAST(CAST({checked} AS VARCHAR) AS {to.engine})", to, value)
+    return composed(checked, value.type, value)
 
 
 def snapped(value: Value, digits: int = _DOUBLE_DIGITS) -> Value:
     """The nearest decimal of so many digits: 0.29 * 100 is 29 again."""
-    return composed(f"CAST(printf('%.{digits}g', {{0}}) AS DOUBLE)", types.INEXACT, value)
+    template = f"CAST(printf('%.{digits}g', {{0}}) AS DOUBLE)"
+    if digits != _DOUBLE_DIGITS:
+        return composed(template, types.INEXACT, value)
+    if value.is_worth_repeating(40):
+        # Most stored doubles, such as prices, are short decimals and need no rounding.
+        is_short = "abs({0}) < 1e9 AND round({0} * 1e6) / 1e6 = {0}"
+        template = f"CASE WHEN {is_short} THEN {{0}} ELSE {template} END"
+    return replace(composed(template, types.INEXACT, value), estimate=value.estimate or value.sql)
 
 
 def in_zone(value: Value, zone: str) -> Value:
@@ -287,7 +341,10 @@ def _to_numeric(value: Value) -> Value:
     source = value.type
     if source in (*types.INTEGERS, *types.OIDS):
         digits = 19 if source == types.INT8 else 10
-        return composed(f"CAST({{0}} AS DECIMAL({digits},0))", types.NUMERIC, value)
+        number = composed(f"CAST({{0}} AS DECIMAL({digits},0))", types.NUMERIC, value)
+        if value.sql.isdecimal():  # GROUP BY would read the key as a position
+            return number
+        return replace(number, group_key=value.sql, unscaled=value.sql, magnitude=10.0**digits)
     if source in (types.FLOAT4, types.FLOAT8):
         return snapped(value, 6 if source == types.FLOAT4 else _DOUBLE_DIGITS)
     if source == types.INEXACT:
@@ -316,10 +373,26 @@ def _to_moment(context: Context, value: Value, to: PgType) -> Value | None:
     if source not in _LADDERS[1]:
         return None
     if to == types.TIMESTAMPTZ:
-        return in_zone(convert(context, value, types.TIMESTAMP), context.zone)
+        instant = in_zone(convert(context, value, types.TIMESTAMP), context.zone)
+        if source == types.DATE and not _skips_a_day(context.zone):
+            return replace(instant, day=value, group_key=value.group_key or value.sql)
+        return instant
+    if value.day and (to == types.DATE or (to == types.TIMESTAMP and context.zone == "UTC")):
+        return replace(convert(context, value.day, to), group_key=value.group_key)
     if source == types.TIMESTAMPTZ and (context.zone != "UTC" or to == types.TIME):
         return convert(context, in_zone(value, context.zone), to)
     return _engine_cast(value, to)
+
+
+@lru_cache(maxsize=1024)
+def _skips_a_day(zone: str) -> bool:
+    """Return whether `zone` has crossed the date line, so that some dates do not exist in it."""
+    place = zoneinfo.ZoneInfo(zone)
+    years = (1800, 1900, 1980, 2000, 2030)
+    offsets = [
+        dt.datetime(year, 1, 1, tzinfo=place).utcoffset() or dt.timedelta() for year in years
+    ]
+    return max(offsets) - min(offsets) > dt.timedelta(hours=20)
 
 
 def _to_other(_: Context, value: Value, to: PgType) -> Value | None:

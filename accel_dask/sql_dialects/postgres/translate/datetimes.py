@@ -109,6 +109,9 @@ def _truncated(context: Context, unit: Value, value: Value, zone: Value | None =
     if name is None or place is None:
         return null(value.type)
     template = f"date_trunc('{name}', {{0}})"
+    if value.day and place == context.zone and name not in _WITHIN_DAY:
+        start = composed(template, types.TIMESTAMP, value.day)
+        return replace(in_zone(start, place), day=start, group_key=start.sql)
     if value.type == types.TIMESTAMP or place == "UTC":
         return composed(template, value.type, value)
     local = in_zone(value, place)
@@ -136,7 +139,7 @@ def _extracted(context: Context, unit: Value, value: Value) -> Value:
             _local(context, value),
         )
     elif value.type == types.INTERVAL:  # a year has 365.25 days, not twelve months of 30
-        count = "epoch_us({0}) + date_part('year', {0}) * 453600000000"
+        count = "(epoch_us({0}) + date_part('year', {0}) * 453600000000)"
     else:
         count = "epoch_us({0})" if places else "epoch({0})"
     if not is_checked:
@@ -163,9 +166,12 @@ def _extracted(context: Context, unit: Value, value: Value) -> Value:
 
 def _scaled(count: str, places: int, value: Value) -> Value:
     whole = f"CAST({count} AS DECIMAL(18,0))"
-    return composed(
+    number = composed(
         f"({whole} * {10**-places:.{places}f})" if places else whole, types.numeric(places), value
     )
+    digits = count.format(value.sql)
+    # The largest field is the epoch of a date, which is below 2e14 seconds.
+    return replace(number, group_key=digits, unscaled=digits, magnitude=2e14)
 
 
 def _is_finite(value: Value) -> bool:

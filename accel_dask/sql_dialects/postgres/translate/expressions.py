@@ -81,9 +81,25 @@ class Expressions:
     """Its methods raise QueryError for what is wrong or not served."""
 
     def __init__(
-        self, context: Context, scope: Scope, subquery: Subqueries, *, is_grouped: bool = False
+        self,
+        context: Context,
+        scope: Scope,
+        subquery: Subqueries,
+        *,
+        is_grouped: bool = False,
+        is_opaque: bool = False,
     ) -> None:
-        """`is_grouped`: the expressions must match the keys of a GROUP BY literally."""
+        """Create a translator for the expressions that see `scope`.
+
+        Args:
+            context: The state of the statement's translation.
+            scope: The visible names.
+            subquery: Translates a subquery.
+            is_grouped: Whether the expressions must match the keys of a GROUP BY literally.
+            is_opaque: Whether to make every value `Value.opaque`, so that the SQL of an expression
+                contains the SQL of all its subexpressions.
+        """
+        self._is_opaque = is_opaque
         self._is_grouped = is_grouped
         self.scope: Final = scope
         self._context = context
@@ -131,7 +147,7 @@ class Expressions:
             case _:
                 raise not_served("a whole row as a value", "name its columns")
         context.spend(len(value.sql) + 50)
-        return value
+        return value.opaque if self._is_opaque else value
 
     def _function(self, node: Call) -> Value:
         value = self.call(node)
@@ -146,7 +162,8 @@ class Expressions:
         DuckDB has the same rule, but ignores references inside subqueries. An aggregate with outer
         references therefore gets a filter that is always true and names a column of its level.
         """
-        counts, inner = self.scope.reference_counts(), self.before_grouping()
+        counts = self.scope.reference_counts()
+        inner = self if node.name == "grouping" else self.before_grouping()
         value = inner.call(node)
         levels = self.scope.referenced_since(counts)
         owner, anchor, position = levels[0] if levels else self.scope, "", ""
@@ -332,6 +349,8 @@ class Expressions:
     def _argument(self, call: Call, node: Expression) -> Value:
         """The engine computes it also for the rows that FILTER leaves out, and may fail there."""
         value = self.value(node)
+        if call.name == "grouping":
+            return replace(value, sql=value.group_key or value.sql)
         if call.filter is None or value.is_constant or _cannot_fail(node):
             return value
         condition = self.condition(call.filter)

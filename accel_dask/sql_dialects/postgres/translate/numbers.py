@@ -3,6 +3,7 @@ PostgreSQL stops."""
 
 from __future__ import annotations
 
+from dataclasses import replace
 from functools import partial
 from typing import Final
 
@@ -11,13 +12,17 @@ from accel_dask.sql_dialects.postgres.sqlstate import not_served
 from accel_dask.sql_dialects.postgres.translate.casts import (
     common_type,
     convert,
+    rounded,
     snapped,
     to_decimal,
 )
 from accel_dask.sql_dialects.postgres.translate.context import Context
 from accel_dask.sql_dialects.postgres.translate.signatures import declare
 from accel_dask.sql_dialects.postgres.translate.values import Value, composed, null, raising
+from accel_dask.sql_dialects.postgres.types import PgType
 
+_NARROW_DIGITS: Final = 18
+"""DuckDB stores decimals of up to this precision in 64 bits."""
 _WHOLE: Final = "int2 int4 int8"
 _DOUBLES: Final = "inexact float8"
 _INVALID_POWER: Final = (
@@ -47,29 +52,64 @@ def arithmetic(context: Context, operator: str, left: Value, right: Value) -> Va
             template.replace("/", "//"), kind, left, right if left.is_constant else right.bare
         )
     if operator == "%":
-        if kind != types.NUMERIC:
-            raise not_served("the remainder of a float or a quotient", "cast it to numeric(38, 6)")
-        left, right = (
-            composed(f"CAST({{0}} AS {kind.engine})", kind, side) for side in (left, right)
-        )
+        return _remainder(left, right, kind)
     if kind == types.NUMERIC and operator != "/":
         scale = left.type.scale + right.type.scale if operator == "*" else kind.scale
         if operator == "*" and scale > 4:  # the engine keeps products of short ones to 18 digits
             left = to_decimal(left, types.numeric(left.type.scale))
-        return composed(template, types.numeric(scale), left, right)
+        value = composed(template, types.numeric(scale), left, right)
+        return replace(value, group_key=_shared_group_key(operator, left, right))
     if operator == "/" and not is_guarded and not (right.text and float(right.text)):
         fails = "NOT isnan({0})" if kind in types.FLOATS else "{0} IS NOT NULL"
         is_zero = "{1} = 0" if "random()" in left.sql else "{1} = 0 AND " + fails
         right = composed(raising(is_zero, "division by zero", "{1}"), right.type, left, right)
     if kind == types.NUMERIC:
         # Whole numbers are exact as doubles, so that 0.3 / 0.1 is 3.
-        left, right = (_whole(side, kind.scale) for side in (left, right))
-        return composed(template, types.INEXACT, left, right)
+        value = composed(
+            template, types.INEXACT, *(_whole(one, kind.scale) for one in (left, right))
+        )
+        if right.text and float(right.text):
+            return replace(value, magnitude=_magnitude(left) / abs(float(right.text)))
+        return value
     value = composed(template, kind, left, right)
-    return snapped(value) if kind == types.INEXACT else value
+    if kind != types.INEXACT:
+        return value
+    if operator in ("*", "/"):  # a sum or difference could amplify the relative error
+        estimates = (side.estimate or side.sql for side in (left, right))
+        value = replace(value, estimate=template.format(*estimates))
+    return snapped(value)
+
+
+def _remainder(left: Value, right: Value, kind: PgType) -> Value:
+    if kind != types.NUMERIC:
+        raise not_served("the remainder of a float or a quotient", "cast it to numeric(38, 6)")
+    # DuckDB would use doubles for decimals that do not fit a common type.
+    is_narrow = max(map(_magnitude, (left, right))) < 10 ** (_NARROW_DIGITS - kind.scale)
+    common = types.numeric(kind.scale, _NARROW_DIGITS) if is_narrow else kind
+    remainder = composed("({0} % {1})", kind, to_decimal(left, common), to_decimal(right, common))
+    return to_decimal(remainder, kind) if is_narrow else remainder
+
+
+def _shared_group_key(operator: str, left: Value, right: Value) -> str:
+    """Return the group key of an operand if the operation maps distinct values to distinct ones."""
+    for value, other in (left, right), (right, left):
+        if other.text and (operator in ("+", "-") or (operator == "*" and float(other.text))):
+            return value.group_key
+    return ""
+
+
+def _magnitude(value: Value) -> float:
+    kind = value.type
+    if value.text:
+        return abs(float(value.text)) + 1
+    return 10.0 ** (kind.precision - kind.scale) if kind.precision else value.magnitude
 
 
 def _whole(value: Value, scale: int) -> Value:
+    if value.unscaled and scale:
+        shift = scale - value.type.scale
+        double = f"CAST({value.unscaled} AS DOUBLE)"
+        return Value(f"({double} * 1e{shift})" if shift else double, types.INEXACT)
     return (
         composed(f"round(CAST({{0}} AS DOUBLE) * 1e{scale})", types.INEXACT, value)
         if scale
@@ -83,10 +123,13 @@ def _to_places(name: str, _: Context, value: Value, places: Value | None = None)
         return null(types.NUMERIC)
     count = int(text)
     kind = types.numeric(max(count, 0))
+    if value.type == types.INEXACT and count >= 0:
+        return rounded(name, value, kind)
     if name == "round" and count >= 0:
         return to_decimal(value, kind)
-    if not count:
-        return to_decimal(composed(f"{name}({{0}})", value.type, value), kind)
+    if count >= 0:
+        places_sql = f", {count}" if count else ""
+        return to_decimal(composed(f"{name}({{0}}{places_sql})", value.type, value), kind)
     if value.type == types.INEXACT:
         shifted = snapped(composed(f"({{0}} * 1e{count})", value.type, value))
         return to_decimal(composed(f"({name}({{0}}) * 1e{-count})", value.type, shifted), kind)
@@ -96,6 +139,13 @@ def _to_places(name: str, _: Context, value: Value, places: Value | None = None)
         ),
         kind,
     )
+
+
+def _round_to_even(_: Context, value: Value) -> Value:
+    template = "round_even({0}, 0)"
+    if value.is_worth_repeating(100):  # round() is much faster, and differs only for ties
+        template = f"CASE WHEN {{0}} - floor({{0}}) = 0.5 THEN {template} ELSE round({{0}}) END"
+    return composed(template, types.FLOAT8, value)
 
 
 def _unless(condition: str, message: str, template: str, value: Value) -> str:
@@ -137,7 +187,7 @@ NUMBERS: Final = (
     *declare("trunc", "T; T int4", partial(_to_places, "trunc"), "numeric inexact"),
     *declare("floor", "T", partial(_to_places, "floor"), "numeric inexact"),
     *declare("ceil ceiling", "T", partial(_to_places, "ceil"), "numeric inexact"),
-    *declare("round", "float8 > float8", "round_even({0}, 0)"),
+    *declare("round", "float8", _round_to_even),
     *declare("sign", "numeric > numeric", "CAST({call} AS DECIMAL(1,0))"),
     *declare("sign", "inexact", _sign),
     *declare("sign", "float8 > float8", "CAST({call} AS DOUBLE)"),

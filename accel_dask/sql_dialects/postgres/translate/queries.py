@@ -33,7 +33,11 @@ from accel_dask.sql_dialects.postgres.translate.scope import (
     Scope,
     select_list,
 )
-from accel_dask.sql_dialects.postgres.translate.selects import SelectWriter, output_position
+from accel_dask.sql_dialects.postgres.translate.selects import (
+    SelectWriter,
+    has_grouping_sets,
+    output_position,
+)
 from accel_dask.sql_dialects.postgres.translate.system import NAMED_BY, name_of_oid
 from accel_dask.sql_dialects.postgres.translate.tables import Tables
 from accel_dask.sql_dialects.postgres.translate.values import Value, listed, null
@@ -128,14 +132,7 @@ class _Queries:
         head, scope = WithClause(self._context, self.relation).translate(query, scope)
         match query.body:
             case Select() as node:
-                source = Tables(self._context, self.relation).source(node.tables, scope)
-                inner = replace(scope.within(source), windows=dict(node.windows))
-                expressions = Expressions(
-                    self._context, inner, self.relation, is_grouped=bool(node.groups)
-                )
-                rows = SelectWriter(self._context, node, expressions).relation(
-                    query.order, keeps_unknown=keeps_unknown
-                )
+                rows = self._select(node, query.order, scope, keeps_unknown=keeps_unknown)
             case Values(cells):
                 rows = self._ordered(self._values(cells, scope), query.order)
             case SetOperation(operator, left, right):
@@ -152,6 +149,29 @@ class _Queries:
                 sql += "" if value == null(types.INT8) else f" {keyword} {value.bare.sql}"
         self._context.spend(len(sql))
         return replace(rows, sql=sql, is_sorted=rows.is_sorted or bool(query.order))
+
+    def _select(
+        self, node: Select, order: Sequence[SortKey], scope: Scope, *, keeps_unknown: bool
+    ) -> Relation:
+        source = Tables(self._context, self.relation).source(node.tables, scope)
+
+        def new_writer(*, is_opaque: bool) -> SelectWriter:
+            inner = replace(scope.within(source), windows=dict(node.windows))
+            expressions = Expressions(
+                self._context,
+                inner,
+                self.relation,
+                is_grouped=bool(node.groups),
+                is_opaque=is_opaque,
+            )
+            return SelectWriter(self._context, node, expressions)
+
+        # Grouping sets replace a key by NULL, so each key must appear literally.
+        writer = new_writer(is_opaque=has_grouping_sets(node))
+        rows = writer.relation(order, keeps_unknown=keeps_unknown)
+        if writer.groups_by_estimated_value:
+            return new_writer(is_opaque=True).relation(order, keeps_unknown=keeps_unknown)
+        return rows
 
     def _expressions(self, scope: Scope) -> Expressions:
         return Expressions(self._context, scope, self.relation)

@@ -60,6 +60,9 @@ class SelectWriter:
         self._is_empty = self._source.is_empty and not _has_total(node)
         self._outputs: list[Output] = []
         self._positions: dict[Expression, int] = {}
+        self.groups_by_estimated_value = False
+        """Whether a key of GROUP BY has a `Value.estimate`. The estimate does not follow from the
+        key, so the SELECT must be translated again with opaque values."""
         for target in node.targets:
             self._add(target)
         if self._is_empty and expressions.scope.usage.aggregates and not node.groups:
@@ -139,7 +142,7 @@ class SelectWriter:
 
     def _refuse_twin_keys(self) -> None:
         """In `SELECT a, a ... GROUP BY ROLLUP (1, 2)` PostgreSQL has two keys, the engine one."""
-        if not any(map(_is_grouping, self._node.groups)):
+        if not has_grouping_sets(self._node):
             return
         first: dict[str, int] = {}
         for key in _keys(self._node.groups):
@@ -161,8 +164,9 @@ class SelectWriter:
                 return self._expressions.value(node).sql  # here a column goes before an alias
             case _:
                 at = self._position(node)
-                value = self._outputs[at - 1].value if at else None
-                return value.sql if value and not value.is_constant else self._key(node)
+                value = self._outputs[at - 1].value if at else self._expressions.value(node)
+                self.groups_by_estimated_value |= bool(value.estimate)
+                return self._key(node) if value.is_constant else value.group_key or value.sql
 
     def _sorted(self, node: Expression) -> str:
         key = self._key(node)
@@ -215,6 +219,11 @@ def _sendable(value: Value) -> Value:
     )
 
 
+def has_grouping_sets(node: Select) -> bool:
+    """Return whether GROUP BY has ROLLUP, CUBE, GROUPING SETS or a parenthesized list."""
+    return any(map(_is_grouping, node.groups))
+
+
 def _is_grouping(node: Expression) -> bool:
     return isinstance(node, Operation) and node.operator in _GROUPINGS
 
@@ -230,7 +239,7 @@ def _keys(groups: Sequence[Expression]) -> Iterator[Expression]:
 def _has_total(node: Select) -> bool:
     """Whether it may have a row when its FROM has none."""
     if node.groups:
-        return any(map(_is_grouping, node.groups))
+        return has_grouping_sets(node)
     return node.having is not None or _aggregates(node.targets)
 
 

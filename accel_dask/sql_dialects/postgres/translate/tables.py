@@ -155,7 +155,7 @@ class Tables:
                     name,
                     either
                     if node.kind == "FULL"
-                    else unified(self._context, pair)[node.kind == "RIGHT"],
+                    else unified(self._context, pair)[node.kind == "RIGHT"].opaque,
                 )
             )
         rest = (column for column in left.columns + right.columns if column.name not in names)

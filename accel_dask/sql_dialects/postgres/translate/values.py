@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import datetime as dt
+import math
 import re
 import uuid
 import zoneinfo
@@ -28,6 +29,7 @@ from accel_dask.sql_dialects.postgres.types import PgType
 
 MAX_ITEMS: Final = 10_000
 _MAX_SQL: Final = 1_000_000
+_NOT_PER_ROW: Final = re.compile(r"SELECT|OVER \(|\b(?:random|unnest|count|sum|avg|min|max)\(")
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,6 +51,30 @@ class Value:
     """What `composed` made it from."""
     as_double: str = ""
     """The same number as a double, if `sql` is a decimal that fails where it would be infinite."""
+    group_key: str = ""
+    """A cheaper subexpression of `sql` that divides the rows into the same groups. When a query
+    groups by it, DuckDB computes the rest of `sql` once per group. Any check that protects against
+    merging distinct values must be part of the key."""
+    unscaled: str = ""
+    """The digits of a numeric as an integer, if they are cheaper to compute than `sql`."""
+    magnitude: float = math.inf
+    """An upper bound of a number's absolute value, which can make a range check unnecessary."""
+    estimate: str = ""
+    """An inexact numeric without its slow rounding to 15 digits. The relative error of the
+    estimate is below 1e-12."""
+    day: Value | None = None
+    """The local date or midnight from which a timestamptz was converted."""
+
+    @property
+    def opaque(self) -> Value:
+        """The value without the alternative forms that let a rule bypass `sql`."""
+        if not (self.group_key or self.estimate or self.magnitude < math.inf):
+            return self
+        return replace(self, group_key="", unscaled="", magnitude=math.inf, estimate="", day=None)
+
+    def is_worth_repeating(self, max_length: int) -> bool:
+        """Return whether a fast path may repeat `sql`: it is short, stable and computed per row."""
+        return len(self.sql) <= max_length and not _NOT_PER_ROW.search(self.sql)
 
     def known(self, what: str) -> str | None:
         """Its `text`.
