@@ -323,7 +323,7 @@ class Strings(ReadOnlyAttributes):
         if n not in {-1, 0, 1} or not isinstance(repl, str):
             raise refuse(
                 "str.replace with a function or with n other than -1, 0 or 1",
-                "Use regex=True with groups.",
+                "Pass a string as repl and omit n.",
             )
         if not regex and case and n != 1:
             if not pat:
