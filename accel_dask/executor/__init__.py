@@ -1,2 +1,1 @@
-"""The executor: a process per tenant and host that answers queries from shard files. Entry:
-`main`."""
+"""The executor: one process per tenant and host that runs queries on shards. Start at `main`."""

@@ -1,4 +1,4 @@
-"""JSON lines between a host and its executors."""
+"""The JSON Lines protocol between a host and its executors."""
 
 from __future__ import annotations
 
@@ -17,13 +17,13 @@ def to_line(message: Message) -> bytes:
 
 
 class LineBuffer:
-    """Bytes in, whole messages out."""
+    """An incremental decoder that turns received bytes into complete messages."""
 
     def __init__(self) -> None:
         self._rest: list[bytes] = []
 
     def feed(self, data: bytes) -> list[Message]:
-        """The messages that `data` completes."""
+        """Append `data` to the buffer and return the messages that are now complete."""
         *lines, rest = data.split(b"\n")
         if lines:
             lines[0] = b"".join((*self._rest, lines[0]))

@@ -1,4 +1,4 @@
-"""Log lines of zygote and executors on stderr, which is the host's."""
+"""Logging for the zygote and the executors, which write to the host's standard error."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ _FRAMES = 50
 
 
 class _Formatter(logging.Formatter):
-    """With tracebacks, though `sys.tracebacklimit` is 0 so that Flight sends none."""
+    """A formatter that includes tracebacks even if `sys.tracebacklimit` is 0."""
 
     def formatException(  # noqa: N802 - logging's name
         self,
@@ -23,7 +23,7 @@ class _Formatter(logging.Formatter):
 
 
 def log_as(name: str) -> None:
-    """Log to stderr as `name`, in place of whatever was set up before."""
+    """Log to standard error under `name`, replacing any previous logging configuration."""
     redact_logs()
     handler = logging.StreamHandler()
     handler.setFormatter(_Formatter(f"%(asctime)s {name} %(levelname)s %(message)s"))

@@ -1,4 +1,4 @@
-"""Messages from other threads for one that waits for sockets as well."""
+"""A message queue that a thread can poll together with sockets."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ T = TypeVar("T")
 
 
 class Mailbox(Generic[T]):
-    """Read by one thread; anybody may put something in, also after it was closed."""
+    """A queue with a single reader. Any thread may call `put`, even after the queue is closed."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
@@ -21,7 +21,7 @@ class Mailbox(Generic[T]):
         self._is_closed = False
 
     def fileno(self) -> int:
-        """Readable while there is something in it."""
+        """Return a descriptor that is readable while the queue is not empty."""
         return self._descriptor
 
     def put(self, message: T) -> None:
@@ -31,7 +31,7 @@ class Mailbox(Generic[T]):
                 os.eventfd_write(self._descriptor, 1)
 
     def take(self) -> T | None:
-        """The oldest; None: it is empty."""
+        """Remove and return the oldest message, or None if the queue is empty."""
         with self._lock:
             if self._mail:
                 return self._mail.popleft()
@@ -40,7 +40,7 @@ class Mailbox(Generic[T]):
             return None
 
     def close(self) -> None:
-        """What comes from here on is thrown away."""
+        """Close the queue. Later messages are discarded."""
         with self._lock:
             if not self._is_closed:
                 self._is_closed = True

@@ -1,4 +1,8 @@
-"""An executor's life: attach, lock, listen, rehearse, serve, drain, end. Forked by the zygote."""
+"""The main loop of an executor, which the zygote forks.
+
+An executor attaches its shards, locks its settings, runs a test query, serves tickets, drains and
+exits.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +16,7 @@ import time
 from typing import NoReturn
 
 from accel_dask.errors import AccelError, ExecutorUnavailable, InvariantViolated
-from accel_dask.executor.confinement.landlock import see_only
+from accel_dask.executor.confinement.landlock import restrict_file_access
 from accel_dask.executor.confinement.limits import (
     CONNECTION_STACK_BYTES,
     ENGINE_STACK_BYTES,
@@ -40,11 +44,11 @@ log = logging.getLogger(__name__)
 EXIT_OK, EXIT_FAILED, EXIT_STUCK = 0, 1, 70
 _DRAIN_POLL_SECONDS = 0.01
 _MIN_ADDRESS_SPACE_BYTES = 96 * MIB
-_MAX_TIGHT_SECONDS = 3.0
+_MAX_LOW_SECONDS = 3.0
 
 
 class ExecutorProcess:
-    """The main thread: reads orders of the host until it is told, or has, to end."""
+    """The executor's main thread, which handles commands from the host until the process exits."""
 
     def __init__(self, control: socket.socket, forked_at: float) -> None:
         self._control = control
@@ -52,52 +56,52 @@ class ExecutorProcess:
         self._buffer = LineBuffer()
         self._inbox: list[Message] = []
         self._engine: Engine | None = None
-        self._desk: TicketHandler | None = None
+        self._handler: TicketHandler | None = None
         self._lease_status = LeaseStatus(time.monotonic(), 0.0)
         self._drain_deadline: float | None = None
-        self._say_lock = threading.Lock()
+        self._send_lock = threading.Lock()
         self._address_space_bytes = 0
-        self._tight_since: float | None = None
+        self._low_since: float | None = None
 
     def run(self) -> NoReturn:
-        """Never returns: the process ends here."""
+        """Start the executor and handle commands until the process exits."""
         try:
             self._start()
         except Exception as error:
-            log.exception("an executor could not start")
+            log.exception("The executor could not start")
             known = (
                 error
                 if isinstance(error, AccelError)
-                else ExecutorUnavailable(f"the executor could not start: {type(error).__name__}")
+                else ExecutorUnavailable(f"The executor could not start: {type(error).__name__}.")
             )
-            self._say({"failed": {"code": known.code, "message": str(known)}})
+            self._send({"failed": {"code": known.code, "message": str(known)}})
             os._exit(EXIT_FAILED)
         while True:
-            self._obey(self._next_order())
+            self._handle_command(self._next_command())
 
     def _start(self) -> None:
-        message = self._next_order()
+        message = self._next_command()
         spec = decode(message["spec"].encode(), ExecutorSpec)
         join_groups(spec.join_files)
         _name_process(spec)
-        _see_own_files_only(spec)
+        _confine_file_access(spec)
         if is_on(Speedup.SHORT_SWITCHES):
             sys.setswitchinterval(0.0005)
         self._lease_status = LeaseStatus(time.monotonic(), spec.grace_seconds)
         set_stack_size(ENGINE_STACK_BYTES)
         engine_class = Engine if spec.cold is None else ColdEngine
-        self._engine = engine_class(spec, self._give_up, die_frozen=True)
+        self._engine = engine_class(spec, self._abort, die_frozen=True)
         if isinstance(self._engine, ColdEngine) and self._engine.links is not None:
-            self._engine.links.ask = lambda location: self._say({"link": location})
+            self._engine.links.request_renewal = lambda location: self._send({"link": location})
         rows = self._engine.rehearse()
         inspected = self._engine.inspect() if isinstance(self._engine, ColdEngine) else ()
         set_stack_size(CONNECTION_STACK_BYTES)
-        desk = self._desk = TicketHandler(self._engine, self._lease_status)
+        handler = self._handler = TicketHandler(self._engine, self._lease_status)
         tickets = TicketServer(
             spec.host,
-            desk.answer,
+            handler.start_query,
             {FrameKind.TICKET: self._engine.threads, FrameKind.PART: self._engine.part_threads},
-            desk.check,
+            handler.check,
         )
         limits = apply_limits(
             spec.quota.executor_memory_bytes + input_memory_bytes(spec.quota),
@@ -105,7 +109,7 @@ class ExecutorProcess:
         )
         self._address_space_bytes = limits.address_space_bytes
         start_ms = (time.monotonic() - self._forked_at) * 1000
-        self._say(
+        self._send(
             {
                 "ready": {
                     "port": tickets.port,
@@ -118,14 +122,14 @@ class ExecutorProcess:
             }
         )
         log.info(
-            "executor of tenant %s, generation %d%s: %d shards, %d rows, READY on port %d after "
-            "%.0f ms; %s",
+            "Executor of tenant %s, generation %d%s: %d shards, %d rows, READY on port %d "
+"after %.0f ms; %s",
             spec.tenant, spec.generation, "" if spec.cold is None else " (cold)",
             len(self._engine.shard_ids), rows, tickets.port, start_ms, limits.describe(),
         )  # fmt: skip
 
-    def _next_order(self) -> Message:
-        """The host's next message; meanwhile a drain may end the process."""
+    def _next_command(self) -> Message:
+        """Wait for the host's next message. The process exits if it finishes draining first."""
         while not self._inbox:
             if self._drain_deadline is not None:
                 self._end_if_drained()
@@ -136,19 +140,19 @@ class ExecutorProcess:
             except OSError:
                 data = b""
             if not data:
-                os._exit(EXIT_OK)  # the host is gone
+                os._exit(EXIT_OK)  # The host has exited.
             self._inbox.extend(self._buffer.feed(data))
         return self._inbox.pop(0)
 
-    def _obey(self, order: Message) -> None:
-        assert self._desk is not None
-        match order:
+    def _handle_command(self, command: Message) -> None:
+        assert self._handler is not None
+        match command:
             case {"ping": number}:
                 unread = {}
                 if isinstance(self._engine, ColdEngine):
                     self._engine.read_failures.probe_in_background()
                     unread = self._engine.read_failures.reasons()
-                self._say({"pong": number, "in_flight": self._desk.in_flight, "unread": unread})
+                self._send({"pong": number, "in_flight": self._handler.in_flight, "unread": unread})
                 self._check_address_space()
             case {"lease": float() | int() as deadline}:
                 self._lease_status.extend(deadline)
@@ -157,56 +161,59 @@ class ExecutorProcess:
                 self._drain_deadline = time.monotonic() + seconds
             case {"link": [str() as location, str() as url]}:
                 if isinstance(self._engine, ColdEngine) and self._engine.links is not None:
-                    self._engine.links.take(location, url)
+                    self._engine.links.update(location, url)
             case {"stop": _}:
                 os._exit(EXIT_OK)
             case _:
-                raise InvariantViolated(f"unknown order for an executor: {order}")
+                raise InvariantViolated(f"Unknown executor command: {command}.")
 
     def _check_address_space(self) -> None:
-        """Without room for a thread, an executor looks well and answers nothing."""
-        assert self._desk is not None
+        """Exit if the address space stays nearly exhausted while the executor is idle.
+
+        An executor that cannot start a thread still responds to pings, but cannot run queries.
+        """
+        assert self._handler is not None
         left = self._address_space_bytes - virtual_bytes()
         now = time.monotonic()
-        if self._desk.in_flight or left > _MIN_ADDRESS_SPACE_BYTES:
-            self._tight_since = None
+        if self._handler.in_flight or left > _MIN_ADDRESS_SPACE_BYTES:
+            self._low_since = None
             return
         trim_heap()
-        self._tight_since = self._tight_since or now
-        if now - self._tight_since > _MAX_TIGHT_SECONDS:
-            self._give_up(f"only {left // MIB} MiB of its address space are left while it is idle")
+        self._low_since = self._low_since or now
+        if now - self._low_since > _MAX_LOW_SECONDS:
+            self._abort(f"only {left // MIB} MiB of its address space remain although it is idle")
 
     def _end_if_drained(self) -> None:
-        """What was answered and is still on its way out is the system's by then."""
-        assert self._desk is not None
+        """Exit if draining is complete. The kernel still delivers responses that were sent."""
+        assert self._handler is not None
         assert self._drain_deadline is not None
-        if not self._desk.in_flight or time.monotonic() > self._drain_deadline:
+        if not self._handler.in_flight or time.monotonic() > self._drain_deadline:
             os._exit(EXIT_OK)
 
-    def _give_up(self, because: str) -> None:
-        """End at once; the host brings up another. Called where nothing else helps."""
-        log.error("executor ends: %s", because)
-        self._say({"exiting": because})
+    def _abort(self, reason: str) -> None:
+        """Exit immediately after an unrecoverable error. The host starts a replacement."""
+        log.error("The executor is exiting because %s", reason)
+        self._send({"exiting": reason})
         os._exit(EXIT_STUCK)
 
-    def _say(self, message: Message) -> None:
+    def _send(self, message: Message) -> None:
         try:
-            with self._say_lock:
+            with self._send_lock:
                 self._control.sendall(to_line(message))
         except OSError:
-            os._exit(EXIT_OK)  # the host is gone
+            os._exit(EXIT_OK)  # The host has exited.
 
 
-def _see_own_files_only(spec: ExecutorSpec) -> None:
-    """Before the engine is there, and any thread, which would be left out."""
+def _confine_file_access(spec: ExecutorSpec) -> None:
+    """Apply Landlock. Call this before any thread starts, as existing threads are not confined."""
     if spec.cold is not None:
-        see_only(*source_paths(spec.cold))
+        restrict_file_access(*source_paths(spec.cold))
     else:
-        see_only(f"{spec.shard_dir}/{a.shard_id}.duckdb" for a in spec.attachments)
+        restrict_file_access(f"{spec.shard_dir}/{a.shard_id}.duckdb" for a in spec.attachments)
 
 
 def _name_process(spec: ExecutorSpec) -> None:
     log_as(f"executor {spec.tenant}/{spec.generation}")
     with open("/proc/self/comm", "w", encoding="ascii", errors="replace") as file:  # noqa: PTH123
-        # Every user of the machine may read it: it does not tell the tenant.
+        # Every user of the machine can read the process name, so it must not reveal the tenant.
         file.write(f"ad-{spec.incarnation}"[:15])

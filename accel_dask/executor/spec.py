@@ -1,4 +1,4 @@
-"""What an executor is told at its start; written by the host, read by the executor."""
+"""The startup configuration of an executor, which its host sends to it."""
 
 from __future__ import annotations
 
@@ -16,62 +16,63 @@ fault injection. No setting, record, ticket or SQL statement can enable a hook."
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ColdShard:
-    """A shard that is read from its source's files."""
+    """A shard that is read directly from its source files."""
 
     task: LoadTask
     is_needed: bool
-    """The executor is of no use if it cannot be read."""
+    """Whether the executor must fail to start if this shard cannot be read."""
     links: tuple[tuple[str, str], ...] = ()
-    """URLs that open its files in an object store, by their locations."""
+    """Pairs of a file's location in an object store and its signed URL."""
     distrusted: tuple[str, ...] = ()
-    """The columns whose statistics in the files' footers must not be used."""
+    """The columns whose footer statistics must not be used."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Inspection:
-    """What a cold executor reads of an epoch that is being validated, before it is READY."""
+    """The checks that a cold executor runs on a validating epoch before it reports READY."""
 
     dataset: str
     epoch: EpochNumber
     shards: tuple[tuple[ShardId, str | None], ...]
-    """The cold shards, each with the source's upper bound of `watermark`."""
+    """The cold shards, each with the source's upper bound for the `watermark` column."""
     watermark: str = ""
-    """The column whose greatest value is to be measured, if any."""
+    """The column whose maximum is to be measured, if any."""
     samples: tuple[LoadTask, ...] = ()
-    """Single files whose rows are compared with their statistics."""
+    """Single-file tasks whose rows are compared with their statistics."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ExecutorSpec:
-    """One executor: whose it is, what it attaches, what bounds it."""
+    """The tenant, shards and limits of one executor."""
 
     tenant: TenantId
     worker: WorkerId
     generation: int
     incarnation: str
-    """Random hex, new at each start; `worker_plugin.executors.pool.new_incarnation` makes one."""
+    """A random hexadecimal ID that is new at each start; see `new_incarnation`."""
     attachments: tuple[Attachment, ...]
     shard_dir: str
-    """Holds `<shard id>.duckdb` of every attachment."""
+    """The directory that contains `<shard id>.duckdb` for every attachment."""
     cold: tuple[ColdShard, ...] | None = None
-    """The sources of every attachment of a cold executor; None: the executor is hot."""
+    """The source of every attachment of a cold executor, or None for a hot executor."""
     unread: tuple[tuple[str, str], ...] = ()
-    """`Executor.unread` of the tenant's executors on this host when this one was started."""
+    """The read failures (`Executor.unread`) inherited from the tenant's executors on this host."""
     inspections: tuple[Inspection, ...] = ()
     quota: Quota
-    """A cold executor's as `Quota.for_cold` has it."""
+    """The tenant's quota. For a cold executor, this is the result of `Quota.for_cold`."""
     ticket_key: str
-    """Hex of the tenant's key, which its tickets must be signed with."""
+    """The tenant's key for verifying ticket signatures, in hexadecimal."""
     host: str = "127.0.0.1"
-    """Address to listen on; the port is the system's choice."""
+    """The address to listen on. The operating system chooses the port."""
     grace_seconds: float = 300.0
-    """How long to serve on after the last lease deadline heard of (at first: the start)."""
+    """How long to keep serving after the last known lease deadline, or initially after startup."""
     stuck_seconds: float = 1.0
-    """A query that uses so much CPU time after it was interrupted ends the executor."""
+    """The executor exits if a query uses this much CPU time after being interrupted."""
     join_files: tuple[str, ...] = ()
-    """Files of the control group that the executor joins before anything else."""
+    """The `cgroup.procs` files of the control groups that the executor joins first."""
     address_space_slack_bytes: int = 512 * MIB
-    """Address space beyond what is in use after the start and DuckDB's memory limit: results,
-    threads and what DuckDB does not count."""
+    """Address space allowed in addition to the startup size and DuckDB's memory limit. It covers
+    results, threads and allocations that DuckDB does not track.
+    """
     statement_hook: str = ""
     """A function, as `module:name`, that is called with the SQL of each query before it runs."""

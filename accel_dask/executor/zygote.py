@@ -1,8 +1,8 @@
-"""The zygote: imports DuckDB and Arrow once, stays single-threaded, forks executors.
+"""The zygote: a single-threaded process that imports DuckDB and Arrow once and forks executors.
 
-Started by `worker_plugin.executors` as `python -m ... <socket> <life line>`. Requests arrive on
-a SEQPACKET socket, `{"fork": <incarnation>}` with the executor's control socket attached;
-answers are `{"forked": ...}` and later `{"exited": ...}`.
+`worker_plugin.executors` starts it as `python -m ... <socket> <life line>`. Each request on the
+SEQPACKET socket is `{"fork": <incarnation>}`, with the executor's control socket attached. The
+zygote responds with `{"forked": ...}` and later `{"exited": ...}`.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ MAX_REQUEST_BYTES = 4096
 
 
 class Zygote:
-    """Serves one host until the host is gone."""
+    """The fork server of one host. It runs until the host exits."""
 
     def __init__(self, requests: socket.socket, life_line: int, own_life_line: int) -> None:
         self._requests = requests
@@ -42,7 +42,7 @@ class Zygote:
     def run(self) -> NoReturn:
         signal.signal(signal.SIGCHLD, lambda *_: None)
         signal.set_wakeup_fd(self._wake_write, warn_on_full_buffer=False)
-        self._say({"hello": {"pid": os.getpid(), "threads": thread_count()}})
+        self._send({"hello": {"pid": os.getpid(), "threads": thread_count()}})
         requests = self._requests.fileno()
         while True:
             readable, _, _ = select.select([requests, self._wake_read], [], [])
@@ -63,29 +63,29 @@ class Zygote:
             self._fork(str(request["fork"]), fds[0])
 
     def _fork(self, incarnation: str, control: int) -> None:
-        asked_at = time.monotonic()
+        requested_at = time.monotonic()
         threads = thread_count()
         if threads != 1:
-            log.error("the zygote has %d threads; a fork may hang", threads)
+            log.error("The zygote has %d threads, so a forked executor may deadlock", threads)
         pid = os.fork()
         if pid == 0:
-            self._become_executor(control, asked_at)
+            self._become_executor(control, requested_at)
         self._children.add(pid)
         os.close(control)
-        self._say({"forked": {"incarnation": incarnation, "pid": pid}})
+        self._send({"forked": {"incarnation": incarnation, "pid": pid}})
 
-    def _become_executor(self, control: int, asked_at: float) -> NoReturn:
+    def _become_executor(self, control: int, requested_at: float) -> NoReturn:
         try:
             signal.set_wakeup_fd(-1)
             signal.signal(signal.SIGCHLD, signal.SIG_DFL)
-            os.setsid()  # a scheduling group of its own where the kernel has autogroups
+            os.setsid()  # With autogroups, a new session gets its own scheduling group.
             die_with(self._life_line)
             for fd in (self._wake_read, self._wake_write, self._life_line, self._own_life_line):
                 os.close(fd)
             self._requests.close()
-            executor_main.ExecutorProcess(socket.socket(fileno=control), asked_at).run()
+            executor_main.ExecutorProcess(socket.socket(fileno=control), requested_at).run()
         except BaseException:
-            log.exception("an executor ended unexpectedly")
+            log.exception("An executor exited unexpectedly")
             raise
         finally:
             os._exit(executor_main.EXIT_FAILED)
@@ -96,16 +96,16 @@ class Zygote:
             if pid == 0:
                 return
             self._children.discard(pid)
-            self._say({"exited": {"pid": pid, "status": os.waitstatus_to_exitcode(status)}})
+            self._send({"exited": {"pid": pid, "status": os.waitstatus_to_exitcode(status)}})
 
-    def _say(self, message: Message) -> None:
+    def _send(self, message: Message) -> None:
         try:
             self._requests.sendall(to_line(message))
         except OSError:
             self._end()
 
     def _end(self) -> NoReturn:
-        """The host is gone, and so are its executors."""
+        """Kill all executors and exit, because the host has exited."""
         for pid in self._children:
             os.kill(pid, signal.SIGKILL)
         os._exit(0)
@@ -122,7 +122,7 @@ def main() -> NoReturn:
     log_as("zygote")
     faulthandler.enable()
     gc.collect()
-    gc.freeze()  # a collection in a child would copy all of our pages
+    gc.freeze()  # Otherwise, garbage collection in a child would copy all shared pages.
     Zygote(socket.socket(fileno=requests_fd), life_line, own_life_line).run()
 
 

@@ -1,1 +1,1 @@
-"""The files of a shard's source: checked, and read right. Entry: `source_files`."""
+"""Verifying and reading the source files of a shard. Start at `source_files`."""

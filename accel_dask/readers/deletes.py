@@ -1,4 +1,4 @@
-"""Rows that a table's delete files take out of its data files."""
+"""Position deletes: the rows that a table's delete files remove from its data files."""
 
 # ruff: noqa: S608 - SQL is built from quoted names and literals
 from __future__ import annotations
@@ -10,20 +10,21 @@ import duckdb
 from accel_dask.errors import ValidationFailed
 from accel_dask.model.datasets.snapshot import DataFile
 from accel_dask.model.names import quoted_text
-from accel_dask.readers.source_files import GONE_ROWS, PathOf, file_list, local_path
+from accel_dask.readers.source_files import DELETED_ROWS, PathOf, file_list, local_path
 
 
 def collect_deletes(
     connection: duckdb.DuckDBPyConnection,
     files: Sequence[DataFile],
-    gone_rows: str = GONE_ROWS,
+    deleted_rows: str = DELETED_ROWS,
     path_of: PathOf = local_path,
 ) -> int:
-    """Make `gone_rows` from the files' position deletes; the number of rows in it. Under another
-    name than `GONE_ROWS` it is a view over the files.
+    """Create the relation `deleted_rows` from the files' position deletes and return its row count.
 
-    A delete counts for a data file only where the snapshot attached it: a delete file may name
-    files of other shards, and older ones never reach newer files.
+    The relation is a temporary table if it has the default name, and a view otherwise.
+
+    A delete applies only to the data files that the snapshot associates it with. A delete file may
+    also mention files of other shards, and an older delete never applies to a newer file.
     """
     pairs = [
         f"({quoted_text(path_of(delete.path))}, {quoted_text(path_of(file.path))}, "
@@ -39,11 +40,11 @@ def collect_deletes(
         "schema=MAP {'file_path': {name: 'c0', type: 'VARCHAR', default_value: NULL}, "
         "'pos': {name: 'c1', type: 'BIGINT', default_value: NULL}}"
     )
-    # Kept in a table, they would take memory for as long as the database lives.
-    kind = "TEMP TABLE" if gone_rows == GONE_ROWS else "VIEW"
+    # In a cold executor, a table would use memory for the lifetime of the database.
+    kind = "TEMP TABLE" if deleted_rows == DELETED_ROWS else "VIEW"
     try:
         connection.execute(
-            f"CREATE OR REPLACE {kind} {gone_rows} AS "
+            f"CREATE OR REPLACE {kind} {deleted_rows} AS "
             "SELECT DISTINCT p.file AS file, d.c1 AS position "
             f"FROM read_parquet({file_list(paths)}, {schema}, filename='accel_file') AS d "
             f"JOIN (VALUES {', '.join(pairs)}) AS p(delete_file, file, location, rows) "
@@ -52,7 +53,7 @@ def collect_deletes(
             "AND d.c1 >= 0 AND d.c1 < p.rows"
         )
     except (duckdb.InvalidInputException, duckdb.IOException) as error:
-        raise ValidationFailed(f"a position-delete file cannot be read: {error}") from error
-    counted = connection.execute(f"SELECT count(*) FROM {gone_rows}").fetchone()
+        raise ValidationFailed(f"Could not read a position delete file: {error}") from error
+    counted = connection.execute(f"SELECT count(*) FROM {deleted_rows}").fetchone()
     assert counted is not None
     return int(counted[0])

@@ -1,8 +1,8 @@
-"""Deletion vectors of Delta Lake and Iceberg v3: rows of a data file that are gone, as a bitmap.
+"""Deletion vectors of Delta Lake and Iceberg v3: bitmaps of the deleted rows of a data file.
 
-Both formats store the same bytes: a magic number and a roaring bitmap of 64-bit positions in its
-portable form (https://github.com/RoaringBitmap/RoaringFormatSpec). They are decoded here, without a
-library: loaders start often, and what they read may be damaged.
+Both formats store a magic number followed by a portable Roaring bitmap of 64-bit positions
+(https://github.com/RoaringBitmap/RoaringFormatSpec). This module decodes them without a library,
+because loaders must start quickly and the input may be corrupt.
 """
 
 from __future__ import annotations
@@ -21,24 +21,24 @@ from accel_dask.readers.source_files import VECTORS, PathOf, local_path
 
 _MAGIC: Final = 1681511377
 _WITH_RUNS, _WITHOUT_RUNS = 12347, 12346
-_FEW_CONTAINERS: Final = 4
-"""Fewer have no table of offsets where some hold runs."""
-_MOST_LISTED: Final = 4096
-"""Positions in a container that lists them; with more it has a bit for each."""
+_OFFSET_TABLE_THRESHOLD: Final = 4
+"""A bitmap with run containers has an offset table only if it has at least this many containers."""
+_MAX_ARRAY_CARDINALITY: Final = 4096
+"""The maximum cardinality of an array container. Larger containers are stored as bitsets."""
 _CONTAINER_BYTES: Final = 8192
 _REVERSED: Final = bytes(int(f"{byte:08b}"[::-1], 2) for byte in range(256))
-"""The engine's bit strings begin with a byte's highest bit, roaring bitmaps with its lowest."""
+"""Reverses the bits of a byte. DuckDB starts at the most significant bit, Roaring at the least."""
 
 
 ReadPart = Callable[[str, int, int], bytes]
-"""Gives the bytes of a file from an offset to another one, not included."""
+"""A function that returns the bytes of a file from a start offset to an exclusive end offset."""
 
 
 def read_part(path: str, start: int, end: int) -> bytes:
-    """The same of a file on a mounted file system; fewer where it ends before.
+    """Read a byte range of a local file. The result is shorter if the file ends before `end`.
 
     Raises:
-        OSError: it cannot be read.
+        OSError: If the file cannot be read.
     """
     with Path(path).open("rb") as file:
         file.seek(start)
@@ -52,23 +52,24 @@ def collect_vectors(
     path_of: PathOf = local_path,
     read: ReadPart = read_part,
 ) -> int:
-    """Make the table `relation` from the files' deletion vectors; the number of rows that they
-    delete. It has a row for each data file with one: `file`, its path, and `deleted`, a BIT for
-    each of its rows.
+    """Create the table `relation` from the deletion vectors; return the number of deleted rows.
+
+    The table has one row per data file that has a vector. Its columns are `file`, the path, and
+    `deleted`, a bit string with one bit per row.
 
     Raises:
-        SnapshotGone: a vector's file is not there.
-        ValidationFailed: a vector cannot be read, or does not fit its data file.
+        SnapshotGone: If a vector's file is missing.
+        ValidationFailed: If a vector is corrupt or does not match its data file.
     """
-    is_made = False
+    is_created = False
     for file in files:
         vector = file.deletion_vector
         if vector is None:
             continue
-        if not is_made:
+        if not is_created:
             kind = "TEMP TABLE" if relation == VECTORS else "TABLE"
             connection.execute(f"CREATE OR REPLACE {kind} {relation} (file VARCHAR, deleted BIT)")
-            is_made = True
+            is_created = True
         bits = deleted_bits(_bitmap(vector, path_of, read), file)
         connection.execute(
             f"INSERT INTO {relation} VALUES ($1, CAST($2 AS BIT))",  # noqa: S608 - a name of ours
@@ -78,31 +79,32 @@ def collect_vectors(
 
 
 def _bitmap(vector: DeletionVector, path_of: PathOf, read: ReadPart) -> bytes:
-    """The vector's bytes, checked against the length and the checksum around them."""
+    """Return the bitmap of a vector, after verifying its length prefix and checksum."""
     if vector.inline:
         return vector.inline
     try:
         stored = read(path_of(vector.path), vector.offset, vector.end)
     except OSError as error:
         raise SnapshotGone(
-            f"{vector.path} is not there any more ({error.strerror or error}); publish the newest "
-            "snapshot"
+            f"{vector.path} is no longer available ({error.strerror or error}). Publish the "
+            "newest snapshot."
         ) from error
     bitmap = stored[4:-4]
     framed = struct.pack(">I", vector.size_bytes) + bitmap + struct.pack(">I", zlib.crc32(bitmap))
     if stored != framed:
         raise ValidationFailed(
-            f"{vector.path} is damaged: there is no deletion vector of {vector.size_bytes} bytes "
-            f"with a right checksum at {vector.offset}; restore the file, or compact the table"
+            f"{vector.path} is damaged: offset {vector.offset} does not contain a deletion "
+            f"vector of {vector.size_bytes} bytes with a valid checksum. Restore the file or "
+            "compact the table."
         )
     return bitmap
 
 
 def deleted_bits(bitmap: bytes, file: DataFile) -> bytes:
-    """A bit for each row of `file`, the first one highest; set: the row is gone.
+    """Return one bit per row of `file`, most significant first. A set bit marks a deleted row.
 
     Raises:
-        ValidationFailed: `bitmap` is none, or not one of this file.
+        ValidationFailed: If `bitmap` is malformed or does not match the file.
     """
     assert file.deletion_vector is not None
     bits = bytearray(-(-file.record_count // 8))
@@ -110,25 +112,25 @@ def deleted_bits(bitmap: bytes, file: DataFile) -> bytes:
         for first_byte, container in _containers(bitmap):
             inside = container[: max(0, len(bits) - first_byte)]
             if any(container[len(inside) :]):
-                raise ValueError("it names rows behind the file's end")
+                raise ValueError("it refers to rows past the end of the file")
             bits[first_byte : first_byte + len(inside)] = inside
     except (ValueError, struct.error) as error:
         raise ValidationFailed(
-            f"the deletion vector of {file.path} cannot be read: {error}; compact the table"
+            f"The deletion vector of {file.path} cannot be read: {error}. Compact the table."
         ) from error
     deleted = int.from_bytes(bits, "big").bit_count()
-    behind = bits[-1] & (0xFF >> (file.record_count % 8 or 8)) if bits else 0
-    if deleted != file.deletion_vector.record_count or behind:
+    trailing_bits = bits[-1] & (0xFF >> (file.record_count % 8 or 8)) if bits else 0
+    if deleted != file.deletion_vector.record_count or trailing_bits:
         raise ValidationFailed(
-            f"the deletion vector of {file.path} deletes {deleted} of {file.record_count} rows, "
-            f"and the snapshot says {file.deletion_vector.record_count}; compact the table"
+            f"The deletion vector of {file.path} deletes {deleted} of {file.record_count} rows, "
+            f"but the snapshot records {file.deletion_vector.record_count} deleted rows. "
+            "Compact the table."
         )
     return bytes(bits)
 
 
 def _containers(bitmap: bytes) -> Iterator[tuple[int, bytes]]:
-    """The parts of 65536 positions that have any, as bits, each with where its first byte
-    belongs."""
+    """Yield the byte offset and the bitset of each non-empty container of 65,536 positions."""
     magic, count = struct.unpack_from("<IQ", bitmap)
     if magic != _MAGIC:
         raise ValueError(f"unknown format {magic}")
@@ -138,47 +140,53 @@ def _containers(bitmap: bytes) -> Iterator[tuple[int, bytes]]:
         size, run_flags, at = _header(bitmap, at + 4)
         keys = struct.unpack_from(f"<{2 * size}H", bitmap, at)
         at += 4 * size
-        if not run_flags or size >= _FEW_CONTAINERS:
-            at += 4 * size  # where each begins, which is one behind the other
+        if not run_flags or size >= _OFFSET_TABLE_THRESHOLD:
+            at += 4 * size  # Skip the offset table, because the containers are contiguous.
         for index in range(size):
             key, length = keys[2 * index], keys[2 * index + 1] + 1
             first_byte = (high << 16 | key) * _CONTAINER_BYTES
             if run_flags >> index & 1:
                 (runs,) = struct.unpack_from("<H", bitmap, at)
-                yield first_byte, _of_runs(struct.unpack_from(f"<{2 * runs}H", bitmap, at + 2))
+                yield (
+                    first_byte,
+                    _bits_from_runs(struct.unpack_from(f"<{2 * runs}H", bitmap, at + 2)),
+                )
                 at += 2 + 4 * runs
-            elif length <= _MOST_LISTED:
-                yield first_byte, _of_positions(struct.unpack_from(f"<{length}H", bitmap, at))
+            elif length <= _MAX_ARRAY_CARDINALITY:
+                yield (
+                    first_byte,
+                    _bits_from_positions(struct.unpack_from(f"<{length}H", bitmap, at)),
+                )
                 at += 2 * length
             else:
                 (words,) = struct.unpack_from(f"<{_CONTAINER_BYTES}s", bitmap, at)
                 yield first_byte, words.translate(_REVERSED)
                 at += _CONTAINER_BYTES
     if at != len(bitmap):
-        raise ValueError(f"it has {len(bitmap)} bytes, and ends after {at}")
+        raise ValueError(f"it has {len(bitmap)} bytes, but its contents end after {at}")
 
 
 def _header(bitmap: bytes, at: int) -> tuple[int, int, int]:
-    """How many containers there are, a bit for each that holds runs, and where the keys begin."""
+    """Return the container count, the bit flags of the run containers, and the keys' offset."""
     cookie, size = struct.unpack_from("<II", bitmap, at)
     if cookie == _WITHOUT_RUNS:
         return size, 0, at + 8
     if cookie & 0xFFFF != _WITH_RUNS:
-        raise ValueError(f"unknown kind {cookie} of bitmap")
+        raise ValueError(f"unknown bitmap type {cookie}")
     size = (cookie >> 16) + 1
     flag_bytes = (size + 7) // 8
     return size, int.from_bytes(bitmap[at + 4 : at + 4 + flag_bytes], "little"), at + 4 + flag_bytes
 
 
-def _of_positions(positions: Sequence[int]) -> bytes:
+def _bits_from_positions(positions: Sequence[int]) -> bytes:
     bits = bytearray(_CONTAINER_BYTES)
     for position in positions:
         bits[position >> 3] |= 0x80 >> (position & 7)
     return bytes(bits)
 
 
-def _of_runs(runs: Sequence[int]) -> bytes:
-    """Of pairs: where a run begins, and how many positions follow."""
+def _bits_from_runs(runs: Sequence[int]) -> bytes:
+    """Return the bitset of a run container, given pairs of a start and a length minus one."""
     bits = 0
     for start, more in zip(runs[::2], runs[1::2], strict=True):
         bits |= ((2 << more) - 1) << (65535 - start - more)

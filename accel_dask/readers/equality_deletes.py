@@ -1,5 +1,7 @@
-"""Rows that Iceberg's equality deletes removed: those with the values of a deleted one, in older
-files. Used by loaders and cold executors."""
+"""Apply Iceberg's equality deletes, which remove matching rows from older data files.
+
+Both loaders and cold executors use this module.
+"""
 
 # ruff: noqa: S608 - SQL is built from quoted names and literals
 from __future__ import annotations
@@ -21,7 +23,7 @@ from accel_dask.model.datasets.snapshot import (
 )
 from accel_dask.model.names import quoted_text
 from accel_dask.readers.source_files import (
-    ByValue,
+    EqualityJoins,
     Footer,
     PathOf,
     Reading,
@@ -35,35 +37,38 @@ _SEQUENCED = " JOIN (VALUES {}) AS s(file, partition, sequence) ON d.accel_file 
 
 
 @dataclass(frozen=True, slots=True)
-class _GoneValues:
-    """What all deletes by the same columns say."""
+class _DeletedValues:
+    """The combined values of all equality deletes that use the same columns."""
 
     field_ids: tuple[int, ...]
-    is_everywhere: bool
-    """Whether they count for all partitions."""
+    is_global: bool
+    """Whether the deletes apply to all partitions."""
     rows: str
-    """A SELECT of deleted values `k0`, `k1`, ... with the `partition` whose files they count for
-    and the `sequence` of their latest delete."""
+    """A SELECT of the deleted values (`k0`, `k1`, ...), the `partition` that they apply to, and the
+    `sequence` number of their latest delete.
+    """
 
     def join(self, name: str, values: Mapping[int, str]) -> str:
         conditions = [
             f"{values[field_id]} IS NOT DISTINCT FROM {name}.k{index}"
             for index, field_id in enumerate(self.field_ids)
         ]
-        if not self.is_everywhere:
+        if not self.is_global:
             conditions.append(f"s.partition = {name}.partition")
         conditions.append(f"s.sequence < {name}.sequence")
         return f" ANTI JOIN ({self.rows}) AS {name} ON {' AND '.join(conditions)}"
 
 
-def leave_out_equal(
+def equality_delete_joins(
     connection: duckdb.DuckDBPyConnection, task: LoadTask, path_of: PathOf = local_path
-) -> ByValue | None:
-    """How to leave out the rows that equality deletes removed; None: there are no such deletes.
+) -> EqualityJoins | None:
+    """Return a function that builds the joins to exclude deleted rows, or None if none are needed.
 
     Raises:
-        SnapshotGone, ValidationFailed: as `read_footers`.
-        NotAcceleratable, SchemaUnsupported: a delete file that would not be read right.
+        SnapshotGone: If a delete file is missing or was replaced.
+        ValidationFailed: If a delete file is not valid Parquet.
+        NotAcceleratable: If the columns of a delete file cannot be identified.
+        SchemaUnsupported: If a column of a delete file cannot be read without loss.
     """
     deletes = {
         delete.path: (delete, delete.equality)
@@ -81,17 +86,17 @@ def leave_out_equal(
     footers = read_footers(
         connection, [_as_data(delete) for delete, _ in deletes.values()], path_of
     )
-    alike: defaultdict[tuple[tuple[int, ...], bool], list[tuple[DeleteFile, EqualityDelete]]]
-    alike = defaultdict(list)
+    by_columns: defaultdict[tuple[tuple[int, ...], bool], list[tuple[DeleteFile, EqualityDelete]]]
+    by_columns = defaultdict(list)
     for delete, equality in deletes.values():
-        alike[equality.field_ids, not equality.partition].append((delete, equality))
-    gone = [
-        _GoneValues(
+        by_columns[equality.field_ids, not equality.partition].append((delete, equality))
+    deleted = [
+        _DeletedValues(
             field_ids,
-            is_everywhere,
+            is_global,
             _deleted_values([columns[field_id] for field_id in field_ids], found, footers, path_of),
         )
-        for (field_ids, is_everywhere), found in alike.items()
+        for (field_ids, is_global), found in by_columns.items()
     ]
     sequenced = ", ".join(
         _row(path_of(file.path), file.equality.partition, file.equality.sequence)
@@ -100,7 +105,7 @@ def leave_out_equal(
     )
 
     def joins(values: Mapping[int, str]) -> str:
-        parts = (one.join(f"e{number}", values) for number, one in enumerate(gone))
+        parts = (one.join(f"e{number}", values) for number, one in enumerate(deleted))
         return _SEQUENCED.format(sequenced) + "".join(parts)
 
     return joins
@@ -112,7 +117,7 @@ def _deleted_values(
     footers: Mapping[str, Footer],
     path_of: PathOf,
 ) -> str:
-    """A SELECT as `_GoneValues.rows`."""
+    """Return the SELECT for `_DeletedValues.rows`."""
     keys = [replace(column, name=f"k{index}") for index, column in enumerate(columns)]
     groups: defaultdict[tuple[Reading, ...], list[tuple[DeleteFile, EqualityDelete]]]
     groups = defaultdict(list)
@@ -120,8 +125,8 @@ def _deleted_values(
         footer = footers[path_of(delete.path)]
         if not {c.field_id for c in columns} <= {c.field_id for c in footer.columns}:
             raise NotAcceleratable(
-                f"{delete.path} deletes rows by columns that it does not have; compact the table "
-                "(rewrite its data files) and publish again"
+                f"{delete.path} does not contain the columns by which it deletes rows. Compact "
+                "the table (rewrite its data files) and publish again."
             )
         groups[readings_of(keys, _as_data(delete), footer)].append((delete, equality))
     selects = [

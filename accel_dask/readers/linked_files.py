@@ -1,7 +1,7 @@
-"""Files in object stores, as a cold executor's DuckDB reads them: by links.
+"""A file system through which a cold executor reads object stores, using signed URLs.
 
-An executor has no credentials. Its host signs a URL for each file of its shards, which opens just
-that for a while, and signs another one when it is asked. Only this module's names are served.
+An executor has no credentials. Its host signs a short-lived URL for each file of its shards, and
+signs a new one on request. No other files are accessible through this file system.
 """
 
 from __future__ import annotations
@@ -21,68 +21,69 @@ from fsspec import AbstractFileSystem
 from accel_dask.model.datasets.snapshot import DataFile
 from accel_dask.object_stores.options import is_remote, scheme_of
 from accel_dask.object_stores.ranged import RangedFile
-from accel_dask.readers.source_files import REPLACED, SILENT
+from accel_dask.readers.source_files import NOT_RESPONDING, REPLACED
 from accel_dask.system.retry import Backoff, retry
 
 _BUSY_SECONDS: Final = 30.0
-"""A store that answers, if only that it is busy, is asked for so long at most."""
+"""The maximum time to retry an object store that responds that it is busy."""
 _REFUSED_SECONDS: Final = 1.0
-"""A store that takes no connections may be starting again."""
-_SILENT_SECONDS: Final = 4.0
-"""For the next bytes. A store that is silent is asked once more, on another connection."""
-_LEAST_SILENT_SECONDS: Final = 0.5
+"""The time to retry refused connections, because the object store may be restarting."""
+_READ_TIMEOUT_SECONDS: Final = 4.0
+"""The read timeout. After a timeout, the request is retried once on a new connection."""
+_MIN_READ_TIMEOUT_SECONDS: Final = 0.5
 _BACKOFF: Final = Backoff(0.1, 0.1)
 _RENEWAL_SECONDS: Final = 10.0
 _CONNECTIONS: Final = 16
-_OVER: Final = frozenset({400, 401, 403})
-"""What stores answer when a link is over."""
-_GONE: Final = frozenset({404, 412})
+_EXPIRED_STATUSES: Final = frozenset({400, 401, 403})
+"""The status codes with which object stores reject an expired URL."""
+_MISSING_STATUSES: Final = frozenset({404, 412})
 _ESCAPED: Final = re.compile(r"\[([*?\[])\]")
 _LONG_AGO: Final = datetime(2000, 1, 1, tzinfo=UTC)
 
 
 class Links:
-    """The URL of each file, by its location. Safe to use from several threads."""
+    """The signed URL of each file, by location. Thread-safe."""
 
     def __init__(self, urls: Mapping[str, str]) -> None:
         self._urls = dict(urls)
-        self._came = threading.Condition()
-        self.ask: Callable[[str], None] = lambda _: None
-        """Tells the host that a file's link is over; `take` is called with another one."""
+        self._updated = threading.Condition()
+        self.request_renewal: Callable[[str], None] = lambda _: None
+        """Requests a new URL for a location from the host, which responds by way of `update`."""
 
     def __contains__(self, location: str) -> bool:
         return location in self._urls
 
     def url(self, location: str) -> str:
-        with self._came:
+        with self._updated:
             return self._urls[location]
 
-    def take(self, location: str, url: str) -> None:
-        with self._came:
+    def update(self, location: str, url: str) -> None:
+        with self._updated:
             self._urls[location] = url
-            self._came.notify_all()
+            self._updated.notify_all()
 
-    def renewed(self, location: str, over: str) -> str:
-        """Another URL than `over`, if one comes in time; else the same."""
-        self.ask(location)
-        with self._came:
-            self._came.wait_for(lambda: self._urls[location] != over, _RENEWAL_SECONDS)
+    def renewed(self, location: str, expired: str) -> str:
+        """Request a replacement for an expired URL. Return the old URL if none arrives in time."""
+        self.request_renewal(location)
+        with self._updated:
+            self._updated.wait_for(lambda: self._urls[location] != expired, _RENEWAL_SECONDS)
             return self._urls[location]
 
 
 class LinkedFiles(AbstractFileSystem):  # type: ignore[misc]
-    """The file system that DuckDB is given."""
+    """The fsspec file system that is registered with DuckDB."""
 
     cachable = False
 
     def __init__(
         self, urls: Mapping[str, str], files: Iterable[DataFile], query_seconds: float
     ) -> None:
-        """
+        """Create the file system.
+
         Args:
-            urls: of all that is read, by location.
-            files: whose objects, and those of whose deletes, the engine reads.
-            query_seconds: the most that a query may take. That its store is silent is known before.
+            urls: The signed URL of every file to be read, by location.
+            files: The data files that DuckDB reads, including their delete files.
+            query_seconds: The query timeout. An unresponsive object store is detected sooner.
         """
         super().__init__()
         known = tuple(files)
@@ -93,11 +94,13 @@ class LinkedFiles(AbstractFileSystem):  # type: ignore[misc]
         self._versions = {file.path: file.version for file in known}
         self.protocol = tuple(sorted(set(map(scheme_of, self._sizes))))
         self._busy_seconds = min(_BUSY_SECONDS, 0.8 * query_seconds)
-        self._silent_seconds = max(_LEAST_SILENT_SECONDS, min(_SILENT_SECONDS, 0.4 * query_seconds))
+        self._read_timeout_seconds = max(
+            _MIN_READ_TIMEOUT_SECONDS, min(_READ_TIMEOUT_SECONDS, 0.4 * query_seconds)
+        )
         self._pool = urllib3.PoolManager(
             num_pools=4,
             maxsize=_CONNECTIONS,
-            timeout=self._silent_seconds,
+            timeout=self._read_timeout_seconds,
             retries=urllib3.Retry(
                 total=5,
                 connect=0,
@@ -128,25 +131,26 @@ class LinkedFiles(AbstractFileSystem):  # type: ignore[misc]
         return _LONG_AGO
 
     def read(self, location: str, start: int, end: int) -> bytes:
-        """
+        """Read the bytes from `start` to `end` of an object.
+
         Raises:
-            OSError: the store does not give them, or not of the version that is wanted.
+            OSError: If the object store does not return that range of the expected version.
         """
         headers = {"Range": f"bytes={start}-{end - 1}", "Accept-Encoding": "identity"}
         if version := self._versions.get(location):
             headers["If-Match"] = version
         url = self.links.url(location)
-        answer = self._request(location, url, headers)
-        if answer.status in _OVER:
-            answer = self._request(location, self.links.renewed(location, url), headers)
-        if answer.status in _GONE:
+        response = self._request(location, url, headers)
+        if response.status in _EXPIRED_STATUSES:
+            response = self._request(location, self.links.renewed(location, url), headers)
+        if response.status in _MISSING_STATUSES:
             raise OSError(f"{location} {REPLACED}")
-        if answer.status != 206 or len(answer.data) != end - start:
+        if response.status != 206 or len(response.data) != end - start:
             raise OSError(
-                f"the store answers {answer.status} with {len(answer.data)} bytes of "
-                f"{end - start} for {location}"
+                f"the object store returned status {response.status} and {len(response.data)} of "
+                f"{end - start} bytes for {location}"
             )
-        return answer.data
+        return response.data
 
     def _request(
         self, location: str, url: str, headers: Mapping[str, str]
@@ -156,18 +160,19 @@ class LinkedFiles(AbstractFileSystem):  # type: ignore[misc]
             return retry(
                 lambda: self._pool.request("GET", url, headers=headers),
                 on=urllib3.exceptions.HTTPError,
-                should_retry=lambda error: time.monotonic() - since <= self._patience(error),
+                should_retry=lambda error: time.monotonic() - since <= self._retry_seconds(error),
                 backoff=_BACKOFF,
             )
         except urllib3.exceptions.HTTPError:
             # The original error is dropped because its message contains the signed URL.
-            raise OSError(f"the store of {location} {SILENT} {urlsplit(url).netloc}") from None
+            host = urlsplit(url).netloc
+            raise OSError(f"the object store of {location} {NOT_RESPONDING} {host}") from None
 
-    def _patience(self, error: urllib3.exceptions.HTTPError) -> float:
-        """For how long, in seconds, a request is tried again that fails so."""
+    def _retry_seconds(self, error: urllib3.exceptions.HTTPError) -> float:
+        """Return how many seconds to keep retrying a request that fails with `error`."""
         reason = getattr(error, "reason", error)
         if isinstance(reason, urllib3.exceptions.NewConnectionError):
             return _REFUSED_SECONDS
         if isinstance(reason, urllib3.exceptions.TimeoutError):
-            return self._silent_seconds * 1.5
+            return self._read_timeout_seconds * 1.5
         return self._busy_seconds

@@ -1,4 +1,4 @@
-"""Measure the statistics of rows with DuckDB; used by the loader and by cold executors."""
+"""Compute column statistics with DuckDB, for loaders and cold executors."""
 
 # ruff: noqa: S608 - SQL is built from quoted names and literals
 from __future__ import annotations
@@ -33,12 +33,12 @@ def measure(
     values: Mapping[Column, str],
     extra: Sequence[str] = (),
 ) -> list[Measured]:
-    """Measure the rows of the query `select` in one pass.
+    """Compute the statistics of the rows of the query `select` in one pass.
 
     Args:
-        values: the columns to measure, each with the SQL expression for its value.
-        extra: more expressions to select. If one is not an aggregate, the rows are grouped by it;
-            otherwise the result has exactly one element.
+        values: The columns to measure, each with the SQL expression for its value.
+        extra: Additional expressions to select. The rows are grouped by any that are not
+            aggregates; if all are aggregates, the result has exactly one element.
     """
     wanted = ["count(*)", *extra]
     for column, value in values.items():

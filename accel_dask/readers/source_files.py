@@ -1,8 +1,11 @@
-"""Parquet files as a shard's source: check them, and say in SQL how to read them right.
+"""Verify a shard's Parquet source files, and generate the SQL that reads them correctly.
 
-Pitfalls that this module is made of (each one is silent in the engine):
-a file without field ids, read by field id, gives NULLs; a name that was dropped and added again
-finds the dropped column's values; directory names turn into columns; a lossy cast rounds.
+This module guards against several pitfalls for which DuckDB reports no error:
+
+- Reading by field ID from a file without field IDs returns NULLs.
+- A column that was dropped and added again under the same name returns the old column's values.
+- Directory names become columns.
+- A lossy cast rounds values.
 """
 
 # ruff: noqa: S608 - SQL is built from quoted names and literals
@@ -43,16 +46,16 @@ from accel_dask.object_stores.options import is_remote
 _LOCAL_SCHEME = re.compile(r"^file:(//(localhost)?)?(?=/)")
 
 PathOf = Callable[[str], str]
-"""Where the engine finds what a table calls by a location; see `local_path`."""
+"""A function that maps a location in table metadata to the path that DuckDB reads."""
 
-SILENT = "does not answer at"
-REPLACED = "was replaced or removed since the snapshot was planned"
-"""Stands in the error of an object that is no longer the one that is meant."""
+NOT_RESPONDING = "is not responding at"
+REPLACED = "was replaced or removed after the snapshot was planned"
+"""Phrases by which a cold executor recognizes object store errors that pass through DuckDB."""
 
-GONE_ROWS = "temp.main.gone_rows"
-"""Rows of data files that position deletes removed: (file, position), each once."""
+DELETED_ROWS = "temp.main.gone_rows"
+"""The table of rows removed by position deletes, as distinct (file, position) pairs."""
 VECTORS = "temp.main.deletion_vectors"
-"""The same of deletion vectors: (file, deleted), a row for each file, with a bit for each row."""
+"""The table of deletion vectors, as (file, deleted) pairs with one bit for each row of the file."""
 _BY_POSITION = " ANTI JOIN {} AS g ON d.accel_file = g.file AND d.file_row_number = g.position"
 _BY_VECTOR = (
     " ANTI JOIN {} AS v ON d.accel_file = v.file"
@@ -67,45 +70,48 @@ _CHUNKS_SQL = (
 )
 """Selects the `rows` and `signed_bounds` of each file that has row groups."""
 
-ByValue = Callable[[Mapping[int, str]], str]
-"""Leaves out rows that equality deletes removed: gives the joins to put after a scan of data files,
-given SQL for each column's value there, by field id."""
+EqualityJoins = Callable[[Mapping[int, str]], str]
+"""A function that returns the joins that exclude rows removed by equality deletes. It takes the SQL
+expression of each column in the data file scan, by field ID.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class Footer:
-    """What we need of a Parquet file's footer."""
+    """The relevant contents of a Parquet file's footer."""
 
     rows: int = 0
-    """The sum over the row groups. Some writers record a wrong total for the file."""
+    """The sum of the row groups' counts. Some writers record a wrong total for the file."""
     columns: tuple[FileColumn, ...] = ()
     signed_bounds: frozenset[str] = frozenset()
-    """The paths of strings and decimals that have only Parquet's deprecated `min` and `max`. These
-    compare bytes as signed numbers, but DuckDB skips row groups as if they were ordinary bounds."""
+    """The paths of the string and decimal columns that have only Parquet's deprecated `min` and
+    `max` statistics. Those statistics use signed byte order, but DuckDB skips row groups as if they
+    were ordinary bounds.
+    """
 
     def has_signed_bounds(self, name: str) -> bool:
-        """Return whether the column `name`, or a part of it, has bounds in the wrong order."""
+        """Return whether the column `name`, or a field of it, has bounds in signed byte order."""
         return any(path == name or path.startswith(f"{name}, ") for path in self.signed_bounds)
 
 
 def local_path(location: str) -> str:
-    """The path of a file on a mounted file system; a location elsewhere stays as it is."""
+    """Strip the `file:` scheme from a location. Other locations are returned unchanged."""
     return _LOCAL_SCHEME.sub("", location)
 
 
 def file_list(paths: Iterable[str]) -> str:
-    """Paths as a SQL list for `read_parquet`, which would take `*`, `?` and `[` for patterns."""
+    """Return `paths` as a SQL list for `read_parquet`, with `*`, `?` and `[` escaped."""
     return "[" + ", ".join(quoted_text(glob.escape(path)) for path in paths) + "]"
 
 
 def read_footers(
     connection: duckdb.DuckDBPyConnection, files: Sequence[DataFile], path_of: PathOf = local_path
 ) -> Mapping[str, Footer]:
-    """Footers by the engine's path, after each file was found to be the one that was planned.
+    """Check that the files are unchanged since planning, and return their footers by path.
 
     Raises:
-        SnapshotGone: a file is missing or is another one by now.
-        ValidationFailed: a file is not Parquet.
+        SnapshotGone: If a file is missing or was replaced.
+        ValidationFailed: If a file is not valid Parquet.
     """
     if not files:
         return {}
@@ -118,21 +124,22 @@ def read_footers(
             connection.execute(WRITERS_SQL, paths).fetchall(),
         )
     except (duckdb.InvalidInputException, duckdb.IOException, duckdb.SerializationException) as e:
-        raise ValidationFailed(f"a data file cannot be read as Parquet: {e}") from e
+        raise ValidationFailed(f"A data file cannot be read as Parquet: {e}") from e
     for file in files:
         if path_of(file.path) not in columns:
-            raise ValidationFailed(f"{file.path} cannot be read as Parquet")
+            raise ValidationFailed(f"{file.path} cannot be read as Parquet.")
     return {path: Footer(0, columns[path]) for path in columns} | {
         path: Footer(rows, columns[path], frozenset(signed or ())) for path, rows, signed in chunks
     }
 
 
 def check_files(files: Iterable[DataFile]) -> None:
-    """Check that each file, as far as its source tells them apart, is still the planned one. In
-    object stores, whoever reads one checks it.
+    """Check that the size and version of each local file are unchanged since planning.
+
+    Files in object stores are checked when they are read instead.
 
     Raises:
-        SnapshotGone: one is missing or is another one by now.
+        SnapshotGone: If a file is missing or was replaced.
     """
     for file in files:
         if not is_remote(file.path):
@@ -143,11 +150,11 @@ def check_files(files: Iterable[DataFile]) -> None:
 
 
 FileIdentity = tuple[int, int, int, int]
-"""Device, inode, size and time of modification."""
+"""A file's device, inode, size and modification time."""
 
 
 def file_identities(files: Iterable[DataFile]) -> Mapping[str, FileIdentity]:
-    """What tells each file, and each file of its deletes, from another one under its path."""
+    """Return the identity of each local data file and delete file, to detect later replacement."""
     return {
         location: _identity(location)
         for file in files
@@ -157,15 +164,15 @@ def file_identities(files: Iterable[DataFile]) -> Mapping[str, FileIdentity]:
 
 
 def check_unchanged(identities: Mapping[str, FileIdentity]) -> None:
-    """Check after reading that the files are those that were there before.
+    """Check that no file was replaced while it was being read.
 
     Raises:
-        SnapshotGone: one was replaced meanwhile, so what was read may be of two snapshots.
+        SnapshotGone: If a file was replaced, so that the rows may come from two snapshots.
     """
     for location, before in identities.items():
         if _identity(location) != before:
             raise SnapshotGone(
-                f"{location} was replaced while it was read; publish the newest snapshot"
+                f"{location} was replaced while it was being read. Publish the newest snapshot."
             )
 
 
@@ -179,7 +186,7 @@ def _stat(location: str) -> os.stat_result:
         return Path(local_path(location)).stat()
     except OSError as error:
         raise SnapshotGone(
-            f"{location} is not there any more ({error.strerror}); publish the newest snapshot"
+            f"{location} is no longer available ({error.strerror}). Publish the newest snapshot."
         ) from error
 
 
@@ -187,68 +194,68 @@ def _check_stat(location: str, size_bytes: int, version: str = "") -> None:
     status = _stat(location)
     if version and (status.st_size, str(status.st_mtime_ns)) != (size_bytes, version):
         raise SnapshotGone(
-            f"{location} was replaced since it was planned ({status.st_size} bytes now, "
-            f"{size_bytes} then); publish the newest snapshot"
+            f"{location} was replaced after the snapshot was planned (it had {size_bytes} bytes "
+            f"and now has {status.st_size}). Publish the newest snapshot."
         )
-    if status.st_size != size_bytes:  # such files never change
+    if status.st_size != size_bytes:  # Files without a version are supposed to be immutable.
         raise SnapshotGone(
-            f"{location} has {status.st_size} bytes, and the table's metadata says {size_bytes}: "
-            "it was overwritten, or its writer noted a wrong size; rewrite the table's data files "
-            "(compact it), then publish again"
+            f"{location} has {status.st_size} bytes, but the table's metadata records "
+            f"{size_bytes}. Either the file was overwritten or its writer recorded a wrong "
+            "size. Compact the table (rewrite its data files) and publish again."
         )
 
 
 def select_rows(
     task: LoadTask,
     footers: Mapping[str, Footer],
-    gone_rows: str = GONE_ROWS,
+    deleted_rows: str = DELETED_ROWS,
     path_of: PathOf = local_path,
     vectors: str = VECTORS,
-    by_value: ByValue | None = None,
+    equality_joins: EqualityJoins | None = None,
     *,
     distrusted: Container[str] = (),
     file_column: str = "",
 ) -> str:
-    """A SELECT of all rows of the shard, columns as ordered, deleted rows left out.
-
-    With position deletes, `gone_rows` must have been made before, with deletion vectors `vectors`;
-    `by_value` is for equality deletes.
+    """Return a SELECT of the shard's columns, in the task's order, that excludes deleted rows.
 
     Args:
-        distrusted: the columns by whose footer statistics DuckDB must not skip rows.
-        file_column: if given, the name of an additional column with the path of each row's file.
+        gone_rows: The relation of position deletes, which must exist if there are any.
+        vectors: The relation of deletion vectors, which must exist if there are any.
+        by_value: Builds the joins for equality deletes.
+        distrusted: The columns whose footer statistics DuckDB must not use to skip rows.
+        file_column: If given, the name of an additional column with the path of each row's file.
 
     Raises:
-        NotAcceleratable, SchemaUnsupported: a file that would not be read right.
+        NotAcceleratable: If the columns of a file cannot be identified.
+        SchemaUnsupported: If a column is missing or cannot be read without loss.
     """
     groups: dict[tuple[Reading, ...], dict[str, list[str]]] = {}
     for file in task.files:
         path = path_of(file.path)
         if not footers[path].rows:
-            continue  # what types an empty file has means nothing
+            continue  # The column types of an empty file are irrelevant.
         columns = (*task.columns, *(file.equality.columns if file.equality else ()))
         readings = readings_of(columns, file, footers[path], distrusted)
         has_positions = any(delete.equality is None for delete in file.deletes)
-        left_out = _BY_POSITION.format(gone_rows) if has_positions else ""
-        left_out += _BY_VECTOR.format(vectors) if file.deletion_vector is not None else ""
-        if file.equality is not None and by_value is not None:
-            left_out += by_value(_values(columns, readings))
-        groups.setdefault(readings, {}).setdefault(left_out, []).append(path)
+        anti_joins = _BY_POSITION.format(deleted_rows) if has_positions else ""
+        anti_joins += _BY_VECTOR.format(vectors) if file.deletion_vector is not None else ""
+        if file.equality is not None and equality_joins is not None:
+            anti_joins += equality_joins(_values(columns, readings))
+        groups.setdefault(readings, {}).setdefault(anti_joins, []).append(path)
     more = f"d.accel_file AS {quoted(file_column)}" if file_column else ""
     selects = [
-        select_group(task.columns, readings, paths, left_out, more)
+        select_group(task.columns, readings, paths, anti_joins, more)
         for readings, by_deletes in groups.items()
-        for left_out, paths in by_deletes.items()
+        for anti_joins, paths in by_deletes.items()
     ]
     named = (Column(name=file_column, type="VARCHAR"),) if file_column else ()
     return " UNION ALL ".join(selects) or _select_nothing((*task.columns, *named))
 
 
 def columns_read(task: LoadTask, file: DataFile, footer: Footer) -> frozenset[str]:
-    """The file's own columns that `select_rows` reads.
+    """Return the names of the file's columns that `select_rows` reads.
 
-    Raises:
-        NotAcceleratable, SchemaUnsupported: as `select_rows`.
+    This raises the same errors as `select_rows`.
     """
     names = {column.field_id: column.name for column in footer.columns}
     columns = (*task.columns, *(file.equality.columns if file.equality else ()))
@@ -261,7 +268,7 @@ def columns_read(task: LoadTask, file: DataFile, footer: Footer) -> frozenset[st
 
 @dataclass(frozen=True, slots=True)
 class Reading:
-    """Where one column comes from in one file: a field id, a name, or a constant."""
+    """The source of one column's values in one file: a field ID, a column name or a constant."""
 
     field_id: int | None = None
     name: str | None = None
@@ -271,8 +278,10 @@ class Reading:
 
     def reads(self, stored: FileColumn) -> bool:
         """Return whether the values come from the column `stored` of the file."""
-        is_it = stored.field_id == self.field_id if self.name is None else stored.name == self.name
-        return is_it and self.conversion is not None
+        matches = (
+            stored.field_id == self.field_id if self.name is None else stored.name == self.name
+        )
+        return matches and self.conversion is not None
 
 
 def readings_of(
@@ -285,24 +294,24 @@ def readings_of(
     readings = []
     for column in columns:
         if by_id is not None:
-            there = by_id.get(column.field_id) if column.field_id is not None else None
+            stored_column = by_id.get(column.field_id) if column.field_id is not None else None
             reading = Reading(field_id=column.field_id)
         else:
             name = _name_in_file(column, file)
-            there = by_name.get(folded(name)) if name is not None else None
-            if there is None and file.names is None and column.name not in constants:
-                raise SchemaUnsupported(f"{file.path} has no column {name!r}")
-            reading = Reading(name=there.name if there else name)
-        if there is None:
+            stored_column = by_name.get(folded(name)) if name is not None else None
+            if stored_column is None and file.names is None and column.name not in constants:
+                raise SchemaUnsupported(f"{file.path} has no column {name!r}.")
+            reading = Reading(name=stored_column.name if stored_column else name)
+        if stored_column is None:
             reading = Reading(constant=constants.get(column.name, column.default))
-        elif there.type == NULL_TYPE:
+        elif stored_column.type == NULL_TYPE:
             reading = Reading(constant=constants.get(column.name))
         else:
             reading = replace(
                 reading,
-                conversion=_conversion(column, there, file.path, find),
+                conversion=_conversion(column, stored_column, file.path, find),
                 ignores_statistics=column.name in distrusted
-                or footer.has_signed_bounds(there.name),
+                or footer.has_signed_bounds(stored_column.name),
             )
         readings.append(reading)
     return tuple(readings)
@@ -312,42 +321,44 @@ def _by_field_id(file: DataFile, footer: Footer) -> Mapping[int, FileColumn]:
     columns = {c.field_id: c for c in footer.columns if c.field_id is not None}
     if not columns and footer.columns:
         raise NotAcceleratable(
-            f"{file.path} has no field ids; set the table's schema.name-mapping.default "
-            "property, or rewrite the file"
+            f"{file.path} has no field IDs. Set the table's schema.name-mapping.default "
+            "property, or rewrite the file."
         )
     if len(columns) < sum(c.field_id is not None for c in footer.columns):
-        raise NotAcceleratable(f"{file.path} has two columns with one field id; rewrite the file")
+        raise NotAcceleratable(
+            f"{file.path} has two columns with the same field ID. Rewrite the file."
+        )
     return columns
 
 
 def _by_name(columns: Sequence[Column], file: DataFile, footer: Footer) -> Mapping[str, FileColumn]:
-    """By folded name: files that others added to a table may write its names otherwise."""
-    there = [folded(column.name) for column in footer.columns]
-    if len(set(there)) < len(there):
+    """Index the file's columns by case-folded name, as imported files may use another case."""
+    stored_column = [folded(column.name) for column in footer.columns]
+    if len(set(stored_column)) < len(stored_column):
         names = (_name_in_file(column, file) for column in columns)
-        if any(name is not None and there.count(folded(name)) > 1 for name in names):
+        if any(name is not None and stored_column.count(folded(name)) > 1 for name in names):
             raise NotAcceleratable(
-                f"{file.path} has columns whose names differ only in case; rewrite the file"
+                f"{file.path} has columns whose names differ only in case. Rewrite the file."
             )
-    return dict(zip(there, footer.columns, strict=True))
+    return dict(zip(stored_column, footer.columns, strict=True))
 
 
 def _part_finder(file: DataFile) -> Find:
-    """How fields of structs are found in the file."""
+    """Return the function that locates the fields of a struct in `file`."""
     names = dict(file.part_names or ())
 
-    def by_id(there: Sequence[FileColumn], wanted: Column) -> FileColumn | None:
-        for part in there:
+    def by_id(stored_column: Sequence[FileColumn], wanted: Column) -> FileColumn | None:
+        for part in stored_column:
             if part.field_id is None:
                 raise NotAcceleratable(
-                    f"{file.path} has field ids for columns, and none for {part.name!r} inside "
-                    "of one; rewrite the file"
+                    f"{file.path} has field IDs for its columns, but none for the nested field "
+                    f"{part.name!r}. Rewrite the file."
                 )
-        return next((part for part in there if part.field_id == wanted.field_id), None)
+        return next((part for part in stored_column if part.field_id == wanted.field_id), None)
 
-    def mapped(there: Sequence[FileColumn], wanted: Column) -> FileColumn | None:
+    def mapped(stored_column: Sequence[FileColumn], wanted: Column) -> FileColumn | None:
         name = names.get(wanted.field_id or 0)
-        return next((part for part in there if part.name == name), None)
+        return next((part for part in stored_column if part.name == name), None)
 
     if file.matching is Matching.FIELD_ID:
         return by_id
@@ -364,10 +375,10 @@ def _conversion(column: Column, file_column: FileColumn, path: str, find: Find) 
     exact = conversion(file_column, column.type, column.parts, find)
     if exact is None:
         raise SchemaUnsupported(
-            f"{path}: column {file_column.name!r} is {file_column.type or 'of an unknown type'}, "
-            "which cannot "
-            f"be held as {column.type} without loss; leave {column.name!r} out of the dataset's "
-            "columns, or rewrite the file"
+            f"{path}: column {file_column.name!r} is "
+            f"{file_column.type or 'of an unknown type'}, which cannot be stored as "
+            f"{column.type} without loss. Exclude {column.name!r} from the dataset's columns, "
+            "or rewrite the file."
         )
     return exact
 
@@ -381,11 +392,11 @@ def _values(columns: Sequence[Column], readings: Sequence[Reading]) -> Mapping[i
 
 
 def _value(index: int, column: Column, reading: Reading) -> str:
-    """SQL for a column's value in a scan of `select_group`."""
+    """Return the SQL expression for a column's value in a scan built by `select_group`."""
     if column.is_padded:
         return f"rtrim({_value(index, replace(column, is_padded=False), reading)}, ' ')"
     if reading.conversion is not None:
-        # DuckDB does not push conditions through TRY, which changes no value of a bare column.
+        # TRY prevents filter pushdown, and does not change the value of a plain column.
         stored = f"TRY(c{index})" if reading.ignores_statistics else f"c{index}"
         return reading.conversion.sql(stored, column.name)
     value = "NULL" if _is_missing(column, reading) else quoted_text(reading.constant or "")
@@ -399,13 +410,15 @@ def select_group(
     joins: str,
     more: str = "",
 ) -> str:
-    """One scan `d` over files that are read alike. Columns get neutral names inside it, so that
-    no column's name can meet the engine's own `filename` and `file_row_number`.
+    """Return a SELECT with a single scan, aliased `d`, over files that are read in the same way.
+
+    Inside the scan, columns have generated names, so that they cannot collide with DuckDB's
+    `filename` and `file_row_number` columns.
 
     Args:
-        readings: of `columns`, and of others that only `joins` want.
-        joins: what follows the scan, which then has `accel_file` and `file_row_number` too.
-        more: what to select beside `columns`.
+        readings: The readings of `columns`, followed by those of columns that only `joins` uses.
+        joins: SQL to append to the scan. It can refer to `accel_file` and `file_row_number`.
+        more: Additional expressions to select.
     """
     fields = []
     expressions = []
@@ -435,7 +448,7 @@ def select_group(
 
 
 def _is_missing(column: Column, constant: Reading) -> bool:
-    """NaN is, as it is in the files."""
+    """Return whether a constant is NULL. NaN counts as NULL, as it does in the files."""
     text = constant.constant
     return text is None or (column.type in FLOATS and math.isnan(float(text)))
 
@@ -446,7 +459,7 @@ def _select_nothing(columns: Sequence[Column]) -> str:
 
 
 def filtered(task: LoadTask, rows: str) -> str:
-    """A SELECT of those of `rows` that the shard holds."""
+    """Return a SELECT that applies the task's row filter to the query `rows`."""
     where = ""
     if task.row_filter is not None:
         where = f" WHERE ({duckdb_workarounds.rewritten(task.row_filter)})"

@@ -1,4 +1,4 @@
-"""Prepare a shard's files for reading; used by the loader and by cold executors."""
+"""Prepare a shard's files for reading, for loaders and cold executors."""
 
 from __future__ import annotations
 
@@ -11,11 +11,11 @@ from accel_dask.model.datasets.load_plan import LoadTask
 from accel_dask.model.datasets.measurements import ALL_COLUMNS, Contradiction
 from accel_dask.readers.deletes import collect_deletes
 from accel_dask.readers.deletion_vectors import ReadPart, collect_vectors, read_part
-from accel_dask.readers.equality_deletes import leave_out_equal
+from accel_dask.readers.equality_deletes import equality_delete_joins
 from accel_dask.readers.source_files import (
-    GONE_ROWS,
+    DELETED_ROWS,
     VECTORS,
-    ByValue,
+    EqualityJoins,
     Footer,
     PathOf,
     local_path,
@@ -29,26 +29,26 @@ class SourceRows:
     """The files of a shard, with their footers read and their deletes collected."""
 
     task: LoadTask
-    """The task with the row counts of the footers."""
+    """The task, with its row counts replaced by those in the footers."""
     count: int | None
-    """The number of rows before the row filter; None if there are equality deletes."""
+    """The number of rows before the row filter, or None if there are equality deletes."""
     contradictions: tuple[Contradiction, ...]
-    """A row count in the table's metadata that differs from the footer's."""
+    """The first mismatch between a row count in the table's metadata and in a footer, if any."""
     footers: Mapping[str, Footer]
     path_of: PathOf
-    gone_rows: str
+    deleted_rows: str
     vectors: str
-    by_value: ByValue | None
+    equality_joins: EqualityJoins | None
 
     def select(self, distrusted: Container[str] = (), file_column: str = "") -> str:
         """Return the query for the rows before the row filter; see `select_rows`."""
         return select_rows(
             self.task,
             self.footers,
-            self.gone_rows,
+            self.deleted_rows,
             self.path_of,
             self.vectors,
-            self.by_value,
+            self.equality_joins,
             distrusted=distrusted,
             file_column=file_column,
         )
@@ -59,14 +59,14 @@ def open_rows(
     task: LoadTask,
     *,
     path_of: PathOf = local_path,
-    gone_rows: str = GONE_ROWS,
+    deleted_rows: str = DELETED_ROWS,
     vectors: str = VECTORS,
     read: ReadPart = read_part,
 ) -> SourceRows:
-    """Read the footers of the task's files, and create `gone_rows` and `vectors` if needed.
+    """Read the footers of the task's files, and create `deleted_rows` and `vectors` if needed.
 
     Raises:
-        LoadError: a file is missing, was replaced or cannot be read.
+        LoadError: If a file is missing, was replaced or cannot be read.
     """
     footers = read_footers(connection, task.files, path_of)
     files = tuple(replace(f, record_count=footers[path_of(f.path)].rows) for f in task.files)
@@ -79,16 +79,18 @@ def open_rows(
         if planned.record_count != file.record_count
     ]
     task = replace(task, files=files)
-    gone = collect_deletes(connection, files, gone_rows, path_of)
-    gone += collect_vectors(connection, files, vectors, path_of, read)
-    by_value = leave_out_equal(connection, task, path_of)
+    deleted = collect_deletes(connection, files, deleted_rows, path_of)
+    deleted += collect_vectors(connection, files, vectors, path_of, read)
+    equality_joins = equality_delete_joins(connection, task, path_of)
     return SourceRows(
         task=task,
-        count=sum(file.record_count for file in files) - gone if by_value is None else None,
+        count=sum(file.record_count for file in files) - deleted
+        if equality_joins is None
+        else None,
         contradictions=tuple(miscounted[:1]),
         footers=footers,
         path_of=path_of,
-        gone_rows=gone_rows,
+        deleted_rows=deleted_rows,
         vectors=vectors,
-        by_value=by_value,
+        equality_joins=equality_joins,
     )

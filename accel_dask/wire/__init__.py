@@ -1,1 +1,1 @@
-"""What clients, gateways and executors say to each other, on the wire. Entry: `frames`."""
+"""The wire protocols between clients, gateways and executors. Start at `frames`."""

@@ -1,4 +1,4 @@
-"""DuckDB type names as Arrow types, exactly as an executor sends them, and as XDBC type codes."""
+"""Map DuckDB type names to the Arrow types that executors send."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ _ARRAY: Final = re.compile(r"(.*)\[(\d*)\]", re.DOTALL)
 
 
 def arrow_type(name: str) -> pa.DataType:
-    """The Arrow type of the DuckDB type `name`; text for one that is not known here."""
+    """Return the Arrow type for the DuckDB type `name`. Unknown types map to string."""
     name = name.strip()
     upper = name.upper()
     plain = _PLAIN.get(_ALIASES.get(upper, upper))
@@ -75,19 +75,21 @@ def arrow_type(name: str) -> pa.DataType:
 
 
 def answer_type(name: str) -> pa.DataType:
-    """The Arrow type of a column of the DuckDB type `name` in an answer: executors send integers of
-    128 bits as 64, or refuse."""
+    """Return the Arrow type of a result column that has the DuckDB type `name`.
+
+    This differs from `arrow_type` for 128-bit integers, which executors send as 64-bit integers.
+    """
     return pa.int64() if name.strip().upper() == "HUGEINT" else arrow_type(name)
 
 
 def schema_of(columns: tuple[Column, ...], catalog: str, db_schema: str, table: str) -> pa.Schema:
-    """A table's schema with the metadata that Flight SQL names for columns."""
+    """Return a table's Arrow schema, with the column metadata that Flight SQL defines."""
     return pa.schema(
         [
             pa.field(
                 column.name,
                 answer_type(column.type),
-                nullable=column.nullable or column.type in FLOATS,  # NaN is loaded as NULL
+                nullable=column.nullable or column.type in FLOATS,  # NaN is loaded as NULL.
                 metadata={
                     "ARROW:FLIGHT:SQL:CATALOG_NAME": catalog,
                     "ARROW:FLIGHT:SQL:DB_SCHEMA_NAME": db_schema,

@@ -1,4 +1,4 @@
-"""Connections to a gateway: whose certificates are trusted, and why none came about."""
+"""Client helpers for connecting to a gateway: trusted certificates and connection diagnostics."""
 
 from __future__ import annotations
 
@@ -19,42 +19,47 @@ _NO_TLS: Final = ("wrong version number", "WRONG_VERSION_NUMBER")
 
 
 def trusted_certificates(file: str | None = None) -> bytes:
-    """Who may have signed a gateway's certificate: what is in `file`, else in the one that
-    ACCEL_TLS_CA_FILE names; empty: whom this machine trusts.
+    """Return the CA certificates in `file`, or else in the file named by ACCEL_TLS_CA_FILE.
+
+    If neither is set, the result is empty and the system's trust store applies.
 
     Raises:
-        ConfigError: the file cannot be read, or has no certificate.
+        ConfigError: If the file cannot be read or contains no certificate.
     """
     file = file or os.environ.get(TLS_CA_FILE)
     if not file:
         return b""
     data = read_file_bytes(file, "tls_ca_file")
     if b"-----BEGIN CERTIFICATE-----" not in data:
-        raise ConfigError(f"tls_ca_file {file} has no certificate in PEM form")
+        raise ConfigError(f"tls_ca_file {file} contains no certificate in PEM format.")
     return data
 
 
 def not_connected(client: flight.FlightClient, url: str) -> AccelError:
-    """Why `client` could not log in to the gateway at `url`, with what to do. A failed handshake
-    does not say, so another call is tried."""
-    text, told = "", AccelError("it ended the connection")
+    """Return an error that explains why `client` could not log in to the gateway at `url`.
+
+    A failed handshake does not report its cause, so this makes another call to find it.
+    """
+    text, cause = "", AccelError("The connection was closed.")
     try:
         list(client.list_actions(flight.FlightCallOptions(timeout=_PROBE_SECONDS)))
     except FLIGHT_FAILURES as error:
         text = str(error)
-        told = from_flight(error)
-    if any(told in text for told in _NOT_TRUSTED):
+        cause = from_flight(error)
+    if any(cause in text for cause in _NOT_TRUSTED):
         return ConfigError(
-            f"the certificate of the gateway at {url} is not trusted; name who signed it: "
-            f"tls_ca_file, or {TLS_CA_FILE}"
+            f"The certificate of the gateway at {url} is not trusted. Set tls_ca_file or "
+            f"{TLS_CA_FILE} to the certificate of the authority that signed it."
         )
-    if any(told in text for told in _OTHER_NAME):
+    if any(cause in text for cause in _OTHER_NAME):
         return ConfigError(
-            f"the certificate of the gateway at {url} is for another name; connect to one that it "
-            "has"
+            f"The certificate of the gateway at {url} was issued for another name. Connect with "
+            "a host name that is listed in the certificate."
         )
-    if any(told in text for told in _NO_TLS):
-        return ConfigError(f"the gateway at {url} has no certificate; write grpc://host:port")
-    if isinstance(told, AuthError):  # it answers by now
-        return ExecutorUnavailable(f"the gateway at {url} broke off the login; try again")
-    return ExecutorUnavailable(f"no gateway answers at {url}: {told}")
+    if any(cause in text for cause in _NO_TLS):
+        return ConfigError(f"The gateway at {url} does not use TLS. Connect with grpc://host:port.")
+    if isinstance(cause, AuthError):  # The gateway is responding again.
+        return ExecutorUnavailable(
+            f"The gateway at {url} closed the connection during login. Try again."
+        )
+    return ExecutorUnavailable(f"Could not reach a gateway at {url}. {cause}")

@@ -1,8 +1,8 @@
-"""Our errors over Arrow Flight and back; used by gateways and their clients.
+"""Convert between `AccelError` and Arrow Flight errors, for gateways and their clients.
 
-A Flight error carries `[CODE] message`, so that a receiver finds the class of the tree again.
-Everything else that a handler might raise becomes an internal error with nothing of the inside
-in it: Flight would otherwise send the traceback.
+A Flight error's text is `[CODE] message`, from which the receiver restores the error class. Any
+other exception in a handler becomes a generic internal error, because Flight would otherwise send
+the traceback to the client.
 """
 
 from __future__ import annotations
@@ -32,11 +32,12 @@ from accel_dask.errors import (
 )
 
 FLIGHT_FAILURES: Final = (flight.FlightError, ArrowException, OSError)
-"""All that a failed Flight call raises: INVALID_ARGUMENT, UNIMPLEMENTED and others arrive as
-Arrow's own exceptions, which are no FlightError."""
+"""The exceptions that a failed Flight call can raise. Statuses such as INVALID_ARGUMENT and
+UNIMPLEMENTED are raised as Arrow exceptions that do not derive from `FlightError`.
+"""
 
-# The first class that matches decides. Flight cannot send RESOURCE_EXHAUSTED; INVALID_ARGUMENT
-# and UNIMPLEMENTED are reached through the exceptions that Arrow maps to them.
+# The first matching class applies. Flight cannot send RESOURCE_EXHAUSTED. To send INVALID_ARGUMENT
+# or UNIMPLEMENTED, a handler raises the exception that Arrow maps to that status.
 _FLIGHT_CLASSES: Final[tuple[tuple[type[AccelError], type[Exception]], ...]] = (
     (AuthError, flight.FlightUnauthenticatedError),
     (DeadlineExceeded, flight.FlightTimedOutError),
@@ -56,7 +57,7 @@ _FLIGHT_CLASSES: Final[tuple[tuple[type[AccelError], type[Exception]], ...]] = (
 )
 
 _CODED = re.compile(r"\[([A-Z][A-Z_]+)\] (.*)", re.DOTALL)
-# What Flight appends on the way, in whatever combination.
+# Matches the details that Flight appends to a message in transit, in any combination.
 _SUFFIX = re.compile(
     r"\. (?:Detail: (?:Python exception:.*|[\w ]+(?=\.|$))"
     r"|gRPC client debug context:.*|Client context:.*)",
@@ -65,25 +66,25 @@ _SUFFIX = re.compile(
 
 
 def to_flight(error: BaseException) -> Exception:
-    """The exception to raise in a Flight handler for `error`. Log `error` itself first."""
+    """Return the exception that a Flight handler should raise for `error`, after logging it."""
     if isinstance(error, AccelError):
         for accel_class, flight_class in _FLIGHT_CLASSES:
             if isinstance(error, accel_class):
                 raised: Exception = flight_class(f"[{error.code}] {error}")
                 return raised
     unexpected: Exception = flight.FlightInternalError(
-        "[ACCEL_ERROR] internal error; see the server's log"
+        "[ACCEL_ERROR] Internal error. See the server log for details."
     )
     return unexpected
 
 
 def is_unanswered(error: BaseException) -> bool:
-    """Whether `error`, raised by a Flight call, is of the connection: no server of ours sent it."""
+    """Return whether a Flight error is a connection failure rather than a gateway's response."""
     return isinstance(error, flight.FlightUnavailableError) and not _CODED.search(str(error))
 
 
 def from_flight(error: BaseException) -> AccelError:
-    """The error of our tree that `error`, raised by a Flight call, stands for."""
+    """Return the `AccelError` that corresponds to an error raised by a Flight call."""
     if isinstance(error, AccelError):
         return error
     text = str(error)
@@ -91,7 +92,7 @@ def from_flight(error: BaseException) -> AccelError:
     if coded:
         return error_class(coded[1])(_SUFFIX.sub("", coded[2]).strip())
     if isinstance(error, flight.FlightTimedOutError):
-        return DeadlineExceeded("the call's deadline passed")
+        return DeadlineExceeded("The call exceeded its deadline.")
     if isinstance(error, flight.FlightCancelledError | ArrowCancelled):
-        return QueryCancelled("the call was cancelled")
-    return ExecutorUnavailable(f"the call failed: {_SUFFIX.sub('', text).strip()[:300]}")
+        return QueryCancelled("The call was canceled.")
+    return ExecutorUnavailable(f"The call failed: {_SUFFIX.sub('', text).strip()[:300]}")

@@ -1,7 +1,6 @@
-"""Trailing metadata of Flight answers, for their callers. Flight shows it to middleware only.
+"""Give callers access to the trailers of Flight responses, which Flight exposes only to middleware.
 
-The middleware of a call is made on the thread that makes the call, which is how the two find
-each other.
+Flight creates a call's middleware on the calling thread, so a thread-local variable links the two.
 """
 
 from __future__ import annotations
@@ -15,7 +14,7 @@ from pyarrow import flight
 
 
 class Trailers:
-    """What came with one answer: complete once the stream has been read to its end."""
+    """The trailers of one response. They are complete once the stream has been read to the end."""
 
     def __init__(self) -> None:
         self._values: dict[str, str] = {}
@@ -25,7 +24,7 @@ class Trailers:
 
     def take(self, headers: dict[str, list[str | bytes]]) -> None:
         for name, values in headers.items():
-            if values and not name.endswith("-bin"):  # those are no text
+            if values and not name.endswith("-bin"):  # Skip binary headers.
                 value = values[0]
                 self._values[name] = value.decode() if isinstance(value, bytes) else value
 
@@ -39,7 +38,7 @@ class _Reading(flight.ClientMiddleware):  # type: ignore[misc]
 
 
 class TrailerReader(flight.ClientMiddlewareFactory):  # type: ignore[misc]
-    """Give it to a client as middleware."""
+    """Client middleware that captures trailers."""
 
     def __init__(self) -> None:
         self._wanted: Final = threading.local()
@@ -50,7 +49,7 @@ class TrailerReader(flight.ClientMiddlewareFactory):  # type: ignore[misc]
 
     @contextmanager
     def reading(self) -> Iterator[Trailers]:
-        """The trailers of the one call that is made inside."""
+        """Capture the trailers of the single call that is made inside the `with` block."""
         trailers = self._wanted.trailers = Trailers()
         try:
             yield trailers

@@ -1,22 +1,22 @@
-"""How executors are sent tickets and give their answers: frames on a TCP connection.
+"""The protocol for sending tickets to executors and receiving results: frames over TCP.
 
-    gateway    TICKET                      the signed ticket
-    executor   PART                        that of a part, for another executor's query
-    answer     SCHEMA BATCH* (END|ERROR)   or ERROR alone
-    ping       PING                        answered by another, whoever asks
+    gateway    TICKET                      a signed ticket
+    executor   PART                        a signed ticket for a part of another executor's query
+    response   SCHEMA BATCH* (END|ERROR)   or only ERROR
+    ping       PING                        answered with PING, without authentication
 
-Frames are a head (kind and length, both u32, little-endian) and a payload. Schemas and batches
-are Arrow's encapsulated messages (Arrow columnar format, "Serialization and Interprocess
-Communication"), without dictionaries; END is what the executor measured and ERROR a code and a
-message, both JSON. An answer without END or ERROR is none: the executor is lost. A connection
-carries one ticket at a time, and whoever shuts it down ends the query.
+A frame consists of a header (kind and length, both little-endian u32) and a payload. SCHEMA and
+BATCH contain Arrow IPC encapsulated messages without dictionaries. END contains the executor's
+measurements and ERROR a code and a message, both as JSON. A response that has neither END nor ERROR
+is incomplete, and means that the executor was lost. A connection carries one ticket at a time, and
+closing the connection cancels the query.
 
-A stranger gets little of an executor: a ticket that is larger than one read is known by its first
-bytes before there is room made for it, and a connection without a signed ticket does not last.
+Unauthenticated callers can use few resources. A large ticket is authenticated from its first bytes
+before a buffer is allocated, and a connection that sends no signed ticket is soon closed.
 
-It stands where Flight could: between two processes a Flight call takes 0.16 ms and, after a pause,
-0.32, these frames 0.03 and 0.08; and a thread that waits for a socket can be woken, which one
-that waits for Flight's first batch cannot.
+This protocol is used instead of Flight for two reasons. A round trip between two processes takes
+0.03 ms (0.08 ms after a pause), against 0.16 ms (0.32 ms) with Flight. Also, a thread that waits on
+a socket can be woken, whereas a thread that waits for Flight's first batch cannot.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ _HEAD: Final = struct.Struct("<II")
 _READ_BYTES: Final = MAX_SMALL_BYTES
 _ALIGNMENT: Final = 8
 _UNREADABLE: Final = (pa.ArrowException, OSError, EOFError, ValueError, KeyError, TypeError)
-"""What reading a payload raises that is none."""
+"""The exceptions that decoding a malformed payload can raise."""
 _KEEPALIVE: Final = ((socket.TCP_KEEPIDLE, 10), (socket.TCP_KEEPINTVL, 5), (socket.TCP_KEEPCNT, 3))
 
 Payload: TypeAlias = "bytes | memoryview | pa.Buffer"
@@ -64,7 +64,7 @@ class Frame:
 
 
 def frame(kind: FrameKind, payload: Payload) -> list[Payload]:
-    """The buffers to send for one frame."""
+    """Return the buffers to send for one frame."""
     return [_HEAD.pack(kind, len(payload)), payload]
 
 
@@ -82,16 +82,21 @@ def error_frame(error: AccelError) -> list[Payload]:
 
 
 def read_schema(payload: memoryview) -> pa.Schema:
-    """
+    """Decode the payload of a SCHEMA frame.
+
     Raises:
-        ExecutorUnavailable: it is none.
+        ExecutorUnavailable: If the payload is malformed.
     """
     with _readable():
         return pa.ipc.read_schema(pa.py_buffer(payload))
 
 
 def read_batch(payload: memoryview, schema: pa.Schema) -> pa.RecordBatch:
-    """The batch, whole and as the schema says; it keeps `payload`. Raises as `read_schema`."""
+    """Decode and validate the payload of a BATCH frame, without copying it.
+
+    Raises:
+        ExecutorUnavailable: If the payload is malformed or does not match `schema`.
+    """
     with _readable():
         batch = pa.ipc.read_record_batch(pa.py_buffer(payload), schema)
         batch.validate()
@@ -99,27 +104,31 @@ def read_batch(payload: memoryview, schema: pa.Schema) -> pa.RecordBatch:
 
 
 def read_error(payload: memoryview) -> AccelError:
-    """The error that is told. Raises as `read_schema`."""
+    """Decode the payload of an ERROR frame.
+
+    Raises:
+        ExecutorUnavailable: If the payload is malformed.
+    """
     with _readable():
-        told: dict[str, Any] = json.loads(bytes(payload))
-        return error_class(told["code"])(told["message"])
+        fields: dict[str, Any] = json.loads(bytes(payload))
+        return error_class(fields["code"])(fields["message"])
 
 
 @contextlib.contextmanager
 def _readable() -> Iterator[None]:
     try:
         yield
-    except MemoryError:  # Arrow's is one of its exceptions as well
+    except MemoryError:  # ArrowMemoryError would otherwise match `_UNREADABLE`.
         raise
     except _UNREADABLE as error:
-        raise ExecutorUnavailable(f"the executor's answer cannot be read: {error}") from error
+        raise ExecutorUnavailable(f"Could not decode the executor's response: {error}") from error
 
 
 def send(sock: socket.socket, buffers: Sequence[Payload]) -> None:
-    """Send all of `buffers`, in order.
+    """Send all of `buffers` in order, blocking if necessary.
 
     Raises:
-        OSError: the other side has gone, or takes nothing any more.
+        OSError: If the peer has disconnected or the send timeout expires.
     """
     left = [memoryview(buffer) for buffer in buffers]
     while left:
@@ -127,8 +136,11 @@ def send(sock: socket.socket, buffers: Sequence[Payload]) -> None:
 
 
 def send_now(sock: socket.socket, buffers: Sequence[Payload]) -> Sequence[Payload]:
-    """Send what the system takes of `buffers` at once, without waiting; what is left of them.
-    Raises as `send`."""
+    """Send as much of `buffers` as possible without blocking, and return the remainder.
+
+    Raises:
+        OSError: If the peer has disconnected.
+    """
     try:
         count = sock.sendmsg(buffers, (), socket.MSG_DONTWAIT)
     except BlockingIOError:
@@ -139,19 +151,19 @@ def send_now(sock: socket.socket, buffers: Sequence[Payload]) -> Sequence[Payloa
 
 
 def _after(buffers: list[memoryview], count: int) -> list[memoryview]:
-    """`buffers` without their first `count` bytes."""
-    gone = 0
-    while gone < len(buffers) and count >= len(buffers[gone]):
-        count -= len(buffers[gone])
-        gone += 1
-    left = buffers[gone:]
+    """Return `buffers` without their first `count` bytes."""
+    sent = 0
+    while sent < len(buffers) and count >= len(buffers[sent]):
+        count -= len(buffers[sent])
+        sent += 1
+    left = buffers[sent:]
     if count:
         left[0] = left[0][count:]
     return left
 
 
 def prepare(sock: socket.socket) -> None:
-    """Settings of both ends: no waiting for more to send, and a host that is gone is noticed."""
+    """Disable Nagle's algorithm, and enable keepalives so that a dead peer is detected."""
     sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
     for option, value in _KEEPALIVE:
@@ -159,15 +171,18 @@ def prepare(sock: socket.socket) -> None:
 
 
 def set_send_seconds(sock: socket.socket, seconds: float) -> None:
-    """How long `send` waits for the other side to take something. Not the socket's own timeout,
-    which would have other threads that look at it wait as well."""
+    """Set the timeout of `send`.
+
+    This uses SO_SNDTIMEO because Python's socket timeout would also make the non-blocking checks of
+    other threads wait.
+    """
     whole = int(seconds)
     value = struct.pack("ll", whole, int((seconds - whole) * 1e6) or not whole)
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDTIMEO, value)
 
 
 def has_ended(sock: socket.socket) -> bool:
-    """Whether the other side has closed it. Does not wait."""
+    """Return whether the peer has closed the connection, without blocking."""
     try:
         return sock.recv(1, socket.MSG_PEEK | socket.MSG_DONTWAIT) == b""
     except BlockingIOError:
@@ -177,7 +192,7 @@ def has_ended(sock: socket.socket) -> bool:
 
 
 def is_quiet(sock: socket.socket) -> bool:
-    """Whether it is open, and nothing has come that was not read. Does not wait."""
+    """Return whether the connection is open and has no unread data, without blocking."""
     try:
         sock.recv(1, socket.MSG_PEEK | socket.MSG_DONTWAIT)
     except BlockingIOError:
@@ -188,33 +203,35 @@ def is_quiet(sock: socket.socket) -> bool:
 
 
 def end(sock: socket.socket) -> None:
-    """Wake whoever waits for `sock`, here and on the other side."""
+    """Shut down `sock`, which wakes all threads that wait on either end of it."""
     with contextlib.suppress(OSError):
         sock.shutdown(socket.SHUT_RDWR)
 
 
 class FrameReader:
-    """Frames of one connection. Used by one thread at a time."""
+    """A reader for the frames of one connection. Only one thread may use it at a time."""
 
     def __init__(
         self, sock: socket.socket, max_bytes: int = MAX_FRAME_BYTES, buffer_bytes: int = 0
     ) -> None:
-        """`max_bytes`: of a frame. `buffer_bytes`: of a buffer that is read into again and again,
-        so that a frame is valid until the next is asked for; 0: frames stay valid."""
+        """Create a reader for frames of at most `max_bytes`.
+
+        If `buffer_bytes` is not 0, a buffer of that size is reused, and each frame is valid only
+        until the next one is read.
+        """
         self.count = 0
-        """Bytes read so far."""
+        """The number of bytes read so far."""
         self.admit: Callable[[int], None] = lambda _: None
-        """Called with the bytes of a large frame before there is room made for it; may raise."""
+        """Called with the size of a large frame before its buffer is allocated. It may raise."""
         self.check: Callable[[memoryview, int], None] | None = None
-        """Called with the first `HEAD_BYTES` or more of a frame's payload, and its size, as
-        `admit`."""
+        """Called before `admit` with at least `HEAD_BYTES` of the payload and the full size."""
         self._sock = sock
         self._max_bytes = max_bytes
         self._buffer = memoryview(bytearray(buffer_bytes)) if buffer_bytes else None
         self._rest = memoryview(b"")
-        """Read, not yet looked at."""
+        """The bytes that have been received but not parsed yet."""
         self._large: tuple[FrameKind, memoryview] | None = None
-        """A frame that is larger than a read."""
+        """The partly received frame, if it is too large for a single read."""
         self._filled = 0
 
     @property
@@ -222,23 +239,23 @@ class FrameReader:
         return self._large is None and not self._rest
 
     def read(self) -> Frame:
-        """The next frame; waits for it.
+        """Wait for the next frame and return it.
 
         Raises:
-            ExecutorUnavailable: the connection ended.
-            InvariantViolated: what came is no frame.
+            ExecutorUnavailable: If the connection was closed or failed.
+            InvariantViolated: If the data is not a valid frame.
         """
         found = self._next(0)
         assert found is not None
         return found
 
     def poll(self) -> Frame | None:
-        """The next frame, if all of it is here. Raises as `read`."""
+        """Return the next frame, or None if it has not fully arrived. See `read` for errors."""
         return self._next(socket.MSG_DONTWAIT)
 
     def _next(self, flags: int) -> Frame | None:
         while True:
-            found = self._whole()
+            found = self._parse_frame()
             if found is not None:
                 return found
             try:
@@ -246,9 +263,9 @@ class FrameReader:
             except BlockingIOError:
                 return None
             except OSError as error:
-                raise ExecutorUnavailable(f"the connection failed: {error.strerror}") from error
+                raise ExecutorUnavailable(f"The connection failed: {error.strerror}.") from error
 
-    def _whole(self) -> Frame | None:
+    def _parse_frame(self) -> Frame | None:
         if self._large is not None:
             kind, payload = self._large
             if self._filled < len(payload):
@@ -259,7 +276,7 @@ class FrameReader:
             return None
         number, length = _HEAD.unpack_from(self._rest)
         if length > self._max_bytes or number not in _KINDS:
-            raise InvariantViolated(f"unexpected frame of kind {number} with {length} bytes")
+            raise InvariantViolated(f"Unexpected frame of kind {number} with {length} bytes.")
         payload = self._rest[_HEAD.size :]
         if length <= len(payload):
             self._rest = payload[length:]
@@ -288,7 +305,7 @@ class FrameReader:
             count = len(data)
             self._rest = memoryview(bytes(self._rest) + data if self._rest else data)
         if not count:
-            raise ExecutorUnavailable("the connection ended")
+            raise ExecutorUnavailable("The connection was closed.")
         self.count += count
 
 
@@ -296,5 +313,5 @@ _KINDS: Final = {int(kind): kind for kind in FrameKind}
 
 
 def _aligned(data: bytes) -> bytes:
-    """JSON, made as long as keeps Arrow's messages behind it aligned."""
+    """Pad JSON with spaces, so that the Arrow messages that follow it stay aligned."""
     return data.ljust(-(-len(data) // _ALIGNMENT) * _ALIGNMENT)

@@ -1,7 +1,7 @@
-"""Protobuf messages made from tables, for programs that speak to others by few of them.
+"""Build Protobuf message classes from a compact text table, for protocols with few messages.
 
-They live in descriptor pools of their own: generated modules of other libraries register the same
-names in the process-wide pool, and would clash with ours in the user's process.
+The classes use private descriptor pools. Other libraries register the same message names in the
+default pool, which would cause conflicts in the user's process.
 """
 
 from __future__ import annotations
@@ -14,13 +14,14 @@ _KINDS: Final = descriptor_pb2.FieldDescriptorProto
 
 
 def message_classes(package: str, table: str, syntax: str = "proto3") -> dict[str, type[Any]]:
-    """The classes of the messages in `table`, by name.
+    """Return the classes of the messages in `table`, by name.
 
     Args:
-        table: a message a line, as `Name: type field=number, type* field=number`, where `*` means
-            repeated and a type in capitals is a message of the table. Indented lines go on with the
-            one before. Enums are int32 and unions plain fields, which is the same on the wire.
-        syntax: with `proto2` an optional field knows whether it was set.
+        table: One message per line, as `Name: type field=number, type* field=number`. `*` marks a
+            repeated field, and a capitalized type refers to another message in the table. An
+            indented line continues the previous line. Declare enums as int32 and oneofs as plain
+            fields, which have the same encoding.
+        syntax: Use `proto2` if optional fields must track whether they were set.
     """
     file = descriptor_pb2.FileDescriptorProto(name=f"{package}.proto", package=package)
     file.syntax = syntax

@@ -1,4 +1,4 @@
-"""An executor's answer to a ticket, put together from its frames; see `frames`."""
+"""Assemble an executor's response to a ticket from its frames; see `frames`."""
 
 from __future__ import annotations
 
@@ -15,27 +15,27 @@ log = logging.getLogger(__name__)
 
 
 class Incoming:
-    """What has come so far. Each frame is given to `take`, in its turn."""
+    """The state of a response that is being received. Pass each frame to `take`, in order."""
 
     def __init__(self) -> None:
         self.schema: pa.Schema | None = None
         self.is_whole = False
         self.has_told = False
-        """Whether it ended with an error of the executor's own."""
+        """Whether the response ended with an ERROR frame from the executor."""
         self._measured = b""
 
     def take(self, frame: Frame) -> pa.RecordBatch | None:
-        """The batch in `found`; None: it was the schema or the end.
+        """Process a frame and return its batch, or None for a SCHEMA or END frame.
 
         Raises:
-            AccelError: the executor's own.
-            ExecutorUnavailable: it is no frame of an answer, or not in its turn.
-            MemoryError: there is no room for it.
+            AccelError: If the frame contains an error from the executor.
+            ExecutorUnavailable: If the frame is malformed or out of order.
+            MemoryError: If there is not enough memory to decode the frame.
         """
         if frame.kind is FrameKind.ERROR:
-            told = read_error(frame.payload)
+            error = read_error(frame.payload)
             self.has_told = True
-            raise told
+            raise error
         if frame.kind is FrameKind.SCHEMA and self.schema is None:
             self.schema = read_schema(frame.payload)
             return None
@@ -45,12 +45,12 @@ class Incoming:
             self._measured = bytes(frame.payload)
             self.is_whole = True
             return None
-        raise ExecutorUnavailable(f"unexpected {frame.kind.name} frame")
+        raise ExecutorUnavailable(f"Unexpected {frame.kind.name} frame.")
 
     def measured(self) -> Measured | None:
-        """What the executor measured, once the answer is whole; None: it did not tell."""
+        """Return the measurements from a complete response, or None if it contains none."""
         try:
             return decode(self._measured, Measured) if self._measured else None
         except InvariantViolated as error:
-            log.warning("an executor told something unknown of a query's cost: %s", error)
+            log.warning("Could not decode an executor's measurements of a query: %s", error)
             return None

@@ -227,7 +227,7 @@ class _Query:
     def is_over_cpu(self) -> bool:
         return self.over_cpu
 
-    def client_is_gone(self) -> bool:
+    def is_client_disconnected(self) -> bool:
         return self.gone
 
     def stop(self, reason: StopReason) -> None:

@@ -66,10 +66,10 @@ def test_statements_that_differ_in_digits_are_parsed_once() -> None:
         "WITH c1 AS (SELECT 1), c2 AS (SELECT 2) SELECT * FROM parsed_once, c1, c2 WHERE x = {n}",
     ):
         check_select(text.format(n=10))
-        before = statement._passed.cache_info()
+        before = statement._check_form.cache_info()
         for n in range(11, 31):
             check_select(text.format(n=n))
-        after = statement._passed.cache_info()
+        after = statement._check_form.cache_info()
         assert after.misses == before.misses
         assert after.hits > before.hits
 
@@ -77,10 +77,13 @@ def test_statements_that_differ_in_digits_are_parsed_once() -> None:
 def test_statements_that_differ_in_strings_are_parsed_once() -> None:
     text = "SELECT 1 FROM strings_once WHERE name = '{}'"
     check_select(text.format("a"))
-    before = statement._passed.cache_info().misses, statement._known.cache_info().misses
+    before = statement._check_form.cache_info().misses, statement._check_cached.cache_info().misses
     for value in ("", "Müller", "it''s", "what?", "a -- b", 'a"b', "query(1)"):
         check_select(text.format(value))
-    assert (statement._passed.cache_info().misses, statement._known.cache_info().misses) == before
+    assert (
+        statement._check_form.cache_info().misses,
+        statement._check_cached.cache_info().misses,
+    ) == before
 
 
 @pytest.mark.parametrize(

@@ -12,7 +12,11 @@ import pytest
 
 from accel_dask.errors import ExecutorUnavailable
 from accel_dask.executor.confinement import landlock
-from accel_dask.executor.confinement.landlock import describe_isolation, landlock_version, see_only
+from accel_dask.executor.confinement.landlock import (
+    describe_isolation,
+    landlock_version,
+    restrict_file_access,
+)
 
 TRY = """
 import json, os, socket, sys
@@ -86,7 +90,7 @@ def test_without_landlock_nothing_changes_and_the_host_says_so(
 ) -> None:
     monkeypatch.setattr(landlock, "system_call", failing_call)  # ENOSYS, or EOPNOTSUPP if it is off
     assert landlock_version() == 0
-    see_only([str(tmp_path)])
+    restrict_file_access([str(tmp_path)])
     assert list(tmp_path.iterdir()) == []
     assert "no Landlock" in describe_isolation(landlock_version())
 
@@ -96,7 +100,7 @@ def test_a_kernel_that_has_it_and_refuses_lets_no_executor_start(
 ) -> None:
     monkeypatch.setattr(landlock, "system_call", failing_call)
     with pytest.raises(ExecutorUnavailable, match="Landlock"):
-        see_only([], version=7)
+        restrict_file_access([], version=7)
 
 
 @pytest.mark.parametrize(

@@ -116,11 +116,11 @@ def test_another_lease_begins_with_nothing(shares: Shares) -> None:
 
 def test_an_executor_whose_host_reaches_the_store_refuses_gateways_that_do_not() -> None:
     standing = LeaseStatus(time.monotonic(), 300)
-    standing.check_lost_store()
+    standing.check_metastore_lost()
     standing.extend(time.monotonic() + 9)
     with pytest.raises(StoreUnavailable, match="another gateway"):
-        standing.check_lost_store()
+        standing.check_metastore_lost()
     standing.check()
     silent = LeaseStatus(time.monotonic(), 300)
     silent.extend(time.monotonic() + 0.0)
-    silent.check_lost_store()
+    silent.check_metastore_lost()

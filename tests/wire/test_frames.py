@@ -121,7 +121,7 @@ class Site:
 
 @pytest.fixture(autouse=True)
 def _time_alone_sends_no_stranger_away(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(tickets_server, "STRANGER_SECONDS", 6 * DEADLINE)
+    monkeypatch.setattr(tickets_server, "AUTHENTICATION_SECONDS", 6 * DEADLINE)
 
 
 @contextmanager
@@ -364,7 +364,7 @@ def test_a_stranger_is_told_why_and_sent_away() -> None:
 def test_a_connection_without_a_signed_ticket_does_not_last(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(tickets_server, "STRANGER_SECONDS", 0.2)
+    monkeypatch.setattr(tickets_server, "AUTHENTICATION_SECONDS", 0.2)
     with site(lambda _: Answering([ROWS])) as here:
         known = here.send()
         assert rows_of(frames(known)).num_rows == 3
@@ -392,7 +392,7 @@ def test_a_ping_is_answered_with_nothing_whoever_asks() -> None:
 
 
 def test_a_stranger_who_only_pings_does_not_last(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(tickets_server, "STRANGER_SECONDS", 0.2)
+    monkeypatch.setattr(tickets_server, "AUTHENTICATION_SECONDS", 0.2)
     with (
         site(lambda _: Answering([ROWS])) as here,
         socket.create_connection(("127.0.0.1", here.server.port), DEADLINE) as stranger,
@@ -507,7 +507,7 @@ def test_an_answer_is_read_whole_or_not_at_all() -> None:
 def test_strangers_are_few_and_in_the_way_of_nobody_who_is_known(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(tickets_server, "MAX_STRANGERS", 2)
+    monkeypatch.setattr(tickets_server, "MAX_UNAUTHENTICATED", 2)
     monkeypatch.setattr(tickets_server, "MAX_CONNECTIONS", 4)
     with site(lambda _: Answering([ROWS])) as here:
         known = here.send()

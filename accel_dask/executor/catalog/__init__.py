@@ -1,1 +1,1 @@
-"""The catalog process: answers SQL about a tenant's tables, and has no rows. Begin at `main`."""
+"""The catalog process, which runs SQL queries on a tenant's table metadata. Start at `main`."""

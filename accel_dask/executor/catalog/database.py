@@ -1,4 +1,4 @@
-"""A locked DuckDB in which a tenant's datasets are empty tables: the engine describes them."""
+"""A locked-down DuckDB database that contains a tenant's datasets as empty tables."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from accel_dask.errors import (
 from accel_dask.executor.catalog.messages import MAX_ANSWER_BYTES, Question, Reply
 from accel_dask.executor.engine.batches import plain_batch, plain_schema
 from accel_dask.executor.engine.engine import LOCK, SETTINGS
-from accel_dask.executor.engine.errors import is_of_engine, may_be_broken, translate
+from accel_dask.executor.engine.errors import is_duckdb_error, may_be_broken, translate
 from accel_dask.executor.engine.parameters import bind_values
 from accel_dask.model.tenant import MIB, Quota
 
@@ -31,37 +31,42 @@ _TABLE_FUNCTIONS: Final = re.compile(
     r"(?:duckdb|pragma)_\w+|generate_series|range|unnest|json_each|json_tree|pg_timezone_names"
     r"|icu_calendar_names|seq_scan"
 )
-"""Others run SQL that the plan does not show, or change the engine for the tenant's next user."""
+"""The permitted table functions. Other functions can run SQL that does not appear in the plan, or
+change DuckDB's state for the tenant's next user.
+"""
 
 
 class CatalogDatabase:
-    """Answers one question at a time. The setup leaves the tenant's schema as the current one."""
+    """A catalog database that runs one request at a time.
+
+    The setup statements must leave the tenant's schema as the current schema.
+    """
 
     def __init__(self, tenant: str) -> None:
         self._tenant = tenant
         self._open(())
 
-    def answer(self, question: Question) -> Reply:
-        """The reply, also to a statement that is refused.
+    def execute(self, request: Question) -> Reply:
+        """Run a request and return its reply, which contains either rows or an error.
 
         Raises:
-            duckdb.Error: the setup failed or the engine is broken; the process must end.
+            duckdb.Error: If the setup failed or DuckDB is broken. The process must then exit.
         """
-        if question.setup is not None:
+        if request.setup is not None:
             self._engine.close()
-            self._open(question.setup)
+            self._open(request.setup)
         try:
-            return self._run(question)
+            return self._run(request)
         except AccelError as error:
             refusal = error
         except Exception as error:
-            if may_be_broken(error) or not is_of_engine(error):
+            if may_be_broken(error) or not is_duckdb_error(error):
                 raise
             refusal = translate(error, self._tenant, Quota())
         if isinstance(refusal, MemoryLimit):
             refusal = MemoryLimit(
-                f"a query of tenant {self._tenant}'s catalog may take {MEMORY_BYTES // MIB} MiB, "
-                "and this one needs more; ask about fewer tables at once"
+                f"A catalog query of tenant {self._tenant} exceeded the memory limit of "
+                f"{MEMORY_BYTES // MIB} MiB. Query fewer tables at a time."
             )
         return Reply(error_code=refusal.code, error_text=str(refusal))
 
@@ -80,39 +85,43 @@ class CatalogDatabase:
             "SELECT system.main.current_database() || '.' || system.main.current_schema() || '.'"
         ).fetchall()
 
-    def _run(self, question: Question) -> Reply:
-        statements = self._engine.extract_statements(question.sql)
+    def _run(self, request: Question) -> Reply:
+        statements = self._engine.extract_statements(request.sql)
         if len(statements) != 1:
-            raise InvalidQuery(f"send one statement at a time, not {len(statements)}")
+            raise InvalidQuery(f"Expected one statement, but received {len(statements)}.")
         if statements[0].type != duckdb.StatementType.SELECT:
-            raise ReadOnly("the catalog answers SELECT, SHOW and DESCRIBE only")
+            raise ReadOnly("The catalog supports only SELECT, SHOW and DESCRIBE.")
         sql, count = statements[0].query, len(statements[0].named_parameters)
-        values = bind_values(question.parameters)
-        if values is None and question.describe_only:
+        values = bind_values(request.parameters)
+        if values is None and request.describe_only:
             values = [None] * count
         self._check_sources(sql, values)
         with self._engine.sql(sql, params=values).to_arrow_reader(_BATCH_ROWS) as reader:
-            rows = _serialized(reader.schema, () if question.describe_only else reader)
+            rows = _serialized(reader.schema, () if request.describe_only else reader)
         return Reply(rows=rows, parameter_count=count)
 
     def _check_sources(self, sql: str, values: list[Any] | None) -> None:
-        """A dataset would seem empty here. The plan is read before the optimizer drops its scan."""
+        """Reject a statement that scans a dataset or calls a table function that is not permitted.
+
+        Datasets would appear empty here. The check uses the unoptimized plan, because the optimizer
+        removes scans of empty tables.
+        """
         plans = dict(self._engine.execute(f"EXPLAIN (FORMAT json) {sql}", values).fetchall())
         for function, table in _scans(json.loads(plans["logical_plan"])):
             if not _TABLE_FUNCTIONS.fullmatch(function):
                 raise UnsupportedQuery(
-                    f"the catalog does not serve {function}(); read information_schema, "
-                    "duckdb_tables() and their like"
+                    f"{function}() is not supported in catalog queries. Use information_schema "
+                    "or metadata functions such as duckdb_tables()."
                 )
             if table.startswith(self._datasets_prefix):
                 raise UnsupportedQuery(
-                    f"one statement cannot read both the catalog and the rows of {table}; "
-                    "ask for them in two statements"
+                    f"A statement cannot read both the catalog and the rows of {table}. Use two "
+                    "separate statements."
                 )
 
 
 def _scans(operators: list[dict[str, Any]]) -> Iterator[tuple[str, str]]:
-    """The table function of each scan, and its table if it has one."""
+    """Yield the table function of each scan, and the table name if the scan has one."""
     while operators:
         operator = operators.pop()
         operators += operator["children"]
@@ -128,7 +137,7 @@ def _serialized(schema: pa.Schema, batches: Iterable[pa.RecordBatch]) -> bytes:
             writer.write_batch(plain_batch(batch, schema))
             if sink.tell() > MAX_ANSWER_BYTES:
                 raise ByteLimit(
-                    f"an answer of the catalog may have {MAX_ANSWER_BYTES // MIB} MiB, and this "
-                    "one has more; ask about fewer tables at once"
+                    "The result of a catalog query exceeded the limit of "
+                    f"{MAX_ANSWER_BYTES // MIB} MiB. Query fewer tables at a time."
                 )
     return bytes(sink.getvalue())

@@ -1,7 +1,10 @@
-"""`python -m accel_dask.executor.catalog.main SOCKET LIFE_LINE TENANT`, started by a gateway.
+"""Entry point of a catalog process, which a gateway starts.
 
-Tools read catalogs with SQL that the gate would refuse. So it runs here: without files, keys or
-rows, in bounded memory, behind queries for the CPU. The gateway kills a process that is too slow.
+Usage: `python -m accel_dask.executor.catalog.main SOCKET LIFE_LINE TENANT`.
+
+BI tools read catalogs with SQL that the gate would reject. That SQL runs in this process, which has
+no access to files, keys or rows, has a memory limit, and has a lower CPU priority than queries. The
+gateway kills the process if a request takes too long.
 """
 
 from __future__ import annotations
@@ -13,7 +16,7 @@ from multiprocessing.connection import Connection
 from typing import Final
 
 from accel_dask.executor.catalog.messages import Question
-from accel_dask.executor.confinement.landlock import see_only
+from accel_dask.executor.confinement.landlock import restrict_file_access
 from accel_dask.executor.confinement.life_line import die_with
 from accel_dask.executor.confinement.limits import apply_limits
 from accel_dask.model.codec import decode, encode
@@ -24,10 +27,11 @@ _NICE: Final = 5
 
 def main(socket: int, life_line: int, tenant: str) -> None:
     die_with(life_line)
-    see_only(())
-    # DuckDB and Arrow import these if they can, which doubles the time and memory of a start.
+    restrict_file_access(())
+    # DuckDB and Arrow import these modules if available, doubling startup time and memory use.
     sys.modules.update(pandas=None, polars=None)  # type: ignore[call-overload]
-    # Only now: these libraries start threads, which Landlock would leave free.
+    # Import only after confinement: these libraries start threads, and Landlock does not apply to
+    # threads that already exist.
     from accel_dask.executor.catalog.database import MEMORY_BYTES, CatalogDatabase
 
     database = CatalogDatabase(tenant)
@@ -35,7 +39,7 @@ def main(socket: int, life_line: int, tenant: str) -> None:
     os.nice(_NICE)
     with Connection(socket) as gateway, suppress(EOFError, ConnectionError):
         while gateway.poll(_IDLE_SECONDS):
-            gateway.send_bytes(encode(database.answer(decode(gateway.recv_bytes(), Question))))
+            gateway.send_bytes(encode(database.execute(decode(gateway.recv_bytes(), Question))))
 
 
 if __name__ == "__main__":

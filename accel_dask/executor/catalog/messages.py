@@ -1,4 +1,4 @@
-"""What a gateway and a catalog process say to each other: a question, then its reply."""
+"""The request and reply messages between a gateway and a catalog process."""
 
 from __future__ import annotations
 
@@ -6,27 +6,27 @@ from dataclasses import dataclass
 from typing import Final
 
 MAX_ANSWER_BYTES: Final = 32 * 1024 * 1024
-"""Of an answer's Arrow buffers; the gateway holds it whole."""
+"""The maximum size of a result's Arrow buffers. The gateway buffers the entire result."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Question:
-    """One statement about the catalog."""
+    """A request to run one catalog statement."""
 
     sql: str
     parameters: bytes = b""
-    """Arrow IPC stream with one row; empty: none."""
+    """An Arrow IPC stream with one row, or empty if there are no parameters."""
     describe_only: bool = False
     setup: tuple[str, ...] | None = None
-    """Statements that fill a new database first; None: the last one still holds."""
+    """Statements that populate a new database first, or None to reuse the current database."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Reply:
-    """The rows, or why there are none."""
+    """The result rows of a request, or its error."""
 
     rows: bytes = b""
-    """Arrow IPC stream."""
+    """An Arrow IPC stream."""
     parameter_count: int = 0
     error_code: str = ""
     error_text: str = ""

@@ -1,1 +1,1 @@
-"""Confinement of an executor: its files, its memory, its end with its host. Entry: `landlock`."""
+"""Limits on an executor's file access, memory and lifetime. Start at `landlock`."""

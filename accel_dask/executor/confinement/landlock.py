@@ -1,9 +1,9 @@
-"""What an executor sees of its host, as the kernel has it: its own files, and nothing that runs.
+"""Restrict an executor to reading its own files, and prevent it from running programs.
 
-Landlock (landlock(7), Linux 5.13 or later) bounds a process and all that it starts, for good and
-without privileges. It is applied before the engine is there, so that even an engine that runs
-whatever somebody wants reads no other tenant's data. The packages for it on PyPI are drafts, and
-three system calls are few.
+Landlock (landlock(7), Linux 5.13 or later) permanently restricts a process and its children, and
+requires no privileges. It is applied before DuckDB is opened, so that even a compromised DuckDB
+cannot read another tenant's data. The three system calls are made directly because the Landlock
+packages on PyPI are immature.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from accel_dask.system.syscall import LIBC, system_call
 _CREATE_RULESET: Final = 444
 _ADD_RULE: Final = 445
 _RESTRICT_SELF: Final = 446
-"""Numbers of the system calls, the same on all architectures."""
+"""System call numbers, which are the same on all architectures."""
 _VERSION: Final = 1
 _PR_SET_NO_NEW_PRIVS: Final = 38
 _PATH_BENEATH, _NET_PORT = 1, 2
@@ -30,12 +30,12 @@ _PATH_BENEATH, _NET_PORT = 1, 2
 _WRITE_FILE, _READ_FILE, _READ_DIR = 1 << 1, 1 << 2, 1 << 3
 _BIND_TCP: Final = 1 << 0
 _SCOPED: Final = 0b11
-"""Signals and abstract UNIX sockets."""
+"""Scope flags that restrict signals and abstract UNIX sockets."""
 _FILE_RIGHTS: Final = ((1, 13), (2, 14), (3, 15), (5, 16))
-"""From which version on there are so many rights over files."""
+"""Pairs of a Landlock version and the number of file access rights that it supports."""
 _NET_VERSION, _SCOPE_VERSION = 4, 6
 
-# What Python and the engine read of a system as they go. No data and no secrets are there.
+# System paths that Python and DuckDB read at run time. They contain no tenant data or secrets.
 _SYSTEM: Final = (
     "/usr", "/lib", "/lib64", "/sys/devices/system", "/sys/kernel/mm", "/sys/fs/cgroup",
     "/proc/sys", "/proc/cpuinfo", "/proc/meminfo", "/proc/stat", "/proc/pressure",
@@ -44,11 +44,11 @@ _SYSTEM: Final = (
     "/etc/ssl/certs", "/etc/ssl/cert.pem", "/etc/ssl/openssl.cnf", "/etc/pki/tls/certs",
 )  # fmt: skip
 _OWN: Final = ("/proc/self", "/dev/null")
-"""Written to as well."""
+"""Paths that are also writable."""
 
 
 def landlock_version() -> int:
-    """Version of the kernel's Landlock; 0: it has none, or it is off."""
+    """Return the kernel's Landlock version, or 0 if Landlock is unavailable or disabled."""
     try:
         return system_call(_CREATE_RULESET, None, 0, _VERSION)
     except OSError:
@@ -56,21 +56,28 @@ def landlock_version() -> int:
 
 
 def describe_isolation(version: int) -> str:
-    """What executors are kept from by a kernel with this Landlock, for people."""
+    """Return a human-readable summary of the isolation that a Landlock version provides."""
     if not version:
-        return "DuckDB's settings alone: this kernel has no Landlock"
-    more = "; no signals to others" if version >= _SCOPE_VERSION else ""
-    ports = "; no chosen port to listen on" if version >= _NET_VERSION else ""
-    return f"Landlock {version}: no files but those of its shards, no programs{ports}{more}"
+        return "DuckDB's settings only: this kernel has no Landlock"
+    signals = "; no signals to other processes" if version >= _SCOPE_VERSION else ""
+    ports = "; no listening on a chosen port" if version >= _NET_VERSION else ""
+    return f"Landlock {version}: access to shard files only; no running programs{ports}{signals}"
 
 
-def see_only(files: Iterable[str], listed: Iterable[str] = (), version: int | None = None) -> None:
-    """Keep this process, which must have one thread, from all files but `files`, which it may
-    read, the names in the directories `listed`, and what any process needs of its system. Files
-    that are not there are left out. `version`: the kernel's, if it is known; 0 changes nothing.
+def restrict_file_access(
+    files: Iterable[str], listed: Iterable[str] = (), version: int | None = None
+) -> None:
+    """Restrict this process to the given files and to essential system paths.
+
+    The process must be single-threaded. Paths that do not exist are ignored.
+
+    Args:
+        files: The files that may be read.
+        listed: The directories that may be listed.
+        version: The kernel's Landlock version, if already known. Version 0 restricts nothing.
 
     Raises:
-        ExecutorUnavailable: the kernel has Landlock and refuses.
+        ExecutorUnavailable: If the kernel supports Landlock but rejects the rules.
     """
     version = landlock_version() if version is None else version
     if not version:
@@ -85,7 +92,7 @@ def see_only(files: Iterable[str], listed: Iterable[str] = (), version: int | No
     size = 24 if version >= _SCOPE_VERSION else 16 if version >= _NET_VERSION else 8
     ruleset = _checked(_CREATE_RULESET, attributes, size, 0)
     try:
-        for path in (*_SYSTEM, *_code()):
+        for path in (*_SYSTEM, *_module_directories()):
             _allow(ruleset, path, _READ_FILE | _READ_DIR)
         for path in _OWN:
             _allow(ruleset, path, _READ_FILE | _READ_DIR | _WRITE_FILE)
@@ -94,7 +101,7 @@ def see_only(files: Iterable[str], listed: Iterable[str] = (), version: int | No
         for path in listed:
             _allow(ruleset, path, _READ_DIR)
         if version >= _NET_VERSION:
-            # Peers listen on ports of their systems' choice, so connecting is not bounded.
+            # Outgoing connections are not restricted, because peers listen on ephemeral ports.
             any_port = struct.pack("QQ", _BIND_TCP, 0)
             _checked(_ADD_RULE, ruleset, _NET_PORT, any_port, 0)
         LIBC.prctl(_PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0)
@@ -103,12 +110,12 @@ def see_only(files: Iterable[str], listed: Iterable[str] = (), version: int | No
         os.close(ruleset)
 
 
-def _code() -> set[str]:
-    """Where modules are that are imported late."""
+def _module_directories() -> set[str]:
+    """Return the directories from which modules may be imported after confinement."""
     packages = [
         path
         for path in sys.path
-        if path.endswith("-packages") or Path(path, "pyarrow").is_dir()  # as by `pip --target`
+        if path.endswith("-packages") or Path(path, "pyarrow").is_dir()  # `pip --target`
     ]
     return {sys.prefix, sys.base_prefix, str(Path(__file__).parents[2]), *packages}
 

@@ -1,7 +1,8 @@
-"""Dying with the parent: a pipe whose write end only the parent holds.
+"""Terminate a process when its parent exits, using a pipe whose write end only the parent has.
 
-The kernel sends SIGKILL when the parent's end closes, whatever the parent died of, whichever
-thread started us, and also to a stopped process. An executor outlives the zygote that forked it.
+The kernel sends SIGKILL when the write end closes. This works however the parent exited, whichever
+of its threads started the child, and even if the child is stopped. Because the host owns the pipe,
+an executor can outlive the zygote that forked it.
 """
 
 from __future__ import annotations
@@ -16,21 +17,22 @@ log = logging.getLogger(__name__)
 
 
 def die_with(read_end: int) -> int:
-    """Tie this process to whoever holds the pipe's write end; the descriptor to keep open.
+    """Arrange for this process to be killed when the pipe's write end closes.
 
-    Where the system cannot do it, the end of the control socket has to be enough.
+    Return the descriptor that must stay open. If the system does not support this, the process
+    relies on noticing that its control socket has closed.
     """
     try:
-        # The owner and the signal belong to an open file, so that every process needs its own.
+        # The owner and signal are properties of an open file, so each process opens its own.
         own = os.open(f"/proc/self/fd/{read_end}", os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)
         fcntl.fcntl(own, fcntl.F_SETOWN, os.getpid())
         fcntl.fcntl(own, fcntl.F_SETSIG, signal.SIGKILL)
         fcntl.fcntl(own, fcntl.F_SETFL, fcntl.fcntl(own, fcntl.F_GETFL) | os.O_ASYNC)
     except OSError as error:
-        log.warning("no signal at the parent's death: %s", error)
+        log.warning("Could not request a signal for when the parent process exits: %s", error)
         return read_end
     poll = select.poll()
     poll.register(own, 0)
-    if poll.poll(0):  # it was dead before we were armed
+    if poll.poll(0):  # The parent exited before the signal was set up.
         os._exit(0)
     return own

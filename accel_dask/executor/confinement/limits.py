@@ -1,4 +1,4 @@
-"""Bounds that the operating system enforces on an executor. Set once, after it has attached."""
+"""Operating system limits on an executor. They are set once, after the shards are attached."""
 
 from __future__ import annotations
 
@@ -15,25 +15,25 @@ from accel_dask.errors import ExecutorUnavailable
 from accel_dask.model.tenant import MIB
 
 OOM_SCORE_ADJ = 600
-"""The kernel kills an executor rather than its host."""
+"""Makes the kernel's OOM killer choose an executor before the host agent."""
 ENGINE_STACK_BYTES = 16 * MIB
-"""Plans nest deeply: DuckDB's depth limits fit into 8 MiB, some do not into 2."""
+"""Plans can be deeply nested. Plans within DuckDB's depth limits fit in 8 MiB, but not in 2 MiB."""
 CONNECTION_STACK_BYTES = MIB // 2
-"""There may be hundreds of connections, each with a thread on which nothing deep runs."""
+"""Connection threads have small stacks: there can be hundreds, and they run no deep recursion."""
 _PTHREAD_ATTR_BYTES = 256
 
 
 @dataclass(frozen=True, slots=True)
 class Limits:
-    """What is really enforced."""
+    """The limits that are actually in effect."""
 
     address_space_bytes: int
     oom_score_adj: int | None
     fair_share: bool
-    """Whether the kernel shares the CPU per executor (autogroup), not per thread."""
+    """Whether the kernel divides CPU time per executor (autogroup) rather than per thread."""
 
     def describe(self) -> str:
-        """One line, for people."""
+        """Return a one-line, human-readable summary."""
         oom = f"oom_score_adj {self.oom_score_adj}" if self.oom_score_adj else "no oom_score_adj"
         share = (
             "a fair CPU share per executor (autogroup)"
@@ -44,10 +44,10 @@ class Limits:
 
 
 def apply_limits(memory_bytes: int, slack_bytes: int) -> Limits:
-    """Bound this process to the address space it has now plus `memory_bytes` and `slack_bytes`.
+    """Limit the address space to its current size plus `memory_bytes` and `slack_bytes`.
 
-    A limit on address space turns what DuckDB's own limit does not see (string functions, lists,
-    plans) into out-of-memory errors instead of dead processes.
+    DuckDB's own memory limit does not cover string functions, lists or plans. With an address space
+    limit, these cause out-of-memory errors instead of killing the process.
     """
     resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
     wanted = virtual_bytes() + memory_bytes + slack_bytes
@@ -59,27 +59,27 @@ def apply_limits(memory_bytes: int, slack_bytes: int) -> Limits:
 
 
 def join_groups(files: Iterable[str]) -> None:
-    """Move this process into the control groups whose `cgroup.procs` are `files`.
+    """Move this process into the control groups whose `cgroup.procs` files are given.
 
     Raises:
-        ExecutorUnavailable: the kernel refuses; without its bounds the process must not go on.
+        ExecutorUnavailable: If the kernel refuses. The process must not run without its limits.
     """
     for file in files:
         try:
             Path(file).write_text("0", encoding="ascii")
         except OSError as error:
-            raise ExecutorUnavailable(f"cannot join the control group of {file}") from error
+            raise ExecutorUnavailable(f"Could not join the control group of {file}.") from error
 
 
 def virtual_bytes() -> int:
-    """Address space of this process in bytes."""
+    """Return the size of this process's address space in bytes."""
     return int(Path("/proc/self/statm").read_text().split()[0]) * os.sysconf("SC_PAGE_SIZE")
 
 
 def set_stack_size(size: int) -> None:
-    """Stack bytes of the threads that Python and DuckDB start from now on."""
+    """Set the stack size, in bytes, of threads that Python and DuckDB start from now on."""
     threading.stack_size(size)
-    with contextlib.suppress(OSError, AttributeError):  # another C library has no such call
+    with contextlib.suppress(OSError, AttributeError):  # Not every C library has this call.
         libc = ctypes.CDLL(None)
         attributes = (ctypes.c_byte * _PTHREAD_ATTR_BYTES)()
         libc.pthread_attr_init(attributes)
@@ -97,7 +97,7 @@ def _prefer_as_oom_victim() -> int | None:
 
 
 def _has_autogroup() -> bool:
-    """Whether this session is a scheduling group of its own (needs `setsid` before)."""
+    """Return whether this session has its own scheduling group, which requires `setsid`."""
     with contextlib.suppress(OSError):
         enabled = Path("/proc/sys/kernel/sched_autogroup_enabled").read_text().strip() == "1"
         return enabled and Path("/proc/self/autogroup").read_text().startswith("/autogroup-")

@@ -1,1 +1,1 @@
-"""DuckDB in an executor: shard files attached, queries run within their limits. Entry: `engine`."""
+"""An executor's DuckDB instance, which runs queries within their limits. Start at `engine`."""

@@ -1,7 +1,8 @@
-"""The shape of record batches on the wire: bounded in bytes, never dictionary-encoded.
+"""Prepare record batches for sending: limit their size and remove dictionary encoding.
 
-The engine makes sums of integers, of whatever size, 128 bits wide, for which Arrow has no integer.
-They are sent as 64 bits, which people can divide, and the few that need more are refused.
+DuckDB returns every sum of integers as a 128-bit integer, for which Arrow has no integer type. Such
+values are sent as 64-bit integers, which clients can use in arithmetic. The rare values that do not
+fit are rejected.
 """
 
 from __future__ import annotations
@@ -17,72 +18,80 @@ import pyarrow.compute
 from accel_dask.errors import UnsupportedQuery, integer_too_wide
 
 READ_ROWS: Final = 4096
-"""Rows to ask of the engine at a time."""
+"""The number of rows to fetch from DuckDB at a time."""
 READ_ELEMENTS: Final = 256
-"""As `READ_ROWS`, where `unnest` makes rows: each may have a whole list beside its element, and all
-of them are in memory that the engine does not count."""
+"""Replaces `READ_ROWS` for queries that use `unnest`. Each of their rows can contain an entire
+list, and DuckDB's memory limit does not cover that memory.
+"""
 _MAX_ROWS: Final = 64 * 1024
-_MAX_KEPT: Final = 256
-"""Schemas."""
-_MAX_KEPT_BYTES: Final = 4096
-"""The most bytes of one schema, serialized."""
+_MAX_CACHED: Final = 256
+"""The maximum number of cached schemas."""
+_MAX_CACHED_BYTES: Final = 4096
+"""The maximum serialized size of a cached schema."""
 _MAX_DEPTH: Final = 32
-"""Readers of Arrow streams give up at 64, and recursion needs stack."""
+"""The maximum nesting depth. Arrow readers fail at 64 levels, and recursion uses stack space."""
 
 
 @dataclass(frozen=True, slots=True)
 class SentSchema:
-    """The schema of an answer, as it is sent."""
+    """The schema of a result as it is sent to the caller."""
 
     schema: pa.Schema
     message: pa.Buffer
-    """The schema, serialized."""
-    is_read: bool
-    """The engine's batches have the very columns of it."""
+    """The serialized schema."""
+    is_unchanged: bool
+    """Whether DuckDB's batches already match the schema and need no conversion."""
     intervals: tuple[int, ...] = ()
-    """The columns that have intervals, at any depth."""
+    """The positions of the columns that contain intervals at any depth."""
 
 
 class SentSchemas:
-    """Makes them of what the engine gives, and keeps those of the last answers: they are the same
-    again and again, and to look for dictionaries takes as long as a ticket's check does. Safe to
-    use from several threads."""
+    """A thread-safe cache that converts DuckDB's result schemas to `SentSchema`.
+
+    The same schemas recur constantly, and searching one for dictionaries takes as long as verifying
+    a ticket.
+    """
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
-        self._kept: dict[tuple[bytes, tuple[int, ...]], SentSchema] = {}
-        """By what they were made of, the schema serialized."""
+        self._cache: dict[tuple[bytes, tuple[int, ...]], SentSchema] = {}
+        """Keyed by the serialized source schema and the positions of its 128-bit columns."""
 
     def of(self, schema: pa.Schema, wide: tuple[int, ...] = ()) -> SentSchema:
-        """For batches of `schema`, of which the columns at `wide` are integers of 128 bits.
+        """Return the schema to send for `schema`, whose columns at `wide` are 128-bit integers.
 
         Raises:
-            UnsupportedQuery: it cannot be sent.
+            UnsupportedQuery: If the schema cannot be sent.
         """
         message = schema.serialize()
         key = message.to_pybytes(), wide
-        kept = self._kept.get(key)
-        if kept is not None:
-            return kept
+        cached = self._cache.get(key)
+        if cached is not None:
+            return cached
         plain = plain_schema(schema)
-        for at in wide:
-            plain = plain.set(at, plain.field(at).with_type(pa.int64()))
-        is_read = plain is schema
-        intervals = tuple(at for at, field in enumerate(plain) if _has_interval(field.type))
-        made = SentSchema(plain, message if is_read else plain.serialize(), is_read, intervals)
-        if len(key[0]) <= _MAX_KEPT_BYTES:
+        for index in wide:
+            plain = plain.set(index, plain.field(index).with_type(pa.int64()))
+        is_unchanged = plain is schema
+        intervals = tuple(index for index, field in enumerate(plain) if _has_interval(field.type))
+        sent = SentSchema(
+            plain, message if is_unchanged else plain.serialize(), is_unchanged, intervals
+        )
+        if len(key[0]) <= _MAX_CACHED_BYTES:
             with self._lock:
-                if len(self._kept) >= _MAX_KEPT:
-                    del self._kept[next(iter(self._kept))]
-                self._kept[key] = made
-        return made
+                if len(self._cache) >= _MAX_CACHED:
+                    del self._cache[next(iter(self._cache))]
+                self._cache[key] = sent
+        return sent
 
 
 def read_some(
     reader: pa.RecordBatchReader, sent: SentSchema, max_bytes: int
 ) -> tuple[pa.RecordBatch | None, int, bool]:
-    """What `reader` gives up to about `max_bytes`, as one batch (None: nothing) in the form of
-    `sent`, its bytes, and whether that was all."""
+    """Read about `max_bytes` from `reader` and convert the rows to the schema of `sent`.
+
+    Return the rows as one batch (or None if there were none), the size of that batch in bytes, and
+    whether the reader is exhausted.
+    """
     batches: list[pa.RecordBatch] = []
     rows = size = 0
     while rows < _MAX_ROWS and size < max_bytes:
@@ -90,13 +99,13 @@ def read_some(
             batch = reader.read_next_batch()
         except StopIteration:
             return *_joined(batches, size), True
-        if not sent.is_read:
+        if not sent.is_unchanged:
             batch = plain_batch(batch, sent.schema)
-        for at in sent.intervals:
-            if _has_wrapped(batch.column(at)):
+        for index in sent.intervals:
+            if _has_overflowed(batch.column(index)):
                 raise UnsupportedQuery(
-                    f"column {sent.schema.names[at]!r} has an interval with more hours than Arrow "
-                    "holds (292 years of them); ask for its seconds with epoch()"
+                    f"Column {sent.schema.names[index]!r} contains an interval whose time part "
+                    "exceeds Arrow's limit of 292 years. Convert it to seconds with epoch()."
                 )
         batches.append(batch)
         rows += batch.num_rows
@@ -109,9 +118,11 @@ def _has_interval(kind: pa.DataType) -> bool:
     return pa.types.is_interval(kind) or any(map(_has_interval, parts))
 
 
-def _has_wrapped(column: pa.Array) -> bool:
-    """Whether nanoseconds have overflowed on their way from the engine's microseconds: then they
-    are no whole thousands, up to 72,000 years."""
+def _has_overflowed(column: pa.Array) -> bool:
+    """Return whether an interval overflowed when DuckDB's microseconds became nanoseconds.
+
+    For intervals of up to 72,000 years, an overflowed value is not a multiple of 1,000.
+    """
     if pa.types.is_interval(column.type):
         valid = column.drop_null()
         if not len(valid):
@@ -119,10 +130,10 @@ def _has_wrapped(column: pa.Array) -> bool:
         words = memoryview(valid.buffers()[1].slice(16 * valid.offset, 16 * len(valid))).cast("q")
         return any(nanoseconds % 1000 for nanoseconds in words[1::2])
     if pa.types.is_struct(column.type):
-        return any(map(_has_wrapped, column.flatten()))
+        return any(map(_has_overflowed, column.flatten()))
     if pa.types.is_union(column.type):
-        return any(_has_wrapped(column.field(i)) for i in range(column.type.num_fields))
-    return column.type.num_fields > 0 and _has_wrapped(column.values)
+        return any(_has_overflowed(column.field(i)) for i in range(column.type.num_fields))
+    return column.type.num_fields > 0 and _has_overflowed(column.values)
 
 
 def _joined(batches: list[pa.RecordBatch], size: int) -> tuple[pa.RecordBatch | None, int]:
@@ -133,7 +144,7 @@ def _joined(batches: list[pa.RecordBatch], size: int) -> tuple[pa.RecordBatch | 
 
 
 def slices(batch: pa.RecordBatch, max_bytes: int) -> Iterator[pa.RecordBatch]:
-    """`batch` in parts of at most about `max_bytes` each, or of one row; nothing if empty."""
+    """Yield slices of `batch` that each have at most about `max_bytes`, or a single row."""
     if not batch.num_rows:
         return
     size = batch.nbytes
@@ -147,7 +158,7 @@ def slices(batch: pa.RecordBatch, max_bytes: int) -> Iterator[pa.RecordBatch]:
 
 
 def plain_schema(schema: pa.Schema) -> pa.Schema:
-    """`schema` with the values' type in place of every dictionary."""
+    """Return `schema` with every dictionary type replaced by its value type."""
     dictionaries = [_has_dictionary(field.type) for field in schema]
     if not any(dictionaries):
         return schema
@@ -155,7 +166,7 @@ def plain_schema(schema: pa.Schema) -> pa.Schema:
 
 
 def plain_batch(batch: pa.RecordBatch, schema: pa.Schema) -> pa.RecordBatch:
-    """`batch` in the form of `schema`, which `plain_schema` made of its own."""
+    """Convert `batch` to `schema`, which `plain_schema` derived from the batch's own schema."""
     if batch.schema.equals(schema):
         return batch
     try:
@@ -165,7 +176,7 @@ def plain_batch(batch: pa.RecordBatch, schema: pa.Schema) -> pa.RecordBatch:
         ]
     except (pa.ArrowNotImplementedError, pa.ArrowInvalid) as error:
         raise UnsupportedQuery(
-            "an ENUM inside a nested value cannot be sent; cast it to VARCHAR"
+            "An ENUM inside a nested value cannot be returned. Cast it to VARCHAR."
         ) from error
     return pa.RecordBatch.from_arrays(columns, schema=schema)
 
@@ -181,8 +192,10 @@ def _cast(column: pa.Array, field: pa.Field) -> pa.Array:
 
 def _has_dictionary(kind: pa.DataType, depth: int = 0) -> bool:
     if depth > _MAX_DEPTH:
-        raise UnsupportedQuery(f"a value nested deeper than {_MAX_DEPTH} cannot be sent")
-    # All children, not only up to the first: the depth of each counts.
+        raise UnsupportedQuery(
+            f"Values nested more than {_MAX_DEPTH} levels deep cannot be returned."
+        )
+    # Visit every child without short-circuiting, so that the depth of each is checked.
     parts = [_has_dictionary(kind.field(i).type, depth + 1) for i in range(kind.num_fields)]
     return pa.types.is_dictionary(kind) or any(parts)
 
@@ -202,4 +215,4 @@ def _plain(kind: pa.DataType) -> pa.DataType:
         return pa.list_(_plain(kind.value_type))
     if pa.types.is_large_list(kind):
         return pa.large_list(_plain(kind.value_type))
-    raise UnsupportedQuery(f"a value of type {kind} cannot be sent; cast its ENUM to VARCHAR")
+    raise UnsupportedQuery(f"A value of type {kind} cannot be returned. Cast its ENUM to VARCHAR.")

@@ -1,8 +1,8 @@
-"""A cold executor's DuckDB: each shard is a view over the files of its source.
+"""The DuckDB instance of a cold executor, in which each shard is a view over its source files.
 
-The view has the name that a shard file's table has in other executors, and selects just what the
-loader puts there, so that one SQL text runs on both. DuckDB is locked down to the files of the
-shards. A view is made when a query first needs it.
+A view has the same name as the shard's table in a hot executor and selects exactly the rows that
+the loader would store, so the same SQL runs on both. DuckDB can access only the shards' files. Each
+view is created when a query first needs it.
 """
 
 from __future__ import annotations
@@ -47,8 +47,8 @@ from accel_dask.model.tenant import MIB
 from accel_dask.object_stores.options import is_remote
 from accel_dask.readers.deletion_vectors import read_part
 from accel_dask.readers.source_files import (
+    NOT_RESPONDING,
     REPLACED,
-    SILENT,
     check_files,
     filtered,
     local_path,
@@ -62,31 +62,33 @@ log = logging.getLogger(__name__)
 
 _LOCK_POLL_SECONDS: Final = 0.02
 _REHEARSAL_SECONDS: Final = 10.0
-"""For reading footers before READY; an executor that is not READY in 30 s is given up."""
+"""The time allowed for reading footers at startup. An executor must be READY within 30 seconds."""
 _SAMPLING_SECONDS: Final = 3.0
-"""After this time no further sample files are read."""
+"""No further sample files are read after this time."""
 _CHECKING_SECONDS: Final = 8.0
-"""After this time nothing is read only to check statistics."""
+"""After this time, no data is read solely to verify statistics."""
 _INSPECTION_SECONDS: Final = 25.0
-"""From the engine's creation to the end of all inspections."""
+"""The time allowed from the creation of the `ColdEngine` until all inspections have finished."""
 _MAY_BE_FILE: Final = re.compile(
     r"""(?:\b(?:FROM|JOIN|TABLE|DESC|DESCRIBE|SHOW|SUMMARIZE|PIVOT|UNPIVOT)|,|\()\s*"""
     r"""(?:'((?:[^']|'')*)'|"((?:[^"]|"")*)")""",
     re.IGNORECASE,
 )
-"""Where a file's name may stand. There are no comments in what `check_select` lets through."""
-_OF_PYTHON: Final = "Traceback"
-_SILENT_STORE: Final = re.compile(rf"the store of (\S.*?) {SILENT} ([^\s\"']+)")
+"""Matches the places where a file name can appear. `check_select` has already rejected comments."""
+_PYTHON_TRACEBACK: Final = "Traceback"
+_UNRESPONSIVE_STORE: Final = re.compile(
+    rf"the object store of (\S.*?) {NOT_RESPONDING} ([^\s\"']+)"
+)
 _LISTED: Final = re.compile(r"([^*?\[]*)/[^/*?\[]*[*?\[]")
-"""What stands before the first name of a path that has such a character."""
+"""Captures the directory that precedes the first path component containing a glob character."""
 _FILE_SCHEME: Final = re.compile(r"^file:(//(localhost)?)?(?=/)")
 
 
 class ColdEngine(Engine):
-    """An `Engine` over files that others may change: every query checks them before and after."""
+    """An `Engine` over source files, which are checked for changes before and after each query."""
 
     _store: LinkedFiles | None = None
-    """None: no file is in an object store."""
+    """None if no file is in an object store."""
 
     def _attach_all(self) -> None:
         assert self.spec.cold is not None
@@ -96,13 +98,13 @@ class ColdEngine(Engine):
         self._inspections_end = time.monotonic() + _INSPECTION_SECONDS
         self._distrusted = {s.task.shard_id: set(s.distrusted) for s in self.spec.cold}
         self._paths = frozenset(_paths(self._tasks.values()))
-        self._places = {path: _place(path) for path in self._paths}
+        self._file_ids = {path: _file_id(path) for path in self._paths}
         self._open_store()
         self.read_failures = ReadFailures(self._is_readable)
         self.read_failures.inherit(dict(self.spec.unread), self.spec.attachments)
         self._locks = {shard_id: threading.Lock() for shard_id in self._tasks}
         self._prepared: set[ShardId] = set()
-        # A path is looked at twice: as the pattern that stands in the SQL, and as what it matched.
+        # DuckDB checks a path twice: as the pattern in the SQL, and as the file that it matched.
         allowed = sorted(self._paths | set(map(glob.escape, self._paths)))
         listed = ", ".join(map(quoted_text, allowed))
         self._database.execute(f"SET GLOBAL allowed_paths=[{listed}]")
@@ -110,7 +112,7 @@ class ColdEngine(Engine):
         self._database.execute("SET GLOBAL parquet_metadata_cache=false")
 
     def _open_store(self) -> None:
-        """Let DuckDB read the files that are in an object store, if there are any."""
+        """Register a file system for the files that are in an object store, if there are any."""
         assert self.spec.cold is not None
         urls = [link for shard in self.spec.cold for link in shard.links]
         if not urls:
@@ -123,7 +125,7 @@ class ColdEngine(Engine):
 
     @property
     def links(self) -> Links | None:
-        """Of the files in an object store; None: there are none."""
+        """The signed URLs of the files in an object store, or None if there are no such files."""
         return None if self._store is None else self._store.links
 
     def _read_part(self, path: str, start: int, end: int) -> bytes:
@@ -132,10 +134,10 @@ class ColdEngine(Engine):
         return read_part(path, start, end)
 
     def rehearse(self) -> int:
-        """Read the footers of shards that must be readable; the rows of their files.
+        """Read the footers of the required shards and return the total row count of their files.
 
         Raises:
-            ColdReadFailed: one cannot be read.
+            ColdReadFailed: If a required shard cannot be read.
         """
         assert self.spec.cold is not None
         tasks = [shard.task for shard in self.spec.cold if shard.is_needed]
@@ -145,18 +147,18 @@ class ColdEngine(Engine):
                 try:
                     if time.monotonic() < until:
                         self._relation(cursor, task)
-                    else:  # footers are read when a query wants them
+                    else:  # Out of time: the footers are read when a query needs them.
                         check_files(task.files)
                 except (LoadError, duckdb.Error) as error:
-                    silent = self._silent_store(str(error))
-                    raise silent or ColdReadFailed(f"{self._owners(task)}: {error}") from error
+                    unavailable = self._store_unavailable_error(str(error))
+                    raise unavailable or ColdReadFailed(f"{self._owners(task)}: {error}") from error
         return sum(file.record_count for task in tasks for file in task.files)
 
     def inspect(self) -> tuple[InspectionResult, ...]:
-        """Carry out the inspections of the spec. Call it before any query runs.
+        """Run the inspections listed in the spec. Call this before any query runs.
 
         Raises:
-            ColdReadFailed: a shard cannot be read for its watermark.
+            ColdReadFailed: If a shard cannot be read to measure the watermark.
         """
         began = time.monotonic()
         return tuple(self._inspect(inspection, began) for inspection in self.spec.inspections)
@@ -186,7 +188,7 @@ class ColdEngine(Engine):
         )
 
     def _watermark(self, inspection: Inspection, column: Column, skip_from: float) -> Watermark:
-        """Measure the watermark. Running out of time fails its epoch, and not the executor."""
+        """Measure the watermark. A timeout fails only the epoch, not the executor."""
         shards = [
             (self._tasks[shard_id], None if column.name in self._distrusted[shard_id] else upper)
             for shard_id, upper in inspection.shards
@@ -201,18 +203,18 @@ class ColdEngine(Engine):
             try:
                 return measure_watermark(cursor, column, shards, relation_of, skip_from)
             except (LoadError, duckdb.Error) as error:
-                if silent := self._silent_store(str(error)):
-                    raise silent from error
+                if unavailable := self._store_unavailable_error(str(error)):
+                    raise unavailable from error
                 if time.monotonic() < self._inspections_end:
                     raise ColdReadFailed(f"{self._owners(shards[0][0])}: {error}") from error
         problem = (
             f"its cold shards could not be read within {_INSPECTION_SECONDS:g} seconds; use a "
-            "column that has statistics in all files, or keep more shards in memory"
+            "column that has statistics in all files, or load more shards into memory"
         )
         return Watermark(column=column.name, problem=problem)
 
     def _relation(self, cursor: duckdb.DuckDBPyConnection, task: LoadTask) -> str:
-        """Return the name of the shard's view, which is created if it does not exist."""
+        """Return the name of the shard's view, creating the view if necessary."""
         if task.shard_id not in self._prepared:
             self._make_view(task, cursor)
             self._prepared.add(task.shard_id)
@@ -221,11 +223,11 @@ class ColdEngine(Engine):
     def prepare(
         self, ticket: Ticket, cursor: duckdb.DuckDBPyConnection, check_stopped: Callable[[], None]
     ) -> None:
-        """Check the files of all shards of `ticket`, and make the views that are missing.
+        """Check the files of all shards of `ticket`, and create any missing views.
 
         Raises:
-            ColdReadFailed: a file is gone, was replaced or cannot be read.
-            UnsupportedQuery: the SQL names a file.
+            ColdReadFailed: If a file is missing, was replaced or cannot be read.
+            UnsupportedQuery: If the SQL refers to a file by name.
         """
         super().prepare(ticket, cursor, check_stopped)
         self._refuse_files(ticket.sql)
@@ -237,17 +239,17 @@ class ColdEngine(Engine):
                 self._prepare(task, cursor, check_stopped)
 
     def verify(self, ticket: Ticket) -> None:
-        """Check that the files are still those that were checked before.
+        """Check that the files have not changed since `prepare` checked them.
 
         Raises:
-            ColdReadFailed: one was replaced or removed meanwhile.
+            ColdReadFailed: If a file was replaced or removed during the query.
         """
         for task in self._tasks_of(ticket):
             self._check(task)
 
     def ended(self, ticket: Ticket, error: BaseException | None) -> None:
         if isinstance(error, ColdReadFailed):
-            # Of a join, the error tells whose file it is, if it knows.
+            # In a join, blame only the datasets that the error names, if it names any.
             owner = rf"\b{re.escape(self.spec.tenant)}\.(%s)\b"
             text = str(error)
             named = [t for t in ticket.tokens if re.search(owner % re.escape(t.dataset), text)]
@@ -258,7 +260,7 @@ class ColdEngine(Engine):
                 self.read_failures.succeeded(token, ticket.sql)
 
     def _is_readable(self, shard_id: ShardId) -> bool:
-        """Return whether every file of a shard is the planned one and can be opened."""
+        """Return whether every file of a shard is unchanged since planning and can be opened."""
         task = self._tasks[shard_id]
         try:
             check_files(task.files)
@@ -267,42 +269,47 @@ class ColdEngine(Engine):
         except LoadError:
             return False
         except OSError:
-            self._end_if_moved()  # only a new executor may open a file that was restored
+            self._exit_if_remounted()  # Only a new executor can open a restored file.
             return False
         return True
 
     def translate(self, error: BaseException) -> AccelError:
-        if self._is_of_file(error):
-            self._end_if_moved()
-            log.error("a file of tenant %s cannot be read: %s", self.spec.tenant, error)
-            return self._silent_store(str(error)) or ColdReadFailed(
-                f"a file of the snapshot could not be read for tenant {self.spec.tenant}: "
-                f"{_reason(kind_of(error)[1])}; publish the newest snapshot"
+        if self._is_file_error(error):
+            self._exit_if_remounted()
+            log.error("Could not read a file of tenant %s: %s", self.spec.tenant, error)
+            return self._store_unavailable_error(str(error)) or ColdReadFailed(
+                f"Could not read a snapshot file for tenant {self.spec.tenant}: "
+                f"{_reason(kind_of(error)[1]).rstrip('.')}. Publish the newest snapshot."
             )
         translated = super().translate(error)
         if isinstance(translated, MemoryLimit):
             return MemoryLimit(
-                f"the query needs more memory than tenant {self.spec.tenant}'s cold executor has "
-                f"({self.spec.quota.executor_memory_bytes // MIB} MiB); filter or aggregate more, "
-                "hold more shards in memory, or ask for a larger cold_memory_bytes, of which the "
-                f"process itself needs some (now {self.spec.quota.cold_memory_bytes // MIB} MiB)"
+                f"The query exceeded the {self.spec.quota.executor_memory_bytes // MIB} MiB of "
+                f"memory available in tenant {self.spec.tenant}'s cold executor. Filter or "
+                "aggregate more, load more shards into memory, or raise cold_memory_bytes (now "
+                f"{self.spec.quota.cold_memory_bytes // MIB} MiB, which includes the process "
+                "overhead)."
             )
         return translated
 
-    def _end_if_moved(self) -> None:
-        """The kernel lets this process read the files that were there at its start. The same ones
-        from a file system that was mounted again are others to it; the next executor has them."""
-        if any(_place(path) not in (None, was) for path, was in self._places.items()):
-            self._on_stuck("the files of its snapshot are there anew, as after a new mount")
+    def _exit_if_remounted(self) -> None:
+        """Exit the executor if a source file has a new device or inode number.
 
-    def _is_of_file(self, error: BaseException) -> bool:
-        """Whether it was a file that could not be read, and not the query that is wrong."""
+        Landlock allows only the files that existed at startup. After a file system is remounted,
+        the kernel treats them as different files, which only a new executor can read.
+        """
+        if any(_file_id(path) not in (None, original) for path, original in self._file_ids.items()):
+            self._on_stuck("the files of its snapshot have new inodes, for example after a remount")
+
+    def _is_file_error(self, error: BaseException) -> bool:
+        """Return whether `error` was caused by an unreadable file rather than by the query."""
         kind, text = kind_of(error)
-        if kind == "":  # the Parquet reader's own, of bytes that are not what it expects
+        if kind == "":  # The Parquet reader reports malformed data without an error kind.
             return isinstance(error, duckdb.Error | OSError) and "bad_alloc" not in text
-        if kind == "invalid":  # what Python raised inside of an open result: a store's error
-            return _OF_PYTHON in text
-        if kind == "invalid input":  # of a query too, which may quote anything
+        if kind == "invalid":  # A Python exception in an open result comes from the object store.
+            return _PYTHON_TRACEBACK in text
+        # Queries cause this kind too, and their errors can quote any text.
+        if kind == "invalid input":
             return "Parquet" in text or any(path in text for path in self._paths)
         return kind in {"io", "serialization"}
 
@@ -313,10 +320,10 @@ class ColdEngine(Engine):
 
     def _check(self, task: LoadTask) -> None:
         try:
-            # No inodes: mounted buckets may give a file another one later.
+            # Inodes are not compared, because mounted buckets do not keep them stable.
             check_files(task.files)
         except SnapshotGone as error:
-            raise self._failed(task, error) from error
+            raise self._read_error(task, error) from error
 
     def _prepare(
         self,
@@ -334,46 +341,47 @@ class ColdEngine(Engine):
             self._make_view(task, cursor)
             self._prepared.add(task.shard_id)
         except LoadError as error:
-            raise self._failed(task, error) from error
+            raise self._read_error(task, error) from error
         finally:
             lock.release()
 
     def _make_view(self, task: LoadTask, cursor: duckdb.DuckDBPyConnection) -> None:
-        """What an earlier attempt has left, interrupted, is made again."""
+        """Create the shard's view, replacing anything that an interrupted attempt left behind."""
         cursor.execute(f"ATTACH IF NOT EXISTS ':memory:' AS \"{shard_database(task.shard_id)}\"")
         source = open_rows(
             cursor,
             task,
-            gone_rows=shard_relation(task.shard_id, "gone_rows"),
+            deleted_rows=shard_relation(task.shard_id, "gone_rows"),
             vectors=shard_relation(task.shard_id, "deletion_vectors"),
             read=self._read_part,
         )
         rows = filtered(task, source.select(self._distrusted[task.shard_id]))
         cursor.execute(f"CREATE OR REPLACE VIEW {shard_relation(task.shard_id)} AS {rows}")
 
-    def _failed(self, task: LoadTask, error: LoadError) -> ColdReadFailed:
-        """Which file it is, is for the operator's eyes alone."""
+    def _read_error(self, task: LoadTask, error: LoadError) -> ColdReadFailed:
+        """Log `error` and return an error for the client. Only the log reveals the file's path."""
         owners = self._owners(task)
-        log.error("shard %s of %s: %s", task.shard_id, owners, error)
-        if (silent := self._silent_store(str(error))) is not None:
-            return silent
+        log.error("Could not read shard %s of %s: %s", task.shard_id, owners, error)
+        if (unavailable := self._store_unavailable_error(str(error))) is not None:
+            return unavailable
         is_gone = isinstance(error, SnapshotGone)
-        why = "is gone or was replaced" if is_gone else f"cannot be read right ({error.code})"
+        problem = "was removed or replaced" if is_gone else f"became unreadable ({error.code})"
         return ColdReadFailed(
-            f"a file of {owners}, of which shards are read from the source, {why} since the "
-            "snapshot was planned; publish the newest snapshot"
+            f"A source file of {owners} {problem} after the snapshot was planned, and the query "
+            "needs it for a cold read. Publish the newest snapshot."
         )
 
-    def _silent_store(self, text: str) -> ColdStoreUnavailable | None:
-        """What the text of an error says of an object store that does not answer, if it does."""
-        match = _SILENT_STORE.search(text)
+    def _store_unavailable_error(self, text: str) -> ColdStoreUnavailable | None:
+        """Return an error if `text` reports an unresponsive object store, or None otherwise."""
+        match = _UNRESPONSIVE_STORE.search(text)
         if match is None:
             return None
         shards = {task.shard_id for task in self._tasks.values() if match[1] in _paths([task])}
         names = {a.dataset for a in self.spec.attachments if a.shard_id in shards}
         owners = ", ".join(f"{self.spec.tenant}.{name}" for name in sorted(names))
         return ColdStoreUnavailable(
-            f"the store of {owners} {SILENT} {match[2]}, and not all of its data is in memory"
+            f"The object store of {owners} {NOT_RESPONDING} {match[2]}, and some of the "
+            "required data is not in memory."
         )
 
     def _owners(self, task: LoadTask) -> str:
@@ -386,29 +394,32 @@ class ColdEngine(Engine):
         )
 
     def _refuse_files(self, sql: str) -> None:
-        """The door is open for the files of the shards, which hold more than the shards do. The
-        gateway lets no query name a file; this is the second lock."""
+        """Reject SQL that refers to a source file by name.
+
+        DuckDB is allowed to read these files, and they contain more data than the shards expose.
+        The gateway already rejects such queries; this is a second line of defense.
+        """
         for match in _MAY_BE_FILE.finditer(sql):
             quoted = match[1] if match[1] is not None else match[2]
             name = quoted.replace("''", "'") if match[1] is not None else quoted
             name = _FILE_SCHEME.sub("", name.replace('""', '"'))
-            # Links are not followed.
+            # Symbolic links are not followed.
             path = name if is_remote(name) else os.path.abspath(name)  # noqa: PTH100
             if path in self._paths or re.sub(r"\[([*?\[])\]", r"\1", path) in self._paths:
-                raise UnsupportedQuery("files are not available here")
+                raise UnsupportedQuery("Queries cannot read files directly.")
 
 
 def _reason(text: str) -> str:
-    """Why a file could not be read, for whoever asked."""
+    """Return the reason why a file could not be read, in a form that is safe for clients."""
     if REPLACED in text:
         return f"it {REPLACED}"
-    if _OF_PYTHON in text:  # of reading an object store
-        return "its store refuses"
+    if _PYTHON_TRACEBACK in text:  # The error came from reading an object store.
+        return "the object store rejected the request"
     return clean_text(text)
 
 
-def _place(path: str) -> tuple[int, int] | None:
-    """What tells a file from another one of the same name; None: it is not there."""
+def _file_id(path: str) -> tuple[int, int] | None:
+    """Return the device and inode numbers of a file, or None if it does not exist."""
     try:
         status = os.stat(path)  # noqa: PTH116 - of many files
     except OSError:
@@ -417,8 +428,10 @@ def _place(path: str) -> tuple[int, int] | None:
 
 
 def source_paths(shards: Iterable[ColdShard]) -> tuple[frozenset[str], frozenset[str]]:
-    """The files that `shards` are read from, and the directories that the engine lists, with all
-    below them, on its way there: it does where a name has characters of a pattern."""
+    """Return the source files of `shards`, and the directories that DuckDB must be able to list.
+
+    DuckDB lists a directory and its subdirectories when a path below it contains glob characters.
+    """
     paths = frozenset(_paths(shard.task for shard in shards))
     return paths, frozenset(match[1] or "/" for path in paths if (match := _LISTED.match(path)))
 

@@ -1,4 +1,4 @@
-"""What the engine counts of a statement, if it is asked to: rows scanned and peak memory."""
+"""Optional profiling of a statement: the number of rows scanned and the peak memory use."""
 
 from __future__ import annotations
 
@@ -15,17 +15,19 @@ _SETTINGS = (
 )
 
 
-def count_costs(cursor: duckdb.DuckDBPyConnection) -> None:
-    """Have the statements of `cursor` counted from now on."""
+def enable_profiling(cursor: duckdb.DuckDBPyConnection) -> None:
+    """Enable profiling for all later statements on `cursor`."""
     for setting in _SETTINGS:
         cursor.execute(setting)
 
 
-def counted_costs(cursor: duckdb.DuckDBPyConnection) -> tuple[int | None, int | None]:
-    """Rows scanned by the last statement, and its peak memory in bytes; None: not counted."""
+def read_profile(cursor: duckdb.DuckDBPyConnection) -> tuple[int | None, int | None]:
+    """Return the last statement's rows scanned and peak memory in bytes, or None if unavailable."""
     try:
-        told = json.loads(cursor.get_profiling_information())
-        return int(told["query"]["total_rows_scanned"]), int(told["system"]["peak_buffer_memory"])
+        profile = json.loads(cursor.get_profiling_information())
+        return int(profile["query"]["total_rows_scanned"]), int(
+            profile["system"]["peak_buffer_memory"]
+        )
     except (duckdb.Error, ValueError, KeyError, TypeError) as error:
-        log.warning("the engine did not tell what a query cost: %s", error)
+        log.warning("DuckDB did not report the cost of a query: %s", error)
         return None, None

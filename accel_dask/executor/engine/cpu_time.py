@@ -1,8 +1,8 @@
-"""CPU time of each query, though queries share the engine's threads.
+"""Attribute CPU time to individual queries, although they share DuckDB's worker threads.
 
-What the thread that drives a query uses is the query's own. Everything else that the process
-uses, above all the engine's worker threads, is split evenly between the queries that compute at
-that moment; it is settled whenever one begins or ends, and at each turn of the watchdog.
+A query is charged for all CPU time of the thread that drives it. The rest of the process's CPU
+time, mostly that of DuckDB's worker threads, is divided evenly among the queries that are running.
+Accounts are updated whenever a query starts or stops running, and on every watchdog tick.
 """
 
 from __future__ import annotations
@@ -15,14 +15,14 @@ _NS_PER_MS: Final = 1e6
 
 
 class CpuAccount:
-    """One query's. Read by any thread, written by its meter."""
+    """The CPU time of one query. Any thread may read it, but only `CpuMeter` writes it."""
 
     def __init__(self) -> None:
         self.ns = 0
         self.clock: int | None = None
-        """The CPU clock of the thread that drives the query now."""
+        """The CPU clock of the thread that currently drives the query."""
         self.seen_ns = 0
-        """What that clock showed at the last settling."""
+        """The value of that clock at the last update."""
 
     @property
     def ms(self) -> float:
@@ -30,18 +30,22 @@ class CpuAccount:
 
 
 class CpuMeter:
-    """Safe to use from several threads."""
+    """A thread-safe meter that distributes the process's CPU time among open accounts."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
         self._open: list[CpuAccount] = []
         self._seen_ns = time.process_time_ns()
         self._ahead_ns = 0
-        """What threads' clocks, read after the process's, were ahead of it: at most 0."""
+        """A correction, never positive, because the thread clocks are read after the process clock.
+        """
 
     def begin(self, account: CpuAccount, clock: int | None) -> None:
-        """From now on `account` is computing; `clock`: the CPU clock of the thread that does
-        nothing else meanwhile, None: there is none."""
+        """Start charging `account`.
+
+        `clock` is the CPU clock of the thread that is dedicated to the query, or None if there is
+        no such thread.
+        """
         with self._lock:
             self._settle()
             account.clock = clock

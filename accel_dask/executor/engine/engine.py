@@ -1,4 +1,4 @@
-"""A tenant's DuckDB: shard files attached READ_ONLY, settings locked, queries run on tickets."""
+"""A tenant's DuckDB instance, with shard files attached read-only and its settings locked."""
 
 from __future__ import annotations
 
@@ -29,8 +29,8 @@ from accel_dask.model.tenant import MIB
 
 log = logging.getLogger(__name__)
 
-# Before the attaches; what follows them closes the door. Order matters: without external access
-# some settings cannot be set any more.
+# SETTINGS are applied before the shards are attached, and LOCK afterward. The order matters,
+# because some settings cannot be changed once external access is disabled.
 SETTINGS: Final = (
     "autoinstall_known_extensions=false",
     "autoload_known_extensions=false",
@@ -43,14 +43,14 @@ SETTINGS: Final = (
 )
 LOCK: Final = (
     "enable_external_access=false",
-    # Ours to set on a cursor of a query whose cost is to be counted; queries are SELECTs only.
+    # The executor sets these to profile a query. Tenants cannot, as they may only run SELECT.
     "allowed_configs=['enable_profiling', 'tracked_metrics']",
     "lock_configuration=true",
 )
 
 
 class Engine:
-    """One in-memory DuckDB with a spec's shard files. Safe to use from several threads."""
+    """An in-memory DuckDB instance with the shard files of a spec attached. Thread-safe."""
 
     def __init__(
         self,
@@ -59,10 +59,10 @@ class Engine:
         *,
         die_frozen: bool = False,
     ) -> None:
-        """Attach and lock. `on_stuck`, `die_frozen`: as for `Watchdog`.
+        """Attach the shards and lock the settings. See `Watchdog` for `on_stuck` and `die_frozen`.
 
         Raises:
-            ShardDamaged: a shard file is not there or cannot be attached.
+            ShardDamaged: If a shard file is missing or cannot be attached.
         """
         self.spec = spec
         self._database = duckdb.connect(
@@ -83,9 +83,9 @@ class Engine:
         self._hook = pkgutil.resolve_name(spec.statement_hook) if spec.statement_hook else None
         quota = spec.quota
         self.threads = EngineThreads(spec.tenant, "queries", quota.concurrency, quota.queue_length)
-        # Parts have their own: a query that waits for a peer's part never stands in the way of
-        # a part that the peer waits for.
-        self.part_threads = EngineThreads(spec.tenant, "parts of queries", quota.concurrency, None)
+        # Parts have a separate thread pool. Otherwise, two executors whose queries each wait for a
+        # part from the other could deadlock.
+        self.part_threads = EngineThreads(spec.tenant, "query parts", quota.concurrency, None)
         self.peers = Peers(spec.tenant, quota, bytes.fromhex(spec.ticket_key))
         self.connections = ConnectionPool(self.cursor)
         self.sent_schemas = SentSchemas()
@@ -117,16 +117,16 @@ class Engine:
             self._hook(ticket.sql)
 
     def verify(self, ticket: Ticket) -> None:
-        """Called after it was read to its end: shard files never change."""
+        """Check the data after `ticket` has been read. Shard files never change."""
 
     def ended(self, ticket: Ticket, error: BaseException | None) -> None:
-        """Called when the engine has given all of the answer to `ticket`, or failed."""
+        """Record that `ticket` has produced its entire result, or has failed with `error`."""
 
     def rehearse(self) -> int:
-        """Read every attached table once, as a query would; the rows of all shards.
+        """Scan every attached table once, as a query would, and return the total row count.
 
         Raises:
-            ShardDamaged: a shard's table is not there or cannot be read.
+            ShardDamaged: If a shard's table is missing or cannot be read.
         """
         rows = 0
         for shard_id in self.shard_ids:
@@ -141,21 +141,21 @@ class Engine:
                 except duckdb.Error as error:
                     raise self._damaged(shard_id, error) from error
                 if row is None:
-                    raise ValidationFailed(f"shard {shard_id} gives no count")
+                    raise ValidationFailed(f"Shard {shard_id} returned no row count.")
                 rows += int(row[0])
         return rows
 
     def _damaged(self, shard_id: ShardId, error: duckdb.Error) -> ShardDamaged:
         owners = sorted({f"{a.dataset}@{a.epoch}" for a in self.spec.attachments
                          if a.shard_id == shard_id})  # fmt: skip
-        log.error("shard %s of tenant %s: %s", shard_id, self.spec.tenant, error)
+        log.error("Could not read shard %s of tenant %s: %s", shard_id, self.spec.tenant, error)
         return ShardDamaged(
-            f"shard {shard_id} of tenant {self.spec.tenant} ({', '.join(owners)}) cannot be "
+            f"Shard {shard_id} of tenant {self.spec.tenant} ({', '.join(owners)}) cannot be "
             f"read: {clean_text(kind_of(error)[1])}"
         )
 
     def cursor(self) -> duckdb.DuckDBPyConnection:
-        """A fresh connection: no macro, variable or schema of an earlier query is in it."""
+        """Return a new connection, which has no macros, variables or other state."""
         with self._cursor_lock:
             return self._database.cursor()
 
@@ -165,14 +165,17 @@ class Engine:
         is_cancelled: Callable[[], bool] = lambda: False,
         started_at: float | None = None,
     ) -> RunningQuery:
-        """The answer to `ticket`, with its schema and first batch computed.
+        """Start the query of `ticket`, and return it once its first batch has been computed.
 
-        Whoever calls closes it or reads it to its end. `is_cancelled` is called from another
-        thread until then.
+        The caller must close the query or read it to the end. Until then, another thread polls
+        `is_cancelled`.
 
         Raises:
-            AccelError: of the QueryError family, `ResourceExhausted`, `QueryCancelled`; of a query
-                with inputs also `ExecutorUnavailable` and `StaleEpoch` of its peers.
+            QueryError: If the query is invalid or exceeds a limit.
+            ResourceExhausted: If no thread is available.
+            QueryCancelled: If the query was canceled.
+            ExecutorUnavailable: If a peer that provides an input is unavailable.
+            StaleEpoch: If a peer no longer serves the epoch of an input.
         """
         started_at = time.monotonic() if started_at is None else started_at
         query = RunningQuery(self, ticket, started_at, is_cancelled)
@@ -184,17 +187,19 @@ class Engine:
         return query
 
     def translate(self, error: BaseException) -> AccelError:
-        """Our error for `error` of the engine; ends the executor if the engine is broken."""
-        if may_be_broken(error) and not self._works():
-            self._on_stuck(f"the engine of tenant {self.spec.tenant} is broken: {error}")
+        """Convert a DuckDB error to an `AccelError`. Exit the executor if DuckDB is broken."""
+        if may_be_broken(error) and not self._is_healthy():
+            self._on_stuck(f"the DuckDB instance of tenant {self.spec.tenant} is broken: {error}")
         return translate(error, self.spec.tenant, self.spec.quota)
 
-    def _works(self) -> bool:
+    def _is_healthy(self) -> bool:
         try:
             with self.cursor() as cursor:
                 return cursor.execute("SELECT 1").fetchone() == (1,)
         except duckdb.Error:
-            log.exception("the engine of tenant %s fails its check", self.spec.tenant)
+            log.exception(
+                "The DuckDB instance of tenant %s failed its health check", self.spec.tenant
+            )
             return False
 
     def close(self) -> None:

@@ -1,4 +1,4 @@
-"""Read cold shards before their epoch serves: check a sample of files, measure the watermark."""
+"""Inspect cold shards before their epoch is served: verify sample files, measure the watermark."""
 
 # ruff: noqa: S608 - SQL is built from quoted names and literals
 from __future__ import annotations
@@ -35,7 +35,8 @@ from accel_dask.readers.source_rows import SourceRows, open_rows
 log = logging.getLogger(__name__)
 
 ROWS_READ_REGARDLESS: Final = 20_000_000
-"""The watermark is measured in this many rows even if their bounds rule out a greater value."""
+"""At least this many rows are read for the watermark, even if statistics rule out a greater value.
+"""
 _INTERRUPT_SECONDS: Final = 0.05
 _GROUPS_SQL: Final = (
     "SELECT path_in_schema, row_group_num_rows, stats_null_count, "
@@ -52,7 +53,7 @@ def interrupted_from(cursor: duckdb.DuckDBPyConnection, deadline: float) -> Iter
     done = threading.Event()
 
     def interrupt() -> None:
-        # Repeated, because an interrupt between two statements has no effect.
+        # Interrupt repeatedly, because an interrupt between two statements has no effect.
         while not done.wait(max(deadline - time.monotonic(), _INTERRUPT_SECONDS)):
             cursor.interrupt()
 
@@ -68,14 +69,14 @@ def interrupted_from(cursor: duckdb.DuckDBPyConnection, deadline: float) -> Iter
 def check_sample(
     cursor: duckdb.DuckDBPyConnection, sample: LoadTask, read: ReadPart
 ) -> tuple[Contradiction, ...]:
-    """Compare the rows of the one file of `sample` with its statistics and with its footer."""
+    """Compare the rows of the single file in `sample` with its table statistics and its footer."""
     try:
         source = open_rows(cursor, sample, read=read)
         select = source.select({column.name for column in sample.columns})
         (found,) = measure(cursor, select, column_values(sample.columns))
         in_footer = tuple(_check_footer(cursor, source))
-    except (LoadError, duckdb.Error) as error:  # a query that needs these rows reports it
-        log.warning("statistics of shard %s could not be checked: %s", sample.shard_id, error)
+    except (LoadError, duckdb.Error) as error:  # A query that needs these rows will report it.
+        log.warning("Could not verify the statistics of shard %s: %s", sample.shard_id, error)
         return ()
     claimed_rows = sum(file.record_count for file in sample.files)
     return (
@@ -86,7 +87,7 @@ def check_sample(
 
 
 def _check_footer(cursor: duckdb.DuckDBPyConnection, source: SourceRows) -> Iterator[Contradiction]:
-    """Compare the stored values with the statistics by which DuckDB skips row groups."""
+    """Compare the stored values with the statistics that DuckDB uses to skip row groups."""
     (file,) = source.task.files
     path = source.path_of(file.path)
     footer, columns = source.footers[path], source.task.columns
@@ -100,7 +101,7 @@ def _check_footer(cursor: duckdb.DuckDBPyConnection, source: SourceRows) -> Iter
     values, claims = {}, []
     for column, reading in zip(columns, readings_of(columns, file, footer), strict=True):
         stored = next((one for one in footer.columns if reading.reads(one)), None)
-        # No condition on a floating-point column reaches the reader, as NaN is replaced first.
+        # Filters on floating-point columns are never pushed down, because NaN is replaced first.
         if stored is None or stored.parts or stored.type in FLOATS:
             continue
         values[replace(column, type=stored.type)] = f"TRY({quoted(stored.name)})"
@@ -117,11 +118,11 @@ def measure_watermark(
     relation_of: Callable[[LoadTask], str],
     skip_from: float,
 ) -> Watermark:
-    """Return the greatest value of `column` in `shards`, each given with its upper bound.
+    """Return the greatest value of `column` in `shards`, each paired with its upper bound.
 
-    Shards are read in descending order of their bounds. After `ROWS_READ_REGARDLESS` rows, or
-    from the monotonic time `skip_from`, those that cannot have a greater value are skipped. A bound
-    itself is never the result.
+    Shards are read in descending order of their upper bounds. After `ROWS_READ_REGARDLESS` rows, or
+    after the monotonic time `skip_from`, shards that cannot contain a greater value are skipped.
+    The result is always a value that was read, never a bound.
     """
 
     def key_of(text: str | None) -> Any:
@@ -135,7 +136,7 @@ def measure_watermark(
         may_skip = rows >= ROWS_READ_REGARDLESS or time.monotonic() >= skip_from
         if best.problem or (is_excluded and may_skip):
             break
-        # TRY keeps DuckDB from taking the result from a footer.
+        # TRY prevents DuckDB from taking the result from the footer's statistics.
         value = f"CAST(max(TRY({quoted(column.name)})) AS VARCHAR)"
         ((found,),) = cursor.execute(f"SELECT {value} FROM {relation_of(task)}").fetchall()
         best = greatest(column, [best.value, found])

@@ -1,4 +1,4 @@
-"""A ticket's parameters as values that DuckDB binds."""
+"""Convert a ticket's parameters to values that DuckDB can bind."""
 
 from __future__ import annotations
 
@@ -13,19 +13,21 @@ from accel_dask.errors import InvalidQuery
 
 
 def bind_values(ipc: bytes) -> list[Any] | None:
-    """The values in `ipc`, an Arrow stream of one row with a column per `?`; None: none.
+    """Return the parameter values in `ipc`, or None if it is empty.
+
+    `ipc` is an Arrow IPC stream with one row and one column per placeholder.
 
     Raises:
-        InvalidQuery: not such a stream, or a type that cannot be a parameter.
+        InvalidQuery: If the stream is malformed or a value cannot be bound.
     """
     if not ipc:
         return None
     try:
         table = pa.ipc.open_stream(ipc).read_all()
     except (pa.ArrowException, OSError, ValueError) as error:
-        raise InvalidQuery("the parameters are not an Arrow IPC stream") from error
+        raise InvalidQuery("The parameters are not a valid Arrow IPC stream.") from error
     if table.num_rows != 1:
-        raise InvalidQuery(f"one row of parameters is needed, not {table.num_rows}")
+        raise InvalidQuery(f"Expected one row of parameters, but received {table.num_rows}.")
     return [
         _value(column.chunk(0)[0] if column.num_chunks == 1 else column[0], position)
         for position, column in enumerate(table.columns, start=1)
@@ -36,20 +38,20 @@ _INTERVAL: Final = pa.month_day_nano_interval()
 
 
 def _interval(value: pa.MonthDayNano) -> duckdb.Value:
-    """Python has no type for months.
+    """Return an interval as a DuckDB value, because Python's `timedelta` has no months.
 
     Raises:
-        ValueError: the engine has no nanoseconds.
+        ValueError: If the interval has nanosecond precision, which DuckDB does not support.
     """
     micros, rest = divmod(value.nanoseconds, 1000)
     if rest:
-        raise ValueError("an interval has whole microseconds")
+        raise ValueError("An interval must be a whole number of microseconds.")
     text = f"{value.months} months {value.days} days {micros} microseconds"
     return duckdb.Value(text, sqltypes.INTERVAL)
 
 
 def _value(scalar: pa.Scalar, position: int) -> Any:
-    """Typed where Python's own type would lose the width, the unit or the precision."""
+    """Convert one parameter, with an explicit type where a Python value would lose precision."""
     kind = scalar.type
     if not scalar.is_valid:
         return None
@@ -68,4 +70,4 @@ def _value(scalar: pa.Scalar, position: int) -> Any:
             return scalar.cast(pa.time64("us")).as_py()
         return scalar.as_py()
     except (pa.ArrowException, ValueError, OverflowError) as error:
-        raise InvalidQuery(f"parameter {position} of type {kind} cannot be bound") from error
+        raise InvalidQuery(f"Could not bind parameter {position} of type {kind}.") from error

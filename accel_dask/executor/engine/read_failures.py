@@ -1,7 +1,7 @@
-"""Tracks which epochs a cold executor cannot read, for `accel-dask status`.
+"""Track the epochs that a cold executor cannot read, for `accel-dask status`.
 
-A query that succeeds may have skipped the broken file, so it proves nothing unless it is the query
-that failed. Instead, the files are probed in the background until they can be read again.
+A successful query may have skipped the broken file, so only a success of the query that failed
+clears a failure. In addition, the files are probed in the background until they are readable again.
 """
 
 from __future__ import annotations
@@ -29,11 +29,13 @@ class _Failure:
     failed_at: float
     is_probed: bool = False
     broken_shard: ShardId | None = None
-    """A shard whose probe failed. None after a probe: the damage is inside a file, or is over."""
+    """The shard whose probe failed. If this is None after a probe, either the damage is inside a
+    file or the problem has been resolved.
+    """
 
 
 class ReadFailures:
-    """The latest failed read of each epoch. Thread-safe."""
+    """The most recent read failure of each epoch. Thread-safe."""
 
     def __init__(
         self, is_readable: Callable[[ShardId], bool], clock: Callable[[], float] = time.monotonic
@@ -51,7 +53,7 @@ class ReadFailures:
             return {key: failure.reason for key, failure in self._failures.items()}
 
     def inherit(self, reasons: Mapping[str, str], attachments: Sequence[Attachment]) -> None:
-        """Adopt the `reasons` of an earlier executor, until a probe finds the files readable."""
+        """Adopt the failures of a previous executor until a probe finds the files readable."""
         for key, reason in reasons.items():
             if shards := frozenset(a.shard_id for a in attachments if _key(a) == key):
                 self._failures[key] = _Failure(reason, "", shards, -math.inf)
@@ -65,14 +67,14 @@ class ReadFailures:
                 self._failures[_key(token)] = _Failure(reason, sql, shards, self._clock())
 
     def succeeded(self, token: EpochToken, sql: str) -> None:
-        """Record that `sql` has read the shards of `token`."""
+        """Record that `sql` successfully read the shards of `token`."""
         with self._lock:
             known = self._failures.get(_key(token))
             if known is not None and known.sql == sql and known.shards.issubset(token.shards):
                 del self._failures[_key(token)]
 
     def probe_in_background(self) -> None:
-        """Start `probe` on a thread if there are failures and no recent or running probe."""
+        """Run `probe` in a thread if there are failures and no probe is running or ran recently."""
         is_probing = self._prober is not None and self._prober.is_alive()
         if self._failures and not is_probing and self._clock() >= self._next_probe_at:
             self._next_probe_at = self._clock() + _PROBE_SECONDS
@@ -80,16 +82,16 @@ class ReadFailures:
             self._prober.start()
 
     def probe(self) -> None:
-        """Remove the failures that are over. This waits for the source."""
+        """Remove the failures that have been resolved. This blocks on reads from the source."""
         with self._lock:
             failures = tuple(self._failures.items())
         for key, failure in failures:
-            if self._is_over(failure):
+            if self._is_resolved(failure):
                 with self._lock:
                     if self._failures.get(key) is failure:
                         del self._failures[key]
 
-    def _is_over(self, failure: _Failure) -> bool:
+    def _is_resolved(self, failure: _Failure) -> bool:
         if failure.broken_shard is None and failure.is_probed:
             return self._clock() - failure.failed_at > FAILURE_SECONDS
         if failure.broken_shard is not None and not self._is_readable(failure.broken_shard):
@@ -100,5 +102,5 @@ class ReadFailures:
         return was_broken and failure.broken_shard is None
 
 
-def _key(of: EpochToken | Attachment) -> str:
-    return f"{of.dataset}@{of.epoch}"
+def _key(epoch_reference: EpochToken | Attachment) -> str:
+    return f"{epoch_reference.dataset}@{epoch_reference.epoch}"

@@ -1,4 +1,4 @@
-"""A query under way in the engine: its schema, then its batches, then nothing left behind."""
+"""The life cycle of a running query: start it, stream its batches and release its resources."""
 
 from __future__ import annotations
 
@@ -31,9 +31,9 @@ from accel_dask.executor.engine.batches import (
     slices,
 )
 from accel_dask.executor.engine.connections import ConnectionPool, PooledConnection
-from accel_dask.executor.engine.counting import count_costs, counted_costs
+from accel_dask.executor.engine.counting import enable_profiling, read_profile
 from accel_dask.executor.engine.cpu_time import CpuAccount, CpuMeter
-from accel_dask.executor.engine.errors import is_of_engine
+from accel_dask.executor.engine.errors import is_duckdb_error
 from accel_dask.executor.engine.parameters import bind_values
 from accel_dask.executor.engine.statement import check_select
 from accel_dask.executor.engine.streaming import open_stream
@@ -72,7 +72,7 @@ class QueryEngine(Protocol):
 
 
 class RunningQuery:
-    """Iterates over record batches. Read by one thread, stopped by the watchdog's."""
+    """An iterator over a query's record batches. One thread reads it; the watchdog can stop it."""
 
     def __init__(
         self,
@@ -81,20 +81,21 @@ class RunningQuery:
         started_at: float,
         is_cancelled: Callable[[], bool],
     ) -> None:
-        """`started_at`: monotonic seconds at which the executor took the ticket."""
+        """Create the query. `started_at` is the monotonic time at which its ticket arrived."""
         self._engine: Final = engine
         self._ticket: Final = ticket
         self._is_cancelled: Final = is_cancelled
         self.deadline = started_at + ticket.timeout_ms / 1000
-        """Monotonic seconds. While whoever asked has something to read it is his: the query's own
-        time stands still."""
+        """The deadline in monotonic seconds. While a batch is waiting to be read, the query's
+        timeout is paused and this is the client's idle deadline.
+        """
         self._seconds_left: float | None = None
-        """What is left of the query's own time, while it stands still."""
+        """The remainder of the query's timeout while it is paused."""
         self.stopped_at: float | None = None
         self._stop_reason: StopReason | None = None
         self._cpu_ms_at_stop = 0.0
         self._lock = threading.Lock()
-        """Held while the engine works for this query."""
+        """Held while DuckDB is working on this query."""
         self._threads: Final = engine.part_threads if ticket.is_part else engine.threads
         self._thread: EngineThread | None = None
         self._fetch: Fetch | None = None
@@ -110,17 +111,17 @@ class RunningQuery:
         self._cpu: Final = CpuAccount()
         self._started_at: Final = started_at
         self._queue_seconds = self._gather_seconds = self._engine_seconds = 0.0
-        self._counted: tuple[int | None, int | None] = (None, None)
+        self._profile: tuple[int | None, int | None] = (None, None)
         self.input_stats: InputStats | None = None
-        """What was fetched of other executors for it."""
+        """Statistics about the inputs that were fetched from other executors."""
         self._sent: SentSchema | None = None
         self.is_complete = False
-        """All batches are here; the engine works on it no more."""
+        """Whether all batches have been computed."""
 
     def __str__(self) -> str:
         return f"query {self._ticket.query_id} of tenant {self._ticket.tenant}"
 
-    # The watchdog's side.
+    # Methods called by the watchdog
 
     @property
     def is_computing(self) -> bool:
@@ -130,78 +131,77 @@ class RunningQuery:
     def cpu_seconds_since_stop(self) -> float:
         return (self._cpu.ms - self._cpu_ms_at_stop) / 1000
 
-    def client_is_gone(self) -> bool:
+    def is_client_disconnected(self) -> bool:
         return self._is_cancelled()
 
     def is_over_cpu(self) -> bool:
         return self._cpu.ms > self._max_cpu_ms
 
     def stop(self, reason: StopReason) -> None:
-        """Interrupt the engine, or take everything from a query that waits for its reader."""
-        self._note_stop(reason)
+        """Interrupt DuckDB, or release the query's resources if it is waiting for its client."""
+        self._record_stop(reason)
         if (fetch := self._fetch) is not None:
             fetch.stop()
         if self._lock.acquire(blocking=False):
-            # Closing a stream waits for the engine, which the watchdog must not. The query's own
-            # thread cannot do it: that may be the one that waits for the client.
-            if self._reader is None or not _start_thread(self._let_go):
-                self._let_go()
+            # Closing a stream blocks on DuckDB, and the watchdog must never block. The query's own
+            # thread cannot close it either, because that thread may be waiting for the client.
+            if self._reader is None or not _start_thread(self._release_and_unlock):
+                self._release_and_unlock()
         elif (connection := self._connection) is not None:
-            with contextlib.suppress(duckdb.Error):  # closed in this moment
+            with contextlib.suppress(duckdb.Error):  # The connection may have just closed.
                 connection.cursor.interrupt()
 
-    def _note_stop(self, reason: StopReason) -> None:
+    def _record_stop(self, reason: StopReason) -> None:
         if self._stop_reason is None:
             self._stop_reason = reason
             self._cpu_ms_at_stop = self._cpu.ms
             self.stopped_at = time.monotonic()
 
-    def _let_go(self) -> None:
-        """Give back everything, and `_lock`, which was taken for this."""
+    def _release_and_unlock(self) -> None:
+        """Release all resources, and then `_lock`, which the caller acquired."""
         try:
-            self._cpu_of(self._drop, None)
-            self._give_back()
+            self._run_metered(self._free_result, None)
+            self._release_thread()
             self._engine.watchdog.remove(self)
         finally:
             self._lock.release()
 
     def check_stopped(self) -> None:
-        """Raise what the watchdog stopped it for, if it did."""
+        """Raise the corresponding error if the query has been stopped."""
         if self._stop_reason is not None:
             raise self._stopped_error()
 
-    # The reader's side.
+    # Methods called by the reader
 
     @property
     def schema(self) -> pa.Schema:
-        """Known once it has started."""
+        """The schema of the result, available once the query has started."""
         assert self._sent is not None
         return self._sent.schema
 
     @property
     def schema_message(self) -> pa.Buffer:
-        """`schema`, serialized."""
+        """The serialized schema."""
         assert self._sent is not None
         return self._sent.message
 
     def start(self) -> None:
-        """Wait for a thread of the engine, fetch the inputs, bind, run, and compute the first
-        batch.
+        """Acquire a query thread, fetch the inputs, run the query and compute its first batch.
 
         Raises:
-            AccelError: as for `Engine.run`.
+            AccelError: See `Engine.run`.
         """
         self._engine.watchdog.add(self)
         self._thread = self._threads.acquire(self)
         self._queue_seconds = time.monotonic() - self._started_at
         if self._ticket.inputs:
-            self._gather_seconds = self._cpu_of(self._gather, None)
-        self._work(self._begin)
+            self._gather_seconds = self._run_metered(self._gather, None)
+        self._run_step(self._begin)
 
     def measured(self) -> Measured:
-        """What it has cost so far."""
+        """Return the query's measurements so far."""
         inputs = self.input_stats
-        scanned_rows, peak_memory_bytes = self._counted
+        scanned_rows, peak_memory_bytes = self._profile
         return Measured(
             queue_ms=_ms(self._queue_seconds),
             gather_ms=_ms(self._gather_seconds),
@@ -217,11 +217,11 @@ class RunningQuery:
         )
 
     def measured_text(self) -> bytes:
-        """`measured` as JSON."""
+        """Return the query's measurements as JSON."""
         return encode(self.measured())
 
-    def _cpu_of(self, work: Callable[[], None], clock: int | None) -> float:
-        """Do `work` on this query's account; the seconds it took."""
+    def _run_metered(self, work: Callable[[], None], clock: int | None) -> float:
+        """Run `work`, charge its CPU time to this query, and return the elapsed seconds."""
         meter, started_at = self._engine.cpu, time.monotonic()
         meter.begin(self._cpu, clock)
         try:
@@ -231,15 +231,18 @@ class RunningQuery:
         return time.monotonic() - started_at
 
     def _gather(self) -> None:
-        """Fetch the inputs. The thread is taken before, so that there are never more inputs in
-        memory than queries may run."""
+        """Fetch the inputs from other executors.
+
+        The query thread is acquired first, so that the concurrency limit also bounds the number of
+        queries whose inputs are in memory.
+        """
         fetch = self._fetch = Fetch(self._engine.peers, self._ticket)
         try:
-            self.check_stopped()  # before the watchdog could see `_fetch`
+            self.check_stopped()  # The query may have been stopped before `_fetch` was set.
             inputs = fetch.run()
         except Exception as error:
             self.check_stopped()
-            if is_of_engine(error):
+            if is_duckdb_error(error):
                 raise self._engine.translate(error) from error
             raise
         finally:
@@ -248,8 +251,8 @@ class RunningQuery:
         self.input_stats = inputs.stats
         with self._lock:
             self._inputs = inputs
-            if self._thread is None:  # stopped in the very moment
-                self._drop()
+            if self._thread is None:  # The query has just been stopped.
+                self._free_result()
 
     def __iter__(self) -> Iterator[pa.RecordBatch]:
         return self
@@ -258,7 +261,7 @@ class RunningQuery:
         while not self._pending:
             if self.is_complete:
                 raise StopIteration
-            self._work(self._compute)
+            self._run_step(self._compute)
         self._wait_for_reader()
         return self._pending.popleft()
 
@@ -268,42 +271,44 @@ class RunningQuery:
             self._seconds_left = self.deadline - now
         self.deadline = now + self._ticket.client_idle_ms / 1000
 
-    def _go_on(self) -> None:
+    def _resume_timeout(self) -> None:
         if self._seconds_left is not None:
             self.deadline = time.monotonic() + self._seconds_left
             self._seconds_left = None
 
     def close(self) -> None:
-        """Give back everything. Safe to call twice and from any thread."""
+        """Release all resources. This may be called repeatedly and from any thread."""
         with self._lock:
             if self._thread is not None:
-                self._note_stop(StopReason.CANCELLED)  # from now on it may be found stuck
-                self._cpu_of(partial(self._thread.call, self._drop), self._thread.cpu_clock)
-            self._give_back()
+                self._record_stop(StopReason.CANCELLED)  # Lets the watchdog detect a stuck close.
+                self._run_metered(
+                    partial(self._thread.call, self._free_result), self._thread.cpu_clock
+                )
+            self._release_thread()
         self._engine.watchdog.remove(self)
 
-    def _work(self, step: Callable[[], None]) -> None:
-        """Do `step` on the engine's thread; let go of it when that was the last."""
+    def _run_step(self, step: Callable[[], None]) -> None:
+        """Run `step` on the query thread, and release the thread if the query has finished."""
         with self._lock:
-            if self._thread is None:  # never an end that looks like a whole answer
+            if self._thread is None:  # A truncated result must never look complete.
                 raise self._stopped_error()
-            self._go_on()
+            self._resume_timeout()
             try:
                 call = partial(self._thread.call, partial(self._attempt, step))
-                self._engine_seconds += self._cpu_of(call, self._thread.cpu_clock)
+                self._engine_seconds += self._run_metered(call, self._thread.cpu_clock)
                 if not self.is_complete:
                     return
             except BaseException as error:
                 self._engine.ended(self._ticket, error)
                 self._pending.clear()
-                self._give_back()
+                self._release_thread()
                 self._engine.watchdog.remove(self)
                 raise
             self._engine.ended(self._ticket, None)
-            self._give_back()
+            self._release_thread()
         self._engine.watchdog.remove(self)
 
-    def _give_back(self) -> None:
+    def _release_thread(self) -> None:
         thread, self._thread = self._thread, None
         if thread is not None:
             self._threads.release(thread)
@@ -311,24 +316,22 @@ class RunningQuery:
     def _stopped_error(self) -> AccelError:
         if self._stop_reason is StopReason.DEADLINE and self._seconds_left is not None:
             return DeadlineExceeded(
-                "the client read nothing more of the answer to the query of tenant "
-                f"{self._ticket.tenant} for "
-                f"{self._ticket.client_idle_ms} ms (client_idle_ms)"
+                f"The query of tenant {self._ticket.tenant} was stopped because its client did "
+                f"not read the result for {self._ticket.client_idle_ms} ms (client_idle_ms)."
             )
         if self._stop_reason is StopReason.DEADLINE:
             return DeadlineExceeded(
-                f"the query of tenant {self._ticket.tenant} took longer than the "
-                f"{self._ticket.timeout_ms} ms it had (deadline_ms)"
+                f"The query of tenant {self._ticket.tenant} exceeded its time limit of "
+                f"{self._ticket.timeout_ms} ms (deadline_ms)."
             )
         if self._stop_reason is StopReason.CPU:
             return CpuLimit(
-                f"the query of tenant {self._ticket.tenant} used more than the "
-                f"{self._max_cpu_ms:,} ms of CPU time it may use (max_cpu_ms); filter or aggregate "
-                "more"
+                f"The query of tenant {self._ticket.tenant} exceeded its limit of "
+                f"{self._max_cpu_ms:,} ms of CPU time (max_cpu_ms). Filter or aggregate more."
             )
-        return QueryCancelled(f"the query of tenant {self._ticket.tenant} was cancelled")
+        return QueryCancelled(f"The query of tenant {self._ticket.tenant} was canceled.")
 
-    # On the engine's thread; `_lock` is held.
+    # Methods that run on the query thread while `_lock` is held
 
     def _attempt(self, step: Callable[[], None]) -> None:
         try:
@@ -337,15 +340,15 @@ class RunningQuery:
             if self.is_complete:
                 self._engine.verify(self._ticket)
         except BaseException as error:
-            self._drop()
+            self._free_result()
             if self._stop_reason is not None:
                 raise self._stopped_error() from error
-            if is_of_engine(error):
+            if is_duckdb_error(error):
                 self._engine.verify(self._ticket)
                 raise self._engine.translate(error) from error
             raise
         if self.is_complete:
-            self._drop(succeeded=True)
+            self._free_result(succeeded=True)
 
     def _begin(self) -> None:
         statement = check_select(self._ticket.sql)
@@ -355,7 +358,7 @@ class RunningQuery:
         self._connection = self._engine.connections.acquire(tables)
         cursor = self._connection.cursor
         if self._ticket.measure:
-            count_costs(cursor)
+            enable_profiling(cursor)
         self._engine.prepare(self._ticket, cursor, self.check_stopped)
         if self._ticket.describe_only:
             if values is None and statement.parameters:
@@ -367,7 +370,7 @@ class RunningQuery:
     def _describe(self, relation: Any) -> None:
         with relation.limit(0).to_arrow_reader(1) as reader:
             schema = reader.schema
-        # A sub-select renames the second of two columns of one name; the query itself does not.
+        # A subquery renames duplicate column names, so take the names from the query itself.
         names = relation.columns
         fields = [field.with_name(name) for field, name in zip(schema, names, strict=True)]
         self._sent = self._sent_schema(pa.schema(fields), relation.types)
@@ -381,16 +384,16 @@ class RunningQuery:
         self._compute()
 
     def _sent_schema(self, schema: pa.Schema, types: Sequence[object]) -> SentSchema:
-        """`types`: the engine's own."""
+        """Return the schema to send. `types` are DuckDB's types of the columns."""
         if not self._ticket.is_part:
             wide = tuple(at for at, kind in enumerate(types) if kind == HUGEINT)
             return self._engine.sent_schemas.of(schema, wide)
         sent = self._engine.sent_schemas.of(schema)
         typed = with_types(sent.schema, types)
-        return SentSchema(typed, typed.serialize(), sent.is_read, sent.intervals)
+        return SentSchema(typed, typed.serialize(), sent.is_unchanged, sent.intervals)
 
     def _compute(self) -> None:
-        """Some more rows of the engine, in slices. It is let go of as soon as it has no more."""
+        """Compute the next rows and queue them in batches that respect the ticket's size limit."""
         assert self._reader is not None
         assert self._sent is not None
         batch, size, is_last = read_some(self._reader, self._sent, self._ticket.max_batch_bytes)
@@ -402,7 +405,7 @@ class RunningQuery:
             else:
                 self._pending.extend(slices(batch, self._ticket.max_batch_bytes))
         if is_last and self._ticket.measure and self._connection is not None:
-            self._counted = counted_costs(self._connection.cursor)
+            self._profile = read_profile(self._connection.cursor)
         self.is_complete = is_last
 
     def _count(self, rows: int, size: int) -> None:
@@ -410,17 +413,18 @@ class RunningQuery:
         self._bytes += size
         if self._rows > self._max_rows:
             raise RowLimit(
-                f"the answer has more than {self._max_rows} rows, the limit of this query of "
-                f"tenant {self._ticket.tenant} (max_result_rows); add a LIMIT, filter or aggregate"
+                f"The result exceeds the limit of {self._max_rows} rows for this query of "
+                f"tenant {self._ticket.tenant} (max_result_rows). Add a LIMIT, filter or "
+                "aggregate."
             )
         if self._bytes > self._max_bytes:
             raise ByteLimit(
-                f"the answer has more than {self._max_bytes:,} bytes, the limit of this query of "
-                f"tenant {self._ticket.tenant} (max_result_bytes); add a LIMIT, select or "
-                "aggregate less"
+                f"The result exceeds the limit of {self._max_bytes:,} bytes for this query of "
+                f"tenant {self._ticket.tenant} (max_result_bytes). Add a LIMIT, select fewer "
+                "columns or aggregate."
             )
 
-    def _drop(self, *, succeeded: bool = False) -> None:
+    def _free_result(self, *, succeeded: bool = False) -> None:
         """Free the result, the connection and the inputs."""
         reader, self._reader = self._reader, None
         connection, self._connection = self._connection, None
@@ -443,7 +447,7 @@ class RunningQuery:
 
 
 def _start_thread(work: Callable[[], None]) -> bool:
-    """False: there is no memory for one."""
+    """Run `work` in a new thread. Return False if there is not enough memory to start one."""
     try:
         threading.Thread(target=work, name="letting-go", daemon=True).start()
     except RuntimeError:
@@ -452,15 +456,14 @@ def _start_thread(work: Callable[[], None]) -> bool:
 
 
 def _max_rows(ticket: Ticket, spec: ExecutorSpec) -> int:
-    """The quota is about answers; what may be gathered for one is in the ticket alone."""
+    """Return the row limit. The quota applies to final results; parts use the ticket's limit."""
     if ticket.is_part:
         return ticket.max_result_rows
     return min(ticket.max_result_rows, spec.quota.max_result_rows)
 
 
 def _max_bytes(ticket: Ticket, spec: ExecutorSpec) -> int:
-    """The most bytes of the answer, as `_max_rows`. What parts send is bounded by whoever gathers
-    it."""
+    """Return the byte limit. As in `_max_rows`, the coordinator sets the limit for parts."""
     if ticket.is_part and ticket.max_result_bytes:
         return ticket.max_result_bytes
     return _lower(ticket.max_result_bytes, spec.quota.max_result_bytes)
@@ -470,9 +473,9 @@ def _max_cpu_ms(ticket: Ticket, spec: ExecutorSpec) -> int:
     return _lower(ticket.max_cpu_ms, spec.quota.max_cpu_ms)
 
 
-def _lower(asked: int, limit: int) -> int:
-    """0: nothing was asked for."""
-    return min(asked, limit) if asked else limit
+def _lower(requested: int, limit: int) -> int:
+    """Return the lower of the two limits, where a requested limit of 0 means no request."""
+    return min(requested, limit) if requested else limit
 
 
 def _ms(seconds: float) -> float:

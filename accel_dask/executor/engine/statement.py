@@ -1,4 +1,4 @@
-"""The second line of defence in front of DuckDB; the first is the gateway's gate."""
+"""The executor's check of SQL statements: a second line of defense after the gateway's gate."""
 
 from __future__ import annotations
 
@@ -13,13 +13,15 @@ from accel_dask.errors import AccelError, InvalidQuery, ReadOnly, TextLimit, Uns
 from accel_dask.model.tenant import MIB
 
 MAX_TEXT: Final = MIB // 2
-"""Characters of physical SQL, which names every shard; the gateway's own limit is far lower. The
-parser holds the interpreter lock, a quarter of a second for this much: nothing else is done
-meanwhile, and it must be over before a ping goes unanswered."""
+"""The maximum length of physical SQL, which lists every shard. The gateway's limit is much lower.
 
-# Functions and views that show the inside of the process, or read files. DuckDB itself refuses
-# files, except the shard files that are attached.
-_INSIDE: Final = re.compile(
+The parser holds the GIL, for a quarter of a second at this length, and must finish before a ping
+times out.
+"""
+
+# Functions and views that expose the process's internals or read files. DuckDB itself denies access
+# to all files except the attached shard files.
+_INTERNALS: Final = re.compile(
     r'\b(?:duckdb_\w+|pragma_\w+)"?\b'
     r"|\b(?:read_\w+|\w+_scan|scan_\w+|glob|sniff_\w+|parquet_\w+|which_secret|getenv|getvariable"
     r'|current_setting|query|query_table|checkpoint|force_checkpoint|summary)"?\s*\(',
@@ -42,34 +44,34 @@ _WRITES: Final = frozenset(
 
 
 _ZEROS: Final = bytes.maketrans(b"123456789", b"000000000")
-_SHORT: Final = 16 * 1024
-"""Characters of a statement whose verdict is kept: dashboards ask the same again and again."""
+_MAX_CACHED_LENGTH: Final = 16 * 1024
+"""The maximum length of a statement whose check is cached. Dashboards repeat their statements."""
 
 
 @dataclass(frozen=True, slots=True)
 class Select:
-    """What is known of a statement that may run."""
+    """The properties of a statement that has passed the check."""
 
     parameters: int
-    """How many values must be bound."""
+    """The number of parameters to bind."""
     changes_connection: bool
     """Whether it may change its connection's state, so that the connection must not be reused."""
 
 
 def check_select(sql: str) -> Select:
-    """Check that `sql` is one SELECT that looks at nothing but tables.
+    """Check that `sql` is a single SELECT that reads only tables.
 
     Raises:
-        duckdb.Error: it does not parse.
-        InvalidQuery: it is not exactly one statement.
-        TextLimit: it is too long.
-        ReadOnly: it changes something.
-        UnsupportedQuery: any other statement, or one that looks at the inside.
+        duckdb.Error: If the statement cannot be parsed.
+        InvalidQuery: If there is not exactly one statement.
+        TextLimit: If the statement is too long.
+        ReadOnly: If the statement modifies data.
+        UnsupportedQuery: If it is another kind of statement, or it accesses files or internals.
     """
-    if len(sql) > _SHORT:
+    if len(sql) > _MAX_CACHED_LENGTH:
         return _check(sql)
     if "$" in sql or "\\" in sql or "\0" in sql or "duckdb" in sql.lower():
-        return _known(sql)  # The contents of its strings may affect the result of the check.
+        return _check_cached(sql)  # The contents of its strings may affect the result of the check.
     # Statements that differ only in their strings and digits get the same result, because no
     # keyword contains a digit. Only the parser distinguishes digits, in names that must be unique;
     # such statements are cached with their names intact. A rejection is always derived from the
@@ -77,10 +79,10 @@ def check_select(sql: str) -> Select:
     # the gateway's lexer: one bug must not defeat both checks.
     form = _without_strings(sql)
     if "?" in form:  # Digits may be parameter numbers.
-        return _known(sql)
+        return _check_cached(sql)
     return (
-        _passed(form.encode().translate(_ZEROS))
-        or _passed(_NUMBER.sub(lambda match: match[1] or "0", form).encode())
+        _check_form(form.encode().translate(_ZEROS))
+        or _check_form(_NUMBER.sub(lambda match: match[1] or "0", form).encode())
         or _check(sql)
     )
 
@@ -92,44 +94,49 @@ def _without_strings(sql: str) -> str:
 
 def _check(sql: str) -> Select:
     if len(sql) > MAX_TEXT:
-        raise TextLimit(f"the query has {len(sql)} characters, more than the {MAX_TEXT} read here")
+        raise TextLimit(
+            f"The query has {len(sql)} characters, which exceeds the executor's limit of "
+            f"{MAX_TEXT}."
+        )
     statements = duckdb.extract_statements(sql)
     if len(statements) != 1:
-        raise InvalidQuery(f"one statement is answered at a time, not {len(statements)}")
+        raise InvalidQuery(f"Expected one statement, but received {len(statements)}.")
     kind = statements[0].type.name
     if kind in _WRITES:
-        raise ReadOnly(f"{kind} would change data; only queries are answered here")
+        raise ReadOnly(f"{kind} would modify data, but only read-only queries are supported.")
     if kind != "SELECT":
-        raise UnsupportedQuery(f"{kind} statements are not answered here, only SELECT")
+        raise UnsupportedQuery(f"{kind} statements are not supported. Only SELECT is allowed.")
     # A string may contain any word. If the statement uses a quoting style that could hide the end
     # of a string, all of its text is treated as code.
     code = sql if _HIDES_QUOTES.search(sql) else _without_strings(sql)
-    _refuse_inside(sql, code)
+    _reject_internals(sql, code)
     return Select(len(statements[0].named_parameters), bool(_CHANGES_CONNECTION.search(code)))
 
 
-_known: Final = lru_cache(maxsize=1000)(_check)
-"""A refusal is an exception, which is not kept."""
+_check_cached: Final = lru_cache(maxsize=1000)(_check)
+"""Caches accepted statements only, because `lru_cache` does not cache exceptions."""
 
 
 @lru_cache(maxsize=1000)
-def _passed(sql: bytes) -> Select | None:
-    """None: it is refused, or does not parse."""
+def _check_form(sql: bytes) -> Select | None:
+    """Return the result of the check, or None if the statement is rejected or cannot be parsed."""
     try:
         return _check(sql.decode())
     except (AccelError, duckdb.Error):
         return None
 
 
-def _refuse_inside(sql: str, code: str) -> None:
-    if _has_comment(sql):  # what stands before a name could hide behind it
-        raise UnsupportedQuery("comments are not read here; the gateway leaves them out")
+def _reject_internals(sql: str, code: str) -> None:
+    if _has_comment(sql):  # A comment could hide a name from the patterns below.
+        raise UnsupportedQuery(
+            "Executors do not accept SQL comments. The gateway should have removed them."
+        )
     if _SHARD_FILE.search(sql):
-        raise UnsupportedQuery("files are not available here")
-    inside = _INSIDE.search(code)
-    if inside:
-        name = inside[0].rstrip('( "').lower()
-        raise UnsupportedQuery(f"{name} is not available here")
+        raise UnsupportedQuery("Queries cannot read files directly.")
+    internal = _INTERNALS.search(code)
+    if internal:
+        name = internal[0].rstrip('( "').lower()
+        raise UnsupportedQuery(f"{name} is not available in queries.")
 
 
 def _has_comment(sql: str) -> bool:

@@ -1,7 +1,7 @@
-"""A statement of the engine as a stream of Arrow batches, bound once.
+"""Run a statement as a stream of Arrow batches, binding it only once.
 
-The engine's client binds a statement twice on its public way to a stream (`con.sql` to know the
-columns, then again to run it), which is a third of a short query's time.
+DuckDB's public Python API binds a streamed statement twice: in `con.sql`, to determine the columns,
+and again to run it. The extra binding is a third of a short query's time.
 """
 
 from __future__ import annotations
@@ -19,13 +19,13 @@ def open_stream(
     values: list[Any] | None,
     batch_rows: int,
 ) -> tuple[pa.RecordBatchReader, Sequence[object]]:
-    """The rows of `sql`, computed up to the first, and the engine's types of its columns.
+    """Run `sql` until its first row, and return a reader and DuckDB's types of the columns.
 
     Raises:
-        duckdb.Error: it does not bind, or fails.
+        duckdb.Error: If the statement cannot be bound, or fails.
     """
     submit = getattr(cursor, "_submit", None)
-    if submit is None:  # not part of the client's public face: another version may not have it
+    if submit is None:  # This private API may be missing from other versions of DuckDB.
         relation = cursor.sql(sql, params=values)
         return relation.to_arrow_reader(batch_rows), relation.types
     result = submit(sql, values, "stream", batch_rows)

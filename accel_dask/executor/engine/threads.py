@@ -1,11 +1,12 @@
-"""The threads that the engine's work runs on: as many as a tenant may have queries at once, and
-as many again for parts of queries that its other executors answer.
+"""The pools of query threads, on which all calls into DuckDB run.
 
-They are few and have large stacks, for deep plans. Flight's own threads and those of connections
-are many, come and go, and must be small: address space is bounded.
+An executor has one thread per concurrent query of its tenant, and a second pool of the same size
+for the parts that it computes for other executors. Query threads are few and have large stacks, for
+deeply nested plans. Connection threads are numerous and have small stacks, because the address
+space is limited.
 
-A thread that nobody needs may be lent to a connection, which then is answered there without a
-word between threads, and stays with it, free for others all the while.
+A free query thread can be parked on a connection. It then reads and runs that connection's next
+ticket without a thread hand-off, while remaining available to other queries.
 """
 
 from __future__ import annotations
@@ -31,26 +32,26 @@ _RETRY_AFTER_MS = 100
 
 
 class Waiting(Protocol):
-    """A query that wants a thread."""
+    """A query that is waiting for a thread."""
 
     deadline: float
 
     def check_stopped(self) -> None:
-        """Raise what it was stopped for, if it was."""
+        """Raise the corresponding error if the query has been stopped."""
 
 
 _Done = SimpleQueue[BaseException | None]
 
 
 class EngineThread:
-    """Does one thing at a time, for one query at a time."""
+    """A query thread, which runs one task at a time for one query at a time."""
 
     def __init__(self, name: str) -> None:
         self.reservation: Reservation | None = None
         self.is_parked = False
-        """Free, and waiting on somebody's connection meanwhile."""
+        """Whether the thread is free and waiting for data on a connection."""
         self._work: SimpleQueue[tuple[Callable[[], None], _Done] | None] = SimpleQueue()
-        self._disturbed = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
+        self._wake_fd = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
         self._thread = threading.Thread(target=self._run, name=name, daemon=True)
         self._thread.start()
         assert self._thread.ident is not None
@@ -58,9 +59,9 @@ class EngineThread:
         self.cpu_clock: Final = time.pthread_getcpuclockid(self._thread.ident)
 
     def call(self, work: Callable[[], None]) -> None:
-        """Run `work` there; returns, or raises what it raised, when it has ended."""
+        """Run `work` on this thread, wait for it to finish, and re-raise any exception."""
         if threading.get_ident() == self.ident:
-            failure = _attempted(work)
+            failure = _run_catching(work)
         else:
             done: _Done = SimpleQueue()
             self._work.put((work, done))
@@ -69,58 +70,61 @@ class EngineThread:
             raise failure
 
     def wait_for(self, connection: socket.socket) -> None:
-        """On this thread: until `connection` has something to read, or `wake`."""
-        waited = select.poll()
-        waited.register(connection, select.POLLIN)
-        waited.register(self._disturbed, select.POLLIN)
-        waited.poll()
+        """Block until `connection` is readable or `wake` is called. Runs on this thread."""
+        poller = select.poll()
+        poller.register(connection, select.POLLIN)
+        poller.register(self._wake_fd, select.POLLIN)
+        poller.poll()
 
     def wake(self) -> None:
-        """Have `wait_for` return, the present one or the next."""
-        os.eventfd_write(self._disturbed, 1)
+        """Make the current or next call of `wait_for` return."""
+        os.eventfd_write(self._wake_fd, 1)
 
-    def was_disturbed(self) -> None:
-        """The next `wait_for` waits again."""
-        os.eventfd_read(self._disturbed)
+    def clear_wakeup(self) -> None:
+        """Consume a pending wake-up, so that the next `wait_for` blocks again."""
+        os.eventfd_read(self._wake_fd)
 
     def end(self) -> None:
         self._work.put(None)
         self._thread.join()
-        os.close(self._disturbed)
+        os.close(self._wake_fd)
 
     def _run(self) -> None:
-        while (ordered := self._work.get()) is not None:
-            work, done = ordered
-            failure = _attempted(work)
+        while (task := self._work.get()) is not None:
+            work, done = task
+            failure = _run_catching(work)
             del (
-                ordered,
+                task,
                 work,
-            )  # nothing of the query is kept, or freed on a thread with a small stack
+            )  # Free the query's objects here, not on a thread with a small stack.
             done.put(failure)
             del failure
 
 
 class Reservation:
-    """A thread set aside for the first query that asks for one on this very thread."""
+    """A thread that is reserved for the first query that calls `acquire` on that thread."""
 
     def __init__(self, thread: EngineThread) -> None:
         self.thread: Final = thread
 
 
-class _Place:
-    """One query's place in the line."""
+class _Waiter:
+    """A query's entry in the wait queue."""
 
     def __init__(self) -> None:
         self.thread: EngineThread | None = None
-        self.is_called = threading.Event()
+        self.is_assigned = threading.Event()
 
 
 class EngineThreads:
-    """Hands out threads. Queries beyond their number wait in line, until their time is over."""
+    """A pool of query threads. When all are busy, queries wait in a queue until their deadline."""
 
     def __init__(self, tenant: str, what: str, count: int, queue_length: int | None) -> None:
-        """`what`: the plural of what runs on them, for people. `queue_length`: None: no limit but
-        the deadlines of those that wait."""
+        """Start `count` threads.
+
+        `what` is a plural noun for the work, used in messages. If `queue_length` is None, the queue
+        is unbounded.
+        """
         self._tenant = tenant
         self._what = what
         self._queue_length = queue_length
@@ -128,18 +132,20 @@ class EngineThreads:
         self._by_ident = {thread.ident: thread for thread in self._all}
         self._lock = threading.Lock()
         self.free = list(self._all)
-        """Taken from the end; those that linger are at the beginning."""
-        self._line: deque[_Place] = deque()
+        """The free threads. Threads are taken from the end, and parked threads are at the front."""
+        self._queue: deque[_Waiter] = deque()
         self._is_closed = False
         self._can_park: Final = is_on(Speedup.PARKED_THREADS)
 
     def acquire(self, query: Waiting) -> EngineThread:
-        """A thread for `query` alone: the one it is on, if that was lent; else whoever came first
-        gets one first.
+        """Return a thread for the exclusive use of `query`.
+
+        This is the calling thread if it is reserved. Otherwise, threads are assigned in order of
+        arrival.
 
         Raises:
-            ResourceExhausted: none became free in the query's time, or too many wait.
-            AccelError: the query was stopped meanwhile.
+            ResourceExhausted: If the queue is full, or no thread became free before the deadline.
+            AccelError: If the query was stopped while waiting.
         """
         here = self._by_ident.get(threading.get_ident())
         if here is not None and here.reservation is not None:
@@ -147,19 +153,19 @@ class EngineThreads:
             return here
         with self._lock:
             if self.free:
-                return self._taken()
-            if self._queue_length is not None and len(self._line) >= self._queue_length:
-                raise self._too_many(f"and {len(self._line)} wait")
-            place = _Place()
-            self._line.append(place)
-        return self._wait(query, place)
+                return self._take_free()
+            if self._queue_length is not None and len(self._queue) >= self._queue_length:
+                raise self._limit_error(f"{len(self._queue)} more are waiting")
+            waiter = _Waiter()
+            self._queue.append(waiter)
+        return self._wait(query, waiter)
 
     def release(self, thread: EngineThread) -> None:
         with self._lock:
-            if self._line:
-                place = self._line.popleft()
-                place.thread = thread
-                place.is_called.set()
+            if self._queue:
+                waiter = self._queue.popleft()
+                waiter.thread = thread
+                waiter.is_assigned.set()
             else:
                 self.free.append(thread)
 
@@ -172,24 +178,26 @@ class EngineThreads:
         for thread in self._all:
             thread.end()
 
-    # Threads that stay with a connection
+    # Parking threads on connections
 
     def reserve(self) -> Reservation | None:
-        """A thread that is free now, for what is called on it next. None: all are at work."""
+        """Reserve a free thread for the next task that runs on it. Return None if all are busy."""
         with self._lock:
             if not self.free or self._is_closed or not self._can_park:
                 return None
-            return _reserved(self._taken())
+            return _reserved(self._take_free())
 
     def cancel_reservation(self, reservation: Reservation) -> None:
-        """Free the thread, if no query has asked for it."""
+        """Release the reserved thread, unless a query has acquired it."""
         if reservation.thread.reservation is reservation:
             reservation.thread.reservation = None
             self.release(reservation.thread)
 
     def park(self, thread: EngineThread, connection: socket.socket) -> Reservation | None:
-        """On `thread`, whose query is over: wait for `connection`. None: the thread is wanted
-        elsewhere, else there is something to read."""
+        """Wait on the idle `thread` for data on `connection`. Call this on the thread itself.
+
+        Return a reservation once data has arrived, or None if the thread is needed elsewhere.
+        """
         with self._lock:
             if self._is_closed or thread not in self.free:
                 return None
@@ -203,40 +211,40 @@ class EngineThreads:
                 self.free.remove(thread)
                 return _reserved(thread)
             thread.is_parked = False
-        thread.was_disturbed()
+        thread.clear_wakeup()
         return None
 
-    def _taken(self) -> EngineThread:
-        """A free one. The lock is held."""
+    def _take_free(self) -> EngineThread:
+        """Take a free thread, waking it if it is parked. The caller must hold the lock."""
         thread = self.free.pop()
         if thread.is_parked:
             thread.is_parked = False
             thread.wake()
         return thread
 
-    def _wait(self, query: Waiting, place: _Place) -> EngineThread:
+    def _wait(self, query: Waiting, waiter: _Waiter) -> EngineThread:
         try:
-            while not place.is_called.wait(_CLIENT_POLL_SECONDS):
+            while not waiter.is_assigned.wait(_CLIENT_POLL_SECONDS):
                 if time.monotonic() >= query.deadline:
-                    raise self._too_many("and none ended in this query's time")
+                    raise self._limit_error("none finished before this query's deadline")
                 query.check_stopped()
         except BaseException:
-            self._leave(place)
+            self._leave(waiter)
             raise
-        assert place.thread is not None
-        return place.thread
+        assert waiter.thread is not None
+        return waiter.thread
 
-    def _leave(self, place: _Place) -> None:
+    def _leave(self, waiter: _Waiter) -> None:
         with self._lock:
-            if place.thread is None:
-                self._line.remove(place)
+            if waiter.thread is None:
+                self._queue.remove(waiter)
                 return
-        self.release(place.thread)  # it was called in the very moment
+        self.release(waiter.thread)  # A thread was assigned just as the query gave up.
 
-    def _too_many(self, because: str) -> ResourceExhausted:
+    def _limit_error(self, detail: str) -> ResourceExhausted:
         return ResourceExhausted(
-            f"{len(self._all)} {self._what} of tenant {self._tenant} run here, its limit, "
-            f"{because}; retry after {_RETRY_AFTER_MS} ms"
+            f"Tenant {self._tenant} is at its limit of {len(self._all)} concurrent {self._what} "
+            f"on this executor, and {detail}; retry after {_RETRY_AFTER_MS} ms."
         )
 
 
@@ -245,8 +253,8 @@ def _reserved(thread: EngineThread) -> Reservation:
     return thread.reservation
 
 
-def _attempted(work: Callable[[], None]) -> BaseException | None:
-    """What `work` failed with."""
+def _run_catching(work: Callable[[], None]) -> BaseException | None:
+    """Run `work` and return the exception that it raised, or None."""
     try:
         work()
     except BaseException as error:  # noqa: BLE001 - raised again where it is waited for
@@ -255,9 +263,9 @@ def _attempted(work: Callable[[], None]) -> BaseException | None:
 
 
 def _without_frames(error: BaseException) -> BaseException:
-    """`error` without its tracebacks: their frames hold plans, which are freed with them."""
+    """Strip the tracebacks from `error`, so that the plans in their frames are freed here."""
     if not isinstance(error, AccelError):
-        log.error("the engine's work failed unexpectedly", exc_info=error)
+        log.error("A task on a query thread failed unexpectedly", exc_info=error)
     pending: list[BaseException | None] = [error]
     seen: set[int] = set()
     while pending:

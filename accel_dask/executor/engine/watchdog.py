@@ -1,4 +1,4 @@
-"""Ends queries whose time or CPU time is over, or whose client has gone."""
+"""Stop queries that exceed their deadline or CPU limit, or whose client has disconnected."""
 
 from __future__ import annotations
 
@@ -13,23 +13,24 @@ from accel_dask.executor.engine.cpu_time import CpuMeter
 
 TICK_SECONDS = 0.01
 LINGER_SECONDS = 1.0
-"""The thread keeps ticking this long after the last query, to spare each query a wake-up."""
+"""How long the watchdog keeps ticking after the last query, so that new queries need not wake it.
+"""
 FROZEN_SECONDS = 5
-"""The kernel ends the process when the thread itself gets no turn for this long."""
+"""The kernel terminates the process if the watchdog thread cannot run for this long."""
 
 
 STARVED_TIMES = 10
-"""A stopped query that gets hardly any CPU time has so many times as long to end."""
+"""The factor by which a stopped query's grace period grows if it is starved of CPU time."""
 
 
 class StopReason(Enum):
-    DEADLINE = "its time was over"
-    CPU = "it used more CPU time than it may"
-    CANCELLED = "its client went away"
+    DEADLINE = "it exceeded its deadline"
+    CPU = "it exceeded its CPU limit"
+    CANCELLED = "its client disconnected"
 
 
 class Watched(Protocol):
-    """A query as the watchdog sees it. `stop` never blocks; the first reason stays."""
+    """The watchdog's view of a query. `stop` never blocks, and only the first reason counts."""
 
     deadline: float
     stopped_at: float | None
@@ -42,21 +43,24 @@ class Watched(Protocol):
 
     def is_over_cpu(self) -> bool: ...
 
-    def client_is_gone(self) -> bool: ...
+    def is_client_disconnected(self) -> bool: ...
 
     def stop(self, reason: StopReason) -> None: ...
 
 
 def is_stuck(stuck_seconds: float, seconds: float, cpu_seconds: float) -> bool:
-    """Whether a query that computes `seconds` after it was stopped, and has used `cpu_seconds`
-    since, will not end by itself. On a busy machine it may want to and get no turn."""
+    """Return whether a stopped query that is still running should be considered stuck.
+
+    `seconds` and `cpu_seconds` are the elapsed time and the CPU time since it was stopped. CPU time
+    matters because, on a busy machine, the query may simply not have been scheduled.
+    """
     if seconds <= stuck_seconds:
         return False
     return cpu_seconds > stuck_seconds or seconds > stuck_seconds * STARVED_TIMES
 
 
 class Watchdog:
-    """One thread for all queries of an executor."""
+    """A single thread that monitors all queries of an executor."""
 
     def __init__(
         self,
@@ -66,9 +70,14 @@ class Watchdog:
         cpu: CpuMeter | None = None,
         die_frozen: bool = False,
     ) -> None:
-        """`stuck_seconds`: of CPU time that a query may use after it was stopped; see `is_stuck`.
-        `on_stuck` gets a sentence. `die_frozen`: let the kernel end the process when it
-        holds the interpreter lock so long that not even this thread gets a turn."""
+        """Start the watchdog thread.
+
+        Args:
+            stuck_seconds: The CPU time that a query may use after being stopped; see `is_stuck`.
+            on_stuck: Called with the reason when a query is stuck.
+            die_frozen: Whether the kernel should terminate the process if the GIL is held for so
+                long that the watchdog cannot run.
+        """
         self._stuck_seconds = stuck_seconds
         self._on_stuck = on_stuck
         self._cpu = cpu or CpuMeter()
@@ -88,7 +97,7 @@ class Watchdog:
                 self._wake.notify()
 
     def remove(self, query: Watched) -> None:
-        """After this, `query` (and the call context behind it) is not touched any more."""
+        """Stop monitoring `query`. The watchdog does not access it after this call returns."""
         with self._lock:
             self._watched.discard(query)
 
@@ -123,8 +132,8 @@ class Watchdog:
         self._parked = False
 
     def _arm(self, seconds: float) -> None:
-        # The default action of SIGALRM needs no interpreter. It also ends a process whose
-        # watchdog has failed: queries without one would have no deadline.
+        # The default action of SIGALRM works without the GIL. It also terminates a process whose
+        # watchdog has crashed, in which queries would otherwise have no deadline.
         if self._die_frozen:
             signal.setitimer(signal.ITIMER_REAL, seconds)
 
@@ -138,15 +147,16 @@ class Watchdog:
                     query.stop(StopReason.DEADLINE)
                 elif query.is_over_cpu():
                     query.stop(StopReason.CPU)
-                elif query.client_is_gone():
+                elif query.is_client_disconnected():
                     query.stop(StopReason.CANCELLED)
             elif query.is_computing and is_stuck(
                 self._stuck_seconds, now - stopped_at, query.cpu_seconds_since_stop
             ):
                 self._on_stuck(
-                    f"{query} did not stop within {now - stopped_at:.1f} s of its interruption, in "
-                    f"which it had {query.cpu_seconds_since_stop:.1f} s of CPU time"
+                    f"{query} was still running {now - stopped_at:.1f} s after being "
+                    f"interrupted, and used {query.cpu_seconds_since_stop:.1f} s of CPU time in "
+                    "that period"
                 )
             else:
-                # An interruption is lost when the engine was between two phases of the query.
+                # Repeat the interrupt, because DuckDB loses one that arrives between two phases.
                 query.stop(StopReason.CANCELLED)

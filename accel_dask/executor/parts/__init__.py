@@ -1,1 +1,1 @@
-"""Parts of a query that other executors of the tenant answer. Entry: `inputs`."""
+"""Fetching the parts of a query from the tenant's other executors. Start at `inputs`."""

@@ -1,4 +1,4 @@
-"""What inputs of queries hold: their tables, and the memory that all of an executor's share."""
+"""The fetched inputs of queries, and the memory budget that they share within an executor."""
 
 from __future__ import annotations
 
@@ -15,13 +15,15 @@ from accel_dask.model.tenant import MIB, Quota
 
 
 def input_memory_bytes(quota: Quota) -> int:
-    """Arrow bytes that the inputs of all queries of one executor may have at once. The engine's
-    own limit does not count them."""
+    """Return the budget, in Arrow bytes, for the inputs of all queries of one executor.
+
+    DuckDB's own memory limit does not cover these inputs.
+    """
     return quota.executor_memory_bytes // 2
 
 
 class InputMemory:
-    """What the inputs of all queries of an executor share. Safe to use from several threads."""
+    """The memory budget shared by the inputs of all queries of an executor. Thread-safe."""
 
     def __init__(self, tenant: str, max_bytes: int) -> None:
         self._tenant = tenant
@@ -30,31 +32,32 @@ class InputMemory:
         self.used_bytes = 0
 
     def check(self, size: int) -> None:
-        """
+        """Check that `size` bytes are available.
+
         Raises:
-            MemoryLimit: there is not as much left.
+            MemoryLimit: If the budget would be exceeded.
         """
         if self.used_bytes + size > self._max_bytes:
             raise MemoryLimit(
-                f"the queries of tenant {self._tenant} gather more than the "
-                f"{self._max_bytes // MIB} MiB that its executor has for that; filter or "
-                "aggregate more, or ask for a larger executor_memory_bytes"
+                f"The queries of tenant {self._tenant} exceed the limit of "
+                f"{self._max_bytes // MIB} MiB for data gathered from other executors. Filter "
+                "or aggregate more, or raise executor_memory_bytes."
             )
 
     def reserve(self, size: int) -> None:
-        """Raises as `check`."""
+        """Reserve `size` bytes, or raise `MemoryLimit` if they are not available."""
         with self._lock:
             self.check(size)
             self.used_bytes += size
 
-    def give_back(self, size: int) -> None:
+    def release(self, size: int) -> None:
         with self._lock:
             self.used_bytes -= size
 
 
 @dataclass(frozen=True, slots=True)
 class InputStats:
-    """What was fetched for one query."""
+    """Statistics about the inputs that were fetched for one query."""
 
     rows: int
     bytes: int
@@ -63,7 +66,7 @@ class InputStats:
 
 
 class Inputs:
-    """The inputs of one query, complete."""
+    """The complete inputs of one query."""
 
     def __init__(
         self, tables: dict[str, pa.Table], stats: InputStats, release: Callable[[], None]
@@ -73,12 +76,12 @@ class Inputs:
         self._release: Callable[[], None] | None = release
 
     def take(self) -> dict[str, pa.Table]:
-        """The tables by their names; nothing of them is kept here."""
+        """Return the tables by name, and drop this object's references to them."""
         tables, self._tables = self._tables, {}
         return tables
 
     def release(self) -> None:
-        """The memory is free. Safe to call twice."""
+        """Return the inputs' memory to the budget. This may be called repeatedly."""
         release, self._release = self._release, None
         self._tables = {}
         if release is not None:

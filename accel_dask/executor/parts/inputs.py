@@ -1,14 +1,14 @@
-"""The inputs of a query: parts that the tenant's other executors answer, fetched all at once.
+"""Fetch a query's inputs, in parallel, as parts from the tenant's other executors.
 
-All or nothing: an input is complete or the query fails. Nothing of a part whose stream broke is
-used; it is asked for again, of another executor that can give the same part, as a whole.
+Either an input is complete or the query fails. If a part's stream breaks, its rows are discarded
+and the entire part is requested from another executor that has the same data.
 
 An input under a LIMIT without ORDER BY is also complete once its finished parts have `enough_rows`;
-the other parts are cancelled. Unfinished parts never count, because an executor verifies the files
-that it read only at the end.
+the other parts are then canceled. Unfinished parts never count, because an executor verifies the
+files that it read only at the end.
 
-The query's own thread sends the tickets and waits for all answers together. What would block it
-(connecting, pings) is done on others, and what comes of it is told by mail.
+The query's own thread sends the tickets and polls all responses. Blocking operations, such as
+connecting and pinging, run on helper threads that report back through a mailbox.
 """
 
 from __future__ import annotations
@@ -49,90 +49,92 @@ log = logging.getLogger(__name__)
 
 _TICK_SECONDS: Final = 0.1
 _GRACE_SECONDS: Final = 0.02
-"""How long unneeded parts may still finish, because cancelling closes their connections."""
+"""How long parts that are no longer needed may keep running. Canceling closes their connections."""
 _THREADS_PER_QUERY: Final = 16
 _SPARE_THREADS: Final = 16
 _FRAME_SPARE_BYTES: Final = MIB
-"""How much longer a frame may be than what is in it."""
+"""The allowance for framing overhead when a frame's size is checked against a limit."""
 
-_ELSEWHERE: Final = (
+_RETRYABLE_ERRORS: Final = (
     ExecutorUnavailable,
     StaleEpoch,
     NotResident,
     ResourceExhausted,
     ColdReadFailed,
 )
-"""What another executor with the same data may do better."""
+"""The errors after which a part is retried on another executor that has the same data."""
 
 
 class Peers:
-    """What an executor needs to ask its peers. Safe to use from several threads."""
+    """The resources that an executor uses to request parts from its peers. Thread-safe."""
 
     def __init__(self, tenant: str, quota: Quota, key: bytes) -> None:
         self.connections: Final = Connections()
         self.memory: Final = InputMemory(tenant, input_memory_bytes(quota))
         self.key: Final = key
-        # Threads start with the first calls. They wait for peers and do nothing else.
+        # The threads are started on demand, and are used only for blocking calls to peers.
         self._threads = ThreadPoolExecutor(
             quota.concurrency * _THREADS_PER_QUERY + _SPARE_THREADS, "peer"
         )
 
     def submit(self, work: Callable[[], None]) -> None:
-        """Run `work` on a thread of the peers'.
+        """Run `work` on a helper thread.
 
         Raises:
-            ExecutorUnavailable: there is no room for one more, or the executor ends.
+            ExecutorUnavailable: If no thread can be started, or the executor is shutting down.
         """
         try:
             self._threads.submit(work)
         except RuntimeError as error:
-            raise ExecutorUnavailable("this executor has no thread left to ask others") from error
+            raise ExecutorUnavailable(
+                "The executor could not start a thread to contact its peers."
+            ) from error
 
     def close(self) -> None:
         self._threads.shutdown(wait=False, cancel_futures=True)
         self.connections.close()
 
 
-class _Share:
-    """One piece: who is asked for it now, and what has come of it."""
+class _PieceFetch:
+    """The state of fetching one piece: the current request and the rows received so far."""
 
-    def __init__(self, of: Input, piece: Piece, connections: Connections) -> None:
-        self.of: Final = of
-        # A peer that hangs costs seconds each time: until the others know, it comes last.
+    def __init__(self, target: Input, piece: Piece, connections: Connections) -> None:
+        self.target: Final = target
+        # Try peers that recently failed a ping last, because a hung peer costs seconds each time.
         self.sources: Final = deque(
             sorted(piece.alternatives, key=lambda source: connections.was_silent(source.address))
         )
         self.batches: list[pa.RecordBatch] = []
         self.schema: pa.Schema | None = None
         self.call: PartCall | None = None
-        """None: not asked yet, or complete."""
-        self.is_whole = False
+        """The request in progress, or None if there is none."""
+        self.is_complete = False
         self.failure: AccelError | None = None
-        self.asked_at = time.monotonic()
-        self.asked = 0
-        """Executors so far."""
+        self.requested_at = time.monotonic()
+        self.attempts = 0
+        """The number of executors that have been tried."""
         self.hung_up: Source | None = None
-        """Who ended a connection without a word, and is asked once more."""
+        """The source that closed its connection without responding, and is being retried once."""
 
     def measured(self, call: PartCall) -> MeasuredPart:
-        """Measurements of the call that gave the whole part."""
-        told = call.measured()
+        """Return the measurements of the call that delivered the complete part."""
+        measured = call.measured()
         return MeasuredPart(
             address=call.source.address,
             rows=sum(batch.num_rows for batch in self.batches),
             bytes=sum(batch.nbytes for batch in self.batches),
-            ms=round((time.monotonic() - self.asked_at) * 1000, 3),
-            cpu_ms=told.cpu_ms if told else 0.0,
-            scanned_rows=told.scanned_rows if told else None,
-            alternatives=self.asked - 1,
+            ms=round((time.monotonic() - self.requested_at) * 1000, 3),
+            cpu_ms=measured.cpu_ms if measured else 0.0,
+            scanned_rows=measured.scanned_rows if measured else None,
+            alternatives=self.attempts - 1,
         )
 
 
 @dataclass(frozen=True, slots=True)
 class _Sent:
-    """The ticket is on its way; or it is not."""
+    """A helper thread's report that it has sent a ticket, or has failed to."""
 
-    share: _Share
+    piece_fetch: _PieceFetch
     call: PartCall
     failure: BaseException | None
 
@@ -143,7 +145,7 @@ class _Stop:
 
 
 class Fetch:
-    """Fetches the inputs of one query. `run` by one thread, stopped by any."""
+    """The fetch of one query's inputs. One thread calls `run`; any thread may call `stop`."""
 
     def __init__(self, peers: Peers, ticket: Ticket) -> None:
         self._peers: Final = peers
@@ -151,32 +153,33 @@ class Fetch:
         self._mail: Mailbox[_Sent | _Stop] = Mailbox()
         self._rows: dict[str, int] = dict.fromkeys((source.name for source in ticket.inputs), 0)
         self._bytes: dict[str, int] = dict(self._rows)
-        self._shares = [
-            _Share(source, piece, peers.connections)
+        self._pieces = [
+            _PieceFetch(source, piece, peers.connections)
             for source in ticket.inputs
-            for piece in _asked(source, ticket)
+            for piece in _pieces_to_request(source, ticket)
         ]
-        self._streams: dict[int, tuple[_Share, PartCall]] = {}
-        """Calls that frames are read of, by their sockets."""
+        self._streams: dict[int, tuple[_PieceFetch, PartCall]] = {}
+        """The calls that are being read, by socket descriptor."""
         self._poll: select.poll | None = None
-        """What waits for `_streams` as they are; None: to be made."""
-        self._looked_at = time.monotonic()
+        """The poller for the current `_streams`, or None if it must be rebuilt."""
+        self._checked_at = time.monotonic()
         self._measured: list[MeasuredPart] = []
 
     def stop(self) -> None:
-        """End it from another thread: `run` raises `QueryCancelled`. Does not block."""
+        """Make `run` raise `QueryCancelled`. This does not block and is thread-safe."""
         self._mail.put(_Stop())
 
     def run(self) -> Inputs:
-        """All of all inputs.
+        """Fetch all inputs and return them.
 
         Raises:
-            AccelError: a part's own, if its query is at fault or nobody can give it; a limit's;
-                `QueryCancelled` when it was stopped.
+            QueryCancelled: If `stop` was called.
+            AccelError: If a part's query fails, no executor can provide a part, or a limit is
+                exceeded.
         """
         try:
-            for share in self._shares:
-                self._ask_next(share)
+            for piece_fetch in self._pieces:
+                self._request_next(piece_fetch)
             while any(self._is_awaited(source) for source in self._ticket.inputs):
                 self._handle_next(_TICK_SECONDS)
             self._end_unneeded()
@@ -186,77 +189,80 @@ class Fetch:
             raise
 
     def close(self) -> None:
-        """Close the calls; whoever makes a `Fetch` closes it, also if it was never run."""
+        """Close the mailbox. Every `Fetch` must be closed, even if it was never run."""
         self._mail.close()
 
     def _is_awaited(self, source: Input) -> bool:
-        """Return whether `source` needs more of the parts that are still running.
+        """Return whether `source` still needs any of the parts that are running.
 
         Raises:
-            AccelError: it needs a part that no executor could give.
+            AccelError: If it needs a part that no executor could provide.
         """
-        shares = [share for share in self._shares if share.of is source]
-        whole = [share for share in shares if share.is_whole]
-        if whole and source.enough_rows is not None:
-            rows = sum(batch.num_rows for share in whole for batch in share.batches)
+        pieces = [piece_fetch for piece_fetch in self._pieces if piece_fetch.target is source]
+        complete = [piece_fetch for piece_fetch in pieces if piece_fetch.is_complete]
+        if complete and source.enough_rows is not None:
+            rows = sum(batch.num_rows for piece_fetch in complete for batch in piece_fetch.batches)
             if rows >= source.enough_rows:
                 return False
-        if any(share.call is not None for share in shares):
+        if any(piece_fetch.call is not None for piece_fetch in pieces):
             return True
-        for share in shares:
-            if not share.is_whole:
-                assert share.failure is not None
-                raise share.failure
+        for piece_fetch in pieces:
+            if not piece_fetch.is_complete:
+                assert piece_fetch.failure is not None
+                raise piece_fetch.failure
         return False
 
     def _end_unneeded(self) -> None:
-        """Let the remaining parts finish briefly, then cancel them and discard their rows."""
-        for share in self._shares:
-            share.sources.clear()
+        """Give the remaining parts a moment to finish, then cancel them and discard their rows."""
+        for piece_fetch in self._pieces:
+            piece_fetch.sources.clear()
         until = time.monotonic() + _GRACE_SECONDS
-        while any(share.call for share in self._shares) and (left := until - time.monotonic()) > 0:
+        while (
+            any(piece_fetch.call for piece_fetch in self._pieces)
+            and (left := until - time.monotonic()) > 0
+        ):
             self._handle_next(left)
-        for share in self._shares:
-            call, share.call = share.call, None
+        for piece_fetch in self._pieces:
+            call, piece_fetch.call = piece_fetch.call, None
             if call is not None:
-                self._let_go(call)
-                self._discard(share)
+                self._close_call(call)
+                self._discard(piece_fetch)
 
-    def _ask_next(self, share: _Share) -> None:
-        """Ask the next executor that can give the piece.
+    def _request_next(self, piece_fetch: _PieceFetch) -> None:
+        """Request the piece from the next executor that can provide it.
 
         Raises:
-            AccelError: there is none, and the input needs every piece; what the last one said.
+            AccelError: The last failure, if no executor is left and the input needs every piece.
         """
-        while share.sources:
-            share.asked += 1
+        while piece_fetch.sources:
+            piece_fetch.attempts += 1
             try:
-                self._ask(share, share.sources.popleft())
+                self._request(piece_fetch, piece_fetch.sources.popleft())
             except ExecutorUnavailable as error:
-                share.call = None
-                share.failure = error
+                piece_fetch.call = None
+                piece_fetch.failure = error
             else:
                 return
-        assert share.failure is not None
-        if share.of.enough_rows is None:
-            raise share.failure
+        assert piece_fetch.failure is not None
+        if piece_fetch.target.enough_rows is None:
+            raise piece_fetch.failure
 
-    def _ask(self, share: _Share, source: Source) -> None:
+    def _request(self, piece_fetch: _PieceFetch, source: Source) -> None:
         peers = self._peers
         call = PartCall(peers.connections, source, self._ticket.tenant, peers.key)
-        share.call = call
-        if call.ask_now():
-            self._listen(share, call)
+        piece_fetch.call = call
+        if call.try_send():
+            self._listen(piece_fetch, call)
         else:
-            peers.submit(partial(self._send, share, call))
+            peers.submit(partial(self._send, piece_fetch, call))
 
-    def _listen(self, share: _Share, call: PartCall) -> None:
-        call.admit_by(partial(self._admit, share))
-        self._streams[call.fileno()] = (share, call)
+    def _listen(self, piece_fetch: _PieceFetch, call: PartCall) -> None:
+        call.admit_by(partial(self._admit, piece_fetch))
+        self._streams[call.fileno()] = (piece_fetch, call)
         self._poll = None
 
-    def _let_go(self, call: PartCall) -> None:
-        """Nothing more is wanted of it."""
+    def _close_call(self, call: PartCall) -> None:
+        """Stop reading from `call` and close it."""
         self._streams = {
             number: stream for number, stream in self._streams.items() if stream[1] is not call
         }
@@ -274,150 +280,165 @@ class Fetch:
         if self._mail.fileno() in ready:
             while (message := self._mail.take()) is not None:
                 self._handle(message)
-        for number, (share, call) in tuple(self._streams.items()):
-            if (number in ready or call.has_more) and share.call is call:
-                call.last_sign = time.monotonic()
-                self._advance(share, call)
-        if time.monotonic() - self._looked_at > _TICK_SECONDS:
-            self._look_for_silence()
+        for number, (piece_fetch, call) in tuple(self._streams.items()):
+            if (number in ready or call.has_more) and piece_fetch.call is call:
+                call.last_activity = time.monotonic()
+                self._advance(piece_fetch, call)
+        if time.monotonic() - self._checked_at > _TICK_SECONDS:
+            self._check_liveness()
 
     def _handle(self, message: _Sent | _Stop) -> None:
         if isinstance(message, _Stop):
             raise QueryCancelled("stopped")
-        share, call = message.share, message.call
-        if share.call is not call:
-            return  # it was given up before
+        piece_fetch, call = message.piece_fetch, message.call
+        if piece_fetch.call is not call:
+            return  # The call has already been abandoned.
         if message.failure is not None:
-            self._try_elsewhere(share, message.failure)
+            self._fail_over(piece_fetch, message.failure)
         else:
-            self._listen(share, call)
+            self._listen(piece_fetch, call)
 
-    def _advance(self, share: _Share, call: PartCall) -> None:
+    def _advance(self, piece_fetch: _PieceFetch, call: PartCall) -> None:
         try:
-            is_whole = call.advance(
-                lambda schema: self._take_schema(share, schema),
-                lambda batch: self._take_batch(share, batch),
+            is_complete = call.advance(
+                lambda schema: self._take_schema(piece_fetch, schema),
+                lambda batch: self._take_batch(piece_fetch, batch),
             )
         except Exception as error:  # noqa: BLE001 - raised again if nobody else can give it
-            self._let_go(call)
-            has_hung_up = call.is_unheard and isinstance(error, ExecutorUnavailable)
-            if has_hung_up and share.hung_up is not call.source:
-                # It ends connections that nobody uses when it needs room for others.
-                share.hung_up = call.source
-                share.sources.appendleft(call.source)
-                share.asked -= 1
-            self._try_elsewhere(share, error)
+            self._close_call(call)
+            has_hung_up = call.has_no_response and isinstance(error, ExecutorUnavailable)
+            if has_hung_up and piece_fetch.hung_up is not call.source:
+                # A peer closes idle connections when it reaches its connection limit, so retry.
+                piece_fetch.hung_up = call.source
+                piece_fetch.sources.appendleft(call.source)
+                piece_fetch.attempts -= 1
+            self._fail_over(piece_fetch, error)
         else:
-            if is_whole:
-                self._let_go(call)
-                self._complete_share(share, call)
+            if is_complete:
+                self._close_call(call)
+                self._complete_piece(piece_fetch, call)
 
-    def _complete_share(self, share: _Share, call: PartCall) -> None:
-        share.call, share.is_whole = None, True
-        self._measured.append(share.measured(call))
+    def _complete_piece(self, piece_fetch: _PieceFetch, call: PartCall) -> None:
+        piece_fetch.call, piece_fetch.is_complete = None, True
+        self._measured.append(piece_fetch.measured(call))
 
-    def _try_elsewhere(self, share: _Share, failure: BaseException) -> None:
-        share.call = None
-        self._discard(share)
-        if not isinstance(failure, _ELSEWHERE):
+    def _fail_over(self, piece_fetch: _PieceFetch, failure: BaseException) -> None:
+        piece_fetch.call = None
+        self._discard(piece_fetch)
+        if not isinstance(failure, _RETRYABLE_ERRORS):
             raise failure
-        share.failure = failure
-        self._ask_next(share)
+        piece_fetch.failure = failure
+        self._request_next(piece_fetch)
 
-    def _look_for_silence(self) -> None:
-        self._looked_at = time.monotonic()
-        for share in self._shares:
-            call = share.call
+    def _check_liveness(self) -> None:
+        self._checked_at = time.monotonic()
+        for piece_fetch in self._pieces:
+            call = piece_fetch.call
             if call is None:
                 continue
-            silent = self._peers.connections.silence(call.source.address, call.last_sign)
-            if silent > (0 if share.sources else LOST_SECONDS):
-                self._let_go(call)
-                self._try_elsewhere(share, call.unavailable())
+            silent = self._peers.connections.silence(call.source.address, call.last_activity)
+            if silent > (0 if piece_fetch.sources else LOST_SECONDS):
+                self._close_call(call)
+                self._fail_over(piece_fetch, call.unavailable())
 
     def _complete(self) -> Inputs:
         tables = {}
         for source in self._ticket.inputs:
-            shares = [share for share in self._shares if share.of is source and share.is_whole]
-            schema = shares[0].schema
-            batches = [batch for share in shares for batch in share.batches]
+            pieces = [
+                piece_fetch
+                for piece_fetch in self._pieces
+                if piece_fetch.target is source and piece_fetch.is_complete
+            ]
+            schema = pieces[0].schema
+            batches = [batch for piece_fetch in pieces for batch in piece_fetch.batches]
             tables[source.name] = pa.Table.from_batches(batches, schema)
         size = sum(self._bytes.values())
         stats = InputStats(
             sum(self._rows.values()), size, len(self._measured), tuple(self._measured)
         )
-        return Inputs(tables, stats, lambda: self._peers.memory.give_back(size))
+        return Inputs(tables, stats, lambda: self._peers.memory.release(size))
 
     def _abandon(self) -> None:
-        self._peers.memory.give_back(sum(self._bytes.values()))
-        for share in self._shares:
-            call, share.call = share.call, None
-            share.batches = []
+        self._peers.memory.release(sum(self._bytes.values()))
+        for piece_fetch in self._pieces:
+            call, piece_fetch.call = piece_fetch.call, None
+            piece_fetch.batches = []
             if call is not None:
-                self._let_go(call)
+                self._close_call(call)
 
-    def _discard(self, share: _Share) -> None:
-        """Nothing of what came of the piece so far counts."""
-        batches, share.batches, share.schema = share.batches, [], None
+    def _discard(self, piece_fetch: _PieceFetch) -> None:
+        """Discard all rows received for the piece so far."""
+        batches, piece_fetch.batches, piece_fetch.schema = piece_fetch.batches, [], None
         size = sum(batch.nbytes for batch in batches)
-        self._rows[share.of.name] -= sum(batch.num_rows for batch in batches)
-        self._bytes[share.of.name] -= size
-        self._peers.memory.give_back(size)
+        self._rows[piece_fetch.target.name] -= sum(batch.num_rows for batch in batches)
+        self._bytes[piece_fetch.target.name] -= size
+        self._peers.memory.release(size)
 
-    def _admit(self, share: _Share, size: int) -> None:
-        """Before there is room made for a frame of `size` bytes."""
+    def _admit(self, piece_fetch: _PieceFetch, size: int) -> None:
+        """Check the limits before a buffer is allocated for a frame of `size` bytes."""
         content = size - _FRAME_SPARE_BYTES
-        self._check_limits(share.of, 0, sum(self._bytes.values()) + content)
+        self._check_limits(piece_fetch.target, 0, sum(self._bytes.values()) + content)
         self._peers.memory.check(content)
 
-    def _take_schema(self, share: _Share, schema: pa.Schema) -> bool:
-        """Whether rows are wanted."""
-        share.schema = schema
-        others = [s.schema for s in self._shares if s.of is share.of and s.schema is not None]
+    def _take_schema(self, piece_fetch: _PieceFetch, schema: pa.Schema) -> bool:
+        """Record and verify a part's schema, and return whether its rows are needed."""
+        piece_fetch.schema = schema
+        others = [
+            s.schema
+            for s in self._pieces
+            if s.target is piece_fetch.target and s.schema is not None
+        ]
         if not all(schema.equals(other, check_metadata=True) for other in others):
-            log.error("%s of query %s: %s", share.of.name, self._ticket.query_id, others)
+            log.error(
+                "The parts of %s of query %s have different schemas: %s",
+                piece_fetch.target.name,
+                self._ticket.query_id,
+                others,
+            )
             raise InvariantViolated(
-                f"executors of tenant {self._ticket.tenant} gave parts of one query in different "
-                f"forms ({_difference(others)}); query {self._ticket.query_id} was not answered"
+                f"Query {self._ticket.query_id} failed because the executors of tenant "
+                f"{self._ticket.tenant} returned parts with different schemas "
+                f"({_difference(others)})."
             )
         return not self._ticket.describe_only
 
-    def _take_batch(self, share: _Share, batch: pa.RecordBatch) -> None:
-        source, rows, size = share.of, batch.num_rows, batch.nbytes
-        # They bound the query: all of its inputs together.
+    def _take_batch(self, piece_fetch: _PieceFetch, batch: pa.RecordBatch) -> None:
+        source, rows, size = piece_fetch.target, batch.num_rows, batch.nbytes
+        # The limits apply to the total over all inputs of the query.
         total_rows, total_bytes = sum(self._rows.values()), sum(self._bytes.values())
         self._check_limits(source, total_rows + rows, total_bytes + size)
         self._peers.memory.reserve(size)
         self._rows[source.name] += rows
         self._bytes[source.name] += size
-        share.batches.append(batch)
+        piece_fetch.batches.append(batch)
 
     def _check_limits(self, source: Input, rows: int, size: int) -> None:
         tenant = self._ticket.tenant
         if rows > source.max_rows:
             raise RowLimit(
-                f"the query gathers more than {source.max_rows} rows from several executors, the "
-                f"limit of tenant {tenant}; filter or aggregate more"
+                f"The query exceeds tenant {tenant}'s limit of {source.max_rows} rows gathered "
+                "from other executors. Filter or aggregate more."
             )
         if size > source.max_bytes:
             raise MemoryLimit(
-                f"the query gathers more than {source.max_bytes} bytes from several executors, the "
-                f"limit of tenant {tenant}; filter, aggregate or select less"
+                f"The query exceeds tenant {tenant}'s limit of {source.max_bytes} bytes "
+                "gathered from other executors. Filter or aggregate more, or select fewer "
+                "columns."
             )
 
-    # On threads of the peers'.
+    # Methods that run on helper threads
 
-    def _send(self, share: _Share, call: PartCall) -> None:
+    def _send(self, piece_fetch: _PieceFetch, call: PartCall) -> None:
         failure: BaseException | None = None
         try:
-            call.ask()
+            call.send()
         except BaseException as error:  # noqa: BLE001 - raised again by `run`
             failure = error
-        self._mail.put(_Sent(share, call, failure))
+        self._mail.put(_Sent(piece_fetch, call, failure))
 
 
-def _asked(source: Input, ticket: Ticket) -> tuple[Piece, ...]:
-    """All pieces; for the form of an answer the first is enough."""
+def _pieces_to_request(source: Input, ticket: Ticket) -> tuple[Piece, ...]:
+    """Return the pieces to request. The first piece is enough if only the schema is needed."""
     return source.pieces[:1] if ticket.describe_only else source.pieces
 
 
@@ -429,4 +450,4 @@ def _difference(schemas: list[pa.Schema]) -> str:
         for mine, theirs in zip(first, other, strict=True):
             if not mine.equals(theirs, check_metadata=True):
                 return f"column {mine.name} as {mine.type} and {theirs.type}"
-    return "of different types"
+    return "different types"

@@ -1,4 +1,4 @@
-"""One part of a query, asked of another executor of the tenant, once; see `wire.frames`."""
+"""A single request for one part of a query from another executor; see `wire.frames`."""
 
 from __future__ import annotations
 
@@ -30,61 +30,65 @@ from accel_dask.wire.ticket_calls import Connections, TicketCall
 
 log = logging.getLogger(__name__)
 
-_OF_QUERY: Final = (QueryError, StaleEpoch, ResourceExhausted, NotResident)
-"""What the query itself is at fault for, or its plan."""
+_QUERY_ERRORS: Final = (QueryError, StaleEpoch, ResourceExhausted, NotResident)
+"""The errors that are caused by the query or its plan, and are passed on unchanged."""
 _FRAMES_AT_ONCE: Final = 64
-"""Others have come meanwhile, and may be waiting."""
+"""The maximum number of frames to read in one turn, so that other calls are not starved."""
 
 
 class PartCall:
-    """Used by one thread, which blocks in nothing; only `ask` blocks, and may be called on
-    another one."""
+    """A non-blocking request for a part, used by one thread.
+
+    Only `send` blocks, and it may be called on another thread.
+    """
 
     def __init__(
         self, connections: Connections, source: Source, tenant: TenantId, key: bytes
     ) -> None:
-        """
+        """Verify the source's ticket and prepare the call.
+
         Raises:
-            InvariantViolated: the source's ticket is not a part of a query of `tenant`.
+            InvariantViolated: If the ticket is not for a part of a query of `tenant`.
         """
         self.source: Final = source
-        self.part: Final = _checked(source, tenant, key)
-        self.last_sign = time.monotonic()
-        """When the peer was last heard of."""
+        self.part: Final = _verified_part(source, tenant, key)
+        self.last_activity = time.monotonic()
+        """The monotonic time at which data was last received from the peer."""
         self._connections: Final = connections
         self.has_more = False
-        """There may be more here already than `advance` has taken."""
+        """Whether frames may be buffered that `advance` has not processed yet."""
         self._lock = threading.Lock()
         self._call: TicketCall | None = None
-        self._is_asking = False
+        self._is_sending = False
         self._is_closed = False
-        self._answer = Incoming()
+        self._response = Incoming()
         self._wants_rows = False
 
     def __str__(self) -> str:
         return f"part {self.part.query_id} at {self.source.address}"
 
-    def ask_now(self) -> bool:
-        """Send the ticket if that takes no time; False: `ask` has to be called."""
+    def try_send(self) -> bool:
+        """Try to send the ticket without blocking. If this returns False, `send` must be called."""
         call = self._connections.idle(self.source.address)
         if call is None:
-            self._is_asking = True
+            self._is_sending = True
             return False
         self._call = call
         try:
             is_sent = call.send_now(FrameKind.PART, self.source.ticket)
-        except ExecutorUnavailable:  # it has ended in this moment
+        except ExecutorUnavailable:  # The connection has just closed.
             self._call, is_sent = None, False
-        self._is_asking = not is_sent
+        self._is_sending = not is_sent
         return is_sent
 
-    def ask(self) -> None:
-        """Connect if need be, and send the ticket or what is left of it. Blocks up to the time
-        that connecting and sending may take.
+    def send(self) -> None:
+        """Connect if necessary, and send the rest of the ticket.
+
+        This blocks for at most the connect timeout plus the send timeout.
 
         Raises:
-            ExecutorUnavailable: the peer is not there, or takes nothing.
-            QueryCancelled: the call was closed meanwhile.
+            ExecutorUnavailable: If the peer is unreachable or does not accept the ticket.
+            QueryCancelled: If the call was closed in the meantime.
         """
         try:
             self._connect()
@@ -95,7 +99,7 @@ class PartCall:
             raise self.unavailable() from error
         finally:
             with self._lock:
-                self._is_asking = False
+                self._is_sending = False
                 if self._is_closed and self._call is not None:
                     self._call.close()
 
@@ -106,7 +110,7 @@ class PartCall:
         with self._lock:
             if self._is_closed:
                 call.close()
-                raise QueryCancelled(f"{self} was cancelled")
+                raise QueryCancelled(f"The request for {self} was canceled.")
             self._call = call
         call.send_now(FrameKind.PART, self.source.ticket)
 
@@ -115,13 +119,13 @@ class PartCall:
         return self._call.fileno()
 
     def admit_by(self, admit: Callable[[int], None]) -> None:
-        """See `TicketCall`. Once it was asked."""
+        """Set the size check for large frames (see `TicketCall`), after the ticket was sent."""
         assert self._call is not None
         self._call.admit_by(admit)
 
     @property
-    def is_unheard(self) -> bool:
-        """Whether nothing of an answer has come."""
+    def has_no_response(self) -> bool:
+        """Whether no byte of the response has arrived yet."""
         return self._call is None or not self._call.has_begun
 
     def advance(
@@ -129,12 +133,14 @@ class PartCall:
         on_schema: Callable[[pa.Schema], bool],
         on_batch: Callable[[pa.RecordBatch], None],
     ) -> bool:
-        """Hand on what is here: the schema (whose taker says whether the rows are wanted) and
-        batches. Whether that was all of the answer.
+        """Process the frames that have arrived, and return whether the response is complete.
+
+        `on_schema` receives the schema and returns whether rows are needed. If so, `on_batch`
+        receives each batch.
 
         Raises:
-            AccelError: the peer did not give all of it, or a taker raised it.
-            MemoryError: there is no room for it.
+            AccelError: If the peer failed to deliver the part, or a callback raised an error.
+            MemoryError: If there is not enough memory for a frame.
         """
         assert self._call is not None
         for _ in range(_FRAMES_AT_ONCE):
@@ -143,63 +149,63 @@ class PartCall:
                 if frame is None:
                     self.has_more = False
                     return False
-                batch = self._answer.take(frame)
-            except _OF_QUERY:
+                batch = self._response.take(frame)
+            except _QUERY_ERRORS:
                 raise
             except AccelError as error:
                 raise self._failed(error) from error
-            if self._answer.is_whole:
+            if self._response.is_whole:
                 return True
             if batch is None:
-                self._wants_rows = on_schema(self._answer.schema)
+                self._wants_rows = on_schema(self._response.schema)
             elif self._wants_rows:
                 on_batch(batch)
         self.has_more = True
         return False
 
     def _failed(self, error: AccelError) -> AccelError:
-        """What this query fails with: without addresses."""
-        if not self._answer.has_told:  # the connection is of no use any more
+        """Log `error` and return an error for the client that omits the address of the peer."""
+        if not self._response.has_told:  # The connection cannot be reused.
             assert self._call is not None
             self._call.cancel()
         log.warning("%s: %s", self, error)
         return self.unavailable()
 
     def measured(self) -> Measured | None:
-        """What the peer measured, once everything has been read; None: it did not tell."""
-        return self._answer.measured()
+        """Return the peer's measurements from the complete response, or None if it sent none."""
+        return self._response.measured()
 
     def unavailable(self) -> ExecutorUnavailable:
-        """What the query's client hears when the peer gives nothing."""
+        """Return the error that the client receives when the peer is unavailable."""
         return ExecutorUnavailable(
-            f"another executor of tenant {self.part.tenant}, which has a part of the data, does "
-            "not answer at the moment; send the query again"
+            f"Another executor of tenant {self.part.tenant}, which has part of the data, is not "
+            "responding. Retry the query."
         )
 
     def close(self) -> None:
-        """The peer stops, if it has not answered in full."""
+        """Close the call. If the response is incomplete, the peer cancels its query."""
         with self._lock:
             self._is_closed = True
             if self._call is None:
                 return
-            if self._is_asking:  # on another thread, which closes it
+            if self._is_sending:  # The thread that is sending will close it.
                 self._call.cancel()
             else:
                 self._call.close()
 
 
-def _checked(source: Source, tenant: TenantId, key: bytes) -> Ticket:
+def _verified_part(source: Source, tenant: TenantId, key: bytes) -> Ticket:
     try:
         part = decode(verify(source.ticket, key), Ticket)
         check_inputs(part)
     except AccelError as error:
-        raise _no_part(tenant) from error
+        raise _invalid_part_error(tenant) from error
     if not part.is_part or part.tenant != tenant:
-        raise _no_part(tenant)
+        raise _invalid_part_error(tenant)
     return part
 
 
-def _no_part(tenant: TenantId) -> InvariantViolated:
+def _invalid_part_error(tenant: TenantId) -> InvariantViolated:
     return InvariantViolated(
-        f"a query of tenant {tenant} asks for something that is not a part of it"
+        f"A query of tenant {tenant} has an input whose ticket is not a valid part."
     )

@@ -1,9 +1,9 @@
-"""The engine's own types of a part's columns, which Arrow alone does not keep.
+"""Preserve DuckDB's column types when a part is transferred as Arrow.
 
-Several of them arrive as something near (a HUGEINT as a DECIMAL, a UUID as text, a TUPLE as a
-STRUCT with generated field names). A part's schema names those in its metadata, and the executor
-that asked casts them back: a part that is read from a peer has the very types that it would have if
-it were read here.
+Arrow only approximates some types: HUGEINT becomes DECIMAL, UUID becomes a string, and TUPLE
+becomes a STRUCT with generated field names. A part's schema records the original types in its
+metadata, and the coordinator casts the columns back. A part from a peer therefore has exactly the
+types that it would have had if it had been computed locally.
 """
 
 from __future__ import annotations
@@ -25,34 +25,39 @@ _LOST: Final = re.compile(r"\b(?:UHUGEINT|BIT|TIME WITH TIME ZONE)\b")
 
 
 def with_types(schema: pa.Schema, types: Sequence[object]) -> pa.Schema:
-    """`schema`, which says what the engine's `types` of its columns are, where it must.
+    """Return `schema` with metadata for those of DuckDB's `types` that Arrow does not preserve.
 
     Raises:
-        UnsupportedQuery: values of one of them do not survive the way.
+        UnsupportedQuery: If the values of a type cannot be transferred without loss.
     """
-    texts = [str(kind) for kind in types]
-    bare = [_QUOTED.sub("", text) for text in texts]
+    type_names = [str(kind) for kind in types]
+    bare = [_QUOTED.sub("", text) for text in type_names]
     for name, text in zip(schema.names, bare, strict=True):
         lost = _LOST.search(text)
         if lost:
             raise UnsupportedQuery(
-                f"column {name} of type {lost[0]} cannot be gathered from several executors; "
-                "cast it to VARCHAR"
+                f"Column {name} of type {lost[0]} cannot be gathered from several executors. "
+                "Cast it to VARCHAR."
             )
     if not any(map(_CAST_BACK.search, bare)):
         return schema
-    told = [text if _CAST_BACK.search(b) else "" for text, b in zip(texts, bare, strict=True)]
-    return schema.with_metadata({_KEY: encode(told)})
+    original_types = [
+        text if _CAST_BACK.search(b) else "" for text, b in zip(type_names, bare, strict=True)
+    ]
+    return schema.with_metadata({_KEY: encode(original_types)})
 
 
 def types_to_cast(schema: pa.Schema) -> list[str] | None:
-    """A type per column, empty where there is nothing to do; None: nothing to do at all."""
-    told = (schema.metadata or {}).get(_KEY)
-    return None if told is None else decode(told, list[str])
+    """Return the type to cast each column to, or None if no column needs a cast.
+
+    The type is an empty string for a column that needs no cast.
+    """
+    original_types = (schema.metadata or {}).get(_KEY)
+    return None if original_types is None else decode(original_types, list[str])
 
 
 def typed_columns(schema: pa.Schema, types: Sequence[str]) -> str:
-    """The select list that casts the columns of `schema` back to `types`."""
+    """Return a select list that casts the columns of `schema` back to `types`."""
     columns = []
     for position, (name, kind) in enumerate(zip(schema.names, types, strict=True), start=1):
         value = f"CAST(#{position} AS {kind})" if kind else f"#{position}"

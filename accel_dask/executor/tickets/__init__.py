@@ -1,1 +1,1 @@
-"""How tickets reach an executor and answers leave it. Entry: `server`."""
+"""The network server through which an executor receives tickets. Start at `server`."""

@@ -1,10 +1,9 @@
-"""The connection of a gateway or of another executor: a ticket, its answer, the next ticket.
+"""A connection from a gateway or a peer executor, which carries one ticket at a time.
 
-A ticket that finds a thread of the engine free is answered on that thread, from its first byte to
-its last, and the thread stays for the next one until somebody else needs it: two threads that tell
-each other of every step cost as much as a small query. The connection's own thread, which is small,
-waits meanwhile. It does what may take long and needs no engine: waiting for a thread, and sending
-what whoever asked does not take at once.
+If a query thread is free, it handles the entire ticket and then stays parked on the connection
+until it is needed elsewhere, because hand-offs between two threads cost as much as a small query.
+The connection's own thread, which has a small stack, handles only the slow cases that do not
+involve DuckDB: waiting for a query thread, and sending to a caller that reads slowly.
 """
 
 from __future__ import annotations
@@ -43,130 +42,135 @@ log = logging.getLogger(__name__)
 
 _SPARE_SECONDS: Final = 1.0
 _BUFFER_BYTES: Final = 8 * 1024
-"""Tickets are seldom larger. Each connection has one."""
+"""The size of each connection's read buffer. Tickets are rarely larger."""
 
 
 class ClientDisconnected(Exception):
-    """The caller reads nothing more of the answer."""
+    """The caller has stopped reading the response."""
 
 
-Answer = Callable[[bytes, Callable[[], bool], float], tuple[RunningQuery, Callable[[], None]]]
-"""Of a signed ticket, whether its sender is gone, and the monotonic seconds at which it came: the
-answer, and what gives back all that it holds."""
+StartQuery = Callable[[bytes, Callable[[], bool], float], tuple[RunningQuery, Callable[[], None]]]
+"""The signature of `TicketHandler.start_query`."""
 
 
 Check = Callable[[memoryview, int], None]
-"""Raises `Unauthenticated` if a ticket is not signed, of which these are the first bytes, or all,
-and the size; see `verify_begun`."""
+"""The signature of `TicketHandler.check`, which verifies a ticket's signature."""
 
 
 class ConnectionTracker(Protocol):
-    """Keeps account of who uses connections."""
+    """The server's record of which connections are authenticated and which are busy."""
 
-    def know(self, connection: socket.socket) -> None:
-        """A signed ticket came from there."""
+    def mark_authenticated(self, connection: socket.socket) -> None:
+        """Record that a validly signed ticket arrived on the connection."""
 
-    def is_taken_up(self, connection: socket.socket) -> bool: ...
+    def try_mark_busy(self, connection: socket.socket) -> bool: ...
 
-    def keep(self, connection: socket.socket) -> None: ...
+    def mark_idle(self, connection: socket.socket) -> None: ...
 
 
 @dataclass(slots=True)
 class _Reply:
-    """What is to be sent for a ticket."""
+    """The response to a ticket that remains to be sent."""
 
     pending: Sequence[Payload]
-    answering: RunningQuery | None
-    """None: an error is told."""
+    query: RunningQuery | None
+    """The running query, or None if the response is an error."""
     rest: Iterator[pa.RecordBatch] | None
-    """What follows `pending`, yet to be computed."""
+    """The batches that follow `pending` and have not been computed yet."""
     close: Callable[[], None]
-    """Gives back what the answer holds, when all is sent."""
+    """Releases the query's resources once everything has been sent."""
 
 
 Threads = Mapping[FrameKind, EngineThreads]
-"""Of the engine, by what is answered on them."""
+"""The pool of query threads for each kind of ticket."""
 
 
 class TicketConnection:
-    """Used by one thread at a time."""
+    """The server side of one connection. Only one thread uses it at a time."""
 
     def __init__(
         self,
         connection: socket.socket,
-        answer: Answer,
+        start_query: StartQuery,
         threads: Threads,
         tracker: ConnectionTracker,
         check: Check,
     ) -> None:
         self._connection = connection
-        self._answer = answer
+        self._start_query = start_query
         self._threads = threads
         self._tracker = tracker
         self._check = check
         self._reader = FrameReader(connection, MAX_TICKET_BYTES, _BUFFER_BYTES)
-        self._reader.check = self._begin_large
-        self._is_known = False
+        self._reader.check = self._authenticate_large
+        self._is_authenticated = False
         self._unread: Frame | None = None
         self._unsent: _Reply | None = None
 
     def run(self) -> None:
-        """On the connection's own thread.
+        """Serve tickets until the connection ends. Call this on the connection's own thread.
 
         Raises:
-            ExecutorUnavailable, OSError: the connection ended.
-            ClientDisconnected: the connection is of no use any more.
-            InvariantViolated: what came is no ticket.
-            Unauthenticated: a large one, or the first, is not signed.
+            ExecutorUnavailable: If the connection was closed.
+            OSError: If the connection failed.
+            ClientDisconnected: If the caller stopped reading, or the connection was evicted.
+            InvariantViolated: If a frame is not a ticket.
+            Unauthenticated: If the first ticket, or a large ticket, has an invalid signature.
         """
         while True:
-            came, self._unread = self._unread or self._reader.read(), None
-            if came.kind is FrameKind.PING:
-                self._answer_ping()
+            received, self._unread = self._unread or self._reader.read(), None
+            if received.kind is FrameKind.PING:
+                self._respond_to_ping()
                 continue
-            threads = self._threads.get(came.kind)
+            threads = self._threads.get(received.kind)
             if threads is None:
-                raise InvariantViolated(f"unexpected {came.kind.name} frame")
-            if not self._is_known:
-                self._get_to_know(came.payload)
-            if not self._tracker.is_taken_up(self._connection):
-                raise ClientDisconnected("it gave way to another connection")
-            kind, ticket = came.kind, bytes(came.payload)
-            del came
+                raise InvariantViolated(f"Unexpected {received.kind.name} frame.")
+            if not self._is_authenticated:
+                self._authenticate(received.payload)
+            if not self._tracker.try_mark_busy(self._connection):
+                raise ClientDisconnected("The connection was evicted to make room for another.")
+            kind, ticket = received.kind, bytes(received.payload)
+            del received
             reservation = threads.reserve()
             if reservation is None:
                 self._finish(self._begin(ticket))
             else:
-                reservation.thread.call(partial(self._stay, kind, reservation, ticket))
+                reservation.thread.call(
+                    partial(self._serve_on_query_thread, kind, reservation, ticket)
+                )
                 if self._unsent is not None:
                     unsent, self._unsent = self._unsent, None
                     self._finish(unsent)
 
-    def _answer_ping(self) -> None:
-        """Tells nothing but that the process is at work: strangers may ask."""
+    def _respond_to_ping(self) -> None:
+        """Respond to a ping. This needs no authentication, as it reveals only liveness."""
         if send_now(self._connection, frame(FrameKind.PING, b"")):
-            raise ClientDisconnected("it does not read the answers to its pings")
+            raise ClientDisconnected("The caller does not read the responses to its pings.")
 
-    def _begin_large(self, begun: memoryview, size: int) -> None:
-        """A large ticket may take longer to come than a stranger is given: its first bytes tell."""
-        self._check(begun, size)
-        self._is_known = True
-        self._tracker.know(self._connection)
+    def _authenticate_large(self, header: memoryview, size: int) -> None:
+        """Authenticate a large ticket by its header, as the rest may arrive after the timeout."""
+        self._check(header, size)
+        self._is_authenticated = True
+        self._tracker.mark_authenticated(self._connection)
 
-    def _get_to_know(self, ticket: memoryview) -> None:
+    def _authenticate(self, ticket: memoryview) -> None:
         try:
             self._check(ticket, len(ticket))
         except Unauthenticated as error:
             send_now(self._connection, error_frame(error))
             raise
-        self._is_known = True
-        self._tracker.know(self._connection)
+        self._is_authenticated = True
+        self._tracker.mark_authenticated(self._connection)
 
-    # On a thread of the engine
+    # Methods that run on a query thread
 
-    def _stay(self, kind: FrameKind, reservation: Reservation, ticket: bytes) -> None:
-        """Answer `ticket` and those of its kind that follow, while answers go out at once and
-        nobody else needs the thread."""
+    def _serve_on_query_thread(
+        self, kind: FrameKind, reservation: Reservation, ticket: bytes
+    ) -> None:
+        """Serve `ticket` and later tickets of the same kind on this thread.
+
+        Return when a response cannot be sent without blocking, or the thread is needed elsewhere.
+        """
         threads = self._threads[kind]
         following: tuple[Reservation, bytes] | None = (reservation, ticket)
         while following is not None:
@@ -174,104 +178,106 @@ class TicketConnection:
             try:
                 reply = self._begin(ticket)
             finally:
-                threads.cancel_reservation(reservation)  # no query came of it
-            if not self._is_sent_now(reply):
+                threads.cancel_reservation(reservation)  # In case no query acquired the thread.
+            if not self._try_send(reply):
                 self._unsent = reply
                 return
             reply.close()
             del reply
-            self._tracker.keep(self._connection)
-            following = self._following(kind, reservation.thread)
+            self._tracker.mark_idle(self._connection)
+            following = self._next_ticket(kind, reservation.thread)
 
-    def _is_sent_now(self, reply: _Reply) -> bool:
+    def _try_send(self, reply: _Reply) -> bool:
         try:
             reply.pending = send_now(self._connection, reply.pending)
         except OSError:
-            return False  # whoever sends the rest of it will see
+            return False  # `_finish` will encounter the same error and handle it.
         return reply.rest is None and not reply.pending
 
-    def _following(self, kind: FrameKind, thread: EngineThread) -> tuple[Reservation, bytes] | None:
-        """The next ticket of this kind; None: the connection's own thread goes on."""
+    def _next_ticket(
+        self, kind: FrameKind, thread: EngineThread
+    ) -> tuple[Reservation, bytes] | None:
+        """Wait for the next ticket of this kind. Return None to resume the connection's thread."""
         threads = self._threads[kind]
         reservation = threads.park(thread, self._connection)
         if reservation is None:
             return None
         try:
-            came = self._reader.poll()
+            received = self._reader.poll()
         except AccelError:
-            came = None  # it comes up again where the connection is closed for it
-        if came is not None and came.kind is not kind:
-            self._unread, came = came, None
-        if came is None or not self._tracker.is_taken_up(self._connection):
+            received = None  # The connection's own thread will hit the error again and close it.
+        if received is not None and received.kind is not kind:
+            self._unread, received = received, None
+        if received is None or not self._tracker.try_mark_busy(self._connection):
             threads.cancel_reservation(reservation)
             return None
-        return reservation, bytes(came.payload)
+        return reservation, bytes(received.payload)
 
-    # On either
+    # Methods that run on either thread
 
     def _begin(self, signed: bytes) -> _Reply:
-        """The answer as far as it is computed, or what it failed with."""
+        """Start the query, and return the frames that are ready or an error frame."""
         try:
-            answering, close = self._answer(signed, self._has_ended, time.monotonic())
+            query, close = self._start_query(signed, self._has_ended, time.monotonic())
             try:
-                return _computed(answering, close)
+                return _initial_reply(query, close)
             except BaseException:
                 close()
                 raise
         except Exception as error:  # noqa: BLE001 - told and logged
-            return _Reply(error_frame(_told(error)), None, None, _nothing)
+            return _Reply(error_frame(_client_error(error)), None, None, _nothing)
 
     def _has_ended(self) -> bool:
         return has_ended(self._connection)
 
     def _finish(self, reply: _Reply) -> None:
-        """Send all that is left of `reply`, however long whoever asked takes."""
-        answering = reply.answering
-        deadline = answering.deadline if answering is not None else time.monotonic()
+        """Compute and send the rest of `reply`, blocking while the caller reads."""
+        query = reply.query
+        deadline = query.deadline if query is not None else time.monotonic()
         with closing(reply):
             try:
                 self._send(reply.pending, deadline)
-                if reply.rest is not None and answering is not None:
+                if reply.rest is not None and query is not None:
                     for batch in reply.rest:
-                        deadline = answering.deadline
+                        deadline = query.deadline
                         self._send(batch_frame(batch), deadline)
-                    self._send(end_frame(answering.measured_text()), deadline)
+                    self._send(end_frame(query.measured_text()), deadline)
             except ClientDisconnected:
                 raise
             except Exception as error:  # noqa: BLE001 - told and logged
-                self._send(error_frame(_told(error)), deadline)
-        self._tracker.keep(self._connection)
+                self._send(error_frame(_client_error(error)), deadline)
+        self._tracker.mark_idle(self._connection)
 
     def _send(self, buffers: Sequence[Payload], deadline: float) -> None:
-        """Who takes nothing any more does not keep the thread beyond the answer's time."""
+        """Send `buffers`, with a timeout so that a stalled caller cannot block the thread."""
         try:
             left = max(deadline - time.monotonic(), 0.0)
             set_send_seconds(self._connection, left + _SPARE_SECONDS)
             send(self._connection, buffers)
         except OSError as error:
-            raise ClientDisconnected(error.strerror or "it does not read its answer") from error
+            raise ClientDisconnected(error.strerror or "The caller stopped reading.") from error
 
 
-def _computed(answering: RunningQuery, close: Callable[[], None]) -> _Reply:
-    """`answering` as far as it is here."""
-    rest = iter(answering)
-    pending = frame(FrameKind.SCHEMA, answering.schema_message)
+def _initial_reply(query: RunningQuery, close: Callable[[], None]) -> _Reply:
+    """Return a reply with the frames of the query that have already been computed."""
+    rest = iter(query)
+    pending = frame(FrameKind.SCHEMA, query.schema_message)
     for batch in rest:
         pending += batch_frame(batch)
-        if not answering.is_complete:
-            return _Reply(pending, answering, rest, close)
-    pending += end_frame(answering.measured_text())
-    return _Reply(pending, answering, None, close)
+        if not query.is_complete:
+            return _Reply(pending, query, rest, close)
+    pending += end_frame(query.measured_text())
+    return _Reply(pending, query, None, close)
 
 
 def _nothing() -> None:
-    """An error holds nothing."""
+    """Do nothing, because an error response has no resources to release."""
 
 
-def _told(error: Exception) -> AccelError:
-    """The error for whoever asked, with nothing of the inside in it; logged."""
+def _client_error(error: Exception) -> AccelError:
+    """Log `error` and return an error for the caller that reveals no internal details."""
     if isinstance(error, AccelError):
         log.info("%s", error.for_logs())
         return error
-    log.error("a query failed unexpectedly", exc_info=error)
-    return AccelError("internal error; see the server's log")
+    log.error("A query failed unexpectedly", exc_info=error)
+    return AccelError("Internal error. See the server log for details.")

@@ -1,4 +1,4 @@
-"""Takes tickets: checks them, has the engine run them, and knows what is under way."""
+"""Validate tickets, start their queries and count the queries in flight."""
 
 from __future__ import annotations
 
@@ -15,44 +15,46 @@ from accel_dask.model.serving.ticket import Ticket, check_inputs, fence, verify,
 
 
 class LeaseStatus:
-    """Whether this executor may serve: its lease, and whether it drains."""
+    """The lease and drain state that determines whether this executor may accept tickets."""
 
     def __init__(self, lease_deadline: float, grace_seconds: float) -> None:
         self.lease_deadline = lease_deadline
-        """Monotonic seconds, which all processes of a host share."""
+        """In monotonic seconds, which are comparable between the processes of a host."""
         self.is_draining = False
         self._extended_at = lease_deadline
         self._grace_seconds = grace_seconds
 
     def extend(self, lease_deadline: float) -> None:
-        """The host has renewed the lease, until then."""
+        """Record that the host has renewed its lease until `lease_deadline`."""
         if lease_deadline > self.lease_deadline:
             self.lease_deadline = lease_deadline
             self._extended_at = time.monotonic()
 
-    def check_lost_store(self) -> None:
-        """Whether a gateway that does not reach the store may go on: only if this host does not
-        reach it either. A lease is renewed well before half of its life has passed.
+    def check_metastore_lost(self) -> None:
+        """Reject a gateway that has lost the metastore, unless this host has lost it too.
+
+        A lease is renewed well before half of its lifetime has passed, so a lease that is older
+        than that indicates a lost connection.
 
         Raises:
-            StoreUnavailable: this host reaches the store.
+            StoreUnavailable: If this host can reach the metastore.
         """
         if time.monotonic() < (self._extended_at + self.lease_deadline) / 2:
             raise StoreUnavailable(
-                "this gateway has lost touch with the state store, and others have not; send the "
-                "query to another gateway"
+                "This gateway has lost its connection to the metastore, which other processes "
+                "can still reach. Send the query to another gateway."
             )
 
     def check(self) -> None:
-        """Raise `StaleEpoch` if no ticket may be taken."""
+        """Raise `StaleEpoch` if the executor must not accept tickets."""
         if self.is_draining:
-            raise StaleEpoch("this executor is being replaced; plan the query again")
+            raise StaleEpoch("This executor is being replaced. Retry the query.")
         if time.monotonic() > self.lease_deadline + self._grace_seconds:
-            raise StaleEpoch("this executor has lost its lease; plan the query again")
+            raise StaleEpoch("This executor has lost its lease. Retry the query.")
 
 
 class TicketHandler:
-    """Safe to use from several threads."""
+    """The entry point for the tickets of an executor. Thread-safe."""
 
     def __init__(self, engine: Engine, lease_status: LeaseStatus) -> None:
         self._engine = engine
@@ -64,38 +66,39 @@ class TicketHandler:
 
     @property
     def in_flight(self) -> int:
-        """Queries under way."""
+        """The number of queries in flight."""
         return self._in_flight
 
-    def answer(
-        self, signed: bytes, is_gone: Callable[[], bool], started_at: float
+    def start_query(
+        self, signed: bytes, is_disconnected: Callable[[], bool], started_at: float
     ) -> tuple[RunningQuery, Callable[[], None]]:
-        """The query that a ticket orders, its first batch computed; and what is to be called once
-        when nothing more is wanted of it.
+        """Validate a ticket, start its query and compute the first batch.
 
-        `is_gone` tells whether whoever sent the ticket is gone, and is called from another thread
-        until then. `started_at`: monotonic seconds at which the ticket came.
+        Return the query and a function that the caller must call exactly once to close it.
+
+        Args:
+            is_gone: Returns whether the sender has disconnected. Another thread polls it.
+            started_at: The monotonic time at which the ticket arrived.
 
         Raises:
-            Unauthenticated: the ticket is not signed with the tenant's key.
-            StaleEpoch: the ticket has expired, or is for data that is not here.
-            StoreUnavailable: the ticket's gateway has lost touch with the state store; this host
-                has not.
-            AccelError: as `Engine.run`.
+            Unauthenticated: If the ticket is not signed with the tenant's key.
+            StaleEpoch: If the ticket has expired, or refers to data that is not attached.
+            StoreUnavailable: If the gateway has lost the metastore but this host has not.
+            AccelError: See `Engine.run`.
         """
-        order = self._check_ticket(signed)
+        ticket = self._check_ticket(signed)
         with self._lock:
             self._in_flight += 1
         try:
-            query = self._engine.run(order, is_gone, started_at)
+            query = self._engine.run(ticket, is_disconnected, started_at)
         except BaseException:
             self._ended()
             raise
         return query, partial(self._close, query)
 
-    def check(self, begun: memoryview, size: int) -> None:
-        """See `verify_begun`."""
-        verify_begun(begun, size, self._key)
+    def check(self, header: memoryview, size: int) -> None:
+        """Verify the signature of a ticket from its first bytes; see `verify_begun`."""
+        verify_begun(header, size, self._key)
 
     def _close(self, query: RunningQuery) -> None:
         query.close()
@@ -106,20 +109,16 @@ class TicketHandler:
             self._in_flight -= 1
 
     def _check_ticket(self, signed: bytes) -> Ticket:
-        """The ticket in `signed`, if this executor may answer it.
-
-        Raises:
-            Unauthenticated, StaleEpoch, StoreUnavailable: as `answer`.
-        """
+        """Decode a signed ticket and check that this executor may run it; see `start_query`."""
         self._lease_status.check()
         try:
-            order = decode(verify(signed, self._key), Ticket)
-            check_inputs(order)
+            ticket = decode(verify(signed, self._key), Ticket)
+            check_inputs(ticket)
         except InvariantViolated as error:
-            raise Unauthenticated("this executor cannot read the ticket") from error
-        if order.expires_at_ms < time.time() * 1000:
-            raise StaleEpoch("the ticket has expired; plan the query again")
-        fence(order, self._engine.spec.tenant, self._attached)
-        if order.store_unreachable:
-            self._lease_status.check_lost_store()
-        return order
+            raise Unauthenticated("The executor could not decode the ticket.") from error
+        if ticket.expires_at_ms < time.time() * 1000:
+            raise StaleEpoch("The ticket has expired. Retry the query.")
+        fence(ticket, self._engine.spec.tenant, self._attached)
+        if ticket.store_unreachable:
+            self._lease_status.check_metastore_lost()
+        return ticket

@@ -1,4 +1,4 @@
-"""Where an executor takes tickets, of gateways and of other executors; `wire.frames` says how."""
+"""The TCP server that accepts tickets from gateways and peers. See `wire.frames`."""
 
 from __future__ import annotations
 
@@ -10,9 +10,9 @@ from typing import Final
 
 from accel_dask.errors import ExecutorUnavailable, InvariantViolated, Unauthenticated
 from accel_dask.executor.tickets.connection import (
-    Answer,
     Check,
     ClientDisconnected,
+    StartQuery,
     Threads,
     TicketConnection,
 )
@@ -21,22 +21,25 @@ from accel_dask.wire.frames import end, prepare
 log = logging.getLogger(__name__)
 
 MAX_CONNECTIONS: Final = 192
-"""Each has a thread. Gateways keep one for each query that they have here at once, and other
-executors one for each part."""
-MAX_STRANGERS: Final = 64
-"""The most connections from which no signed ticket has come yet."""
-STRANGER_SECONDS: Final = 5.0
-"""A signed ticket must have come by then. Gateways connect when they have one to send."""
+"""The maximum number of connections, each of which has a thread. Gateways use one connection per
+concurrent query, and peer executors one per part.
+"""
+MAX_UNAUTHENTICATED: Final = 64
+"""The maximum number of connections that have not yet sent a validly signed ticket."""
+AUTHENTICATION_SECONDS: Final = 5.0
+"""The time within which a new connection must send a validly signed ticket. Gateways connect only
+when they have a ticket to send.
+"""
 _SPARE_SECONDS: Final = 1.0
 _BACKLOG: Final = 128
 
 
 class TicketServer:
-    """Listens from its construction on. A thread for each connection, and one that accepts."""
+    """A server with one thread per connection. It starts listening when it is constructed."""
 
-    def __init__(self, host: str, answer: Answer, threads: Threads, check: Check) -> None:
+    def __init__(self, host: str, start_query: StartQuery, threads: Threads, check: Check) -> None:
         family = socket.AF_INET6 if ":" in host else socket.AF_INET
-        self._answer = answer
+        self._start_query = start_query
         self._threads = threads
         self._check = check
         self._listener = socket.create_server((host, 0), family=family, backlog=_BACKLOG)
@@ -45,21 +48,21 @@ class TicketServer:
         self._lock = threading.Lock()
         self._open: set[socket.socket] = set()
         self._idle: dict[socket.socket, None] = {}
-        """Connections of `_open` that wait for a ticket, the longest first."""
-        self._strangers: dict[socket.socket, float] = {}
-        """Connections of `_open` without a signed ticket so far, and until when they may be so
-        (monotonic seconds), in that order."""
+        """The open connections that are waiting for a ticket, longest idle first."""
+        self._unauthenticated: dict[socket.socket, float] = {}
+        """The unauthenticated connections and their deadlines in monotonic seconds, earliest first.
+        """
         threading.Thread(target=self._accept, name="tickets", daemon=True).start()
 
     def close(self) -> None:
-        """Take no more connections, and end those that are open."""
+        """Stop accepting connections and close the open ones."""
         self._is_closed = True
-        end(self._listener)  # wakes whoever accepts
+        end(self._listener)  # This wakes the accepting thread.
         self._listener.close()
         self.end_all()
 
     def end_all(self) -> None:
-        """End the connections that are open; answers that are not out are cut off."""
+        """Shut down all open connections, cutting off any unsent responses."""
         with self._lock:
             for connection in self._open:
                 end(connection)
@@ -74,45 +77,50 @@ class TicketServer:
             except OSError:
                 if self._is_closed:
                     return
-                log.exception("a connection could not be accepted")
+                log.exception("Could not accept a connection")
                 time.sleep(_SPARE_SECONDS)
                 continue
             if not self._start(connection):
                 connection.close()
 
     def _end_overdue(self) -> float | None:
-        """End strangers whose time is over; seconds until the next one's is."""
+        """Close overdue unauthenticated connections; return the seconds until the next is due."""
         now = time.monotonic()
         with self._lock:
-            for stranger, until in tuple(self._strangers.items()):
+            for connection, until in tuple(self._unauthenticated.items()):
                 if until > now:
                     return until - now
-                self._end(stranger)
+                self._end(connection)
         return None
 
     def _start(self, connection: socket.socket) -> bool:
         with self._lock:
-            if len(self._strangers) >= MAX_STRANGERS:
-                self._end(next(iter(self._strangers)))
+            if len(self._unauthenticated) >= MAX_UNAUTHENTICATED:
+                self._end(next(iter(self._unauthenticated)))
             if len(self._open) >= MAX_CONNECTIONS and not self._end_one_idle():
-                log.warning("%d connections are in use; one more is refused", len(self._open))
+                log.warning(
+                    "Refusing a connection because all %d connections are in use", len(self._open)
+                )
                 return False
             self._open.add(connection)
             self._idle[connection] = None
-            self._strangers[connection] = time.monotonic() + STRANGER_SECONDS
+            self._unauthenticated[connection] = time.monotonic() + AUTHENTICATION_SECONDS
         try:
             threading.Thread(
                 target=self._serve, args=(connection,), name="ticket", daemon=True
             ).start()
-        except RuntimeError:  # no room for a thread
-            log.exception("a connection is refused")
+        except RuntimeError:  # There is not enough memory for a thread.
+            log.exception("Refusing a connection because its thread could not start")
             self._ended(connection)
             return False
         return True
 
     def _end_one_idle(self) -> bool:
-        """End the connection that has waited longest: what others keep for later, or strangers
-        hold, is in nobody's way. False: all are in use. The lock is held."""
+        """Close the longest-idle connection, or return False if all connections are busy.
+
+        This keeps pooled and unauthenticated connections from blocking new ones. The caller must
+        hold the lock.
+        """
         longest = next(iter(self._idle), None)
         if longest is None:
             return False
@@ -120,31 +128,31 @@ class TicketServer:
         return True
 
     def _end(self, connection: socket.socket) -> None:
-        """The lock is held."""
+        """Shut down a connection. The caller must hold the lock."""
         self._forget(connection)
         end(connection)
 
     def _forget(self, connection: socket.socket) -> None:
         self._open.discard(connection)
         self._idle.pop(connection, None)
-        self._strangers.pop(connection, None)
+        self._unauthenticated.pop(connection, None)
 
     def _ended(self, connection: socket.socket) -> None:
         with self._lock:
             self._forget(connection)
 
-    def know(self, connection: socket.socket) -> None:
-        """A signed ticket came from there."""
+    def mark_authenticated(self, connection: socket.socket) -> None:
+        """Record that a validly signed ticket arrived on the connection."""
         with self._lock:
-            self._strangers.pop(connection, None)
+            self._unauthenticated.pop(connection, None)
 
-    def is_taken_up(self, connection: socket.socket) -> bool:
-        """From here on it is in use; False: it was ended before."""
+    def try_mark_busy(self, connection: socket.socket) -> bool:
+        """Mark a connection as busy, or return False if it has already been closed."""
         with self._lock:
             return self._idle.pop(connection, connection) is None
 
-    def keep(self, connection: socket.socket) -> None:
-        """Note that a connection is idle from here on."""
+    def mark_idle(self, connection: socket.socket) -> None:
+        """Mark a connection as idle."""
         with self._lock:
             if connection in self._open:
                 self._idle[connection] = None
@@ -153,10 +161,12 @@ class TicketServer:
         try:
             with connection:
                 prepare(connection)
-                TicketConnection(connection, self._answer, self._threads, self, self._check).run()
+                TicketConnection(
+                    connection, self._start_query, self._threads, self, self._check
+                ).run()
         except ExecutorUnavailable as error:
-            log.debug("a connection ended: %s", error)
+            log.debug("A connection ended: %s", error)
         except (ClientDisconnected, OSError, InvariantViolated, Unauthenticated) as error:
-            log.info("a connection is closed: %s", error)
+            log.info("Closing a connection: %s", error)
         finally:
             self._ended(connection)
