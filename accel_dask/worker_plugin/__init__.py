@@ -1,1 +1,1 @@
-"""A host of the cluster, in a Dask worker and its nanny. Entry: `plugin`; decisions: `desired`."""
+"""A host of the cluster, which runs in a Dask worker and its nanny. Start at `plugin`."""

@@ -1,4 +1,4 @@
-"""What a host should do next: a pure function of the cluster's view and of what is on the host."""
+"""Decide what a host should do next, as a pure function of the cluster view and local state."""
 
 from __future__ import annotations
 
@@ -16,19 +16,19 @@ from accel_dask.model.views.indexes import MERGES_BY_HOST
 
 
 class ShardFileState(StrEnum):
-    """What the host knows of one of its shard files."""
+    """The verification state of a shard file on this host."""
 
     UNCHECKED = "UNCHECKED"
-    """Found on disk, not compared with its manifest yet."""
+    """The file was found on disk and has not been compared with its manifest yet."""
     CHECKING = "CHECKING"
-    """Being compared, or being removed: leave it alone."""
+    """The file is being verified or removed, and must not be touched."""
     VERIFIED = "VERIFIED"
-    """The file's bytes are those of its manifest."""
+    """The file matches its manifest."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LocalExecutor:
-    """An executor generation that this host is responsible for, whatever its state."""
+    """An executor generation that this host manages, in any state."""
 
     tenant: TenantId
     generation: int
@@ -39,29 +39,28 @@ class LocalExecutor:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LocalFacts:
-    """What is on the host. Of one moment, gathered after the view it is used with."""
+    """A snapshot of the host's local state, taken after the view that it is used with."""
 
     incarnation: Revision
-    """The create revision of this host's `Worker` record; 0: not registered."""
+    """The creation revision of this host's `Worker` record, or 0 if the host is not registered."""
     is_view_fresh: bool
-    """The view follows the store now; false while the store does not answer."""
+    """Whether the view is up to date. This is False while the metastore is unreachable."""
     files: tuple[tuple[ShardId, ShardFileState], ...]
     loads: frozenset[ShardId]
-    """Shards with a load under way."""
+    """The shards that are being loaded."""
     executors: tuple[LocalExecutor, ...]
 
 
 @dataclass(frozen=True, slots=True)
 class StartExecutor:
-    """All shard files of the plan are here, or it needs none, and nothing runs for it."""
+    """Start the executor of a plan whose required shard files are all present."""
 
     plan: ExecutorPlan
 
 
 @dataclass(frozen=True, slots=True)
 class DrainExecutor:
-    """Drain an executor whose plan is gone, or whose number another plan has (the store was
-    restored)."""
+    """Drain an executor whose plan was removed, or was replaced by a metastore restore."""
 
     tenant: TenantId
     generation: int
@@ -69,44 +68,44 @@ class DrainExecutor:
 
 @dataclass(frozen=True, slots=True)
 class VerifyShard:
-    """Compare the file with its manifest before anything relies on it."""
+    """Verify a shard file against its manifest before it is used."""
 
     shard_id: ShardId
 
 
 @dataclass(frozen=True, slots=True)
 class RemoveShard:
-    """Nothing wants the file: delete its record if there is one, then the file."""
+    """Delete an unneeded shard: first its replica record, if there is one, and then its file."""
 
     shard_id: ShardId
 
 
 @dataclass(frozen=True, slots=True)
 class RegisterReplica:
-    """The file is here and verified, and the store does not say so."""
+    """Record in the metastore that a shard file is present and verified."""
 
     shard_id: ShardId
 
 
 @dataclass(frozen=True, slots=True)
 class FailReplica:
-    """The record speaks of a file, or of a load, that is not here."""
+    """Mark a replica as failed because its file, or its load, does not exist on this host."""
 
     shard_id: ShardId
     error: LoadError
-    """Why, if the host knows nothing better."""
+    """The error to record if the host has no more specific one."""
 
 
 @dataclass(frozen=True, slots=True)
 class RemoveReplica:
-    """Neither a file nor anyone who wants one."""
+    """Delete the record of a replica that has no file and is not needed."""
 
     shard_id: ShardId
 
 
 @dataclass(frozen=True, slots=True)
 class BuildMerge:
-    """The merged shard is wanted here, and was not tried yet."""
+    """Build a merged shard that is assigned to this host and has not been attempted yet."""
 
     merge: Merge
 
@@ -124,7 +123,7 @@ Instruction = (
 
 
 def decide(view: ClusterView, worker: WorkerId, facts: LocalFacts) -> tuple[Instruction, ...]:
-    """What `worker` should do now, most urgent first."""
+    """Return the instructions that `worker` should carry out now, most urgent first."""
     can_write = _can_write(view, worker, facts)
     instructions: list[Instruction] = [*_start(view, worker, facts)]
     instructions += _verify(view, worker, facts, may_remove=can_write)
@@ -137,8 +136,11 @@ def decide(view: ClusterView, worker: WorkerId, facts: LocalFacts) -> tuple[Inst
 
 
 def _can_write(view: ClusterView, worker: WorkerId, facts: LocalFacts) -> bool:
-    """Only a view that already shows this registration is no older than it; one from before
-    (or from a store that came back empty) must not cost a file or an executor."""
+    """Return whether the view is recent enough for destructive actions.
+
+    The view must contain this host's current registration. An older view, or one from a metastore
+    that has lost its data, must never cause a file to be deleted or an executor to be drained.
+    """
     registered = view.workers.get(worker)
     return (
         facts.is_view_fresh
@@ -152,7 +154,7 @@ def _plans(view: ClusterView, worker: WorkerId) -> Iterator[ExecutorPlan]:
 
 
 def _start(view: ClusterView, worker: WorkerId, facts: LocalFacts) -> Iterator[Instruction]:
-    """Also from a stale view: an executor is started again while the store is away."""
+    """Yield executors to start, even from a stale view, so that restarts need no metastore."""
     verified = {shard for shard, state in facts.files if state is ShardFileState.VERIFIED}
     known = {(e.tenant, e.generation) for e in facts.executors}
     for plan in _plans(view, worker):
@@ -181,15 +183,17 @@ def _verify(
 
 
 def _replicas(view: ClusterView, worker: WorkerId, facts: LocalFacts) -> Iterator[Instruction]:
-    """Bring the records of this host's replicas in line with its files. Shards with a load
-    under way are left to the load."""
+    """Yield instructions that bring the replica records in line with the local files.
+
+    Shards that are being loaded are skipped.
+    """
     files = dict(facts.files)
     wanted = _wanted(view, worker, facts)
     records = {r.shard_id: r for r in view.records(Replica, worker)}
     for shard_id, state in facts.files:
         if state is not ShardFileState.VERIFIED or shard_id in facts.loads:
             continue
-        if shard_id in wanted and not _says_ready(records.get(shard_id), facts):
+        if shard_id in wanted and not _is_recorded_ready(records.get(shard_id), facts):
             yield RegisterReplica(shard_id)
     for shard_id, replica in records.items():
         if shard_id in files or shard_id in facts.loads:
@@ -197,16 +201,16 @@ def _replicas(view: ClusterView, worker: WorkerId, facts: LocalFacts) -> Iterato
         if shard_id not in wanted:
             yield RemoveReplica(shard_id)
         elif replica.state is ReplicaState.READY:
-            gone = ShardDamaged(f"the file of shard {shard_id} is gone from worker {worker}")
+            gone = ShardDamaged(f"The file of shard {shard_id} is missing on worker {worker}.")
             yield FailReplica(shard_id, gone)
         elif replica.state is not ReplicaState.FAILED:
             crashed = LoaderCrashed(
-                f"the load of shard {shard_id} on {worker} ended without a result"
+                f"The load of shard {shard_id} on {worker} ended without a result."
             )
             yield FailReplica(shard_id, crashed)
 
 
-def _says_ready(replica: Replica | None, facts: LocalFacts) -> bool:
+def _is_recorded_ready(replica: Replica | None, facts: LocalFacts) -> bool:
     return (
         replica is not None
         and replica.state is ReplicaState.READY
@@ -222,7 +226,7 @@ def _removals(view: ClusterView, worker: WorkerId, facts: LocalFacts) -> Iterato
 
 
 def _merges(view: ClusterView, worker: WorkerId, facts: LocalFacts) -> Iterator[Instruction]:
-    """The smallest first."""
+    """Yield the merges to build, smallest first."""
     here = view.indexed(MERGES_BY_HOST, worker)
     for merge in sorted(here, key=lambda merge: merge.max_file_bytes):
         is_known = merge.shard_id in facts.loads or merge.shard_id in dict(facts.files)
@@ -231,7 +235,7 @@ def _merges(view: ClusterView, worker: WorkerId, facts: LocalFacts) -> Iterator[
 
 
 def _wanted(view: ClusterView, worker: WorkerId, facts: LocalFacts) -> frozenset[ShardId]:
-    """Shards whose files must stay: placed here, planned or attached here, or being loaded."""
+    """Return the shards that are placed, planned, attached or being loaded on this host."""
     wanted = set(view.wanted_shards.get(worker, frozenset())) | facts.loads
     hot = [p.attachments for p in _plans(view, worker) if p.kind is ExecutorKind.HOT]
     hot += [tuple(e.attachments) for e in facts.executors if e.kind is ExecutorKind.HOT]

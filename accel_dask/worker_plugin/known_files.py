@@ -1,4 +1,4 @@
-"""What the host agent knows of its shard files and of the loads under way."""
+"""The host agent's in-memory state of its shard files and running loads."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ class _File:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class HostFiles:
-    """A consistent look at files and loads."""
+    """A consistent snapshot of the files and loads."""
 
     files: tuple[tuple[ShardId, ShardFileState], ...]
     loads: frozenset[ShardId]
@@ -28,7 +28,7 @@ class HostFiles:
 
 @dataclass(slots=True)
 class ShardFiles:
-    """The state of every shard file, guarded by one lock. No store, no decisions."""
+    """The state of every shard file, guarded by one lock. It never accesses the metastore."""
 
     shard_dir: ShardDir
     _lock: threading.Condition = field(default_factory=threading.Condition)
@@ -36,13 +36,13 @@ class ShardFiles:
     _loads: set[ShardId] = field(default_factory=set)
     _failures: dict[ShardId, AccelError] = field(default_factory=dict)
 
-    def look(self) -> HostFiles:
-        """Compare what is known with what is on disk."""
+    def scan(self) -> HostFiles:
+        """Synchronize the state with the shard directory and return a snapshot."""
         with self._lock:
-            there = set(self.shard_dir.list_ids())
-            for shard_id in there - self._files.keys():
+            on_disk = set(self.shard_dir.list_ids())
+            for shard_id in on_disk - self._files.keys():
                 self._files[shard_id] = _File(ShardFileState.UNCHECKED)
-            for shard_id in self._files.keys() - there:
+            for shard_id in self._files.keys() - on_disk:
                 if self._files[shard_id].state is not ShardFileState.CHECKING:
                     del self._files[shard_id]
             return HostFiles(
@@ -51,25 +51,25 @@ class ShardFiles:
             )
 
     def manifest(self, shard_id: ShardId) -> ShardManifest | None:
-        """The manifest of a verified file; None if it is not (any more)."""
+        """Return the manifest of a verified file, or None if the file is not currently verified."""
         with self._lock:
             known = self._files.get(shard_id)
             return known.manifest if known and known.state is ShardFileState.VERIFIED else None
 
     def failure(self, shard_id: ShardId) -> AccelError | None:
-        """Why the file is not here: it was damaged, or its last load failed."""
+        """Return the error that explains a missing file: either damage or a failed load."""
         with self._lock:
             return self._failures.get(shard_id)
 
     def forget(self, shard_id: ShardId) -> None:
-        """Nothing wants the shard any more."""
+        """Discard the recorded failure of a shard that is no longer needed."""
         with self._lock:
             self._failures.pop(shard_id, None)
 
-    # Checks and removals
+    # Verification and removal
 
     def begin_check(self, shard_id: ShardId) -> bool:
-        """Claim the file; false if somebody else has it, or a load is about to write it."""
+        """Claim a file. Return False if it is unknown, already claimed or being loaded."""
         with self._lock:
             known = self._files.get(shard_id)
             if known is None or known.state is ShardFileState.CHECKING or shard_id in self._loads:
@@ -78,10 +78,10 @@ class ShardFiles:
             return True
 
     def check(self, shard_id: ShardId) -> ShardManifest:
-        """Compare a claimed file with its manifest; a damaged one is removed.
+        """Verify a claimed file against its manifest, and remove it if it is damaged.
 
         Raises:
-            ShardDamaged: it was.
+            ShardDamaged: If the file was damaged.
         """
         try:
             manifest = self.shard_dir.verify(shard_id)
@@ -96,7 +96,7 @@ class ShardFiles:
         return manifest
 
     def remove_claimed(self, shard_id: ShardId) -> bool:
-        """Unlink a claimed file, unless a load of it began meanwhile."""
+        """Delete a claimed file and return True, unless a load of it has started since."""
         with self._lock:
             if shard_id in self._loads:
                 self._files[shard_id] = _File(ShardFileState.UNCHECKED)
@@ -106,14 +106,14 @@ class ShardFiles:
             return True
 
     def recheck(self, shard_id: ShardId) -> None:
-        """Trust the file no longer; it is checked once more before anything new relies on it."""
+        """Mark a file as unverified, so that it is checked again before its next use."""
         with self._lock:
             known = self._files.get(shard_id)
             if known is not None and known.state is not ShardFileState.CHECKING:
                 self._files[shard_id] = _File(ShardFileState.UNCHECKED)
 
     def release(self, shard_id: ShardId) -> None:
-        """Give a claimed file back, unchecked."""
+        """Release the claim on a file, leaving it unverified."""
         with self._lock:
             if shard_id in self._files:
                 self._files[shard_id] = _File(ShardFileState.UNCHECKED)
@@ -121,20 +121,22 @@ class ShardFiles:
     # Loads
 
     def begin_load(self, shard_id: ShardId) -> None:
-        """From here on the file is the load's: nothing else removes or checks it. Waits for another
-        load of it to end, as two epochs may share a shard."""
+        """Claim a shard for a load, so that its file is neither verified nor removed meanwhile.
+
+        This waits for any other load of the same shard, because two epochs can share a shard.
+        """
         with self._lock:
             self._lock.wait_for(lambda: shard_id not in self._loads)
             self._loads.add(shard_id)
 
     def loaded(self, manifest: ShardManifest) -> None:
-        """The load has just written the file, and compared it with its manifest."""
+        """Record that a load has written and verified a file."""
         with self._lock:
             self._files[manifest.shard_id] = _File(ShardFileState.VERIFIED, manifest)
             self._failures.pop(manifest.shard_id, None)
 
     def load_failed(self, shard_id: ShardId, failure: AccelError) -> None:
-        """If the file is here all the same, it is checked, and decides."""
+        """Record a failed load. If the file exists anyway, its verification decides the outcome."""
         with self._lock:
             self._failures[shard_id] = failure
             self.recheck(shard_id)
@@ -145,6 +147,6 @@ class ShardFiles:
             self._lock.notify_all()
 
     def wait_for_loads(self, seconds: float) -> bool:
-        """Whether all loads have ended by then."""
+        """Wait up to `seconds` for all loads to end, and return whether they have."""
         with self._lock:
             return self._lock.wait_for(lambda: not self._loads, seconds)

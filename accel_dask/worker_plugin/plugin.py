@@ -1,6 +1,6 @@
-"""The Dask edge of a host: what runs in the nanny.
+"""The integration of a host with Dask, which runs in the nanny process.
 
-It holds the host agent, so executors outlive the Dask worker and the Dask scheduler.
+The nanny owns the host agent, so executors survive restarts of the Dask worker and scheduler.
 """
 
 from __future__ import annotations
@@ -52,17 +52,19 @@ SCHEDULER_LOST: Final = frozenset(
         "worker-heartbeat-missing",
     }
 )
-"""Why a Dask worker closes when its scheduler is gone. It would take its nanny with it."""
+"""The reasons that a Dask worker gives for closing when it loses its scheduler. By default, the
+nanny would close with it.
+"""
 
 _SCHEDULER_RETRY_SECONDS: Final = 1.0
-_WORKER_LOOK_SECONDS: Final = 10.0
-_WORKER_LOOKS: Final = 3
+_WORKER_CHECK_SECONDS: Final = 10.0
+_WORKER_CHECKS: Final = 3
 
-Answer = dict[str, Any]
+Response = dict[str, Any]
 
 
 class HostNanny(Protocol):
-    """What we use of `distributed.Nanny`."""
+    """The subset of `distributed.Nanny` that this module uses."""
 
     name: object
     loop: Any
@@ -78,21 +80,21 @@ class HostNanny(Protocol):
 
 
 class _Host:
-    """The host agent of one nanny, with the store it speaks to."""
+    """The host agent of one nanny, and its metastore connection."""
 
     def __init__(
-        self, store: StateStore, agent: HostAgent, executors: ExecutorHost, *, steps_back: bool
+        self, store: StateStore, agent: HostAgent, executors: ExecutorHost, *, lowers_priority: bool
     ) -> None:
         self.store = store
         self.agent = agent
         self._executors = executors
-        self._steps_back = steps_back
+        self._lowers_priority = lowers_priority
 
     def start(self) -> None:
         self.agent.start()
         thread = self._executors.starting_thread
-        if self._steps_back and thread is not None:
-            run_at_low_priority((thread,), weigh_agent)  # executors inherit its nice value
+        if self._lowers_priority and thread is not None:
+            run_at_low_priority((thread,), weigh_agent)  # Executors inherit its nice value.
 
     def stop(self) -> None:
         try:
@@ -105,10 +107,12 @@ _HOSTS: weakref.WeakKeyDictionary[HostNanny, _Host] = weakref.WeakKeyDictionary(
 
 
 async def set_up_nanny(nanny: HostNanny) -> None:
-    """Start the host agent of `nanny`; its process ends if that fails, because Dask would go on
-    without us."""
+    """Start the host agent of `nanny`.
+
+    If this fails, the process exits, because Dask would otherwise continue without the agent.
+    """
     configure_logging_in_dask()
-    os.umask(0o077)  # what a host writes is for its user alone; its processes inherit that
+    os.umask(0o077)  # Make files private to the host's user. Child processes inherit this.
     try:
         host = _build_host(nanny)
         try:
@@ -118,7 +122,7 @@ async def set_up_nanny(nanny: HostNanny) -> None:
             raise
     except Exception as error:
         if not isinstance(error, AccelError):
-            logger.exception("the host agent did not start")
+            logger.exception("The host agent did not start")
         sys.stderr.write(f"accel-dask: worker {nanny.name} cannot be a host: {error}\n")
         sys.stderr.flush()
         os._exit(1)
@@ -129,15 +133,15 @@ async def set_up_nanny(nanny: HostNanny) -> None:
     nanny.periodic_callbacks["accel-dask-trim"] = PeriodicCallback(trim_heap, TRIM_MS)
     nanny.loop.add_callback(_keep_worker, nanny)
     await _wait_for_scheduler(nanny)
-    register_though_scheduler_goes(nanny)
+    tolerate_scheduler_restart(nanny)
 
 
 async def tear_down_nanny(nanny: HostNanny) -> None:
-    """Drain the host's executors and take it off the cluster."""
+    """Drain the host's executors and deregister the host."""
     host = _HOSTS.pop(nanny, None)
     if host is not None:
         await asyncio.to_thread(host.stop)
-    # Dask waits for a worker to be up before it ends it; without a scheduler that is for ever.
+    # Dask waits for a worker to start before stopping it, which never happens without a scheduler.
     worker = nanny.process
     if worker is not None and worker.status == Status.starting and worker.process is not None:
         await worker.process.kill()
@@ -145,7 +149,7 @@ async def tear_down_nanny(nanny: HostNanny) -> None:
 
 def _build_host(nanny: HostNanny) -> _Host:
     if nanny.name in (None, ""):
-        raise ConfigError("it has no name; start it as `dask worker --name <name> ...`")
+        raise ConfigError("The worker has no name. Start it with `dask worker --name <name> ...`.")
     settings = load_settings()
     worker = WorkerId(str(nanny.name))
     shard_dir = ShardDir(
@@ -165,8 +169,8 @@ def _build_host(nanny: HostNanny) -> _Host:
     )
     record = _worker_record(worker, settings.host, shard_dir, enforcer.describe())
     agent = HostAgent(store, settings.host, record, shard_dir, executors, enforcer)
-    steps_back = settings.host.enforcement != Enforcement.NONE
-    return _Host(store, agent, executors, steps_back=steps_back)
+    lowers_priority = settings.host.enforcement != Enforcement.NONE
+    return _Host(store, agent, executors, lowers_priority=lowers_priority)
 
 
 def _worker_record(
@@ -187,16 +191,16 @@ def _worker_record(
 
 
 def _add_handlers(nanny: HostNanny, agent: HostAgent) -> None:
-    """RPC for the Dask worker and for tools. Answers are plain dicts, whatever happens."""
+    """Register the RPC handlers for the Dask worker and tools. They always return a plain dict."""
 
-    async def load(order: bytes) -> Answer:
-        return await _answer(lambda: agent.loads.load(decode(zlib.decompress(order), LoadOrder)))
+    async def load(order: bytes) -> Response:
+        return await _respond(lambda: agent.loads.load(decode(zlib.decompress(order), LoadOrder)))
 
-    async def inventory() -> Answer:
-        return await _answer(agent.inventory)
+    async def inventory() -> Response:
+        return await _respond(agent.inventory)
 
-    async def background() -> Answer:
-        return await _answer(agent.enforcer.background_files)
+    async def background() -> Response:
+        return await _respond(agent.enforcer.background_files)
 
     nanny.handlers.update(
         {
@@ -207,35 +211,39 @@ def _add_handlers(nanny: HostNanny, agent: HostAgent) -> None:
     )
 
 
-async def _answer(work: Callable[[], object]) -> Answer:
-    """Do `work` on a thread of its own, as it may take long; `{"ok": <JSON>}`, or
-    `{"code": ..., "message": ...}`."""
-    answer: Future[object] = Future()
-    begin(work, "host-request", answer)
+async def _respond(work: Callable[[], object]) -> Response:
+    """Run the potentially slow `work` on a new thread.
+
+    Return `{"ok": <JSON>}` on success, or `{"code": ..., "message": ...}` on failure.
+    """
+    future: Future[object] = Future()
+    begin(work, "host-request", future)
     try:
-        return {"ok": encode(await asyncio.wrap_future(answer))}
+        return {"ok": encode(await asyncio.wrap_future(future))}
     except AccelError as error:
         return {"code": error.code, "message": str(error)}
     except Exception:
-        logger.exception("a request to the host agent failed")
-        return {"code": AccelError.code, "message": "internal error; see the nanny's log"}
+        logger.exception("A request to the host agent failed")
+        return {"code": AccelError.code, "message": "Internal error. See the nanny's log."}
 
 
 def _outlive_scheduler(nanny: HostNanny) -> None:
-    """Keep the nanny when only its worker ends for want of a scheduler. It then starts a new
-    worker, which waits for the scheduler to come back."""
+    """Keep the nanny running when its worker exits because the scheduler was lost.
+
+    The nanny then starts a new worker, which waits for the scheduler to return.
+    """
     close_gracefully, close = nanny.handlers["close_gracefully"], nanny.close
 
     def keep_or_close_gracefully(reason: str = "nanny-close-gracefully") -> None:
         if reason in SCHEDULER_LOST:
-            logger.warning("the scheduler is gone (%s): the host serves on without it", reason)
+            logger.warning("Lost the scheduler (%s); the host keeps serving", reason)
         else:
             close_gracefully(reason=reason)
 
     async def keep_or_close(*args: Any, reason: str = "nanny-close", **options: Any) -> str:
-        # A worker that lost the scheduler while it was starting: the nanny tries another one.
+        # The worker lost the scheduler during startup. The nanny will start another worker.
         if reason == "nanny-instantiate-failed" and nanny in _HOSTS:
-            logger.warning("a new Dask worker did not come up; the host serves on")
+            logger.warning("A new Dask worker failed to start; the host keeps serving")
             return "OK"
         return await close(*args, reason=reason, **options)
 
@@ -244,17 +252,23 @@ def _outlive_scheduler(nanny: HostNanny) -> None:
 
 
 def _keep_no_samples(nanny: HostNanny) -> None:
-    """A nanny samples its own resources and stacks, with lengths that it has read before any
-    preload. Nothing can read the samples."""
+    """Discard the nanny's resource and stack samples, which nothing can read.
+
+    They cannot be disabled in the configuration, because the nanny reads it before any preload
+    runs.
+    """
     nanny.periodic_callbacks.pop("monitor").stop()
     forget = PeriodicCallback(nanny.loop.profile.clear, FORGET_MS)
     nanny.periodic_callbacks["accel-dask-stacks"] = forget
 
 
-def register_though_scheduler_goes(nanny: HostNanny) -> None:
-    """The next connection is the one on which the nanny registers. It tells the scheduler there
-    that its first worker is up, seconds later, and would end if that scheduler is gone by then:
-    the worker has found the next one."""
+def tolerate_scheduler_restart(nanny: HostNanny) -> None:
+    """Keep the nanny alive if the scheduler restarts during the nanny's registration.
+
+    The nanny registers on its next connection, and seconds later confirms on the same connection
+    that its first worker has started. If that scheduler has gone by then, the nanny would exit,
+    even though the worker has connected to the new scheduler.
+    """
     connect = nanny.rpc.connect
 
     async def connect_to_register(*args: Any, **options: Any) -> Any:
@@ -268,7 +282,7 @@ def register_though_scheduler_goes(nanny: HostNanny) -> None:
             except OSError:
                 if message != {"status": "ok"}:
                     raise
-                logger.warning("the scheduler went while the first Dask worker started")
+                logger.warning("The scheduler was lost while the first Dask worker was starting")
                 return 0
 
         comm.write = write_if_there
@@ -278,33 +292,35 @@ def register_though_scheduler_goes(nanny: HostNanny) -> None:
 
 
 async def _keep_worker(nanny: HostNanny) -> None:
-    """Start a Dask worker where Dask has given up, as after its process could not be started:
-    without one nothing is loaded here any more."""
+    """Restart the Dask worker if Dask has given up on it, for example after a failed spawn.
+
+    Without a Dask worker, the host cannot load any shards.
+    """
     missing = 0
     while nanny in _HOSTS:
-        await asyncio.sleep(_WORKER_LOOK_SECONDS)
+        await asyncio.sleep(_WORKER_CHECK_SECONDS)
         process = nanny.process
-        is_there = process is None or process.status == Status.starting or process.is_alive()
-        missing = 0 if is_there or nanny.status != Status.running else missing + 1
-        if missing > _WORKER_LOOKS:
-            logger.error("the host has no Dask worker; starting one")
+        is_running = process is None or process.status == Status.starting or process.is_alive()
+        missing = 0 if is_running or nanny.status != Status.running else missing + 1
+        if missing > _WORKER_CHECKS:
+            logger.error("The host has no Dask worker; starting one")
             missing = 0
             try:
                 await nanny.instantiate()
-            except Exception:  # it is tried again
-                logger.exception("no Dask worker could be started")
+            except Exception:  # The loop will retry.
+                logger.exception("Could not start a Dask worker")
 
 
 async def _wait_for_scheduler(nanny: HostNanny) -> None:
-    """The host serves while its scheduler is still to come; a nanny alone would give up."""
-    told = False
+    """Wait indefinitely for the scheduler while the host serves. The nanny would time out."""
+    has_warned = False
     while True:
         try:
             await nanny.scheduler.identity()
         except OSError as error:
-            if not told:
-                logger.warning("waiting for the scheduler: %s", error)
-            told = True
+            if not has_warned:
+                logger.warning("Waiting for the scheduler: %s", error)
+            has_warned = True
             await asyncio.sleep(_SCHEDULER_RETRY_SECONDS)
         else:
             return

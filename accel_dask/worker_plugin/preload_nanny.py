@@ -1,5 +1,7 @@
-"""`dask worker --preload-nanny accel_dask.worker_plugin.preload_nanny`: makes a Dask worker's
-nanny a host of the cluster, or ends its process."""
+"""The preload script that turns a Dask nanny into a host, or exits if it cannot.
+
+Usage: `dask worker --preload-nanny accel_dask.worker_plugin.preload_nanny`.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +16,7 @@ from accel_dask.worker_plugin.plugin import HostNanny, set_up_nanny, tear_down_n
 
 logger = logging.getLogger(__name__)
 
-# Before `dask_setup` is called, the nanny has copied the settings for its worker.
+# This must run on import: the nanny copies the configuration for its worker before `dask_setup`.
 shorten_history()
 
 

@@ -1,7 +1,10 @@
-"""`dask worker --preload accel_dask.worker_plugin.preload_worker`: all that runs in a Dask worker.
+"""The preload script with all the code that runs in a Dask worker.
 
-It asks the host agent, in its nanny. It has the load task, which thus is there before the first
-load arrives, and puts executors before the worker's own tasks.
+Usage: `dask worker --preload accel_dask.worker_plugin.preload_worker`.
+
+It defines the load task, which forwards loads to the host agent in the nanny, so that the task is
+imported before the first load arrives. It also gives the worker a lower CPU priority than the
+executors.
 """
 
 from __future__ import annotations
@@ -18,55 +21,56 @@ from accel_dask.errors import AccelError, LoadError, error_class
 from accel_dask.model.codec import decode
 from accel_dask.system.dask_history import FORGET_MS, forget_task_keys
 from accel_dask.system.priority import skip_final_gc
-from accel_dask.worker_plugin.enforcement.lower_priority import step_back
+from accel_dask.worker_plugin.enforcement.lower_priority import lower_priority
 
 logger = logging.getLogger(__name__)
 
 
 async def dask_setup(worker: Any) -> None:
-    """Refuse a worker without a nanny: nobody would load for it."""
+    """Set up the worker, or exit if it has no nanny to run its loads."""
     if not worker.nanny:
         sys.stderr.write("accel-dask: a worker needs its nanny; do not use --no-nanny\n")
         sys.stderr.flush()
         os._exit(1)
-    # The nanny answers once the worker is up, so nothing may wait for this.
-    worker.loop.add_callback(_step_back, worker)
+    # Do not await this, because the nanny responds only after the worker has started.
+    worker.loop.add_callback(_lower_priority, worker)
     worker.periodic_callbacks["accel-dask-keys"] = PeriodicCallback(forget_task_keys, FORGET_MS)
     skip_final_gc()
 
 
-async def _step_back(worker: Any) -> None:
-    """Let the Dask worker's tasks disturb no executor."""
+async def _lower_priority(worker: Any) -> None:
+    """Lower the Dask worker's CPU priority so that its tasks do not slow down executors."""
     try:
-        files = decode(await _ask_host(worker, "accel_background"), tuple[str, ...])
+        files = decode(await _call_host(worker, "accel_background"), tuple[str, ...])
     except AccelError as error:
-        logger.warning("the Dask worker keeps its CPU weight: %s", error)
+        logger.warning("Could not lower the CPU priority of the Dask worker: %s", error)
     else:
-        step_back(files)
+        lower_priority(files)
 
 
 async def run_load(packed_order: bytes) -> bytes:
-    """The load task: the host agent loads; the `ShardManifest` as JSON. `packed_order` is a
-    `LoadOrder` as JSON, compressed by zlib.
+    """Have the host agent load a shard, and return its `ShardManifest` as JSON.
+
+    This is the Dask task for a load. `packed_order` is a `LoadOrder` as zlib-compressed JSON.
 
     Raises:
-        AccelError: why the load failed; the host has recorded it.
+        AccelError: If the load failed. The host has already recorded the failure.
     """
-    return await _ask_host(get_worker(), "accel_load", order=packed_order)
+    return await _call_host(get_worker(), "accel_load", order=packed_order)
 
 
-async def _ask_host(worker: Any, what: str, **message: Any) -> bytes:
-    """What the host agent answers.
+async def _call_host(worker: Any, handler: str, **message: Any) -> bytes:
+    """Call an RPC handler of the host agent and return its result.
 
     Raises:
-        AccelError: what it reports.
-        LoadError: the nanny does not answer.
+        AccelError: If the host agent reports an error.
+        LoadError: If the nanny does not respond.
     """
     try:
-        answer = await getattr(worker.rpc(worker.nanny), what)(**message)
+        response = await getattr(worker.rpc(worker.nanny), handler)(**message)
     except OSError as error:
-        raise LoadError(f"the nanny of {worker.name} does not answer: {error}") from error
-    if "ok" not in answer:
-        raise error_class(answer["code"])(answer["message"])
-    ok: bytes = answer["ok"]
+        raise LoadError(f"The nanny of {worker.name} is not responding: {error}") from error
+    if "ok" not in response:
+        raise error_class(response["code"])(response["message"])
+    ok: bytes = response["ok"]
     return ok

@@ -292,7 +292,7 @@ def test_a_loader_says_that_its_store_is_busy(
     busy_until = faulty.requests + 15
     faulty.spoil = lambda number, *rest: number < busy_until and slow_down(0, *rest)
     told: list[LoaderProgress] = []
-    manifest = run_loader(load_order(declared, task, tmp_path), tell=told.append)
+    manifest = run_loader(load_order(declared, task, tmp_path), on_progress=told.append)
     assert manifest.rows == 10
     assert re.search(r"s3://lake answers 503 Service Unavailable, try \d", repr(told))
 

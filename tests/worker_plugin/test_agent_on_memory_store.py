@@ -48,7 +48,7 @@ from accel_dask.system.retry import Backoff
 from accel_dask.worker_plugin.agent import agent as agent_module
 from accel_dask.worker_plugin.agent import loads as loads_module
 from accel_dask.worker_plugin.agent.agent import HostAgent
-from accel_dask.worker_plugin.agent.loads import Progress
+from accel_dask.worker_plugin.agent.loads import StallDetector
 from accel_dask.worker_plugin.enforcement.enforcer import Enforcer
 from accel_dask.worker_plugin.executors import keeper as keeper_module
 from accel_dask.worker_plugin.loader.result import LoaderProgress
@@ -618,14 +618,14 @@ class PlayedLoader:
         self,
         order: LoadOrder,
         join_files: tuple[str, ...],
-        why_end: Callable[[int], str],
+        abort_reason: Callable[[int], str],
         tell: Callable[[LoaderProgress], None],
     ) -> ShardManifest:
         assert join_files == ()
         self.tell = tell
         self.orders.append(order)
         while self._outcome is None:
-            if because := why_end(os.getpid()):
+            if because := abort_reason(os.getpid()):
                 raise LoaderCrashed(because)
             time.sleep(0.01)
         outcome, self._outcome = self._outcome, None
@@ -844,14 +844,14 @@ def test_a_loader_that_neither_computes_nor_writes_is_ended(tmp_path: Path) -> N
     with subprocess.Popen([sys.executable, "-c", code], stdout=subprocess.PIPE) as process:
         assert process.stdout is not None
         process.stdout.readline()
-        progress = Progress(300, clock)
-        assert progress.why_end(process.pid, file) == ""
+        progress = StallDetector(300, clock)
+        assert progress.abort_reason(process.pid, file) == ""
         for size in range(5):
             file.write_bytes(b"x" * size)
             clock.now += 200
-            assert progress.why_end(process.pid, file) == ""
+            assert progress.abort_reason(process.pid, file) == ""
         clock.now += 299
-        assert progress.why_end(process.pid, file) == ""
+        assert progress.abort_reason(process.pid, file) == ""
         clock.now += 2
-        assert "no progress for 300 s" in progress.why_end(process.pid, file)
+        assert "no progress for 300 s" in progress.abort_reason(process.pid, file)
         process.kill()

@@ -11,7 +11,7 @@ from accel_dask.worker_plugin.enforcement import background_groups
 from accel_dask.worker_plugin.enforcement.background_groups import (
     DASK_WORKER,
     LOADERS,
-    BehindQueries,
+    BackgroundGroups,
 )
 from accel_dask.worker_plugin.enforcement.cgroups import CgroupV1Tree
 from accel_dask.worker_plugin.enforcement.confinement import Confinement, Role
@@ -19,10 +19,10 @@ from accel_dask.worker_plugin.enforcement.cpu_shares import FULL_WEIGHT
 from accel_dask.worker_plugin.enforcement.find_cgroups import weigh_agent
 from accel_dask.worker_plugin.enforcement.group_cpu import GroupCpu
 from accel_dask.worker_plugin.enforcement.pace import (
-    LEAST_CORES,
+    DEFAULT_WEIGHT,
     LOAD_CORES,
     LOW_WEIGHT,
-    USUAL_WEIGHT,
+    MIN_CORES,
     Pace,
 )
 
@@ -49,33 +49,35 @@ class KernelTree(CgroupV1Tree):
     def set_cpu_limit(self, path: str, percent: int) -> None: ...
 
 
-def loader(urgency: float, among: str = LOADERS) -> Confinement:
-    made = Confinement(None, TenantId("acme"), Role.LOAD, str(urgency), 1, among=among)
+def loader(urgency: float, parent_group: str = LOADERS) -> Confinement:
+    made = Confinement(
+        None, TenantId("acme"), Role.LOAD, str(urgency), 1, parent_group=parent_group
+    )
     made.pace.urgency = urgency
     return made
 
 
 @pytest.mark.parametrize("gives_way", [True, False])
 def test_the_dask_worker_gives_way_while_it_gets_on_and_competes_when_it_starves(
-    gives_way: bool, monkeypatch: pytest.MonkeyPatch
+    yields_cpu: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     used, tree = {1: 5.0}, KernelTree()
     monkeypatch.setattr(background_groups, "cpu_seconds", used.get)
-    groups = BehindQueries(tree, GroupCpu(tree), gives_way=gives_way)
+    groups = BackgroundGroups(tree, GroupCpu(tree), yields_cpu=yields_cpu)
     groups.begin_worker()
-    groups.look_at_worker(TICK)  # what it had used before is no sign of anything
-    assert (tree.weights[DASK_WORKER], tree.is_idle[DASK_WORKER]) == (USUAL_WEIGHT, False)
+    groups.update_worker(TICK)  # what it had used before is no sign of anything
+    assert (tree.weights[DASK_WORKER], tree.is_idle[DASK_WORKER]) == (DEFAULT_WEIGHT, False)
     used[1] += TICK
-    groups.look_at_worker(TICK)
-    assert tree.is_idle[DASK_WORKER] == gives_way
-    assert gives_way or tree.weights[DASK_WORKER] == LOW_WEIGHT
+    groups.update_worker(TICK)
+    assert tree.is_idle[DASK_WORKER] == yields_cpu
+    assert yields_cpu or tree.weights[DASK_WORKER] == LOW_WEIGHT
     groups.compete()
     assert not tree.is_idle[DASK_WORKER]
 
 
 def test_loaders_give_way_until_one_is_urgent_and_then_that_one_goes_first() -> None:
     tree, young, late = KernelTree(), loader(0.0), loader(1.0)
-    groups = BehindQueries(tree, GroupCpu(tree), gives_way=True)
+    groups = BackgroundGroups(tree, GroupCpu(tree), yields_cpu=True)
     groups.weigh_loaders([young])
     assert tree.is_idle[LOADERS]
     groups.weigh_loaders([young, late])
@@ -86,34 +88,34 @@ def test_loaders_give_way_until_one_is_urgent_and_then_that_one_goes_first() -> 
 
 
 def test_under_a_hard_limit_an_urgent_load_takes_from_its_own_tenant_alone() -> None:
-    tree, late = KernelTree(), loader(1.0, among="")
-    BehindQueries(tree, GroupCpu(tree), gives_way=True).weigh_loaders([late])
+    tree, late = KernelTree(), loader(1.0, parent_group="")
+    BackgroundGroups(tree, GroupCpu(tree), yields_cpu=True).weigh_loaders([late])
     assert tree.weights == {late.path: Role.HOT.weight}
 
 
 def cores_beside_a_busy_tenant(urgency: float | None, cores: int) -> float:
     pace, total = Pace(urgency), 0.0
     for _ in range(1000):
-        share = 0.0 if pace.gives_way else pace.weight / (pace.weight + FULL_WEIGHT)
-        pace.look(share * cores * TICK, TICK)
+        share = 0.0 if pace.yields_cpu else pace.weight / (pace.weight + FULL_WEIGHT)
+        pace.update(share * cores * TICK, TICK)
         total += share * cores
     return total / 1000
 
 
 def test_a_load_gets_more_of_a_saturated_host_with_age_and_never_more_than_a_tenant() -> None:
     got = [cores_beside_a_busy_tenant(urgency, 2) for urgency in (None, 0.0, 0.5, 1.0)]
-    assert got == pytest.approx([LEAST_CORES, LOAD_CORES, 0.75, 1.0], rel=0.05)
+    assert got == pytest.approx([MIN_CORES, LOAD_CORES, 0.75, 1.0], rel=0.05)
 
 
 def test_neither_a_long_wait_nor_a_long_run_is_remembered_for_long() -> None:
     pace = Pace(0.0)
-    pace.look(0.0, 3600.0)
+    pace.update(0.0, 3600.0)
     assert pace.is_far_behind
-    pace.look(2.0, 1.0)
+    pace.update(2.0, 1.0)
     assert pace.weight == LOW_WEIGHT
-    pace.look(7200.0, 3600.0)
-    pace.look(0.0, 2.0)
-    assert pace.weight == USUAL_WEIGHT
+    pace.update(7200.0, 3600.0)
+    pace.update(0.0, 2.0)
+    assert pace.weight == DEFAULT_WEIGHT
 
 
 @pytest.mark.parametrize(("group", "weight"), [("accel-agent", "100"), ("of-others", "11")])

@@ -15,7 +15,7 @@ from accel_dask.worker_plugin.enforcement.group_cpu import GroupCpu, GroupShare
 ACME = TenantId("acme")
 FULL = GroupShare(weight=200, limit_percent=0)
 LOW = GroupShare(weight=12, limit_percent=0)
-IDLE = GroupShare(weight=12, limit_percent=0, gives_way=True)
+IDLE = GroupShare(weight=12, limit_percent=0, yields_cpu=True)
 
 
 class KernelTree(CgroupV1Tree):
@@ -50,7 +50,7 @@ def test_a_group_is_idle_and_has_its_weight_again_afterwards() -> None:
     cpu = GroupCpu(tree)
     for share, weight in ((FULL, 200), (IDLE, 0), (LOW, 12), (IDLE, 0), (FULL, 200)):
         cpu.apply(ACME, share)
-        assert (tree.is_idle, tree.weight) == (share.gives_way, weight)
+        assert (tree.is_idle, tree.weight) == (share.yields_cpu, weight)
 
 
 def test_only_what_has_changed_is_written() -> None:

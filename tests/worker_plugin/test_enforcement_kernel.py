@@ -24,8 +24,8 @@ from accel_dask.worker_plugin.enforcement.confinement import Confinement, Role, 
 from accel_dask.worker_plugin.enforcement.enforcer import Enforcer, make_enforcer
 from accel_dask.worker_plugin.enforcement.find_cgroups import find_tree
 from accel_dask.worker_plugin.enforcement.kernel_files import parse_own_groups
-from accel_dask.worker_plugin.enforcement.lifetime import LIFE
-from accel_dask.worker_plugin.enforcement.lower_priority import step_back
+from accel_dask.worker_plugin.enforcement.lifetime import LOCK_GROUP
+from accel_dask.worker_plugin.enforcement.lower_priority import lower_priority
 
 pytestmark = pytest.mark.cluster
 
@@ -189,7 +189,7 @@ def test_who_takes_more_than_its_share_is_demoted_while_another_works(enforcemen
         with a_child(enforcer, CALM, threads=1, duty=0.05):
             wait_for("the noisy tenant is demoted", lambda: is_demoted(enforcer, NOISY))
             if enforcement == "cgroup":
-                wait_for("it gives way at once", lambda: gives_way(noisy.confinement))
+                wait_for("it gives way at once", lambda: yields_cpu(noisy.confinement))
             else:
                 wait_for("its nice value says so", lambda: nice_of(noisy) >= 10)
             # Starting an interpreter can exceed the entitlement, but that debt is soon repaid.
@@ -200,14 +200,14 @@ def test_who_takes_more_than_its_share_is_demoted_while_another_works(enforcemen
         noisy.process.kill()
         wait_for("its debt is paid", lambda: not is_demoted(enforcer, NOISY))
         if enforcement == "cgroup":
-            wait_for("it gives way no longer", lambda: not gives_way(noisy.confinement))
-            assert not enforcer._accounts[NOISY].gives_way
+            wait_for("it gives way no longer", lambda: not yields_cpu(noisy.confinement))
+            assert not enforcer._accounts[NOISY].yields_cpu
 
 
 def test_loaders_and_the_dask_worker_give_way_while_they_get_on_and_else_compete(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(pace, "LEAST_CORES", 0.001)  # others at work here do not matter
+    monkeypatch.setattr(pace, "MIN_CORES", 0.001)  # others at work here do not matter
     with an_enforcer("cgroup") as enforcer:
         loader = enforcer.confine(NOISY, Role.LOAD, f"{next(NUMBERS)}-test", 200 * MIB)
         worker = enforcer.confine(CALM, Role.HOT, f"{next(NUMBERS)}-test", 200 * MIB)
@@ -215,11 +215,11 @@ def test_loaders_and_the_dask_worker_give_way_while_they_get_on_and_else_compete
         for confinement in (loader, worker):
             child = Child(confinement, threads=1)
             try:
-                wait_for("it gives way", partial(gives_way, confinement))
+                wait_for("it gives way", partial(yields_cpu, confinement))
                 child.process.send_signal(signal.SIGSTOP)
                 wait_for("it competes", partial(competes, confinement))
                 child.process.send_signal(signal.SIGCONT)
-                wait_for("it gives way again", partial(gives_way, confinement))
+                wait_for("it gives way again", partial(yields_cpu, confinement))
             finally:
                 child.process.kill()
                 child.process.communicate()
@@ -239,7 +239,7 @@ def test_an_urgent_load_has_the_weight_of_queries(
         child = Child(loader, threads=1)
 
         def is_behind() -> bool:
-            return gives_way(loader) if enforcement == "cgroup" else nice_of(child) > 0
+            return yields_cpu(loader) if enforcement == "cgroup" else nice_of(child) > 0
 
         try:
             enforcer.pace_load(loader, child.process.pid, 0.0)
@@ -253,16 +253,16 @@ def test_an_urgent_load_has_the_weight_of_queries(
 
 
 def competes(confinement: Confinement) -> bool:
-    return not gives_way(confinement)
+    return not yields_cpu(confinement)
 
 
-def gives_way(confinement: Confinement) -> bool:
+def yields_cpu(confinement: Confinement) -> bool:
     """Whether the group that its own is in, or that stands in for it, is idle to the kernel."""
     directories = [Path(file).parent for file in confinement.join_files]
     if not any((directory / "cpu.idle").exists() for directory in directories):
         pytest.skip("this kernel has no idle groups")
-    among = [d if d.name.endswith("dask-worker") else d.parent for d in directories]
-    files = [d / "cpu.idle" for d in among if (d / "cpu.idle").exists()]
+    parent_group = [d if d.name.endswith("dask-worker") else d.parent for d in directories]
+    files = [d / "cpu.idle" for d in parent_group if (d / "cpu.idle").exists()]
     return any(file.read_text().strip() == "1" for file in files)
 
 
@@ -340,7 +340,7 @@ def test_what_a_killed_host_left_is_removed_by_its_next_life_once_its_processes_
         second.start()
         try:
             assert second._tree is not None
-            (left,) = set(second._tree.groups()) - {LIFE}
+            (left,) = set(second._tree.groups()) - {LOCK_GROUP}
             with a_child(second, NOISY) as child:  # who is here now is not in the way
                 os.kill(executor, signal.SIGKILL)
                 wait_for(
@@ -348,7 +348,7 @@ def test_what_a_killed_host_left_is_removed_by_its_next_life_once_its_processes_
                     lambda: left not in second._tree.groups(),  # type: ignore[union-attr]
                 )
                 assert child.take(1)
-            wait_for("all is gone", lambda: set(second._tree.groups()) == {LIFE})  # type: ignore[union-attr]
+            wait_for("all is gone", lambda: set(second._tree.groups()) == {LOCK_GROUP})  # type: ignore[union-attr]
         finally:
             second.close()
 
@@ -358,12 +358,12 @@ def test_what_a_host_left_that_never_came_back_is_removed_by_the_next_one_to_sta
         os.kill(executor, signal.SIGKILL)
         gone, why = find_tree(GONE)
         assert gone is not None, why
-        (left,) = set(gone.groups()) - {LIFE}
+        (left,) = set(gone.groups()) - {LOCK_GROUP}
         wait_for("its executor has ended", lambda: not gone.processes(f"{left}/hot-1-left"))
         with an_enforcer("cgroup") as lives:
             assert gone.groups() == ()
             with a_child(lives, CALM), an_agent(f"{NAME}-third"):
-                assert set(lives._tree.groups()) == {group_of(CALM), LIFE}  # type: ignore[union-attr]
+                assert set(lives._tree.groups()) == {group_of(CALM), LOCK_GROUP}  # type: ignore[union-attr]
 
 
 @contextmanager
@@ -378,16 +378,16 @@ def an_agent(name: str) -> Iterator[None]:
 
 def test_a_process_that_steps_back_has_a_high_nice_value() -> None:
     code = (
-        "import os; from accel_dask.worker_plugin.enforcement.lower_priority import step_back;"
-        "step_back(()); print(os.getpriority(os.PRIO_PROCESS, 0));"
+        "import os; from accel_dask.worker_plugin.enforcement.lower_priority import lower_priority;"
+        "lower_priority(()); print(os.getpriority(os.PRIO_PROCESS, 0));"
         "print(open('/proc/self/autogroup').read().split()[-1])"
         if has_autogroups()
-        else "import os; from accel_dask.worker_plugin.enforcement.lower_priority import step_back;"
-        "step_back(()); print(os.getpriority(os.PRIO_PROCESS, 0))"
+        else "import os; from accel_dask.worker_plugin.enforcement.lower_priority import lower_priority;"
+        "lower_priority(()); print(os.getpriority(os.PRIO_PROCESS, 0))"
     )
     told = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
     assert set(told.stdout.split()) == {"10"}
 
 
 def test_a_group_that_cannot_be_joined_is_not_an_end_to_stepping_back() -> None:
-    step_back(["/nonexistent/cgroup.procs"])
+    lower_priority(["/nonexistent/cgroup.procs"])

@@ -13,7 +13,7 @@ from accel_dask.model.tenant import MIB, Quota
 from accel_dask.worker_plugin.enforcement.cgroups import PROBE, CgroupV1Tree, CgroupV2Tree, Tree
 from accel_dask.worker_plugin.enforcement.confinement import Confinement, Role, group_of
 from accel_dask.worker_plugin.enforcement.enforcer import CpuPolicy, Enforcer
-from accel_dask.worker_plugin.enforcement.lifetime import LIFE, Lifetime
+from accel_dask.worker_plugin.enforcement.lifetime import LOCK_GROUP, Lifetime
 
 ACME = TenantId("acme")
 
@@ -55,9 +55,9 @@ def test_who_starts_removes_what_killed_agents_left_and_nothing_of_those_that_li
     assert killed._lock is not None
     os.close(killed._lock)  # as the kernel does when a process is killed
     Lifetime(starts).begin()
-    assert set(alive.groups()) == {ACME, PROBE, LIFE}
+    assert set(alive.groups()) == {ACME, PROBE, LOCK_GROUP}
     assert gone.groups() == (PROBE,)  # its next life may be trying out what it may do
-    assert starts.groups() == (LIFE,)
+    assert starts.groups() == (LOCK_GROUP,)
     assert life.end()
     assert alive.groups() == ()
 
@@ -74,18 +74,18 @@ def test_groups_that_somebody_else_made_are_left_alone(tmp_path: Path) -> None:
 
 def test_an_agent_waits_until_its_earlier_life_has_been_cleaned_up(tmp_path: Path) -> None:
     tree = PlainTree(tmp_path)
-    tree.make(LIFE)
-    cleaner = tree.lock(LIFE)
+    tree.make(LOCK_GROUP)
+    cleaner = tree.lock(LOCK_GROUP)
     assert cleaner is not None
-    assert tree.lock(LIFE) is None
+    assert tree.lock(LOCK_GROUP) is None
     life = Lifetime(tree)
     began = threading.Thread(target=life.begin)
     began.start()
-    assert tree.remove(LIFE)
+    assert tree.remove(LOCK_GROUP)
     os.close(cleaner)
     began.join(5)
     assert life._lock is not None
-    assert tree.lock(LIFE) is None  # of a group that is there again
+    assert tree.lock(LOCK_GROUP) is None  # of a group that is there again
     assert life.end()
 
 
@@ -164,12 +164,12 @@ def test_loaders_are_beside_the_tenants_but_for_one_with_a_hard_limit(tmp_path: 
     hot = enforcer.confine(ACME, Role.HOT, "1-x", 100 * MIB)
     assert hot.path.startswith(f"{group_of(ACME)}/")
     assert bound.path.startswith(f"{group_of(limited)}/")
-    among = loader.path.partition("/")[0]
-    assert set(tree.groups()) == {group_of(ACME), group_of(limited), among}
+    parent_group = loader.path.partition("/")[0]
+    assert set(tree.groups()) == {group_of(ACME), group_of(limited), parent_group}
     for group in (hot.path, bound.path, loader.path):
         assert ACME not in group, "every user of the machine may read the groups of a process"
         assert limited not in group
-    assert weights[among] * 10 == weights[group_of(ACME)]
+    assert weights[parent_group] * 10 == weights[group_of(ACME)]
     for confinement in (loader, bound, hot):
         enforcer.release(confinement)
     enforcer._look(0.1, 1.0, is_contended=False)

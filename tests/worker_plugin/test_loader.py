@@ -463,7 +463,7 @@ def test_a_long_order_reaches_a_loader_that_is_slow_to_start(
     long = replace(order, dataset="trips" * 60_000)  # no pipe holds that
     gives_up_at = time.monotonic() + 30
     late = "it has not got its order"
-    manifest = run_loader(long, why_end=lambda _: late * (time.monotonic() > gives_up_at))
+    manifest = run_loader(long, abort_reason=lambda _: late * (time.monotonic() > gives_up_at))
     assert manifest.rows == 1
 
 
@@ -485,12 +485,12 @@ def test_a_loader_that_must_end_is_killed_and_leaves_nothing(tmp_path: Path) -> 
     order = big_order(tmp_path)
     pids = set()
 
-    def why_end(pid: int) -> str:
+    def abort_reason(pid: int) -> str:
         pids.add(pid)
         return "nobody wants it" if temporaries(order) else ""
 
     with pytest.raises(LoaderCrashed, match=r"acme.trips@7: nobody wants it"):
-        run_loader(order, why_end=why_end)
+        run_loader(order, abort_reason=abort_reason)
     (pid,) = pids
     assert not Path(f"/proc/{pid}").exists()
     assert left_in(order) == []

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from accel_dask.worker_plugin.plugin import register_though_scheduler_goes
+from accel_dask.worker_plugin.plugin import tolerate_scheduler_restart
 
 IS_UP = {"status": "ok"}
 
@@ -33,7 +33,7 @@ def test_only_the_word_that_its_worker_is_up_may_find_nobody() -> None:
 
     async def run() -> None:
         nanny: Any = SimpleNamespace(rpc=SimpleNamespace(connect=connect))
-        register_though_scheduler_goes(nanny)
+        tolerate_scheduler_restart(nanny)
         comm = await nanny.rpc.connect("tls://scheduler")
         assert await comm.write({"op": "register_nanny"}) == 1
         comm.is_gone = True

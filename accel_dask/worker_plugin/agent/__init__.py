@@ -1,1 +1,1 @@
-"""The host agent: makes a host be what the cluster's records say. Entry: `agent`."""
+"""The host agent, which reconciles a host with the cluster's records. Start at `agent`."""

@@ -1,8 +1,9 @@
-"""The host agent: makes a host be what the cluster's records say, and records what it is.
+"""The host agent, which reconciles a host with the cluster's records and reports its state.
 
-It lives in the nanny, on threads of its own. One thread follows the view and acts on what
-`desired.decide` says; checks of shard files and the keepers of executors have their own. While
-the store is away everything serves on, and is reconciled when the store is back.
+The agent runs on its own threads inside the Dask nanny. One thread follows the cluster view and
+carries out the instructions from `desired.decide`. Shard file checks and executor keepers have
+separate threads. While the metastore is unreachable, the host keeps serving; it reconciles when the
+metastore returns.
 """
 
 from __future__ import annotations
@@ -64,18 +65,18 @@ logger = logging.getLogger(__name__)
 
 _TICK_SECONDS: Final = 0.5
 _FRESH_SECONDS: Final = 5.0
-"""A store that was silent for longer counts as away."""
+"""The metastore is considered unreachable after this long without contact."""
 _STALLED_SECONDS: Final = 60.0
-"""An agent thread that has not come round for this long no longer keeps the host registered."""
+"""The host's lease is no longer renewed if the agent's loop has stalled for this long."""
 _START_SECONDS: Final = 30.0
-"""For the store's first answer, and for an executor to come up."""
+"""The timeout for the metastore's first response, and for an executor's startup."""
 _CHECKERS: Final = 2
 _STARTS_AT_ONCE: Final = 4
-"""Executors that start at the same time; more would only slow each other down."""
+"""The maximum number of executors that start concurrently. More would only slow each other down."""
 
 
 class HostAgent:
-    """One worker host. `start` and `stop` block; call them off the event loop."""
+    """The agent of one host. `start` and `stop` block, so do not call them on the event loop."""
 
     def __init__(
         self,
@@ -86,7 +87,7 @@ class HostAgent:
         executors: ExecutorHost,
         enforcer: Enforcer,
     ) -> None:
-        """`executors` must tell `executor_ended` of every executor that ends."""
+        """Create the agent. `executors` must call `executor_ended` whenever an executor exits."""
         self.worker: WorkerId = record.worker
         self._store = store
         self._settings = settings
@@ -120,20 +121,20 @@ class HostAgent:
         self._checkers = ThreadPoolExecutor(_CHECKERS, thread_name_prefix="shard-check")
         self._wake = threading.Event()
         self._stopping = threading.Event()
-        self._came_round_at = time.monotonic()
-        self._complaint = ""
+        self._last_round_at = time.monotonic()
+        self._last_warning = ""
         self._directory_lock = -1
         self._thread = threading.Thread(target=self._run, name="host-agent", daemon=True)
 
-    # Life
+    # Life cycle
 
     def start(self) -> None:
-        """Register the host and begin.
+        """Register the host and start reconciling.
 
         Raises:
-            ConfigError: the shard directory cannot be used or is another agent's, or another
-                host has this worker's name.
-            StoreError: the store did not answer in time.
+            ConfigError: If the shard directory is unusable or belongs to another agent, or another
+                host has the same worker name.
+            StoreError: If the metastore did not respond in time.
         """
         self._shard_dir.create()
         self._directory_lock = _lock_directory(self._shard_dir.path, self.worker)
@@ -141,9 +142,9 @@ class HostAgent:
         self.loads.clean_spill()
         self._executors.start()
         self.enforcer.start()
-        found = self._files.look().files
+        found = self._files.scan().files
         logger.info(
-            "worker %s: %d shard files in %s to be checked",
+            "Worker %s found %d shard files to verify in %s",
             self.worker,
             len(found),
             self._shard_dir.path,
@@ -153,8 +154,7 @@ class HostAgent:
         self._thread.start()
 
     def stop(self) -> None:
-        """Take the host off the cluster, drain its executors, end. Also after a `start` that
-        failed."""
+        """Deregister the host, drain its executors and stop, even after a failed `start`."""
         if self._stopping.is_set():
             return
         self._stopping.set()
@@ -169,7 +169,7 @@ class HostAgent:
         deadline = time.monotonic() + self._settings.drain_seconds + _START_SECONDS
         for keeper in keepers:
             if not keeper.join(deadline - time.monotonic()):
-                logger.error("%s did not end", keeper)
+                logger.error("The %s did not exit", keeper)
         self._executors.close()
         self._checkers.shutdown(wait=True, cancel_futures=True)
         self.enforcer.close()
@@ -177,41 +177,41 @@ class HostAgent:
         if self._directory_lock >= 0:
             os.close(self._directory_lock)
             self._directory_lock = -1
-        logger.info("worker %s: the host agent has ended", self.worker)
+        logger.info("The host agent of worker %s has stopped", self.worker)
 
     def inventory(self) -> dict[str, Any]:
-        """What is here, for people: plain dicts, lists, strings and numbers."""
-        looked = self._files.look()
+        """Return the host's shards, loads and executors as JSON-compatible data, for operators."""
+        scanned = self._files.scan()
         return {
             "worker": self.worker,
             "incarnation": int(self.incarnation()),
-            "is_store_near": self.is_store_near(),
+            "is_store_near": self.is_metastore_reachable(),
             "shard_dir": str(self._shard_dir.path),
             "used_bytes": self._shard_dir.used_bytes(),
-            "shards": {shard_id: str(state) for shard_id, state in looked.files},
-            "loads": sorted(looked.loads),
+            "shards": {shard_id: str(state) for shard_id, state in scanned.files},
+            "loads": sorted(scanned.loads),
             "executors": [keeper.describe() for keeper in self._all_keepers()],
             "enforcement": self.enforcer.report(),
         }
 
     def _file_changed(self) -> None:
-        """A load ended: an executor that lacked its file may start now."""
+        """Notify the keepers that a load has ended, as their executors may now be able to start."""
         for keeper in self._all_keepers():
-            keeper.file_came()
+            keeper.file_arrived()
         self._wake.set()
 
-    # What keepers need of their host
+    # The `HostContext` interface, used by keepers
 
     def incarnation(self) -> Revision:
         return self._registration.incarnation
 
-    def is_store_near(self) -> bool:
+    def is_metastore_reachable(self) -> bool:
         return time.monotonic() - self._mirror.last_contact < _FRESH_SECONDS
 
     def launch(self, plan: ExecutorPlan) -> RunningExecutor:
         meta = self._mirror.view.meta
         if meta is None:
-            raise InvariantViolated("the cluster has no meta record, so no key for tickets")
+            raise InvariantViolated("The cluster has no meta record, so there is no ticket key.")
         is_cold = plan.kind is ExecutorKind.COLD
         earlier = self._mirror.view.records(Executor, self.worker, plan.tenant)
         spec = ExecutorSpec(
@@ -236,7 +236,7 @@ class HostAgent:
         return running
 
     def executor_ended(self, spec: ExecutorSpec) -> None:
-        """Told by the executor host: its keeper starts it again, or had it drained."""
+        """Handle an executor's exit. Its keeper restarts it unless it was being drained."""
         self._confined.ended(spec)
         keeper = self._keepers.get((spec.tenant, spec.generation))
         if keeper is not None:
@@ -254,59 +254,59 @@ class HostAgent:
             self._keepers.pop(key_of(keeper), None)
         self._wake.set()
 
-    # The agent's thread
+    # Methods that run on the agent's thread
 
     def _run(self) -> None:
         while not self._stopping.is_set():
             self._wake.wait(_TICK_SECONDS)
             self._wake.clear()
-            self._came_round_at = time.monotonic()
+            self._last_round_at = time.monotonic()
             try:
-                self._come_round()
+                self._reconcile()
             except (StoreError, ConfigError) as error:
-                self._complain(str(error))
+                self._warn_once(str(error))
             except Exception:
                 logger.exception(
-                    "worker %s: the host agent failed in one round and goes on", self.worker
+                    "A reconciliation round failed on worker %s and will be retried", self.worker
                 )
             else:
-                self._complaint = ""
+                self._last_warning = ""
 
-    def _complain(self, complaint: str) -> None:
-        if complaint != self._complaint:
-            logger.warning("worker %s: %s", self.worker, complaint)
-        self._complaint = complaint
+    def _warn_once(self, warning: str) -> None:
+        if warning != self._last_warning:
+            logger.warning("worker %s: %s", self.worker, warning)
+        self._last_warning = warning
 
-    def _come_round(self) -> None:
+    def _reconcile(self) -> None:
         view = self._mirror.view
         self._confined.follow(view)
         instructions = decide(view, self.worker, self._facts())
         for instruction in instructions:
-            if isinstance(instruction, StartExecutor | VerifyShard):  # these need no store
-                self._act(instruction, view)
-        if self.is_store_near():
+            if isinstance(instruction, StartExecutor | VerifyShard):  # No metastore needed.
+                self._execute(instruction, view)
+        if self.is_metastore_reachable():
             self._stay_registered(view)
         for instruction in instructions:
             if self._stopping.is_set():
                 return
             if not isinstance(instruction, StartExecutor | VerifyShard):
                 try:
-                    self._act(instruction, view)
-                except CommitConflict as error:  # the next view will tell
+                    self._execute(instruction, view)
+                except CommitConflict as error:  # The next round decides on a newer view.
                     logger.debug("worker %s: %s", self.worker, error)
 
     def _facts(self) -> LocalFacts:
         executors = tuple(keeper.facts() for keeper in self._all_keepers())
-        looked = self._files.look()
+        scanned = self._files.scan()
         return LocalFacts(
             incarnation=self.incarnation(),
-            is_view_fresh=self.is_store_near(),
-            files=looked.files,
-            loads=looked.loads,
+            is_view_fresh=self.is_metastore_reachable(),
+            files=scanned.files,
+            loads=scanned.loads,
             executors=executors,
         )
 
-    def _act(self, instruction: Instruction, view: ClusterView) -> None:
+    def _execute(self, instruction: Instruction, view: ClusterView) -> None:
         match instruction:
             case StartExecutor(plan):
                 self._start_executor(plan)
@@ -318,10 +318,10 @@ class HostAgent:
             case RegisterReplica(shard_id):
                 manifest = self._files.manifest(shard_id)
                 if manifest is not None:
-                    because = f"its shard file is on {self.worker} and as its manifest says"
+                    because = f"its shard file on {self.worker} matches its manifest"
                     self._replicas.register(manifest, because)
             case FailReplica(shard_id, error):
-                if shard_id not in self._files.look().loads:  # else it is being tried again
+                if shard_id not in self._files.scan().loads:  # Otherwise, it is being retried.
                     self._replicas.fail(shard_id, self._files.failure(shard_id) or error)
             case RemoveShard(shard_id):
                 self._remove(shard_id, view)
@@ -346,19 +346,17 @@ class HostAgent:
     def _drain_executor(self, tenant: TenantId, generation: int) -> None:
         keeper = self._keepers.get((tenant, generation))
         if keeper is not None:
-            logger.info("%s: its plan is gone, draining", keeper)
+            logger.info("Draining the %s because its plan was removed", keeper)
             keeper.drain()
 
     def _check(self, shard_id: ShardId) -> None:
-        """On a checker thread."""
+        """Verify a shard file. This runs on a checker thread."""
         try:
             self._files.check(shard_id)
         except ShardDamaged as error:
-            logger.error(
-                "worker %s: shard %s is damaged and was removed: %s", self.worker, shard_id, error
-            )
+            logger.error("Worker %s removed the damaged shard %s: %s", self.worker, shard_id, error)
         except Exception:
-            logger.exception("worker %s: shard %s could not be checked", self.worker, shard_id)
+            logger.exception("Worker %s could not verify shard %s", self.worker, shard_id)
             self._files.release(shard_id)
         self._wake.set()
 
@@ -372,7 +370,7 @@ class HostAgent:
             raise
         self._files.forget(shard_id)
         if self._files.remove_claimed(shard_id):
-            logger.info("worker %s: removed shard file %s: unused", self.worker, shard_id)
+            logger.info("Worker %s removed the unused shard file %s", self.worker, shard_id)
 
     # Registration
 
@@ -385,19 +383,23 @@ class HostAgent:
             except (ConfigError, StoreError) as error:
                 if time.monotonic() >= deadline:
                     raise
-                self._complain(str(error))
+                self._warn_once(str(error))
                 self._stopping.wait(_TICK_SECONDS)
                 if self._stopping.is_set():
-                    raise StoreUnavailable("stopped before the host was registered") from error
+                    raise StoreUnavailable(
+                        "The host was stopped before it could register."
+                    ) from error
             else:
                 return
 
     def _stay_registered(self, view: ClusterView) -> None:
         incarnation = self.incarnation()
-        there = view.workers.get(self.worker)
-        is_gone = there is None or there.create_revision != incarnation
+        registered = view.workers.get(self.worker)
+        is_gone = registered is None or registered.create_revision != incarnation
         if incarnation and view.revision >= incarnation and is_gone:
-            logger.warning("worker %s: its record is gone from the store", self.worker)
+            logger.warning(
+                "The record of worker %s has disappeared from the metastore", self.worker
+            )
             self._registration.forget()
         if self._registration.ensure():
             for keeper in self._all_keepers():
@@ -405,10 +407,10 @@ class HostAgent:
             self._wake.set()
 
     def _may_renew(self) -> bool:
-        return time.monotonic() - self._came_round_at < _STALLED_SECONDS
+        return time.monotonic() - self._last_round_at < _STALLED_SECONDS
 
     def _lease_lost(self) -> None:
-        logger.warning("worker %s: its lease was lost, registering again", self.worker)
+        logger.warning("Worker %s lost its lease and is registering again", self.worker)
         self._wake.set()
 
     def _all_keepers(self) -> tuple[ExecutorKeeper, ...]:
@@ -417,10 +419,10 @@ class HostAgent:
 
 
 def _lock_directory(directory: Path, worker: WorkerId) -> int:
-    """Claim the shard directory for this process; ends with it or when the descriptor closes.
+    """Lock the shard directory, and return the descriptor that holds the lock.
 
     Raises:
-        ConfigError: another host agent has it.
+        ConfigError: If another host agent holds the lock.
     """
     descriptor = os.open(directory / "agent.lock", os.O_RDWR | os.O_CREAT, 0o600)
     try:
@@ -428,7 +430,7 @@ def _lock_directory(directory: Path, worker: WorkerId) -> int:
     except OSError as error:
         os.close(descriptor)
         raise ConfigError(
-            f"worker {worker}: another host agent uses the shard directory {directory}; "
-            "give each worker its own [host] shard_dir"
+            f"Worker {worker} cannot use the shard directory {directory} because another host "
+            "agent uses it. Give each worker its own [host] shard_dir."
         ) from error
     return descriptor

@@ -1,4 +1,4 @@
-"""What a host tells its cold executors of their shards: the load tasks, out of the load plans."""
+"""Derive the shard sources of cold executors from the load plans of their epochs."""
 
 from __future__ import annotations
 
@@ -29,26 +29,30 @@ _Tasks = Mapping[ShardId, LoadTask]
 
 _SAMPLE_FILES: Final = 16
 _SAMPLE_BYTES: Final = 32 * MIB
-"""The most files, and bytes, of an epoch's cold shards whose statistics are checked."""
+"""The maximum number of files and bytes sampled to verify the statistics of an epoch's cold shards.
+"""
 
 
 class ColdSources:
-    """Keeps the load plans in use, so that executors start again while the store is away. Safe
-    to use from several threads."""
+    """A thread-safe cache of the load plans in use.
+
+    The cache allows cold executors to restart while the metastore is unreachable.
+    """
 
     def __init__(self, store: StateStore) -> None:
         self._store = store
         self._lock = threading.Lock()
-        self._known: dict[tuple[DatasetId, EpochNumber], tuple[str, _Tasks]] = {}
-        """By epoch: the load plan's digest, and its tasks."""
+        self._cache: dict[tuple[DatasetId, EpochNumber], tuple[str, _Tasks]] = {}
+        """The digest and the tasks of each epoch's load plan."""
 
     def shards(self, view: ClusterView, plan: ExecutorPlan) -> tuple[ColdShard, ...]:
-        """All shards of `plan`.
+        """Return the sources of all shards of `plan`.
 
         Raises:
-            ExecutorUnavailable: an epoch of it has gone.
-            StoreError: its load plan cannot be read.
-            ConfigError, SourceUnavailable: the files of its object store cannot be linked.
+            ExecutorUnavailable: If one of its epochs no longer exists.
+            StoreError: If a load plan cannot be read.
+            ConfigError: If the object store's settings do not allow URLs to be signed.
+            SourceUnavailable: If the object store is unavailable.
         """
         self._forget_unused(view)
         shards = []
@@ -75,10 +79,10 @@ class ColdSources:
         return tuple(shards)
 
     def inspections(self, view: ClusterView, plan: ExecutorPlan) -> tuple[Inspection, ...]:
-        """Return an inspection for each epoch of `plan` that is validated and has cold shards.
+        """Return an inspection for each validating epoch of `plan` that has cold shards.
 
         Raises:
-            StoreError: a load plan cannot be read.
+            StoreError: If a load plan cannot be read.
         """
         found = []
         for name, number in sorted(plan.by_epoch):
@@ -93,28 +97,27 @@ class ColdSources:
         return tuple(found)
 
     def link(self, view: ClusterView, plan: ExecutorPlan, location: str) -> str | None:
-        """Another URL for a file of `plan` whose last one is over; None: it has no such file.
+        """Sign a new URL for a file of `plan`, or return None if the plan has no such file.
 
-        Raises:
-            ConfigError, SourceUnavailable: as `shards`.
+        Signing can fail in the same ways as in `shards`.
         """
         for name, number in sorted({(a.dataset, a.epoch) for a in plan.attachments}):
             dataset = DatasetId(plan.tenant, name)
-            _, tasks = self._known.get((dataset, number), ("", {}))
+            _, tasks = self._cache.get((dataset, number), ("", {}))
             if any(location in _remote_paths(task) for task in tasks.values()):
                 return _links(view, dataset, {location})[location]
         return None
 
     def _tasks(self, dataset: DatasetId, number: EpochNumber, epoch: Epoch | None) -> _Tasks:
-        known = self._known.get((dataset, number))
-        if known is not None and (epoch is None or epoch.plan_digest == known[0]):
-            return known[1]
+        cached = self._cache.get((dataset, number))
+        if cached is not None and (epoch is None or epoch.plan_digest == cached[0]):
+            return cached[1]
         if epoch is None:
-            raise ExecutorUnavailable(f"epoch {number} of {dataset} has gone")
+            raise ExecutorUnavailable(f"Epoch {number} of {dataset} no longer exists.")
         load_plan = decode(get_blob(self._store, epoch.plan_digest), LoadPlan)
         tasks = {task.shard_id: _without_statistics(task) for task in load_plan.tasks}
         with self._lock:
-            self._known[dataset, number] = (epoch.plan_digest, tasks)
+            self._cache[dataset, number] = (epoch.plan_digest, tasks)
         return tasks
 
     def _forget_unused(self, view: ClusterView) -> None:
@@ -124,7 +127,7 @@ class ColdSources:
             for a in plan.attachments
         }
         with self._lock:
-            self._known = {key: known for key, known in self._known.items() if key in used}
+            self._cache = {key: cached for key, cached in self._cache.items() if key in used}
 
 
 def plan_inspection(epoch: Epoch, cold: Sequence[LoadTask], watermark: str) -> Inspection:
@@ -142,7 +145,7 @@ def plan_inspection(epoch: Epoch, cold: Sequence[LoadTask], watermark: str) -> I
 
 
 def _samples(tasks: Sequence[LoadTask]) -> Iterator[LoadTask]:
-    """Yield files that are spread evenly over `tasks`, beginning with the last one."""
+    """Yield single-file tasks that are spread evenly over `tasks`, starting with the last file."""
     files = [(task, f) for task in tasks for f in task.files if f.size_bytes <= _SAMPLE_BYTES]
     count, left = min(len(files), _SAMPLE_FILES), _SAMPLE_BYTES
     for number in range(count):
@@ -161,8 +164,8 @@ def _distrusted(view: ClusterView, epoch: Epoch | None) -> tuple[str, ...]:
 
 
 def _links(view: ClusterView, dataset: DatasetId, paths: Set[str]) -> Mapping[str, str]:
-    """URLs of files in the object store of the dataset's source."""
-    if not paths:  # then no credentials are asked for
+    """Return signed URLs for files in the object store of the dataset's source."""
+    if not paths:  # Avoid fetching credentials unnecessarily.
         return {}
     declared = view.dataset(dataset)
     objects = objects_of(declared) if declared is not None else Objects({})
@@ -170,13 +173,16 @@ def _links(view: ClusterView, dataset: DatasetId, paths: Set[str]) -> Mapping[st
 
 
 def _remote_paths(task: LoadTask) -> frozenset[str]:
-    """The shard's files that are in an object store."""
+    """Return the paths of the shard's files that are in an object store."""
     return frozenset(path for file in task.files for path in file.paths if is_remote(path))
 
 
 def _needed(view: ClusterView, epoch: Epoch | None) -> frozenset[ShardId]:
-    """Shards without which the epoch cannot become READY. Afterwards a file that is gone must
-    not keep the executor from answering for the others."""
+    """Return the cold shards that must be readable for the epoch to become READY.
+
+    Once the epoch is READY, no shard is required: a missing file must not prevent the executor from
+    serving the other shards.
+    """
     if epoch is None or epoch.state is not EpochState.VALIDATING:
         return frozenset()
     placement = view.placement(epoch.dataset_id, epoch.number)

@@ -1,7 +1,8 @@
-"""The loads of a host; part of the host agent.
+"""The part of the host agent that runs shard loads.
 
-A load is one call, made for the master's Dask task: it runs the loader and ends with it. How it
-went is then among what the agent knows of its files, and the agent records that as all else.
+A load is a single blocking call, made on behalf of the master's Dask task, that runs a loader
+process. Its outcome is stored in the agent's state of the shard files, from which the agent updates
+the metastore in its next round.
 """
 
 from __future__ import annotations
@@ -41,14 +42,15 @@ from accel_dask.worker_plugin.loader.run import clean_spill, run_loader
 logger = logging.getLogger(__name__)
 
 _IDLE_CORES: Final = 0.0005
-"""A loader that waits uses less: its threads look around now and then."""
+"""A loader that uses less CPU than this is idle. Even an idle loader's threads wake occasionally.
+"""
 _END_SECONDS: Final = 10.0
-_NEWS_SECONDS: Final = 5.0
-"""At most so often the store is told how a load gets on."""
+_REPORT_SECONDS: Final = 5.0
+"""The minimum interval between progress reports to the metastore."""
 
 
 class HostLoads:
-    """Runs loaders, and refuses loads that nothing wants. Each call of `load` has its thread."""
+    """The loads of one host. Each call of `load` runs on its own thread."""
 
     def __init__(
         self,
@@ -74,43 +76,45 @@ class HostLoads:
         self._is_closing = False
 
     def clean_spill(self) -> None:
-        """Make the directory that loaders spill to; remove what crashed ones left in it.
+        """Create the loaders' spill directory, and remove the files of crashed loaders from it.
 
         Raises:
-            ConfigError: it cannot be made, or others could read and change what is in it.
+            ConfigError: If the directory cannot be created, or other users have access to it.
         """
         try:
             make_own_directory(self._spill_dir)
         except (OSError, ConfigError) as error:
             raise ConfigError(
-                f"loaders cannot spill to {self._spill_dir}: {error}; set [host] spill_dir"
+                f"Loaders cannot spill to {self._spill_dir}: {str(error).rstrip('.')}. Set "
+                "[host] spill_dir to another directory."
             ) from error
         clean_spill(self._spill_dir)
 
     def close(self) -> None:
-        """End all loads."""
+        """Abort all loads and wait for them to end."""
         self._is_closing = True
         if not self._files.wait_for_loads(_END_SECONDS):
-            logger.error("worker %s: some loads do not end", self._worker)
+            logger.error("Some loads on worker %s did not stop in time", self._worker)
 
     def load(self, order: LoadOrder) -> ShardManifest:
-        """Have a loader build the ordered shard file; its manifest, once that is over.
+        """Run a loader to build the shard file of `order`, and return its manifest.
 
         Raises:
-            LoadError: nothing wants the load (any more), or it failed.
-            StoreError: the store could not record that it begins, and it did not.
+            LoadError: If the shard is no longer needed on this host, or the load failed.
+            StoreError: If the start of the load could not be recorded. The load is then not
+                started.
         """
         shard_id = order.task.shard_id
         self._files.begin_load(shard_id)
         try:
-            if there := self._files.manifest(shard_id):  # another load has just written it
-                return there
+            if existing := self._files.manifest(shard_id):  # A concurrent load has just written it.
+                return existing
             placement = self._merge_of(order) if order.is_merge else self._placement_of(order)
             self._replicas.load_started(shard_id, placement, f"loading {order} on {self._worker}")
             try:
                 manifest = self._run(order, placement)
             except AccelError as error:
-                logger.warning("worker %s: loading %s failed: %s", self._worker, order, error)
+                logger.warning("Worker %s failed to load %s: %s", self._worker, order, error)
                 self._files.load_failed(shard_id, error)
                 raise
             self._files.loaded(manifest)
@@ -133,29 +137,32 @@ class HostLoads:
             confinement = self._enforcer.confine(order.tenant, Role.LOAD, name, limit)
         except OSError as error:
             raise LoaderCrashed(
-                f"{order}: the kernel refuses the loader's bounds ({error})"
+                f"{order}: could not apply the loader's resource limits ({error})."
             ) from error
-        progress = Progress(self._settings.load_stall_seconds)
-        news, started = LoadNews(self._replicas, shard_id), time.monotonic()
+        progress = StallDetector(self._settings.load_stall_seconds)
+        reporter, started = ProgressReporter(self._replicas, shard_id), time.monotonic()
 
-        def why_end(pid: int) -> str:
+        def abort_reason(pid: int) -> str:
             if self._is_closing:
-                return "its host ends"
+                return "the load was aborted because its host is shutting down."
             if not self._is_wanted(order, placement):
-                return "nothing wants it any more"
+                return "the load was aborted because the shard is no longer needed."
             urgent = urgency(self._view(), order, time.time_ns(), time.monotonic() - started)
             self._enforcer.pace_load(confinement, pid, None if order.is_merge else urgent)
-            news.note_cpu(is_short=confinement.pace.is_far_behind and is_runnable(pid))
-            return progress.why_end(pid, self._files.shard_dir.temporary_file(shard_id, pid))
+            reporter.note_cpu(is_short=confinement.pace.is_far_behind and is_runnable(pid))
+            return progress.abort_reason(pid, self._files.shard_dir.temporary_file(shard_id, pid))
 
         try:
-            return run_loader(order, confinement.join_files, why_end, news)
+            return run_loader(order, confinement.join_files, abort_reason, reporter)
         finally:
             self._enforcer.release(confinement)
 
     def _is_wanted(self, order: LoadOrder, placement: Unchanged) -> bool:
-        """Whether any placement wants the shard here, as far as the view goes: it may not show
-        the one that ordered the load yet. While the store is away nothing changes."""
+        """Return whether the shard is still needed on this host.
+
+        The shard counts as needed while the view is older than the placement that requested the
+        load. While the metastore is unreachable, the result does not change.
+        """
         view = self._view()
         return (
             view.revision < placement.mod_revision
@@ -163,19 +170,19 @@ class HostLoads:
         )
 
     def _merge_of(self, order: LoadOrder) -> Unchanged:
-        """As `_placement_of`, for the merge that wants the load."""
+        """Return the equivalent of `_placement_of` for a load that a merge requested."""
         path = merge_path(DatasetId(order.tenant, order.dataset))
         found = get_record(self._store, path)
         merge = found.record if found else None
         if found is None or not isinstance(merge, Merge) or merge.shard_id != order.task.shard_id:
-            raise LoadError(f"no merge wants {order} any more")
+            raise LoadError(f"No merge needs {order} any longer.")
         return Unchanged(path, found.mod_revision)
 
     def _placement_of(self, order: LoadOrder) -> Unchanged:
-        """The requirement that the placement which wants the load stays as it is.
+        """Return a commit requirement that the placement behind the load is unchanged.
 
         Raises:
-            LoadError: there is none.
+            LoadError: If no placement assigns the shard to this host.
         """
         path = placement_path(DatasetId(order.tenant, order.dataset), order.epoch)
         found = get_record(self._store, path)
@@ -185,12 +192,12 @@ class HostLoads:
             or not isinstance(placement, Placement)
             or self._worker not in placement.workers_of(order.task.shard_id)
         ):
-            raise LoadError(f"no placement wants {order} on worker {self._worker} (any more)")
+            raise LoadError(f"No placement assigns {order} to worker {self._worker}.")
         return Unchanged(path, found.mod_revision)
 
 
-class LoadNews:
-    """Records how a load gets on that takes long: of short ones nobody needs to hear."""
+class ProgressReporter:
+    """A callback that reports the progress of a long-running load to the metastore."""
 
     def __init__(
         self,
@@ -201,50 +208,55 @@ class LoadNews:
         self._replicas = replicas
         self._shard_id = shard_id
         self._clock = clock
-        self._heard = self._told = LoaderProgress()
+        self._latest = self._reported = LoaderProgress()
         self._lacks_cpu = False
-        self._told_at = clock()
+        self._reported_at = clock()
 
     def note_cpu(self, *, is_short: bool) -> None:
-        """Whether the loader wants more CPU than it gets."""
+        """Record whether the loader is getting less CPU time than it needs."""
         self._lacks_cpu = is_short
-        self(self._heard)
+        self(self._latest)
 
     def __call__(self, progress: LoaderProgress) -> None:
-        self._heard = progress
+        self._latest = progress
         if self._lacks_cpu and not progress.waits_for:
-            progress = replace(progress, waits_for="other work keeps its cores busy")
-        if progress == self._told or self._clock() - self._told_at < _NEWS_SECONDS:
+            progress = replace(progress, waits_for="its cores are busy with other work")
+        if progress == self._reported or self._clock() - self._reported_at < _REPORT_SECONDS:
             return
-        self._told, self._told_at = progress, self._clock()
+        self._reported, self._reported_at = progress, self._clock()
         try:
-            self._replicas.load_gets_on(self._shard_id, progress.fetched_bytes, progress.waits_for)
-        except StoreError as error:  # the load goes on all the same
-            logger.debug("the store does not hear of shard %s: %s", self._shard_id, error)
+            self._replicas.record_progress(
+                self._shard_id, progress.fetched_bytes, progress.waits_for
+            )
+        except StoreError as error:  # The load continues regardless.
+            logger.debug(
+                "Could not report the load progress of shard %s: %s", self._shard_id, error
+            )
 
 
-class Progress:
-    """Of one loader: it computes or writes as long as it gets on."""
+class StallDetector:
+    """A detector for a loader that neither uses CPU time nor writes to its file."""
 
-    def __init__(
-        self, patience_seconds: float, clock: Callable[[], float] = time.monotonic
-    ) -> None:
-        self._patience = patience_seconds
+    def __init__(self, stall_seconds: float, clock: Callable[[], float] = time.monotonic) -> None:
+        self._stall_seconds = stall_seconds
         self._clock = clock
         self._since = clock()
         self._cpu_seconds = 0.0
         self._written_bytes = 0
 
-    def why_end(self, pid: int, file: Path) -> str:
-        """The reason if the loader, which writes `file`, has long done neither; else empty."""
+    def abort_reason(self, pid: int, file: Path) -> str:
+        """Return a reason to abort the loader if it has stalled, or an empty string otherwise."""
         used = cpu_seconds(pid) or 0.0
         written = file.stat().st_size if file.exists() else 0
-        has_computed = used - self._cpu_seconds > self._patience * _IDLE_CORES
+        has_computed = used - self._cpu_seconds > self._stall_seconds * _IDLE_CORES
         if has_computed or written != self._written_bytes:
             self._since, self._cpu_seconds, self._written_bytes = self._clock(), used, written
-        if self._clock() - self._since <= self._patience:
+        if self._clock() - self._since <= self._stall_seconds:
             return ""
-        return f"it made no progress for {self._patience:g} s and was ended; its source may hang"
+        return (
+            f"the loader was aborted after making no progress for {self._stall_seconds:g} s. Its "
+            "source may be unresponsive."
+        )
 
 
 def _spill_dir(settings: HostSettings, worker: WorkerId) -> Path:

@@ -1,6 +1,7 @@
-"""Builds the merged shards that the master wants here; part of the host agent.
+"""The part of the host agent that builds the merged shards that the master has requested.
 
-No Dask task carries a merge: it would take a thread from the loads that epochs wait for.
+Merges do not run as Dask tasks, because they would take threads from loads that epochs are waiting
+for.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ _RETRY_SECONDS: Final = 1.0
 
 
 class HostMerges:
-    """Runs one merge at a time, with one thread of the engine."""
+    """The merges of one host, which run one at a time with a single DuckDB thread."""
 
     def __init__(self, store: StateStore, loads: HostLoads) -> None:
         self._store = store
@@ -34,7 +35,7 @@ class HostMerges:
         self._not_before = 0.0
 
     def start(self, merge: Merge, view: ClusterView) -> None:
-        """Begin `merge`, unless one is under way or has just failed."""
+        """Start `merge`, unless another merge is running or has just failed."""
         if (self._thread and self._thread.is_alive()) or time.monotonic() < self._not_before:
             return
         self._thread = threading.Thread(
@@ -58,5 +59,5 @@ class HostMerges:
             )
             self._loads.load(order)
         except AccelError as error:
-            logger.info("%s ended without a shard: %s", merge, error)
+            logger.info("%s did not produce a shard: %s", merge, error)
             self._not_before = time.monotonic() + _RETRY_SECONDS

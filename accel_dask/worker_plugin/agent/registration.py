@@ -1,4 +1,4 @@
-"""A host's registration: its `Worker` record on a lease. Used by the host agent alone."""
+"""A host's registration in the metastore: a `Worker` record attached to a lease."""
 
 from __future__ import annotations
 
@@ -18,10 +18,10 @@ logger = logging.getLogger(__name__)
 
 
 class HostRegistration:
-    """Registers a host, again with a new incarnation whenever the old one was lost.
+    """The registration of a host, which is recreated with a new incarnation whenever it is lost.
 
-    The caller holds the lock on the host's shard directory, so a record that names the same
-    host and directory is of a process that has ended and may be replaced at once.
+    The caller holds the lock on the host's shard directory. An existing record with the same host
+    and directory therefore belongs to a process that has exited, and can be replaced immediately.
     """
 
     def __init__(
@@ -42,41 +42,43 @@ class HostRegistration:
 
     @property
     def incarnation(self) -> Revision:
-        """The create revision of the host's record; 0: it has none at the moment."""
+        """The creation revision of the host's record, or 0 if the host is not registered."""
         lease = self._lease
         return Revision(0) if lease is None or lease.is_lost() else self._incarnation
 
     def ensure(self, stale: Iterable[Path] = ()) -> bool:
-        """Register if needed; true if that was done now. With it go the records at `stale`.
+        """Register the host if necessary, and return whether a new registration was made.
+
+        The records at the `stale` paths are deleted in the same transaction.
 
         Raises:
-            ConfigError: another host is registered under this name.
-            StoreError: the store could not do it.
+            ConfigError: If another host is registered under the same name.
+            StoreError: If the metastore request failed.
         """
         if self.incarnation:
             return False
         if self._lease is None or self._lease.is_lost():
             self._incarnation = Revision(0)
             self._lease = self._store.lease(self._ttl_seconds, self._may_renew, self._on_lost)
-        there = self._store.get(key_of(self._record.path))
-        if there is not None and there.lease_id != self._lease.lease_id:
-            self._make_way(there, tuple(stale))
-            there = None
-        # Found on our lease: the write was done, only its answer was lost.
+        existing = self._store.get(key_of(self._record.path))
+        if existing is not None and existing.lease_id != self._lease.lease_id:
+            self._delete_previous(existing, tuple(stale))
+            existing = None
+        # A record on our own lease means that an earlier write succeeded but its response was lost.
         self._incarnation = (
-            Revision(there.create_revision) if there is not None else self._create(stale)
+            Revision(existing.create_revision) if existing is not None else self._create(stale)
         )
         logger.info(
-            "worker %s is registered as incarnation %d", self._record.worker, self._incarnation
+            "Worker %s registered as incarnation %d", self._record.worker, self._incarnation
         )
         return True
 
     def forget(self) -> None:
-        """The record is gone although its lease lives: somebody deleted it."""
+        """Reset the registration after its record was deleted while its lease was still valid."""
         self._incarnation = Revision(0)
 
     def close(self) -> None:
-        """Take the host off the cluster now."""
+        """Deregister the host immediately."""
         lease, self._lease = self._lease, None
         if lease is not None:
             lease.close()
@@ -88,23 +90,23 @@ class HostRegistration:
         commit = Commit(
             requirements=(Unchanged(self._record.path, Revision(0)),),
             changes=tuple(changes),
-            because=f"worker {self._record.worker} is here",
+            because=f"worker {self._record.worker} has started",
         )
         return commit_records(self._store, commit)
 
-    def _make_way(self, there: KeyValue, stale: tuple[Path, ...]) -> None:
-        """Delete the record of this host's former process."""
-        registered = decode(there.value, Worker)
+    def _delete_previous(self, existing: KeyValue, stale: tuple[Path, ...]) -> None:
+        """Delete the record left by this host's previous process."""
+        registered = decode(existing.value, Worker)
         if (registered.host, registered.shard_dir) != (self._record.host, self._record.shard_dir):
             raise ConfigError(
-                f"another host is registered as worker {registered.worker} (address "
-                f"{registered.host}, shard directory {registered.shard_dir}); give each worker its "
-                f"own name, or wait {self._ttl_seconds:g} s if that host has just ended"
+                f"Another host is registered as worker {registered.worker} (address "
+                f"{registered.host}, shard directory {registered.shard_dir}). Give each worker "
+                f"a unique name, or wait {self._ttl_seconds:g} s if that host has just stopped."
             )
         commit = Commit(
-            requirements=(Unchanged(registered.path, Revision(there.mod_revision)),),
+            requirements=(Unchanged(registered.path, Revision(existing.mod_revision)),),
             changes=(Delete(registered.path), *(Delete(path) for path in stale)),
-            because=f"the former process of worker {registered.worker} has ended",
+            because=f"the previous process of worker {registered.worker} has exited",
         )
         try:
             commit_records(self._store, commit, idempotent=True)

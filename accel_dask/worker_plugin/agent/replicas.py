@@ -1,6 +1,6 @@
-"""The records of this host's replicas: how they change, and the commits that change them.
+"""The state transitions of this host's replica records, and the commits that apply them.
 
-Called by the host agent alone; a host writes no other host's replicas.
+Only the host agent calls this module. A host never writes another host's replica records.
 """
 
 from __future__ import annotations
@@ -37,39 +37,41 @@ logger = logging.getLogger(__name__)
 
 _TRIES: Final = 5
 _MAX_STATS_BYTES: Final = 500_000
-"""The most bytes of statistics in a record: a third of what one transaction can write."""
+"""The maximum size of the statistics in a record, which is a third of the transaction size limit.
+"""
 
 Change = Callable[[Replica | None], Replica | None]
-"""The new record from the one there is; None leaves it alone."""
+"""A function from the current record to the new record. It returns None to make no change."""
 
 
 def loading(new: Replica) -> Change:
-    """A load of it begins: one more attempt, unless the file is there already."""
+    """Return the change that counts a new load attempt, unless the replica is READY."""
 
-    def change(now: Replica | None) -> Replica | None:
-        if now is None:
+    def change(current: Replica | None) -> Replica | None:
+        if current is None:
             return replace(new, state=ReplicaState.LOADING, attempt=1)
-        if now.state is ReplicaState.READY:
+        if current.state is ReplicaState.READY:
             return None
         return move(
-            now,
+            current,
             ReplicaState.LOADING,
             worker_incarnation=new.worker_incarnation,
-            attempt=now.attempt + 1,
-            # Until it is known how this load ends, the last one's end says why there is no file.
-            error_code=now.error_code if now.attempt else "",
+            attempt=current.attempt + 1,
+            # Keep the previous attempt's error, which explains the missing file until this load
+            # ends.
+            error_code=current.error_code if current.attempt else "",
             retryable=False,
-            reason=now.reason if now.attempt else "",
+            reason=current.reason if current.attempt else "",
         )
 
     return change
 
 
 def ready(new: Replica) -> Change:
-    """The change to a replica whose file is here and verified."""
+    """Return the change for a replica whose file is present and verified."""
 
-    def change(now: Replica | None) -> Replica | None:
-        if now is None:
+    def change(current: Replica | None) -> Replica | None:
+        if current is None:
             return replace(new, state=ReplicaState.READY)
         facts: dict[str, Any] = {
             "worker_incarnation": new.worker_incarnation,
@@ -85,41 +87,40 @@ def ready(new: Replica) -> Change:
             "retryable": False,
             "reason": "",
         }
-        if now.state is ReplicaState.READY:  # vouched for once more, by this incarnation
-            return replace(now, **facts)
-        if now.state is ReplicaState.FAILED:  # the file came after all
-            now = move(now, ReplicaState.LOADING)
-        return move(now, ReplicaState.READY, **facts)
+        if current.state is ReplicaState.READY:  # The current incarnation confirms the replica.
+            return replace(current, **facts)
+        if current.state is ReplicaState.FAILED:  # The file arrived despite the failure.
+            current = move(current, ReplicaState.LOADING)
+        return move(current, ReplicaState.READY, **facts)
 
     return change
 
 
 def failed(new: Replica) -> Change:
-    """The change to a replica whose load ended without a file, or whose file was found damaged or
-    gone."""
+    """Return the change for a replica whose load failed, or whose file is damaged or missing."""
 
-    def change(now: Replica | None) -> Replica | None:
-        if now is None:
+    def change(current: Replica | None) -> Replica | None:
+        if current is None:
             return replace(new, state=ReplicaState.FAILED)
-        told: dict[str, Any] = {
+        error_fields: dict[str, Any] = {
             "worker_incarnation": new.worker_incarnation,
             "error_code": new.error_code,
             "retryable": new.retryable,
             "reason": new.reason,
         }
-        match now.state:
+        match current.state:
             case ReplicaState.FAILED:
-                return replace(now, **told)
-            case ReplicaState.READY:  # it had been loaded: attempts count from the start again
-                return move(now, ReplicaState.FAILED, attempt=0, **told)
+                return replace(current, **error_fields)
+            case ReplicaState.READY:  # It was loaded once, so reset the attempt count.
+                return move(current, ReplicaState.FAILED, attempt=0, **error_fields)
             case ReplicaState.LOADING | ReplicaState.VALIDATING:
-                return move(now, ReplicaState.FAILED, **told)
+                return move(current, ReplicaState.FAILED, **error_fields)
 
     return change
 
 
 def with_manifest(replica: Replica, manifest: ShardManifest) -> Replica:
-    """Return `replica` with what the loader recorded about its file."""
+    """Return `replica` updated with the measurements from the loader's manifest."""
     return replace(
         replica,
         rows=manifest.rows,
@@ -140,7 +141,7 @@ def _fitting(stats: tuple[ColumnStats, ...]) -> tuple[ColumnStats, ...]:
 
 
 class ReplicaRecords:
-    """Writes this host's `Replica` records, each commit bound to the host's incarnation."""
+    """The writer of this host's `Replica` records. Commits require the current incarnation."""
 
     def __init__(
         self, store: StateStore, worker: WorkerId, incarnation: Callable[[], Revision]
@@ -150,10 +151,10 @@ class ReplicaRecords:
         self._incarnation = incarnation
 
     def load_started(self, shard_id: ShardId, placement: Unchanged, because: str) -> None:
-        """Count an attempt.
+        """Record the start of a load attempt.
 
         Raises:
-            CommitConflict: the placement that wanted the load has changed.
+            CommitConflict: If the placement that requested the load has changed.
         """
         self._change(shard_id, loading(self._blank(shard_id)), because, (placement,))
 
@@ -161,13 +162,13 @@ class ReplicaRecords:
         new = with_manifest(self._blank(manifest.shard_id), manifest)
         self._change(manifest.shard_id, ready(new), because)
 
-    def load_gets_on(self, shard_id: ShardId, fetched_bytes: int, waits_for: str) -> None:
-        def change(now: Replica | None) -> Replica | None:
-            if now is None or now.state is not ReplicaState.LOADING:
+    def record_progress(self, shard_id: ShardId, fetched_bytes: int, waits_for: str) -> None:
+        def change(current: Replica | None) -> Replica | None:
+            if current is None or current.state is not ReplicaState.LOADING:
                 return None
-            return replace(now, fetched_bytes=fetched_bytes, waits_for=waits_for)
+            return replace(current, fetched_bytes=fetched_bytes, waits_for=waits_for)
 
-        self._change(shard_id, change, waits_for or f"{fetched_bytes:,} bytes are fetched")
+        self._change(shard_id, change, waits_for or f"{fetched_bytes:,} bytes fetched")
 
     def fail(self, shard_id: ShardId, error: AccelError) -> None:
         reason = str(error)
@@ -177,10 +178,10 @@ class ReplicaRecords:
         self._change(shard_id, failed(new), reason)
 
     def remove(self, shard_id: ShardId, view: ClusterView) -> None:
-        """Delete the record of a shard that nothing in `view` wants here.
+        """Delete the record of a shard that, according to `view`, is not needed on this host.
 
         Raises:
-            CommitConflict: something that may want it was written since `view`.
+            CommitConflict: If a placement or executor plan was written after `view`.
         """
         commit = Commit(
             requirements=(
@@ -189,7 +190,7 @@ class ReplicaRecords:
                 UnchangedUnder((ExecutorPlan.KIND, self._worker), view.revision),
             ),
             changes=(Delete(replica_path(self._worker, shard_id)),),
-            because=f"worker {self._worker} no longer has to hold shard {shard_id}",
+            because=f"worker {self._worker} no longer needs shard {shard_id}",
         )
         commit_records(self._store, commit, idempotent=True)
 
@@ -208,22 +209,22 @@ class ReplicaRecords:
         because: str,
         requirements: tuple[Requirement, ...] = (),
     ) -> None:
-        """Read, change, write if unchanged meanwhile; again if something came between."""
+        """Apply `change` with a compare-and-swap, retrying after a conflict."""
         path = replica_path(self._worker, shard_id)
         written: Replica | None = None
         failure: CommitConflict | OutcomeUnknown | None = None
         for _ in range(_TRIES):
-            there = get_record(self._store, path)
-            now = there.record if there and isinstance(there.record, Replica) else None
-            if written is not None and now == written:
-                return  # the write whose answer was lost
-            written = change(now)
-            if written is None or written == now:
+            stored = get_record(self._store, path)
+            current = stored.record if stored and isinstance(stored.record, Replica) else None
+            if written is not None and current == written:
+                return  # The previous write succeeded, but its response was lost.
+            written = change(current)
+            if written is None or written == current:
                 return
             commit = Commit(
                 requirements=(
                     self._registered(),
-                    Unchanged(path, there.mod_revision if there else Revision(0)),
+                    Unchanged(path, stored.mod_revision if stored else Revision(0)),
                     *requirements,
                 ),
                 changes=(Put(written),),
@@ -235,7 +236,7 @@ class ReplicaRecords:
                 failure = error
             else:
                 logger.info(
-                    "worker %s: replica of shard %s is %s (%s)",
+                    "Worker %s: the replica of shard %s is %s (%s)",
                     self._worker,
                     shard_id,
                     written.state,
@@ -249,6 +250,6 @@ class ReplicaRecords:
         incarnation = self._incarnation()
         if incarnation == 0:
             raise StoreUnavailable(
-                f"worker {self._worker} is not registered with the store at the moment"
+                f"Worker {self._worker} is not currently registered in the metastore."
             )
         return Incarnation(worker_path(self._worker), incarnation)

@@ -1,1 +1,1 @@
-"""Budgets of memory and CPU, held with what the kernel offers. Entry: `enforcer`."""
+"""Enforcement of memory and CPU budgets with the kernel's facilities. Start at `enforcer`."""

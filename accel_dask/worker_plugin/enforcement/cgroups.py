@@ -1,10 +1,10 @@
-"""Control groups of versions 1 and 2 behind one interface.
+"""A common interface to versions 1 and 2 of Linux control groups.
 
-A `Tree` is where our groups are made, all below the same parent and with names that begin alike.
-They have no group in common: the weight of one tenant must not draw on that of another against
-whatever else runs beside them. Groups are named by relative paths, whose first part stands for the
-tenant. In version 1 every controller has a hierarchy of its own, so one of our groups is a
-directory in each.
+A `Tree` contains the groups of one host agent, which share a parent directory and a name prefix.
+They deliberately have no enclosing group of their own: in competition with other processes on the
+machine, one tenant's weight must not depend on another's. Groups are identified by relative paths
+whose first component represents the tenant. In version 1, each controller has its own hierarchy, so
+each group is one directory per controller.
 """
 
 from __future__ import annotations
@@ -25,19 +25,20 @@ from accel_dask.worker_plugin.enforcement.kernel_files import parse_flat
 log = logging.getLogger(__name__)
 
 PROCS: Final = "cgroup.procs"
-OURS: Final = "accel-"
-"""So begin the names of all host agents' groups; then the agent's name, a dot, the path."""
+GROUP_PREFIX: Final = "accel-"
+"""The prefix of every host agent's groups. It is followed by the agent's name, a dot and the path.
+"""
 PROBE: Final = "probe-0"
-"""The group by which an agent tries out what it may do."""
-_PREFIX: Final = re.compile(rf"{OURS}[A-Za-z0-9_-]+\.")
+"""The temporary group with which an agent tests its permissions."""
+_PREFIX: Final = re.compile(rf"{GROUP_PREFIX}[A-Za-z0-9_-]+\.")
 PERIOD_US: Final = 100_000
 _MAX_WEIGHT: Final = 10_000
 _SHARES_PER_WEIGHT: Final = 1024 / 100
 
 
 @dataclass(frozen=True, slots=True)
-class Powers:
-    """What a tree can do on this host."""
+class CgroupCapabilities:
+    """The controllers that are available on this host."""
 
     cpu: bool
     memory: bool
@@ -45,70 +46,87 @@ class Powers:
 
 
 class Tree(Protocol):
-    """The groups of one host agent. Methods raise OSError."""
+    """The control groups of one host agent. All methods can raise `OSError`."""
 
     version: int
-    powers: Powers
+    capabilities: CgroupCapabilities
 
-    def beside(self) -> tuple[Tree, ...]:
-        """The trees of other host agents that have groups where ours are."""
+    def siblings(self) -> tuple[Tree, ...]:
+        """Return the trees of the other host agents that use the same parent directory."""
 
     def lock(self, path: str) -> int | None:
-        """A descriptor that holds the group locked until it is closed, if only by this process's
-        end; None: the group is not there, or somebody else has it locked."""
+        """Lock a group, and return a descriptor that holds the lock until it is closed.
+
+        Return None if the group does not exist or another process holds the lock.
+        """
 
     def make(self, path: str) -> None:
-        """Make the group and those above it; it may be there already."""
+        """Create a group and its parents, unless they already exist."""
 
     def remove(self, path: str) -> bool:
-        """Remove the group and those in it, or all of ours if the path is empty; whether nothing
-        of it is left."""
+        """Remove a group recursively, or all groups if `path` is empty. Return True on success."""
 
     def join_files(self, path: str) -> tuple[str, ...]:
-        """A process that writes `0` to each of these is in the group."""
+        """Return the files to which a process writes `0` to join the group."""
 
     def processes(self, path: str) -> frozenset[int]: ...
 
     def groups(self, path: str = "") -> tuple[str, ...]:
-        """Names of the groups directly in `path`."""
+        """Return the names of the direct children of `path`."""
 
     def set_cpu_weight(self, path: str, weight: int) -> None:
-        """1 to 10,000; 100 is the weight of any other group."""
+        """Set the CPU weight, from 1 to 10,000. The kernel's default is 100."""
 
     def set_cpu_idle(self, path: str, is_idle: bool) -> None:
-        """Whether the group's processes run only where those of no other group want to, and stop
-        at once when one does. Weights can be set, and have to be set again, once it is not so.
-        Linux 5.15 or later; FileNotFoundError before."""
+        """Move a group into or out of the idle scheduling class.
+
+        An idle group runs only on otherwise idle cores and is preempted immediately. Its weight
+        cannot be set while it is idle, and must be set again afterward.
+
+        Raises:
+            FileNotFoundError: If the kernel is older than Linux 5.15.
+        """
 
     def set_cpu_limit(self, path: str, percent: int) -> None:
-        """Percent of one core, never more even if the host is idle; 0: no limit."""
+        """Set a hard CPU limit as a percentage of one core, or remove the limit with 0."""
 
     def set_memory_limit(self, path: str, limit_bytes: int) -> None:
-        """Beyond it the kernel kills a process of the group. OSError (busy) if more is in use
-        already and the kernel leaves it at that."""
+        """Set the memory limit above which the kernel kills a process of the group.
+
+        Raises:
+            OSError: If usage already exceeds the limit and the kernel cannot reduce it.
+        """
 
     def set_pids_limit(self, path: str, limit: int) -> None: ...
 
     def memory_kills(self, path: str) -> int:
-        """How often the kernel killed for want of memory in the group."""
+        """Return the number of out-of-memory kills in the group."""
 
 
 class CgroupV2Tree:
-    """One directory per group."""
+    """A cgroup v2 tree, with one directory per group."""
 
     version = 2
 
     def __init__(self, base: Path, prefix: str = "") -> None:
-        """Groups are made in `base`, whose controllers must be passed on already (see
-        `find_cgroups.py`), with names that begin with `prefix`."""
+        """Create groups in `base`, with names that start with `prefix`.
+
+        The controllers must already be enabled for the children of `base`; see `find_cgroups.py`.
+        """
         self._base = base
         self._prefix = prefix
         controllers = frozenset((base / "cgroup.subtree_control").read_text().split())
-        self.powers = Powers("cpu" in controllers, "memory" in controllers, "pids" in controllers)
-        self._passed_on = " ".join(f"+{c}" for c in sorted(controllers & {"cpu", "memory", "pids"}))
+        self.capabilities = CgroupCapabilities(
+            "cpu" in controllers, "memory" in controllers, "pids" in controllers
+        )
+        self._subtree_controllers = " ".join(
+            f"+{c}" for c in sorted(controllers & {"cpu", "memory", "pids"})
+        )
 
-    def beside(self) -> tuple[Tree, ...]:
-        return tuple(CgroupV2Tree(self._base, p) for p in _others((self._base,), self._prefix))
+    def siblings(self) -> tuple[Tree, ...]:
+        return tuple(
+            CgroupV2Tree(self._base, p) for p in _other_prefixes((self._base,), self._prefix)
+        )
 
     def lock(self, path: str) -> int | None:
         return _lock(self._at(path))
@@ -117,7 +135,7 @@ class CgroupV2Tree:
         directory = self._base
         for name in (self._prefix + path).split("/"):
             if directory != self._base:
-                _write(directory / "cgroup.subtree_control", self._passed_on)
+                _write(directory / "cgroup.subtree_control", self._subtree_controllers)
             directory /= name
             directory.mkdir(exist_ok=True)
 
@@ -135,7 +153,7 @@ class CgroupV2Tree:
         return _pids(self._at(path))
 
     def groups(self, path: str = "") -> tuple[str, ...]:
-        return _subdirectories(self._at(path)) if path else _ours(self._base, self._prefix)
+        return _subdirectories(self._at(path)) if path else _own_groups(self._base, self._prefix)
 
     def set_cpu_weight(self, path: str, weight: int) -> None:
         _write(self._at(path) / "cpu.weight", str(min(max(weight, 1), _MAX_WEIGHT)))
@@ -148,7 +166,7 @@ class CgroupV2Tree:
         _write(self._at(path) / "cpu.max", f"{quota} {PERIOD_US}")
 
     def set_memory_limit(self, path: str, limit_bytes: int) -> None:
-        with contextlib.suppress(FileNotFoundError):  # a kernel without swap accounting
+        with contextlib.suppress(FileNotFoundError):  # The kernel has no swap accounting.
             _write(self._at(path) / "memory.swap.max", "0")
         _write(self._at(path) / "memory.max", str(limit_bytes))
 
@@ -160,16 +178,18 @@ class CgroupV2Tree:
 
 
 class CgroupV1Tree:
-    """One directory per group and controller."""
+    """A cgroup v1 tree, with one directory per group and controller."""
 
     version = 1
 
     def __init__(self, bases: Mapping[str, Path], prefix: str = "") -> None:
-        """Groups are made in `bases`, one for each controller (`cpu`, `memory`, `pids`) that can
-        be used, with names that begin with `prefix`."""
+        """Create groups in `bases`, with names that start with `prefix`.
+
+        `bases` maps each usable controller (`cpu`, `memory`, `pids`) to its directory.
+        """
         self._bases = dict(bases)
         self._prefix = prefix
-        self.powers = Powers("cpu" in bases, "memory" in bases, "pids" in bases)
+        self.capabilities = CgroupCapabilities("cpu" in bases, "memory" in bases, "pids" in bases)
 
     def _each(self, path: str) -> tuple[Path, ...]:
         return tuple(dict.fromkeys(base / (self._prefix + path) for base in self._bases.values()))
@@ -177,9 +197,9 @@ class CgroupV1Tree:
     def _at(self, controller: str, path: str) -> Path:
         return self._bases[controller] / (self._prefix + path)
 
-    def beside(self) -> tuple[Tree, ...]:
+    def siblings(self) -> tuple[Tree, ...]:
         bases = self._bases
-        return tuple(CgroupV1Tree(bases, p) for p in _others(bases.values(), self._prefix))
+        return tuple(CgroupV1Tree(bases, p) for p in _other_prefixes(bases.values(), self._prefix))
 
     def lock(self, path: str) -> int | None:
         return _lock(self._each(path)[0])
@@ -203,7 +223,7 @@ class CgroupV1Tree:
         groups: list[str] = []
         for base in self._bases.values():
             directory = base / (self._prefix + path)
-            groups += _subdirectories(directory) if path else _ours(base, self._prefix)
+            groups += _subdirectories(directory) if path else _own_groups(base, self._prefix)
         return tuple(dict.fromkeys(groups))
 
     def set_cpu_weight(self, path: str, weight: int) -> None:
@@ -225,7 +245,7 @@ class CgroupV1Tree:
             directory / "memory.memsw.limit_in_bytes",
         )
         files = [memory, with_swap] if with_swap.exists() else [memory]
-        # Memory may never be above memory and swap together: the order of the writes matters.
+        # The memory limit must never exceed the memory-plus-swap limit, so the order matters.
         if int(memory.read_text()) < limit_bytes:
             files.reverse()
         for file in files:
@@ -239,7 +259,7 @@ class CgroupV1Tree:
 
 
 def _write(file: Path, text: str) -> None:
-    # Unbuffered, and never created: in a control group a missing file means a missing power.
+    # Write unbuffered, and never create the file: a missing file means an unsupported feature.
     descriptor = os.open(file, os.O_WRONLY | os.O_TRUNC)
     try:
         os.write(descriptor, text.encode())
@@ -263,19 +283,19 @@ def _pids(directory: Path) -> frozenset[int]:
 
 def _subdirectories(directory: Path) -> tuple[str, ...]:
     try:
-        with os.scandir(directory) as entries:  # asks no file for its kind; this is done often
+        with os.scandir(directory) as entries:  # This runs often, and scandir avoids stat calls.
             return tuple(sorted(entry.name for entry in entries if entry.is_dir()))
     except FileNotFoundError:
         return ()
 
 
-def _ours(base: Path, prefix: str) -> tuple[str, ...]:
+def _own_groups(base: Path, prefix: str) -> tuple[str, ...]:
     names = _subdirectories(base)
     return tuple(name.removeprefix(prefix) for name in names if name.startswith(prefix))
 
 
-def _others(bases: Iterable[Path], prefix: str) -> list[str]:
-    """Prefixes of the groups in `bases` that are other agents'."""
+def _other_prefixes(bases: Iterable[Path], prefix: str) -> list[str]:
+    """Return the name prefixes of the other agents that have groups in `bases`."""
     names = (name for base in bases for name in _subdirectories(base))
     prefixes = {match[0] for name in names if (match := _PREFIX.match(name))}
     return sorted(prefixes - {prefix})
@@ -288,7 +308,7 @@ def _lock(directory: Path) -> int | None:
         return None
     try:
         fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        if directory.stat().st_ino == os.fstat(descriptor).st_ino:  # not removed meanwhile
+        if directory.stat().st_ino == os.fstat(descriptor).st_ino:  # It has not been removed.
             return descriptor
     except (BlockingIOError, FileNotFoundError):
         pass
@@ -297,9 +317,11 @@ def _lock(directory: Path) -> int | None:
 
 
 def _remove_directory(directory: Path) -> bool:
-    """Depth first. A group with processes, or one whose last process is just ending, stays."""
-    stay = [name for name in _subdirectories(directory) if not _remove_directory(directory / name)]
-    return not stay and _succeeds(directory.rmdir)
+    """Remove a group depth first. Return False if a process, even an exiting one, remains in it."""
+    remaining = [
+        name for name in _subdirectories(directory) if not _remove_directory(directory / name)
+    ]
+    return not remaining and _succeeds(directory.rmdir)
 
 
 def _succeeds(remove: Callable[[], None]) -> bool:
@@ -309,6 +331,6 @@ def _succeeds(remove: Callable[[], None]) -> bool:
         return True
     except OSError as error:
         if error.errno not in {errno.EBUSY, errno.ENOTEMPTY}:
-            log.warning("a control group cannot be removed: %s", error)
+            log.warning("Could not remove a control group: %s", error)
         return False
     return True

@@ -1,4 +1,4 @@
-"""The bounds of one process: its control group, or what stands in for one."""
+"""The resource limits of one process, enforced by a control group or by polling."""
 
 from __future__ import annotations
 
@@ -21,13 +21,13 @@ from accel_dask.worker_plugin.enforcement.pace import Pace
 log = logging.getLogger(__name__)
 
 _NAMING_KEY: Final = secrets.token_bytes(16)
-"""A key of this process alone, so that nobody can try out names."""
+"""A random key per process, so that group names cannot be matched to guessed tenant names."""
 _MAX_THREADS: Final = 4096
-"""The most threads of one process; Flight starts more than a hundred under load."""
+"""The maximum number of threads in one process. A busy executor has hundreds."""
 
 
 class Role(StrEnum):
-    """What a process does for its tenant."""
+    """The kind of work that a process does for its tenant."""
 
     HOT = "hot"
     COLD = "cold"
@@ -35,19 +35,22 @@ class Role(StrEnum):
 
     @property
     def weight(self) -> int:
-        """CPU weight among the processes of one tenant."""
+        """The CPU weight relative to the other processes of the same tenant."""
         return {Role.HOT: 100, Role.COLD: 25, Role.LOAD: 10}[self]
 
 
 @cache
 def group_of(tenant: TenantId) -> str:
-    """The name of the tenant's control group. It does not tell the tenant's: every user of the
-    machine may read which groups a process is in."""
+    """Return the name of the tenant's control group.
+
+    The name does not reveal the tenant, because every user of the machine can see a process's
+    groups.
+    """
     return hashlib.blake2b(tenant.encode(), key=_NAMING_KEY, digest_size=6).hexdigest()
 
 
 class Confinement:
-    """Made by `Enforcer.confine`, before the process starts; closed after it has ended."""
+    """The limits of one process, created by `Enforcer.confine` and closed after it has exited."""
 
     def __init__(
         self,
@@ -57,22 +60,25 @@ class Confinement:
         name: str,
         limit_bytes: int,
         *,
-        among: str = "",
+        parent_group: str = "",
     ) -> None:
-        """`name`: of this process alone. `among`: the group that its own is made in; empty: the
-        tenant's."""
+        """Create the process's control group.
+
+        `name` must be unique to the process. `parent_group` defaults to the
+        tenant's group.
+        """
         self.tenant: Final = tenant
         self.role: Final = role
-        self.among: Final = among or group_of(tenant)
-        self.path: Final = f"{self.among}/{role}-{name}"
+        self.parent_group: Final = parent_group or group_of(tenant)
+        self.path: Final = f"{self.parent_group}/{role}-{name}"
         self.label: Final = f"{tenant}/{role}-{name}"
-        """For operators."""
+        """The name that is shown to operators."""
         self.limit_bytes = limit_bytes
         self.join_files: tuple[str, ...] = ()
-        """The process is to write `0` to each of them before it does anything else."""
+        """The files to which the process must write `0` before it does anything else."""
         self.pid = 0
         self.pace: Final = Pace()
-        """Decides the weight of a loader."""
+        """The pace that determines a loader's weight."""
         self.is_closed = False
         self._tree = tree
         self._lock = threading.Lock()
@@ -88,32 +94,35 @@ class Confinement:
     def _make(self, tree: Tree) -> None:
         tree.make(self.path)
         tree.set_cpu_weight(self.path, self.role.weight)
-        if tree.powers.pids:
+        if tree.capabilities.pids:
             tree.set_pids_limit(self.path, _MAX_THREADS)
         tree.set_memory_limit(self.path, self.limit_bytes)
         self.join_files = tree.join_files(self.path)
 
     @property
     def weight(self) -> int:
-        """Its CPU weight within its group, by now."""
+        """The current CPU weight within the parent group."""
         if self.role is Role.LOAD:
             return Role.HOT.weight * self.pace.weight // FULL_WEIGHT
         return self.role.weight
 
     @property
     def bounds_memory(self) -> bool:
-        """Whether the kernel bounds its memory; else it must be watched."""
+        """Whether the kernel enforces the memory limit. If not, the host must poll the usage."""
         return self._tree is not None
 
     def watch(self, pid: int, kill: Callable[[str], None] | None = None) -> None:
-        """The process runs as `pid`; `kill` ends it, for the reason given. Without `kill` its
-        memory is not watched."""
+        """Start monitoring the process `pid`.
+
+        `kill` terminates the process and takes the reason as its argument. Without `kill`, memory
+        use is not monitored.
+        """
         self._cpu_seconds = cpu_seconds(pid) or 0.0
         self._kill = kill
         self.pid = pid
 
     def used_cpu_seconds(self) -> float:
-        """CPU since the last call."""
+        """Return the CPU time used since the previous call."""
         if self.is_closed:
             return 0.0
         before, self._cpu_seconds = self._cpu_seconds, self._total_cpu_seconds()
@@ -121,13 +130,16 @@ class Confinement:
 
     def _total_cpu_seconds(self) -> float:
         pids: Iterable[int] = (self.pid,) if self.pid else ()
-        if not self.pid and self._tree is not None:  # it is still starting
+        if not self.pid and self._tree is not None:  # The process is still starting.
             pids = self._tree.processes(self.path)
         return sum(cpu_seconds(pid) or 0.0 for pid in pids)
 
     def set_limit(self, limit_bytes: int) -> None:
-        """Change the memory limit while the process runs; it is ended if it is over the new one
-        and the kernel cannot get it below."""
+        """Change the memory limit of the running process.
+
+        The process is killed if it exceeds the new limit and the kernel cannot reclaim enough
+        memory.
+        """
         with self._lock:
             if self.is_closed or limit_bytes == self.limit_bytes:
                 return
@@ -137,28 +149,30 @@ class Confinement:
             try:
                 self._tree.set_memory_limit(self.path, limit_bytes)
             except OSError as error:
-                self._end_over_limit(f"its limit is {limit_bytes // MIB} MiB now ({error})")
+                self._kill_over_limit(
+                    f"its limit was lowered to {limit_bytes // MIB} MiB ({error})"
+                )
 
     def check_memory(self) -> None:
-        """End the process if it is over its limit, where the kernel does not do it."""
+        """Kill the process if it exceeds its memory limit and the kernel does not enforce it."""
         if self.bounds_memory or self._kill is None or not self.pid or self.is_closed:
             return
         used = private_bytes(self.pid)
         if used is not None and used > self.limit_bytes:
-            self._end_over_limit(
-                f"it had {used // MIB} MiB, its limit is {self.limit_bytes // MIB} MiB"
+            self._kill_over_limit(
+                f"it used {used // MIB} MiB, and its limit is {self.limit_bytes // MIB} MiB"
             )
 
-    def _end_over_limit(self, because: str) -> None:
-        log.warning("%s is over its memory limit and is ended: %s", self.label, because)
+    def _kill_over_limit(self, reason: str) -> None:
+        log.warning("Killing %s because it exceeds its memory limit: %s", self.label, reason)
         if self._kill is not None:
-            self._kill(f"it was over its memory limit: {because}")
+            self._kill(f"it exceeded its memory limit: {reason}")
 
     def was_killed_for_memory(self) -> bool:
-        """Whether the kernel has ended a process of it for want of memory."""
+        """Return whether the kernel has killed a process in the group for lack of memory."""
         return self._tree is not None and self._tree.memory_kills(self.path) > 0
 
     def close(self) -> None:
-        """The process has ended."""
+        """Record that the process has exited."""
         with self._lock:
             self.is_closed = True

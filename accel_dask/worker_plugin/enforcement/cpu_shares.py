@@ -1,8 +1,8 @@
-"""Who gets how much CPU of a host: entitlements, debts, weights. Pure.
+"""Pure functions that divide a host's CPU time among tenants.
 
-A tenant is entitled to its guarantee and, by its weight, to a share of what the guarantees leave.
-Weights let everybody use what is idle. Whoever takes more than its entitlement while others could
-use the CPU runs into debt, and has a small weight until the debt is paid by using less.
+A tenant is entitled to its guarantee plus a weighted share of the remaining cores. Any tenant may
+use idle cores. A tenant that exceeds its entitlement while others are competing for the CPU
+accumulates debt, and has a low weight until it has repaid the debt by using less.
 """
 
 from __future__ import annotations
@@ -15,28 +15,28 @@ from typing import Final
 from accel_dask.model.ids import TenantId
 
 ACTIVE_CORES: Final = 0.02
-"""Using less than this, on average, counts as idle."""
+"""A tenant that uses fewer cores than this on average counts as idle."""
 AVERAGE_SECONDS: Final = 2.0
-"""Over about so long."""
+"""The approximate window of the moving average."""
 TOLERANCE: Final = 1.2
-"""Up to so many times its entitlement a tenant makes no debt."""
+"""A tenant accumulates no debt up to this multiple of its entitlement."""
 BURST_SECONDS: Final = 0.1
-"""Debt that is not held against anybody yet, in seconds of the tenant's entitlement."""
+"""The debt that is tolerated before demotion, in seconds of the tenant's entitlement."""
 MAX_DEBT_SECONDS: Final = 2.0
-"""No debt is larger, in seconds of the entitlement: idle for so long pays any."""
+"""The maximum debt, in seconds of the entitlement. Being idle for this long repays any debt."""
 FULL_WEIGHT: Final = 200
-"""Weight of the tenant with the largest entitlement; any other process or group of the host has
-100."""
+"""The weight of the tenant with the largest entitlement. Other processes on the host have 100."""
 DEMOTION: Final = 16
-"""A tenant in debt has so many times less weight."""
+"""The factor by which a demoted tenant's weight is reduced."""
 STARVED: Final = 0.1
-"""A tenant in debt that got less than this of its entitlement just now has at least that weight, so
-that it never stands still."""
+"""A demoted tenant that has just received less than this fraction of its entitlement leaves the
+idle class, so that it is never starved completely.
+"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CpuShare:
-    """What a tenant's quota says of the CPU of one host."""
+    """A tenant's CPU weight and guarantee on one host, from its quota."""
 
     weight: int
     guarantee_cores: float = 0.0
@@ -44,19 +44,20 @@ class CpuShare:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CpuAccount:
-    """One tenant's use of one host."""
+    """One tenant's recent CPU usage on one host."""
 
     used_cores: float = 0.0
-    """On average over the last seconds."""
+    """A moving average over the last few seconds."""
     debt: float = 0.0
-    """Seconds of CPU taken beyond the entitlement while others could have used them."""
+    """The CPU seconds used in excess of the entitlement while other tenants were competing."""
     is_demoted: bool = False
-    gives_way: bool = False
-    """Demoted, and at work all the same: it runs only where nobody else wants to."""
+    yields_cpu: bool = False
+    """Whether the tenant is demoted and not starved, so that it runs only on otherwise idle cores.
+    """
 
 
 def entitlements(shares: Mapping[TenantId, CpuShare], cores: float) -> dict[TenantId, float]:
-    """Cores of each tenant while all of `shares` want the CPU; together they are all cores."""
+    """Divide `cores` among the tenants of `shares`, assuming that all of them are busy."""
     guaranteed = sum(share.guarantee_cores for share in shares.values())
     scale = min(1.0, cores / guaranteed) if guaranteed > 0 else 1.0
     rest = max(0.0, cores - guaranteed * scale)
@@ -77,17 +78,19 @@ def settle(
     cores: float,
     is_contended: bool,
 ) -> dict[TenantId, CpuAccount]:
-    """The accounts of all tenants of `shares` after `seconds` in which they `used` so many
-    seconds of CPU.
+    """Return the accounts of the tenants in `shares` after an interval of `seconds`.
 
-    `loading`: what loaders used that have a low weight of their own: they make their tenant one
-    that others share with, and no debt. `cores`: those that were theirs to share, used or idle;
-    what else runs on the host has had the others. `is_contended`: somebody on the host waited for
-    a core.
+    Args:
+        used: The CPU seconds that each tenant used during the interval.
+        loading: The CPU seconds used by each tenant's low-weight loaders. They make the tenant
+            count as active, but incur no debt.
+        cores: The cores that were available to tenants, whether used or idle. This excludes the
+            cores used by other processes on the host.
+        is_contended: Whether any task on the host had to wait for a core.
     """
-    both = {tenant: used.get(tenant, 0.0) + loading.get(tenant, 0.0) for tenant in shares}
+    total = {tenant: used.get(tenant, 0.0) + loading.get(tenant, 0.0) for tenant in shares}
     averages = {
-        tenant: _average(accounts.get(tenant), taken, seconds) for tenant, taken in both.items()
+        tenant: _average(accounts.get(tenant), taken, seconds) for tenant, taken in total.items()
     }
     active = {tenant for tenant, cores_used in averages.items() if cores_used >= ACTIVE_CORES}
     settled = {}
@@ -106,7 +109,7 @@ def settle(
             used_cores=averages[tenant],
             debt=debt,
             is_demoted=is_demoted,
-            gives_way=is_demoted and taken >= STARVED * entitled * seconds,
+            yields_cpu=is_demoted and taken >= STARVED * entitled * seconds,
         )
     return settled
 
@@ -114,7 +117,7 @@ def settle(
 def kernel_weights(
     shares: Mapping[TenantId, CpuShare], demoted: Iterable[TenantId], cores: float
 ) -> dict[TenantId, int]:
-    """The scheduler's weight of each tenant, at least 1 and at most `FULL_WEIGHT`."""
+    """Return each tenant's scheduler weight, between 1 and `FULL_WEIGHT`."""
     entitled = entitlements(shares, cores)
     largest = max(entitled.values(), default=1.0) or 1.0
     low = frozenset(demoted)
@@ -125,9 +128,9 @@ def kernel_weights(
 
 
 def _average(before: CpuAccount | None, used: float, seconds: float) -> float:
-    """Average of the cores used; someone who wakes up is active at once."""
-    now = used / seconds
-    if before is None or now > before.used_cores:
-        return now
-    kept = max(0.0, 1.0 - seconds / AVERAGE_SECONDS)
-    return before.used_cores * kept + now * (1.0 - kept)
+    """Return a moving average of the cores used, which rises immediately and decays slowly."""
+    current = used / seconds
+    if before is None or current > before.used_cores:
+        return current
+    decay = max(0.0, 1.0 - seconds / AVERAGE_SECONDS)
+    return before.used_cores * decay + current * (1.0 - decay)

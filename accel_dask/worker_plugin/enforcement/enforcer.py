@@ -1,7 +1,7 @@
-"""Holds the processes of a host to their tenants' budgets, with what the kernel offers here.
+"""Enforce the tenants' budgets on a host's processes, using the available kernel facilities.
 
-One thread looks several times a second who uses how much CPU and sets weights accordingly
-(`cpu_shares.py`). Without control groups it also ends processes that are over their memory.
+A thread samples CPU usage several times per second and adjusts the weights (see `cpu_shares.py`).
+Without control groups, it also kills processes that exceed their memory limit.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from accel_dask.system import priority
 from accel_dask.worker_plugin.enforcement.background_groups import (
     DASK_WORKER,
     LOADERS,
-    BehindQueries,
+    BackgroundGroups,
 )
 from accel_dask.worker_plugin.enforcement.cgroups import Tree
 from accel_dask.worker_plugin.enforcement.confinement import Confinement, Role, group_of
@@ -42,36 +42,38 @@ log = logging.getLogger(__name__)
 
 _TICK_SECONDS: Final = 0.1
 _WATCH_SECONDS: Final = 0.02
-"""Between two looks at the memory of processes that only we bound."""
+"""The interval for polling the memory use of processes that have no control group."""
 _CONTENDED: Final = 0.1
-"""The share of a time in which somebody waited for a core that counts as contention."""
+"""The CPU counts as contended if some task waited for a core for this fraction of an interval."""
 
 
 class CpuPolicy(StrEnum):
-    """How the CPU is shared between tenants."""
+    """The policy for sharing the CPU among tenants."""
 
     ADAPTIVE = "adaptive"
-    """By weight; who is beyond its entitlement while others wait has a low weight for a while."""
+    """Share by weight, and temporarily demote tenants that exceed their entitlement under
+    contention.
+    """
     FIXED = "fixed"
-    """By weight."""
+    """Share by weight only."""
     NONE = "none"
-    """The kernel shares the CPU between processes by itself."""
+    """Leave scheduling to the kernel's defaults."""
 
 
 class Enforcement(StrEnum):
-    """What to use of the kernel."""
+    """The kernel facilities that are used to enforce budgets."""
 
     AUTO = "auto"
-    """Control groups, or without them nice values and a watch over memory."""
+    """Use control groups if available, and otherwise nice values and memory polling."""
     CGROUP = "cgroup"
-    """Control groups, or no host at all."""
+    """Require control groups. The host fails to start without them."""
     NICE = "nice"
     NONE = "none"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TenantLimits:
-    """What a tenant's quota says of the CPU."""
+    """The CPU settings from a tenant's quota."""
 
     share: CpuShare
     limit_percent: int
@@ -96,25 +98,29 @@ def make_enforcer(
     policy: str = "adaptive",
     parent: str = "",
 ) -> Enforcer:
-    """The enforcer of this host, with what can be had here. `name`: see `find_tree`.
+    """Return an enforcer that uses the facilities available on this host.
+
+    See `find_tree` for `name` and `parent`.
 
     Raises:
-        ConfigError: the settings ask for what cannot be had, or for something unknown.
+        ConfigError: If a setting is invalid, or requires a facility that is not available.
     """
     try:
-        wanted, how = Enforcement(enforcement), CpuPolicy(policy)
+        wanted, mode = Enforcement(enforcement), CpuPolicy(policy)
     except ValueError as error:
         raise ConfigError(f"[host] {error}") from error
-    tree, why = None, "not asked for"
+    tree, why = None, "disabled by the settings"
     if wanted in {Enforcement.AUTO, Enforcement.CGROUP}:
         tree, why = find_tree(name, parent)
         if tree is None and wanted is Enforcement.CGROUP:
-            raise ConfigError(f"[host] enforcement = 'cgroup', but: {why}")
-    return Enforcer(tree, cores, policy=how, uses_nice=wanted is not Enforcement.NONE, why=why)
+            raise ConfigError(
+                f"[host] enforcement is 'cgroup', but control groups are unavailable: {why}."
+            )
+    return Enforcer(tree, cores, policy=mode, uses_nice=wanted is not Enforcement.NONE, why=why)
 
 
 class Enforcer:
-    """Safe to use from several threads."""
+    """The enforcer of CPU and memory budgets on one host. Thread-safe."""
 
     def __init__(
         self,
@@ -125,7 +131,7 @@ class Enforcer:
         uses_nice: bool = True,
         why: str = "",
     ) -> None:
-        """`why`: the reason that there is no `tree`."""
+        """Create the enforcer. If `tree` is None, `why` gives the reason."""
         self._tree = tree
         self._cores = cores
         self._policy = policy
@@ -136,17 +142,17 @@ class Enforcer:
         self._uses_nice = tree is None and uses_nice
         self._lock = threading.Lock()
         self._confinements: list[Confinement] = []
-        self._leaving: list[Confinement] = []
-        self._strays: set[str] = set()
-        """Groups of an earlier life whose processes had not ended when this one began."""
+        self._exited: list[Confinement] = []
+        self._leftover_groups: set[str] = set()
+        """Groups from a previous run that still contained processes when this agent started."""
         self._groups: set[str] = set()
         self._lifetime = Lifetime(tree) if tree is not None else None
         self._limits: dict[TenantId, TenantLimits] = {}
         self._group_cpu = GroupCpu(tree) if tree is not None else None
-        self._behind: BehindQueries | None = None
+        self._background: BackgroundGroups | None = None
         if tree is not None and self._group_cpu is not None:
-            gives_way = policy is CpuPolicy.ADAPTIVE
-            self._behind = BehindQueries(tree, self._group_cpu, gives_way=gives_way)
+            yields_cpu = policy is CpuPolicy.ADAPTIVE
+            self._background = BackgroundGroups(tree, self._group_cpu, yields_cpu=yields_cpu)
         self._weights: dict[TenantId, int] = {}
         self._nices: dict[int, int] = {}
         self._accounts: dict[TenantId, CpuAccount] = {}
@@ -154,87 +160,92 @@ class Enforcer:
         self._stopping = False
         self._thread = threading.Thread(target=self._run, name="enforcer", daemon=True)
 
-    # For the host agent
+    # Methods called by the host agent
 
     def start(self) -> None:
-        """Remove what an earlier life left; begin to watch."""
+        """Remove the groups of previous runs and start monitoring."""
         if self._lifetime is not None:
-            self._strays = self._lifetime.begin()
+            self._leftover_groups = self._lifetime.begin()
         self._thread.start()
 
     def close(self) -> None:
-        """All processes have ended: remove the groups."""
+        """Stop monitoring and remove the groups. Call this after all processes have exited."""
         self._stopping = True
         self._wake.set()
         if self._thread.ident is not None:
             self._thread.join(5.0)
         if self._lifetime is not None and not self._lifetime.end():
-            atexit.register(self._lifetime.end)  # the Dask worker ends after its host agent
+            atexit.register(self._lifetime.end)  # The Dask worker exits after the host agent.
 
     def describe(self) -> str:
-        """One line, for people: what is really enforced here."""
+        """Return a one-line, human-readable summary of the limits that are actually enforced."""
         always = "DuckDB memory_limit and threads; address-space limit per executor"
         if self._tree is not None:
-            pids = ", thread limit" if self._tree.powers.pids else ""
+            pids = ", thread limit" if self._tree.capabilities.pids else ""
             cpu = f"CPU weight ({self._policy})" if self._policy is not CpuPolicy.NONE else "no CPU"
             return f"cgroup v{self._tree.version}: {cpu}, memory limit{pids} per process; {always}"
         if self._uses_nice and self._policy is not CpuPolicy.NONE:
-            how = "per session" if self._autogroups else "per thread"
+            mode = "per session" if self._autogroups else "per thread"
             if not (self._autogroups or self._nices_threads):
                 return f"no cgroups ({self._why}), memory watched by the host; {always}"
             return (
-                f"nice {how} ({self._policy}), memory watched by the host, "
+                f"nice {mode} ({self._policy}), memory watched by the host, "
                 f"no cgroups ({self._why}); {always}"
             )
         return f"no cgroups ({self._why}); {always}"
 
     def confine(self, tenant: TenantId, role: Role, name: str, limit_bytes: int) -> Confinement:
-        """Bounds for a process that is about to start.
+        """Create the limits for a process that is about to start.
 
         Raises:
-            OSError: the kernel refuses.
+            OSError: If the kernel rejects the limits.
         """
-        with self._lock:  # so that nobody removes the group before its process is in it
-            among = self._group_for(tenant, role)
-            confinement = Confinement(self._tree, tenant, role, name, limit_bytes, among=among)
+        with self._lock:  # Prevent the group from being removed while it is still empty.
+            parent_group = self._group_for(tenant, role)
+            confinement = Confinement(
+                self._tree, tenant, role, name, limit_bytes, parent_group=parent_group
+            )
             self._confinements.append(confinement)
-            self._groups.add(confinement.among)
-            self._strays -= {confinement.among, confinement.path}
+            self._groups.add(confinement.parent_group)
+            self._leftover_groups -= {confinement.parent_group, confinement.path}
             if self._group_cpu is not None:
-                self._group_cpu.forget(confinement.among)
+                self._group_cpu.forget(confinement.parent_group)
         self._apply_weights()
         self._wake.set()
         return confinement
 
     def pace_load(self, loader: Confinement, pid: int, urgency: float | None) -> None:
-        """The loader runs as `pid`, in a session of its own; `urgency`: as in `Pace`, by now."""
+        """Update a loader's urgency (see `Pace`). It runs as `pid`, in its own session."""
         loader.pace.urgency = urgency
         if loader.pid != pid:
             loader.watch(pid)
             self._apply_weights()
 
     def _group_for(self, tenant: TenantId, role: Role) -> str:
-        """The control group for a process of the tenant; empty: the tenant's own. A hard limit is
-        for its loaders too, so those are there as well."""
+        """Return the parent group for a new process, or an empty string for the tenant's group.
+
+        Loaders normally share one group. If the tenant has a hard CPU limit, its loaders stay in
+        its own group so that the limit covers them.
+        """
         is_limited = self._tree is not None and self._limits_of(tenant).limit_percent > 0
         if self._policy is CpuPolicy.NONE or is_limited:
             return ""
         return LOADERS if role is Role.LOAD else ""
 
     def release(self, confinement: Confinement) -> None:
-        """Let go of a process that has ended."""
+        """Release the limits of a process that has exited."""
         confinement.close()
         with self._lock:
             if confinement in self._confinements:
                 self._confinements.remove(confinement)
-                self._leaving.append(confinement)
+                self._exited.append(confinement)
             self._nices.pop(confinement.pid, None)
             if self._group_cpu is not None:
                 self._group_cpu.forget(confinement.path)
         self._wake.set()
 
     def set_quotas(self, quotas: Mapping[TenantId, Quota]) -> None:
-        """The quotas of all tenants as they are now; takes effect at once."""
+        """Apply the current quotas of all tenants immediately."""
         limits = {tenant: TenantLimits.of(quota) for tenant, quota in quotas.items()}
         with self._lock:
             if limits == self._limits:
@@ -243,18 +254,17 @@ class Enforcer:
         self._apply_weights()
 
     def background_files(self) -> tuple[str, ...]:
-        """What a process that must not disturb executors, such as the Dask worker, is to write
-        `0` to."""
+        """Return the files to which the Dask worker writes `0` to join its background group."""
         if self._tree is None:
             return ()
-        assert self._behind is not None
+        assert self._background is not None
         with self._lock:
-            self._strays.discard(DASK_WORKER)
-            self._behind.begin_worker()
+            self._leftover_groups.discard(DASK_WORKER)
+            self._background.begin_worker()
         return self._tree.join_files(DASK_WORKER)
 
     def report(self) -> dict[str, Any]:
-        """For people: CPU of each tenant, and the limits of each process."""
+        """Return each tenant's CPU usage and each process's memory limit, for operators."""
         with self._lock:
             return {
                 "what": self.describe(),
@@ -263,7 +273,7 @@ class Enforcer:
                         "used_cores": round(account.used_cores, 3),
                         "debt_seconds": round(account.debt, 3),
                         "is_demoted": account.is_demoted,
-                        "gives_way": account.gives_way,
+                        "gives_way": account.yields_cpu,
                         "weight": self._weights.get(tenant, 0),
                     }
                     for tenant, account in self._accounts.items()
@@ -271,16 +281,16 @@ class Enforcer:
                 "processes": {c.label: c.limit_bytes for c in self._confinements},
             }
 
-    # The enforcer's thread
+    # Methods that run on the enforcer's thread
 
     def _run(self) -> None:
         at = time.monotonic()
         waited, idle = waited_us(), idle_seconds()
         while not self._stopping:
-            if not (self._confinements or self._leaving or self._strays or self._groups):
-                if self._behind is not None:
+            if not (self._confinements or self._exited or self._leftover_groups or self._groups):
+                if self._background is not None:
                     with self._lock:
-                        self._behind.compete()
+                        self._background.compete()
                 self._wake.wait()
                 self._wake.clear()
                 at, waited, idle = time.monotonic(), waited_us(), idle_seconds()
@@ -296,9 +306,9 @@ class Enforcer:
             idle_cores = max(0.0, idle_now - idle) / seconds
             at, waited, idle = now, waited_now, idle_now
             try:
-                self._look(seconds, idle_cores, is_contended=is_contended)
-            except Exception:  # the thread must go on
-                log.exception("enforcement failed in one round and goes on")
+                self._update(seconds, idle_cores, is_contended=is_contended)
+            except Exception:  # The thread must keep running.
+                log.exception("An enforcement round failed and will be retried")
 
     def _pause(self) -> None:
         until = time.monotonic() + _TICK_SECONDS
@@ -310,44 +320,46 @@ class Enforcer:
             for confinement in tuple(self._confinements):
                 confinement.check_memory()
 
-    def _look(self, seconds: float, idle_cores: float, *, is_contended: bool) -> None:
-        self._remove_left()
+    def _update(self, seconds: float, idle_cores: float, *, is_contended: bool) -> None:
+        self._remove_unused_groups()
         used: dict[TenantId, float] = {}
         loading: dict[TenantId, float] = {}
         for confinement in tuple(self._confinements):
             tenant = confinement.tenant
-            kept = used if confinement.among == group_of(tenant) else loading
+            totals = used if confinement.parent_group == group_of(tenant) else loading
             taken = confinement.used_cpu_seconds()
-            kept[tenant] = kept.get(tenant, 0.0) + taken
-            confinement.pace.look(taken, seconds)
-        in_all = sum(used.values()) + sum(loading.values())
+            totals[tenant] = totals.get(tenant, 0.0) + taken
+            confinement.pace.update(taken, seconds)
+        total = sum(used.values()) + sum(loading.values())
         self._accounts = settle(
             self._accounts,
             {tenant: self._limits_of(tenant).share for tenant in used.keys() | loading.keys()},
             used,
             loading,
             seconds=seconds,
-            cores=min(self._cores, in_all / seconds + idle_cores),
+            cores=min(self._cores, total / seconds + idle_cores),
             is_contended=is_contended,
         )
         self._apply_weights()
-        if self._behind is not None:
+        if self._background is not None:
             with self._lock:
-                self._behind.look_at_worker(seconds)
+                self._background.update_worker(seconds)
 
-    def _remove_left(self) -> None:
-        for confinement in tuple(self._leaving):
+    def _remove_unused_groups(self) -> None:
+        for confinement in tuple(self._exited):
             if self._tree is None or self._tree.remove(confinement.path):
-                self._leaving.remove(confinement)
+                self._exited.remove(confinement)
         with self._lock:
-            present = {c.among for c in (*self._confinements, *self._leaving)}
+            present = {c.parent_group for c in (*self._confinements, *self._exited)}
             for group in self._groups - present:
                 if self._tree is None or self._tree.remove(group):
                     self._groups.discard(group)
                     if self._group_cpu is not None:
                         self._group_cpu.forget(group)
             if self._tree is not None:
-                self._strays -= {path for path in self._strays if self._tree.remove(path)}
+                self._leftover_groups -= {
+                    path for path in self._leftover_groups if self._tree.remove(path)
+                }
 
     def _limits_of(self, tenant: TenantId) -> TenantLimits:
         return self._limits.get(tenant, _UNKNOWN)
@@ -357,7 +369,7 @@ class Enforcer:
             self._weigh_loaders()
             if self._policy is CpuPolicy.NONE:
                 return
-            tenants = {c.tenant for c in self._confinements if c.among == group_of(c.tenant)}
+            tenants = {c.tenant for c in self._confinements if c.parent_group == group_of(c.tenant)}
             shares = {tenant: self._limits_of(tenant).share for tenant in tenants}
             accounts = self._accounts if self._policy is CpuPolicy.ADAPTIVE else {}
             demoted = {t for t in tenants & accounts.keys() if accounts[t].is_demoted}
@@ -367,7 +379,7 @@ class Enforcer:
                     share = GroupShare(
                         weight=weight,
                         limit_percent=self._limits_of(tenant).limit_percent,
-                        gives_way=tenant in demoted and accounts[tenant].gives_way,
+                        yields_cpu=tenant in demoted and accounts[tenant].yields_cpu,
                     )
                     self._group_cpu.apply(group_of(tenant), share)
             if self._uses_nice:
@@ -375,8 +387,8 @@ class Enforcer:
 
     def _weigh_loaders(self) -> None:
         loaders = [c for c in self._confinements if c.role is Role.LOAD]
-        if self._behind is not None:
-            self._behind.weigh_loaders(loaders)
+        if self._background is not None:
+            self._background.weigh_loaders(loaders)
         elif self._uses_nice:
             for loader in loaders:
                 self._set_nice(loader.pid, priority.nice_of(loader.pace.weight, FULL_WEIGHT))

@@ -1,7 +1,7 @@
-"""Finds out, by trying, which control groups this process may make.
+"""Probe which control groups this process is allowed to create.
 
-All groups are made below the one that this process is in, so that whatever bounds the host as a
-whole bounds them too.
+All groups are created below the process's own group, so that any limits on the host as a whole also
+apply to them.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from typing import Final
 
 from accel_dask.errors import ConfigError
 from accel_dask.worker_plugin.enforcement.cgroups import (
-    OURS,
+    GROUP_PREFIX,
     PROBE,
     PROCS,
     CgroupV1Tree,
@@ -30,28 +30,29 @@ from accel_dask.worker_plugin.enforcement.kernel_files import (
     parse_cgroup_mounts,
     parse_own_groups,
 )
-from accel_dask.worker_plugin.enforcement.pace import USUAL_WEIGHT
+from accel_dask.worker_plugin.enforcement.pace import DEFAULT_WEIGHT
 
 log = logging.getLogger(__name__)
 
 CONTROLLERS: Final = ("cpu", "memory", "pids")
 _AGENT_LEAF: Final = "accel-agent"
 _AGENT_WEIGHT: Final = 11
-"""Weight of the host agent's group, as `system.priority.BACKGROUND_NICE`."""
+"""The weight of the host agent's group, equivalent to `system.priority.BACKGROUND_NICE`."""
 _PROBE_BYTES: Final = 64 * 1024 * 1024
 
 
 def find_tree(name: str, parent: str = "", proc: Path = PROC) -> tuple[Tree | None, str]:
-    """A tree of the host agent's, proved to work, or None and why there is none.
+    """Return a tested tree for the host agent, or None and the reason why there is none.
 
-    `name`: no other agent on this machine may have it.
-    `parent`: a directory of a version 2 hierarchy that was delegated to us, without processes;
-    empty: the group that this process is in.
+    Args:
+        name: A name that is unique among the host agents on this machine.
+        parent: A delegated cgroup v2 directory that contains no processes. By default, the
+            process's own group is used.
 
     Raises:
-        ConfigError: `parent` was given and cannot be used.
+        ConfigError: If `parent` was given but cannot be used.
     """
-    name = OURS + re.sub(r"[^A-Za-z0-9_-]", "_", name) + "."
+    name = GROUP_PREFIX + re.sub(r"[^A-Za-z0-9_-]", "_", name) + "."
     reasons = []
     for find in (_version_1, _version_2):
         try:
@@ -61,20 +62,20 @@ def find_tree(name: str, parent: str = "", proc: Path = PROC) -> tuple[Tree | No
                 return tree, ""
         except OSError as error:
             reasons.append(str(error))
-    why = "; ".join(reasons) or "no control groups are mounted here"
+    why = "; ".join(reasons) or "no control groups are mounted"
     if parent:
-        raise ConfigError(f"[host] cgroup = {parent!r} cannot be used: {why}")
+        raise ConfigError(f"[host] cgroup = {parent!r} cannot be used: {why}.")
     return None, why
 
 
 def prove(tree: Tree) -> None:
-    """Do once all that will be needed.
+    """Test every operation that the enforcer needs on a temporary group.
 
     Raises:
-        OSError: what does not work.
+        OSError: If an operation fails.
     """
     tree.remove(PROBE)
-    if not (tree.powers.cpu and tree.powers.memory):
+    if not (tree.capabilities.cpu and tree.capabilities.memory):
         raise OSError("the CPU and memory controllers are not both available")
     tree.make(PROBE)
     try:
@@ -95,7 +96,7 @@ def _mounts(proc: Path) -> tuple[CgroupMount, ...]:
 
 
 def _own_directory(mount: CgroupMount, own: str) -> Path:
-    """Directory of the group `own` below a mount, which may show a part of the hierarchy only."""
+    """Return the directory of the group `own` in a mount, which may expose only a subtree."""
     below = own if mount.root == "/" else own.removeprefix(mount.root)
     return Path(mount.mount_point) / below.strip("/")
 
@@ -109,16 +110,16 @@ def _version_1(name: str, parent: str, proc: Path) -> Tree | None:
         for controller in CONTROLLERS:
             if mount.version == 1 and controller in mount.options and controller in own:
                 directory = _own_directory(mount, own[controller])
-                if _can_divide(directory / f"{name}{PROBE}"):
+                if _can_create(directory / f"{name}{PROBE}"):
                     bases[controller] = directory
     return CgroupV1Tree(bases, name) if bases else None
 
 
-def _can_divide(probe: Path) -> bool:
+def _can_create(probe: Path) -> bool:
     try:
         probe.mkdir(exist_ok=True)
     except OSError as error:
-        log.info("no control group: %s", error)
+        log.info("Could not create a control group: %s", error)
         return False
     return True
 
@@ -128,55 +129,58 @@ def _version_2(name: str, parent: str, proc: Path) -> Tree | None:
     if mount is None:
         return None
     own = _own_directory(mount, parse_own_groups((proc / "self" / "cgroup").read_text())[""])
-    if own.name == _AGENT_LEAF and not parent:  # an earlier life of this process moved there
+    if own.name == _AGENT_LEAF and not parent:  # An earlier call moved the process there.
         own = own.parent
     delegated = Path(parent) if parent else own
     wanted = set(CONTROLLERS) & set((delegated / "cgroup.controllers").read_text().split())
     if not wanted >= {"cpu", "memory"}:
-        raise OSError(f"{delegated} has no CPU and memory controllers (of version 2)")
-    is_top = not (delegated / "cgroup.type").exists()  # of the machine, not of a container
+        raise OSError(f"{delegated} lacks the cgroup v2 CPU or memory controller")
+    is_top = not (delegated / "cgroup.type").exists()  # The root of the machine.
     moves = not is_top and not parent
     if moves:
-        _move_aside(delegated, proc)
-    _pass_on(delegated, wanted)
-    if moves:  # among the groups, where nice values mean nothing
+        _move_to_leaf(delegated, proc)
+    _enable_controllers(delegated, wanted)
+    if moves:  # The agent now competes with groups, so its nice value has no effect.
         (delegated / _AGENT_LEAF / "cpu.weight").write_text(str(_AGENT_WEIGHT), encoding="ascii")
     return CgroupV2Tree(delegated, name)
 
 
 def weigh_agent(is_behind: bool, proc: Path = PROC) -> None:
-    """Give this process's group a low weight or the usual one, if `find_tree` has moved it into
-    one of its own. Never fails."""
+    """Set the weight of the host agent's group to low or normal, ignoring errors.
+
+    This has an effect only if `find_tree` has moved the process into a group of its own.
+    """
     with contextlib.suppress(OSError):
         own = parse_own_groups((proc / "self" / "cgroup").read_text()).get("", "")
         if Path(own).name != _AGENT_LEAF:
             return
         for mount in _mounts(proc):
             if mount.version == 2:
-                weight = _AGENT_WEIGHT if is_behind else USUAL_WEIGHT
+                weight = _AGENT_WEIGHT if is_behind else DEFAULT_WEIGHT
                 (_own_directory(mount, own) / "cpu.weight").write_text(str(weight), "ascii")
 
 
-def _pass_on(directory: Path, controllers: set[str]) -> None:
+def _enable_controllers(directory: Path, controllers: set[str]) -> None:
     (directory / "cgroup.subtree_control").write_text(
         " ".join(f"+{controller}" for controller in sorted(controllers)), encoding="ascii"
     )
 
 
-def _move_aside(directory: Path, proc: Path) -> None:
-    """Version 2 divides a group's resources only if no process is in the group itself: ours move
-    into a leaf. Those of others are not touched.
+def _move_to_leaf(directory: Path, proc: Path) -> None:
+    """Move this process and its descendants from `directory` into a leaf group.
+
+    cgroup v2 can distribute a group's resources only if the group itself contains no processes.
 
     Raises:
-        OSError: there are processes of others.
+        OSError: If the group contains unrelated processes, which are never moved.
     """
     pids = [int(pid) for pid in (directory / PROCS).read_text().split()]
-    ours = _family(proc)
-    strangers = [pid for pid in pids if not ours(pid)]
-    if strangers:
+    ours = _descendant_test(proc)
+    unrelated = [pid for pid in pids if not ours(pid)]
+    if unrelated:
         raise OSError(
-            f"{directory} holds processes of others (such as {strangers[0]}); run the host in a "
-            "group of its own (systemd: Delegate=yes), or name an empty one as [host] cgroup"
+            f"{directory} contains unrelated processes (such as {unrelated[0]}); run the host "
+            "in its own group (systemd: Delegate=yes), or set [host] cgroup to an empty group"
         )
     leaf = directory / _AGENT_LEAF
     leaf.mkdir(exist_ok=True)
@@ -184,8 +188,8 @@ def _move_aside(directory: Path, proc: Path) -> None:
         (leaf / PROCS).write_text(str(pid), encoding="ascii")
 
 
-def _family(proc: Path) -> Callable[[int], bool]:
-    """Whether a process is this one or a descendant of it."""
+def _descendant_test(proc: Path) -> Callable[[int], bool]:
+    """Return a function that tests whether a process is this one or one of its descendants."""
 
     def parent_of(pid: int) -> int:
         try:

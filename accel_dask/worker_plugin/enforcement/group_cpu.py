@@ -1,4 +1,4 @@
-"""What the kernel was told of the CPU of each tenant's control group, and of the loaders'."""
+"""Apply CPU settings to control groups, writing only the values that have changed."""
 
 from __future__ import annotations
 
@@ -13,62 +13,63 @@ log = logging.getLogger(__name__)
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class GroupShare:
-    """A tenant's group against all others."""
+    """The CPU settings of one group relative to its siblings."""
 
     weight: int
     limit_percent: int
-    gives_way: bool = False
-    """Whether the group runs only where nobody else wants to, whatever its weight; where the kernel
-    has no such thing, the weight counts."""
+    yields_cpu: bool = False
+    """Whether the group is in the idle class, and so runs only on otherwise idle cores. If the
+    kernel has no idle class, `weight` applies instead.
+    """
 
 
 class GroupCpu:
-    """Writes what has changed. Not safe to use from several threads."""
+    """A cache of the CPU settings that were last written to each group. Not thread-safe."""
 
     def __init__(self, tree: Tree) -> None:
         self._tree = tree
         self._applied: dict[str, GroupShare] = {}
-        self._knows_idle = True
+        self._supports_idle = True
 
     def apply(self, group: str, share: GroupShare) -> None:
-        """What the kernel refuses is logged."""
+        """Write the settings of `share` that have changed. Failures are logged, not raised."""
         before = self._applied.get(group)
         if before == share:
             return
-        if before is None or before.gives_way != share.gives_way:
-            self._set_idle(group, share.gives_way)
-        if not (share.gives_way and self._knows_idle):  # the kernel takes no weight of an idle one
-            _guarded(
+        if before is None or before.yields_cpu != share.yields_cpu:
+            self._set_idle(group, share.yields_cpu)
+        if not (share.yields_cpu and self._supports_idle):  # An idle group accepts no weight.
+            _try_set(
                 f"the CPU weight of group {group}",
                 lambda: self._tree.set_cpu_weight(group, share.weight),
             )
         if before is None or before.limit_percent != share.limit_percent:
-            _guarded(
+            _try_set(
                 f"the CPU limit of group {group}",
                 lambda: self._tree.set_cpu_limit(group, share.limit_percent),
             )
         self._applied[group] = share
 
     def forget(self, group: str) -> None:
-        """The group is gone, or not as it was: all is written the next time."""
+        """Discard a group's cached settings, so that the next `apply` writes all of them."""
         self._applied.pop(group, None)
 
     def _set_idle(self, group: str, is_idle: bool) -> None:
-        if not self._knows_idle:
+        if not self._supports_idle:
             return
         try:
             self._tree.set_cpu_idle(group, is_idle)
         except OSError as error:
-            self._knows_idle = False
+            self._supports_idle = False
             log.info(
-                "this kernel has no idle class for control groups, demoted tenants have a low "
-                "weight: %s",
+                "This kernel has no idle class for control groups, so demoted tenants get a "
+                "low weight instead: %s",
                 error,
             )
 
 
-def _guarded(what: str, apply: Callable[[], None]) -> None:
+def _try_set(what: str, apply: Callable[[], None]) -> None:
     try:
         apply()
     except OSError as error:
-        log.warning("%s could not be set: %s", what, error)
+        log.warning("Could not set %s: %s", what, error)

@@ -1,5 +1,7 @@
-"""Reads what the kernel says of control groups and processes. Every function takes the root of
-`/proc`, or the text, so that tests need no kernel."""
+"""Parse the kernel's files about control groups and processes.
+
+The functions take either the text or the root of `/proc`, so that tests can supply their own.
+"""
 
 from __future__ import annotations
 
@@ -16,18 +18,18 @@ _PAGE_BYTES: Final = os.sysconf("SC_PAGE_SIZE")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CgroupMount:
-    """One mounted hierarchy of control groups."""
+    """One mounted control group hierarchy."""
 
     version: int
     mount_point: str
     root: str
-    """The group that the mount point shows; not `/` inside a container."""
+    """The group at the mount point. Inside a container, this is usually not `/`."""
     options: frozenset[str]
-    """Options of the file system; with version 1, the controllers are among them."""
+    """The mount options, which include the controllers in version 1."""
 
 
 def parse_cgroup_mounts(mountinfo: str) -> tuple[CgroupMount, ...]:
-    """The control group mounts of `/proc/self/mountinfo`, a later one over an earlier."""
+    """Return the cgroup mounts in `/proc/self/mountinfo`, except those hidden by later mounts."""
     mounts: dict[str, CgroupMount] = {}
     for line in mountinfo.splitlines():
         left, separator, right = line.partition(" - ")
@@ -48,7 +50,7 @@ def parse_cgroup_mounts(mountinfo: str) -> tuple[CgroupMount, ...]:
 
 
 def parse_own_groups(text: str) -> dict[str, str]:
-    """Group by controller from `/proc/self/cgroup`; version 2's is under the empty name."""
+    """Parse `/proc/self/cgroup` into a group per controller. Version 2 has an empty name."""
     groups = {}
     for line in text.splitlines():
         _, controllers, path = line.split(":", 2)
@@ -58,7 +60,7 @@ def parse_own_groups(text: str) -> dict[str, str]:
 
 
 def parse_flat(text: str) -> dict[str, int]:
-    """A file of `name value` lines; other lines are left out."""
+    """Parse lines of the form `name value`, ignoring all other lines."""
     values = {}
     for line in text.splitlines():
         name, _, value = line.partition(" ")
@@ -68,7 +70,7 @@ def parse_flat(text: str) -> dict[str, int]:
 
 
 def parse_pressure_us(text: str) -> int | None:
-    """Microseconds in which some task waited, from a pressure file; None if it does not say."""
+    """Return the total `some` stall time in a pressure file, in microseconds, or None."""
     for line in text.splitlines():
         if line.startswith("some "):
             fields = dict(field.partition("=")[::2] for field in line.split()[1:])
@@ -77,7 +79,7 @@ def parse_pressure_us(text: str) -> int | None:
 
 
 def cpu_seconds(pid: int, proc: Path = PROC) -> float | None:
-    """CPU that a process has used, all its threads; None: there is no such process."""
+    """Return the CPU time of all threads of a process, or None if the process does not exist."""
     try:
         fields = (proc / str(pid) / "stat").read_text().rpartition(")")[2].split()
     except OSError:
@@ -86,7 +88,7 @@ def cpu_seconds(pid: int, proc: Path = PROC) -> float | None:
 
 
 def is_runnable(pid: int, proc: Path = PROC) -> bool:
-    """Whether some thread of a process runs, or waits for a core."""
+    """Return whether any thread of a process is running or waiting for a core."""
     with contextlib.suppress(OSError):
         for task in (proc / str(pid) / "task").iterdir():
             if (task / "stat").read_text().rpartition(") ")[2].startswith("R"):
@@ -95,7 +97,7 @@ def is_runnable(pid: int, proc: Path = PROC) -> bool:
 
 
 def private_bytes(pid: int, proc: Path = PROC) -> int | None:
-    """Resident memory of a process that no file backs; None: there is no such process."""
+    """Return a process's anonymous resident memory, or None if the process does not exist."""
     try:
         fields = (proc / str(pid) / "statm").read_text().split()
     except OSError:
@@ -104,8 +106,10 @@ def private_bytes(pid: int, proc: Path = PROC) -> int | None:
 
 
 def waited_us(proc: Path = PROC) -> int | None:
-    """Microseconds since boot in which some task of the host waited for a core; None: the kernel
-    does not tell."""
+    """Return the microseconds since boot during which some task waited for a core.
+
+    Return None if the kernel does not report CPU pressure.
+    """
     try:
         return parse_pressure_us((proc / "pressure" / "cpu").read_text())
     except OSError:
@@ -113,13 +117,13 @@ def waited_us(proc: Path = PROC) -> int | None:
 
 
 def idle_seconds() -> float:
-    """Seconds since boot in which the host's cores were idle, added up."""
+    """Return the idle time since boot in seconds, summed over all cores."""
     fields = (PROC / "stat").read_text().split("\n", 1)[0].split()
     return (int(fields[4]) + int(fields[5])) / _TICKS_PER_SECOND
 
 
 def _unescape(path: str) -> str:
-    """Undo mountinfo's octal escapes."""
+    """Decode the octal escapes in a mountinfo path."""
     for code, character in ((r"\040", " "), (r"\011", "\t"), (r"\012", "\n"), (r"\134", "\\")):
         path = path.replace(code, character)
     return path

@@ -1,8 +1,8 @@
-"""Owners of control groups, and what becomes of the groups of a host agent that was killed.
+"""Track the ownership of control groups, and clean up after host agents that were killed.
 
-An agent that ends removes its groups. One that is killed cannot, and its next life may have another
-name or directory. So each keeps one group locked for as long as it lives, and whoever starts
-removes the groups of all agents that are gone.
+An agent removes its groups when it stops. A killed agent cannot, and may restart with another name
+or directory. Each agent therefore holds a lock on one of its groups while it runs, and every agent
+that starts removes the groups of agents whose lock is free.
 """
 
 from __future__ import annotations
@@ -18,31 +18,34 @@ from accel_dask.worker_plugin.enforcement.cgroups import PROBE, Tree
 
 log = logging.getLogger(__name__)
 
-LIFE: Final = "host-agent"
-"""No tenant can have this name."""
+LOCK_GROUP: Final = "host-agent"
+"""The group that an agent keeps locked. No tenant's group can have this name."""
 _LOCK_SECONDS: Final = 5.0
 _PAUSE_SECONDS: Final = 0.02
 
 
 class Lifetime:
-    """From the start of a host agent to its end, however that comes."""
+    """A host agent's ownership of its control groups, from its start until its process exits."""
 
     def __init__(self, tree: Tree) -> None:
         self._tree = tree
         self._lock: int | None = None
 
     def begin(self) -> set[str]:
-        """Remove what earlier lives and agents that are gone have left. Paths of our own groups
-        that cannot be removed yet, as their processes are just ending."""
+        """Take the lock, and remove the groups of previous runs and of dead agents.
+
+        Return the paths of this agent's groups that could not be removed yet because their
+        processes are still exiting.
+        """
         self._take_lock()
-        left = remove_groups(self._tree, but={LIFE})
-        for other in self._tree.beside():
+        left = remove_groups(self._tree, exclude={LOCK_GROUP})
+        for other in self._tree.siblings():
             remove_if_gone(other)
         return left
 
     def end(self) -> bool:
-        """Remove our groups; whether nothing is left. All processes should have ended."""
-        if remove_groups(self._tree, but={LIFE}) or not self._tree.remove(LIFE):
+        """Remove this agent's groups after its processes have exited. Return True on success."""
+        if remove_groups(self._tree, exclude={LOCK_GROUP}) or not self._tree.remove(LOCK_GROUP):
             return False
         if self._lock is not None:
             os.close(self._lock)
@@ -52,33 +55,33 @@ class Lifetime:
     def _take_lock(self) -> None:
         until = time.monotonic() + _LOCK_SECONDS
         while self._lock is None:
-            with suppress(FileExistsError, FileNotFoundError):  # it is just being removed
-                self._tree.make(LIFE)
-                self._lock = self._tree.lock(LIFE)
-            if self._lock is None:  # somebody just finds out that our earlier life is over
+            with suppress(FileExistsError, FileNotFoundError):  # It is being removed concurrently.
+                self._tree.make(LOCK_GROUP)
+                self._lock = self._tree.lock(LOCK_GROUP)
+            if self._lock is None:  # Another agent is cleaning up after our previous run.
                 if time.monotonic() > until:
-                    log.warning("another host agent uses the same control groups")
+                    log.warning("Another host agent is using the same control groups")
                     return
                 time.sleep(_PAUSE_SECONDS)
 
 
 def remove_if_gone(tree: Tree) -> None:
-    """Remove all groups of an agent unless it lives."""
-    lock = tree.lock(LIFE)
+    """Remove all groups of another agent if that agent is no longer running."""
+    lock = tree.lock(LOCK_GROUP)
     if lock is None:
         return
     try:
-        # Its next life may be trying out what it may do; for all else it waits for the lock.
-        if not remove_groups(tree, but={LIFE, PROBE}):
-            tree.remove(LIFE)
+        # Skip the probe group, which a restarting agent creates before it takes the lock.
+        if not remove_groups(tree, exclude={LOCK_GROUP, PROBE}):
+            tree.remove(LOCK_GROUP)
     finally:
         os.close(lock)
 
 
-def remove_groups(tree: Tree, *, but: Set[str]) -> set[str]:
-    """Remove all groups of `tree` except some; paths of those that could not be removed."""
+def remove_groups(tree: Tree, *, exclude: Set[str]) -> set[str]:
+    """Remove all groups except those in `exclude`; return the paths that could not be removed."""
     left = set()
     for name in tree.groups():
-        if name not in but and not tree.remove(name):
+        if name not in exclude and not tree.remove(name):
             left |= {name, *(f"{name}/{below}" for below in tree.groups(name))}
     return left

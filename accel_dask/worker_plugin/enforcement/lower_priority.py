@@ -1,5 +1,4 @@
-"""Lets the calling process step back behind the executors of its host: the Dask worker, whose tasks
-may compute for as long as they like."""
+"""Lower the Dask worker's CPU priority, so that its tasks do not slow down executors."""
 
 from __future__ import annotations
 
@@ -14,16 +13,16 @@ from accel_dask.system.priority import BACKGROUND_NICE, has_autogroups, set_nice
 log = logging.getLogger(__name__)
 
 
-def step_back(join_files: Sequence[str]) -> None:
-    """Join the control groups, if there are any; else raise the nice value, for good."""
+def lower_priority(join_files: Sequence[str]) -> None:
+    """Join the given control groups, or raise the nice value permanently if there are none."""
     if join_files:
         for file in join_files:
             try:
                 Path(file).write_text("0", encoding="ascii")
             except OSError as error:
-                log.warning("this process keeps its CPU weight: %s", error)
+                log.warning("Could not lower the CPU priority of this process: %s", error)
         return
-    with contextlib.suppress(PermissionError):  # it leads a process group: a session already
-        os.setsid()  # else the nice value would count within the nanny's session only
+    with contextlib.suppress(PermissionError):  # It already leads a process group.
+        os.setsid()  # Otherwise, the nice value would apply only within the nanny's session.
     if not set_nice(os.getpid(), BACKGROUND_NICE, autogroup=has_autogroups(), threads=True):
-        log.warning("this process keeps its CPU weight")
+        log.warning("Could not lower the CPU priority of this process")

@@ -1,7 +1,8 @@
-"""How much CPU background work is owed, and by what weight it competes for it. Pure.
+"""Pure logic for the minimum CPU rate (the pace) and the weight of background work.
 
-Work that keeps its pace gives way to every query. Work that falls behind competes until it has
-caught up. Pace and weight of a load grow with its urgency (`model.freshness.urgency`).
+Work that keeps its pace yields the CPU to every query. Work that falls behind competes with queries
+until it has caught up. A load's pace and weight grow with its urgency (see
+`model.freshness.urgency`).
 """
 
 from __future__ import annotations
@@ -12,40 +13,41 @@ from typing import Final
 from accel_dask.worker_plugin.enforcement.cpu_shares import FULL_WEIGHT
 
 LOW_WEIGHT: Final = FULL_WEIGHT // 10
-"""Of work that gives way, where the kernel has no idle class."""
-USUAL_WEIGHT: Final = FULL_WEIGHT // 2
-"""Of whatever else runs on the host."""
-LEAST_CORES: Final = 0.1
-"""The pace of work that holds up no data: it never stands still."""
+"""The weight of work that yields the CPU, on kernels without an idle class."""
+DEFAULT_WEIGHT: Final = FULL_WEIGHT // 2
+"""The weight of unrelated processes on the host."""
+MIN_CORES: Final = 0.1
+"""The pace of work that does not delay any data. It ensures that such work still progresses."""
 LOAD_CORES: Final = 0.5
-"""The pace of a load without any urgency; it grows to a whole core."""
+"""The pace of a load with an urgency of 0. It grows to one full core at an urgency of 1."""
 _MAX_LAG_SECONDS: Final = 1.0
-"""A loader that has waited an hour for its source must not compete for an hour, nor the other way
-round."""
+"""The cap on lag and lead. Without it, a loader that waited an hour for its source would compete
+with queries for an hour.
+"""
 
 
 @dataclass(slots=True)
 class Pace:
-    """The account of one process."""
+    """The progress of one background process relative to its pace."""
 
     urgency: float | None = None
-    """From 0 to 1; None: it holds up no data."""
+    """A value from 0 to 1, or None if the work does not delay any data."""
     lag_seconds: float = 0.0
-    """How far it is behind its pace; below 0: ahead."""
+    """How far the process is behind its pace. A negative value means that it is ahead."""
 
-    def look(self, used: float, seconds: float) -> None:
-        """In the last `seconds` it has `used` so many seconds of CPU."""
+    def update(self, used: float, seconds: float) -> None:
+        """Record that the process used `used` CPU seconds during the last `seconds`."""
         lag = self.lag_seconds + seconds - used / self._cores
         self.lag_seconds = min(max(lag, -_MAX_LAG_SECONDS), _MAX_LAG_SECONDS)
 
     @property
     def _cores(self) -> float:
         if self.urgency is None:
-            return LEAST_CORES
+            return MIN_CORES
         return LOAD_CORES + (1.0 - LOAD_CORES) * self.urgency
 
     @property
-    def gives_way(self) -> bool:
+    def yields_cpu(self) -> bool:
         return self.lag_seconds <= 0 and self.urgency != 1.0
 
     @property
@@ -54,7 +56,7 @@ class Pace:
 
     @property
     def weight(self) -> int:
-        """Never more than that of a tenant's queries."""
-        if self.gives_way:
+        """The CPU weight, which never exceeds the weight of a tenant's queries."""
+        if self.yields_cpu:
             return LOW_WEIGHT
-        return round(USUAL_WEIGHT + (FULL_WEIGHT - USUAL_WEIGHT) * (self.urgency or 0.0))
+        return round(DEFAULT_WEIGHT + (FULL_WEIGHT - DEFAULT_WEIGHT) * (self.urgency or 0.0))

@@ -1,1 +1,1 @@
-"""A host's executors: started, watched, restarted and ended. Entry: `pool`."""
+"""Starting, monitoring, restarting and stopping a host's executors. Start at `pool`."""

@@ -1,5 +1,4 @@
-"""Starts a host's executors within their tenants' budgets, and follows changes of those while they
-run."""
+"""Start executors within their tenants' budgets, and apply budget changes while they run."""
 
 from __future__ import annotations
 
@@ -29,7 +28,7 @@ log = logging.getLogger(__name__)
 
 
 class ConfinedExecutors:
-    """Used by the host agent. Safe to use from several threads."""
+    """The host agent's executors and their resource limits. Thread-safe."""
 
     def __init__(
         self,
@@ -49,10 +48,11 @@ class ConfinedExecutors:
         self._confinements: dict[str, tuple[ExecutorSpec, Confinement]] = {}
 
     def launch(self, spec: ExecutorSpec, timeout_seconds: float) -> RunningExecutor:
-        """Start an executor that has as much memory as its tenant's budget leaves.
+        """Start an executor with the memory that remains in its tenant's budget.
 
         Raises:
-            AccelError: as `ExecutorHost.launch`, or the kernel refuses the bounds.
+            ExecutorUnavailable: If the kernel rejects the resource limits.
+            AccelError: See `ExecutorHost.launch`.
         """
         limit = self._limit_bytes(self._view(), spec)
         name = f"{spec.generation}-{spec.incarnation[:8]}"
@@ -61,8 +61,8 @@ class ConfinedExecutors:
             confinement = self._enforcer.confine(spec.tenant, role, name, limit)
         except OSError as error:
             raise ExecutorUnavailable(
-                f"executor of tenant {spec.tenant}, generation {spec.generation}: the kernel "
-                f"refuses its bounds ({error})"
+                f"Could not apply resource limits to the executor of tenant {spec.tenant}, "
+                f"generation {spec.generation}: {error}."
             ) from error
         spec = replace(
             spec,
@@ -82,21 +82,21 @@ class ConfinedExecutors:
         return running
 
     def ended(self, spec: ExecutorSpec) -> None:
-        """The executor has ended."""
+        """Release the resource limits of an executor that has exited."""
         with self._lock:
             _, confinement = self._confinements.pop(spec.incarnation, (spec, None))
         if confinement is None:
             return
         if confinement.was_killed_for_memory():
             log.warning(
-                "executor of tenant %s, generation %d: killed by the kernel above its limit of %d "
-                "MiB",
+                "The kernel killed the executor of tenant %s, generation %d, for exceeding its "
+"memory limit of %d MiB",
                 spec.tenant, spec.generation, confinement.limit_bytes // MIB,
             )  # fmt: skip
         self._enforcer.release(confinement)
 
     def follow(self, view: ClusterView) -> None:
-        """Let changed quotas take effect on what runs."""
+        """Apply changed quotas to the running executors."""
         tenants = view.of(Tenant)
         if tenants is not self._tenants:
             self._enforcer.set_quotas({t.record.tenant: t.record.quota for t in tenants})
@@ -114,8 +114,7 @@ class ConfinedExecutors:
         return executor_limit_bytes(quota, self._shard_bytes(view, spec))
 
     def _shard_bytes(self, view: ClusterView, spec: ExecutorSpec) -> int:
-        """Bytes of the tenant's shard files on this host: attached here, or by another
-        generation."""
+        """Return the size of the shard files that any generation of the tenant attaches here."""
         shards = {attachment.shard_id for attachment in spec.attachments}
         shards |= attached_shards(view, self._worker, spec.tenant)
         manifests = (self._files.manifest(shard) for shard in shards)
@@ -123,6 +122,6 @@ class ConfinedExecutors:
 
 
 def attached_shards(view: ClusterView, worker: WorkerId, tenant: TenantId) -> set[ShardId]:
-    """Shards that the tenant's executors on the host attach, of all generations."""
+    """Return the shards that any generation of the tenant's executors attaches on `worker`."""
     plans: tuple[ExecutorPlan, ...] = view.plans_on(worker, tenant)
     return {attachment.shard_id for plan in plans for attachment in plan.attachments}

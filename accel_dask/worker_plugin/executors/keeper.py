@@ -1,7 +1,7 @@
-"""Keeps one executor generation running and registered, from its start to its end.
+"""Supervise one executor generation: keep it running and registered until it is drained.
 
-The host agent has one keeper per executor plan, each with its own thread, so that a slow start,
-a silent executor or a long drain of one tenant never delays another's.
+The host agent has one keeper per executor plan, each with its own thread. A slow start, a hung
+executor or a long drain of one tenant therefore never delays another tenant.
 """
 
 from __future__ import annotations
@@ -29,48 +29,52 @@ logger = logging.getLogger(__name__)
 _TICK_SECONDS: Final = 1.0
 _WINDOW_SECONDS: Final = 30.0
 _IMMEDIATE_STARTS: Final = 10
-"""An executor that ends starts again at once, up to so many times in the window: the tenant has
-nobody else on this host."""
-_STEADY_END_SECONDS: Final = 0.2
-"""After that a start waits so long. Not longer: what ends it is its own tenant's, such as queries
-over its memory, and so is the CPU that the start takes."""
+"""The number of immediate restarts allowed within the window. Restarts are immediate because the
+tenant has no other executor for these shards on this host.
+"""
+_CRASH_LOOP_DELAY_SECONDS: Final = 0.2
+"""The restart delay after that limit. It is short because the crashes, typically from queries that
+exceed their memory, and the CPU cost of restarts affect only the executor's own tenant.
+"""
 _BACKOFF: Final = Backoff(0.5, 15.0)
 _UNANSWERED_PINGS: Final = 2
-"""The lease of an executor that left more than these unanswered is not renewed."""
+"""An executor's lease is not renewed if it has missed more than this many pings."""
 _REPORT_SECONDS: Final = 5.0
 _REPORT_BYTES: Final = 8 * 1024 * 1024
-"""A change of resident memory below this is not worth a write."""
+"""Smaller changes in resident memory are not written to the metastore."""
 
 
 class HostContext(Protocol):
-    """What a keeper needs of its host."""
+    """The services that a keeper needs from its host agent."""
 
     def incarnation(self) -> Revision:
-        """Incarnation of the host's registration; 0: none at the moment."""
+        """Return the incarnation of the host's registration, or 0 if it is not registered."""
 
-    def is_store_near(self) -> bool:
-        """Whether the store answered just now: asking it will not block for long."""
+    def is_metastore_reachable(self) -> bool:
+        """Return whether the metastore responded recently, so that a request should not block."""
 
     def launch(self, plan: ExecutorPlan) -> RunningExecutor:
-        """Start the plan's executor and wait until it is READY. Whoever notices its end must
-        `poke` its keeper."""
+        """Start the plan's executor and wait until it is READY.
+
+        The host must call the keeper's `poke` when the executor exits.
+        """
 
     def start_failed(self, plan: ExecutorPlan) -> None:
-        """The plan's executor did not come up."""
+        """Handle the failure of the plan's executor to start."""
 
     def keeper_ended(self, keeper: ExecutorKeeper) -> None: ...
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class KeeperTimes:
-    """Times of one keeper, in seconds."""
+    """A keeper's timeouts, in seconds."""
 
     lease_seconds: float
     drain_seconds: float
 
 
 class ExecutorKeeper:
-    """The life of one generation of a tenant's executor on this host."""
+    """The supervisor of one generation of a tenant's executor on this host."""
 
     def __init__(
         self, plan: ExecutorPlan, host: HostContext, store: StateStore, times: KeeperTimes
@@ -88,29 +92,29 @@ class ExecutorKeeper:
         self._lease: Lease | None = None
         self._registered: Executor | None = None
         self._report_at = float("-inf")
-        self._store_complaint = ""
-        # Python 3.14 shows names of threads to every user of the machine: none of the tenant.
+        self._last_store_error = ""
+        # The name omits the tenant, because Python 3.14 exposes thread names to all local users.
         self._thread = threading.Thread(target=self._run, name="executor-keeper", daemon=True)
 
     def start(self) -> None:
         self._thread.start()
 
     def drain(self) -> None:
-        """Take it off the routes, let its queries end, then end it. Does not wait."""
+        """Start deregistering and draining the executor, without waiting for it to exit."""
         self._draining.set()
         self._wake.set()
 
     def poke(self) -> None:
-        """Look again now: the executor ended, or the host was registered anew."""
+        """Wake the keeper, because the executor has exited or the host has registered again."""
         self._wake.set()
 
-    def file_came(self) -> None:
-        """A start that failed for want of a file may work now: try without waiting."""
+    def file_arrived(self) -> None:
+        """Retry a failed start immediately, because a missing shard file may have arrived."""
         self._retry.set()
         self._wake.set()
 
     def join(self, timeout_seconds: float) -> bool:
-        """Wait until the executor has ended; false if it has not in time."""
+        """Wait for the executor to exit, and return False on timeout."""
         return self._ended.wait(max(0.0, timeout_seconds))
 
     def facts(self) -> LocalExecutor:
@@ -123,7 +127,7 @@ class ExecutorKeeper:
         )
 
     def describe(self) -> dict[str, object]:
-        """For people."""
+        """Return the executor's state, for operators."""
         running = self._running
         return {
             "tenant": self.plan.tenant,
@@ -142,48 +146,48 @@ class ExecutorKeeper:
             f"on worker {self.plan.worker}"
         )
 
-    # From here on: the keeper's thread.
+    # Methods that run on the keeper's thread
 
     def _run(self) -> None:
         try:
-            self._keep()
+            self._supervise()
         except Exception:
-            logger.exception("%s: its keeper failed", self)
+            logger.exception("The keeper of the %s failed", self)
         try:
             self._end()
         except Exception:
-            logger.exception("%s: it could not be shut down cleanly", self)
+            logger.exception("The %s could not be shut down cleanly", self)
         self._ended.set()
         self._host.keeper_ended(self)
 
-    def _keep(self) -> None:
+    def _supervise(self) -> None:
         failures = 0
-        deaths: deque[float] = deque()
+        exits: deque[float] = deque()
         while not self._draining.is_set():
             if self._launch():
                 failures = 0
                 self._serve()
-                if self._ends_steadily(deaths):
-                    self._back_off(_STEADY_END_SECONDS)
+                if self._is_crash_looping(exits):
+                    self._back_off(_CRASH_LOOP_DELAY_SECONDS)
             else:
                 failures += 1
                 self._back_off(_BACKOFF.delay(failures))
 
-    def _ends_steadily(self, deaths: deque[float]) -> bool:
-        """Whether the executor has ended so often lately that the next start shall wait."""
+    def _is_crash_looping(self, exits: deque[float]) -> bool:
+        """Record an exit, and return whether exits are so frequent that restarts should wait."""
         now = time.monotonic()
-        deaths.append(now)
-        while deaths[0] < now - _WINDOW_SECONDS:
-            deaths.popleft()
-        if len(deaths) <= _IMMEDIATE_STARTS or self._draining.is_set():
+        exits.append(now)
+        while exits[0] < now - _WINDOW_SECONDS:
+            exits.popleft()
+        if len(exits) <= _IMMEDIATE_STARTS or self._draining.is_set():
             return False
-        self._failure = f"it ended {len(deaths)} times within {_WINDOW_SECONDS:g} s"
+        self._failure = f"it exited {len(exits)} times within {_WINDOW_SECONDS:g} s"
         return True
 
     def _back_off(self, seconds: float) -> None:
         seconds = min(_BACKOFF.max_seconds, seconds)
         if not self._draining.is_set():
-            logger.warning("%s: starting it again in %.1f s", self, seconds)
+            logger.warning("Restarting the %s in %.1f s", self, seconds)
         until = time.monotonic() + seconds
         self._retry.clear()
         while not self._draining.is_set() and not self._retry.is_set():
@@ -196,29 +200,31 @@ class ExecutorKeeper:
     def _launch(self) -> bool:
         try:
             running = self._host.launch(self.plan)
-        except StoreUnavailable as error:  # not recorded as a failure, which would fail the epoch
-            logger.warning("%s cannot read its load plans yet: %s", self, error)
+        except StoreUnavailable as error:  # Recording a failure would fail the epoch.
+            logger.warning("The %s cannot read its load plans yet: %s", self, error)
             return False
         except Exception as error:
             expected = isinstance(error, AccelError)
-            logger.error("%s could not be started: %s", self, error, exc_info=not expected)
-            self._failure = str(error) if expected else "internal error; see the host's log"
+            logger.error("The %s could not be started: %s", self, error, exc_info=not expected)
+            self._failure = (
+                str(error) if expected else "Internal error. See the host's log for details."
+            )
             self._register_if_needed()
             self._host.start_failed(self.plan)
             return False
         self._failure = ""
         self._running = running
-        logger.info("%s is up: pid %d, %d ms", self, running.pid, running.start_ms)
+        logger.info("The %s has started (pid %d, %d ms)", self, running.pid, running.start_ms)
         return True
 
     def _serve(self) -> None:
-        """Until the executor ends or is to be drained."""
+        """Keep the executor registered until it exits or must be drained."""
         running = self._running
         assert running is not None
         while not self._draining.is_set():
             self._wake.clear()
             if running.wait_ended(0):
-                logger.warning("%s ended unexpectedly: %s", self, running.exit_reason)
+                logger.warning("The %s exited unexpectedly: %s", self, running.exit_reason)
                 self._running = None
                 return
             self._register_if_needed()
@@ -227,7 +233,7 @@ class ExecutorKeeper:
             self._wake.wait(_TICK_SECONDS)
 
     def _may_renew(self) -> bool:
-        """Asked on the store's thread: the lease lives only as long as what it stands for."""
+        """Return whether the lease should be renewed. This runs on the metastore's thread."""
         if self._failure:
             return not self._ended.is_set()
         running = self._running
@@ -241,18 +247,18 @@ class ExecutorKeeper:
         wanted = self._record()
         if wanted is None or self._is_registered(wanted):
             return
-        if not self._host.is_store_near():
-            return  # it serves on; asking now would only block this thread
+        if not self._host.is_metastore_reachable():
+            return  # A request would only block this thread. The executor keeps serving.
         try:
             self._register(wanted)
-            self._store_complaint = ""
+            self._last_store_error = ""
         except StoreError as error:
-            if str(error) != self._store_complaint:
-                logger.warning("%s could not be registered: %s", self, error)
-            self._store_complaint = str(error)
+            if str(error) != self._last_store_error:
+                logger.warning("The %s could not be registered: %s", self, error)
+            self._last_store_error = str(error)
 
     def _record(self) -> Executor | None:
-        """What the store should say now; None: nothing can be said at the moment."""
+        """Return the record that the metastore should contain, or None if there is none yet."""
         running, incarnation = self._running, self._host.incarnation()
         if incarnation == 0 or (running is None and not self._failure):
             return None
@@ -280,20 +286,20 @@ class ExecutorKeeper:
         )
 
     def _resident_bytes(self, running: RunningExecutor) -> int:
-        """Measured now and then only: each change is a write to the store."""
-        there = self._registered
-        if there is not None and time.monotonic() < self._report_at:
-            return there.resident_bytes
+        """Return the resident memory, sampled rarely because each change is a metastore write."""
+        registered = self._registered
+        if registered is not None and time.monotonic() < self._report_at:
+            return registered.resident_bytes
         self._report_at = time.monotonic() + _REPORT_SECONDS
         return running.resident_bytes()
 
     def _is_registered(self, wanted: Executor) -> bool:
-        there = self._registered
-        if there is None or self._lease is None or self._lease.is_lost():
+        registered = self._registered
+        if registered is None or self._lease is None or self._lease.is_lost():
             return False
-        if replace(there, resident_bytes=wanted.resident_bytes) != wanted:
+        if replace(registered, resident_bytes=wanted.resident_bytes) != wanted:
             return False
-        return abs(there.resident_bytes - wanted.resident_bytes) < _REPORT_BYTES
+        return abs(registered.resident_bytes - wanted.resident_bytes) < _REPORT_BYTES
 
     def _register(self, record: Executor) -> None:
         if self._lease is None or self._lease.is_lost():
@@ -321,12 +327,14 @@ class ExecutorKeeper:
         self._deregister()
         if not running.wait_ended(seconds + _TICK_SECONDS):
             logger.warning(
-                "%s did not end within %g s of draining; killing pid %d", self, seconds, running.pid
+                "The %s did not drain within %g s; killing pid %d", self, seconds, running.pid
             )
-            running.kill("it did not end when it was drained")
+            running.kill("it did not finish draining in time")
             if not running.wait_ended(10):
-                raise ExecutorUnavailable(f"{self} does not end (pid {running.pid})")
-        logger.info("%s has ended", self)
+                raise ExecutorUnavailable(
+                    f"The {self} did not exit after being killed (pid {running.pid})."
+                )
+        logger.info("The %s has exited", self)
 
     def _deregister(self) -> None:
         lease, self._lease, self._registered = self._lease, None, None

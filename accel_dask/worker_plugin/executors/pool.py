@@ -1,8 +1,8 @@
-"""A host's executors: started through the zygote, watched, ended. Runs in the Dask nanny.
+"""Start executors through the zygote, monitor them and stop them. This runs in the Dask nanny.
 
-One thread waits for all of them. An executor's end shows as the end of its control socket,
-within milliseconds. When this process dies, of whatever, they all die
-(`executor/confinement/life_line.py`).
+A single thread monitors all executors, and detects an exit within milliseconds when the control
+socket closes. If this process dies for any reason, the kernel kills all executors (see
+`executor/confinement/life_line.py`).
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ from accel_dask.worker_plugin.executors.zygote_process import ZygoteProcess
 log = logging.getLogger(__name__)
 
 _STATUS_SECONDS = 0.05
-"""How long to wait for the exit status of an executor whose socket has ended."""
+"""How long to wait for an executor's exit status after its socket has closed."""
 _ZYGOTE_SECONDS = 10.0
 _RESPAWN_PAUSE_SECONDS = 1.0
 _KILL_SECONDS = 5.0
@@ -38,12 +38,12 @@ _FORK_ATTEMPTS = 3
 
 
 def new_incarnation() -> str:
-    """A random name for one start of an executor."""
+    """Return a random identifier for one start of an executor."""
     return secrets.token_hex(8)
 
 
 class ExecutorHost:
-    """All executors of a host. Safe to use from several threads."""
+    """The executor processes of one host. Thread-safe."""
 
     def __init__(
         self,
@@ -53,8 +53,11 @@ class ExecutorHost:
         ping_seconds: float = 1.0,
         hung_seconds: float = 5.0,
     ) -> None:
-        """`run_dir` is this host's alone. `on_exit` is called on a thread of its own with every
-        executor that was READY and ended, and why."""
+        """Create the pool. No other host may use `run_dir`.
+
+        When an executor that was READY exits, `on_exit` is called on a new thread with the executor
+        and the reason.
+        """
         self._records = ProcessRecords(run_dir / "processes")
         self._on_exit = on_exit
         self._ping_seconds = ping_seconds
@@ -73,13 +76,13 @@ class ExecutorHost:
         self._is_closing = False
         self._thread = threading.Thread(target=self._run, name="executors", daemon=True)
 
-    # Used by the host agent.
+    # Methods called by the host agent
 
     def start(self) -> None:
-        """End what an earlier life left, start the zygote; returns when it is warm.
+        """Kill the processes of a previous run, start the zygote and wait until it is ready.
 
         Raises:
-            ExecutorUnavailable: the zygote does not start.
+            ExecutorUnavailable: If the zygote does not start.
         """
         self._records.kill_all(_KILL_SECONDS)
         self._selector.register(self._wake_read, selectors.EVENT_READ, self._drain_wake)
@@ -88,17 +91,17 @@ class ExecutorHost:
         self._warm_zygote(time.monotonic() + _ZYGOTE_SECONDS)
 
     def launch(self, spec: ExecutorSpec, timeout_seconds: float = 30.0) -> RunningExecutor:
-        """Start an executor; returns when it is READY.
+        """Start an executor and wait until it is READY.
 
         Raises:
-            AccelError: what the executor said it failed of (such as `ShardDamaged`).
-            ExecutorUnavailable: it ended or was not READY in time.
+            AccelError: If the executor reported a startup error, such as `ShardDamaged`.
+            ExecutorUnavailable: If it exited or did not become READY in time.
         """
-        asked_at = time.monotonic()
-        deadline = asked_at + timeout_seconds
+        requested_at = time.monotonic()
+        deadline = requested_at + timeout_seconds
         for left in reversed(range(_FORK_ATTEMPTS)):
             zygote = self._warm_zygote(deadline)
-            executor = self._fork(zygote, spec, asked_at)
+            executor = self._fork(zygote, spec, requested_at)
             if not executor.settled.wait(max(deadline - time.monotonic(), 0.0)):
                 executor.kill(f"it was not READY within {timeout_seconds:g} s")
                 executor.wait_ended(_KILL_SECONDS)
@@ -106,29 +109,29 @@ class ExecutorHost:
                 return executor
             if executor.pid or not left or time.monotonic() >= deadline:
                 raise _launch_error(executor)
-            log.warning("the zygote ended before it forked for %s; once more", executor.label)
+            log.warning("The zygote exited before forking the %s; retrying", executor.label)
         raise AssertionError("unreachable")
 
     @property
     def starting_thread(self) -> int | None:
-        """The kernel's number of the thread that starts processes: they have its nice value."""
+        """The native ID of the thread that starts processes, which inherit its nice value."""
         return self._thread.native_id
 
     def running(self) -> tuple[RunningExecutor, ...]:
-        """Executors that are READY and have not ended."""
+        """Return the executors that are READY and have not exited."""
         with self._lock:
             return tuple(e for e in self._executors.values() if e.is_ready)
 
     def close(self) -> None:
-        """End the zygote and every executor, at once."""
+        """Kill the zygote and all executors immediately."""
         with self._lock:
             self._is_closing = True
             executors = tuple(self._executors.values())
             zygote = self._zygote
             self._zygote_changed.notify_all()
-        os.close(self._life_write)  # the kernel kills them all
+        os.close(self._life_write)  # This makes the kernel kill them.
         for executor in executors:
-            executor.kill("the host is closing")
+            executor.kill("the host is shutting down")
         for executor in executors:
             executor.wait_ended(_KILL_SECONDS)
         if zygote is not None:
@@ -141,7 +144,7 @@ class ExecutorHost:
         for fd in (self._life_read, self._wake_read, self._wake_write):
             os.close(fd)
 
-    # On the caller's thread.
+    # Methods that run on the caller's thread
 
     def _warm_zygote(self, deadline: float) -> ZygoteProcess:
         with self._lock:
@@ -149,34 +152,38 @@ class ExecutorHost:
                 if self._zygote is not None and self._zygote.is_warm:
                     return self._zygote
                 if not self._zygote_changed.wait(deadline - time.monotonic()):
-                    raise ExecutorUnavailable("the zygote, which starts executors, does not start")
-            raise ExecutorUnavailable("this host is closing")
+                    raise ExecutorUnavailable(
+                        "The zygote process, which forks executors, did not start."
+                    )
+            raise ExecutorUnavailable("The host is shutting down.")
 
-    def _fork(self, zygote: ZygoteProcess, spec: ExecutorSpec, asked_at: float) -> RunningExecutor:
+    def _fork(
+        self, zygote: ZygoteProcess, spec: ExecutorSpec, requested_at: float
+    ) -> RunningExecutor:
         ours, theirs = socket.socketpair()
-        executor = RunningExecutor(spec, ours, asked_at)
+        executor = RunningExecutor(spec, ours, requested_at)
         with self._lock:
             if self._is_closing:
-                raise ExecutorUnavailable("this host is closing")
+                raise ExecutorUnavailable("The host is shutting down.")
             self._executors[spec.incarnation] = executor
         try:
             zygote.fork(spec.incarnation, theirs)
         except OSError as error:
-            log.warning("the zygote does not take orders: %s", error)
+            log.warning("Could not send a fork request to the zygote: %s", error)
         finally:
             theirs.close()
         executor.send_spec(to_line({"spec": encode(spec).decode()}))
         self._call(lambda: self._watch(executor))
         return executor
 
-    # On the watching thread.
+    # Methods of the monitoring thread
 
     def _call(self, work: Callable[[], None]) -> None:
         self._calls.append(work)
         self._wake()
 
     def _wake(self) -> None:
-        with contextlib.suppress(BlockingIOError):  # then it is awake
+        with contextlib.suppress(BlockingIOError):  # A wake-up is already pending.
             os.write(self._wake_write, b"x")
 
     def _drain_wake(self) -> None:
@@ -185,14 +192,14 @@ class ExecutorHost:
     def _run(self) -> None:
         while True:
             try:
-                self._turn()
-            except Exception:  # the thread must go on for the other executors
-                log.exception("watching executors failed in one turn")
+                self._run_once()
+            except Exception:  # The thread must keep monitoring the other executors.
+                log.exception("A round of executor monitoring failed")
             with self._lock:
                 if self._is_closing and not self._executors:
                     return
 
-    def _turn(self) -> None:
+    def _run_once(self) -> None:
         for key, _ in self._selector.select(self._pause()):
             key.data()
         while self._calls:
@@ -228,13 +235,12 @@ class ExecutorHost:
                 self._ending[executor.incarnation] = time.monotonic() + _STATUS_SECONDS
             return
         for message in messages:
-            executor.take(message)
+            executor.handle_message(message)
             if "ready" in message:
                 self._record(executor)
 
     def _finish(self, executor: RunningExecutor) -> None:
-        """Clear up after an executor that has ended: nothing of it is left when `on_exit` hears of
-        it."""
+        """Clean up after an executor has exited, and only then call `on_exit`."""
         self._ending.pop(executor.incarnation, None)
         with self._lock:
             self._executors.pop(executor.incarnation, None)
@@ -242,7 +248,7 @@ class ExecutorHost:
             self._records.remove(executor.pid)
         was_ready = executor.is_ready
         executor.finish()
-        log.info("%s ended: %s", executor.label, executor.exit_reason)
+        log.info("The %s exited: %s", executor.label, executor.exit_reason)
         if was_ready and self._on_exit is not None and not self._is_closing:
             threading.Thread(
                 target=self._on_exit, args=(executor, executor.exit_reason), daemon=True
@@ -253,11 +259,11 @@ class ExecutorHost:
             if not executor.is_ready:
                 continue
             if executor.unanswered >= self._max_unanswered:
-                executor.kill(f"it left {executor.unanswered} pings unanswered")
+                executor.kill(f"it did not respond to {executor.unanswered} pings")
             else:
                 executor.ping()
 
-    # The zygote, on the watching thread.
+    # Zygote management, on the monitoring thread
 
     def _start_zygote(self) -> None:
         self._respawn_at = float("inf")
@@ -277,12 +283,12 @@ class ExecutorHost:
             self._zygote_ended(zygote)
             return
         for message in messages:
-            self._take_from_zygote(zygote, message)
+            self._handle_zygote_message(zygote, message)
 
-    def _take_from_zygote(self, zygote: ZygoteProcess, message: Message) -> None:
+    def _handle_zygote_message(self, zygote: ZygoteProcess, message: Message) -> None:
         match message:
             case {"hello": {"threads": threads}}:
-                log.info("zygote %d is warm, threads: %d", zygote.pid, threads)
+                log.info("Zygote %d is ready (threads: %d)", zygote.pid, threads)
                 with self._lock:
                     zygote.is_warm = True
                     self._zygote_changed.notify_all()
@@ -298,7 +304,7 @@ class ExecutorHost:
                         if executor.incarnation in self._ending:
                             self._finish(executor)
             case _:
-                log.error("unexpected message from the zygote: %s", message)
+                log.error("Unexpected message from the zygote: %s", message)
 
     def _record(self, executor: RunningExecutor) -> None:
         self._records.write(executor.pid, executor.label)
@@ -310,7 +316,10 @@ class ExecutorHost:
         with self._lock:
             self._zygote = None
         if not self._is_closing:
-            log.warning("zygote %d ended; executors go on, another zygote starts", zygote.pid)
+            log.warning(
+                "Zygote %d exited and is being restarted; running executors are not affected",
+                zygote.pid,
+            )
             pause = 0.0 if zygote.is_warm else _RESPAWN_PAUSE_SECONDS
             self._respawn_at = time.monotonic() + pause
 
@@ -320,5 +329,5 @@ def _launch_error(executor: RunningExecutor) -> AccelError:
         code, message = executor.failure
         return error_class(code)(message)
     return ExecutorUnavailable(
-        f"{executor.label} ended before it was READY: {executor.exit_reason}"
+        f"The {executor.label} exited before it was READY: {executor.exit_reason}"
     )

@@ -1,4 +1,4 @@
-"""Which processes a host started, kept in files: a later life of the host ends those left."""
+"""Record a host's processes in files, so that its next run can kill any that are left over."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ _BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ProcessRecord:
-    """A process, told from any other that has had or will have its pid."""
+    """The identity of a process, which stays unique even if its process ID is reused."""
 
     pid: int
     start_ticks: int
@@ -30,7 +30,7 @@ class ProcessRecord:
 
 
 def record_of(pid: int, label: str) -> ProcessRecord | None:
-    """The record of a running process; None if there is none."""
+    """Return the record of a running process, or None if the process does not exist."""
     ticks = start_ticks(pid)
     if ticks is None:
         return None
@@ -40,7 +40,7 @@ def record_of(pid: int, label: str) -> ProcessRecord | None:
 
 
 class ProcessRecords:
-    """One file per process in a directory."""
+    """A directory with one file per process."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
@@ -55,13 +55,13 @@ class ProcessRecords:
         self._file(pid).unlink(missing_ok=True)
 
     def kill_all(self, wait_seconds: float) -> int:
-        """End every recorded process that still runs, and forget all; how many there were."""
+        """Kill the recorded processes that still run, delete all records, return the kill count."""
         killed = 0
         for file in sorted(self._directory.glob("*.json")):
             try:
                 record = decode(file.read_bytes(), ProcessRecord)
             except (OSError, InvariantViolated) as error:
-                log.warning("unreadable process record %s: %s", file, error)
+                log.warning("Could not read the process record %s: %s", file, error)
             else:
                 killed += _kill(record, wait_seconds)
             file.unlink(missing_ok=True)
@@ -79,10 +79,12 @@ def _kill(record: ProcessRecord, wait_seconds: float) -> bool:
                 return False
             kill_pidfd(handle)
             log.warning(
-                "killed %s (pid %d), left by an earlier run of this host", record.label, record.pid
+                "Killed %s (pid %d), which was left over from a previous run of this host",
+                record.label,
+                record.pid,
             )
             if not select.select([handle], [], [], wait_seconds)[0]:
-                log.error("%s (pid %d) does not end", record.label, record.pid)
+                log.error("%s (pid %d) did not exit after being killed", record.label, record.pid)
             return True
         finally:
             os.close(handle)

@@ -1,4 +1,4 @@
-"""A running executor as the host sees it."""
+"""The host's handle to a running executor process."""
 
 from __future__ import annotations
 
@@ -27,39 +27,39 @@ _PAGE_BYTES = os.sysconf("SC_PAGE_SIZE")
 
 
 class RunningExecutor:
-    """Handed out by `ExecutorHost.launch` once READY. Safe to use from several threads."""
+    """A thread-safe handle to an executor, returned by `ExecutorHost.launch` once it is READY."""
 
-    def __init__(self, spec: ExecutorSpec, control: socket.socket, asked_at: float) -> None:
+    def __init__(self, spec: ExecutorSpec, control: socket.socket, requested_at: float) -> None:
         self.spec = spec
         self.incarnation = spec.incarnation
         cold = "" if spec.cold is None else "cold "
         self.label = f"{cold}executor of tenant {spec.tenant}, generation {spec.generation}"
         self.pid = 0
         self.address = ""
-        """`host:port`."""
+        """The address that the executor listens on, as `host:port`."""
         self.start_ms = 0
-        """From the order to READY."""
+        """The time from the start request until the executor was READY."""
         self.limits = ""
-        """What the operating system enforces on it, for people."""
+        """A human-readable summary of the limits that the operating system enforces."""
         self.is_ready = False
         self.exit_reason = ""
         self.failure: tuple[str, str] | None = None
-        """Code and message of what it failed of before READY."""
+        """The error code and message, if the executor failed during startup."""
         self.status: int | None = None
-        """The process's exit status; negative: the signal that ended it. None while not known."""
+        """The exit status, or None if it is not known yet. A negative value is a signal number."""
         self.control = control
         self.link_of: Callable[[str], str | None] = lambda _: None
-        """Signs a URL for a file of the source whose last one is over."""
+        """A function that signs a new URL for a source file whose URL has expired."""
         self.settled = threading.Event()
-        """READY, or ended."""
+        """Set when the executor becomes READY or exits."""
         self.unanswered = 0
-        self._asked_at = asked_at
+        self._requested_at = requested_at
         self._ended = threading.Event()
         self._lock = threading.Lock()
         self._pidfd = -1
         self._buffer = LineBuffer()
         self.in_flight = 0
-        """Queries under way at its last ping."""
+        """The number of queries in flight at the last ping."""
         self.unread: tuple[tuple[str, str], ...] = ()
         """See `Executor.unread`."""
         self.inspected: tuple[InspectionResult, ...] = ()
@@ -69,29 +69,29 @@ class RunningExecutor:
     def __repr__(self) -> str:
         return f"<{self.label}, pid {self.pid}, {self.address or 'not READY'}>"
 
-    # For the host agent.
+    # Methods called by the host agent
 
     def extend_lease(self, deadline: float) -> None:
-        """Let the executor serve until `deadline` (monotonic seconds) plus its grace."""
+        """Allow the executor to serve until the monotonic `deadline` plus its grace period."""
         self._send({"lease": deadline})
 
     def drain(self, seconds: float = 30.0) -> None:
-        """Take no more tickets; end when the last query has, or after `seconds`."""
+        """Make the executor reject new tickets, and exit once it is idle or after `seconds`."""
         self._send({"drain": seconds})
 
-    def kill(self, because: str = "it was killed by its host") -> None:
-        """End it at once."""
+    def kill(self, reason: str = "it was killed by its host") -> None:
+        """Kill the executor immediately."""
         with self._lock:
             if self._ended.is_set():
                 return
-            self.exit_reason = self.exit_reason or because
+            self.exit_reason = self.exit_reason or reason
             with contextlib.suppress(OSError):
                 if self._pidfd >= 0:
                     kill_pidfd(self._pidfd)
                 self.control.shutdown(socket.SHUT_RDWR)
 
     def wait_ended(self, timeout: float | None = None) -> bool:
-        """Whether it has ended within `timeout` seconds."""
+        """Wait up to `timeout` seconds for the executor to exit, and return whether it has."""
         return self._ended.wait(timeout)
 
     @property
@@ -99,19 +99,19 @@ class RunningExecutor:
         return self._ended.is_set()
 
     def resident_bytes(self) -> int:
-        """Zero once it has ended."""
+        """Return the resident memory in bytes, or 0 if the executor has exited."""
         if self.has_ended:
             return 0
         with contextlib.suppress(OSError):
             return int(Path(f"/proc/{self.pid}/statm").read_text().split()[1]) * _PAGE_BYTES
         return 0
 
-    # For `ExecutorHost`.
+    # Methods called by `ExecutorHost`
 
     def send_spec(self, line: bytes) -> None:
-        """The first thing that it reads. It may be longer than the socket's buffer."""
+        """Send the spec, the executor's first message. A large spec can block this call."""
         self.control.settimeout(_SPEC_SECONDS)
-        with contextlib.suppress(OSError):  # its end shows on the reading side
+        with contextlib.suppress(OSError):  # The monitoring thread detects the exit.
             self.control.sendall(line)
         self.control.setblocking(False)
 
@@ -124,7 +124,7 @@ class RunningExecutor:
                 self._pidfd = open_pidfd(pid)
 
     def receive(self) -> list[Message] | None:
-        """The executor's next messages; None when its socket has ended."""
+        """Return the executor's pending messages, or None if its socket has closed."""
         try:
             data = self.control.recv(65536)
         except BlockingIOError:
@@ -133,31 +133,33 @@ class RunningExecutor:
             return None
         return self._buffer.feed(data) if data else None
 
-    def take(self, message: Message) -> None:
+    def handle_message(self, message: Message) -> None:
         match message:
             case {"ready": ready}:
                 self._become_ready(ready)
             case {"failed": {"code": code, "message": text}}:
                 self.failure = (code, text)
                 self.exit_reason = text
-            case {"exiting": because}:
-                self.exit_reason = because
+            case {"exiting": reason}:
+                self.exit_reason = reason
             case {"link": str() as location}:
                 threading.Thread(
-                    target=self._give_link, args=(location,), name="file-link", daemon=True
+                    target=self._renew_link, args=(location,), name="file-link", daemon=True
                 ).start()
             case {"pong": _, "in_flight": in_flight, "unread": unread}:
                 self.unanswered = 0
                 self.in_flight = in_flight
                 self.unread = tuple(sorted(unread.items()))
             case _:
-                log.error("unexpected message from %s: %s", self.label, message)
+                log.error("Unexpected message from the %s: %s", self.label, message)
 
-    def _give_link(self, location: str) -> None:
+    def _renew_link(self, location: str) -> None:
         try:
             url = self.link_of(location)
         except AccelError as error:
-            log.error("%s gets no new link to %s: %s", self.label, location, error)
+            log.error(
+                "Could not sign a new URL for the %s to read %s: %s", self.label, location, error
+            )
         else:
             if url is not None:
                 self._send({"link": [location, url]})
@@ -166,7 +168,7 @@ class RunningExecutor:
         self.forked_as(ready["pid"])
         host = self.spec.host
         self.address = f"{f'[{host}]' if ':' in host else host}:{ready['port']}"
-        self.start_ms = round((time.monotonic() - self._asked_at) * 1000)
+        self.start_ms = round((time.monotonic() - self._requested_at) * 1000)
         self.limits = ready["limits"]
         self.inspected = decode(encode(ready["inspected"]), tuple[InspectionResult, ...])
         self.is_ready = True
@@ -178,7 +180,7 @@ class RunningExecutor:
         self._send({"ping": self._pings})
 
     def finish(self) -> None:
-        """End the process whose socket has ended: it has ended, or is about to, so make sure."""
+        """Clean up after the control socket has closed, killing the process if it still runs."""
         with self._lock:
             if not self.exit_reason:
                 self.exit_reason = _describe_exit(self.status)
@@ -196,7 +198,7 @@ class RunningExecutor:
         with self._lock:
             if self._ended.is_set():
                 return
-            with contextlib.suppress(OSError):  # gone or hung: the watching thread sees to it
+            with contextlib.suppress(OSError):  # The monitoring thread handles exits and hangs.
                 self.control.send(to_line(message))
 
 
@@ -205,7 +207,7 @@ OnExit = Callable[[RunningExecutor, str], None]
 
 def _describe_exit(status: int | None) -> str:
     if status is None:
-        return "its process ended"
+        return "its process exited"
     if status < 0:
-        return f"its process was ended by {signal.Signals(-status).name}"
-    return f"its process ended with status {status}"
+        return f"its process was killed by {signal.Signals(-status).name}"
+    return f"its process exited with status {status}"

@@ -1,4 +1,4 @@
-"""The zygote as the host sees it."""
+"""The host's handle to the zygote process."""
 
 from __future__ import annotations
 
@@ -11,20 +11,20 @@ from accel_dask.system.launch import start_helper
 from accel_dask.system.speedups import OFF_VARIABLE
 
 _MODULE: Final = "accel_dask.executor.zygote"
-# No secret of the host is in an executor's environment, and no thread may start at an import:
-# the zygote forks.
-_PASSED_ON: Final = (
+# The zygote gets a minimal environment, so that the host's secrets never reach an executor. Because
+# the zygote forks, libraries are also configured not to start threads on import.
+_INHERITED_VARIABLES: Final = (
     "PATH", "LANG", "LC_ALL", "LD_LIBRARY_PATH", "LD_PRELOAD", "PYTHONPATH", "PYTHONHOME",
     "VIRTUAL_ENV", "PYTHONDONTWRITEBYTECODE", "PYTHONPYCACHEPREFIX", OFF_VARIABLE,
 )  # fmt: skip
-_SET: Final = {
+_FIXED_VARIABLES: Final = {
     "HOME": "/",
     "TZ": "UTC",
     "OMP_NUM_THREADS": "1",
     "OPENBLAS_NUM_THREADS": "1",
     "JE_ARROW_MALLOC_CONF": "background_thread:false",
-    # Address space is bounded, so allocators must give it back: DuckDB's keeps it for good and
-    # Arrow's takes it in large pieces, unless they are told; glibc takes 64 MiB per arena.
+    # The address space is limited, so allocators must release it. By default, DuckDB's retains it,
+    # Arrow's reserves large chunks, and glibc reserves 64 MiB per arena.
     "DUCKDB_JE_MALLOC_CONF": "retain:false",
     "ARROW_DEFAULT_MEMORY_POOL": "system",
     "MALLOC_ARENA_MAX": "2",
@@ -34,12 +34,14 @@ _SET: Final = {
 
 
 class ZygoteProcess:
-    """A running zygote; `is_warm` once it has said hello."""
+    """A running zygote. `is_warm` becomes true when it reports that it is ready."""
 
     def __init__(self, life_line: int) -> None:
-        """`life_line`: the read end of the pipe that it and its children die with."""
+        """Start the zygote. It and its children die when the pipe that `life_line` reads closes."""
         self.socket, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
-        environment = {k: os.environ[k] for k in _PASSED_ON if k in os.environ} | _SET
+        environment = {
+            k: os.environ[k] for k in _INHERITED_VARIABLES if k in os.environ
+        } | _FIXED_VARIABLES
         try:
             self._process = start_helper(_MODULE, (theirs.fileno(), life_line), environment)
         finally:
@@ -52,15 +54,15 @@ class ZygoteProcess:
         return self._process.poll() is None
 
     def fork(self, incarnation: str, control: socket.socket) -> None:
-        """Ask for an executor at the other end of `control`.
+        """Ask the zygote to fork an executor that uses `control` as its control socket.
 
         Raises:
-            OSError: it has ended.
+            OSError: If the zygote has exited.
         """
         socket.send_fds(self.socket, [to_line({"fork": incarnation})], [control.fileno()])
 
     def receive(self) -> list[Message] | None:
-        """The zygote's next messages; None when it has ended."""
+        """Return the zygote's next messages, or None if it has exited."""
         try:
             data = self.socket.recv(65536)
         except ConnectionError:
@@ -68,7 +70,7 @@ class ZygoteProcess:
         return LineBuffer().feed(data) if data else None
 
     def end(self, wait_seconds: float) -> None:
-        """Kill and reap it."""
+        """Kill the zygote and reap it."""
         self._process.kill()
         self._process.wait(wait_seconds)
         self.socket.close()

@@ -1,1 +1,1 @@
-"""Loads: one process builds one shard file, checks it and ends. Entry: `run` starts `main`."""
+"""The loader: a process that builds and validates one shard file. `run` launches `main`."""

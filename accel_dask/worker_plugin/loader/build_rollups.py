@@ -1,4 +1,4 @@
-"""The tables of a shard's rollups: made of its rows and compared with them; used by the loader."""
+"""Build a shard's rollup tables from its rows, and verify their totals."""
 
 # ruff: noqa: S608 - SQL is built from quoted names
 from __future__ import annotations
@@ -14,7 +14,7 @@ from accel_dask.worker_plugin.loader.validate import is_not_null
 
 
 def build_rollup(connection: duckdb.DuckDBPyConnection, table: RollupTable) -> None:
-    """Make the rollup's table of `main.data`, sorted by its dimensions."""
+    """Create the rollup's table from `main.data`, sorted by its dimensions."""
     name = quoted(table.table)
     declared = ", ".join(
         f"{quoted(c.name)} {c.type}{' NOT NULL' if is_not_null(c) else ''}" for c in table.columns
@@ -30,24 +30,25 @@ def build_rollup(connection: duckdb.DuckDBPyConnection, table: RollupTable) -> N
 
 
 def check_rollup(connection: duckdb.DuckDBPyConnection, shard: ShardId, table: RollupTable) -> int:
-    """How many rows the rollup has.
+    """Verify a rollup's totals against the shard's rows, and return the rollup's row count.
 
     Raises:
-        ValidationFailed: its totals are not those of the rows.
+        ValidationFailed: If the totals differ.
     """
     name = quoted(table.table)
     exact = [(m, c) for m, c in table.measures if not (m.function == "sum" and c.type == "DOUBLE")]
-    whole = ", ".join(_value(measure) for measure, _ in exact)
-    again = ", ".join(_again(measure, column) for measure, column in exact)
+    from_rows = ", ".join(_value(measure) for measure, _ in exact)
+    from_groups = ", ".join(_reaggregate(measure, column) for measure, column in exact)
     is_same, data, rollup, rows = connection.execute(
         "SELECT a IS NOT DISTINCT FROM b, CAST(a AS VARCHAR), CAST(b AS VARCHAR), n FROM "
-        f"(SELECT row({whole}) AS a FROM main.data), "
-        f"(SELECT row({again}) AS b, count(*) AS n FROM main.{name})"
+        f"(SELECT row({from_rows}) AS a FROM main.data), "
+        f"(SELECT row({from_groups}) AS b, count(*) AS n FROM main.{name})"
     ).fetchall()[0]
     if not is_same:
         raise ValidationFailed(
-            f"shard {shard}: rollup {table.name} does not add up: the rows have {data}, it has "
-            f"{rollup} of {', '.join(str(measure) for measure, _ in exact)}"
+            f"Rollup {table.name} of shard {shard} has wrong totals for "
+            f"{', '.join(str(measure) for measure, _ in exact)}: expected {data}, found "
+            f"{rollup}."
         )
     return int(rows)
 
@@ -64,8 +65,8 @@ def _value(measure: Measure) -> str:
     return f"{measure.function}({name})"
 
 
-def _again(measure: Measure, column: Column) -> str:
-    """The measure of all rows, from those of the groups."""
+def _reaggregate(measure: Measure, column: Column) -> str:
+    """Return the SQL that combines a measure's per-group values into its overall total."""
     name = quoted(column.name)
     if measure.function == "count":
         return f"coalesce(sum({name}), 0)"

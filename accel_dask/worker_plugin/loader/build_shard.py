@@ -1,4 +1,4 @@
-"""Build a shard's DuckDB file and validate it; used by the loader."""
+"""Build a shard's DuckDB file and validate it."""
 
 # ruff: noqa: S608 - SQL is built from quoted names and literals; predicates are the operator's own
 from __future__ import annotations
@@ -56,50 +56,51 @@ from accel_dask.worker_plugin.loader.validate import Loaded, is_not_null, valida
 logger = logging.getLogger(__name__)
 
 _WATCH_SECONDS = 0.2
-_LEAST_MEMORY_BYTES = 128 * 1024 * 1024
+_MIN_MEMORY_BYTES = 128 * 1024 * 1024
 _MEMORY_PER_SOURCE_BYTE = 3.75
 _SORT_OVERHEAD = 1.35
-_MOST_SLICES = 32
+_MAX_SLICES = 32
 _SAMPLE_ROWS = 20_000
-_TEXT_BYTES: Final = 24
-"""By a guess."""
+_STRING_BYTES: Final = 24
+"""The estimated size of a string value."""
 _LIST_VALUES: Final = 8
-"""The same: of a list or map."""
+"""The estimated number of elements in a list or map."""
 _SMALL_SOURCE_BYTES = 512 * 1024
-"""Below this a shard file has small blocks: with the usual ones even one row takes half a MiB."""
+"""Shards with a smaller source use small blocks. With default blocks, one row takes half a MiB."""
 
 
 class _Filled(NamedTuple):
     rows: int | None
-    """How many rows the shard must have, if that is known."""
+    """The expected number of rows, or None if it is not known."""
     contradictions: tuple[Contradiction, ...] = ()
 
 
 _Fill = Callable[[duckdb.DuckDBPyConnection, int], _Filled]
-"""Puts a shard's rows into `main.data`, in the given number of slices."""
+"""A function that inserts a shard's rows into `main.data` in the given number of slices."""
 
 
 @dataclass(frozen=True, slots=True)
 class _Attempt:
-    """How much memory the engine gets, and in how many slices of the sort order it loads."""
+    """The settings of one build attempt: DuckDB's memory limit and the number of sort slices."""
 
     memory_bytes: int
     slices: int = 1
 
 
 def build(order: LoadOrder, file: Path, spill: Path, path_of: PathOf) -> Loaded:
-    """Make `file`, validated and closed; the caller removes it when this fails. `path_of`: where
-    the engine finds the source's files.
+    """Build, validate and close the shard `file`. On failure, the caller must remove the file.
 
-    Raises:
-        LoadError, QuotaExceeded: as `load_shard`.
+    `path_of` maps the source's file locations to local paths. See `load_shard` for errors.
     """
     return _build_within_memory(order, file, spill, partial(_from_source, order.task, path_of))
 
 
 def build_from_shards(order: LoadOrder, file: Path, spill: Path) -> Loaded | None:
-    """As `build`, from the shards that the task is made of. None, and no file: it names none, the
-    host lacks one, or the result is not what the source promises."""
+    """Build the shard from existing shard files on this host, without reading the source.
+
+    Return None, and leave no file, if the task lists no such shards, one of them is missing, or the
+    result does not match the source's metadata.
+    """
     task, shards = order.task, ShardDir(Path(order.shard_dir))
     if not task.made_of:
         return None
@@ -108,7 +109,9 @@ def build_from_shards(order: LoadOrder, file: Path, spill: Path) -> Loaded | Non
         parts = [shards.verify(part) for part in task.made_of]
         known = one_per_column(found for part in parts for found in part.contradictions)
         if distrusted_columns(task.columns, known) & {one.column for one in task.without}:
-            logger.info("%s is read from its source, whose statistics are wrong", order)
+            logger.info(
+                "Loading %s from its source because the source's statistics are unreliable", order
+            )
             return None
         if task.without:
             check_size(order, parts[0].file_bytes)
@@ -119,7 +122,7 @@ def build_from_shards(order: LoadOrder, file: Path, spill: Path) -> Loaded | Non
             loaded = _build_within_memory(order, file, spill, fill)
             check_merged(task, loaded, parts)
     except (AccelError, OSError, duckdb.OutOfMemoryException) as error:
-        logger.info("%s is read from its source: %s", order, error)
+        logger.info("Loading %s from its source: %s", order, error)
         unlink_database(file)
         return None
     return replace(loaded, contradictions=one_per_column((*loaded.contradictions, *known)))
@@ -131,23 +134,26 @@ def _build_within_memory(order: LoadOrder, file: Path, spill: Path, fill: _Fill)
         try:
             return _build(order, attempt, file, spill, fill)
         except duckdb.OutOfMemoryException:
-            logger.info("shard %s needs more than %s", order.task.shard_id, attempt)
+            logger.info("Shard %s ran out of memory with %s", order.task.shard_id, attempt)
             unlink_database(file)
     try:
         return _build(order, last, file, spill, fill)
     except duckdb.OutOfMemoryException as error:
         raise QuotaExceeded(
-            f"{order}: the loader's memory of {order.memory_bytes:,} bytes is not enough; "
-            "raise [host] loader_memory_bytes or lower the dataset's shard_target_bytes: "
-            f"{str(error).splitlines()[0]}"
+            f"{order}: the loader exceeded its memory limit of {order.memory_bytes:,} bytes. "
+            "Raise [host] loader_memory_bytes or lower the dataset's shard_target_bytes. "
+            f"DuckDB reported: {str(error).splitlines()[0]}"
         ) from error
 
 
 def _attempts(order: LoadOrder) -> tuple[_Attempt, ...]:
-    """First a few times the memory of the result, in as many slices as fit into it: that costs
-    less than a sort that spills. Then all that is allowed; then, as sorting wide rows takes many
-    times their size however much may spill, in ever smaller slices."""
-    tight = max(_LEAST_MEMORY_BYTES, int(_MEMORY_PER_SOURCE_BYTE * order.task.source_bytes))
+    """Return the build attempts to make, in order.
+
+    The first uses a few times the source's size, with enough slices to sort each in memory, which
+    is cheaper than spilling. The second uses all the allowed memory. Later attempts use ever
+    smaller slices, because sorting wide rows takes many times their size even with spilling.
+    """
+    tight = max(_MIN_MEMORY_BYTES, int(_MEMORY_PER_SOURCE_BYTE * order.task.source_bytes))
     slices = _slices_within(order.task, min(tight, order.memory_bytes))
     attempts = [_Attempt(tight, slices)] if tight < order.memory_bytes else []
     attempts.append(_Attempt(order.memory_bytes, slices))
@@ -157,13 +163,13 @@ def _attempts(order: LoadOrder) -> tuple[_Attempt, ...]:
 
 
 def _slices_within(task: LoadTask, memory_bytes: int) -> int:
-    """Into how many slices to cut the rows so that each is sorted in memory, by a guess."""
+    """Estimate the number of slices that allows each slice to be sorted in memory."""
     if not task.sort_by:
         return 1
     rows = sum(file.record_count for file in task.files)
     row_bytes = sum(_value_bytes(column.type) for column in task.columns)
     wanted = math.ceil(_SORT_OVERHEAD * rows * row_bytes / (memory_bytes * 2 / 3))
-    return min(max(1, wanted), _MOST_SLICES)
+    return min(max(1, wanted), _MAX_SLICES)
 
 
 def _value_bytes(column_type: str) -> int:
@@ -176,23 +182,23 @@ def _value_bytes(column_type: str) -> int:
         width = int(decimal[1])
         return 4 if width <= 9 else 8 if width <= 18 else 16
     return (
-        _TEXT_BYTES
+        _STRING_BYTES
         if column_type in {"VARCHAR", "JSON", "BLOB"}
         else VALUE_BYTES.get(column_type, 8)
     )
 
 
 def unlink_database(file: Path) -> None:
-    """Remove a database file and its log."""
+    """Remove a database file and its write-ahead log."""
     file.unlink(missing_ok=True)
     file.with_name(file.name + ".wal").unlink(missing_ok=True)
 
 
 def _build(order: LoadOrder, attempt: _Attempt, file: Path, spill: Path, fill: _Fill) -> Loaded:
     task = order.task
-    why_not = row_filter.refusal(str(order), task.row_filter)
-    if why_not is not None:
-        raise NotAcceleratable(why_not)
+    refusal = row_filter.refusal(str(order), task.row_filter)
+    if refusal is not None:
+        raise NotAcceleratable(refusal)
     with (
         _translated(order),
         _open_database(order, attempt, file, spill) as connection,
@@ -212,10 +218,11 @@ def _build(order: LoadOrder, attempt: _Attempt, file: Path, spill: Path, fill: _
 def _from_source(
     task: LoadTask, path_of: PathOf, connection: duckdb.DuckDBPyConnection, slices: int
 ) -> _Filled:
-    """Load the rows from the files.
+    """Load the rows from the source files.
 
-    DuckDB skips row groups by the statistics in footers, for a row filter and for slices. The rows
-    are therefore also counted without statistics, and loaded without them if the counts differ.
+    For row filters and slices, DuckDB skips row groups based on footer statistics, which may be
+    wrong. The rows are therefore also counted without statistics, and reloaded without them if the
+    counts differ.
     """
     identities = file_identities(task.files)
     source = open_rows(connection, task, path_of=path_of)
@@ -277,8 +284,8 @@ def _open_database(
         },
     )
     connection.execute("SET TimeZone = 'UTC'")
-    connection.execute("SET parquet_metadata_cache = true")  # footers are read twice
-    connection.execute("SET enable_progress_bar = false")  # it writes to standard output
+    connection.execute("SET parquet_metadata_cache = true")  # Footers are read twice.
+    connection.execute("SET enable_progress_bar = false")  # It would write to standard output.
     return connection
 
 
@@ -295,7 +302,7 @@ def _order_by(task: LoadTask) -> str:
 def _slices(
     connection: duckdb.DuckDBPyConnection, task: LoadTask, rows: str, count: int
 ) -> Iterator[str]:
-    """`rows` in `count` selects of about equal size, one after the other in sort order."""
+    """Split the query `rows` into up to `count` queries of similar size, in sort order."""
     if count == 1:
         yield rows
         return
@@ -309,7 +316,7 @@ def _slices(
     counted = connection.execute("SELECT count(*) FROM temp.bounds").fetchone()
     last = int(counted[0]) if counted else 0
     for number in range(last + 1):
-        # Ascending, NULLs last, as the sort itself.
+        # The slices are ascending with NULLs last, like the sort itself.
         least = f"{key} >= (SELECT bound FROM temp.bounds WHERE n = {number})" if number else "true"
         below = f"{key} < (SELECT bound FROM temp.bounds WHERE n = {number + 1})"
         if number == last:
@@ -325,13 +332,14 @@ def _rollup_tables(order: LoadOrder) -> tuple[RollupTable, ...]:
 
 
 def check_size(order: LoadOrder, file_bytes: int) -> None:
-    """Raise `QuotaExceeded` when a file of this size is over the order's budget."""
+    """Raise `QuotaExceeded` if a file of this size exceeds the order's budget."""
     if file_bytes > order.max_file_bytes:
         raise QuotaExceeded(
-            f"tenant {order.tenant}: a shard of {order.dataset} takes {file_bytes:,} bytes and "
-            f"{order.max_file_bytes:,} are left of the budget; raise memory_bytes_per_host, "
-            "hold fewer columns or rows, or let what does not fit be read from the source's files: "
-            f"accel-dask dataset set {order.tenant}.{order.dataset} cold=allow"
+            f"A shard of {order.dataset} needs {file_bytes:,} bytes, but only "
+            f"{order.max_file_bytes:,} bytes of tenant {order.tenant}'s budget remain. Raise "
+            "memory_bytes_per_host, load fewer columns or rows, or allow cold reads for the "
+            f"data that does not fit: accel-dask dataset set {order.tenant}.{order.dataset} "
+            "cold=allow"
         )
 
 
@@ -339,7 +347,7 @@ def check_size(order: LoadOrder, file_bytes: int) -> None:
 def _size_watch(
     order: LoadOrder, file: Path, connection: duckdb.DuckDBPyConnection
 ) -> Iterator[None]:
-    """Stop a build whose file is far over its budget before it fills the memory."""
+    """Interrupt a build whose file far exceeds its budget, before it exhausts the host's memory."""
     limit = order.max_file_bytes + max(64 * 1024 * 1024, order.max_file_bytes // 4)
     ended = threading.Event()
     seen = 0
@@ -366,28 +374,30 @@ def _size_watch(
 
 @contextmanager
 def _translated(order: LoadOrder) -> Iterator[None]:
-    """The engine's errors as ours."""
+    """Convert DuckDB's errors to load errors."""
     where = str(order)
     try:
         yield
     except duckdb.OutOfMemoryException:
-        raise  # another attempt may do with other means
+        raise  # The caller may retry with other settings.
     except (duckdb.ConversionException, duckdb.OutOfRangeException) as error:
-        raise SchemaUnsupported(f"{where}: a value does not fit its column: {error}") from error
+        raise SchemaUnsupported(
+            f"{where}: a value does not fit its column's type: {error}"
+        ) from error
     except duckdb.ConstraintException as error:
-        raise ValidationFailed(f"{where}: a required column holds NULL: {error}") from error
+        raise ValidationFailed(f"{where}: a required column contains NULL: {error}") from error
     except (duckdb.BinderException, duckdb.ParserException, duckdb.CatalogException) as error:
         raise SchemaUnsupported(
-            f"{where}: the row filter, a rollup or a column cannot be used: {error}"
+            f"{where}: the row filter, a rollup or a column is invalid: {error}"
         ) from error
     except duckdb.IOException as error:
         _raise_io_error(order, where, error)
     except (duckdb.InvalidInputException, duckdb.SerializationException) as error:
         if CONVERSION_ERROR_MARKER in str(error):
             raise SchemaUnsupported(
-                f"{where}: {error}; leave it out of the dataset's columns, declare another type "
-                "(--schema), or rewrite the file: times to microseconds, numbers to one type in "
-                "all files"
+                f"{where}: {str(error).rstrip('.')}. Exclude the column from the dataset, "
+                "declare another type (--schema), or rewrite the file so that times have "
+                "microsecond precision and numbers have the same type in all files."
             ) from error
         raise ValidationFailed(f"{where}: a data file cannot be read: {error}") from error
     except duckdb.Error as error:
@@ -401,5 +411,7 @@ def _raise_io_error(order: LoadOrder, where: str, error: duckdb.IOException) -> 
             f"{where}: {order.shard_dir} or {order.spill_dir} is full: {error}"
         ) from error
     if "No such file" in text or "No files found" in text:
-        raise SnapshotGone(f"{where}: a file went away while it was read: {error}") from error
+        raise SnapshotGone(
+            f"{where}: a file was removed while it was being read: {error}"
+        ) from error
     raise ValidationFailed(f"{where}: a data file cannot be read: {error}") from error

@@ -1,4 +1,4 @@
-"""Fill a shard from shard files on the host, without the source; used by the loader."""
+"""Derive a shard from existing shard files on the host, without reading the source."""
 
 # ruff: noqa: S608 - SQL is built from quoted names and literals
 from __future__ import annotations
@@ -17,7 +17,7 @@ from accel_dask.worker_plugin.loader.validate import Loaded, row_checksum
 
 
 def rows_of_parts(connection: duckdb.DuckDBPyConnection, task: LoadTask, shards: ShardDir) -> str:
-    """Attach the shards that `task` is made of; a SELECT of all their rows."""
+    """Attach the shards in `task.made_of`, and return a SELECT of all their rows."""
     for number, part in enumerate(task.made_of):
         file = quoted_text(str(shards.shard_file(part)))
         connection.execute(f"ATTACH {file} AS part_{number} (READ_ONLY)")
@@ -26,7 +26,7 @@ def rows_of_parts(connection: duckdb.DuckDBPyConnection, task: LoadTask, shards:
 
 
 def delete_ranges(connection: duckdb.DuckDBPyConnection, task: LoadTask) -> None:
-    """Delete what `task` is without from `main.data`, the copy of the shard that it is made of."""
+    """Delete the ranges in `task.without` from `main.data`, a copy of the original shard."""
     types = {column.name: column.type for column in task.columns}
     ranges = (
         f"{quoted(one.column)} BETWEEN CAST({quoted_text(one.lower)} AS {types[one.column]}) "
@@ -43,5 +43,6 @@ def check_merged(task: LoadTask, loaded: Loaded, parts: Sequence[ShardManifest])
     found = loaded.rows, loaded.row_checksum
     if found != expected:
         raise ValidationFailed(
-            f"shard {task.shard_id}: expected the rows and checksum {expected}, found {found}"
+            f"Shard {task.shard_id} should have the row count and checksum {expected}, but has "
+            f"{found}."
         )

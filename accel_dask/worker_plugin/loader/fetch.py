@@ -1,4 +1,4 @@
-"""Bring what a load needs of an object store to this host; used by the loader."""
+"""Download the parts of a shard's source files that a load needs from an object store."""
 
 from __future__ import annotations
 
@@ -28,21 +28,26 @@ _CHUNKS_SQL: Final = (
 )
 
 
-def fetch(order: LoadOrder, directory: Path, tell: ProgressCallback | None = None) -> PathOf:
-    """Where the engine finds each file of the ordered shard. Objects are copied to `directory`, as
-    far as the shard needs them. `tell` is told how that gets on.
+def fetch(order: LoadOrder, directory: Path, on_progress: ProgressCallback | None = None) -> PathOf:
+    """Download the shard's remote files to `directory`, omitting the columns that are not read.
+
+    Return a function that maps each file's location to its local path. `on_progress` receives
+    updates.
 
     Raises:
-        SnapshotGone: one is not there, or another one by now.
-        ConfigError, SourceUnavailable: the store refuses, or does not answer.
-        NotAcceleratable, SchemaUnsupported, ValidationFailed: a file that would not be read right.
+        SnapshotGone: If a file is missing or was replaced.
+        ConfigError: If the object store denies access.
+        SourceUnavailable: If the object store does not respond.
+        NotAcceleratable: If the columns of a file cannot be identified.
+        SchemaUnsupported: If a column cannot be read without loss.
+        ValidationFailed: If a file is not valid Parquet.
     """
     files = [file for file in order.task.files if is_remote(file.path)]
     deletes = {delete.path: delete for file in files for delete in file.deletes}
     if not files or order.source is None:
         return local_path
     source = Dataset(tenant=order.tenant, name=order.dataset, source=order.source)
-    copies = Copies(objects_of(source, tell), directory)
+    copies = Copies(objects_of(source, on_progress), directory)
     fetched = copies.footers(
         [ObjectRef(location=f.path, size_bytes=f.size_bytes, version=f.version) for f in files]
     )
@@ -68,18 +73,18 @@ def fetch(order: LoadOrder, directory: Path, tell: ProgressCallback | None = Non
 def _unneeded(
     order: LoadOrder, files: Sequence[DataFile], paths: Mapping[str, str]
 ) -> Mapping[str, Sequence[Part]]:
-    """By location: the column chunks that the shard does not read."""
-    with duckdb.connect(config={"threads": order.threads}) as engine:
-        footers = read_footers(engine, files, paths.__getitem__)
+    """Return the byte ranges of the column chunks that the shard does not read, by location."""
+    with duckdb.connect(config={"threads": order.threads}) as connection:
+        footers = read_footers(connection, files, paths.__getitem__)
         needed = {
             paths[file.path]: columns_read(order.task, file, footers[paths[file.path]])
             for file in files
         }
         unneeded: dict[str, list[Part]] = {path: [] for path in needed}
-        for path, column, first, data, size in engine.execute(
+        for path, column, first, data, size in connection.execute(
             _CHUNKS_SQL, [list(needed)]
         ).fetchall():
-            # Parts of nested columns have all names on their way, after a comma each.
+            # The path of a nested field lists the names of its ancestors, separated by commas.
             if not any(column == name or column.startswith(f"{name}, ") for name in needed[path]):
                 start = min(first, data)
                 unneeded[path].append((start, start + size))

@@ -1,7 +1,7 @@
-"""The loader: a short-lived process that builds one shard file and ends.
+"""Entry point of the loader, a short-lived process that builds one shard file.
 
-`run.py` starts it, with a LoadOrder on standard input; it answers with one JSON line. It imports
-little, because it starts often.
+`run.py` starts it and writes a `LoadOrder` to its standard input. The loader writes progress and
+its result as JSON lines. It imports few modules, because it is started often.
 """
 
 from __future__ import annotations
@@ -30,18 +30,18 @@ from accel_dask.worker_plugin.loader.fetch import fetch
 from accel_dask.worker_plugin.loader.result import LoaderError, LoaderProgress, LoaderResult
 from accel_dask.worker_plugin.loader.shard_dir import ShardDir, file_sha256
 
-_TELL_SECONDS: Final = 0.5
+_PROGRESS_SECONDS: Final = 0.5
 
 
-def load_shard(order: LoadOrder, tell: ProgressCallback | None = None) -> ShardManifest:
-    """Build, validate and publish the ordered shard file; nothing is left behind on failure.
+def load_shard(order: LoadOrder, on_progress: ProgressCallback | None = None) -> ShardManifest:
+    """Build, validate and publish the shard file of `order`, leaving nothing behind on failure.
 
-    A shard file that is already there and sound is returned as it is, its source unread. `tell` is
-    told how fetching gets on.
+    If a valid shard file already exists, its manifest is returned without reading the source.
+    `on_progress` receives download progress.
 
     Raises:
-        SnapshotGone, ValidationFailed, SchemaUnsupported, NotAcceleratable: the source.
-        QuotaExceeded: the shard file, or the memory to build it, is over its budget.
+        LoadError: If the source is missing, invalid or not supported.
+        QuotaExceeded: If the shard file, or the memory needed to build it, exceeds its budget.
     """
     started = time.monotonic()
     shards = ShardDir(Path(order.shard_dir))
@@ -58,7 +58,7 @@ def load_shard(order: LoadOrder, tell: ProgressCallback | None = None) -> ShardM
         make_own_directory(spill)
         loaded = build_from_shards(order, temporary, spill)
         if loaded is None:
-            loaded = build(order, temporary, spill, fetch(order, spill / "objects", tell))
+            loaded = build(order, temporary, spill, fetch(order, spill / "objects", on_progress))
         file_bytes = temporary.stat().st_size
         check_size(order, file_bytes)
         manifest = ShardManifest(
@@ -83,46 +83,45 @@ def load_shard(order: LoadOrder, tell: ProgressCallback | None = None) -> ShardM
 
 
 def _peak_memory_bytes() -> int:
-    """The most memory that this process had; `getrusage` would begin with the peak of the
-    parent."""
+    """Return this process's peak memory use. `getrusage` would include the parent's peak."""
     status = Path("/proc/self/status").read_text(encoding="ascii")
     peak = next(line for line in status.splitlines() if line.startswith("VmHWM:"))
     return int(peak.split()[1]) * 1024
 
 
-class _Teller:
-    """Writes how the load gets on, now and then."""
+class _ProgressWriter:
+    """A callback that writes rate-limited progress lines to the host."""
 
-    def __init__(self, answer: int) -> None:
-        self._answer = answer
+    def __init__(self, result_fd: int) -> None:
+        self._result_fd = result_fd
         self._lock = threading.Lock()
-        self._told_at = time.monotonic()
+        self._written_at = time.monotonic()
 
     def __call__(self, fetched_bytes: int, waits_for: str) -> None:
         with self._lock:
-            if time.monotonic() - self._told_at < _TELL_SECONDS:
+            if time.monotonic() - self._written_at < _PROGRESS_SECONDS:
                 return
-            self._told_at = time.monotonic()
+            self._written_at = time.monotonic()
             progress = LoaderProgress(fetched_bytes=fetched_bytes, waits_for=waits_for)
-            os.write(self._answer, encode(LoaderResult(progress=progress)) + b"\n")
+            os.write(self._result_fd, encode(LoaderResult(progress=progress)) + b"\n")
 
 
 def main() -> int:
     if len(sys.argv) > 1:
         die_with(int(sys.argv[1]))
-    os.umask(0o077)  # also what the engine writes is for this user alone
-    answer = os.dup(1)
-    os.dup2(2, 1)  # whatever a library prints is not the answer
+    os.umask(0o077)  # Files that DuckDB creates must also be private to this user.
+    result_fd = os.dup(1)
+    os.dup2(2, 1)  # Keep output from libraries out of the result stream.
     order = decode(sys.stdin.buffer.read(), LoadOrder)
     try:
-        result = LoaderResult(ok=load_shard(order, _Teller(answer)))
+        result = LoaderResult(ok=load_shard(order, _ProgressWriter(result_fd)))
     except AccelError as error:
         result = LoaderResult(error=LoaderError(code=error.code, message=str(error)))
-    with os.fdopen(answer, "wb") as stdout:
+    with os.fdopen(result_fd, "wb") as stdout:
         stdout.write(encode(result) + b"\n")
     return 0
 
 
 if __name__ == "__main__":
-    # The interpreter's own clean-up takes longer than a small load; all files are closed.
+    # Skip interpreter shutdown, which takes longer than a small load. All files are closed.
     os._exit(main())

@@ -1,4 +1,4 @@
-"""What a loader process answers; read by `run.py` without importing the engine."""
+"""The messages of a loader process. `run.py` can import them without importing DuckDB."""
 
 from __future__ import annotations
 
@@ -15,16 +15,16 @@ class LoaderError:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LoaderProgress:
-    """How a load gets on that fetches from an object store."""
+    """The progress of a load that downloads from an object store."""
 
     fetched_bytes: int = 0
     waits_for: str = ""
-    """Empty: it gets on."""
+    """The reason why the load is waiting, or an empty string if it is progressing."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LoaderResult:
-    """A line of the loader on standard output: one of the three. The last one is no progress."""
+    """One line of a loader's output, with one field set. The last line is `ok` or `error`."""
 
     ok: ShardManifest | None = None
     error: LoaderError | None = None

@@ -1,4 +1,4 @@
-"""Run a loader process and wait for what it says; used by the host agent's loads."""
+"""Run a loader process on behalf of the host agent and wait for its result."""
 
 from __future__ import annotations
 
@@ -28,30 +28,33 @@ _SPILL: Final = re.compile(r"[0-9a-f]{32}\.(\d+)\.spill")
 def run_loader(
     order: LoadOrder,
     join_files: Sequence[str] = (),
-    why_end: Callable[[int], str] = lambda _: "",
-    tell: Callable[[LoaderProgress], None] = lambda _: None,
+    abort_reason: Callable[[int], str] = lambda _: "",
+    on_progress: Callable[[LoaderProgress], None] = lambda _: None,
 ) -> ShardManifest:
-    """Build the ordered shard file in a process of its own; its manifest. Nothing else of the
-    process stays behind, however it ends.
+    """Build the shard file of `order` in a new process, and return its manifest.
 
-    `join_files`: of the control group that it runs in. `why_end` is asked again and again, with its
-    id, whether it must end; empty: it may go on. `tell` hears again and again how it gets on, if it
-    fetches from an object store.
+    The process's temporary files are removed however it exits.
+
+    Args:
+        join_files: The files through which the process joins its control group.
+        why_end: Polled with the process ID. It returns a reason to abort, or an empty string.
+        tell: Receives progress updates while the loader downloads from an object store.
 
     Raises:
-        LoadError, QuotaExceeded: what the loader reported.
-        LoaderCrashed: it could not start, ended without a result, or had to end.
+        LoadError: If the loader reported a failure.
+        QuotaExceeded: If the loader reported that it exceeded a budget.
+        LoaderCrashed: If the loader could not start, exited without a result, or was aborted.
     """
     try:
         job = Job(_COMMAND)
     except OSError as error:
-        raise LoaderCrashed(f"{order}: its loader cannot be started: {error}") from error
+        raise LoaderCrashed(f"{order}: the loader could not be started: {error}") from error
 
     def poll(line: bytes) -> None:
         if line and (progress := decode(line, LoaderResult).progress):
-            tell(progress)
-        if because := why_end(job.pid):
-            raise LoaderCrashed(f"{order}: {because}")
+            on_progress(progress)
+        if reason := abort_reason(job.pid):
+            raise LoaderCrashed(f"{order}: {reason}")
 
     try:
         with job:
@@ -63,14 +66,16 @@ def run_loader(
 
 
 def _confine(order: LoadOrder, pid: int, join_files: Sequence[str]) -> None:
-    """Before it is told what to do, so that all it does is bounded."""
+    """Move the loader into its control groups before it receives its order and starts working."""
     for file in join_files:
         try:
             Path(file).write_text(str(pid), encoding="ascii")
-        except ProcessLookupError:  # it has ended, and its words say why
+        except ProcessLookupError:  # It has already exited, and its output explains why.
             return
         except OSError as error:
-            raise LoaderCrashed(f"{order}: its loader cannot join the group of {file}") from error
+            raise LoaderCrashed(
+                f"{order}: the loader could not join the control group of {file}."
+            ) from error
 
 
 def _result(order: LoadOrder, output: JobOutput) -> ShardManifest:
@@ -79,19 +84,19 @@ def _result(order: LoadOrder, output: JobOutput) -> ShardManifest:
     except InvariantViolated as error:
         message = output.stderr.decode(errors="replace")[-_STDERR_TAIL:].strip()
         raise LoaderCrashed(
-            f"{order}: the loader {_ending(output.returncode)} without a result"
+            f"{order}: the loader {_describe_exit(output.returncode)} without a result"
             + (f": {message}" if message else "")
         ) from error
     if result.ok is not None:
         return result.ok
     if result.error is None:
-        raise LoaderCrashed(f"{order}: the loader reported neither a shard nor an error")
+        raise LoaderCrashed(f"{order}: the loader reported neither a shard nor an error.")
     raise error_class(result.error.code)(result.error.message)
 
 
-def _ending(returncode: int) -> str:
+def _describe_exit(returncode: int) -> str:
     if returncode >= 0:
-        return f"ended with exit code {returncode}"
+        return f"exited with code {returncode}"
     try:
         return f"was killed by {signal.Signals(-returncode).name}"
     except ValueError:
@@ -99,7 +104,7 @@ def _ending(returncode: int) -> str:
 
 
 def _clean_after(order: LoadOrder, pid: int) -> None:
-    """Remove the temporary files of a loader that has ended."""
+    """Remove the temporary files of a loader that has exited."""
     file = ShardDir(Path(order.shard_dir)).temporary_file(order.task.shard_id, pid)
     for left in (file, file.with_name(file.name + ".wal"), file.with_suffix(".json")):
         left.unlink(missing_ok=True)
@@ -108,11 +113,11 @@ def _clean_after(order: LoadOrder, pid: int) -> None:
 
 
 def clean_spill(spill_dir: Path) -> None:
-    """Remove what crashed loaders spilled; for a host's start."""
+    """Remove the spill directories of crashed loaders. The host calls this at startup."""
     if not spill_dir.is_dir():
         return
     for left in spill_dir.iterdir():
         match = _SPILL.fullmatch(left.name)
         if match and not is_live_loader(int(match[1])):
-            logger.info("removing what a crashed loader spilled: %s", left)
+            logger.info("Removing the spill directory of a crashed loader: %s", left)
             shutil.rmtree(left, ignore_errors=True)

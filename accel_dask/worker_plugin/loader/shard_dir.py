@@ -1,7 +1,7 @@
-"""The directory of a host's shard files; used by the host agent and by loaders.
+"""The directory of a host's shard files, shared by the host agent and the loaders.
 
-A shard is `<id>.duckdb` and its manifest `<id>.json`. The manifest comes last and goes first,
-so that whatever dies in between leaves a file without a manifest, which counts for nothing.
+A shard consists of `<id>.duckdb` and its manifest, `<id>.json`. The manifest is written last and
+deleted first, so a crash can only leave a data file without a manifest, which is ignored.
 """
 
 from __future__ import annotations
@@ -32,25 +32,27 @@ _MEMORY_FILE_SYSTEMS = frozenset({"tmpfs", "ramfs"})
 
 
 class ShardDir:
-    """One host's shard files. Several processes may use it at once."""
+    """One host's shard files. Several processes can use the directory concurrently."""
 
     def __init__(self, path: Path) -> None:
         self.path = path
 
     def create(self) -> None:
-        """Make the directory, readable by its owner only.
+        """Create the directory, accessible only to its owner.
 
         Raises:
-            ConfigError: it cannot be made or written, or others could change what is in it.
+            ConfigError: If it cannot be created or written, or other users could modify its
+                contents.
         """
         try:
             make_own_directory(self.path)
         except (OSError, ConfigError) as error:
             raise ConfigError(
-                f"cannot make the shard directory {self.path}: {error}; set [host] shard_dir"
+                f"Cannot create the shard directory {self.path}: {str(error).rstrip('.')}. Set "
+                "[host] shard_dir to another directory."
             ) from error
         if not os.access(self.path, os.W_OK | os.X_OK):
-            raise ConfigError(f"cannot write to the shard directory {self.path}")
+            raise ConfigError(f"Cannot write to the shard directory {self.path}.")
 
     def shard_file(self, shard_id: str) -> Path:
         return self.path / f"{shard_id}.duckdb"
@@ -59,28 +61,30 @@ class ShardDir:
         return self.path / f"{shard_id}.json"
 
     def temporary_file(self, shard_id: str, pid: int) -> Path:
-        """Where the loader with this process id builds the shard file."""
+        """Return the path at which the loader with process ID `pid` builds the shard file."""
         return self.path / f"{shard_id}.{pid}.tmp.duckdb"
 
     def manifest(self, shard_id: str) -> ShardManifest:
-        """What the shard file should be.
+        """Read a shard's manifest.
 
         Raises:
-            ShardDamaged: there is no such shard, or its manifest cannot be read.
+            ShardDamaged: If the manifest is missing or invalid.
         """
         try:
             manifest = decode(self.manifest_file(shard_id).read_bytes(), ShardManifest)
         except (OSError, InvariantViolated) as error:
-            raise ShardDamaged(f"shard {shard_id} has no usable manifest: {error}") from error
+            raise ShardDamaged(f"Shard {shard_id} has no usable manifest: {error}") from error
         if manifest.shard_id != shard_id:
-            raise ShardDamaged(f"the manifest of shard {shard_id} is {manifest.shard_id}'s")
+            raise ShardDamaged(
+                f"The manifest of shard {shard_id} describes shard {manifest.shard_id}."
+            )
         return manifest
 
     def verify(self, shard_id: str) -> ShardManifest:
-        """The manifest, after the file's size and SHA-256 were found to be as it says.
+        """Verify the size and SHA-256 of a shard file, and return its manifest.
 
         Raises:
-            ShardDamaged: they are not, or one of the two files is missing.
+            ShardDamaged: If the file does not match the manifest, or either of them is missing.
         """
         manifest = self.manifest(shard_id)
         file = self.shard_file(shard_id)
@@ -88,18 +92,18 @@ class ShardDir:
             found_bytes = file.stat().st_size
             if found_bytes != manifest.file_bytes:
                 raise ShardDamaged(
-                    f"shard file {shard_id} has {found_bytes} bytes, "
-                    f"its manifest says {manifest.file_bytes}"
+                    f"Shard file {shard_id} has {found_bytes} bytes, but its manifest records "
+                    f"{manifest.file_bytes}."
                 )
             digest = file_sha256(file)
         except OSError as error:
-            raise ShardDamaged(f"shard file {shard_id} cannot be read: {error}") from error
+            raise ShardDamaged(f"Shard file {shard_id} cannot be read: {error}") from error
         if digest != manifest.file_sha256:
-            raise ShardDamaged(f"shard file {shard_id} is not the one its manifest describes")
+            raise ShardDamaged(f"Shard file {shard_id} does not match the SHA-256 in its manifest.")
         return manifest
 
     def list_ids(self) -> tuple[ShardId, ...]:
-        """Shards with both their files, in order of their ids."""
+        """Return the sorted IDs of the shards that have both a data file and a manifest."""
         return tuple(
             ShardId(file.stem)
             for file in sorted(self.path.glob("*.json"))
@@ -107,15 +111,18 @@ class ShardDir:
         )
 
     def publish(self, temporary: Path, manifest: ShardManifest) -> ShardManifest:
-        """Make a built file the shard's. If another loader was first, its file stays and its
-        manifest is returned."""
+        """Move a finished file into place and return its manifest.
+
+        If another loader has already published the shard, its file is kept and its manifest is
+        returned.
+        """
         with self._locked():
             with contextlib.suppress(ShardDamaged):
-                there = self.manifest(manifest.shard_id)
+                existing = self.manifest(manifest.shard_id)
                 path = self.shard_file(manifest.shard_id)
-                if path.exists() and path.stat().st_size == there.file_bytes:
+                if path.exists() and path.stat().st_size == existing.file_bytes:
                     temporary.unlink()
-                    return there
+                    return existing
             self._unlink(manifest.shard_id)
             written = temporary.with_suffix(".json")
             written.write_bytes(encode(manifest))
@@ -124,28 +131,28 @@ class ShardDir:
         return manifest
 
     def remove(self, shard_id: str) -> None:
-        """Unlink a shard; processes that have it attached keep it until they end."""
+        """Delete a shard. Processes that have it attached can read it until they exit."""
         with self._locked():
             self._unlink(shard_id)
 
     def clean_temporary(self) -> tuple[str, ...]:
-        """Remove what crashed loads left behind; the names that were removed.
+        """Remove the files left by crashed loads, and return their names.
 
-        A loader that is still running keeps its files.
+        The files of loaders that are still running are not removed.
         """
         removed = []
         with self._locked():
-            whole = set(self.list_ids())
+            complete = set(self.list_ids())
             for file in sorted(self.path.iterdir()):
-                if _is_leftover(file, whole):
+                if _is_leftover(file, complete):
                     _delete(file)
                     removed.append(file.name)
         if removed:
-            logger.info("removed %d leftover files from %s", len(removed), self.path)
+            logger.info("Removed %d leftover files from %s", len(removed), self.path)
         return tuple(removed)
 
     def used_bytes(self) -> int:
-        """Bytes of all files here, those of loads under way included."""
+        """Return the total size of the directory's files, including those of running loads."""
         used = 0
         for file in self.path.iterdir():
             with contextlib.suppress(FileNotFoundError):
@@ -159,7 +166,7 @@ class ShardDir:
 
     @contextlib.contextmanager
     def _locked(self) -> Iterator[None]:
-        """Alone among all processes; ends with the process that holds it."""
+        """Hold an exclusive lock across processes. It is released if the process dies."""
         descriptor = os.open(self.path, os.O_RDONLY | os.O_DIRECTORY)
         try:
             fcntl.flock(descriptor, fcntl.LOCK_EX)
@@ -168,18 +175,18 @@ class ShardDir:
             os.close(descriptor)
 
 
-def _is_leftover(file: Path, whole: set[ShardId]) -> bool:
+def _is_leftover(file: Path, complete: set[ShardId]) -> bool:
     temporary = _TEMPORARY.fullmatch(file.name)
     if temporary:
         return not is_live_loader(int(temporary[1]))
     if ".tmp" in file.name:
         return True
     shard_id = file.name.split(".", 1)[0]
-    return bool(_SHARD_ID.fullmatch(shard_id)) and shard_id not in whole
+    return bool(_SHARD_ID.fullmatch(shard_id)) and shard_id not in complete
 
 
 def is_live_loader(pid: int) -> bool:
-    """Whether the process with this id exists and is a loader."""
+    """Return whether the process `pid` exists and is a loader."""
     try:
         return _LOADER_MODULE in Path(f"/proc/{pid}/cmdline").read_bytes().split(b"\0")
     except OSError:
@@ -194,15 +201,14 @@ def _delete(file: Path) -> None:
 
 
 def file_sha256(file: Path) -> str:
-    """SHA-256 of a file's content, in hex."""
+    """Return the SHA-256 of a file's contents in hexadecimal."""
     with file.open("rb") as opened:
         return hashlib.file_digest(opened, "sha256").hexdigest()
 
 
 def is_memory_fs(path: Path) -> bool:
-    """Whether `path`, or the nearest directory above it that exists, is on a memory file
-    system."""
-    there = path.resolve()
+    """Return whether `path`, which need not exist yet, is on a memory file system."""
+    existing = path.resolve()
     best, kind = "", ""
     try:
         mounts = Path("/proc/mounts").read_text(encoding="utf-8")
@@ -211,24 +217,27 @@ def is_memory_fs(path: Path) -> bool:
     for line in mounts.splitlines():
         _, mount_point, file_system, *_ = line.split(" ")
         mount_point = mount_point.replace("\\040", " ")
-        if there.is_relative_to(mount_point) and len(mount_point) >= len(best):
+        if existing.is_relative_to(mount_point) and len(mount_point) >= len(best):
             best, kind = mount_point, file_system
     return kind in _MEMORY_FILE_SYSTEMS
 
 
 def default_shard_dir(worker_id: str) -> Path:
-    """A directory of this worker's own: under /dev/shm, else, with a warning, under the
-    temporary directory."""
+    """Return the worker's default shard directory.
+
+    It is under /dev/shm if possible. Otherwise it is under the temporary directory, and a warning
+    is logged.
+    """
     name = re.sub(r"[^A-Za-z0-9_-]", "_", worker_id)
-    if name != worker_id:  # two workers must not meet in one directory
+    if name != worker_id:  # Distinct worker names must map to distinct directories.
         name += "-" + hashlib.sha256(worker_id.encode()).hexdigest()[:8]
     memory = Path("/dev/shm")  # noqa: S108 - where Linux mounts memory for sharing
     if memory.is_dir() and os.access(memory, os.W_OK) and is_memory_fs(memory):
         return memory / f"accel-dask-{os.getuid()}" / name
     plain = Path(tempfile.gettempdir()) / f"accel-dask-{os.getuid()}" / name
     logger.warning(
-        "worker %s: /dev/shm is not a writable memory file system; shard files go to %s, where "
-        "queries may wait for the disk (set [host] shard_dir)",
+        "Worker %s stores its shard files in %s because /dev/shm is not a writable memory file "
+        "system. Queries may wait for the disk; set [host] shard_dir to avoid this.",
         worker_id,
         plain,
     )

@@ -1,7 +1,8 @@
-"""Check the statistics of single files against their rows; used by the loader.
+"""Verify the statistics of individual source files against their rows.
 
-The bounds of a single file decide which rows a refresh removes from a shard, and which equality
-deletes apply to the file. They can be wrong although the merged bounds of the shard are right.
+The bounds of an individual file determine which rows a refresh removes from a shard, and which
+equality deletes apply to the file. They can be wrong even if the shard's combined bounds are
+correct.
 """
 
 from __future__ import annotations
@@ -23,14 +24,17 @@ from accel_dask.readers.source_rows import SourceRows
 def check_each_file(
     connection: duckdb.DuckDBPyConnection, source: SourceRows
 ) -> Iterator[Contradiction]:
-    """Read the columns whose bounds separate the files, and yield contradictions."""
+    """Read the columns whose bounds distinguish the files, and yield any contradictions."""
     task = source.task
     files = {source.path_of(file.path): file for file in task.files}
     claims = {path: file_stats(task.columns, file) for path, file in files.items()}
-    columns = [c for c in task.columns if _separates(c, [of.get(c.name) for of in claims.values()])]
+    columns = [
+        c for c in task.columns if _separates(c, [claim.get(c.name) for claim in claims.values()])
+    ]
     if not columns:
         return
-    name = "_" * (1 + max(len(column.name) for column in task.columns))  # no column has this name
+    # Longer than any column name.
+    name = "_" * (1 + max(len(column.name) for column in task.columns))
     select = source.select({column.name for column in columns}, file_column=name)
     for rows, stats, (path,) in measure(connection, select, column_values(columns), [quoted(name)]):
         claimed_rows = files[path].record_count
@@ -38,7 +42,7 @@ def check_each_file(
 
 
 def _separates(column: Column, claims: Sequence[ColumnStats | None]) -> bool:
-    """Return whether the bounds of one file end before those of another begin."""
+    """Return whether the value ranges of some two files do not overlap."""
 
     def keys(bounds: Iterator[str | None]) -> list[Any]:
         found = (bound_key(column.type, bound) for bound in bounds if bound is not None)

@@ -1,6 +1,7 @@
-"""Check that a shard is complete, and measure its statistics; used by the loader.
+"""Check that a shard is complete, and compute its statistics.
 
-Rows that contradict the source's statistics are reported, not rejected: the rows are the table.
+Rows that contradict the source's statistics are reported but not rejected, because the rows are
+authoritative.
 """
 
 from __future__ import annotations
@@ -20,33 +21,33 @@ from accel_dask.model.names import folded, quoted, quoted_text
 from accel_dask.model.type_names import fields_of, parts_of
 from accel_dask.readers.measuring import column_values, measure
 
-_MOST_FIELDS: Final = 32
-"""Fields of structs that are measured, those of the fewest levels first."""
+_MAX_FIELDS: Final = 32
+"""The maximum number of struct fields that get statistics. Shallower fields come first."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Loaded:
-    """What is in `main.data`."""
+    """The measured contents of `main.data`."""
 
     rows: int
     row_checksum: str
     stats: tuple[ColumnStats, ...]
     fields: tuple[ColumnStats, ...] = ()
-    """Of fields of structs."""
+    """The statistics of struct fields."""
     contradictions: tuple[Contradiction, ...] = ()
     rollup_rows: tuple[int, ...] = ()
 
 
 def validate(
-    connection: duckdb.DuckDBPyConnection, task: LoadTask, promised_rows: int | None
+    connection: duckdb.DuckDBPyConnection, task: LoadTask, expected_rows: int | None
 ) -> Loaded:
-    """Check `main.data` against `task`, in one pass over it.
+    """Validate `main.data` against `task` and compute its statistics in a single pass.
 
     Args:
-        promised_rows: how many rows there must be; None if that is not known.
+        promised_rows: The expected number of rows, or None if it is not known.
 
     Raises:
-        ValidationFailed: the shard has other columns or another number of rows.
+        ValidationFailed: If the shard's columns or row count are not as expected.
     """
     _check_schema(connection, task)
     names = ", ".join(quoted(column.name) for column in task.columns)
@@ -56,9 +57,10 @@ def validate(
         column_values(task.columns) | fields_in(task.columns),
         ["coalesce(bit_xor(accel_hash), 0)", "coalesce(sum(accel_hash), 0)"],
     )
-    if promised_rows is not None and rows != promised_rows:
+    if expected_rows is not None and rows != expected_rows:
         raise ValidationFailed(
-            f"shard {task.shard_id}: expected {promised_rows} rows, found {rows}"
+            f"Shard {task.shard_id} is incomplete or has extra rows: expected {expected_rows} "
+            f"rows, found {rows}."
         )
     claimed_rows = sum(file.record_count for file in task.files)
     short = tuple(shortened(one, MEASURED_CHARACTERS) for one in stats)
@@ -74,14 +76,14 @@ def validate(
 
 
 def row_checksum(hash_xor: int, hash_sum: int) -> str:
-    """The checksum of rows, from the XOR and the sum of their hashes."""
+    """Return the checksum of a set of rows, given the XOR and the sum of their hashes."""
     return f"{hash_xor:016x}{hash_sum % 2**64:016x}"
 
 
 def fields_in(columns: Sequence[Column]) -> dict[Column, str]:
-    """Fields of structs, and of structs in them, as columns, each with SQL for its values."""
+    """Return the scalar fields of struct columns at any depth, each with its SQL expression."""
     found = [(column, quoted(column.name)) for column in columns]
-    for column, value in found:  # which grows
+    for column, value in found:  # The list grows during this breadth-first traversal.
         found += [
             (
                 Column(name=field_name(column.name, [folded(name)]), type=kind),
@@ -90,20 +92,20 @@ def fields_in(columns: Sequence[Column]) -> dict[Column, str]:
             for name, kind in fields_of(column.type)
         ]
     plain = [field for field in found[len(columns) :] if not parts_of(field[0].type)]
-    return dict(plain[:_MOST_FIELDS])
+    return dict(plain[:_MAX_FIELDS])
 
 
 def _check_schema(connection: duckdb.DuckDBPyConnection, task: LoadTask) -> None:
     columns = connection.execute(
         "SELECT name, type, \"notnull\" FROM pragma_table_info('main.data') ORDER BY cid"
     ).fetchall()
-    ordered = [(column.name, column.type, is_not_null(column)) for column in task.columns]
-    if columns != ordered:
+    expected = [(column.name, column.type, is_not_null(column)) for column in task.columns]
+    if columns != expected:
         raise ValidationFailed(
-            f"shard {task.shard_id} has the columns {columns}, ordered were {ordered}"
+            f"Shard {task.shard_id} has the columns {columns}, but {expected} were expected."
         )
 
 
 def is_not_null(column: Column) -> bool:
-    """Whether the shard refuses NULLs in `column`. Floats may hold NaN, which becomes NULL."""
+    """Return whether `column` is NOT NULL in the shard. Floats never are, as NaN becomes NULL."""
     return not column.nullable and column.type not in {"FLOAT", "DOUBLE"}
