@@ -170,10 +170,10 @@ def test_a_file_that_was_replaced_is_an_error_before_and_after_its_first_use(
     assert count(engine, *tasks) == 3 * ROWS // 2
     for task in (tasks[0], tasks[1]):
         rewrite(file_of(task))
-        with pytest.raises(ColdReadFailed, match=r"acme\.sales@3.*was replaced.*publish"):
+        with pytest.raises(ColdReadFailed, match=r"acme\.sales@3.*replaced"):
             count(engine, task)
     assert count(engine, tasks[2]) == ROWS // 2
-    with cold_engine(tasks) as fresh, pytest.raises(ColdReadFailed, match="was replaced"):
+    with cold_engine(tasks) as fresh, pytest.raises(ColdReadFailed, match="replaced"):
         count(fresh, tasks[0])
 
 
@@ -181,7 +181,7 @@ def test_a_file_that_is_gone_is_an_error_that_falls_back(
     engine: ColdEngine, tasks: tuple[LoadTask, ...]
 ) -> None:
     file_of(tasks[0]).unlink()
-    with pytest.raises(ColdReadFailed, match="is gone") as caught:
+    with pytest.raises(ColdReadFailed, match="removed") as caught:
         count(engine, *tasks)
     assert caught.value.retryable
     assert caught.value.falls_back
@@ -245,7 +245,7 @@ def test_a_file_that_changes_while_it_is_read_never_gives_a_whole_answer(
     query = engine.run(make_ticket(sql, tasks[0].shard_id, max_batch_bytes=64 * 1024))
     assert next(query).num_rows > 0
     rewrite(file_of(tasks[0]))
-    with pytest.raises(ColdReadFailed, match="was replaced"):
+    with pytest.raises(ColdReadFailed, match="replaced"):
         for _ in query:
             pass
     assert len(engine.threads.free) == engine.spec.quota.concurrency
@@ -377,4 +377,4 @@ def test_files_that_are_there_anew_are_read_by_the_next_executor(
         copy.rename(file)
         engine.translate(refused)
     assert len(ended) == 1
-    assert "there anew" in ended[0]
+    assert "inodes" in ended[0]

@@ -54,7 +54,7 @@ def test_a_damaged_bitmap_never_passes_for_another_one() -> None:
     for cut in (0, 3, 4, 11, 20, len(good) // 2, len(good) - 1):
         with pytest.raises(ValidationFailed):
             deleted_bits(good[:cut], file)
-    with pytest.raises(ValidationFailed, match="ends after"):
+    with pytest.raises(ValidationFailed, match=r"a\.parquet.*bytes"):
         deleted_bits(good + b"\0", file)
     for at in range(24):  # counts, kinds and keys
         wrong = bytearray(good)

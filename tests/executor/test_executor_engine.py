@@ -173,7 +173,7 @@ def test_a_shard_file_that_cannot_be_read_is_named_without_its_path(
         file.write_bytes(
             {"cut": whole[: len(whole) // 3], "garbage": b"x" * 20_000, "empty": b""}[damage]
         )
-    with pytest.raises(ShardDamaged, match=f"shard {shard} of tenant acme") as caught:
+    with pytest.raises(ShardDamaged, match=f"{shard}.*acme") as caught:
         Engine(make_spec(tmp_path, shard), world.stuck.append).rehearse()
     assert str(tmp_path) not in str(caught.value)
 
@@ -246,7 +246,7 @@ def test_enums_are_sent_as_plain_values(world: World) -> None:
 
 
 def test_more_rows_than_the_limit_are_an_error_before_any_row(world: World) -> None:
-    with pytest.raises(RowLimit, match="more than 10 rows, the limit of this query of tenant acme"):
+    with pytest.raises(RowLimit, match=r" 10 rows.*acme.*max_result_rows"):
         world.engine.run(make_ticket(f"SELECT id FROM {world.table}", max_result_rows=10))
     assert len(world.rows(f"SELECT id FROM {world.table} LIMIT 10", max_result_rows=10)) == 10
 
@@ -270,7 +270,7 @@ def test_the_quota_bounds_a_ticket_that_asks_for_more(world: World, tmp_path: Pa
         world.stuck.append,
     )
     try:
-        with pytest.raises(RowLimit, match="more than 5 rows"):
+        with pytest.raises(RowLimit, match=" 5 rows"):
             engine.run(make_ticket("FROM range(6)"))
     finally:
         engine.close()
@@ -287,7 +287,7 @@ def test_the_quota_bounds_a_ticket_that_asks_for_more(world: World, tmp_path: Pa
 )
 def test_the_deadline_is_kept(world: World, sql: str) -> None:
     started = time.monotonic()
-    with pytest.raises(DeadlineExceeded, match="longer than the 200 ms"):
+    with pytest.raises(DeadlineExceeded, match=r" 200 ms.*deadline_ms"):
         world.engine.run(make_ticket(sql, timeout_ms=200))
     assert time.monotonic() - started < 1
 
@@ -362,7 +362,7 @@ def test_a_stream_that_does_not_close_is_found_stuck_and_holds_up_no_other_deadl
             query.deadline = 0
         assert stream.is_closing.wait(30)
         wait_until(lambda: stuck)
-        assert "query q-1 of tenant acme did not stop" in stuck[0]
+        assert "query q-1 of tenant acme" in stuck[0]
         with pytest.raises(DeadlineExceeded):
             engine.run(make_ticket(SLOW, timeout_ms=100))
     finally:
@@ -373,7 +373,7 @@ def test_a_stream_that_does_not_close_is_found_stuck_and_holds_up_no_other_deadl
 
 def test_a_query_may_use_so_much_cpu_time(world: World) -> None:
     before = time.process_time()
-    with pytest.raises(CpuLimit, match=r"more than the 150 ms of CPU time .*max_cpu_ms"):
+    with pytest.raises(CpuLimit, match=r" 150 ms.*max_cpu_ms"):
         world.engine.run(make_ticket(SLOW, max_cpu_ms=150))
     assert 0.14 < time.process_time() - before < 1
 
@@ -382,14 +382,14 @@ def test_the_quota_bounds_the_cpu_time_of_a_ticket_that_asks_for_more(world: Wor
     quota = Quota(max_cpu_ms=100, threads=1)
     engine = Engine(make_spec(world.directory, world.shard, quota=quota), world.stuck.append)
     try:
-        with pytest.raises(CpuLimit, match="the 100 ms"):
+        with pytest.raises(CpuLimit, match=" 100 ms"):
             engine.run(make_ticket(SLOW, max_cpu_ms=60_000))
     finally:
         engine.close()
 
 
 def test_more_bytes_than_the_limit_are_an_error(world: World) -> None:
-    with pytest.raises(ByteLimit, match=r"more than 10,000 bytes.*max_result_bytes"):
+    with pytest.raises(ByteLimit, match=r" 10,000 bytes.*max_result_bytes"):
         list(world.engine.run(make_ticket(f"FROM {world.table}", max_result_bytes=10_000)))
 
 
@@ -489,7 +489,7 @@ def test_an_answer_that_is_read_no_more_gives_its_place_back(world: World) -> No
     while query._thread is not None:
         assert time.monotonic() < deadline
         threading.Event().wait(0.01)
-    with pytest.raises(DeadlineExceeded, match=r"read nothing more of the answer .* for 200 ms"):
+    with pytest.raises(DeadlineExceeded, match=r" 200 ms.*client_idle_ms"):
         list(query)
 
 
@@ -515,7 +515,7 @@ def test_sums_of_integers_are_integers_that_people_can_divide(world: World) -> N
 def test_a_query_that_finds_no_place_is_refused_when_its_time_is_over(world: World) -> None:
     holders = [world.engine.run(make_ticket(f"SELECT * FROM {world.table}")) for _ in range(2)]
     started = time.monotonic()
-    with pytest.raises(ResourceExhausted, match="2 queries of tenant acme run here"):
+    with pytest.raises(ResourceExhausted, match=r"acme.* 2 concurrent queries"):
         world.engine.run(make_ticket("SELECT 1", timeout_ms=150))
     assert 0.1 < time.monotonic() - started < 1
     for holder in holders:

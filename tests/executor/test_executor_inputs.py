@@ -248,7 +248,7 @@ def test_the_deadline_ends_the_fetch_and_cancels_what_was_asked(world: World) ->
     peer = world.peer()
     peer.first = peer.wait
     started = time.monotonic()
-    with pytest.raises(DeadlineExceeded, match="longer than the 200 ms"):
+    with pytest.raises(DeadlineExceeded, match=r" 200 ms.*deadline_ms"):
         world.rows(peer.source(), timeout_ms=200)
     assert time.monotonic() - started < 2
     assert peer.is_cancelled.wait(2)
@@ -310,13 +310,13 @@ def test_a_query_that_waits_for_its_parts_holds_a_place_of_queries_only(world: W
 
 def test_more_rows_than_an_input_may_have_are_an_error(world: World) -> None:
     endless = world.peer(*[batch(*range(100))] * 1000)
-    with pytest.raises(RowLimit, match=r"more than 5000 rows from several executors.*acme"):
+    with pytest.raises(RowLimit, match=r"acme.* 5000 rows"):
         world.rows(world.peer(batch(1)).source(), endless.source(), max_rows=5_000)
     assert len(world.rows(world.peer(batch(1, 2)).source(), max_rows=2)) == 2
 
 
 def test_more_bytes_than_an_input_may_have_are_an_error(world: World) -> None:
-    with pytest.raises(MemoryLimit, match=r"more than 50000 bytes from several executors.*acme"):
+    with pytest.raises(MemoryLimit, match=r"acme.* 50000 bytes"):
         world.rows(*[world.peer(*[batch(*range(1000))] * 4).source()] * 2, max_bytes=50_000)
     assert len(world.rows(world.peer(batch(1, 2)).source(), max_bytes=16)) == 2
 
@@ -345,9 +345,9 @@ def test_the_inputs_of_all_queries_share_one_bound(world: World) -> None:
     )
     assert world.engine.peers.memory.used_bytes == 0, "all of the answer is here"
     world.engine.peers.memory.reserve(15_000)
-    with pytest.raises(MemoryLimit, match="gather more than"):
+    with pytest.raises(MemoryLimit, match="executor_memory_bytes"):
         world.rows(world.peer(batch(*range(1000))).source())
-    world.engine.peers.memory.give_back(15_000)
+    world.engine.peers.memory.release(15_000)
     assert len(world.rows(world.peer(batch(*range(1000))).source())) == 1000
     held.close()
 
@@ -386,7 +386,7 @@ def test_pieces_of_different_forms_are_never_cast(world: World) -> None:
         [world.peer(batch(1)), world.peer(schema=other)],
         [world.peer(schema=other), world.peer(batch(1))],
     ):
-        with pytest.raises(InvariantViolated, match=r"different forms \(column x as int"):
+        with pytest.raises(InvariantViolated, match=r"column x as int"):
             world.rows(*[peer.source() for peer in peers])
     renamed = world.peer(schema=pa.schema({"y": pa.int64()}))
     with pytest.raises(InvariantViolated, match=r"columns x and y|columns y and x"):
@@ -396,7 +396,7 @@ def test_pieces_of_different_forms_are_never_cast(world: World) -> None:
 def test_types_that_only_the_engine_tells_apart_are_different_forms(world: World) -> None:
     schema = pa.schema({"x": pa.decimal128(38, 0)})
     plain, huge = (with_types(schema, [kind]) for kind in ("DECIMAL(38,0)", "HUGEINT"))
-    with pytest.raises(InvariantViolated, match="different forms"):
+    with pytest.raises(InvariantViolated, match="schemas"):
         world.rows(world.peer(schema=plain).source(), world.peer(schema=huge).source())
 
 
@@ -421,7 +421,7 @@ def test_types_that_only_the_engine_tells_apart_are_different_forms(world: World
 def test_a_source_that_is_not_a_part_of_the_tenant_is_never_asked(
     world: World, source: Source
 ) -> None:
-    with pytest.raises(InvariantViolated, match="not a part of it"):
+    with pytest.raises(InvariantViolated, match="valid part"):
         world.rows(source)
     assert world.engine.peers.connections._open == 0
 
@@ -500,7 +500,7 @@ def test_a_value_of_a_part_has_the_type_and_text_that_it_has_at_home(
     "value", ["1::UHUGEINT", "'0101'::BIT", "['12:00:00+02'::TIMETZ]"], ids=lambda v: v
 )
 def test_a_type_that_would_arrive_wrong_is_refused(world: World, value: str) -> None:
-    with pytest.raises(UnsupportedQuery, match=r"column v of type .* cannot be gathered"):
+    with pytest.raises(UnsupportedQuery, match=r"olumn v of type"):
         world.engine.run(make_ticket(f"SELECT {value} AS v", is_part=True))
 
 
@@ -533,7 +533,7 @@ def test_places_are_given_in_the_order_of_arrival() -> None:
     for number in range(8):
         waiting.append(threading.Thread(target=wait, args=(number,)))
         waiting[-1].start()
-        while len(threads._line) <= number:
+        while len(threads._queue) <= number:
             time.sleep(0.001)
     threads.release(first)
     for each in waiting:
@@ -553,9 +553,9 @@ def test_who_leaves_the_line_passes_his_place_on() -> None:
 
     threads = EngineThreads("acme", "queries", 1, 1)
     taken = threads.acquire(Query(1))
-    with pytest.raises(ResourceExhausted, match="none ended in this query's time"):
+    with pytest.raises(ResourceExhausted, match="deadline"):
         threads.acquire(Query(0.03))
-    assert len(threads._line) == 0
+    assert len(threads._queue) == 0
     threads.release(taken)
     assert threads.acquire(Query(1)) is taken
     threads.release(taken)
@@ -567,5 +567,5 @@ def test_memory_given_back_can_be_had_again() -> None:
     memory.reserve(2 * MIB)
     with pytest.raises(MemoryLimit, match="2 MiB"):
         memory.reserve(1)
-    memory.give_back(2 * MIB)
+    memory.release(2 * MIB)
     memory.reserve(1)

@@ -288,7 +288,7 @@ def test_without_another_a_dead_peer_is_an_error_that_names_no_address(site: Sit
     assert dead.wait_ended(5)
     pieces = [site.source(1, PARTIAL, dead), site.source(2, PARTIAL)]
     started = time.monotonic()
-    with pytest.raises(ExecutorUnavailable, match="another executor of tenant acme"):
+    with pytest.raises(ExecutorUnavailable, match="tenant acme"):
         site.ask(PARTIAL, MERGE, pieces=pieces)
     assert time.monotonic() - started < 1
 
@@ -358,7 +358,7 @@ def test_a_stopped_peer_without_another_is_an_error_in_time(site: Site, is_conne
     with pytest.raises(DeadlineExceeded):
         site.ask(COUNT, SUM_COUNT, pieces=pieces, timeout_ms=400)
     started = time.monotonic()
-    with pytest.raises(ExecutorUnavailable, match="does not answer at the moment"):
+    with pytest.raises(ExecutorUnavailable, match="tenant acme"):
         site.ask(COUNT, SUM_COUNT, pieces=pieces, timeout_ms=8_000)
     assert time.monotonic() - started < 4
     stopped.kill()
@@ -403,18 +403,18 @@ def test_a_fault_of_the_query_at_a_peer_keeps_its_class(site: Site) -> None:
     with pytest.raises(InvalidQuery, match="INT32"):
         site.ask(COUNT, SUM_COUNT, pieces=[bad])
     many = site.source(1, "SELECT id AS n FROM {t}", max_result_rows=99)
-    with pytest.raises(RowLimit, match="more than 99 rows"):
+    with pytest.raises(RowLimit, match=" 99 rows"):
         site.ask(COUNT, SUM_COUNT, pieces=[many])
 
 
 def test_more_than_may_be_gathered_is_an_error_before_any_row(site: Site) -> None:
-    with pytest.raises(RowLimit, match="gathers more than 60000 rows from several executors"):
+    with pytest.raises(RowLimit, match=" 60000 rows"):
         site.ask("SELECT id AS n FROM {t}", SUM_COUNT, max_rows=60_000)
-    with pytest.raises(MemoryLimit, match="gathers more than 500000 bytes"):
+    with pytest.raises(MemoryLimit, match=" 500000 bytes"):
         site.ask("SELECT id AS n FROM {t}", SUM_COUNT, max_bytes=500_000)
     small = site.launch(0, quota=Quota(executor_memory_bytes=32 * MIB))
     ticket = site.ticket(ROWS_OF, 'SELECT count(*) AS n FROM "input_0"', max_bytes=500 * MIB)
-    with pytest.raises(MemoryLimit, match="the 16 MiB that its executor has for that"):
+    with pytest.raises(MemoryLimit, match=r" 16 MiB.*executor_memory_bytes"):
         ask(small, ticket)
     assert ask(small, site.ticket(COUNT, SUM_COUNT)).to_pylist() == [{"n": ROWS}]
     small.kill()
@@ -422,14 +422,14 @@ def test_more_than_may_be_gathered_is_an_error_before_any_row(site: Site) -> Non
 
 def test_parts_of_different_forms_are_refused(site: Site) -> None:
     pieces = [site.source(1, COUNT), site.source(2, "SELECT count(*)::HUGEINT AS n FROM {t}")]
-    with pytest.raises(InvariantViolated, match="different forms"):
+    with pytest.raises(InvariantViolated, match="schemas"):
         site.ask(COUNT, SUM_COUNT, pieces=pieces)
 
 
 def test_a_part_of_another_tenant_is_refused_by_who_asks_and_by_who_is_asked(site: Site) -> None:
     rival = TenantId("rival")
     theirs = site.launch(1, tenant=rival)
-    with pytest.raises(InvariantViolated, match="not a part of it"):
+    with pytest.raises(InvariantViolated, match="valid part"):
         site.ask(COUNT, SUM_COUNT, pieces=[site.source(1, COUNT, theirs, tenant=rival)])
     with pytest.raises(StaleEpoch, match="does not serve tenant acme"):
         site.ask(COUNT, SUM_COUNT, pieces=[site.source(1, COUNT, theirs)])

@@ -103,12 +103,10 @@ def test_a_kernel_that_has_it_and_refuses_lets_no_executor_start(
         restrict_file_access([], version=7)
 
 
-@pytest.mark.parametrize(
-    ("version", "told"), [(1, ""), (4, "no chosen port"), (7, "no signals to others")]
-)
+@pytest.mark.parametrize(("version", "told"), [(1, ""), (4, "port"), (7, "signals")])
 def test_what_is_told_is_what_the_version_has(version: int, told: str) -> None:
     text = describe_isolation(version)
-    assert text.startswith(f"Landlock {version}: no files but those of its shards")
+    assert text.startswith(f"Landlock {version}: ")
     assert told in text
     assert ("signals" in text) == (version >= 6)
 

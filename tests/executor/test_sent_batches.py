@@ -38,21 +38,21 @@ def test_what_is_kept_is_for_the_very_same_schema_alone() -> None:
             expected = schema
             if schema.types == [DICTIONARY]:
                 expected = pa.schema([("a", pa.string())])
-                assert not sent.is_read
+                assert not sent.is_unchanged
             assert sent.schema.equals(expected, check_metadata=True)
             assert pa.ipc.read_schema(sent.message).equals(expected, check_metadata=True)
 
 
 def test_few_and_small_schemas_are_kept(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(batches, "_MAX_KEPT", 3)
+    monkeypatch.setattr(batches, "_MAX_CACHED", 3)
     known = SentSchemas()
     wide = known.of(pa.schema([(f"column_{n}", pa.int64()) for n in range(200)]))
     assert wide.schema.names[199] == "column_199"
-    assert len(known._kept) == 0
+    assert len(known._cache) == 0
     schemas = [pa.schema([(f"c{n}", pa.int64())]) for n in range(10)]
     for schema in schemas:
         assert known.of(schema).schema.equals(schema)
-    assert [sent.schema for sent in known._kept.values()] == schemas[-3:]
+    assert [sent.schema for sent in known._cache.values()] == schemas[-3:]
 
 
 def test_what_cannot_be_sent_is_refused_every_time() -> None:
@@ -61,7 +61,7 @@ def test_what_cannot_be_sent_is_refused_every_time() -> None:
     for _ in range(40):
         kind = pa.list_(kind)
     for _ in range(2):
-        with pytest.raises(UnsupportedQuery, match="nested deeper"):
+        with pytest.raises(UnsupportedQuery, match="32"):
             known.of(pa.schema([("a", kind)]))
 
 

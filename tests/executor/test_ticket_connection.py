@@ -81,7 +81,7 @@ class Site:
 
     def __init__(self, count: int) -> None:
         self.threads = EngineThreads("acme", "queries", count, None)
-        self.part_threads = EngineThreads("acme", "parts of queries", count, None)
+        self.part_threads = EngineThreads("acme", "query parts", count, None)
         self.by_kind = {FrameKind.TICKET: self.threads, FrameKind.PART: self.part_threads}
         self.work: Callable[[bytes], None] = lambda signed: None
         """What the engine does for a ticket; may raise or block."""
@@ -107,13 +107,13 @@ class Site:
             query.end()
         return Small(self.batch(signed)), query.end
 
-    def is_taken_up(self, connection: socket.socket) -> bool:
+    def try_mark_busy(self, connection: socket.socket) -> bool:
         return True
 
-    def keep(self, connection: socket.socket) -> None:
+    def mark_idle(self, connection: socket.socket) -> None:
         pass
 
-    def know(self, connection: socket.socket) -> None:
+    def mark_authenticated(self, connection: socket.socket) -> None:
         self.known += 1
 
     def connect(self) -> Gateway:
@@ -236,7 +236,7 @@ def test_while_the_engine_is_at_work_tickets_wait_on_the_connections_own_thread(
     first.send(b"1")
     assert began.wait(DEADLINE)
     second.send(b"2")
-    eventually(lambda: len(one.threads._line) == 1)
+    eventually(lambda: len(one.threads._queue) == 1)
     assert one.served_on[-1] == one.own[1].ident
     may_end.set()
     assert first.read().column(0)[0].as_py() == 1
@@ -271,7 +271,7 @@ def test_an_error_of_the_engine_is_told_and_the_thread_goes_on(one: Site) -> Non
     one.work = work
     gateway = one.connect()
     gateway.send(b"1")
-    with pytest.raises(AccelError, match="internal error"):
+    with pytest.raises(AccelError, match="Internal error"):
         gateway.read()
     assert gateway.ask(2) == 2
     assert len(one.threads.free) == 1
@@ -303,7 +303,7 @@ def test_what_is_no_ticket_ends_a_connection_that_a_thread_stays_with(one: Site)
     assert gateway.ask(1) == 1
     send(gateway.socket, frame(FrameKind.BATCH, b"x"))
     one.own[0].join(DEADLINE)
-    assert "unexpected BATCH frame" in str(one.ends[0])
+    assert "BATCH" in str(one.ends[0])
     assert len(one.threads.free) == 1
 
 

@@ -196,7 +196,7 @@ def test_an_unexpected_failure_says_nothing_of_the_inside() -> None:
     with site(answer) as here:
         text = str(read_error(here.send().read().payload))
     assert "secret" not in text
-    assert "internal error" in text
+    assert "Internal error" in text
 
 
 @pytest.mark.parametrize("batches", [0, 2])

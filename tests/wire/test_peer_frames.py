@@ -109,7 +109,7 @@ def test_nonsense_is_never_used_and_another_executor_is_asked(
     odd = RawPeer(data)
     raw_peers.append(odd)
     assert world.rows((odd.source(), world.peer(batch(4)).source())) == [{"x": 4}]
-    with pytest.raises(ExecutorUnavailable, match="does not answer at the moment") as told:
+    with pytest.raises(ExecutorUnavailable, match="tenant acme") as told:
         world.rows(odd.source())
     assert "127.0.0.1" not in str(told.value)
     assert len(odd.frames.open) == odd.asked == 2, "what is out of step is not used again"
@@ -193,9 +193,9 @@ def test_a_frame_larger_than_may_be_gathered_is_refused_before_there_is_room_mad
     odd = RawPeer(head + b"x" * 100_000)
     raw_peers.append(odd)
     other = world.peer(batch(1))
-    with pytest.raises(MemoryLimit, match="gathers more than 5000000 bytes"):
+    with pytest.raises(MemoryLimit, match=" 5000000 bytes"):
         world.rows((odd.source(), other.source()), max_bytes=5_000_000)
-    with pytest.raises(MemoryLimit, match="that its executor has for that"):
+    with pytest.raises(MemoryLimit, match="executor_memory_bytes"):
         world.rows((odd.source(), other.source()), max_bytes=2**40)
     assert other.asked == 0
 
@@ -252,7 +252,7 @@ def test_an_executor_that_cannot_be_reached_is_replaced(
     gone = make_source(f"127.0.0.1:{closed.getsockname()[1]}", "SELECT 1")
     closed.close()
     assert world.rows((gone, world.peer(batch(7)).source())) == [{"x": 7}]
-    with pytest.raises(ExecutorUnavailable, match="does not answer at the moment"):
+    with pytest.raises(ExecutorUnavailable, match="tenant acme"):
         world.rows(gone)
 
 

@@ -512,7 +512,7 @@ def test_a_load_without_its_source_is_a_failed_replica(site: Site) -> None:
 
 def test_a_load_that_nothing_wants_is_refused(site: Site) -> None:
     staged = site.stage("acme")
-    with site.client() as client, pytest.raises(LoadError, match="no placement wants"):
+    with site.client() as client, pytest.raises(LoadError, match="placement"):
         staged.submit(client).result(timeout=40)
     assert staged.replica() is None
 
@@ -682,7 +682,7 @@ def test_another_host_with_the_same_shard_directory_is_refused(site: Site, acme:
     )
     assert refused.returncode == 1
     (line,) = [li for li in refused.stderr.splitlines() if li.startswith("accel-dask:")]
-    assert f"another host agent uses the shard directory {site.shard_dir}" in line
+    assert f"shard directory {site.shard_dir}" in line
     assert acme.query(acme.ready_executor().address) == {"n": ROWS, "s": CHECKSUM}
 
 
@@ -728,7 +728,7 @@ def test_a_killed_host_leaves_no_orphan_and_comes_back_from_its_files(
     assert replica.retryable
     assert not damaged.file.exists()
     assert not stray.exists()
-    assert f"shard {damaged.shard_id} is damaged and was removed" in site.log()[log_before:]
+    assert f"damaged shard {damaged.shard_id}" in site.log()[log_before:]
     wait_for("its replica", lambda: site.view.ready_replicas(acme.shard_id))
     print(f"host killed: no orphan after {orphan_ms:.0f} ms; back {back_s:.1f} s after its start")
 

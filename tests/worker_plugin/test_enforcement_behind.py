@@ -57,7 +57,7 @@ def loader(urgency: float, parent_group: str = LOADERS) -> Confinement:
     return made
 
 
-@pytest.mark.parametrize("gives_way", [True, False])
+@pytest.mark.parametrize("yields_cpu", [True, False])
 def test_the_dask_worker_gives_way_while_it_gets_on_and_competes_when_it_starves(
     yields_cpu: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:

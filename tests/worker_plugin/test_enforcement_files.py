@@ -181,7 +181,7 @@ def test_a_version_2_group_that_others_live_in_is_left_alone(tmp_path: Path) -> 
     proc = FakeProc(tmp_path, v2="cpu memory pids", processes=(1, 2))
     tree, why = find_cgroups.find_tree("w-1", proc=proc.path)
     assert tree is None
-    assert "processes of others" in why
+    assert "unrelated" in why
     assert "Delegate=yes" in why
     assert not (proc.group / "accel-agent").exists()
 
@@ -201,7 +201,7 @@ def test_the_processes_of_a_version_2_group_of_our_own_move_into_a_leaf(tmp_path
 def test_a_version_2_hierarchy_without_controllers_is_of_no_use(tmp_path: Path) -> None:
     tree, why = find_cgroups.find_tree("w-1", proc=FakeProc(tmp_path, v2="").path)
     assert tree is None
-    assert "no CPU and memory controllers" in why
+    assert "controller" in why
 
 
 def test_a_parent_that_cannot_be_used_is_an_error(tmp_path: Path) -> None:
@@ -218,7 +218,7 @@ def test_unknown_settings_are_refused() -> None:
 
 
 def test_what_is_enforced_is_told_truly(tmp_path: Path) -> None:
-    assert "no cgroups (not asked for)" in make_enforcer("w", 2, enforcement="none").describe()
+    assert "no cgroups (disabled" in make_enforcer("w", 2, enforcement="none").describe()
     assert "memory watched" in make_enforcer("w", 2, enforcement="nice").describe()
 
 

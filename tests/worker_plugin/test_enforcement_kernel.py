@@ -382,7 +382,8 @@ def test_a_process_that_steps_back_has_a_high_nice_value() -> None:
         "lower_priority(()); print(os.getpriority(os.PRIO_PROCESS, 0));"
         "print(open('/proc/self/autogroup').read().split()[-1])"
         if has_autogroups()
-        else "import os; from accel_dask.worker_plugin.enforcement.lower_priority import lower_priority;"
+        else "import os;"
+        "from accel_dask.worker_plugin.enforcement.lower_priority import lower_priority;"
         "lower_priority(()); print(os.getpriority(os.PRIO_PROCESS, 0))"
     )
     told = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)

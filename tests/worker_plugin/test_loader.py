@@ -259,7 +259,7 @@ def test_a_vanished_or_broken_delete_file_is_no_load(tmp_path: Path) -> None:
     gone = delete_file(tmp_path / "d.parquet", [(a.path, 0)])
     order = order_for(tmp_path, replace(a, deletes=(gone,)))
     Path(gone.path).write_bytes(bytes(gone.size_bytes))
-    with pytest.raises(ValidationFailed, match="position-delete file"):
+    with pytest.raises(ValidationFailed, match="delete file"):
         load_shard(order)
     Path(gone.path).unlink()
     with pytest.raises(SnapshotGone, match=r"d\.parquet"):
@@ -273,7 +273,7 @@ def test_a_vanished_or_broken_delete_file_is_no_load(tmp_path: Path) -> None:
 def test_a_file_without_field_ids_is_never_read_as_nulls(tmp_path: Path) -> None:
     file = write(tmp_path / "a.parquet", {"n": [0], "s": ["a"]}, matching=Matching.FIELD_ID)
     columns = (Column(name="n", type="BIGINT", field_id=1),)
-    with pytest.raises(NotAcceleratable, match="no field ids"):
+    with pytest.raises(NotAcceleratable, match="name-mapping"):
         load_shard(order_for(tmp_path, file, columns=columns))
 
 
@@ -324,7 +324,7 @@ def test_files_that_are_replaced_while_they_are_read_are_not_served(
     original = source_rows.select_rows
     monkeypatch.setattr(source_rows, "select_rows", replace_file)
     order = order_for(tmp_path, *files)
-    with pytest.raises(SnapshotGone, match=r"2\.parquet was replaced while it was read"):
+    with pytest.raises(SnapshotGone, match=r"2\.parquet was replaced"):
         load_shard(order)
     assert left_in(order) == []
 
@@ -364,9 +364,9 @@ def test_a_load_that_loses_rows_fails(tmp_path: Path, monkeypatch: pytest.Monkey
 def test_a_file_that_is_not_the_planned_one_is_snapshot_gone(tmp_path: Path) -> None:
     file = write(tmp_path / "1.parquet", {"n": [1], "s": ["a"]})
     for wrong, way_out in (
-        (replace(file, path=str(tmp_path / "2.parquet")), "publish the newest snapshot"),
-        (replace(file, version="123"), "publish the newest snapshot"),
-        (replace(file, size_bytes=file.size_bytes + 1), "rewrite the table's data files"),
+        (replace(file, path=str(tmp_path / "2.parquet")), "newest snapshot"),
+        (replace(file, version="123"), "newest snapshot"),
+        (replace(file, size_bytes=file.size_bytes + 1), "Compact"),
     ):
         with pytest.raises(SnapshotGone, match=way_out):
             load_shard(order_for(tmp_path, wrong))
@@ -374,9 +374,7 @@ def test_a_file_that_is_not_the_planned_one_is_snapshot_gone(tmp_path: Path) -> 
 
 def test_a_shard_above_the_budget_is_not_kept(tmp_path: Path) -> None:
     order = replace(big_order(tmp_path, 100_000), max_file_bytes=1_000_000)
-    with pytest.raises(
-        QuotaExceeded, match=r"tenant acme.*trips.*1,000,000.*memory_bytes_per_host"
-    ):
+    with pytest.raises(QuotaExceeded, match=r"trips.*1,000,000.*acme.*memory_bytes_per_host"):
         load_shard(order)
     assert left_in(order) == []
 
@@ -498,7 +496,7 @@ def test_a_loader_that_must_end_is_killed_and_leaves_nothing(tmp_path: Path) -> 
 
 def test_a_loader_that_cannot_be_bounded_does_not_begin(tmp_path: Path) -> None:
     order = order_for(tmp_path, write(tmp_path / "1.parquet", {"n": [1], "s": ["a"]}))
-    with pytest.raises(LoaderCrashed, match="cannot join the group of /nonexistent"):
+    with pytest.raises(LoaderCrashed, match="/nonexistent"):
         run_loader(order, ("/nonexistent/cgroup.procs",))
     assert left_in(order) == []
 
