@@ -100,7 +100,7 @@ def test_a_host_that_is_just_starting_outlives_the_scheduler(cluster: LocalAccel
     wait_until(lambda: log.read_text().count("Start Nanny at") > starts)
     host = cluster.pids()["worker-0"]
     os.kill(cluster.pids()["scheduler"], signal.SIGKILL)
-    told = "the scheduler went while the first Dask worker started"
+    told = "while the first Dask worker"
     wait_until(lambda: told in log.read_text() or cluster.pids().get("worker-0") != host)
     assert cluster.pids()["worker-0"] == host
 

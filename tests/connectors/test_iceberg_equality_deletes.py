@@ -285,7 +285,7 @@ def test_a_delete_file_that_lacks_its_own_key_is_refused(lake: Lake) -> None:
     pq.write_table(pa.table({"a": [1]}, schema=table.schema().select("a").as_arrow()), path)
     kind = DataFileContent.EQUALITY_DELETES
     add_file(table, kind, path, rows=1, partition=Record(), equality_ids=[1, 2])
-    with pytest.raises(NotAcceleratable, match="columns that it does not have"):
+    with pytest.raises(NotAcceleratable, match="Compact"):
         lake.load(lake.plan())
     planned = lake.plan()
     assert planned.files[0].deletes[0].equality is not None

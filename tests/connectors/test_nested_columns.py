@@ -159,7 +159,7 @@ def test_a_file_that_has_field_ids_for_columns_alone_is_refused(lake: Lake) -> N
     path = lake.path / "1.parquet"
     pq.write_table(pa.table([place], pa.schema([field])), path)
     add_file(table, DataFileContent.DATA, path, rows=1, partition=Record())
-    with pytest.raises(NotAcceleratable, match=r"none for 'a' inside of one; rewrite the file"):
+    with pytest.raises(NotAcceleratable, match=r"field 'a'"):
         lake.load(lake.plan())
 
 

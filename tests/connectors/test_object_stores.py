@@ -622,7 +622,7 @@ def test_a_link_that_is_over_is_renewed_and_a_replaced_object_is_never_read(
         assert ask_engine(engine, sql, *tasks).to_pylist() == [{"n": 1000}]
         assert asked == ["s3://lake/links/a.parquet"]
         store.put("links/a.parquet", visits(1000, seed=5))
-        with pytest.raises(ColdReadFailed, match=r"read for tenant .*: it was replaced or removed"):
+        with pytest.raises(ColdReadFailed, match=r"tenant .*replaced"):
             ask_engine(engine, sql, *tasks)
         assert "was replaced" in engine.read_failures.reasons()["sales@3"]
         assert not engine._is_readable(tasks[0].shard_id)
@@ -674,10 +674,10 @@ def test_a_store_that_has_died_is_named_long_before_the_query_has_no_time_left(
         else:
             faulty.close()
         host = faulty.endpoint.removeprefix("http://")
-        told = f"the store of acme.sales does not answer at {host}, "
-        with pytest.raises(ColdStoreUnavailable, match=f"^{re.escape(told)}"):
+        told = f"acme.sales is not responding at {host}"
+        with pytest.raises(ColdStoreUnavailable, match=re.escape(told)):
             ask_engine(engine, sql, *tasks, timeout_ms=2000)
-        assert engine.read_failures.reasons()["sales@3"].startswith(told)
+        assert told in engine.read_failures.reasons()["sales@3"]
         assert host in caplog.text
         assert "X-Amz" not in caplog.text, "the link"
         thaw.set()

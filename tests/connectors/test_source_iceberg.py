@@ -655,7 +655,7 @@ def test_a_vanished_data_file_and_a_vanished_manifest_are_snapshot_gone(lake: La
     simple_table(lake)
     planned = lake.plan()
     Path(planned.files[0].path.removeprefix("file://")).unlink()
-    with pytest.raises(SnapshotGone, match="not there any more"):
+    with pytest.raises(SnapshotGone, match="newest snapshot"):
         lake.load(planned)
     for manifest in (lake.path / "ns" / "t" / "metadata").glob("*-m0.avro"):
         manifest.unlink()

@@ -348,7 +348,7 @@ def test_importing_what_the_zygote_needs_starts_no_thread() -> None:
     )
     from accel_dask.worker_plugin.executors import zygote_process
 
-    environment = {"PATH": os.environ["PATH"], **zygote_process._SET}
+    environment = {"PATH": os.environ["PATH"], **zygote_process._FIXED_VARIABLES}
     shown = subprocess.run(
         [sys.executable, "-c", code], env=environment, capture_output=True, text=True, check=True
     )

@@ -20,11 +20,11 @@ from accel_dask.executor.confinement.landlock import (
 
 TRY = """
 import json, os, socket, sys
-from accel_dask.executor.confinement.landlock import see_only
+from accel_dask.executor.confinement.landlock import restrict_file_access
 
 own, other, missing = sys.argv[1:4]
 version = int(sys.argv[4]) if sys.argv[4:] else None
-see_only([own, missing], version=version)
+restrict_file_access([own, missing], version=version)
 found = {}
 
 def attempt(name, work):
@@ -118,8 +118,8 @@ def test_modules_are_found_late_wherever_packages_were_installed(tmp_path: Path)
     code = f"""
 import sys
 sys.path.append({str(tmp_path)!r})
-from accel_dask.executor.confinement.landlock import see_only
-see_only([])
+from accel_dask.executor.confinement.landlock import restrict_file_access
+restrict_file_access([])
 import come_late
 """
     subprocess.run([sys.executable, "-c", code], check=True)

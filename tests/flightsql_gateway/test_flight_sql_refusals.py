@@ -224,7 +224,7 @@ def test_no_handler_lets_an_unexpected_error_out(
     # Flight gives errors of get_schema no status of their own.
     with pytest.raises((flight.FlightError, pa.ArrowException)) as raised:
         calls[call]()
-    assert "internal error" in str(raised.value)
+    assert "Internal error" in str(raised.value)
     assert not FORBIDDEN.search(str(raised.value))
     client.close()
 

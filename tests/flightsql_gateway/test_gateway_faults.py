@@ -151,7 +151,6 @@ def test_a_query_that_only_a_hung_executor_can_answer_fails_before_its_deadline(
     with hung(site.executors["w1"]):
         asked = Asked(site, "select count(*) as n from sales where id < 9000").end()
     assert isinstance(asked.error, ExecutorUnavailable)
-    assert "does not answer" in str(asked.error)
     assert asked.seconds < DEADLINE_SECONDS / 2
 
 

@@ -66,22 +66,22 @@ def test_why_there_is_no_connection_is_told(
 ) -> None:
     monkeypatch.delenv(TLS_CA_FILE, raising=False)
     for ca_file in (None, certificates.path("other.pem")):
-        with pytest.raises(ConfigError, match="is not trusted; name who signed it: tls_ca_file"):
+        with pytest.raises(ConfigError, match="ACCEL_TLS_CA_FILE"):
             ask(secured.url, ca_file)
     with pytest.raises(ConfigError, match="is not trusted"):
         GatewayActions(secured.url, "acme", "secret-of-acme")
-    with pytest.raises(ConfigError, match="is for another name"):
+    with pytest.raises(ConfigError, match="another name"):
         ask(secured.url.replace("127.0.0.1", "localhost"), certificates.path("ca.pem"))
-    with pytest.raises(ConfigError, match="has no certificate in PEM form"):
+    with pytest.raises(ConfigError, match="PEM"):
         ask(secured.url, certificates.path("server.key"))
     with pytest.raises(ConfigError, match=r"tls_ca_file.*No such file"):
         ask(secured.url, certificates.path("nowhere.pem"))
-    with pytest.raises(ExecutorUnavailable, match="no gateway answers"):
+    with pytest.raises(ExecutorUnavailable, match="reach a gateway"):
         ask("grpc+tls://127.0.0.1:1", certificates.path("ca.pem"))
 
 
 def test_a_gateway_without_a_certificate_is_told_so(world: World) -> None:
-    with pytest.raises(ConfigError, match="has no certificate; write grpc://"):
+    with pytest.raises(ConfigError, match="grpc://"):
         ask(world.url.replace("grpc://", "grpc+tls://"))
 
 

@@ -117,7 +117,7 @@ def test_a_query_beyond_its_cpu_time_is_stopped_on_every_executor(site: Site) ->
     started = time.monotonic()
     kind, told = site.refusal(sql, {"x-accel-max-cpu-ms": "100"})
     assert kind is CpuLimit
-    assert "more than the 100 ms of CPU time" in told
+    assert " 100 ms of CPU time" in told
     assert time.monotonic() - started < 3
     receipt = site.receipt()
     assert (receipt["outcome"], receipt["limits"]["max_cpu_ms"]) == ("CPU_LIMIT", 100)

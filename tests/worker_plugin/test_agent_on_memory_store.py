@@ -303,7 +303,7 @@ def test_files_found_at_start_are_adopted_removed_or_reported(site: Site) -> Non
     crashed = site.shard_dir.path / f"{unknown}.1.tmp.duckdb"
     crashed.write_bytes(b"half")
     site.started()
-    wait_for("the sound one to be READY", lambda: site.is_unchangedy(kept))
+    wait_for("the sound one to be READY", lambda: site.is_ready(kept))
     wait_for("the others to go", lambda: site.shard_dir.list_ids() == (kept,))
     assert not crashed.exists()
     assert site.replica(unwanted) is None
@@ -313,7 +313,7 @@ def test_a_damaged_file_of_a_ready_replica_is_a_failed_one(site: Site) -> None:
     shard_id = site.shard()
     site.place(shard_id)
     site.started()
-    wait_for("READY", lambda: site.is_unchangedy(shard_id))
+    wait_for("READY", lambda: site.is_ready(shard_id))
     site.agents[-1].stop()
     site.shard_dir.shard_file(shard_id).write_bytes(b"ro_s")
     site.started()
@@ -333,7 +333,7 @@ def test_a_file_that_vanishes_fails_its_replica(site: Site) -> None:
     shard_id = site.shard()
     site.place(shard_id)
     site.started()
-    wait_for("READY", lambda: site.is_unchangedy(shard_id))
+    wait_for("READY", lambda: site.is_ready(shard_id))
     site.shard_dir.remove(shard_id)
     wait_for("FAILED", lambda: site.replica(shard_id).state is ReplicaState.FAILED)  # type: ignore[union-attr]
 
@@ -393,7 +393,7 @@ def test_a_file_stays_while_an_executor_drains(site: Site) -> None:
 def test_a_dead_executor_is_started_again_at_once(
     site: Site, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(keeper_module, "_STEADY_END_SECONDS", 5.0)
+    monkeypatch.setattr(keeper_module, "_CRASH_LOOP_DELAY_SECONDS", 5.0)
     monkeypatch.setattr(keeper_module, "_BACKOFF", Backoff(5.0, 15))
     shard_id = site.shard()
     site.place(shard_id)
@@ -413,7 +413,7 @@ def test_an_executor_that_keeps_dying_has_to_wait(
     site: Site, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(keeper_module, "_IMMEDIATE_STARTS", 3)
-    monkeypatch.setattr(keeper_module, "_STEADY_END_SECONDS", 2.0)
+    monkeypatch.setattr(keeper_module, "_CRASH_LOOP_DELAY_SECONDS", 2.0)
     shard_id = site.shard()
     site.place(shard_id)
     agent = site.started()
@@ -459,7 +459,7 @@ def test_an_executor_that_cannot_start_says_why_and_is_tried_again(
     assert record.state is ExecutorState.FAILED
     assert record.reason == "a block of it does not check out"
     wait_for("a third try", lambda: site.executors.tries > 2)
-    assert site.is_unchangedy(shard_id), "the file was checked again and is sound"
+    assert site.is_ready(shard_id), "the file was checked again and is sound"
     first, second, third = site.executors.tried_at[:3]
     assert second - first >= 0.2
     assert third - second >= 0.4
@@ -472,7 +472,7 @@ def test_a_failed_start_finds_the_damaged_file(site: Site) -> None:
     shard_id = site.shard()
     site.place(shard_id)
     site.started()
-    wait_for("READY", lambda: site.is_unchangedy(shard_id))
+    wait_for("READY", lambda: site.is_ready(shard_id))
     site.shard_dir.shard_file(shard_id).write_bytes(b"ro_s")
     site.executors.fails_with = ShardDamaged("a block of it does not check out")
     site.plan(shard_id)
@@ -489,7 +489,7 @@ def test_executors_of_several_tenants_start_side_by_side(site: Site) -> None:
         plan = replace(site.plan(shard_id), tenant=TenantId(tenant))
         put_record(site.store, plan)
     delete_record(site.store, site.plan(shard_id).path)
-    wait_for("READY meanwhile", lambda: site.is_unchangedy(shard_id))
+    wait_for("READY meanwhile", lambda: site.is_ready(shard_id))
     site.executors.gate.set()
 
     def tenants() -> set[str]:
@@ -504,10 +504,10 @@ def test_a_lost_registration_is_made_anew_with_everything_on_it(site: Site) -> N
     site.started()
     site.plan(shard_id)
     before = wait_for("the executor", site.executor)
-    wait_for("READY", lambda: site.is_unchangedy(shard_id))
+    wait_for("READY", lambda: site.is_ready(shard_id))
     delete_record(site.store, worker_path(US))
     wait_for("registered anew", lambda: site.incarnation() > before.worker_incarnation)
-    wait_for("READY again", lambda: site.is_unchangedy(shard_id))
+    wait_for("READY again", lambda: site.is_ready(shard_id))
     wait_for(
         "the executor too",
         lambda: site.executor().worker_incarnation == site.incarnation(),  # type: ignore[union-attr]
@@ -522,7 +522,7 @@ def test_the_store_comes_back_and_the_host_is_reconciled(site: Site) -> None:
     agent = site.started()
     site.plan(shard_id)
     before = wait_for("the executor", site.executor)
-    wait_for("READY", lambda: site.is_unchangedy(shard_id) and site.is_unchangedy(retired))
+    wait_for("READY", lambda: site.is_ready(shard_id) and site.is_ready(retired))
     site.store.is_away = True
     (first,) = site.executors.launched
     first.die()
@@ -532,7 +532,7 @@ def test_the_store_comes_back_and_the_host_is_reconciled(site: Site) -> None:
     site.store.come_back()
     site.displace(epoch=2)
     wait_for("registered anew", lambda: site.incarnation() > before.worker_incarnation)
-    wait_for("READY again", lambda: site.is_unchangedy(shard_id))
+    wait_for("READY again", lambda: site.is_ready(shard_id))
     wait_for("what is not wanted any more to go", lambda: site.shard_dir.list_ids() == (shard_id,))
     second = site.executors.launched[-1].incarnation
     wait_for("the executor", lambda: (e := site.executor()) and e.incarnation == second)
@@ -687,7 +687,7 @@ def test_a_load_is_recorded_from_start_to_end(site: Site, loader: PlayedLoader) 
     manifest = loader.end()
     assert isinstance(manifest, ShardManifest)
     assert manifest.rows == 4
-    wait_for("READY", lambda: site.is_unchangedy(shard_id))
+    wait_for("READY", lambda: site.is_ready(shard_id))
     assert agent.inventory()["loads"] == []
 
 
@@ -705,11 +705,11 @@ def test_a_long_load_is_recorded_as_it_goes_on_but_not_all_the_time(
 
     loader.tell(LoaderProgress(fetched_bytes=1))
     assert told() == (0, ""), "short loads cost the store nothing"
-    monkeypatch.setattr(loads_module, "_NEWS_SECONDS", 0)
+    monkeypatch.setattr(loads_module, "_REPORT_SECONDS", 0)
     loader.tell(LoaderProgress(fetched_bytes=2, waits_for="the store is busy"))
     assert told() == (2, "the store is busy")
     loader.end()
-    wait_for("READY", lambda: site.is_unchangedy(shard_id))
+    wait_for("READY", lambda: site.is_ready(shard_id))
     assert told() == (0, "")
 
 
@@ -740,7 +740,7 @@ def test_a_file_decides_although_its_load_failed(site: Site, loader: PlayedLoade
         if shard == damaged:
             site.shard_dir.shard_file(shard).write_bytes(b"longer than that")
         loader.end(LoaderCrashed("its answer was lost"))
-    wait_for("READY", lambda: site.is_unchangedy(shard_id))
+    wait_for("READY", lambda: site.is_ready(shard_id))
     wait_for("the other to go", lambda: site.shard_dir.list_ids() == (shard_id,))
     wait_for("FAILED", lambda: is_failed(site, damaged))
 
@@ -771,7 +771,7 @@ def test_a_load_goes_on_as_long_as_any_placement_wants_its_shard(
     site.displace(epoch=2)
     outcome = loader.outcome()
     assert isinstance(outcome, LoaderCrashed)
-    assert str(outcome) == "nothing wants it any more"
+    assert "no longer needed" in str(outcome)
     wait_for("the record to go", lambda: site.replica(shard_id) is None)
 
 
@@ -801,7 +801,7 @@ def test_a_load_that_ends_while_the_store_is_away_is_registered_later(
     site.store.is_away = True
     assert isinstance(loader.end(), ShardManifest)
     site.store.is_away = False
-    wait_for("READY", lambda: site.is_unchangedy(shard_id))
+    wait_for("READY", lambda: site.is_ready(shard_id))
 
 
 def test_loads_end_with_their_host(site: Site, loader: PlayedLoader) -> None:
@@ -811,7 +811,7 @@ def test_loads_end_with_their_host(site: Site, loader: PlayedLoader) -> None:
     loader.begin(agent, site.order(shard_id))
     agent.stop()
     assert agent.inventory()["loads"] == []
-    assert str(loader.outcome()) == "its host ends"
+    assert "shutting down" in str(loader.outcome())
 
 
 def test_a_file_is_not_removed_while_its_load_runs(site: Site, loader: PlayedLoader) -> None:

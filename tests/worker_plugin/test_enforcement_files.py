@@ -174,7 +174,7 @@ def test_version_1_needs_both_cpu_and_memory(tmp_path: Path) -> None:
 def test_without_any_control_group_the_reason_is_told(tmp_path: Path) -> None:
     tree, why = find_cgroups.find_tree("w-1", proc=FakeProc(tmp_path).path)
     assert tree is None
-    assert why == "no control groups are mounted here"
+    assert why == "no control groups are mounted"
 
 
 def test_a_version_2_group_that_others_live_in_is_left_alone(tmp_path: Path) -> None:

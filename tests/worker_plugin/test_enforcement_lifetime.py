@@ -129,7 +129,7 @@ def test_a_tenants_last_group_is_not_removed_while_its_next_process_is_let_in(
     )
     starting.start()
     assert made.wait(5)
-    enforcer._look(0.1, 1.0, is_contended=False)
+    enforcer._update(0.1, 1.0, is_contended=False)
     looked.set()
     starting.join(5)
     assert all(Path(file).parent.is_dir() for file in found[0].join_files)
@@ -143,7 +143,7 @@ def test_a_tenants_group_goes_with_its_last_process_whatever_the_policy(
     tree = PlainTree(tmp_path)
     enforcer = Enforcer(tree, 2.0, policy=policy)
     enforcer.release(enforcer.confine(ACME, Role.HOT, "1-x", 100 * MIB))
-    enforcer._look(0.1, 1.0, is_contended=False)
+    enforcer._update(0.1, 1.0, is_contended=False)
     assert tree.groups() == ()
     enforcer.close()
 
@@ -172,6 +172,6 @@ def test_loaders_are_beside_the_tenants_but_for_one_with_a_hard_limit(tmp_path: 
     assert weights[parent_group] * 10 == weights[group_of(ACME)]
     for confinement in (loader, bound, hot):
         enforcer.release(confinement)
-    enforcer._look(0.1, 1.0, is_contended=False)
+    enforcer._update(0.1, 1.0, is_contended=False)
     assert tree.groups() == ()
     enforcer.close()

@@ -148,7 +148,7 @@ def test_a_rollup_that_does_not_add_up_fails_the_load(
     monkeypatch.setattr(
         build_rollups, "_value", lambda m: whole(m) + " + 1" if m.column else whole(m)
     )
-    monkeypatch.setattr(build_rollups, "_again", lambda _m, c: f'sum("{c.name}")')
+    monkeypatch.setattr(build_rollups, "_reaggregate", lambda _m, c: f'sum("{c.name}")')
     with pytest.raises(ValidationFailed, match=r"by_s.*, sum"):
         load_shard(order)
     assert list(Path(order.shard_dir).iterdir()) == []
