@@ -1,4 +1,4 @@
-"""What a connector offers; one module per outside system implements it."""
+"""The `SnapshotSource` interface, which every connector implements for its kind of source."""
 
 from __future__ import annotations
 
@@ -14,29 +14,29 @@ from accel_dask.model.datasets.snapshot import SourceSnapshot
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SnapshotInfo:
-    """A snapshot that can be published, now or again."""
+    """A snapshot in a source's history that can be published."""
 
     snapshot: str
-    """The source's own id."""
+    """The snapshot's ID at the source."""
     committed_at_ms: int
-    """Unix time."""
+    """The Unix time of the commit."""
     rows: int | None = None
-    """None: the source does not say."""
+    """The row count, or None if the source does not report it."""
 
 
 @dataclass(frozen=True, slots=True)
 class PlanMonitor:
-    """Who waits for a plan that may take long."""
+    """Callbacks for the progress and cancellation of a long-running plan."""
 
     is_wanted: Callable[[], bool] = lambda: True
-    """Whether it still is. If not, the plan may end with any error."""
+    """Returns whether the plan is still needed. If it is not, the plan may fail with any error."""
     report_rows: Callable[[int], None] = lambda _: None
-    """Is told now and then how many rows were read."""
+    """Called periodically with the number of rows read so far."""
 
 
 @contextmanager
 def errors_prefixed(dataset: Dataset) -> Iterator[None]:
-    """Errors with the dataset's name: those of object stores do not know it."""
+    """Prefix error messages with the dataset's name, which object store errors lack."""
     try:
         yield
     except AccelError as error:
@@ -46,63 +46,73 @@ def errors_prefixed(dataset: Dataset) -> Iterator[None]:
 
 
 class SnapshotSource(Protocol):
-    """A source of snapshots. Opened for one dataset, used by one thread, then closed. What is not
-    said by a connector itself holds for sources that only have their present.
+    """An open source of snapshots for one dataset. It is used by one thread and then closed.
 
-    Every method may raise `SourceUnavailable`; all errors are of the `LoadError` family or
-    `ConfigError`, and name the dataset, the table and the way out.
+    Only `current_version` and `plan` are required. The defaults of the other methods suit a source
+    that has no history.
+
+    Any method may raise `SourceUnavailable`. Every error must be a `LoadError` or a `ConfigError`,
+    and its message should name the dataset, the table and a remedy.
     """
 
     def current_version(self) -> str:
-        """A cheap text that changes whenever there may be a new snapshot; for the poller."""
+        """Return a string that changes whenever there may be a new snapshot.
 
-    def plan(self, snapshot: str | None) -> SourceSnapshot:
-        """The files, columns and statistics of `snapshot`, or of the newest one.
-
-        Raises:
-            SnapshotGone: there is no such snapshot.
-            NotAcceleratable: it uses a feature that would not be read right.
-            SchemaUnsupported: a column that the engine cannot hold, or that is not there.
+        The master calls this for every poll, so it should be cheap.
         """
 
-    def set_monitor(self, watch: PlanMonitor) -> None:  # noqa: ARG002
-        """Who to ask and to tell while `plan` reads much. What plans at once does neither."""
+    def plan(self, snapshot: str | None) -> SourceSnapshot:
+        """Return the files, columns and statistics of `snapshot`, or of the latest one if None.
+
+        Raises:
+            SnapshotGone: If the snapshot does not exist.
+            NotAcceleratable: If the snapshot uses a feature that would be read incorrectly.
+            SchemaUnsupported: If a requested column is missing or has an unsupported type.
+        """
+
+    def set_monitor(self, monitor: PlanMonitor) -> None:  # noqa: ARG002
+        """Set the callbacks for a long-running `plan`. A source that plans quickly ignores them."""
         return
 
     def distrust_statistics(self) -> None:
-        """Make `plan` choose delete files without statistics, which are known to be wrong."""
+        """Make `plan` select delete files without using statistics, which are known to be wrong."""
         return
 
     def preview(self, snapshot: str | None) -> SourceSnapshot:
-        """The same for who only looks: without files, where finding them means reading all data.
+        """Return the same as `plan`, but omit the files if finding them requires reading all data.
 
         Raises:
-            SnapshotGone, NotAcceleratable, SchemaUnsupported: as `plan`.
+            SnapshotGone, NotAcceleratable, SchemaUnsupported: See `plan`.
         """
         return self.plan(snapshot)
 
     def history(self) -> tuple[SnapshotInfo, ...]:
-        """The snapshots that the source keeps, newest first; none if it has only its present."""
+        """Return the available snapshots, newest first, or nothing if the source has no history."""
         return ()
 
     def pin(self, planned: SourceSnapshot, label: str) -> None:  # noqa: ARG002
-        """Keep the snapshot's files alive under `label` until `unpin`. Best effort: a source
-        that cannot is left alone, and its files may go."""
+        """Protect the snapshot's files from deletion until `unpin` is called with `label`.
+
+        This is best effort. A source that does not support pins does nothing.
+        """
         return
 
     def unpin(self, label: str) -> None:  # noqa: ARG002
-        """Take back a pin; as `pin`."""
+        """Remove the pin with `label`. Like `pin`, this is best effort."""
         return
 
     def pinned_labels(self, prefix: str) -> tuple[str, ...]:  # noqa: ARG002
-        """Labels that begin with `prefix` and keep something alive, whoever pinned it."""
+        """Return the labels of all pins that begin with `prefix`, from any cluster."""
         return ()
 
-    def renew_pins(self, held: Collection[str]) -> None:  # noqa: ARG002
-        """Prolong the pins under the labels `held`. A pin lasts for days: one that nobody prolongs
-        is of a cluster that is gone, and is removed here, whose ever it was."""
+    def renew_pins(self, labels: Collection[str]) -> None:  # noqa: ARG002
+        """Renew the pins with the given labels, and remove all expired pins.
+
+        A pin lasts for several days. One that has not been renewed belongs to a cluster that no
+        longer exists.
+        """
         return
 
     def close(self) -> None:
-        """Nothing can be asked any more."""
+        """Close the source."""
         return

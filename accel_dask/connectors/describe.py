@@ -1,4 +1,4 @@
-"""What a dataset's source holds, for whoever declares the dataset or looks at it."""
+"""Describes the content of a dataset's source without loading it."""
 
 from __future__ import annotations
 
@@ -13,33 +13,31 @@ from accel_dask.model.datasets.snapshot import Column, SnapshotId
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SourceDescription:
-    """A snapshot of a dataset's source, as it would be loaded."""
+    """A summary of a snapshot as it would be loaded."""
 
     snapshot: SnapshotId
     columns: tuple[Column, ...]
-    """Columns that the dataset would hold, with the engine's types."""
+    """The columns that the dataset would load, with their DuckDB types."""
     rows: int
-    """Rows of all files, before deletes and the dataset's row filter."""
+    """The total rows of all files, before deletes and the dataset's row filter are applied."""
     deleted_rows: int | None
-    """At most so many of them are deleted; None: as many as have the values of Iceberg's equality
-    deletes."""
+    """An upper bound on the deleted rows, or None if Iceberg equality deletes make it unknown."""
     files: int
     size_bytes: int
-    """Bytes of the data files, as they are stored."""
+    """The total size of the data files."""
     notices: tuple[str, ...] = ()
-    """What its owner should know, in sentences: columns that are left out, and why."""
+    """Messages for the dataset's owner, such as which columns are omitted and why."""
 
 
 def describe_source(dataset: Dataset, snapshot: str | None = None) -> SourceDescription:
-    """Open the source of `dataset` and plan its newest snapshot, or the one that is named, without
-    loading anything.
+    """Describe `snapshot`, or the latest snapshot, of the source of `dataset`.
 
     Raises:
-        SnapshotGone: the source has no such snapshot (any more).
-        ConfigError: options that do not fit, or a catalog, table or directory that is not there.
-        SourceUnavailable: the source did not answer.
-        NotAcceleratable: the snapshot uses a feature that would not be read right.
-        SchemaUnsupported: a column that the engine cannot hold, or that is not there.
+        SnapshotGone: If the snapshot does not exist.
+        ConfigError: If an option is invalid, or the catalog, table or directory does not exist.
+        SourceUnavailable: If the source does not respond.
+        NotAcceleratable: If the snapshot uses a feature that would be read incorrectly.
+        SchemaUnsupported: If a requested column is missing or has an unsupported type.
     """
     with closing(open_source(dataset)) as source:
         planned = source.preview(snapshot)
@@ -58,11 +56,10 @@ def describe_source(dataset: Dataset, snapshot: str | None = None) -> SourceDesc
 
 
 def snapshots_of(dataset: Dataset) -> tuple[SnapshotInfo, ...]:
-    """The snapshots that the source of `dataset` keeps, newest first; none if it keeps no earlier
-    ones.
+    """Return the source's snapshots, newest first, or nothing if it has no history.
 
     Raises:
-        ConfigError, SourceUnavailable: as `describe_source`.
+        ConfigError, SourceUnavailable: See `describe_source`.
     """
     with closing(open_source(dataset)) as source:
         return source.history()

@@ -1,4 +1,4 @@
-"""What could be a dataset: the tables of a catalog, or those in the directories below a place."""
+"""Discovers the tables in a catalog, database or directory, and proposes dataset names for them."""
 
 from __future__ import annotations
 
@@ -16,29 +16,30 @@ _NOT_IN_NAMES = re.compile(r"[^A-Za-z0-9]+")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Found:
-    """A table that can be declared."""
+    """A table that can be declared as a dataset."""
 
     name: str
-    """For the dataset: letters, digits and underscores."""
+    """The proposed dataset name, which consists of letters, digits and underscores."""
     label: str
-    """What its source calls it."""
+    """The table's name at the source."""
     source: SourceSpec
     files: int | None = None
     size_bytes: int | None = None
-    """Of its Parquet files; None: its catalog was not asked."""
+    """The total size of the table's Parquet files, or None if unknown."""
 
 
 def discover(
     dataset: Dataset, skipped: Callable[[str], None] = lambda _: None
 ) -> tuple[Found, ...]:
-    """All tables where the source of `dataset` is, sorted by their labels. Its name counts for
-    messages alone.
+    """Return all tables at the location of `dataset`, sorted by label.
+
+    The dataset's name is used only in error messages.
 
     Args:
-        skipped: called with the reason for each directory that cannot be declared.
+        skipped: Called with the reason for each table that cannot be declared.
 
     Raises:
-        ConfigError, SourceUnavailable: the catalog, directory or bucket cannot be looked at.
+        ConfigError, SourceUnavailable: If the location cannot be listed.
     """
     connector = connector_of(dataset)
     with connector.reporting_missing_packages(dataset):
@@ -57,7 +58,7 @@ def discover(
 
 
 def _names(labels: Sequence[str]) -> list[str]:
-    """Names for datasets: the last part of each label, or all of it where others end alike."""
+    """Derive dataset names from the last part of each label, or from all of it if ambiguous."""
     last = [_identifier(re.split(r"[./]", label)[-1]) for label in labels]
     counts = Counter(last)
     return [
@@ -72,17 +73,18 @@ def _identifier(text: str) -> str:
 
 
 def pick(found: Sequence[Found], wanted: Iterable[str]) -> tuple[Found, ...]:
-    """Those that are `wanted`, by name or label.
+    """Return the tables in `found` whose name or label is in `wanted`.
 
     Raises:
-        ConfigError: one is not there.
+        ConfigError: If a requested table was not found.
     """
     picked = []
     for text in wanted:
         match = next((one for one in found if text in {one.name, one.label}), None)
         if match is None:
             raise ConfigError(
-                f"there is no table {text!r}; there are {', '.join(one.label for one in found)}"
+                f"Table {text!r} was not found. Available tables: "
+                f"{', '.join(one.label for one in found)}."
             )
         picked.append(match)
     return tuple(picked)

@@ -1,4 +1,4 @@
-"""Values of partitions: as texts that sort, and out of directory names such as `month=7`. Pure."""
+"""Parses partition values from directory names such as `month=7`, and formats them for sorting."""
 
 from __future__ import annotations
 
@@ -18,11 +18,11 @@ HIVE_NULL: Final = "__HIVE_DEFAULT_PARTITION__"
 _INTEGER: Final = re.compile(r"0|-?[1-9][0-9]*")
 
 KeyValues = tuple[tuple[str, str | None], ...]
-"""Keys of directories, outermost first, each with its text; None: NULL."""
+"""A file's partition keys with their string values, outermost first. None represents NULL."""
 
 
 def ordered_text(value: Any) -> str:
-    """A partition value as text whose order is the values' order; NULL comes first."""
+    """Format a partition value as a string that sorts in value order, with NULL first."""
     if value is None:
         return ""
     if isinstance(value, bool) or not isinstance(value, int):
@@ -33,7 +33,7 @@ def ordered_text(value: Any) -> str:
 
 
 def key_values(path: str, root: PurePath) -> KeyValues:
-    """The `key=value` directories between `root` and the file at `path`."""
+    """Return the `key=value` directories between `root` and the file at `path`."""
     pairs = (part.partition("=") for part in PurePath(path).parent.relative_to(root).parts)
     return tuple(
         (unquote(key), None if value == HIVE_NULL else unquote(value))
@@ -44,13 +44,13 @@ def key_values(path: str, root: PurePath) -> KeyValues:
 
 @dataclass(frozen=True, slots=True)
 class PartitionKeys:
-    """Directory names as columns."""
+    """The columns that come from directory names."""
 
     types: Mapping[str, str]
-    """By key, outermost first: the column's type."""
+    """The type of each partition key, outermost first."""
 
     def constants(self, values: KeyValues) -> tuple[tuple[str, str | None], ...]:
-        """Each value as text that the engine casts to its column's type."""
+        """Return each value as a string that DuckDB can cast to its column's type."""
         return tuple(
             (key, None if text is None else value_text(self.types[key], text))
             for key, text in values
@@ -60,11 +60,12 @@ class PartitionKeys:
     def split(
         self, stored: Mapping[str, str], refused: Iterable[str]
     ) -> tuple[PartitionKeys, PartitionKeys]:
-        """Return the keys that no file has as a column, and the others as the files have them.
+        """Split the keys into those that no file has as a column, and the rest with the files'
+        types.
 
         Args:
-            stored: the types of the files' columns.
-            refused: the files' columns of unsupported types.
+            stored: The types of the files' columns.
+            refused: The files' columns that have unsupported types.
         """
         columns, keys = set(map(folded, (*stored, *refused))), set(map(folded, self.types))
         return (
@@ -74,7 +75,7 @@ class PartitionKeys:
 
 
 def partition_text(values: KeyValues) -> str:
-    """The partition of a file, in a text whose order is the partitions' order."""
+    """Format a file's partition as a string that sorts in partition order."""
     return "/".join(
         f"{key}{ordered_text(int(text) if text and _INTEGER.fullmatch(text) else text)}"
         for key, text in values
@@ -87,65 +88,66 @@ def partition_keys(
     declared: Mapping[str, str],
     stored: Mapping[str, str],
 ) -> PartitionKeys:
-    """The columns that directory names give.
+    """Infer the partition columns and their types from directory names.
 
     Args:
-        where: for messages.
-        found: of each file.
-        declared: types that the dataset's owner wants, by folded name.
-        stored: types of columns that are in the files too.
+        where: The prefix for error messages.
+        found: The keys and values of each file.
+        declared: The types from the option `schema`, by case-folded name.
+        stored: The types of the columns in the files.
 
     Raises:
-        SchemaUnsupported: files have other keys than others, or a value that is not of its
-            declared type.
+        SchemaUnsupported: If files have different keys, or a value does not match its declared
+            type.
     """
-    every = tuple(dict.fromkeys(found))
-    keys = tuple(key for key, _ in every[0]) if every else ()
-    for values in every:
+    distinct = tuple(dict.fromkeys(found))
+    keys = tuple(key for key, _ in distinct[0]) if distinct else ()
+    for values in distinct:
         others = tuple(key for key, _ in values)
         if others != keys:
             raise SchemaUnsupported(
-                f"{where}: some files lie under {'/'.join(keys) or 'no key'}, others "
-                f"under {'/'.join(others) or 'no key'}; give all the same, or declare hive=false"
+                f"{where}: Some files are partitioned by {'/'.join(keys) or 'no key'} and "
+                f"others by {'/'.join(others) or 'no key'}. Use the same keys for all files, or "
+                "set hive=false."
             )
     if len({folded(key) for key in keys}) < len(keys):
         raise SchemaUnsupported(
-            f"{where}: the directories {'/'.join(keys)} have one key twice; declare hive=false"
+            f"{where}: The partition keys {'/'.join(keys)} contain a duplicate. Set hive=false."
         )
     types = {}
     for index, key in enumerate(keys):
-        texts = {values[index][1] for values in every} - {None}
-        types[key] = _type_of(where, key, {t for t in texts if t is not None}, declared, stored)
+        strings = {values[index][1] for values in distinct} - {None}
+        types[key] = _type_of(where, key, {t for t in strings if t is not None}, declared, stored)
     return PartitionKeys(MappingProxyType(types))
 
 
 def _type_of(
     where: str,
     key: str,
-    texts: set[str],
+    strings: set[str],
     declared: Mapping[str, str],
     stored: Mapping[str, str],
 ) -> str:
     wanted = declared.get(folded(key))
     if wanted:
-        wrong = sorted(text for text in texts if value_text(wanted, text) is None)
-        if wrong:
+        invalid = sorted(text for text in strings if value_text(wanted, text) is None)
+        if invalid:
             raise SchemaUnsupported(
-                f"{where}: {key}={wrong[0]} is not a {wanted}, which the schema declares; "
-                "declare VARCHAR"
+                f"{where}: The partition value {key}={invalid[0]} is not a {wanted}, as the "
+                "option schema declares. Declare it as VARCHAR."
             )
         return wanted
     in_files = next((kind for name, kind in stored.items() if folded(name) == folded(key)), "")
-    if in_files and all(value_text(in_files, text) is not None for text in texts):
+    if in_files and all(value_text(in_files, text) is not None for text in strings):
         return in_files
-    if texts and all(_INTEGER.fullmatch(text) and value_text("BIGINT", text) for text in texts):
+    if strings and all(_INTEGER.fullmatch(text) and value_text("BIGINT", text) for text in strings):
         return "BIGINT"
-    if texts and all(value_text("DATE", text) for text in texts):
+    if strings and all(value_text("DATE", text) for text in strings):
         return "DATE"
     return "VARCHAR"
 
 
 def has_common_keys(found: Sequence[KeyValues]) -> bool:
-    """Whether all files lie under the same keys, and there are any."""
+    """Return whether all files have the same, non-empty list of partition keys."""
     keys = {tuple(key for key, _ in values) for values in found}
     return len(keys) == 1 and keys != {()}

@@ -1,4 +1,4 @@
-"""Which of a source's columns a dataset holds; shared by the connectors."""
+"""Helpers with which connectors select the source columns that a dataset loads."""
 
 from __future__ import annotations
 
@@ -11,55 +11,60 @@ from accel_dask.model.datasets.dataset import Dataset
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.names import did_you_mean, folded
 
-NAMELESS: Final = "has no name, and SQL cannot ask for it; give it one"
-"""Why a column called '' is not held."""
+NAMELESS: Final = "has no name, so SQL cannot refer to it; give it a name"
+"""The reason why a column with an empty name is not supported."""
 
 
 def select_columns(
     dataset: Dataset, available: Sequence[str], refused: Mapping[str, str], source: str
 ) -> tuple[str, ...]:
-    """The dataset's columns, else all that can be held.
+    """Return the columns that the dataset lists, or else all supported columns.
 
     Args:
-        refused: columns of the source that cannot be held, each with the reason.
+        refused: The source's unsupported columns, each with the reason.
 
     Raises:
-        SchemaUnsupported: one is not there or cannot be held, or two differ only in case.
+        SchemaUnsupported: If a column is missing or unsupported, or two names differ only in case.
     """
     for name in dataset.columns:
         if name in refused:
             raise SchemaUnsupported(
-                f"{dataset.dataset_id}: {source}: column {name!r} {refused[name]}; or list the "
-                f"dataset's columns without it{_for_example(available)}"
+                f"{dataset.dataset_id}: {source}: Column {name!r} {refused[name]}. "
+                "Alternatively, list only the other columns in "
+                f"--columns{_for_example(available)}."
             )
         if name not in available:
-            hint = did_you_mean(name, available) or f"; its columns: {', '.join(available)}"
+            hint = did_you_mean(name, available) or f". Available columns: {', '.join(available)}."
             raise SchemaUnsupported(f"{dataset.dataset_id}: {source} has no column {name!r}{hint}")
-    held = dataset.columns or tuple(available)
-    if not held:
-        reasons = "".join(f"; {notice}" for notice in left_out_notices(dataset, refused))
-        raise SchemaUnsupported(f"{dataset.dataset_id}: {source} has no columns to hold{reasons}")
-    twice = [name for name, count in Counter(folded(name) for name in held).items() if count > 1]
-    if twice:
+    selected = dataset.columns or tuple(available)
+    if not selected:
+        reasons = "".join(f" {notice}" for notice in left_out_notices(dataset, refused))
         raise SchemaUnsupported(
-            f"{dataset.dataset_id}: {source} has columns called {twice[0]!r} that differ only in "
-            "case, which SQL cannot tell apart; name the one to hold in the dataset's columns"
+            f"{dataset.dataset_id}: {source} has no supported columns.{reasons}"
         )
-    return held
+    duplicates = [
+        name for name, count in Counter(folded(name) for name in selected).items() if count > 1
+    ]
+    if duplicates:
+        raise SchemaUnsupported(
+            f"{dataset.dataset_id}: {source} has several columns named {duplicates[0]!r} "
+            "that differ only in case, which SQL cannot distinguish. Select one with --columns."
+        )
+    return selected
 
 
 def left_out_notices(dataset: Dataset, refused: Mapping[str, str]) -> tuple[str, ...]:
-    """A sentence for each column that the dataset would hold if it could."""
+    """Return a notice for each unsupported column, unless the dataset lists its columns."""
     if dataset.columns:
         return ()
-    return tuple(f"column {name!r} is left out: it {why}" for name, why in refused.items())
+    return tuple(f"Column {name!r} is omitted because it {why}." for name, why in refused.items())
 
 
 def left_out_by_default(dataset: Dataset, caveats: Mapping[str, str]) -> Mapping[str, str]:
-    """Return the columns that are refused because the dataset does not list them, with reasons.
+    """Return the columns that are omitted unless the dataset lists them, each with the reason.
 
     Args:
-        caveats: for each column that can only be served as stored, the meaning that this loses.
+        caveats: For each column that can only be served as stored, the meaning that is lost.
     """
     return {
         name: f"{caveat}. To serve the stored values, list the column in --columns"
@@ -71,12 +76,12 @@ def left_out_by_default(dataset: Dataset, caveats: Mapping[str, str]) -> Mapping
 def stored_value_notices(columns: Sequence[Column], caveats: Mapping[str, str]) -> tuple[str, ...]:
     """Return a notice for each served column that does not behave as it does at its source."""
     notices = [
-        f"column {column.name!r} is served as stored: it {caveats[column.name]}"
+        f"Column {column.name!r} is served as stored: it {caveats[column.name]}."
         for column in columns
         if column.name in caveats
     ]
     if padded := ", ".join(repr(column.name) for column in columns if column.is_padded):
-        notices.append(f"trailing spaces are removed from the char(n) columns {padded}")
+        notices.append(f"Trailing spaces are removed from the char(n) columns {padded}.")
     return tuple(notices)
 
 

@@ -1,6 +1,7 @@
-"""Secrets among a source's options: named in the store, read where the source is opened.
+"""Resolves secrets in a source's options. The metastore contains only references to them.
 
-`NAME_env` names an environment variable, `NAME_file` a file that has the value of option `NAME`.
+The value of the option `NAME` can come from the environment variable in `NAME_env`, or from the
+file in `NAME_file`. It is read in the process that opens the source.
 """
 
 from __future__ import annotations
@@ -16,15 +17,14 @@ from accel_dask.errors import AccessRefused
 from accel_dask.model.datasets.dataset import Dataset
 
 VARIABLE_PREFIX: Final = "ACCEL_SOURCE_"
-"""Environment variables that a dataset may name all begin so: its options must not be a way to
-read others."""
+"""The required prefix of secret variables, so that options cannot expose other variables."""
 
 _SECRET: Final = re.compile(
     r"(^|[._-])(token|credentials?|secret|pass(word|wd|phrase)|authorization|connection[-_]string|"
     r"(access|account|api|private|shared|secret)[-_]?key)$|sas[-_]token",
     re.IGNORECASE,
 )
-"""Names of options that Iceberg catalogs and file systems take secrets by."""
+"""Matches the names of options in which Iceberg catalogs and file systems expect secrets."""
 _LOGIN_IN_URI: Final = re.compile(r"://[^/@\s]*:[^/@\s]+@")
 ENV_SUFFIX: Final = "_env"
 FILE_SUFFIX: Final = "_file"
@@ -44,10 +44,10 @@ def base_name(name: str) -> str:
 
 
 def with_secrets(dataset: Dataset, environ: Mapping[str, str] | None = None) -> Dataset:
-    """`dataset` with the values of the secrets that its options name. For the source alone.
+    """Return `dataset` with its secrets resolved. The result must never be stored or logged.
 
     Raises:
-        ConfigError: a secret is not where an option says.
+        ConfigError: If a referenced environment variable or file is missing.
     """
     options = resolved(str(dataset.dataset_id), dataset.source.options, environ)
     return replace(dataset, source=replace(dataset.source, options=tuple(sorted(options.items()))))
@@ -56,24 +56,26 @@ def with_secrets(dataset: Dataset, environ: Mapping[str, str] | None = None) -> 
 def resolved(
     where: str, options: Iterable[tuple[str, str]], environ: Mapping[str, str] | None = None
 ) -> dict[str, str]:
-    """`options` with the values of the secrets that they name; `where` is for messages.
+    """Return `options` with their secrets resolved. `where` is the prefix for error messages.
 
     Raises:
-        ConfigError: as `with_secrets`.
+        ConfigError: If a referenced environment variable or file is missing.
     """
     environ = os.environ if environ is None else environ
     values = dict(options)
-    for name, place in tuple(values.items()):
+    for name, reference in tuple(values.items()):
         if name.endswith(ENV_SUFFIX):
-            known = environ.get(place) if place.startswith(VARIABLE_PREFIX) else None
-            if known is None:
+            value = environ.get(reference) if reference.startswith(VARIABLE_PREFIX) else None
+            if value is None:
                 raise AccessRefused(
-                    f"{where}: the environment has no {place}, which {name} names; export it where "
-                    "you run the command and where the cluster is started: accel-dask down, then up"
+                    f"{where}: Environment variable {reference}, which {name} refers to, is not "
+                    "set. Set it both where you run this command and where the cluster is "
+                    "started. Then restart the cluster with `accel-dask down` and `accel-dask "
+                    "up`."
                 )
-            values[name.removesuffix(ENV_SUFFIX)] = known
+            values[name.removesuffix(ENV_SUFFIX)] = value
         elif name.endswith(FILE_SUFFIX) and name != _CA_FILE:
-            values[name.removesuffix(FILE_SUFFIX)] = read_file_text(place, f"{name} of {where}")
+            values[name.removesuffix(FILE_SUFFIX)] = read_file_text(reference, f"{name} of {where}")
         else:
             continue
         del values[name]

@@ -9,15 +9,15 @@ from accel_dask.object_stores.objects import Objects, ProgressCallback
 from accel_dask.object_stores.options import storage_options
 
 
-def objects_of(dataset: Dataset, tell: ProgressCallback | None = None) -> Objects:
+def objects_of(dataset: Dataset, on_progress: ProgressCallback | None = None) -> Objects:
     """Return a reader for the files of `dataset`.
 
     Credentials come from the dataset's options, this process's environment, or the connector.
-    `tell` is passed to `Objects`.
+    `on_progress` is passed to `Objects`.
 
     Raises:
         ConfigError: If the connector is unknown, or a secret that an option refers to is missing.
     """
     # Resolve only the storage options: a host may not have the catalog's secrets.
     options = resolved(str(dataset.dataset_id), storage_options(dataset.source.options))
-    return Objects(options, connector_of(dataset).credential_provider(dataset), tell)
+    return Objects(options, connector_of(dataset).credential_provider(dataset), on_progress)

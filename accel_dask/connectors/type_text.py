@@ -1,4 +1,4 @@
-"""Types of nested columns, written as DuckDB writes them; shared by the connectors."""
+"""Normalizes the names of nested types to the form that DuckDB prints."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from accel_dask.model.type_names import parts_of
 
 @lru_cache(maxsize=4096)
 def printed_type(kind: str) -> str:
-    """`kind` as shards have it: with quotes around those names alone that DuckDB quotes."""
+    """Return `kind` as DuckDB prints it, which quotes field names only where necessary."""
     if not parts_of(kind):
         return kind
     with duckdb.connect(config={"threads": 1}) as engine:

@@ -1,1 +1,1 @@
-"""The records of the cluster and what they allow. Pure. Entry: `cluster`."""
+"""The cluster's records and the rules for changing them. No I/O. Start with `cluster`."""

@@ -1,4 +1,4 @@
-"""All of the cluster's records at one revision of the store; what decisions are made on."""
+"""The cluster's records at one metastore revision, which are the input to every decision."""
 
 from __future__ import annotations
 
@@ -86,7 +86,7 @@ RECORD_TYPES: Final[Mapping[str, type[Record]]] = MappingProxyType(
 
 
 class ClusterView(View):
-    """Every record under the cluster's prefix at `revision`. Immutable."""
+    """An immutable view of every record of the cluster at `revision`."""
 
     def get(self, path: Path) -> Versioned[Record] | None:
         entry = self.read(path)
@@ -97,10 +97,10 @@ class ClusterView(View):
         return Lookup(self.get, lambda: [entry.record.path for entry in self.under(())])
 
     def under(self, prefix: Path) -> tuple[Versioned[Record], ...]:
-        """The records whose paths begin with `prefix`, in path order."""
+        """Return the records whose paths begin with `prefix`, in path order."""
         return values_of(self.read(prefix))
 
-    # What follows are the look-ups that several decisions share.
+    # Lookups that several decisions share.
 
     @property
     def meta(self) -> ClusterMeta | None:
@@ -127,12 +127,12 @@ class ClusterView(View):
 
     @cached_property
     def polls(self) -> Mapping[DatasetId, Poll]:
-        """The last poll of each dataset whose source is polled."""
+        """The latest poll of each dataset whose source is polled."""
         polls = self.find(Polls, POLLS_PATH)
         return {poll.dataset_id: poll for poll in polls.polls} if polls else {}
 
     def rows_read(self, dataset: DatasetId) -> int:
-        """How many rows the master has read of a database's table, for the publish under way."""
+        """Return how many rows the master has extracted for the dataset's current publish."""
         polls = self.find(Polls, POLLS_PATH)
         readings = polls.readings if polls else ()
         return next((r.rows for r in readings if (r.tenant, r.dataset) == dataset), 0)
@@ -145,15 +145,15 @@ class ClusterView(View):
         return self.epoch(dataset, serving.epoch) if serving else None
 
     def epochs_of(self, dataset: DatasetId) -> tuple[Epoch, ...]:
-        """In order of their numbers."""
+        """Return the dataset's epochs, ordered by number."""
         return tuple(self.records(Epoch, *dataset))
 
     def open_epoch(self, dataset: DatasetId) -> Epoch | None:
-        """The epoch on its way, if there is one."""
+        """Return the epoch that is loading or validating, or None if there is none."""
         return next((e for e in self.epochs_of(dataset) if e.state in OPEN_STATES), None)
 
     def last_failure(self, dataset: DatasetId) -> Epoch | None:
-        """The dataset's newest epoch if it FAILED and no later publish has made that good."""
+        """Return the dataset's latest epoch if it failed and no later publish resolved that."""
         epochs = self.epochs_of(dataset)
         if not epochs or epochs[-1].state is not EpochState.FAILED or epochs[-1].is_made_good:
             return None
@@ -161,32 +161,32 @@ class ClusterView(View):
 
     @property
     def workers(self) -> Mapping[WorkerId, Versioned[Worker]]:
-        """The live hosts. The create revision is a host's incarnation."""
+        """The live hosts. A record's create revision is the host's incarnation."""
         return Lookup(lambda worker: self.read(worker_path(worker)), lambda: self.names(Worker))
 
     def replicas_of(self, shard_id: ShardId) -> tuple[Replica, ...]:
-        """The shard's replicas in any state, in order of their hosts."""
+        """Return the shard's replicas in any state, ordered by host."""
         bucket = self.indexed(REPLICAS_BY_SHARD, *bucket_of(shard_id))
         return tuple(replica for replica in bucket if replica.shard_id == shard_id)
 
     def ready_replicas(self, shard_id: ShardId) -> tuple[Replica, ...]:
-        """READY replicas vouched for by a host that is alive now."""
+        """Return the shard's READY replicas that belong to their host's current incarnation."""
         return tuple(filter(self.is_ready, self.replicas_of(shard_id)))
 
     def is_ready(self, replica: Replica) -> bool:
-        """Whether `replica` is one of `ready_replicas`."""
+        """Return whether `replica` is READY and was reported by its host's current incarnation."""
         host = self.get(worker_path(replica.worker))
-        is_vouched_for = host is not None and host.create_revision == replica.worker_incarnation
-        return is_vouched_for and replica.state is ReplicaState.READY
+        is_current = host is not None and host.create_revision == replica.worker_incarnation
+        return is_current and replica.state is ReplicaState.READY
 
     @derived(Worker)
     def ready_shards(self, worker: WorkerId, /) -> frozenset[ShardId]:
-        """The shards of which `worker` has one of `ready_replicas`."""
+        """Return the shards for which `worker` has a ready replica."""
         host = self.workers.get(worker)
         if host is None:
             return frozenset()
         ready, incarnation = ReplicaState.READY, host.create_revision
-        replicas: Any = self.read((Replica.KIND, worker)) or EMPTY  # unsorted, which is faster
+        replicas: Any = self.read((Replica.KIND, worker)) or EMPTY  # unsorted, for speed
         return frozenset(
             shard_id
             for shard_id, entry in replicas.children.items()
@@ -195,7 +195,7 @@ class ClusterView(View):
 
     @property
     def wanted_shards(self) -> Mapping[WorkerId, frozenset[ShardId]]:
-        """What each host must hold: its part of every placement, and merged shards."""
+        """The shards that each host must store: those placed on it, and those it is merging."""
         return Lookup(
             lambda w: self._placed_on(w) or None,
             lambda: sorted({*self.names(PLACEMENTS_BY_HOST), *self.names(MERGES_BY_HOST)}),
@@ -210,5 +210,5 @@ class ClusterView(View):
     def plans_on(
         self, worker: WorkerId, tenant: TenantId, kind: ExecutorKind = ExecutorKind.HOT
     ) -> tuple[ExecutorPlan, ...]:
-        """Executor plans of a tenant on a host, oldest generation first."""
+        """Return a tenant's executor plans on a host, oldest generation first."""
         return tuple(p for p in self.records(ExecutorPlan, worker, tenant) if p.kind is kind)

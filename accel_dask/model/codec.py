@@ -1,4 +1,4 @@
-"""Records to bytes and back, checked against their types. JSON, so that people can read it."""
+"""Type-checked serialization of records. The format is JSON, so that operators can read it."""
 
 from __future__ import annotations
 
@@ -14,36 +14,39 @@ T = TypeVar("T")
 
 _ENCODER = msgspec.json.Encoder(order="deterministic", decimal_format="string")
 _DECODERS: dict[object, msgspec.json.Decoder[object]] = {}
-_MAKING_DECODERS = threading.Lock()
+_DECODERS_LOCK = threading.Lock()
 
 
 def encode(record: object) -> bytes:
-    """`record` as canonical JSON: equal records give equal bytes."""
+    """Encode `record` as canonical JSON, in which equal records produce equal bytes."""
     return _ENCODER.encode(record)
 
 
 def decode(data: bytes, record_type: type[T]) -> T:
-    """The `record_type` that `data` holds. Unknown fields are ignored, so that a newer
-    writer does not break an older reader.
+    """Decode `data` as a `record_type`.
+
+    Unknown fields are ignored, so that a newer writer does not break an older reader.
 
     Raises:
-        InvariantViolated: `data` is not such a record.
+        InvariantViolated: If `data` is not a valid record of that type.
     """
     decoder = _DECODERS.get(record_type) or _make_decoder(record_type)
     try:
         return decoder.decode(data)  # type: ignore[return-value]
     except msgspec.MsgspecError as error:
-        raise InvariantViolated(f"not a {record_type.__name__}: {error}") from error
+        raise InvariantViolated(
+            f"Cannot decode a {record_type.__name__} record: {error}"
+        ) from error
 
 
 def _make_decoder(record_type: type[T]) -> msgspec.json.Decoder[object]:
-    # Decoders are made by one thread at a time: msgspec does not promise more.
-    with _MAKING_DECODERS:
+    # msgspec does not guarantee that creating decoders is thread-safe.
+    with _DECODERS_LOCK:
         if record_type not in _DECODERS:
             _DECODERS[record_type] = msgspec.json.Decoder(record_type)
         return _DECODERS[record_type]
 
 
 def digest(record: object) -> str:
-    """SHA-256 of the canonical form, in hex."""
+    """Return the hexadecimal SHA-256 hash of the record's canonical encoding."""
     return hashlib.sha256(encode(record)).hexdigest()

@@ -1,4 +1,4 @@
-"""Commits: what must still hold, and what then changes, in one transaction of the store."""
+"""Commits: the preconditions and changes of one metastore transaction."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from accel_dask.model.member import LEADER_PATH, META_PATH, ClusterMeta, Fencing
 
 @dataclass(frozen=True, slots=True)
 class Unchanged:
-    """The record at `path` was last written at `mod_revision`; 0: there is none."""
+    """Requires that the record at `path` was last written at `mod_revision`, or is absent if 0."""
 
     path: Path
     mod_revision: Revision
@@ -20,7 +20,7 @@ class Unchanged:
 
 @dataclass(frozen=True, slots=True)
 class Incarnation:
-    """The record at `path` was created at `create_revision`, whatever it says now."""
+    """Requires that the record at `path` was created at `create_revision`, whatever its value."""
 
     path: Path
     create_revision: Revision
@@ -28,9 +28,9 @@ class Incarnation:
 
 @dataclass(frozen=True, slots=True)
 class UnchangedUnder:
-    """No record under `prefix` was added or rewritten after `revision`.
+    """Requires that no record under `prefix` was added or modified after `revision`.
 
-    Blind to deletions, as the store's own range comparison is.
+    Like etcd's range comparison, this does not detect deletions.
     """
 
     prefix: Path
@@ -42,7 +42,7 @@ Requirement = Unchanged | Incarnation | UnchangedUnder
 
 @dataclass(frozen=True, slots=True)
 class Put:
-    """Write `record` at its path; on a lease it vanishes when the lease ends."""
+    """Writes `record` at its path. With a lease, the record is deleted when the lease ends."""
 
     record: Record
     lease_id: int = 0
@@ -58,12 +58,12 @@ Change = Put | Delete
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Commit:
-    """All of `changes`, or, if a requirement fails, nothing."""
+    """An atomic set of changes, which is applied only if all requirements hold."""
 
     requirements: tuple[Requirement, ...]
     changes: tuple[Change, ...]
     because: str
-    """One sentence: why. Operators read it."""
+    """The reason for the commit, as one sentence for operators."""
 
 
 def path_of(change: Change) -> Path:
@@ -71,13 +71,13 @@ def path_of(change: Change) -> Path:
 
 
 def unchanged(view: ClusterView, path: Path) -> Unchanged:
-    """The requirement that `path` is still as `view` has it (present or absent)."""
+    """Return a requirement that `path` is unchanged since `view`, whether present or absent."""
     record = view.get(path)
     return Unchanged(path, record.mod_revision if record else Revision(0))
 
 
 def fence_by(view: ClusterView, token: FencingToken) -> tuple[Requirement, ...]:
-    """The requirements that `token` is still the leader's, in this history of the store."""
+    """Return requirements that `token` is still the leader's and no backup has been restored."""
     return (Incarnation(LEADER_PATH, token.create_revision), unchanged(view, META_PATH))
 
 
@@ -94,14 +94,14 @@ def holds(view: ClusterView, requirement: Requirement) -> bool:
 
 
 def apply_commit(view: ClusterView, commit: Commit) -> ClusterView:
-    """`view` after `commit`, one revision later.
+    """Return the view that results from applying `commit`, one revision later.
 
     Raises:
-        CommitConflict: a requirement does not hold in `view`.
+        CommitConflict: If a requirement does not hold in `view`.
     """
     for requirement in commit.requirements:
         if not holds(view, requirement):
-            raise CommitConflict(f"{requirement} does not hold ({commit.because})")
+            raise CommitConflict(f"Requirement {requirement} does not hold ({commit.because}).")
     revision = Revision(view.revision + 1)
     entries: dict[Path, Versioned[Record] | None] = {}
     for change in commit.changes:
@@ -116,7 +116,7 @@ def apply_commit(view: ClusterView, commit: Commit) -> ClusterView:
 
 
 def fencing_token(view: ClusterView) -> FencingToken | None:
-    """The token of the leader in `view`."""
+    """Return the leader's fencing token, or None if there is no leader."""
     leader = view.get(LEADER_PATH)
     meta = view.find(ClusterMeta, META_PATH)
     if leader is None or meta is None:

@@ -1,8 +1,8 @@
-"""Numbers of things as people write them."""
+"""Formats counts for messages."""
 
 from __future__ import annotations
 
 
-def counted(number: int, thing: str) -> str:
-    """`1 shard`, `1,096 shards`."""
-    return f"{number:,} {thing}{'' if number == 1 else 's'}"
+def counted(number: int, noun: str) -> str:
+    """Return a number with its noun, such as `1 shard` or `1,096 shards`."""
+    return f"{number:,} {noun}{'' if number == 1 else 's'}"

@@ -1,8 +1,8 @@
-"""How long a dataset has been behind its source, against its `max_staleness`. Pure.
+"""Measures how far a dataset is behind its source, relative to its `max_staleness`.
 
-A dataset is stale from the first notice of something new until that is served. Data that is a year
-old is not stale while its source has nothing newer. The times are from wall clocks of several
-machines: they decide weights and warnings, and never whether an epoch fails.
+A dataset is stale from the moment new data is noticed until that data is served. Old data is not
+stale if the source has nothing newer. The times come from the wall clocks of several machines, so
+they affect only CPU weights and warnings, and never cause an epoch to fail.
 """
 
 from __future__ import annotations
@@ -13,25 +13,28 @@ from accel_dask.model.ids import DatasetId
 
 
 def stale_seconds(view: ClusterView, dataset: DatasetId, now_ns: int) -> float:
-    """The age of the oldest notice that no served epoch answers; 0: there is none."""
+    """Return the seconds since the oldest unserved change was noticed, or 0 if there is none."""
     epochs = (view.open_epoch(dataset), view.last_failure(dataset))
     times = [epoch.noticed_ns for epoch in epochs if epoch is not None]
     if request := view.publish_request(dataset):
         times.append(request.requested_at_ns)
     declared, poll = view.dataset(dataset), view.polls.get(dataset)
     if declared and declared.poll_seconds and declared.hold is None and poll:
-        times.append(poll.failing_since_ns)  # it might have found something
+        times.append(poll.failing_since_ns)  # a failed poll may have missed new data
     return max(0, now_ns - min(filter(None, times), default=now_ns)) / 1e9
 
 
 def urgency(
     view: ClusterView, order: LoadOrder, now_ns: int, loading_seconds: float
 ) -> float | None:
-    """From 0, for a load of what was just noticed, to 1 when half of `max_staleness` has passed:
-    the other half is for catching up. Also 1 where queries lack the shard now. None for a
-    cold shard on its way into memory, which holds up no data.
+    """Return the urgency of a load, from 0 to 1.
 
-    `loading_seconds`: the load's own age, which counts however wrong the clocks are.
+    Urgency reaches 1 when half of `max_staleness` has passed, which leaves the other half to catch
+    up. It is also 1 if queries currently lack the shard. The result is None for a cold shard that
+    is being loaded into memory, because that load delays no data.
+
+    Args:
+        loading_seconds: The age of the load, which is a lower bound even if the clocks are wrong.
     """
     key = DatasetId(order.tenant, order.dataset)
     dataset, serving = view.dataset(key), view.serving(key)

@@ -1,9 +1,9 @@
-"""What the hosts have promised to tenants, and the transaction that keeps promises within hosts.
+"""Computes the resources that hosts have reserved for tenants, and prevents overcommitting them.
 
-A host promises each tenant that it holds data of the executors' memory, the bytes of the shard
-files placed there, and a share of its CPU. Whoever adds a promise (the master that places, the
-operator who raises a quota) commits only if no other promise was added since its view, so two that
-fit one by one but not together cannot both pass. Pure.
+A host reserves executor memory, space for shard files and a share of its CPU for each tenant that
+has data on it. The master adds reservations when it places shards, and an operator adds them by
+raising a quota. Such a commit succeeds only if no other reservation was added since its view, so
+two reservations that fit separately but not together cannot both succeed.
 """
 
 from __future__ import annotations
@@ -26,9 +26,9 @@ from accel_dask.model.tenant import MIB, Quota, Tenant
 from accel_dask.model.views.indexes import MERGES_BY_HOST, PLACEMENTS_BY_HOST
 from accel_dask.model.views.view import derived
 
-_AWAY: Final = (
-    "is away, so nobody knows what it offers; change it when the host is back, or when what it "
-    "held is placed elsewhere"
+_OFFLINE: Final = (
+    "is offline, so its capacity is unknown. Retry when the host is back or its shards have "
+    "been moved."
 )
 _MEMORY: Final = ("memory_bytes_per_host", "executor_memory_bytes", "cold_memory_bytes")
 _THREADS: Final = ("threads", "cold_threads", "load_threads")
@@ -40,17 +40,20 @@ _PROMISES: Final = (
 
 @dataclass(frozen=True, slots=True)
 class HostPromises:
-    """What one host has promised."""
+    """The resources that one host has reserved."""
 
     files: Mapping[ShardId, int]
-    """Bytes of the shard files that are placed there, or still there because an executor drains."""
+    """The size of each shard file that is placed on the host or still used by a draining executor.
+    """
     executors: Mapping[tuple[TenantId, ExecutorKind], int]
-    """Bytes of each tenant with a plan or a placement there: by its quota as it is now, or as it
-    was when a generation that still runs was planned."""
+    """The executor memory of each tenant that has a plan or placement on the host.
+
+    This is the larger of the current quota and the quota of any generation that is still running.
+    """
     cpu: Mapping[TenantId, int]
-    """Percent of one core."""
+    """Each tenant's CPU guarantee, in percent of one core."""
     memory_bytes: int
-    """Files and executors together."""
+    """The total memory of files and executors."""
 
     @property
     def cpu_percent(self) -> int:
@@ -58,20 +61,20 @@ class HostPromises:
 
 
 def quotas_unchanged(view: ClusterView) -> Requirement:
-    """The requirement that no quota was changed since `view`; of every commit that places."""
+    """Return a requirement that no quota changed since `view`, for commits that place shards."""
     return UnchangedUnder((Tenant.KIND,), view.revision)
 
 
 def quota_commit(view: ClusterView, tenant: Tenant) -> Commit:
-    """The commit that writes `tenant`, new or with another quota.
+    """Return the commit that creates `tenant` or changes its quota.
 
     Raises:
-        QuotaExceeded: a host that the tenant is on cannot promise as much.
+        QuotaExceeded: If a host of the tenant cannot reserve the new quota.
     """
     commit = Commit(
         requirements=tuple(UnchangedUnder((kind,), view.revision) for kind in _PROMISES),
         changes=(Put(tenant),),
-        because=f"the quota of tenant {tenant.tenant} is changed",
+        because=f"the quota of tenant {tenant.tenant} was changed",
     )
     before = promises(view, of_absent=True)
     after = promises(apply_commit(view, commit), of_absent=True)
@@ -82,73 +85,76 @@ def quota_commit(view: ClusterView, tenant: Tenant) -> Commit:
 
 
 def check_possible(view: ClusterView, tenant: Tenant) -> None:
-    """What is raised must be possible on some host, wherever the tenant's data will be. A default
-    is always taken: small hosts give what they have.
+    """Check that each raised limit fits on at least one host, wherever the data will be placed.
+
+    Default values are always accepted; a small host simply provides what it has.
 
     Raises:
-        QuotaExceeded: no host has as much.
+        QuotaExceeded: If a raised limit exceeds the capacity of every host.
     """
     hosts = [worker.record for worker in view.workers.values()]
     if not hosts:
         return
     known = view.tenant(tenant.tenant)
-    usual, was, now = (
+    default, was, now = (
         asdict(quota) for quota in (Quota(), known.quota if known else Quota(), tenant.quota)
     )
     memory, cores = max(h.memory_bytes for h in hosts), max(h.cores for h in hosts)
-    for fields, most, told in (
-        (_MEMORY, memory, f"offers {memory:,} bytes ({memory / MIB:,.1f} MiB)"),
+    for fields, limit, capacity in (
+        (_MEMORY, memory, f"has {memory:,} bytes ({memory / MIB:,.1f} MiB)"),
         (_THREADS, cores, f"has {counted(cores, 'core')}"),
-        (_CPU, 100 * cores, f"has {counted(cores, 'core')}, which are {100 * cores}"),
+        (_CPU, 100 * cores, f"has {counted(cores, 'core')} ({100 * cores} percent)"),
     ):
         for field in fields:
-            if now[field] > max(most, was[field], usual[field]):
+            if now[field] > max(limit, was[field], default[field]):
                 raise QuotaExceeded(
-                    f"tenant {tenant.tenant}: {field} cannot be {now[field]:,}: the largest host "
-                    f"{told}; choose less, or add a host"
+                    f"Tenant {tenant.tenant}: {field} cannot be {now[field]:,} because the "
+                    f"largest host {capacity}. Choose a lower value or add a larger host."
                 )
 
 
 def _check(
     tenant: TenantId, worker: WorkerId, was: HostPromises, now: HostPromises, host: Worker | None
 ) -> None:
-    """
-    Raises:
-        QuotaExceeded: the host, which is away if it is None, cannot promise as much.
-    """
+    """Raise `QuotaExceeded` if `now` overcommits the host. `host` is None if it is offline."""
     if now.memory_bytes > max(host.memory_bytes if host else 0, was.memory_bytes):
-        way_out = _AWAY
+        detail = _OFFLINE
         if host:
-            way_out = (
-                f"offers {host.memory_bytes / MIB:.1f} MiB; lower executor_memory_bytes or "
-                "cold_memory_bytes, or add a host"
+            detail = (
+                f"has only {host.memory_bytes / MIB:.1f} MiB. Lower executor_memory_bytes or "
+                "cold_memory_bytes, or add a host."
             )
         raise QuotaExceeded(
-            f"tenant {tenant}: host {worker} would have promised {now.memory_bytes / MIB:.1f} MiB "
-            f"to its tenants, {was.memory_bytes / MIB:.1f} MiB now, and {way_out}"
+            f"Tenant {tenant}: The memory reserved on host {worker} would rise from "
+            f"{was.memory_bytes / MIB:.1f} MiB to {now.memory_bytes / MIB:.1f} MiB, but the "
+            f"host {detail}"
         )
     if now.cpu_percent > max(host.cores * 100 if host else 0, was.cpu_percent):
-        way_out = f"the host {_AWAY}"
+        detail = f"the host {_OFFLINE}"
         if host:
-            way_out = (
-                f"its {counted(host.cores, 'core')} are {host.cores * 100}; lower it, or add a host"
+            detail = (
+                f"the limit for {counted(host.cores, 'core')} is {host.cores * 100}. Lower "
+                "cpu_guarantee_percent or add a host."
             )
         raise QuotaExceeded(
-            f"tenant {tenant}: the cpu_guarantee_percent of the tenants on host {worker} would "
-            f"add up to {now.cpu_percent}, {was.cpu_percent} now, and {way_out}"
+            f"Tenant {tenant}: The total cpu_guarantee_percent on host {worker} would rise from "
+            f"{was.cpu_percent} to {now.cpu_percent}, but {detail}"
         )
 
 
 def promises(view: ClusterView, *, of_absent: bool = False) -> dict[WorkerId, HostPromises]:
-    """What every live host has promised; `of_absent`: also those that are away, but whose return
-    something is kept for."""
+    """Return the reservations of each live host.
+
+    Args:
+        of_absent: Also include offline hosts that still have placements or executor plans.
+    """
     named = (*view.names(ExecutorPlan), *view.names(PLACEMENTS_BY_HOST)) if of_absent else ()
     return {worker: promises_of(view, worker) for worker in (*view.workers, *map(WorkerId, named))}
 
 
 @derived(Worker)
 def promises_of(view: ClusterView, worker: WorkerId, /) -> HostPromises:
-    """What one host has promised, alive or not."""
+    """Return the reservations of one host, whether or not it is online."""
     files = _files_on(view, worker)
     executors: dict[tuple[TenantId, ExecutorKind], int] = {}
     for plan in view.records(ExecutorPlan, worker):
@@ -169,26 +175,25 @@ def promises_of(view: ClusterView, worker: WorkerId, /) -> HostPromises:
 def _files_on(view: ClusterView, worker: WorkerId) -> dict[ShardId, int]:
     files = {r.shard_id: r.file_bytes for r in view.records(Replica, worker) if r.file_bytes > 0}
     for merge in view.indexed(MERGES_BY_HOST, worker):
-        files.pop(merge.shard_id, None)  # it gives way
+        files.pop(merge.shard_id, None)  # a merge reserves no memory
     for placement in view.indexed(PLACEMENTS_BY_HOST, worker):
-        coming = set(placement.by_host[worker]).difference(files)
-        epoch = view.epoch(placement.dataset_id, placement.epoch) if coming else None
-        files.update(dict.fromkeys(coming, 0))
+        pending = set(placement.by_host[worker]).difference(files)
+        epoch = view.epoch(placement.dataset_id, placement.epoch) if pending else None
+        files.update(dict.fromkeys(pending, 0))
         for shard in epoch.shards if epoch else ():
-            if shard.shard_id in coming:
+            if shard.shard_id in pending:
                 files[shard.shard_id] = expected_bytes(view, shard)
     return files
 
 
 def expected_bytes(view: ClusterView, shard: ShardSummary) -> int:
-    """Bytes of the shard's file where some host has built it, else of its source files."""
+    """Return the measured size of the shard file, or else the size of its source files."""
     measured = max((r.file_bytes for r in view.replicas_of(shard.shard_id)), default=0)
     return measured or shard.source_bytes
 
 
 def shard_sizes(view: ClusterView, shards: Iterable[ShardSummary] = ()) -> dict[ShardId, int]:
-    """Bytes of every shard that an epoch names, and of `shards`: measured where some host has
-    built the shard file, else the size of its source files."""
+    """Return the size of each shard in any epoch or in `shards`, as `expected_bytes` does."""
     sizes: dict[ShardId, int] = {}
     for epoch in view.records(Epoch):
         sizes.update((shard.shard_id, shard.source_bytes) for shard in epoch.shards)
@@ -201,10 +206,10 @@ def shard_sizes(view: ClusterView, shards: Iterable[ShardSummary] = ()) -> dict[
     return sizes | measured
 
 
-def add_placement(held: dict[WorkerId, set[ShardId]], placement: Placement) -> None:
-    """Add what each host holds of `placement`."""
+def add_placement(shards_by_host: dict[WorkerId, set[ShardId]], placement: Placement) -> None:
+    """Add the shards of `placement` to each host's set in `shards_by_host`."""
     for worker, shards in placement.by_host.items():
-        held.setdefault(worker, set()).update(shards)
+        shards_by_host.setdefault(worker, set()).update(shards)
 
 
 def _size(quota: Quota, kind: ExecutorKind) -> int:

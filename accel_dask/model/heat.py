@@ -1,6 +1,6 @@
-"""What gateways report of reads, and the ledger in which the master accounts for them.
+"""The shard reads that gateways report, and the ledger in which the master accumulates them.
 
-Neither is a record of the cluster's view: they change with every query, and only the master and
+These are not part of `ClusterView`, because they change with every query and only the master and
 operators read them.
 """
 
@@ -11,13 +11,14 @@ from dataclasses import dataclass
 from accel_dask.model.ids import DatasetId, ShardId
 
 Heat = tuple[float, ...]
-"""Reads of one shard, counted once for each of several rates of decay; last, the sum of the
-squares of the reads that were reported together."""
+"""A shard's read count at each of several decay rates, followed by the sum of the squared read
+counts of the individual reports.
+"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ShardReads:
-    """What one query reads of a dataset that may be read cold."""
+    """The shards that one query reads from a dataset that allows cold reads."""
 
     dataset_id: DatasetId
     shards: tuple[ShardId, ...]
@@ -28,7 +29,7 @@ class ShardReads:
 
 @dataclass(frozen=True, slots=True)
 class Scanned:
-    """The time that executors took for shards, and the bytes of these shards' source files."""
+    """The time that executors spent on some shards, and the size of those shards' source files."""
 
     ms: float = 0.0
     source_bytes: float = 0.0
@@ -43,7 +44,7 @@ class Scanned:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class HeatReport:
-    """What one gateway's queries have read of one dataset since its last report."""
+    """The reads of one dataset by one gateway since the gateway's previous report."""
 
     dataset_id: DatasetId
     reads: dict[ShardId, int]
@@ -53,50 +54,50 @@ class HeatReport:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LedgerEntry:
-    """One shard in a ledger."""
+    """The ledger's entry for one shard."""
 
     shard_id: ShardId
     source_bytes: int
     file_bytes: int = 0
-    """Bytes of its shard file when it last had one; 0: it never had."""
+    """The most recent size of the shard file, or 0 if it was never built."""
     lower: str | None = None
-    """Its bound in the ledger's `key_column`, as `upper`."""
+    """The shard's lower bound in the ledger's `key_column`."""
     upper: str | None = None
     formerly: tuple[ShardId, ...] = ()
-    """Shards that it has replaced: gateways may still report reads of them."""
+    """The shards that this one replaced. Gateways may still report reads of them."""
     is_hot: bool = False
     is_pinned: bool = False
     since_ns: int = 0
     because: str = ""
-    """Why it came into memory, or left it, at `since_ns`; empty: a publish put it where it is."""
+    """Why the shard was admitted or evicted at `since_ns`. Empty if a publish decided its state."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DatasetLedger:
-    """How hot the shards of one dataset are, what memory saves on them, and why they moved."""
+    """The heat of a dataset's shards, the time saved by caching them, and why they last moved."""
 
     dataset_id: DatasetId
     created: int = 0
-    """The create revision of the dataset: a new one of the same name begins without heat."""
+    """The dataset's create revision. A new dataset with the same name starts without heat."""
     at_ns: int = 0
-    """The time that `heat` has decayed to."""
+    """The time up to which `heat` has been decayed."""
     observed_seconds: float = 0.0
-    """For how long reads have been counted."""
+    """The length of the period over which reads have been counted."""
     key_column: str = ""
-    """The column whose bounds tell the shards apart best; empty: none has bounds."""
+    """The column whose bounds best distinguish the shards. Empty if no column has bounds."""
     entries: tuple[LedgerEntry, ...] = ()
     heat: tuple[Heat, ...] = ()
-    """For each of `entries`."""
+    """The heat of each of `entries`."""
     hot: Scanned = Scanned()
-    """Recent reads from memory, as `cold` from the source's files."""
+    """Recent reads from memory. `cold` has the recent reads from the source's files."""
     cold: Scanned = Scanned()
     loaded: Scanned = Scanned()
-    """The loads of its shard files."""
+    """Recent loads of the dataset's shard files."""
     growth: float = 1.0
-    """Bytes of shard files for a byte of the source, in the epoch before."""
+    """The ratio of shard file size to source size in the previous epoch."""
     failed_at_ns: int = 0
-    """The time of the last `FailedAdmission` that `entries` account for."""
+    """The time of the latest `FailedAdmission` that is reflected in `entries`."""
     replicas: int = 1
     guaranteed_bytes: int = 0
     held_up: str = ""
-    """Why shards do not move at the moment; empty: they may."""
+    """Why shards cannot be admitted or evicted at the moment. Empty if they can."""

@@ -1,4 +1,4 @@
-"""The master's note that the state store does not compact."""
+"""The record with which the master reports that the metastore is not being compacted."""
 
 from __future__ import annotations
 
@@ -10,12 +10,12 @@ from accel_dask.model.ids import Path
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LongHistory:
-    """There until the store has compacted the revision that wrote it."""
+    """A warning that remains until the metastore has compacted the revision that wrote it."""
 
     KIND: ClassVar[str] = "long_history"
 
     hours: int
-    """The store had revisions that were so old."""
+    """The age of the oldest uncompacted revisions when the record was written."""
 
     @property
     def path(self) -> Path:

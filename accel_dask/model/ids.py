@@ -1,4 +1,4 @@
-"""The names that records call each other by; used by every other module."""
+"""The identifier types with which records refer to each other."""
 
 from __future__ import annotations
 
@@ -6,17 +6,17 @@ from typing import NamedTuple, NewType
 
 TenantId = NewType("TenantId", str)
 EpochNumber = NewType("EpochNumber", int)
-"""Counts up from 1 within one dataset; never reused."""
+"""An epoch's number. Numbers start at 1 for each dataset and are never reused."""
 ShardId = NewType("ShardId", str)
-"""32 hex digits: a hash of everything that decides the shard's content."""
+"""A hash of everything that determines a shard's content, as 32 hexadecimal digits."""
 WorkerId = NewType("WorkerId", str)
-"""A worker host: the name of its Dask worker, unique in the cluster."""
+"""A host's ID, which is the name of its Dask worker and is unique in the cluster."""
 GatewayId = NewType("GatewayId", str)
 Revision = NewType("Revision", int)
-"""A revision of the state store; only ever grows."""
+"""A metastore revision. Revisions increase monotonically."""
 
 Path = tuple[str, ...]
-"""Where a record lives: its kind, then what identifies it."""
+"""The key of a record: its kind, followed by the names that identify it."""
 
 
 class DatasetId(NamedTuple):
@@ -30,5 +30,5 @@ class DatasetId(NamedTuple):
 
 
 def epoch_segment(number: int) -> str:
-    """`number` as a path segment: 20 digits, so that text order is number order."""
+    """Format `number` as a path segment of 20 digits, so that it sorts numerically."""
     return f"{number:020d}"

@@ -1,7 +1,7 @@
-"""The processes of the cluster as they register themselves: leader, hosts, gateways.
+"""The records with which the leader, hosts and gateways register themselves.
 
-All but `ClusterMeta` live on a lease and vanish with it. The create revision of such a
-record is its incarnation: it never repeats, so it serves as fencing token.
+Every record except `ClusterMeta` is attached to a lease and is deleted when the lease ends. Its
+create revision is called its incarnation. An incarnation never repeats, so it is a fencing token.
 """
 
 from __future__ import annotations
@@ -27,16 +27,17 @@ _IDLE: Final = Activity()
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ClusterMeta:
-    """Which cluster this is. Written once, and again when a backup is restored."""
+    """The cluster's identity. It is written once, and again whenever a backup is restored."""
 
     KIND: ClassVar[str] = "meta"
 
     cluster_id: str
     format_version: int
     incarnation: int
-    """Counts restores: after one, revisions run backwards and older tokens are void."""
+    """Incremented by each restore, after which revisions can repeat and older tokens are invalid.
+    """
     ticket_key: str
-    """Hex of the key that those of tickets and bearer tokens are derived from."""
+    """The hexadecimal master key from which the keys for tickets and bearer tokens are derived."""
 
     @property
     def path(self) -> Path:
@@ -45,13 +46,13 @@ class ClusterMeta:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Leader:
-    """The master that may change the cluster's state."""
+    """The master that is currently allowed to change the cluster's state."""
 
     KIND: ClassVar[str] = "leader"
 
     master: str
     address: str
-    """Address of the master's Dask scheduler."""
+    """The address of the master's Dask scheduler."""
     elected_at_ns: int
 
     @property
@@ -61,23 +62,23 @@ class Leader:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Worker:
-    """A host that can hold shards and run executors."""
+    """A host that can store shards and run executors."""
 
     KIND: ClassVar[str] = "worker"
 
     worker: WorkerId
     host: str
-    """Name or address by which gateways reach its executors."""
+    """The host name or address at which gateways reach this host's executors."""
     memory_bytes: int
-    """What it offers to shard files and executors together."""
+    """The total memory available for shard files and executors."""
     cores: int
     shard_dir: str
     in_memory: bool
-    """Whether the shard directory is on a memory file system."""
+    """Whether the shard directory is on an in-memory file system."""
     enforcement: str
-    """How budgets are enforced here, for people."""
+    """A description of how quotas are enforced on this host."""
     isolation: str = ""
-    """What keeps executors from the files of others here, for people."""
+    """A description of how executors are isolated from other tenants' files on this host."""
     version: str
 
     @property
@@ -87,40 +88,40 @@ class Worker:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TenantLoad:
-    """A tenant's places and queries in one gateway."""
+    """A tenant's slots and queries in one gateway."""
 
     tenant: TenantId
     share: int
-    """Queries that may run at once."""
+    """The number of queries that may run concurrently."""
     in_use: int
     queued: int
     shed: int
-    """Refused because no slot was free, since the gateway started."""
+    """The number of queries rejected for lack of a slot since the gateway started."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class EngineLoad:
-    """A tenant's queries at one OLAP engine, from one gateway, since it started."""
+    """Statistics of a tenant's queries on one fallback engine since the gateway started."""
 
     tenant: TenantId
     engine: str
-    """How it is spoken to, where, and its dialect."""
+    """The engine's protocol, address and dialect."""
     queries: int
-    """Queries that ended at the engine."""
+    """The number of queries that finished on the engine."""
     failed: int
     refused: int
-    """Not sent, because the engine was left alone."""
+    """The number of queries that were not sent because the circuit breaker was open."""
     running: int
     breaker: str
-    """`closed`, `open` (left alone) or `probing`."""
+    """The state of the circuit breaker: `closed`, `open` or `probing`."""
     because: str
-    """The last failure that spoke against it."""
+    """The latest failure that counted toward opening the circuit breaker."""
     p50_ms: float
     p99_ms: float
 
 
 class WireProtocol(StrEnum):
-    """What a gateway speaks with its clients."""
+    """A protocol that a gateway offers to clients."""
 
     FLIGHT_SQL = "flight_sql"
     POSTGRES = "postgres"
@@ -129,7 +130,7 @@ class WireProtocol(StrEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Gateway:
-    """A gateway, how far its routing table has come, and what it has served."""
+    """A gateway's registration, with the revision of its routing table and its statistics."""
 
     KIND: ClassVar[str] = "gateway"
 
@@ -139,22 +140,22 @@ class Gateway:
     endpoints: tuple[str, ...] = ()
     """The URLs of all protocols that the gateway serves, starting with `address`."""
     applied_revision: Revision
-    """Every query admitted from now on is routed by this revision or a later one."""
+    """Every query admitted from now on is routed with this revision or a later one."""
     held_epochs: tuple[tuple[DatasetId, EpochNumber], ...] = ()
-    """Replaced epochs that its transactions read all the same."""
+    """Replaced epochs that the gateway's open transactions still read."""
     life_sign_in: str = ""
-    """Where its id is held as a life sign; see `system.life_sign`. Empty: nowhere."""
+    """Where the gateway holds its life sign, or empty if it has none. See `system.life_sign`."""
     started_ns: int = 0
-    """Since when it counts queries; 0: an older gateway, which does not say."""
+    """When the gateway started counting queries. It is 0 for older gateway versions."""
     queries: int = 0
     failed: int = 0
     queries_per_second: float = 0.0
     p50_ms: float = 0.0
     p99_ms: float = 0.0
     per_tenant: tuple[tuple[str, float], ...] = ()
-    """Queries per second of each tenant."""
+    """The queries per second of each tenant."""
     latencies: tuple[TenantLatency, ...] = ()
-    """Of the busiest tenants."""
+    """The latencies of the busiest tenants."""
     activity: Activity = _IDLE
     admission: tuple[TenantLoad, ...] = ()
     engines: tuple[EngineLoad, ...] = ()
@@ -166,8 +167,10 @@ class Gateway:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Share:
-    """How many of a tenant's queries one gateway may run at once; see `model/slot_shares.py`. On
-    the gateway's lease."""
+    """The number of a tenant's queries that one gateway may run concurrently.
+
+    The record is attached to the gateway's lease. See `model/slot_shares.py`.
+    """
 
     KIND: ClassVar[str] = "share"
 
@@ -175,9 +178,9 @@ class Share:
     gateway: GatewayId
     slots: int
     wanted: int = 0
-    """Queries that it would run at once if it could."""
+    """The number of queries that the gateway would run concurrently without a limit."""
     served_at: Revision = _NEVER
-    """Revision of the view on which it last had no slot and took one."""
+    """The revision at which the share last grew from zero slots."""
 
     @property
     def path(self) -> Path:
@@ -186,7 +189,7 @@ class Share:
 
 @dataclass(frozen=True, slots=True, order=True)
 class FencingToken:
-    """Who may write as leader; a later one is greater."""
+    """Identifies a leader's term. A later term has a greater token."""
 
     incarnation: int
     create_revision: Revision

@@ -1,4 +1,4 @@
-"""How much memory the kernel lets each process of a tenant have. Pure."""
+"""Computes the memory limit that the kernel enforces on each of a tenant's processes."""
 
 from __future__ import annotations
 
@@ -9,34 +9,40 @@ from accel_dask.model.datasets.load_plan import LoadOrder
 from accel_dask.model.tenant import MIB, Quota
 
 PROCESS_BYTES: Final = 64 * MIB
-"""What an executor or a loader needs beside its engine: the interpreter, threads, messages."""
+"""The memory that an executor or loader needs outside DuckDB, for Python, threads and messages."""
 MIN_EXECUTOR_BYTES: Final = 2 * PROCESS_BYTES
-"""Below this no executor would come up."""
+"""The minimum memory with which an executor can start."""
 LOADER_SLACK_BYTES: Final = 2 * PROCESS_BYTES
-"""What a loader may take beside its engine's memory and the shard file that it writes."""
+"""The memory that a loader may use in addition to DuckDB's memory and the shard file."""
 
 
 def executor_limit_bytes(quota: Quota, shard_bytes: int) -> int:
-    """All the memory that one executor may have: what its tenant's shard files on the host leave
-    of the budget there. They are not charged to it, but to the loader that wrote them."""
+    """Return an executor's memory limit: the tenant's per-host quota minus its shard files.
+
+    Shard files are charged to the loader that wrote them, not to the executor.
+    """
     left = quota.memory_bytes_per_host - shard_bytes
     return max(left, quota.executor_memory_bytes, MIN_EXECUTOR_BYTES)
 
 
 def cold_limit_bytes(quota: Quota) -> int:
-    """All the memory that one cold executor may have."""
+    """Return a cold executor's memory limit."""
     return max(quota.cold_memory_bytes, MIN_EXECUTOR_BYTES)
 
 
 def engine_quota(quota: Quota, limit_bytes: int) -> Quota:
-    """`quota` with as much memory for the engine as fits into `limit_bytes` together with the
-    inputs of queries (half as much) and the process itself: so that a query too large gets an
-    error before the kernel ends its executor."""
+    """Return `quota` with DuckDB's memory reduced to fit within `limit_bytes`.
+
+    The limit must also cover the process itself and query inputs, which may use half as much as
+    DuckDB. An oversized query then fails with an error before the kernel kills the executor.
+    """
     room = (limit_bytes - PROCESS_BYTES) * 2 // 3
     return replace(quota, executor_memory_bytes=min(quota.executor_memory_bytes, room))
 
 
 def loader_limit_bytes(order: LoadOrder) -> int:
-    """All the memory that one loader may have. What it writes to a memory file system is charged
-    to it as long as it lives."""
+    """Return a loader's memory limit.
+
+    Files that a loader writes to an in-memory file system are charged to it while it runs.
+    """
     return order.memory_bytes + max(order.max_file_bytes, 0) + LOADER_SLACK_BYTES

@@ -1,4 +1,4 @@
-"""How names of tables and columns are compared, and written in SQL: as DuckDB does."""
+"""Compares and quotes table and column names in the same way as DuckDB."""
 
 from __future__ import annotations
 
@@ -11,22 +11,21 @@ _LOWER: Final = str.maketrans(string.ascii_uppercase, string.ascii_lowercase)
 
 
 def folded(name: str) -> str:
-    """`name` without the case of its ASCII letters. All other letters count as they are: `É` and
-    `é` are two names."""
+    """Return `name` with only its ASCII letters in lower case, so `É` and `é` remain distinct."""
     return name.lower() if name.isascii() else name.translate(_LOWER)
 
 
 def quoted(name: str) -> str:
-    """`name` as an identifier of SQL."""
+    """Return `name` as a quoted SQL identifier."""
     return '"' + name.replace('"', '""') + '"'
 
 
 def quoted_text(text: str) -> str:
-    """`text` as a string of SQL."""
+    """Return `text` as a SQL string literal."""
     return "'" + text.replace("'", "''") + "'"
 
 
 def did_you_mean(name: str, known: Iterable[str]) -> str:
-    """`; did you mean 'x'?` for a name that there is none of; empty: no known one is like it."""
-    near = difflib.get_close_matches(name[:64], list(known), n=1)
-    return f"; did you mean {near[0]!r}?" if near else ""
+    """Return `; did you mean 'x'?` with the closest known name, or "" if none is close."""
+    matches = difflib.get_close_matches(name[:64], list(known), n=1)
+    return f"; did you mean {matches[0]!r}?" if matches else ""

@@ -1,6 +1,7 @@
-"""The routing table: for every dataset its serving epoch and the executors that have it.
+"""The routing table, which maps each dataset to its serving epoch and the executors that have it.
 
-Each gateway keeps one up to date with a `Router`; queries are planned against one table.
+Each gateway maintains one with a `Router`. A query is planned against a single version of the
+table.
 """
 
 from __future__ import annotations
@@ -37,7 +38,7 @@ from accel_dask.model.views.view import derived
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ExecutorRoute:
-    """A READY executor and what it has attached."""
+    """A READY executor and the shards that it has attached."""
 
     worker: WorkerId
     tenant: TenantId
@@ -54,7 +55,7 @@ class ExecutorRoute:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DatasetRoute:
-    """The epoch that a dataset serves, and who can answer for it."""
+    """An epoch of a dataset, and the executors that can run queries on it."""
 
     dataset_id: DatasetId
     epoch: EpochNumber
@@ -62,69 +63,71 @@ class DatasetRoute:
     columns: tuple[Column, ...]
     shards: tuple[ShardSummary, ...]
     executors: tuple[ExecutorRoute, ...]
-    """Executors that have at least one shard of the epoch attached."""
+    """The executors that have attached at least one shard of the epoch."""
     sort_by: tuple[str, ...] = ()
-    """The dataset's declared order."""
+    """The dataset's declared sort order."""
     rollups: tuple[Rollup, ...] = ()
     rollup_rows: tuple[tuple[int, ...], ...] = ()
-    """Rows of the rollups of each shard, as in `Epoch`."""
+    """See `Epoch.rollup_rows`."""
     table: str = DATA_TABLE
-    """Which table of the shard files `columns` and the shards' rows are of: the data, or, where
-    the planner chose one, a rollup."""
+    """The table in the shard files that `columns` and the row counts describe.
+
+    This is the data table, unless the planner chose a rollup.
+    """
     cold: ColdPolicy = ColdPolicy.REFUSE
     cold_shards: frozenset[ShardId] = frozenset()
-    """Shards that no host is to hold."""
+    """The shards that are not placed on any host."""
     cold_because: str = ""
-    """Why, for people."""
+    """A message that explains why some shards are cold."""
     missing_because: str = ""
-    """Why executors do not have all of its shards at the moment, for people; empty: they do."""
+    """A message that explains why executors currently lack some shards. Empty if they have all."""
     epoch_set: str = ""
     same_rows_as: EpochNumber | None = None
     merges_between: tuple[EpochNumber, ...] = ()
     served_from: int = 0
     served_until: int = 0
-    """As in `Epoch`; 0 unless it is RETAINED."""
+    """See `Epoch.served_until`. It is 0 unless the epoch is RETAINED."""
 
     def has_rows_of(self, epoch: int) -> bool:
-        """Whether it has the very rows of that epoch."""
+        """Return whether this route has exactly the same rows as `epoch`."""
         return epoch in {self.epoch, self.same_rows_as, *self.merges_between}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FallbackRoute:
-    """A dataset as its fallback engine has to answer for it."""
+    """The information needed to run a dataset's queries on its fallback engine."""
 
     dataset_id: DatasetId
     spec: FallbackSpec
     connector: str
     """The connector that reads the dataset's source."""
     source_table: str
-    """The source's own name for the table; empty: it has none."""
+    """The table's name at the source, or an empty string if it has none."""
     epoch: EpochNumber
-    """The serving one, else the newest of which the columns are known."""
+    """The serving epoch, or else the latest epoch whose columns are known."""
     snapshot_id: SnapshotId | None
     columns: tuple[Column, ...]
     row_filter: str | None
     names_in_snapshot: tuple[tuple[str, str | None], ...] = ()
-    """As in `SourceSnapshot`."""
+    """See `SourceSnapshot.names_in_snapshot`."""
 
 
-_DEFAULT_QUOTA: Final = Quota()  # made once: each query asks for its tenant's a few times
+_DEFAULT_QUOTA: Final = Quota()  # shared, because every query looks up a quota several times
 _LOST: Final = "lost executors"
 
 
-class _Held(NamedTuple):
-    """An executor, and what it has of one epoch."""
+class _ExecutorShards(NamedTuple):
+    """An executor and the shards of one epoch that it has attached."""
 
     executor: ExecutorRoute
     shards: tuple[ShardId, ...]
 
 
-_ByEpoch = Mapping[tuple[str, EpochNumber], list[_Held]]
+_ByEpoch = Mapping[tuple[str, EpochNumber], list[_ExecutorShards]]
 
 
 class _Entry(NamedTuple):
-    """All that a table says of one dataset."""
+    """All routing information for one dataset."""
 
     is_declared: bool = False
     serving: DatasetRoute | None = None
@@ -134,7 +137,7 @@ class _Entry(NamedTuple):
 
 
 class RoutingTable:
-    """Immutable. `revision` is the view's."""
+    """An immutable routing table for the view at `revision`."""
 
     def __init__(
         self,
@@ -150,25 +153,25 @@ class RoutingTable:
         self.revision = Revision(revision)
         self.datasets = ByDataset[DatasetRoute]().changed(datasets)
         self.replaced = ByDataset[Mapping[EpochNumber, DatasetRoute]]()
-        """Replaced epochs that executors still have whole, for transactions and `AS OF`."""
+        """Replaced epochs that are still fully attached, for transactions and `AS OF`."""
         self.quotas = quotas
         self.users = users
         self.ticket_key = ticket_key
-        """The cluster's; see `tenant_key`. Empty before it has one."""
+        """The cluster's key, or empty until one exists. See `tenant_key`."""
         self.declared = ByDataset[bool]().changed(dict.fromkeys(declared, True))
-        """All datasets that there are, also those without a READY epoch."""
+        """All declared datasets, including those without a READY epoch."""
         self.failures = ByDataset[str]().changed(failures or {})
-        """Why the newest publish of each dataset that serves nothing failed."""
+        """For each dataset without a serving epoch, the error of its latest publish."""
         self.fallbacks = ByDataset[FallbackRoute]().changed(fallbacks or {})
-        """Fallbacks of the datasets that have an engine behind them."""
+        """The fallback route of each dataset that has a fallback engine."""
         self.always_fallback_tenants: frozenset[TenantId] = frozenset()
-        """Tenants with a dataset that is never answered from memory."""
+        """The tenants that have a dataset with the fallback policy `always`."""
         self.alike: Mapping[tuple[TenantId, str], tuple[str, ...]] = {}
-        """Names that differ in their case only, by tenant and the name in lower case."""
-        self._sum_up({key.tenant for key in (*self.declared, *datasets, *self.fallbacks)})
+        """Dataset names that differ only in case, by tenant and lower-case name."""
+        self._summarize({key.tenant for key in (*self.declared, *datasets, *self.fallbacks)})
 
     def changed(self, entries: Mapping[DatasetId, _Entry]) -> RoutingTable:
-        """A copy with `entries` in place of what this table says of their datasets."""
+        """Return a copy in which the datasets in `entries` are replaced."""
         table = copy(self)
         if not entries:
             return table
@@ -178,13 +181,13 @@ class RoutingTable:
         table.declared = self.declared.changed({key: e.is_declared or None for key, e in new})
         table.failures = self.failures.changed({key: e.failure for key, e in new})
         table.fallbacks = self.fallbacks.changed({key: e.fallback for key, e in new})
-        # Declared datasets without fallbacks change no sum.
+        # Changes to declared datasets without fallbacks do not affect the summaries.
         is_same = table.declared is self.declared and table.fallbacks is self.fallbacks
         if not is_same or not all(entry.is_declared for entry in entries.values()):
-            table._sum_up({key.tenant for key in entries})  # noqa: SLF001 - being made
+            table._summarize({key.tenant for key in entries})  # noqa: SLF001 - the copy is under construction
         return table
 
-    def _sum_up(self, tenants: set[TenantId]) -> None:
+    def _summarize(self, tenants: set[TenantId]) -> None:
         self.always_fallback_tenants = self.always_fallback_tenants - tenants | {
             tenant
             for tenant in tenants
@@ -193,18 +196,18 @@ class RoutingTable:
         }
         named = {key for t in tenants for key in (*self.declared.of(t), *self.datasets.of(t))}
         others = {key: names for key, names in self.alike.items() if key[0] not in tenants}
-        self.alike = others | _alike(named)
+        self.alike = others | _case_collisions(named)
 
     @property
     def retiring(self) -> Mapping[tuple[DatasetId, EpochNumber], DatasetRoute]:
-        """`replaced` by dataset and epoch."""
+        """The routes in `replaced`, keyed by dataset and epoch."""
         return Lookup(
             lambda pin: self.replaced.get(pin[0], {}).get(pin[1]),
             lambda: [(key, epoch) for key, routes in self.replaced.items() for epoch in routes],
         )
 
     def at(self, epochs: Mapping[DatasetId, EpochNumber]) -> RoutingTable:
-        """This table as if those of `epochs` that are `retiring` still served."""
+        """Return a table in which those of `epochs` that are in `retiring` are still served."""
         older = {pin[0]: self.retiring[pin] for pin in epochs.items() if pin in self.retiring}
         if not older:
             return self
@@ -213,18 +216,18 @@ class RoutingTable:
         return table
 
     def retained(self, dataset: DatasetId) -> tuple[DatasetRoute, ...]:
-        """Its RETAINED epochs that executors have whole, oldest first."""
+        """Return the dataset's RETAINED epochs that are fully attached, oldest first."""
         return tuple(r for r in self.replaced.get(dataset, {}).values() if r.served_until)
 
     def served_before(self, dataset: DatasetId, switch: int) -> DatasetRoute | None:
-        """What a served dataset served right before `switch`, if that is still to be had."""
+        """Return the epoch that was served just before `switch`, or None if it is unavailable."""
         routes = (*self.retained(dataset), self.datasets[dataset])
         return next(
             (r for r in routes if r.served_from < switch <= (r.served_until or switch)), None
         )
 
     def set_of(self, dataset: DatasetId) -> tuple[DatasetId, ...]:
-        """The served datasets of its set; none if it is in no set."""
+        """Return the served datasets in the same epoch set, or nothing if there is no set."""
         route = self.datasets.get(dataset)
         if route is None or not route.epoch_set:
             return ()
@@ -232,15 +235,15 @@ class RoutingTable:
         return tuple(key for key, other in others if other.epoch_set == route.epoch_set)
 
     def datasets_of(self, tenant: TenantId) -> tuple[DatasetRoute, ...]:
-        """In order of their names."""
+        """Return the routes of the tenant's datasets, ordered by name."""
         return tuple(route for _, route in sorted(self.datasets.of(tenant).items()))
 
     def quota_of(self, tenant: TenantId) -> Quota:
-        """The tenant's; the default one if it is not known."""
+        """Return the tenant's quota, or the default quota if the tenant is unknown."""
         return self.quotas.get(tenant, _DEFAULT_QUOTA)
 
 
-def _alike(datasets: Iterable[DatasetId]) -> dict[tuple[TenantId, str], tuple[str, ...]]:
+def _case_collisions(datasets: Iterable[DatasetId]) -> dict[tuple[TenantId, str], tuple[str, ...]]:
     names: dict[tuple[TenantId, str], list[str]] = {}
     for dataset in datasets:
         names.setdefault((dataset.tenant, folded(dataset.name)), []).append(dataset.name)
@@ -248,7 +251,7 @@ def _alike(datasets: Iterable[DatasetId]) -> dict[tuple[TenantId, str], tuple[st
 
 
 class Router:
-    """Makes each view's table out of the last one. For one thread at a time."""
+    """Builds each routing table incrementally from the previous one. Not thread-safe."""
 
     def __init__(self) -> None:
         self._entries = Incremental[_Entry]((Dataset, Serving), depth=2)
@@ -257,10 +260,14 @@ class Router:
         self._table = RoutingTable(0, {}, {}, {}, b"")
 
     def table(self, view: ClusterView, lost: tuple[Executor, ...] = ()) -> RoutingTable:
-        """The routing table of `view`. On one host only the newest generation of a kind that has
-        an epoch is routed to; older ones answer what is under way and end.
+        """Return the routing table for `view`.
 
-        `lost`: executors that have no record any more and may be alive; used for what no other has.
+        On each host, queries go only to the latest generation of each executor kind that has the
+        epoch. Older generations finish their running queries and exit.
+
+        Args:
+            lost: Executors whose records are gone but that may still be running. They are used only
+                for epochs that would otherwise be incomplete.
         """
         ticket_key = bytes.fromhex(view.meta.ticket_key) if view.meta else b""
         if lost != self._lost:
@@ -292,21 +299,21 @@ class Router:
             for epoch in view.epochs_of(key)
             if epoch.state in {EpochState.RETAINED, EpochState.RETIRING}
         )
-        whole = {route.epoch: route for route in replaced if not route.missing_because}
+        complete = {route.epoch: route for route in replaced if not route.missing_because}
         serving = self._route(view, dataset, served)
-        return _Entry(dataset is not None, serving, whole or None, fallback)
+        return _Entry(dataset is not None, serving, complete or None, fallback)
 
     def _route(self, view: ClusterView, dataset: Dataset | None, epoch: Epoch) -> DatasetRoute:
         placement = view.placement(epoch.dataset_id, epoch.number)
         key = (epoch.dataset, epoch.number)
-        held = _held_by(view, epoch.tenant).get(key, [])
-        newest = _newest(held)
+        holders = _executors_by_epoch(view, epoch.tenant).get(key, [])
+        newest = _newest(holders)
         missing = why_missing(view, epoch, _attached(newest))
         if missing:
             view.read((_LOST, epoch.tenant))
             lost = _by_epoch(view, (e for e in self._lost if e.tenant == epoch.tenant))
             if key in lost:
-                newest = _newest((*held, *lost[key]))
+                newest = _newest((*holders, *lost[key]))
                 missing = why_missing(view, epoch, _attached(newest))
         return DatasetRoute(
             dataset_id=epoch.dataset_id,
@@ -331,7 +338,7 @@ class Router:
 
 
 def build_routing(view: ClusterView, lost: tuple[Executor, ...] = ()) -> RoutingTable:
-    """The routing table of `view`, made from scratch; see `Router.table`."""
+    """Build the routing table for `view` from scratch. See `Router.table`."""
     return Router().table(view, lost)
 
 
@@ -360,14 +367,14 @@ def _fallback(view: ClusterView, dataset: Dataset) -> FallbackRoute | None:
 
 
 def _sort_by(dataset: Dataset | None, epoch: Epoch) -> tuple[str, ...]:
-    """The dataset's declared order, if the epoch has its columns."""
+    """Return the dataset's declared sort order, or nothing if the epoch lacks its columns."""
     names = {column.name for column in epoch.columns}
     wanted = dataset.sort_by if dataset is not None else ()
     return wanted if set(wanted) <= names else ()
 
 
 def executor_routes(view: ClusterView) -> tuple[ExecutorRoute, ...]:
-    """The READY executors of all tenants and hosts."""
+    """Return the READY executors of all tenants and hosts."""
     return tuple(route for route, _ in _ready(view, view.records(Executor)))
 
 
@@ -392,23 +399,23 @@ def _ready(
 
 
 @derived(Tenant)
-def _held_by(view: ClusterView, tenant: TenantId, /) -> _ByEpoch:
+def _executors_by_epoch(view: ClusterView, tenant: TenantId, /) -> _ByEpoch:
     return _by_epoch(view, view.indexed(EXECUTORS_BY_TENANT, tenant))
 
 
 def _by_epoch(view: ClusterView, executors: Iterable[Executor]) -> _ByEpoch:
-    """For each epoch those of one tenant's `executors` that have any of it attached."""
-    by_epoch: dict[tuple[str, EpochNumber], list[_Held]] = {}
+    """Group one tenant's `executors` by the epochs from which they have attached shards."""
+    by_epoch: dict[tuple[str, EpochNumber], list[_ExecutorShards]] = {}
     for route, plan in _ready(view, executors):
         for key, shards in plan.by_epoch.items():
-            by_epoch.setdefault(key, []).append(_Held(route, shards))
+            by_epoch.setdefault(key, []).append(_ExecutorShards(route, shards))
     return by_epoch
 
 
-def _newest(held: Iterable[_Held]) -> tuple[_Held, ...]:
-    """The newest executor of each host and kind."""
-    newest: dict[tuple[WorkerId, ExecutorKind], _Held] = {}
-    for executor in held:
+def _newest(holders: Iterable[_ExecutorShards]) -> tuple[_ExecutorShards, ...]:
+    """Return the latest executor generation for each host and kind."""
+    newest: dict[tuple[WorkerId, ExecutorKind], _ExecutorShards] = {}
+    for executor in holders:
         key = (executor[0].worker, executor[0].kind)
         known = newest.get(key)
         if known is None or known[0].generation < executor[0].generation:
@@ -416,5 +423,5 @@ def _newest(held: Iterable[_Held]) -> tuple[_Held, ...]:
     return tuple(newest[key] for key in sorted(newest))
 
 
-def _attached(held: Iterable[_Held]) -> set[ShardId]:
-    return set[ShardId]().union(*(shards for _, shards in held))
+def _attached(holders: Iterable[_ExecutorShards]) -> set[ShardId]:
+    return set[ShardId]().union(*(shards for _, shards in holders))

@@ -1,4 +1,4 @@
-"""Which datasets switch together, and the publish that they are in. Pure."""
+"""Lookups for epoch sets, whose datasets switch to new epochs together."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from accel_dask.model.ids import DatasetId
 
 
 def members_of(view: ClusterView, dataset: DatasetId) -> tuple[Dataset, ...]:
-    """All datasets of the set that `dataset` is in, by name; itself alone if it is in none."""
+    """Return the datasets in the same set as `dataset` by name, or only itself if it is in none."""
     declared = view.dataset(dataset)
     if declared is None or not declared.epoch_set:
         return (declared,) if declared else ()
@@ -18,6 +18,6 @@ def members_of(view: ClusterView, dataset: DatasetId) -> tuple[Dataset, ...]:
 
 
 def switch_of(view: ClusterView, dataset: DatasetId) -> SetSwitch | None:
-    """The publish of a set that `dataset` takes part in now."""
+    """Return the set publish that `dataset` currently takes part in, or None."""
     switches = view.records(SetSwitch, dataset.tenant)
     return next((switch for switch in switches if dataset.name in switch.members), None)

@@ -1,16 +1,16 @@
-"""Shares: how many of a tenant's queries each gateway may run at once. Pure.
+"""Divides a tenant's `concurrency` among the live gateways.
 
-A tenant's `concurrency` is divided among the live gateways. Each share is a record on the lease of
-its gateway, which alone writes it:
+A share is the number of a tenant's queries that one gateway may run concurrently. It is a record on
+the gateway's lease, and only that gateway writes it:
 
-- it *grows* by a commit that requires the tenant's record and all its shares to be those of the
-  view in which they, with the growth, add up to no more than `concurrency`. Only when the store
-  has confirmed it does the gateway run more queries;
-- it *shrinks* only once the gateway runs no more queries than it will then have.
+- A share grows in a commit that requires the tenant and all its shares to be unchanged since a
+  view in which the new total does not exceed `concurrency`. The gateway uses the additional slots
+  only after the metastore has confirmed the commit.
+- A share shrinks only when the gateway's running queries fit in the smaller share.
 
-So at every revision the shares add up to no more than `concurrency`, or, after that was lowered, to
-no more than before; and a gateway never runs more than its share while its lease lives. What a
-gateway aims at is a function of the view alone (`divide`), so all agree without talking.
+At every revision the shares therefore total at most `concurrency`, or at most their previous total
+if `concurrency` was just lowered, and a gateway with a live lease never exceeds its share. The
+target shares depend only on the view (see `divide`), so gateways agree without communicating.
 """
 
 from __future__ import annotations
@@ -31,96 +31,98 @@ _SERVED: Final = 2**62
 
 @dataclass(frozen=True, slots=True, order=True)
 class Claim:
-    """What one gateway would run at once."""
+    """One gateway's demand for slots."""
 
     gateway: GatewayId
     wanted: int
     turn: int
-    """Where not each gateway can have a slot, lower ones come first."""
+    """The priority when there are fewer slots than gateways. Lower values come first."""
 
 
 @lru_cache(maxsize=4096)
 def divide(concurrency: int, claims: tuple[Claim, ...]) -> dict[GatewayId, int]:
-    """The slots that each gateway should have: all of `concurrency`, if there is a gateway.
+    """Divide all of `concurrency` among the claiming gateways.
 
-    What gateways want comes first, evenly (max-min fair); where not each can have one, those
-    first whose turn was longest ago. What nobody wants is spread evenly, so that the first
-    queries of a quiet gateway need not ask. Callers must not change the answer.
+    Demand is satisfied first, with max-min fairness. If there are fewer slots than gateways, those
+    that have waited longest come first. Spare slots are spread evenly, so that an idle gateway can
+    start a query without first requesting a slot. The result is cached and must not be modified.
     """
     slots = {claim.gateway: 0 for claim in claims}
-    left = concurrency
+    remaining = concurrency
     for claim in sorted(claims, key=lambda claim: (claim.turn, claim.gateway)):
-        if claim.wanted > 0 and left > 0:
+        if claim.wanted > 0 and remaining > 0:
             slots[claim.gateway] = 1
-            left -= 1
-    eager = sorted(claim for claim in claims if claim.wanted > 1)
-    while left > 0 and eager:
-        for claim in eager[:left]:
+            remaining -= 1
+    unsatisfied = sorted(claim for claim in claims if claim.wanted > 1)
+    while remaining > 0 and unsatisfied:
+        for claim in unsatisfied[:remaining]:
             slots[claim.gateway] += 1
-        left -= min(left, len(eager))
-        eager = [claim for claim in eager if claim.wanted > slots[claim.gateway]]
-    for _ in range(left if slots else 0):
-        poorest = min(slots, key=lambda gateway: (slots[gateway], gateway))
-        slots[poorest] += 1
+        remaining -= min(remaining, len(unsatisfied))
+        unsatisfied = [claim for claim in unsatisfied if claim.wanted > slots[claim.gateway]]
+    for _ in range(remaining if slots else 0):
+        smallest = min(slots, key=lambda gateway: (slots[gateway], gateway))
+        slots[smallest] += 1
     return slots
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Holding:
-    """One gateway and one tenant, as the gateway knows it."""
+    """A gateway's local state for one tenant."""
 
     tenant: TenantId
     gateway: GatewayId
     held: int
-    """Slots that the store has confirmed and that were not given up since."""
+    """The slots that the metastore has confirmed and the gateway has not released since."""
     running: int
     wanted: int
-    """Queries that it would run at once if it could."""
+    """The number of queries that the gateway would run concurrently without a limit."""
 
 
 @dataclass(frozen=True, slots=True)
 class Move:
-    """What a gateway does next about one share."""
+    """A gateway's next action for one share."""
 
     target: int
-    """The most queries that the gateway runs from now on."""
+    """The maximum number of concurrent queries from now on."""
     share: Share | None
-    """To be written; None: nothing is."""
+    """The share to write, or None if no write is needed."""
 
 
 def aim(view: ClusterView, holding: Holding, shares: Iterable[Share]) -> int:
-    """The slots that the gateway should have. `shares`: all of the tenant's."""
+    """Return the gateway's target number of slots, given all of the tenant's `shares`."""
     concurrency = concurrency_of(view, holding.tenant)
     own = replace(_own(shares, holding), wanted=holding.wanted)
     return divide(concurrency, _claims(view, concurrency, shares, own))[holding.gateway]
 
 
 def next_move(view: ClusterView, holding: Holding, shares: tuple[Share, ...]) -> Move:
-    """What to do on `view`. `holding.running` was counted when no more than the present target
-    could run. `shares`: all of the tenant's in `view`."""
+    """Return the gateway's next action, given all of the tenant's `shares` in `view`.
+
+    `holding.running` must have been counted while the current target was being enforced.
+    """
     concurrency = concurrency_of(view, holding.tenant)
-    there = _own(shares, holding)
-    own = replace(there, wanted=min(holding.wanted, concurrency))
+    stored = _own(shares, holding)
+    own = replace(stored, wanted=min(holding.wanted, concurrency))
     claims = _claims(view, concurrency, shares, own)
     division = divide(concurrency, claims)
     target = division[holding.gateway]
     free = max(concurrency - sum(share.slots for share in shares), 0)
-    if there.slots > target:
-        slots = max(target, min(there.slots, holding.running))
+    if stored.slots > target:
+        slots = max(target, min(stored.slots, holding.running))
     else:
-        slots = min(target, there.slots + free)
-    matters = division != divide(concurrency, _claims(view, concurrency, shares, there))
-    if slots == there.slots and holding.held >= min(target, slots) and not matters:
+        slots = min(target, stored.slots + free)
+    changes_division = division != divide(concurrency, _claims(view, concurrency, shares, stored))
+    if slots == stored.slots and holding.held >= min(target, slots) and not changes_division:
         return Move(target, None)
-    turn = view.revision if there.slots == 0 and slots > 0 else there.served_at
+    turn = view.revision if stored.slots == 0 and slots > 0 else stored.served_at
     return Move(target, replace(own, slots=slots, served_at=turn))
 
 
 def share_commit(view: ClusterView, share: Share, lease_id: int) -> Commit:
-    """The commit that writes `share`, decided on `view`."""
-    there = view.find(Share, share.path)
+    """Return the commit that writes `share`, with preconditions taken from `view`."""
+    stored = view.find(Share, share.path)
     requirements: tuple[Requirement, ...] = (unchanged(view, share.path),)
-    if share.slots > (there.slots if there is not None else 0):
+    if share.slots > (stored.slots if stored is not None else 0):
         requirements = (
             unchanged(view, tenant_path(share.tenant)),
             UnchangedUnder((Share.KIND, share.tenant), view.revision),
@@ -133,7 +135,7 @@ def share_commit(view: ClusterView, share: Share, lease_id: int) -> Commit:
 
 
 def concurrency_of(view: ClusterView, tenant: TenantId) -> int:
-    """Queries of `tenant` that may run at once; 0: there is no such tenant."""
+    """Return the tenant's concurrency limit, or 0 if the tenant does not exist."""
     declared = view.tenant(tenant)
     return declared.quota.concurrency if declared is not None else 0
 
@@ -148,16 +150,19 @@ def _own(shares: Iterable[Share], holding: Holding) -> Share:
 def _claims(
     view: ClusterView, concurrency: int, shares: Iterable[Share], own: Share
 ) -> tuple[Claim, ...]:
-    """Claims of all live gateways, with `own` in place of what its record says."""
+    """Return the claims of all live gateways, with `own` replacing this gateway's stored share."""
     claims = {gateway.gateway: Claim(gateway.gateway, 0, 0) for gateway in view.records(Gateway)}
     for share in (*shares, own):
         wanted = min(share.wanted, concurrency)
-        # Whose turn it is matters only to those who want something.
+        # Priority matters only for gateways with demand.
         claims[share.gateway] = Claim(share.gateway, wanted, _turn_of(share) if wanted else 0)
     return tuple(claims[gateway] for gateway in sorted(claims))
 
 
 def _turn_of(share: Share) -> int:
-    """Who waits comes before who is served; of those that wait the one whose turn began longest
-    ago, and of those that are served the one whose turn began last."""
+    """Return a gateway's priority, where lower values come first.
+
+    Gateways without a slot come first, starting with the one that was served longest ago. Among
+    gateways with a slot, the one that got it most recently comes first.
+    """
     return _SERVED - share.served_at if share.slots else share.served_at

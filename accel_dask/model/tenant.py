@@ -1,4 +1,4 @@
-"""Tenants, their users and the quota that bounds everything done for them."""
+"""Tenants, their users and their quotas."""
 
 from __future__ import annotations
 
@@ -15,79 +15,97 @@ MAX_CPU_WEIGHT = 10_000
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Quota:
-    """Upper bounds of one tenant. Nothing set means these small defaults, never infinity."""
+    """The resource limits of one tenant. Limits that are not set have small, finite defaults."""
 
     memory_bytes_per_host: int = 1024 * MIB
-    """Shard files plus executor memory on any one host."""
+    """The maximum memory for the tenant's shard files and executor on any one host."""
     memory_bytes_on_all_hosts: int = 16 * 1024 * MIB
-    """Shard files on all hosts together, each replica counted."""
+    """The maximum total size of the tenant's shard files on all hosts, counting every replica."""
     executor_memory_bytes: int = 384 * MIB
-    """DuckDB's memory limit in the tenant's executor; part of the per-host budget."""
+    """DuckDB's memory limit in each executor. It counts toward `memory_bytes_per_host`."""
     threads: int = 2
-    """DuckDB threads of one executor."""
+    """The number of DuckDB threads in each executor."""
     concurrency: int = 4
-    """Queries that run at once in one executor, and through all gateways together."""
+    """The maximum number of concurrent queries across all gateways, and in each executor."""
     queue_length: int = 64
-    """Queries that may wait for a slot in one gateway."""
+    """The maximum number of queries that can wait for a slot in each gateway."""
     queue_wait_ms: int = 2_000
-    """How long a query may wait for its slot."""
+    """The maximum time that a query waits for a slot."""
     logins_per_second: int = 20
-    """Logins a second of the tenant's users at one gateway, after twice as many at once; more
-    wait."""
+    """The maximum login rate at each gateway. Bursts of twice this number are allowed, and further
+    logins are delayed.
+    """
     deadline_ms: int = 10_000
-    """Time of a query: queue, plan and run. It stands still while the client reads."""
+    """The timeout for queuing, planning and running a query. Time spent waiting for the client to
+    read the result is not counted.
+    """
     client_idle_ms: int = 60_000
-    """How long an answer waits for its client to take more of it. It keeps its slot meanwhile."""
+    """How long a query waits for the client to read more of its result. The query occupies its slot
+    while it waits.
+    """
     transaction_hold_ms: int = 30_000
-    """How long a replaced epoch stays in memory for transactions that have read it."""
+    """How long a replaced epoch stays in memory for open transactions that have read it."""
     max_cpu_ms: int = 15_000
-    """CPU time of one query in any one executor, over all its threads."""
+    """The maximum CPU time of a query in any one executor, summed over all threads."""
     max_result_rows: int = 1_000_000
-    """Rows of one answer."""
+    """The maximum number of rows in a result."""
     max_result_bytes: int = 512 * MIB
-    """Bytes of one answer, in Arrow buffers."""
+    """The maximum size of a result, measured in Arrow buffers."""
     max_scan_rows: int = 200_000_000
-    """Rows of all shards that one query reads, by their statistics, before it runs."""
+    """The maximum number of rows in the shards that a query reads. It is checked against the
+    statistics before the query runs.
+    """
     max_scan_bytes: int = 8 * 1024 * MIB
-    """Bytes of the source's files behind all shards that one query reads."""
+    """The maximum size of the shards that a query reads, measured by their source files."""
     max_gather_rows: int = 4_000_000
-    """Rows that one query's coordinator may fetch from other executors, over all of its inputs.
-    As many rows of three keys or numbers as `max_gather_bytes` holds: what is scarce is memory."""
+    """The maximum number of rows that a query's coordinator can fetch from other executors. The
+    default is about the number of three-column numeric rows that fit in `max_gather_bytes`.
+    """
     max_gather_bytes: int = 96 * MIB
-    """Bytes that one query's coordinator may fetch from other executors, in Arrow buffers."""
+    """The maximum amount of data that a query's coordinator can fetch from other executors,
+    measured in Arrow buffers.
+    """
     max_joins: int = 16
     """Joins in one statement, including those in its subqueries and CTEs."""
     max_set_operations: int = 64
     """UNION, INTERSECT and EXCEPT operators in one statement."""
     fallback_concurrency: int = 2
-    """Queries of the tenant that one gateway has at OLAP engines at once."""
+    """The maximum number of concurrent queries that each gateway sends to fallback engines."""
     fallback_deadline_ms: int = 30_000
-    """Time of a query at an engine: waiting for a slot there, and run."""
+    """The timeout for a query on a fallback engine, including the wait for a slot."""
     fallback_max_rows: int = 100_000
-    """Rows of one answer of an OLAP engine."""
+    """The maximum number of rows in a result from a fallback engine."""
     fallback_max_bytes: int = 64 * MIB
-    """Bytes of one answer of an OLAP engine, in Arrow buffers; the gateway holds them meanwhile."""
+    """The maximum size of a result from a fallback engine, measured in Arrow buffers. The gateway
+    buffers the result in memory.
+    """
     load_threads: int = 2
-    """DuckDB threads of one loader."""
+    """The number of DuckDB threads in each loader."""
     cpu_weight: int = 100
-    """Share of a host's CPU against other tenants, after the guarantees; idle CPU is anybody's."""
+    """The tenant's share of a host's CPU relative to other tenants, after guarantees are met. Any
+    tenant can use idle CPU.
+    """
     cpu_guarantee_percent: int = 5
-    """Percent of one core that the tenant can always have on any one host."""
+    """The CPU that is guaranteed to the tenant on each host, in percent of one core."""
     cpu_limit_percent: int = 0
-    """Percent of one core that the tenant never exceeds on any one host, even an idle one; 0: no
-    such limit."""
+    """The maximum CPU that the tenant can use on each host, even an idle one, in percent of one
+    core. 0 means no limit.
+    """
     cold_memory_bytes: int = 384 * MIB
-    """All memory of a cold executor; beside `memory_bytes_per_host`, and only on hosts that run
-    one."""
+    """The memory limit of each cold executor. It is in addition to `memory_bytes_per_host`, and
+    applies only on hosts that run a cold executor.
+    """
     cold_threads: int = 1
-    """DuckDB threads of a cold executor."""
+    """The number of DuckDB threads in each cold executor."""
     cold_concurrency: int = 2
-    """Queries, and as many parts of queries, that run at once in a cold executor."""
+    """The maximum number of concurrent queries in each cold executor. The same number of parts of
+    distributed queries can run in addition.
+    """
     max_cold_scan_bytes: int = 512 * MIB
-    """Bytes of the source's files behind the shards that one query reads cold."""
+    """The maximum size of the cold shards that a query reads, measured by their source files."""
 
     def for_cold(self) -> Quota:
-        """The quota of a cold executor; its engine gets what its process leaves of the memory."""
+        """Return the quota of a cold executor, whose memory limit also covers process overhead."""
         return replace(
             self,
             executor_memory_bytes=self.cold_memory_bytes,
@@ -97,13 +115,13 @@ class Quota:
 
     @property
     def shard_bytes_per_host(self) -> int:
-        """What is left for shard files on a host, in bytes."""
+        """The memory that is available for shard files on each host, in bytes."""
         return self.memory_bytes_per_host - self.executor_memory_bytes
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Tenant:
-    """A business unit with its own users, quota and executors."""
+    """A team or business unit with its own datasets, users, quota and executors."""
 
     KIND: ClassVar[str] = "tenant"
 
@@ -117,17 +135,17 @@ class Tenant:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class OldToken:
-    """A replaced token that is still accepted, so that its users can change over one by one."""
+    """A replaced token that remains valid for a while, so that clients can switch gradually."""
 
     sha256: str
     until_ms: int
-    """Unix time."""
+    """The Unix time at which the token expires."""
     verifiers: Verifiers | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class User:
-    """Someone who may ask for one tenant's data. Tokens are random, so one hash is enough."""
+    """A user who can query one tenant's datasets. Tokens are random, so a plain hash is enough."""
 
     KIND: ClassVar[str] = "user"
 
@@ -136,39 +154,46 @@ class User:
     token_sha256: str
     old_tokens: tuple[OldToken, ...] = ()
     verifiers: Verifiers | None = None
-    """None: the token was made by an older version, and serves for Flight SQL alone."""
+    """None for a token from an older version, which works only with Flight SQL."""
 
     @classmethod
     def with_token(cls, name: str, tenant: TenantId, token: str) -> User:
-        """A user who can log in with `token` by every protocol."""
+        """Return a user who can log in with `token` over every protocol."""
         verifiers = verifiers_of(name, token)
         return cls(name=name, tenant=tenant, token_sha256=hash_token(token), verifiers=verifiers)
 
     def token_verifiers(self, now_ms: int) -> dict[str, Verifiers]:
-        """By their hashes, the verifiers of the tokens that are accepted at `now_ms`."""
+        """Return the verifiers of the tokens that are valid at `now_ms`, keyed by token hash."""
         old = {token.sha256: token.verifiers for token in self.old_tokens}
-        kept = {**old, self.token_sha256: self.verifiers}
-        return {sha256: found for sha256 in self.token_hashes(now_ms) if (found := kept[sha256])}
+        accepted = {**old, self.token_sha256: self.verifiers}
+        return {
+            sha256: found for sha256 in self.token_hashes(now_ms) if (found := accepted[sha256])
+        }
 
     def token_hashes(self, now_ms: int) -> tuple[str, ...]:
-        """Hashes of all tokens that are accepted at `now_ms`, the current one first."""
+        """Return the hashes of the tokens that are valid at `now_ms`, current token first."""
         if not self.old_tokens:
             return (self.token_sha256,)
         old = (token.sha256 for token in self.old_tokens if token.until_ms > now_ms)
         return (self.token_sha256, *old)
 
     def rotated(self, token: str, now_ms: int, keep_old_ms: int) -> User:
-        """The user with another token. The current one is accepted for `keep_old_ms` more; with 0
-        it ends now, with all that were replaced before it."""
-        kept: tuple[OldToken, ...] = ()
+        """Return the user with a new token.
+
+        The current token remains valid for `keep_old_ms`. If that is 0, it and all earlier tokens
+        are revoked immediately.
+        """
+        accepted: tuple[OldToken, ...] = ()
         if keep_old_ms:
             before = (old for old in self.old_tokens if old.until_ms > now_ms)
             replaced = OldToken(
                 sha256=self.token_sha256, until_ms=now_ms + keep_old_ms, verifiers=self.verifiers
             )
-            kept = (*before, replaced)
+            accepted = (*before, replaced)
         verifiers = verifiers_of(self.name, token)
-        return replace(self, token_sha256=hash_token(token), verifiers=verifiers, old_tokens=kept)
+        return replace(
+            self, token_sha256=hash_token(token), verifiers=verifiers, old_tokens=accepted
+        )
 
     @property
     def path(self) -> Path:
@@ -184,5 +209,5 @@ def user_path(name: str) -> Path:
 
 
 def hash_token(token: str) -> str:
-    """The form in which a token is kept: SHA-256 in hex."""
+    """Return the hexadecimal SHA-256 hash of a token, which is stored instead of the token."""
     return hashlib.sha256(token.encode()).hexdigest()

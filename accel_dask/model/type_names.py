@@ -1,4 +1,4 @@
-"""DuckDB's names of types, taken apart."""
+"""Parses and builds DuckDB type names."""
 
 from __future__ import annotations
 
@@ -13,20 +13,20 @@ FLOATS: Final = frozenset(["FLOAT", "DOUBLE"])
 INTEGERS: Final = frozenset(
     ["TINYINT", "SMALLINT", "INTEGER", "BIGINT", "UTINYINT", "USMALLINT", "UINTEGER", "UBIGINT"]
 )
-"""Of at most 64 bits."""
+"""The integer types of up to 64 bits."""
 VALUE_BYTES: Final = {
     **dict.fromkeys(["BOOLEAN", "TINYINT", "UTINYINT"], 1),
     **dict.fromkeys(["SMALLINT", "USMALLINT"], 2),
     **dict.fromkeys(["INTEGER", "UINTEGER", "DATE", "FLOAT"], 4),
     **dict.fromkeys(["HUGEINT", "UHUGEINT", "INTERVAL", "UUID"], 16),
 }
-"""Of one value in memory, of types without a length; 8 of all others."""
+"""The in-memory size of one value of each fixed-width type. Types not listed count as 8 bytes."""
 _LABEL: Final = re.compile(r"'((?:[^']|'')*)'")
 _ENUM: Final = re.compile(
     rf"ENUM ?\(\s*{_LABEL.pattern}(\s*,\s*{_LABEL.pattern})*\s*\)", re.IGNORECASE
 )
 _MAX_ENUM_CHARACTERS: Final = 32_000
-"""The type is stored in etcd and is written into SQL statements."""
+"""The limit on an ENUM's definition, which is stored in etcd and embedded in SQL statements."""
 _MAX_SHOWN_CHARACTERS: Final = 200
 
 
@@ -44,7 +44,7 @@ def enum_labels(kind: str) -> tuple[str, ...]:
 
 
 def abbreviated(kind: str) -> str:
-    """Return a type for display: an ENUM can have thousands of labels."""
+    """Return a type shortened for display, because an ENUM can have thousands of labels."""
     is_long = "ENUM(" in kind and len(kind) > _MAX_SHOWN_CHARACTERS
     return f"{kind[:_MAX_SHOWN_CHARACTERS]}...)" if is_long else kind
 
@@ -52,11 +52,14 @@ def abbreviated(kind: str) -> str:
 def enum_refusal(labels: Sequence[str]) -> str:
     """Return why `labels` cannot be those of an ENUM column, or an empty string if they can."""
     if len(enum_type(labels)) > _MAX_ENUM_CHARACTERS:
-        return f"has {len(labels):,} ordered labels, more than {_MAX_ENUM_CHARACTERS:,} characters"
+        return (
+            f"has {len(labels):,} ordered labels, which together exceed the limit of "
+            f"{_MAX_ENUM_CHARACTERS:,} characters"
+        )
     if not labels:
         return "is an enum without labels"
     if len(set(labels)) < len(labels):
-        return "has the same label twice"
+        return "has a duplicate label"
     for label in labels:
         if any(part in label for part in ("\0", "{0}", "{loss}")):  # see `Conversion`
             return f"has the label {label!r}, which is not supported"
@@ -64,7 +67,7 @@ def enum_refusal(labels: Sequence[str]) -> str:
 
 
 def fields_of(kind: str) -> list[tuple[str, str]]:
-    """Name and type of each field of a STRUCT; none of any other type."""
+    """Return the name and type of each field of a STRUCT, or nothing for any other type."""
     kind = kind.strip()
     if not kind.upper().startswith("STRUCT(") or not kind.endswith(")"):
         return []
@@ -72,8 +75,7 @@ def fields_of(kind: str) -> list[tuple[str, str]]:
 
 
 def field_type(kind: str, way: Iterable[str]) -> str:
-    """The type of a field of a STRUCT, and of its fields, by lower-case names; empty: it has no
-    such one."""
+    """Return the type of the struct field at the lower-case path `way`, or "" if there is none."""
     for name in way:
         kind = next((found for field, found in fields_of(kind) if folded(field) == name), "")
     return kind
@@ -81,8 +83,10 @@ def field_type(kind: str, way: Iterable[str]) -> str:
 
 @lru_cache(maxsize=4096)
 def parts_of(kind: str) -> tuple[tuple[str, str], ...]:
-    """Name and type of each part of a nested type: a struct's fields, a list's `element`, a map's
-    `key` and `value`; none of any other type."""
+    """Return the name and type of each child of a nested type, or nothing for a scalar type.
+
+    The children are a struct's fields, a list's `element`, or a map's `key` and `value`.
+    """
     if kind.endswith("[]"):
         return (("element", kind.removesuffix("[]")),)
     if kind.startswith("MAP("):
@@ -92,7 +96,7 @@ def parts_of(kind: str) -> tuple[tuple[str, str], ...]:
 
 
 def nested_type(like: str, parts: Sequence[tuple[str, str]]) -> str:
-    """A list, map or struct, as `like` is one, of other parts."""
+    """Return a list, map or struct type of the same kind as `like`, with the children `parts`."""
     if like.endswith("[]"):
         return f"{parts[0][1]}[]"
     if like.startswith("MAP("):
@@ -101,17 +105,19 @@ def nested_type(like: str, parts: Sequence[tuple[str, str]]) -> str:
 
 
 def part_names_refusal(parts: Iterable[str]) -> str:
-    """Why the names of a nested column's parts do not do; empty: they do."""
+    """Return why the field names of a nested column are invalid, or "" if they are valid."""
     names = [folded(part) for part in parts]
     if "" in names:
-        return "has a part without a name, and SQL cannot ask for it; give it one"
+        return "has a field without a name, which SQL cannot refer to; give it a name"
     if len(set(names)) < len(names):
-        return "has parts whose names differ only in case, which SQL cannot tell apart; rename one"
+        return (
+            "has fields whose names differ only in case, which SQL cannot distinguish; rename one"
+        )
     return ""
 
 
 def split_arguments(text: str) -> list[str]:
-    """`text` at its outermost commas."""
+    """Split `text` at the commas that are outside brackets and quotes."""
     parts, depth, quote, start = [], 0, "", 0
     for index, character in enumerate(text):
         if quote:

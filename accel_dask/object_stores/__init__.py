@@ -1,1 +1,1 @@
-"""Object stores that sources keep their files in. Entry: `objects.Objects`."""
+"""Access to the object stores that contain source files. Start with `objects.Objects`."""

@@ -1,9 +1,8 @@
-"""Local copies of Parquet objects that have just the parts that are wanted.
+"""Partial local copies of Parquet objects.
 
-A copy is a sparse file of the object's full size: what was fetched stands where it stands in the
-object, and the rest is a hole that takes no space. So the engine reads it as it reads any file, and
-only the columns that are needed travel. A hole that is read all the same is no valid page, and an
-error.
+A copy is a sparse file with the object's full size. Fetched ranges are at their original offsets,
+and the rest is a hole that uses no disk space. DuckDB reads a copy like any other file, while only
+the required columns are downloaded. A hole is not a valid page, so reading one fails with an error.
 """
 
 from __future__ import annotations
@@ -19,23 +18,23 @@ from accel_dask.errors import NotAcceleratable, SourceUnavailable
 from accel_dask.object_stores.objects import Objects
 
 _REQUESTS: Final = 16
-"""At once. A request to a distant store takes 20 to 100 ms, whatever its size."""
+"""The number of concurrent requests. A remote request takes 20 to 100 ms regardless of size."""
 _WHOLE_BYTES: Final = 256 * 1024
-"""Objects up to this size are fetched by one request."""
+"""Objects up to this size are fetched in a single request."""
 _TAIL_BYTES: Final = 64 * 1024
-"""Guess of a footer's size; the rest of a larger one takes another request."""
+"""The assumed size of a footer. A larger footer needs a second request."""
 _PIECE_BYTES: Final = 1024 * 1024
-"""Of one request, so that what is under way at once stays small: larger ones are no faster."""
+"""The maximum size of one request. Larger requests use more memory and are no faster."""
 _SMALL_HOLE_BYTES: Final = 64 * 1024
-"""Less than this between two wanted parts travels with them."""
+"""A gap between two required ranges is also fetched if it is smaller than this."""
 _MAGIC: Final = b"PAR1"
 _END_BYTES: Final = 8
-"""The footer's length, and the magic."""
+"""The size of the trailer, which consists of the footer's length and the magic bytes."""
 
 T = TypeVar("T")
 R = TypeVar("R")
 Part = tuple[int, int]
-"""Offsets in an object: from, and to (not included)."""
+"""A half-open byte range in an object."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -45,51 +44,53 @@ class ObjectRef:
     location: str
     size_bytes: int
     version: str = ""
-    """Empty: whatever is there."""
+    """The required version, or an empty string for any version."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Copy:
-    """A sparse copy and what is in it."""
+    """A sparse copy of an object."""
 
     wanted: ObjectRef
     path: str
     version: str
-    """Of the object that it is a copy of."""
+    """The version of the object that was copied."""
     filled_from: int
-    """All bytes from here on are there; 0: the copy is whole."""
+    """The offset from which all bytes are present. It is 0 if the copy is complete."""
 
 
 class Copies:
-    """Copies of one source's objects, in a directory of their own that the caller removes."""
+    """Creates copies of one source's objects in a dedicated directory, which the caller removes."""
 
     def __init__(self, objects: Objects, directory: Path, *, only_footers: bool = False) -> None:
-        """`only_footers`: nobody will read rows, so none are fetched or kept ahead of time."""
+        """Use `only_footers` if no rows will be read, so that none are prefetched or stored."""
         self._objects = objects
         self._directory = directory
         self._only_footers = only_footers
         self._count = 0
 
     def footers(self, wanted: Sequence[ObjectRef]) -> tuple[Copy, ...]:
-        """Copies that have at least the footers of Parquet files.
+        """Create copies that contain at least the footers of the given Parquet files.
 
         Raises:
-            SnapshotGone: an object is not there, or not as it is wanted.
-            NotAcceleratable: it is not Parquet.
-            ConfigError, SourceUnavailable: as `Objects.read`, or the disk is full.
+            SnapshotGone: If an object is missing or has changed.
+            NotAcceleratable: If an object is not a Parquet file.
+            ConfigError, SourceUnavailable: If `Objects.read` fails or the disk is full.
         """
-        places = self._places(len(wanted))
-        return self._each(lambda pair: self._footer(*pair), tuple(zip(wanted, places, strict=True)))
+        paths = self._new_paths(len(wanted))
+        return self._map_concurrently(
+            lambda pair: self._footer(*pair), tuple(zip(wanted, paths, strict=True))
+        )
 
     def whole(self, wanted: Sequence[ObjectRef]) -> Mapping[str, str]:
-        """Paths of whole copies, by location, whatever the objects are.
+        """Copy objects of any format completely, and return the local paths by location.
 
         Raises:
-            SnapshotGone, ConfigError, SourceUnavailable: as `footers`.
+            SnapshotGone, ConfigError, SourceUnavailable: See `footers`.
         """
         copies = tuple(
             Copy(wanted=each, path=path, version=each.version, filled_from=each.size_bytes)
-            for each, path in zip(wanted, self._places(len(wanted)), strict=True)
+            for each, path in zip(wanted, self._new_paths(len(wanted)), strict=True)
         )
         for copy in copies:
             Path(copy.path).touch()
@@ -97,10 +98,10 @@ class Copies:
         return {copy.wanted.location: copy.path for copy in copies}
 
     def fill(self, without: Mapping[str, Iterable[Part]], copies: Iterable[Copy]) -> None:
-        """Fetch all that `copies` lack, but for the parts `without`, by location.
+        """Fetch everything that `copies` lack, except the ranges that `without` has by location.
 
         Raises:
-            SnapshotGone, ConfigError, SourceUnavailable: as `footers`.
+            SnapshotGone, ConfigError, SourceUnavailable: See `footers`.
         """
         pieces = [
             (copy, piece)
@@ -108,9 +109,9 @@ class Copies:
             for part in _needed(copy.filled_from, without.get(copy.wanted.location, ()))
             for piece in _pieces(part)
         ]
-        self._each(lambda piece: self._fetch(*piece), pieces)
+        self._map_concurrently(lambda piece: self._fetch(*piece), pieces)
 
-    def _places(self, count: int) -> Sequence[str]:
+    def _new_paths(self, count: int) -> Sequence[str]:
         self._directory.mkdir(parents=True, exist_ok=True)
         first, self._count = self._count, self._count + count
         return [str(self._directory / f"{number}.parquet") for number in range(first, self._count)]
@@ -122,7 +123,7 @@ class Copies:
         content, version = self._objects.read(wanted.location, start, size, wanted.version)
         end = bytes(content[-_END_BYTES:])
         if len(end) < _END_BYTES or end[4:] != _MAGIC:
-            raise NotAcceleratable(f"{wanted.location} is not Parquet, or is encrypted")
+            raise NotAcceleratable(f"{wanted.location} is not a Parquet file, or is encrypted.")
         footer_at = size - _END_BYTES - int.from_bytes(end[:4], "little")
         if self._only_footers and footer_at > start:
             content, start = content[footer_at - start :], footer_at
@@ -138,8 +139,8 @@ class Copies:
         _write(copy.wanted.location, copy.path, part[0], content)
 
     @staticmethod
-    def _each(work: Callable[[T], R], items: Sequence[T]) -> tuple[R, ...]:
-        """`work` on all items, several at once; the first error ends it."""
+    def _map_concurrently(work: Callable[[T], R], items: Sequence[T]) -> tuple[R, ...]:
+        """Apply `work` to all items concurrently, and stop at the first error."""
         if not items:
             return ()
         with ThreadPoolExecutor(min(_REQUESTS, len(items)), "objects") as pool:
@@ -151,8 +152,11 @@ class Copies:
 
 
 def _write(location: str, path: str, offset: int, content: memoryview) -> None:
-    """Write all of `content`. A disk that fills up takes a part without an error, and the zeros
-    in place of the rest could pass for values."""
+    """Write all of `content` at `offset`.
+
+    A nearly full disk can accept a partial write without an error, and the zeros left in the rest
+    of the range could be mistaken for data.
+    """
     try:
         file = os.open(path, os.O_WRONLY | os.O_CREAT, 0o600)
         try:
@@ -163,12 +167,13 @@ def _write(location: str, path: str, offset: int, content: memoryview) -> None:
             os.close(file)
     except OSError as error:
         raise SourceUnavailable(
-            f"{location} cannot be copied to {path}: {error.strerror}; is there room on that disk?"
+            f"Cannot copy {location} to {path}: {error.strerror}. Check the free space on that "
+            "disk."
         ) from error
 
 
 def _joined(parts: Iterable[Part]) -> Sequence[Part]:
-    """`parts` in order, those that touch as one."""
+    """Return `parts` in order, with overlapping and adjacent ranges merged."""
     joined: list[Part] = []
     for start, stop in sorted(parts):
         if joined and start <= joined[-1][1]:
@@ -179,7 +184,7 @@ def _joined(parts: Iterable[Part]) -> Sequence[Part]:
 
 
 def _needed(end: int, without: Iterable[Part]) -> Iterable[Part]:
-    """What of the bytes before `end` lies outside of `without`."""
+    """Yield the ranges before `end` that are not covered by `without`."""
     at = 0
     for start, stop in _joined(without):
         if start >= end:

@@ -1,4 +1,4 @@
-"""The errors of the object stores' client library as ours: what is wrong, and what to do."""
+"""Translates errors from the object store library into errors that state a cause and a remedy."""
 
 from __future__ import annotations
 
@@ -11,32 +11,34 @@ from urllib.parse import unquote, urlsplit
 from accel_dask.errors import AccessRefused, ConfigError, SourceUnavailable
 from accel_dask.object_stores.options import family_of
 
-_MACHINE_ROLES: Final = re.compile(r"169\.254\.169\.254|metadata\.google\.internal")
-"""Where clouds tell machines their roles; asked when nothing else has credentials."""
-_TOLD: Final = re.compile(r"<Code>([^<]*)</Code>\s*<Message>([^<\n]*)")
+_METADATA_ENDPOINTS: Final = re.compile(r"169\.254\.169\.254|metadata\.google\.internal")
+"""The cloud metadata endpoints, which the library contacts when it finds no other credentials."""
+_XML_ERROR: Final = re.compile(r"<Code>([^<]*)</Code>\s*<Message>([^<\n]*)")
 _ADDRESS: Final = re.compile(r"https?://[^\s?]+")
 _NO_BUCKET: Final = re.compile(
     "NoSuchBucket|ContainerNotFound|bucket does not exist|list request.*404 Not Found", re.DOTALL
 )
 _UNREACHABLE: Final = re.compile("error sending request")
-_SEE: Final = "see docs/how-to/object-stores.md"
-_MEANINGS: Final[tuple[tuple[re.Pattern[str], type[ConfigError | SourceUnavailable], str], ...]] = (
+_SEE: Final = "See docs/how-to/object-stores.md."
+_TRANSLATIONS: Final[
+    tuple[tuple[re.Pattern[str], type[ConfigError | SourceUnavailable], str], ...]
+] = (
     (
-        _MACHINE_ROLES,
+        _METADATA_ENDPOINTS,
         AccessRefused,
         (
-            "{location}: there are no credentials for {root}. Export {variables}, or the like, "
-            "where you run the command and also where the cluster is started: accel-dask down, "
-            "then up"
+            "{location}: No credentials were found for {root}. Set {variables}, or an "
+            "equivalent, both where you run this command and where the cluster is started. "
+            "Then restart the cluster with `accel-dask down` and `accel-dask up`."
         ),
     ),
-    (_NO_BUCKET, ConfigError, "there is no bucket {root} at {host}"),
+    (_NO_BUCKET, ConfigError, "Bucket {root} does not exist at {host}."),
     (
         re.compile("TimeTooSkewed"),
         AccessRefused,
         (
-            "{location}: the clocks of this machine and of its store differ, and signatures are of "
-            "a time; set the clock by NTP: {reason}"
+            "{location}: The request was rejected because this machine's clock differs from "
+            "the object store's ({reason}). Synchronize the clock with NTP."
         ),
     ),
     (
@@ -45,44 +47,44 @@ _MEANINGS: Final[tuple[tuple[re.Pattern[str], type[ConfigError | SourceUnavailab
             "AuthenticationFailed|failed to authenticate|401 Unauthorized"
         ),
         AccessRefused,
-        f"{{location}}: its store refuses these credentials: {{reason}}; {_SEE}",
+        f"{{location}}: The object store rejected the credentials: {{reason}}. {_SEE}",
     ),
     (
         re.compile("credential provider"),
         AccessRefused,
-        f"{{location}}: the key or token for {{root}} is not of the form that these have; {_SEE}",
+        f"{{location}}: The key or token for {{root}} is malformed. {_SEE}",
     ),
     (
         re.compile("<Code>AccessDenied|<Code>AuthorizationPermissionMismatch"),
         AccessRefused,
         (
-            "{location}: its store refuses: {reason}. It knows the credentials, and they may not "
-            f"do this: let them list and read {{root}}; {_SEE}"
+            f"{{location}}: Access denied: {{reason}}. The credentials are valid, but need "
+            f"permission to list and read {{root}}. {_SEE}"
         ),
     ),
     (
         re.compile("403 Forbidden|necessary privileges"),
         AccessRefused,
         (
-            "{location}: its store refuses these credentials, or they may not read {root}: "
-            f"{{reason}}; {_SEE}"
+            f"{{location}}: The object store rejected the credentials, or they lack permission "
+            f"to read {{root}}: {{reason}}. {_SEE}"
         ),
     ),
     (
         re.compile("Account must be specified"),
         ConfigError,
-        f"{{location}}: Azure's account is missing: set adls.account-name; {_SEE}",
+        f"{{location}}: The Azure account name is missing. Set adls.account-name. {_SEE}",
     ),
     (
         _UNREACHABLE,
         SourceUnavailable,
         (
-            "{location}: nobody answers at {host}: is it right ({endpoint}), and can it be reached "
-            "from here?"
+            "{location}: Cannot connect to {host}. Check {endpoint}, and that the server is "
+            "reachable from this machine."
         ),
     ),
 )
-"""What the texts of the library's errors mean; the first that fits counts."""
+"""Patterns for the library's error messages, with their translations. The first match is used."""
 _BY_FAMILY: Final = MappingProxyType(
     {
         "s3": {
@@ -93,11 +95,12 @@ _BY_FAMILY: Final = MappingProxyType(
         "gcs": {
             "variables": "GOOGLE_APPLICATION_CREDENTIALS",
             "endpoint": "gcs.service.host",
-            "signers": "a service account's key file, or a machine's service account that may sign",
+            "signers": "a service account key file, or a machine service account with "
+            "permission to sign",
         },
         "adls": {
             "variables": "AZURE_STORAGE_ACCOUNT_KEY",
-            "endpoint": "adls.endpoint and the account's name",
+            "endpoint": "adls.endpoint and the account name",
             "signers": "an account key, a service principal or a managed identity",
         },
     }
@@ -105,33 +108,35 @@ _BY_FAMILY: Final = MappingProxyType(
 
 
 def store_error(location: str, text: str) -> ConfigError | SourceUnavailable:
-    """What the text of an error of the store of `location` means."""
+    """Return the error for the message `text`, which the object store of `location` produced."""
     root = "/".join(location.split("/", 3)[:3])
-    told, address = _TOLD.search(text), _ADDRESS.search(text)
-    reason = f"{told[1]}: {unescape(told[2]).rstrip('.')}" if told else _first_line(text)
+    details, address = _XML_ERROR.search(text), _ADDRESS.search(text)
+    reason = f"{details[1]}: {unescape(details[2]).rstrip('.')}" if details else _first_line(text)
     host = urlsplit(address[0]).netloc if address else root
-    for pattern, kind, sentence in _MEANINGS:
+    for pattern, kind, template in _TRANSLATIONS:
         if pattern.search(text):
             names = {"location": location, "root": root, "reason": reason, "host": host}
-            return kind(sentence.format(**names, **_BY_FAMILY[family_of(location)]))
-    return SourceUnavailable(f"{location}: its store fails: {reason}")
+            return kind(template.format(**names, **_BY_FAMILY[family_of(location)]))
+    return SourceUnavailable(f"{location}: The object store request failed: {reason}")
 
 
 def link_error(root: str, text: str, *, has_credentials: bool) -> ConfigError | SourceUnavailable:
-    """Why the files of a store cannot be linked."""
-    # Credentials that cannot sign send the library to the machine's role, too.
-    is_of_store = not has_credentials if _MACHINE_ROLES.search(text) else _UNREACHABLE.search(text)
-    if is_of_store:
+    """Return the error for a failure to create signed URLs."""
+    # The library also contacts the metadata endpoint if the credentials cannot sign.
+    is_store_error = (
+        not has_credentials if _METADATA_ENDPOINTS.search(text) else _UNREACHABLE.search(text)
+    )
+    if is_store_error:
         return store_error(root, text)
     signers = _BY_FAMILY[family_of(root)]["signers"]
     return AccessRefused(
-        f"{root}: shards that are not in memory are read by signed links, and these credentials "
-        f"cannot sign: that takes {signers}. Or hold the dataset in memory: cold=refuse"
+        f"{root}: Cold reads use signed URLs, but these credentials cannot sign them. Use "
+        f"{signers}, or keep the whole dataset in memory with cold=refuse."
     )
 
 
 def is_bucket_missing(text: str) -> bool:
-    """Whether the text of an error says so."""
+    """Return whether an error message reports a missing bucket."""
     return _NO_BUCKET.search(text) is not None
 
 

@@ -1,7 +1,7 @@
-"""Objects of any store, read by ranges. The one module that knows the client library.
+"""Range reads from any object store. This module wraps the client library, obstore.
 
-A read may name the version that it wants: the store itself then refuses a replaced object, so that
-what is read in many parts is never of two.
+A read can require a specific version. The object store then rejects it if the object was replaced,
+so an object that is read in several requests never mixes two versions.
 """
 
 from __future__ import annotations
@@ -30,71 +30,72 @@ _CONNECT_SECONDS: Final = 3
 _REQUEST_SECONDS: Final = 60
 _RETRIES: Final = 8
 _RETRY_SECONDS: Final = 60
-_LOOK_SECONDS: Final = 15
-"""For who waits to hear that an address is wrong."""
-_UNTOLD_TIME: Final = timedelta(minutes=10)
-"""After so long, credentials that do not say when they are over are asked for again."""
+_INTERACTIVE_RETRY_SECONDS: Final = 15
+"""The retry timeout for interactive calls, so that a wrong address is reported quickly."""
+_DEFAULT_CREDENTIAL_LIFETIME: Final = timedelta(minutes=10)
+"""Credentials without an expiration time are renewed after this long."""
 _LINK_TIME: Final = timedelta(hours=12)
 _BACKOFF: Final = Backoff(0.1, 15.0)
 _STATUS: Final = re.compile(r"status code: (\d+[ \w]*)")
 _BODY_ATTEMPTS: Final = 4
-"""For answers that end too early: the library repeats requests, and not what comes after them."""
+"""The attempts for a truncated response. The library retries requests, but not response bodies."""
 
 ProgressCallback = Callable[[int, str], None]
-"""Takes the bytes that were read, and what a reader waits for; empty: it gets on."""
+"""Receives the bytes read so far, and the reason for a delay or an empty string."""
 
 
 @dataclass(frozen=True, slots=True)
 class ListedObject:
-    """An object as its store lists it."""
+    """An entry in an object store listing."""
 
     location: str
     size_bytes: int
     version: str
-    """Its ETag: another content has another one."""
+    """The object's ETag, which changes with its content."""
     modified_ns: int
 
 
 class Objects:
-    """Reads objects, of one source's stores. Safe to use from several threads."""
+    """A thread-safe client for the object stores of one source."""
 
     def __init__(
         self,
         options: Mapping[str, str],
         renew: Callable[[], Mapping[str, str]] | None = None,
-        tell: ProgressCallback | None = None,
+        on_progress: ProgressCallback | None = None,
     ) -> None:
-        """
+        """Create a client.
+
         Args:
-            options: as `STORAGE_OPTIONS`, secrets resolved; what is not there is the environment's.
-            renew: gives more of them, with credentials that last for a while.
-            tell: is told how reading gets on.
+            options: `STORAGE_OPTIONS` with secrets resolved. The environment provides the defaults.
+            renew: Returns additional options that include temporary credentials.
+            on_progress: Called as reads make progress or are retried.
         """
         self._options = options
         self._renew = renew
-        self._tell = tell
+        self._on_progress = on_progress
         self._read_bytes = 0
         self._lock = threading.Lock()
         self._stores: dict[str, Any] = {}
 
     def list(self, location: str) -> Iterator[ListedObject]:
-        """All objects below `location`, a "directory", and that of its very name.
+        """Yield all objects below the prefix `location`.
 
         Raises:
-            ConfigError: there is no such bucket, or it is not for us.
-            SourceUnavailable: the store did not answer.
+            ConfigError: If the bucket does not exist or access is denied.
+            SourceUnavailable: If the object store does not respond.
         """
         root, key = split(location)
-        with _reading(location):
+        with _translated_errors(location):
             store = self._store(root)
             for batch in _library().list(store, prefix=key or None):
                 for found in batch:
                     yield _listed(f"{root}/{found['path']}", found)
 
     def head(self, location: str) -> ListedObject | None:
-        """The object as it is now; None: there is none."""
+        """Return the object's current metadata, or None if it does not exist."""
         root, key = split(location)
-        with _reading(location):
+        with _translated_errors(location):
             try:
                 found = _library().head(self._store(root), key)
             except FileNotFoundError:
@@ -104,14 +105,14 @@ class Objects:
     def read(
         self, location: str, start: int, end: int, version: str = ""
     ) -> tuple[memoryview, str]:
-        """Bytes `start` to `end` (not included) of an object, and its version.
+        """Return an object's bytes from `start` up to but excluding `end`, and its version.
 
         Args:
-            version: that it must have; empty: any.
+            version: The required version, or an empty string for any version.
 
         Raises:
-            SnapshotGone: it is not there, is shorter, or has another version by now.
-            ConfigError, SourceUnavailable: as `list`.
+            SnapshotGone: If the object is missing, is too short, or has a different version.
+            ConfigError, SourceUnavailable: See `list`.
         """
         root, key = split(location)
         options = {"range": (start, end)} | ({"if_match": version} if version else {})
@@ -120,60 +121,63 @@ class Objects:
         while True:
             attempt += 1
             try:
-                with _reading(location):
-                    answer = self._store(root).get(key, options=options)
-                    content = memoryview(answer.bytes())
-                if len(content) != end - start and end <= answer.meta["size"]:
+                with _translated_errors(location):
+                    response = self._store(root).get(key, options=options)
+                    content = memoryview(response.bytes())
+                if len(content) != end - start and end <= response.meta["size"]:
                     raise SourceUnavailable(
-                        f"{location}: its store sends less than it was asked for"
+                        f"{location}: The object store returned fewer bytes than requested."
                     )
             except SourceUnavailable as error:
-                is_last = self._tell is None and attempt == _BODY_ATTEMPTS
+                is_last = self._on_progress is None and attempt == _BODY_ATTEMPTS
                 if is_last or time.monotonic() > deadline:
                     raise
-                if self._tell is not None:
-                    self._tell(self._read_bytes, f"{root} {_in_short(error)}, try {attempt + 1}")
+                if self._on_progress is not None:
+                    self._on_progress(
+                        self._read_bytes, f"{root} {_summarize(error)}, attempt {attempt + 1}"
+                    )
                     time.sleep(_BACKOFF.delay(attempt))
                 continue
-            if self._tell is not None:
+            if self._on_progress is not None:
                 with self._lock:
                     self._read_bytes += len(content)
-                self._tell(self._read_bytes, "")
-            if answer.meta["size"] < end:
+                self._on_progress(self._read_bytes, "")
+            if response.meta["size"] < end:
                 raise SnapshotGone(
-                    f"{location} has {answer.meta['size']} bytes, and {end} are expected: it was "
-                    "replaced; publish the newest snapshot"
+                    f"{location} was replaced: it has {response.meta['size']} bytes, but at least "
+                    f"{end} were expected. Publish the latest snapshot."
                 )
-            return content, answer.meta["e_tag"] or ""
+            return content, response.meta["e_tag"] or ""
 
     def begin(self, location: str, size: int) -> tuple[memoryview, int]:
-        """At most the first `size` bytes of an object, and how many it has. Errors: as `read`."""
+        """Return up to the first `size` bytes of an object, and its total size. See `read`."""
         root, key = split(location)
-        with _reading(location):
-            answer = self._store(root).get(key, options={"range": (0, size)})
-            return memoryview(answer.bytes()), int(answer.meta["size"])
+        with _translated_errors(location):
+            response = self._store(root).get(key, options={"range": (0, size)})
+            return memoryview(response.bytes()), int(response.meta["size"])
 
     def write(self, location: str, content: bytes) -> None:
-        """
+        """Create or replace an object.
+
         Raises:
-            ConfigError, SourceUnavailable: as `list`.
+            ConfigError, SourceUnavailable: See `list`.
         """
         root, key = split(location)
-        with _reading(location):
+        with _translated_errors(location):
             _library().put(self._store(root), key, content)
 
     def delete(self, locations: Sequence[str]) -> None:
-        """Remove objects of one bucket, as far as they are there. Errors: as `write`."""
+        """Delete objects from one bucket, ignoring missing ones. See `write` for errors."""
         if locations:
             root, keys = split(locations[0])[0], [split(location)[1] for location in locations]
-            with _reading(root), suppress(FileNotFoundError):
+            with _translated_errors(root), suppress(FileNotFoundError):
                 _library().delete(self._store(root), keys)
 
     def links(self, locations: Iterable[str]) -> Mapping[str, str]:
-        """URLs that open these objects without credentials, for some hours at most.
+        """Return signed URLs, valid for a few hours, that read the objects without credentials.
 
         Raises:
-            ConfigError, SourceUnavailable: there are no credentials that can sign.
+            ConfigError, SourceUnavailable: If no available credentials can sign URLs.
         """
         urls: dict[str, str] = {}
         by_root: dict[str, list[str]] = {}
@@ -181,7 +185,7 @@ class Objects:
             by_root.setdefault(split(location)[0], []).append(location)
         for root, found in by_root.items():
             keys = [split(location)[1] for location in found]
-            with _reading(root):
+            with _translated_errors(root):
                 try:
                     signed = _library().sign(self._store(root), "GET", keys, _LINK_TIME)
                 except (_library().exceptions.BaseError, ValueError) as error:  # a `SignedStore`
@@ -197,34 +201,37 @@ class Objects:
             return self._stores[root]
 
     def _connection(self, root: str) -> Connection:
-        handed_out = self._renew() if self._renew is not None else {}
-        return connection(root, {**self._options, **handed_out})
+        vended = self._renew() if self._renew is not None else {}
+        return connection(root, {**self._options, **vended})
 
     def _open(self, root: str) -> Any:
-        reached = self._connection(root)
+        settings = self._connection(root)
         more: dict[str, Any] = {}
         renew = partial(self._connection, root) if self._renew else None
-        if reached.signer is not None:
+        if settings.signer is not None:
             from accel_dask.object_stores.remote_signing import SignedStore
 
-            return SignedStore(root, reached, reached.signer, renew)
-        if reached.needs_profile:
+            return SignedStore(root, settings, settings.signer, renew)
+        if settings.needs_profile:
             more["credential_provider"] = profile_credentials()
-        elif reached.credential is not None:
-            more["credential_provider"] = _Credential(reached.credential, renew)
+        elif settings.credential is not None:
+            more["credential_provider"] = _Credential(settings.credential, renew)
         return _library().store.from_url(
             _known_scheme(root),
-            config=dict(reached.config),
+            config=dict(settings.config),
             client_options={
-                "allow_http": reached.allows_http,
+                "allow_http": settings.allows_http,
                 "connect_timeout": timedelta(seconds=_CONNECT_SECONDS),
                 "timeout": timedelta(seconds=_REQUEST_SECONDS),
             },
             retry_config={
-                # Who is told of retries wants to know of all but the shortest.
-                "max_retries": _RETRIES if self._tell is None else 2,
+                # With a progress callback, `read` does most retries itself so that it can report
+                # them.
+                "max_retries": _RETRIES if self._on_progress is None else 2,
                 "retry_timeout": timedelta(
-                    seconds=_LOOK_SECONDS if self._tell is None else _RETRY_SECONDS
+                    seconds=_INTERACTIVE_RETRY_SECONDS
+                    if self._on_progress is None
+                    else _RETRY_SECONDS
                 ),
             },
             **more,
@@ -232,8 +239,7 @@ class Objects:
 
 
 class _Credential:
-    """What options have or a catalog hands out, for the client library, which asks again when it is
-    over."""
+    """A credential provider for obstore, which calls it again when the credentials expire."""
 
     def __init__(self, first: Mapping[str, Any], renew: Callable[[], Connection] | None) -> None:
         self._first: Mapping[str, Any] | None = first
@@ -247,12 +253,15 @@ class _Credential:
         self._first = None
         known = known or self._renew().credential
         if known is None:
-            raise SourceUnavailable("the catalog hands out no credentials any more")
-        return {**known, "expires_at": known["expires_at"] or datetime.now(UTC) + _UNTOLD_TIME}
+            raise SourceUnavailable("The catalog no longer provides credentials.")
+        return {
+            **known,
+            "expires_at": known["expires_at"] or datetime.now(UTC) + _DEFAULT_CREDENTIAL_LIFETIME,
+        }
 
 
 def _known_scheme(root: str) -> str:
-    """The library does not know the older schemes, which tables of Hive have."""
+    """Replace the legacy schemes that Hive tables use, which obstore does not recognize."""
     return re.sub("^s3n:", "s3:", re.sub("^wasb", "abfs", root))
 
 
@@ -262,7 +271,7 @@ def _listed(location: str, found: Mapping[str, Any]) -> ListedObject:
 
 
 def split(location: str) -> tuple[str, str]:
-    """`s3://lake/visits/a.parquet` as `s3://lake` and `visits/a.parquet`."""
+    """Split `s3://lake/visits/a.parquet` into `s3://lake` and `visits/a.parquet`."""
     scheme, _, rest = location.partition("://")
     bucket, _, key = rest.partition("/")
     return f"{scheme}://{bucket}", key
@@ -273,39 +282,38 @@ def _library() -> Any:
         import obstore
     except ImportError as error:
         raise MissingPart(
-            'object stores are read by obstore: pip install "accel-dask[server]"'
+            'Reading from object stores requires obstore. Run: pip install "accel-dask[server]"'
         ) from error
     return obstore
 
 
 @contextmanager
-def _reading(location: str) -> Iterator[None]:
-    """The library's errors as ours."""
+def _translated_errors(location: str) -> Iterator[None]:
+    """Translate obstore's exceptions into `AccelError` subclasses."""
     exceptions = _library().exceptions
     try:
         yield
     except FileNotFoundError as error:
         if is_bucket_missing(str(error)):
             raise store_error(location, str(error)) from error
-        raise SnapshotGone(
-            f"{location} is not there (any more); publish the newest snapshot"
-        ) from error
+        raise SnapshotGone(f"{location} does not exist. Publish the latest snapshot.") from error
     except exceptions.PreconditionError as error:
         raise SnapshotGone(
-            f"{location} was replaced or removed since it was planned; publish the newest snapshot"
+            f"{location} was replaced or removed after the snapshot was planned. Publish the "
+            "latest snapshot."
         ) from error
     except exceptions.BaseError as error:
         raise store_error(location, str(error)) from error
     except BaseException as error:
-        # Rust's panics are no `Exception`, and their class cannot be imported.
+        # A Rust panic is not an `Exception`, and its class cannot be imported.
         if type(error).__name__ != "PanicException":
             raise
         raise ConfigError(
-            f"{location}: no request can be made of its address, region and credentials; look for "
-            "blanks and line breaks in them"
+            f"{location}: Cannot build a request from the address, region and credentials. "
+            "Check them for spaces and line breaks."
         ) from error
 
 
-def _in_short(error: SourceUnavailable) -> str:
-    answered = _STATUS.search(str(error.__cause__))
-    return f"answers {answered[1].strip()}" if answered else "does not answer"
+def _summarize(error: SourceUnavailable) -> str:
+    status = _STATUS.search(str(error.__cause__))
+    return f"returned {status[1].strip()}" if status else "did not respond"

@@ -1,7 +1,7 @@
-"""How object stores are reached: a source's options, else the standard environment variables.
+"""Resolves object store settings from a source's options and the standard environment variables.
 
-The options have the names that Iceberg's file systems give them, so that one set serves a table's
-metadata and its data.
+The options have the same names as Iceberg's FileIO properties, so that one set of options works for
+both a table's metadata and its data.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ _STORES: Final = MappingProxyType(
         "wasbs": "adls",
     }
 )
-"""By scheme of a location: the family of its options."""
+"""Maps a URI scheme to the prefix of its options."""
 
 _NAMES: Final[Mapping[str, str]] = MappingProxyType(
     {
@@ -61,14 +61,14 @@ _NAMES: Final[Mapping[str, str]] = MappingProxyType(
         "gcs.anonymous": "skip_signature",
     }
 )
-"""Options by the name that the client library has for them."""
+"""Maps each option to its name in obstore."""
 
 OPTION_PREFIXES: Final = ("s3.", "gcs.", "adls.")
 _CONNECTION_STRING: Final = "adls.connection-string"
 STORAGE_OPTIONS: Final = frozenset(_NAMES) | {_CONNECTION_STRING}
 
 SIGNER: Final = "s3.accel-signer"
-"""The option that has a `Signer`, as JSON."""
+"""The option that contains a `Signer`, encoded as JSON."""
 
 _ENDPOINTS: Final = MappingProxyType(
     {
@@ -77,7 +77,7 @@ _ENDPOINTS: Final = MappingProxyType(
         "adls": ("endpoint", ("AZURE_STORAGE_ENDPOINT", "AZURE_ENDPOINT")),
     }
 )
-"""By family: what the client library calls an endpoint, and the variables that have it."""
+"""For each family, obstore's name for the endpoint and the environment variables that set it."""
 _PROFILE_VARIABLES: Final = ("AWS_PROFILE", "AWS_DEFAULT_PROFILE")
 _PROFILE_SOURCES: Final = (
     "aws_access_key_id", "credential_process", "role_arn", "sso_session", "sso_start_url",
@@ -113,69 +113,71 @@ _EXPIRIES: Final = (
     "adls.sas-token-expires-at-ms",
     "gcs.oauth2.token-expires-at",
 )
-"""What the names of options begin with by which catalogs say when a credential is over."""
+"""The prefixes of the options in which catalogs report when a credential expires."""
 
 _SECRETS: Final = ("key-id", "key", "token", "secret", "file", "anonymous", "string")
-"""Options with credentials end so."""
+"""The suffixes of options that configure credentials."""
 
 
 def scheme_of(location: str) -> str:
-    """The scheme of `location` in lower case; empty: it is a path."""
+    """Return the scheme of `location` in lower case, or an empty string for a plain path."""
     match = _SCHEME.match(location)
     return match[1].lower() if match else ""
 
 
 def family_of(location: str) -> str:
-    """`s3`, `gcs` or `adls`: what the names of its store's options begin with."""
+    """Return the option prefix for the object store of `location`: `s3`, `gcs` or `adls`."""
     return _STORES[scheme_of(location)]
 
 
 def is_remote(location: str) -> bool:
-    """Whether `location` is in an object store."""
+    """Return whether `location` is in an object store."""
     return scheme_of(location) in _STORES
 
 
 def storage_options(options: Iterable[tuple[str, str]]) -> tuple[tuple[str, str], ...]:
-    """Those of a source's options that say how its files are reached."""
+    """Return those of a source's options that configure access to its object store."""
     plain = ((name.removeprefix("catalog."), value) for name, value in options)
     return tuple(sorted((n, value) for n, value in plain if n.startswith(OPTION_PREFIXES)))
 
 
 @dataclass(frozen=True, slots=True)
 class Signer:
-    """A catalog that signs each request to S3 by itself."""
+    """A catalog endpoint that signs each S3 request."""
 
     url: str
     headers: Mapping[str, str]
-    """With our login."""
+    """The request headers, including authorization."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Connection:
-    """What the client library is told of one store."""
+    """The obstore settings for one object store."""
 
     config: Mapping[str, Any]
     allows_http: bool
     credential: Mapping[str, Any] | None
-    """The one that the options have, as the library's providers give it, with when it is over.
-    Beside it nothing counts that the environment has. None: they have none."""
+    """The credential from the options with its expiration time, in obstore's format, or None.
+
+    If it is set, credentials in the environment are ignored.
+    """
     needs_profile: bool
-    """Credentials are those of a profile in AWS's files."""
+    """Whether the credentials come from a profile in the AWS configuration files."""
     signer: Signer | None
-    """None: there are credentials, or no catalog signs."""
+    """The catalog's signer, or None if credentials are available or the catalog does not sign."""
 
 
 def connection(
     location: str, options: Mapping[str, str], environ: Mapping[str, str] = os.environ
 ) -> Connection:
-    """How to reach the store of `location`: by `options`, else by the environment.
+    """Return the settings for the object store of `location`. Options override the environment.
 
     Raises:
-        ConfigError: its endpoint is no URL.
+        ConfigError: If the endpoint is not a URL.
     """
     family = family_of(location)
     if family == "adls":
-        options = _of_account(location, _with_connection_string(options, environ))
+        options = _with_account_token(location, _with_connection_string(options, environ))
     config: dict[str, Any] = {
         _NAMES[name]: value
         for name, value in options.items()
@@ -186,14 +188,15 @@ def connection(
     endpoint = config.get(name) or environ.get(variable, "")
     if endpoint and not _URL.fullmatch(endpoint):
         raise ConfigError(
-            f"the endpoint of {location} must be a URL that begins with http:// or https://, "
-            f"not {endpoint.rpartition('@')[2]!r}; set it by its option, or by {variable}"
+            f"The endpoint for {location} must be a URL that begins with http:// or https://, "
+            f"not {endpoint.rpartition('@')[2]!r}. Set it with the endpoint option or "
+            f"{variable}."
         )
     if endpoint:
         config[name] = endpoint.rstrip("/")
     credential = _credential(family, options)
     if credential and "AWS_SESSION_TOKEN" in environ and family == "s3":
-        config.setdefault("session_token", "")  # that one is of other keys
+        config.setdefault("session_token", "")  # the environment's token belongs to other keys
     return Connection(
         config=config,
         allows_http=endpoint.startswith("http://"),
@@ -206,41 +209,43 @@ def connection(
 
 
 def _credential(family: str, options: Mapping[str, str]) -> Mapping[str, Any] | None:
-    told = options.get
+    values = options.get
     credential: dict[str, Any]
-    if family == "s3" and told("s3.access-key-id"):
+    if family == "s3" and values("s3.access-key-id"):
         credential = {
-            "access_key_id": told("s3.access-key-id"),
-            "secret_access_key": told("s3.secret-access-key"),
-            "token": told("s3.session-token"),
+            "access_key_id": values("s3.access-key-id"),
+            "secret_access_key": values("s3.secret-access-key"),
+            "token": values("s3.session-token"),
         }
-    elif family == "adls" and told("adls.sas-token"):
-        credential = {"sas_token": told("adls.sas-token")}
-    elif family == "adls" and told("adls.account-key"):
-        credential = {"access_key": told("adls.account-key")}
-    elif family == "gcs" and told("gcs.oauth2.token"):
-        credential = {"token": told("gcs.oauth2.token")}
+    elif family == "adls" and values("adls.sas-token"):
+        credential = {"sas_token": values("adls.sas-token")}
+    elif family == "adls" and values("adls.account-key"):
+        credential = {"access_key": values("adls.account-key")}
+    elif family == "gcs" and values("gcs.oauth2.token"):
+        credential = {"token": values("gcs.oauth2.token")}
     else:
         return None
-    over_ms = next((value for name, value in options.items() if name.startswith(_EXPIRIES)), None)
-    over = datetime.fromtimestamp(int(over_ms) / 1000, UTC) if over_ms else None
-    return credential | {"expires_at": over}
+    expires_ms = next(
+        (value for name, value in options.items() if name.startswith(_EXPIRIES)), None
+    )
+    expires_at = datetime.fromtimestamp(int(expires_ms) / 1000, UTC) if expires_ms else None
+    return credential | {"expires_at": expires_at}
 
 
 def _with_connection_string(
     options: Mapping[str, str], environ: Mapping[str, str]
 ) -> Mapping[str, str]:
-    """Azure's own tools take account, key and endpoint in one text."""
+    """Expand an Azure connection string, which combines the account, key and endpoint."""
     text = options.get(_CONNECTION_STRING)
     if text is None and not has_credentials(options, {}):
         text = environ.get("AZURE_STORAGE_CONNECTION_STRING")
     pairs = (part.partition("=") for part in (text or "").split(";"))
-    told = {_CONNECTION_PARTS[key]: value for key, _, value in pairs if key in _CONNECTION_PARTS}
-    return {**told, **options}
+    values = {_CONNECTION_PARTS[key]: value for key, _, value in pairs if key in _CONNECTION_PARTS}
+    return {**values, **options}
 
 
-def _of_account(location: str, options: Mapping[str, str]) -> Mapping[str, str]:
-    """Catalogs hand out tokens under names that end with their account's host."""
+def _with_account_token(location: str, options: Mapping[str, str]) -> Mapping[str, str]:
+    """Select the account's SAS token. Catalogs append the account's host to the option name."""
     host = location.partition("://")[2].partition("/")[0].rpartition("@")[2]
     account = host.partition(".")[0]
     token = next(
@@ -250,7 +255,7 @@ def _of_account(location: str, options: Mapping[str, str]) -> Mapping[str, str]:
 
 
 def has_credentials(names: Iterable[str], environ: Mapping[str, str] = os.environ) -> bool:
-    """Whether options of these `names` or the environment have credentials of some object store."""
+    """Return whether the options in `names` or the environment contain object store credentials."""
     return any(name.endswith(_SECRETS) for name in names) or any(
         map(environ.get, (*_KEY_VARIABLES, *_PROFILE_VARIABLES, *_OTHER_VARIABLES))
     )
@@ -273,60 +278,62 @@ def _needs_profile(config: Mapping[str, Any], environ: Mapping[str, str]) -> boo
 
 
 def profile_credentials() -> Any:
-    """A provider of the credentials that AWS's own tools would use, renewed in time.
+    """Return a provider that finds and renews credentials in the same way as the AWS CLI.
 
     Raises:
-        MissingPart: boto3 is not installed.
-        ConfigError: there are none.
+        MissingPart: If boto3 is not installed.
+        ConfigError: If no credentials are found.
     """
     try:
         from obstore.auth.boto3 import Boto3CredentialProvider
     except ImportError as error:
         raise MissingPart(
-            "credentials of an AWS profile are read by boto3, which is not installed: "
-            "pip install boto3, or set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY"
+            "Reading an AWS profile requires boto3. Run `pip install boto3`, or set "
+            "AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY."
         ) from error
     try:
         return Boto3CredentialProvider()
-    except Exception as error:  # of botocore, which has dozens
-        raise ConfigError(f"the AWS profile gives no credentials: {error}") from error
+    except Exception as error:  # botocore has dozens of exception types
+        raise ConfigError(f"Cannot get credentials from the AWS profile: {error}") from error
 
 
 def credentials_from(
     location: str, options: Mapping[str, str], environ: Mapping[str, str] = os.environ
 ) -> str:
-    """Where the credentials for the store of `location` come from, never what they are. `options`
-    may name their secrets."""
+    """Describe where the credentials for `location` come from, without revealing them.
+
+    `options` may contain unresolved references to secrets.
+    """
     family = family_of(location)
     for name, value in options.items():
         plain = name.removesuffix("_env").removesuffix("_file")
         if name.startswith(f"{family}.") and plain.endswith(_SECRETS):
             return f"option {name}" if name == plain else f"option {name}={value}"
-    begin = {"s3": "AWS_", "gcs": "GOOGLE_", "adls": "AZURE_"}[family]
+    prefix = {"s3": "AWS_", "gcs": "GOOGLE_", "adls": "AZURE_"}[family]
     for name in (*_PROFILE_VARIABLES, *_KEY_VARIABLES, *_OTHER_VARIABLES):
-        if name.startswith(begin) and environ.get(name):
+        if name.startswith(prefix) and environ.get(name):
             return f"{name} in the environment"
     if SIGNER in options:
-        return "none, the catalog signs each request"
+        return "none; the catalog signs each request"
     if family == "s3" and _needs_profile({}, environ):
-        return "AWS's file of credentials"
-    return "the machine's role, as no option and no variable has any"
+        return "the AWS credentials file"
+    return "the machine's role, because no option or variable provides credentials"
 
 
 def server_of(
     location: str, options: Mapping[str, str], environ: Mapping[str, str] = os.environ
 ) -> str:
-    """The URL of the server that has the store of `location`."""
-    told = connection(location, options, environ).config
-    named = told.get("endpoint") or told.get("base_url")
+    """Return the URL of the object store server for `location`."""
+    values = connection(location, options, environ).config
+    named = values.get("endpoint") or values.get("base_url")
     if named:
         return str(named)
     host = urlsplit(location).hostname or ""
-    account = told.get("account_name") or environ.get("AZURE_STORAGE_ACCOUNT_NAME")
-    region = told.get("region") or environ.get("AWS_REGION") or "us-east-1"
-    usual = {
+    account = values.get("account_name") or environ.get("AZURE_STORAGE_ACCOUNT_NAME")
+    region = values.get("region") or environ.get("AWS_REGION") or "us-east-1"
+    defaults = {
         "s3": f"s3.{region}.amazonaws.com",
         "gcs": "storage.googleapis.com",
         "adls": host if "." in host else f"{account}.blob.core.windows.net",
     }
-    return f"https://{usual[family_of(location)]}"
+    return f"https://{defaults[family_of(location)]}"

@@ -1,4 +1,4 @@
-"""A file that is read by ranges, from wherever they come."""
+"""A file object that is backed by range reads."""
 
 from __future__ import annotations
 
@@ -8,14 +8,17 @@ from collections.abc import Callable
 
 
 class RangedFile(io.RawIOBase):
-    """Of `size` bytes, given by `read(start, end)`. DuckDB reads one by several threads at once,
-    each as if it were alone, so every thread has a position of its own."""
+    """A read-only file of `size` bytes whose content comes from `read(start, end)`.
+
+    DuckDB reads one file from several threads without coordinating them, so each thread has its own
+    position.
+    """
 
     def __init__(self, read: Callable[[int, int], bytes], size: int) -> None:
         super().__init__()
         self._read = read
         self._size = size
-        self._here = threading.local()
+        self._local = threading.local()
 
     def readable(self) -> bool:
         return True
@@ -24,11 +27,11 @@ class RangedFile(io.RawIOBase):
         return True
 
     def tell(self) -> int:
-        return int(getattr(self._here, "offset", 0))
+        return int(getattr(self._local, "offset", 0))
 
     def seek(self, offset: int, whence: int = io.SEEK_SET) -> int:
         base = {io.SEEK_SET: 0, io.SEEK_CUR: self.tell(), io.SEEK_END: self._size}[whence]
-        self._here.offset = base + offset
+        self._local.offset = base + offset
         return self.tell()
 
     def read(self, size: int = -1) -> bytes:
@@ -37,5 +40,5 @@ class RangedFile(io.RawIOBase):
         if end <= start:
             return b""
         content = self._read(start, end)
-        self._here.offset = end
+        self._local.offset = end
         return content

@@ -105,8 +105,8 @@ def test_old_epoch_is_served_despite_object_store_faults(
         return len(values), int(values.sum()), version, version
 
     fatal = [
-        (refusing("ExpiredToken", 400), "refuses these credentials: ExpiredToken"),
-        (refusing("RequestTimeTooSkewed", 403), "clocks of this machine and of its store differ"),
+        (refusing("ExpiredToken", 400), "credentials: ExpiredToken"),
+        (refusing("RequestTimeTooSkewed", 403), "RequestTimeTooSkewed"),
         (after_planning(lambda: write(99)), "was replaced"),
         (after_planning(lambda: object_store.delete(key)), "replaced or removed|not there"),
     ]

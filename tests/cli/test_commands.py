@@ -523,7 +523,7 @@ def test_tables_below_a_directory_are_listed_and_declared_by_name(
     for name in ("sales/day=1", "trips", "broken"):
         (tmp_path / name).mkdir(parents=True)
         pq.write_table(pa.table({"n": [1]}), tmp_path / name / "a.parquet")
-    (tmp_path / "broken" / "a.parquet").write_text("no Parquet")
+    (tmp_path / "broken" / "a.parquet").write_text("No Parquet")
     look = ("dataset", "discover", "acme", "--below", str(tmp_path))
     assert "--declare NAME" in run(*look).output
     assert not list(read_view(store).records(Dataset))

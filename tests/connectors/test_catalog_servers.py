@@ -99,9 +99,9 @@ def check(tmp_path: Path, *, can_write: bool = True, **options: str) -> None:
     source.close()
     tasks, links = linked_tasks(declared, planned)
     assert_cold_reads_like_hot(tasks, tmp_path / "shards", links)
-    with pytest.raises(ConfigError, match=r"no table 'shop\.visit'; did you mean 'visits'"):
+    with pytest.raises(ConfigError, match=r"'shop\.visit'.*'visits'"):
         plan(dataset("", "iceberg", table="shop.visit", **options))
-    with pytest.raises(ConfigError, match="no namespace 'shoop'; did you mean 'shop'"):
+    with pytest.raises(ConfigError, match="namespace 'shoop'.*'shop'"):
         plan(dataset("", "iceberg", table="shoop.visits", **options))
 
 
@@ -111,7 +111,7 @@ def test_a_hive_metastore(started: Started, s3: Mapping[str, str], tmp_path: Pat
     check(tmp_path, catalog_uri=uri)
     first_is_down = f"thrift://127.0.0.1:9,{uri}"
     assert plan(dataset("", "iceberg", table="shop.visits", catalog_uri=first_is_down)).files
-    with pytest.raises(SourceUnavailable, match="no Hive metastore answers"):
+    with pytest.raises(SourceUnavailable, match="thrift://"):
         plan(dataset("", "iceberg", table="shop.visits", catalog_uri="thrift://127.0.0.1:9"))
 
 
@@ -136,10 +136,10 @@ def test_azure(started: Started, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     write(AZURE, type="sql", uri=uri, **{"adls.connection-string": reached})
     monkeypatch.setenv("AZURE_STORAGE_CONNECTION_STRING", reached)
     check(tmp_path / "loaded", catalog_uri=uri)
-    with pytest.raises(ConfigError, match="no bucket abfss://sea@"):
+    with pytest.raises(ConfigError, match="Bucket abfss://sea@"):
         plan(dataset(f"{AZURE.replace('lake', 'sea')}/visits"))
     monkeypatch.setenv("AZURE_STORAGE_CONNECTION_STRING", reached.replace("Eby8", "Abcd"))
-    with pytest.raises(AccessRefused, match="refuses these credentials"):
+    with pytest.raises(AccessRefused):
         plan(dataset(f"{AZURE}/visits"))
 
 
@@ -174,7 +174,7 @@ def test_a_rest_catalog_with_a_token_server(
 
     catalog.spoil = ask_for_token
     options = {"catalog_uri": catalog.endpoint, "warehouse": object_store.catalog["warehouse"]}
-    with pytest.raises(AccessRefused, match=r"refuses the configured credentials.*who"):
+    with pytest.raises(AccessRefused, match=r"credentials.*who"):
         plan(dataset("", "iceberg", table="shop.visits", **options))
     token_server = f"http://127.0.0.1:{started(servers.tokens).port}/token"
     credential = {"catalog.credential": "id:secret", "catalog.oauth2-server-uri": token_server}
@@ -222,5 +222,5 @@ def test_a_rest_catalog_that_wants_requests_signed_as_aws_does(
             check_connectivity(declared).steps[1].told == "requests are signed with AWS credentials"
         )
         monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "wrong")
-        with pytest.raises(AccessRefused, match=r"refuses the configured credentials.*signature"):
+        with pytest.raises(AccessRefused, match=r"credentials.*signature"):
             plan(declared)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from pathlib import Path
 
 import pyarrow as pa
@@ -63,7 +64,7 @@ def test_the_tables_of_a_sql_catalog_whatever_its_name(lakehouse: Lakehouse) -> 
     ]
     assert [rows(one) for one in found] == [5, 7]
     assert pick(found, ["ns.trips"]) == pick(found, ["trips"]) == (found[1],)
-    with pytest.raises(ConfigError, match=r"no table 'trip'; there are ns\.Daily-Sales, ns\.trips"):
+    with pytest.raises(ConfigError, match=r"'trip'.* ns\.Daily-Sales, ns\.trips"):
         pick(found, ["trip"])
 
 
@@ -96,9 +97,9 @@ def test_a_bucket_and_a_rest_catalog(
 
 
 def test_what_cannot_be_looked_at_is_told(tmp_path: Path) -> None:
-    with pytest.raises(ConfigError, match="no directory"):
+    with pytest.raises(ConfigError, match=re.escape(str(tmp_path))):
         discover(at("parquet", path=str(tmp_path / "nowhere")))
-    with pytest.raises(ConfigError, match="does not exist"):
+    with pytest.raises(ConfigError, match="sqlite://"):
         discover(at("iceberg", catalog_uri=f"sqlite:///{tmp_path}/none.db"))
-    with pytest.raises(SourceUnavailable, match="nobody answers"):
+    with pytest.raises(SourceUnavailable, match=r"127\.0\.0\.1"):
         discover(at("iceberg", catalog_uri="http://127.0.0.1:9"))

@@ -275,7 +275,7 @@ def test_keys_inside_other_columns_are_refused(lake: Lake) -> None:
     key = table.schema().find_field("deep.n").field_id
     kind = DataFileContent.EQUALITY_DELETES
     add_file(table, kind, path, rows=1, partition=Record(), equality_ids=[key])
-    with pytest.raises(NotAcceleratable, match=rf"with the id {key}, which is inside another one"):
+    with pytest.raises(NotAcceleratable, match=rf"ID {key}\b"):
         lake.plan()
 
 
@@ -290,5 +290,5 @@ def test_a_delete_file_that_lacks_its_own_key_is_refused(lake: Lake) -> None:
     planned = lake.plan()
     assert planned.files[0].deletes[0].equality is not None
     add_file(table, kind, path, rows=1, partition=Record())
-    with pytest.raises(NotAcceleratable, match="does not say which columns"):
+    with pytest.raises(NotAcceleratable, match="key columns"):
         lake.plan()

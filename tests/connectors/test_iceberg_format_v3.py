@@ -156,7 +156,7 @@ def test_instants_are_held_where_nothing_is_lost(
         at = dt.datetime(1970, 1, 1, 0, 0, 0, 5, tzinfo=dt.UTC)
         assert rows_of(lake.load(lake.plan())) == [(0, None), (1, at)]
         return
-    with pytest.raises(SchemaUnsupported, match=r"'at'.*would lose digits"):
+    with pytest.raises(SchemaUnsupported, match=r"'at'.*precision"):
         lake.load(lake.plan())
 
 
@@ -183,4 +183,4 @@ def test_a_nested_column_with_a_default_leaves_the_others_readable(lake: Lake) -
     make_v3(table, {"id": 2, "name": "parts", "type": empty, "initial-default": {}})
     planned = lake.plan()
     assert [column.name for column in planned.columns] == ["x"]
-    assert "column 'parts' is left out" in planned.notices[0]
+    assert "'parts'" in planned.notices[0]

@@ -120,6 +120,6 @@ def test_a_branch_that_is_not_there_is_named_with_those_that_are(lake: Lake, tab
     source.pin(source.plan(None), "trips-1")
     table.refresh().manage_snapshots().remove_branch("dev").commit()
     for ask in (source.current_version, source.history, lambda: source.plan(None)):
-        with pytest.raises(ConfigError, match=r"acme\.trips.*'dev'.*it has first, main$"):
+        with pytest.raises(ConfigError, match=r"acme\.trips.*'dev'.*: first, main\.$"):
             ask()
     source.close()

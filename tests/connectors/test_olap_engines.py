@@ -107,7 +107,7 @@ def test_more_than_the_limit_is_an_error(
     limits: dict[str, int], engine_world: EngineWorld, worlds: Worlds
 ) -> None:
     query = compile_sql(MANY, worlds.tables)
-    with pytest.raises(RowLimit, match="the limit of its fallback"):
+    with pytest.raises(RowLimit, match="fallback_max_"):
         engine_world.ask(query, replace(LIMITS, **limits))
     assert engine_world.ask(compile_sql("select count(*) as n from dim", worlds.tables)).rows
 
@@ -168,7 +168,7 @@ def test_connections_are_bounded(engine_world: EngineWorld, worlds: Worlds) -> N
     with (
         closing(engine),
         closing(engine.run(sql, schema, LIMITS)),
-        pytest.raises(EngineUnavailable, match="all 1 connections"),
+        pytest.raises(EngineUnavailable, match="1 connections.*pool_size"),
     ):
         engine.run(sql, schema, replace(LIMITS, seconds=0.2))
 

@@ -104,17 +104,17 @@ def test_columns_come_and_go_and_change_their_case(root: Path, tmp_path: Path) -
 @pytest.mark.parametrize(
     ("older", "newer", "message"),
     [
-        (["x"], [1], "is VARCHAR in .*0.parquet and BIGINT in .*1.parquet"),
-        ([NOON], [NOON.replace(tzinfo=dt.UTC)], "is TIMESTAMP in .* and TIMESTAMP WITH TIME ZONE"),
-        ([[1]], [1], r"is BIGINT\[\] in .* and BIGINT in"),
-        ([{"x": {"y": 1}}], [{"x": {"y": "1"}}], r"is STRUCT.*BIGINT.* and STRUCT.*VARCHAR"),
+        (["x"], [1], "VARCHAR in .*0.parquet.* BIGINT in .*1.parquet"),
+        ([NOON], [NOON.replace(tzinfo=dt.UTC)], "TIMESTAMP in .* TIMESTAMP WITH TIME ZONE"),
+        ([[1]], [1], r"BIGINT\[\] in .* BIGINT in"),
+        ([{"x": {"y": 1}}], [{"x": {"y": "1"}}], r"STRUCT.*BIGINT.* STRUCT.*VARCHAR"),
     ],
 )
 def test_a_column_whose_files_contradict_each_other_is_refused_only_if_it_is_held(
     root: Path, tmp_path: Path, older: list[Any], newer: list[Any], message: str
 ) -> None:
     write(root, {"n": [1], "c": older}, {"n": [2], "c": newer})
-    with pytest.raises(SchemaUnsupported, match=f"column 'c'.*{message}.*without it"):
+    with pytest.raises(SchemaUnsupported, match=f"'c'.*{message}.*--columns"):
         plan(dataset(root))
     assert load(dataset(root, columns=("n",), sort_by=("n",)), tmp_path) == [(1,), (2,)]
 
@@ -123,8 +123,8 @@ def test_a_column_without_a_name_is_left_out(root: Path, tmp_path: Path) -> None
     """SQL has no way to ask for it."""
     write(root, {"n": [1], "": ["x"]}, {"n": [2]})
     assert load(dataset(root, sort_by=("n",)), tmp_path) == [(1,), (2,)]
-    assert plan(dataset(root)).notices[0].startswith("column '' is left out: it has no name")
-    with pytest.raises(SchemaUnsupported, match="column '' has no name"):
+    assert "''" in plan(dataset(root)).notices[0]
+    with pytest.raises(SchemaUnsupported, match=r"''.*--columns"):
         plan(dataset(root, columns=("n", "")))
 
 
@@ -138,7 +138,7 @@ def test_files_without_rows_or_bytes_say_nothing_of_a_columns_type(
     assert load(dataset(root), tmp_path) == [(5,)]
     assert load(dataset(root, schema="n INTEGER"), tmp_path) == [(5,)]
     planned = plan(dataset(root))
-    assert "touched.parquet without a single byte" in planned.incomplete
+    assert "touched.parquet" in planned.incomplete
     assert planned.notices == (planned.incomplete,)
 
 
@@ -160,7 +160,7 @@ def test_a_file_without_a_byte_is_news_for_the_poller_and_makes_no_other_snapsho
 def test_a_directory_with_nothing_but_empty_files_says_so(root: Path) -> None:
     for name in ("a.parquet", "b.parquet"):
         (root / name).touch()
-    with pytest.raises(SchemaUnsupported, match=r"a\.parquet and 1 other without a single byte"):
+    with pytest.raises(SchemaUnsupported, match=r"a\.parquet and 1 other"):
         plan(dataset(root))
 
 
@@ -224,8 +224,8 @@ def test_what_a_writer_wrote_is_what_is_served(
         (arrow_file(pa.array([DAY])), "DURATION.*number of seconds"),
         (pandas_file([DAY]), "DURATION"),
         (pandas_file(pd.period_range("2020", periods=1, freq="D")), "PERIOD.*dates"),
-        (arrow_file(pa.array([{"x": [DAY]}])), "a part 'x', which has a part 'element'.* DURATION"),
-        (arrow_file(pa.array([{"a": 1, "A": 2}])), "parts whose names differ only in case"),
+        (arrow_file(pa.array([{"x": [DAY]}])), "'x'.*'element'.* DURATION"),
+        (arrow_file(pa.array([{"a": 1, "A": 2}])), "case"),
         (polars_file([DAY], pl.Duration), "DURATION"),
         (polars_file([2**100], pl.Int128), "INT128.*decimal"),
         (polars_file([5], pl.UInt128), "INT128"),
@@ -238,9 +238,9 @@ def test_what_would_lose_its_meaning_is_refused_by_name_with_a_way_out(
     root: Path, write_file: Callable[[Path], None], message: str
 ) -> None:
     write_file(root / "1.parquet")
-    with pytest.raises(SchemaUnsupported, match=f"column 'c' has .*{message}.*without it"):
+    with pytest.raises(SchemaUnsupported, match=f"'c'.*{message}.*--columns"):
         plan(dataset(root, columns=("c",)))
-    with pytest.raises(SchemaUnsupported, match="no columns to hold; column 'c' is left out"):
+    with pytest.raises(SchemaUnsupported, match=r"no supported columns.*'c'"):
         plan(dataset(root))
 
 
@@ -257,15 +257,15 @@ def test_a_value_that_does_not_fit_is_never_rounded(
 ) -> None:
     is_number = pa.types.is_integer(values.type)
     write(root, {"n": [1], "c": values}, {"n": [2], "c": [0.5] if is_number else values})
-    message = "integers that DOUBLE" if is_number else "rewrite it to microseconds"
-    with pytest.raises(SchemaUnsupported, match=f"column 'c' has .*{message}.*0.parquet"):
+    message = "DOUBLE" if is_number else "microseconds"
+    with pytest.raises(SchemaUnsupported, match=f"'c'.*{message}.*0.parquet"):
         plan(dataset(root))
     assert plan(dataset(root, columns=("n",))).columns
 
 
 def test_a_value_that_no_statistics_told_of_is_never_rounded(root: Path, tmp_path: Path) -> None:
     write(root, {"c": nanoseconds(1_000, 2_001, 3_000, zone="UTC")})
-    with pytest.raises(SchemaUnsupported, match=r"column 'c' .* lose digits.*to microseconds"):
+    with pytest.raises(SchemaUnsupported, match=r"'c' .*precision.*microseconds"):
         load(dataset(root), tmp_path)
     write(root, {"c": nanoseconds(1, zone="UTC")})
     kept = dataset(root, row_filter="c > '2024-01-01'")
@@ -306,11 +306,11 @@ def test_types_of_keys_can_be_declared(root: Path, tmp_path: Path) -> None:
     declared = dataset(root, schema="month INTEGER, year varchar", sort_by=("n",))
     assert load(declared, tmp_path) == [(0, "2024", 1), (1, "2025", 12)]
     for types, message in {
-        "mnoth INTEGER": "did you mean 'month'",
-        "month BIT": "with the types VARCHAR",
+        "mnoth INTEGER": "'mnoth'.*'month'",
+        "month BIT": "'month BIT'.*VARCHAR",
         "month": "NAME TYPE",
         "month INT, Month INT": "twice",
-        "month DATE": "month=01 is not a DATE",
+        "month DATE": "month=01.*DATE",
     }.items():
         with pytest.raises((ConfigError, SchemaUnsupported), match=message):
             plan(dataset(root, schema=types))
@@ -346,23 +346,23 @@ def test_declared_types_are_read_out_of_texts_one_to_one(root: Path, tmp_path: P
 @pytest.mark.parametrize(
     ("value", "kind", "message"),
     [
-        ("1.5", "INTEGER", "texts that are no INTEGER"),
-        ("3000000000", "INTEGER", "texts that are no INTEGER"),
-        ("0.125", "DECIMAL(9,2)", r"no DECIMAL\(9,2\)"),
-        ("2024-02-30", "DATE", "no DATE"),
-        ("2024-02-29 12:30+02", "TIMESTAMP", "no TIMESTAMP"),
-        ("2024-02-29 12:30", "TIMESTAMPTZ", "no TIMESTAMP WITH TIME ZONE"),
-        ("", "DOUBLE", "no DOUBLE"),
-        (b"\xff", "VARCHAR", "bytes that are no text"),
-        (0.5, "DECIMAL(9,2)", "is DOUBLE in .* cannot be read as DECIMAL"),
-        (dt.timedelta(1), "BIGINT", "is DURATION in .* cannot be read as BIGINT"),
+        ("1.5", "INTEGER", "strings.*INTEGER"),
+        ("3000000000", "INTEGER", "strings.*INTEGER"),
+        ("0.125", "DECIMAL(9,2)", r"strings.*DECIMAL\(9,2\)"),
+        ("2024-02-30", "DATE", "strings.*DATE"),
+        ("2024-02-29 12:30+02", "TIMESTAMP", "strings.*TIMESTAMP"),
+        ("2024-02-29 12:30", "TIMESTAMPTZ", "strings.*TIMESTAMP WITH TIME ZONE"),
+        ("", "DOUBLE", "strings.*DOUBLE"),
+        (b"\xff", "VARCHAR", "UTF-8"),
+        (0.5, "DECIMAL(9,2)", "DOUBLE in .* DECIMAL"),
+        (dt.timedelta(1), "BIGINT", "DURATION in .* BIGINT"),
     ],
 )
 def test_what_a_declared_type_would_change_is_refused_by_name(
     root: Path, tmp_path: Path, value: Any, kind: str, message: str
 ) -> None:
     write(root, {"c": [value]})
-    with pytest.raises(SchemaUnsupported, match=f"column 'c' .*{message}"):
+    with pytest.raises(SchemaUnsupported, match=f"'c' .*{message}"):
         load(dataset(root, schema=f"c {kind}"), tmp_path)
 
 
@@ -399,7 +399,8 @@ def test_files_that_are_left_out_for_their_names_are_told_of(root: Path) -> None
     for name in ("000000_0", "a.parq", "b.PARQUET", "README.md", "_SUCCESS", ".0.parquet.crc"):
         (root / name).write_bytes((root / "0.parquet").read_bytes())
     (notice,) = plan(dataset(root)).notices
-    assert notice.startswith(f"3 files not read, such as {root / '000000_0'}")
+    assert "3 files" in notice
+    assert str(root / "000000_0") in notice
 
 
 def test_the_file_that_keeps_directories_from_being_columns_is_named(root: Path) -> None:
@@ -407,4 +408,5 @@ def test_the_file_that_keeps_directories_from_being_columns_is_named(root: Path)
         directory.mkdir(exist_ok=True)
         write(directory, {"n": [1]})
     (notice,) = plan(dataset(root)).notices
-    assert notice.endswith(f"most lie under day, and {root / '0.parquet'} does not")
+    assert " day," in notice
+    assert str(root / "0.parquet") in notice

@@ -156,7 +156,7 @@ def test_a_directory_holds_just_what_was_written(seed: int) -> None:
         declared = Dataset(tenant=TenantId("acme"), name="t", source=spec, sort_by=("id",))
         source = open_source(declared)
         planned = source.plan(None)
-        assert all("files have its times in" in notice for notice in planned.notices)
+        assert all("time zones" in notice for notice in planned.notices)
         (task,) = cut_shards(declared, planned)
         order = load_order(declared, task, Path(place))
         load_shard(order)

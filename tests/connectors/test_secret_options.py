@@ -71,9 +71,9 @@ def test_what_is_no_secret_is_left_alone() -> None:
 
 def test_only_variables_made_for_it_may_be_named() -> None:
     foreign = with_options(("catalog.token_env", "AWS_SECRET_ACCESS_KEY"))
-    with pytest.raises(ConfigError, match="must begin with ACCEL_SOURCE_"):
+    with pytest.raises(ConfigError, match="token_env.* ACCEL_SOURCE_"):
         check_source(foreign)
-    with pytest.raises(ConfigError, match="has no AWS_SECRET_ACCESS_KEY"):
+    with pytest.raises(ConfigError, match="AWS_SECRET_ACCESS_KEY"):
         with_secrets(foreign, {"AWS_SECRET_ACCESS_KEY": "hunter2"})
 
 
@@ -103,7 +103,7 @@ def test_the_source_gets_what_the_options_name(
 
 
 def test_a_secret_that_is_not_there_is_told_by_name(tmp_path: Path) -> None:
-    with pytest.raises(ConfigError, match="has no ACCEL_SOURCE_TOKEN, which"):
+    with pytest.raises(ConfigError, match="ACCEL_SOURCE_TOKEN.*token_env"):
         with_secrets(with_options(("catalog.token_env", "ACCEL_SOURCE_TOKEN")), {})
     with pytest.raises(ConfigError, match=r"catalog.*No such file"):
         with_secrets(with_options(("catalog.token_file", str(tmp_path / "none"))), {})

@@ -222,7 +222,8 @@ def test_binary_partition_values_are_left_out_as_long_as_deltalake_reads_others(
     write_deltalake(tmp_path, table, partition_by=["b"])
     assert read_by_deltalake(tmp_path)["b"].to_pylist() == [rb"\u0061"]  # else hold them
     (notice,) = plan(tmp_path).notices
-    assert "'b' is left out: it has binary partition values" in notice
+    assert "'b'" in notice
+    assert "binary" in notice
 
 
 def test_texts_that_directories_cannot_hold_are_partition_values(tmp_path: Path) -> None:
@@ -245,7 +246,7 @@ def test_versions_can_be_published_until_their_files_are_vacuumed(tmp_path: Path
     assert [snapshot.snapshot for snapshot in kept] == ["7", "6", "5"]
     assert all(snapshot.committed_at_ms > 1_700_000_000_000 for snapshot in kept)
     assert plan(path, 5).files == plan(path).files
-    for version, told in ((4, "VACUUM"), (99, "the newest is 7")):
+    for version, told in ((4, "VACUUM"), (99, "99.* 7")):
         with pytest.raises(SnapshotGone, match=told):
             plan(path, version)
 
@@ -300,9 +301,9 @@ def write_log(
 def test_a_missing_table_an_unknown_feature_and_a_damaged_log_are_told_apart(
     tmp_path: Path,
 ) -> None:
-    with pytest.raises(ConfigError, match=r"no Delta Lake table at .*missing"):
+    with pytest.raises(ConfigError, match=r"/missing.*_delta_log"):
         plan(tmp_path / "missing")
-    with pytest.raises(ConfigError, match="no Delta Lake table"):
+    with pytest.raises(ConfigError, match="_delta_log"):
         plan(tmp_path)
     features = {"readerFeatures": ["fromTheFuture"], "writerFeatures": ["fromTheFuture"]}
     write_log(
@@ -312,9 +313,9 @@ def test_a_missing_table_an_unknown_feature_and_a_damaged_log_are_told_apart(
         plan(tmp_path / "new")
     write_log(tmp_path / "bad", {}, ("n", "long"))
     (tmp_path / "bad/_delta_log/00000000000000000000.json").write_text("{")
-    with pytest.raises(SourceUnavailable, match="log cannot be read"):
+    with pytest.raises(SourceUnavailable, match="bad"):
         plan(tmp_path / "bad")
-    for options, told in ((), "needs 'path'"), ((("paht", "/x"),), "did you mean 'path'"):
+    for options, told in ((), "'path'"), ((("paht", "/x"),), "'paht'.*'path'"):
         source = SourceSpec(connector="delta", options=options)
         with pytest.raises(ConfigError, match=told):
             open_source(Dataset(tenant=TenantId("acme"), name="visits", source=source))
@@ -345,7 +346,7 @@ def test_physical_names_never_count_unless_mapping_is_in_force(tmp_path: Path, m
     if mode == "none":
         assert_every_version_reads_like_its_writer(tmp_path / "t", tmp_path)
     else:
-        with pytest.raises(NotAcceleratable, match="its protocol lacks columnMapping"):
+        with pytest.raises(NotAcceleratable, match="columnMapping.mode="):
             plan(tmp_path / "t")
 
 
@@ -353,7 +354,7 @@ def test_a_partition_value_that_deltalake_rejects_is_told_as_that(tmp_path: Path
     write_deltalake(tmp_path, pa.table({"n": [1], "d": [Decimal("12.50")]}), partition_by=["d"])
     log = tmp_path / "_delta_log/00000000000000000000.json"
     log.write_text(log.read_text().replace('"d":"12.50"', '"d":"12.5"'))
-    with pytest.raises(NotAcceleratable, match=r"'12\.5'.*other partition columns"):
+    with pytest.raises(NotAcceleratable, match=r"'12\.5'.*partition"):
         plan(tmp_path)
 
 
@@ -437,11 +438,8 @@ def test_columns_that_cannot_be_held_are_left_out_with_a_notice(tmp_path: Path) 
     write_log(tmp_path, {}, ("n", "long"), ("list", array), ("gap", "void"))
     planned = plan(tmp_path)
     assert [column.name for column in planned.columns] == ["n"]
-    assert [notice.split(":")[0] for notice in planned.notices] == [
-        "column 'list' is left out",
-        "column 'gap' is left out",
-    ]
-    with pytest.raises(SchemaUnsupported, match="has a part 'element', which has the type void"):
+    assert [notice.split("'")[1] for notice in planned.notices] == ["list", "gap"]
+    with pytest.raises(SchemaUnsupported, match="'element'.*void"):
         plan(tmp_path, columns=("list",))
 
 

@@ -133,7 +133,7 @@ def test_who_looks_reads_no_rows(site: Site) -> None:
 def test_who_looks_does_not_wait_long_for_a_table_that_is_locked(
     database: Site, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("accel_dask.connectors.database.source._LOOK_SECONDS", 0.3)
+    monkeypatch.setattr("accel_dask.connectors.database.source._PREVIEW_SECONDS", 0.3)
     make_accounts(database.execute)
     lock: tuple[str, ...] = ("BEGIN", "LOCK TABLE accounts")
     if database.world.name == "mariadb":
@@ -141,7 +141,7 @@ def test_who_looks_does_not_wait_long_for_a_table_that_is_locked(
     with database.world.server.connect() as connection, connection.cursor() as cursor:
         for statement in lock:
             cursor.execute(statement)
-        with pytest.raises(SourceUnavailable, match="was not read in time"):
+        with pytest.raises(SourceUnavailable, match="option.seconds"):
             database.source(table="accounts").preview(None)
 
 
@@ -343,9 +343,9 @@ def test_enum_columns_have_their_labels_in_order(database: Site, tmp_path: Path)
 
 
 REFUSED = (
-    ("postgresql", "'infinity'::date", "'infinity', which is no date.*nullif.v, 'infinity'"),
-    ("postgresql", "'-infinity'::timestamptz", "'infinity', which is no point in time"),
-    ("postgresql", "array['infinity'::date]", "'infinity', which is no list"),
+    ("postgresql", "'infinity'::date", "'infinity'.* date.*nullif.v, 'infinity'"),
+    ("postgresql", "'-infinity'::timestamptz", "'infinity'.* timestamp"),
+    ("postgresql", "array['infinity'::date]", "'infinity'.* list"),
     ("postgresql", "'[0:1]={1,2}'::int[]", r"bounds \[0:1\].*unnest.v"),
     ("postgresql", "'10.0.0.1'::inet", "type inet.*host"),
     ("postgresql", "'12:00+02'::timetz", "type timetz"),
@@ -354,13 +354,13 @@ REFUSED = (
     ("postgresql", "null::pg_am", "type pg_am.*its fields"),
     ("postgresql", "null::aclitem", "type aclitem"),
     ("postgresql", "array[1.5]", "numeric without a precision"),
-    ("postgresql", "array[[1, 2], [3, 4]]", "several dimensions', which is no list.*to_jsonb.v"),
+    ("postgresql", "array[[1, 2], [3, 4]]", "dimensions'.* list.*to_jsonb.v"),
     ("postgresql", "1.5::numeric", "numeric without a precision"),
-    ("postgresql", "1.5::numeric(50, 2)", "38 digits are held"),
-    ("sail", "INTERVAL 1 DAY", "is of type duration.us.; cast it"),
-    ("mariadb", "cast(1 as decimal(65, 2))", "38 are held"),
-    ("mariadb", "time('-01:00:00')", "'-01:00:00', which is no point in time.*time_to_sec"),
-    ("mariadb", "cast('0000-00-00' as date)", "'0000-00-00', which is no date.*nullif.v, 0"),
+    ("postgresql", "1.5::numeric(50, 2)", "50, 2.*38 digits"),
+    ("sail", "INTERVAL 1 DAY", "duration.us..*--query"),
+    ("mariadb", "cast(1 as decimal(65, 2))", "65 digits.*38"),
+    ("mariadb", "time('-01:00:00')", "'-01:00:00'.* timestamp.*time_to_sec"),
+    ("mariadb", "cast('0000-00-00' as date)", "'0000-00-00'.* date.*nullif.v, 0"),
 )
 
 
@@ -381,16 +381,16 @@ def test_what_would_be_changed_is_refused_by_name(
 
 
 FAULTS: tuple[tuple[dict[str, str], type[AccelError], str], ...] = (
-    ({"table": "nosuch"}, ConfigError, "there is no such table"),
-    ({"query": "SELEKT 1"}, ConfigError, "does not accept the query"),
-    ({"query": "SELECT 1 AS v, 2 AS v"}, ConfigError, "does not accept the query"),
-    ({"table": "accounts", "user": "nobody"}, ConfigError, "refuses the login"),
-    ({"table": "accounts", "columns": "id,balanse"}, SchemaUnsupported, "did you mean 'balance'"),
-    ({"table": "accounts", "partition_by": "dai"}, ConfigError, "partition_by names 'dai'"),
+    ({"table": "nosuch"}, ConfigError, "table does not exist"),
+    ({"query": "SELEKT 1"}, ConfigError, "rejected the query"),
+    ({"query": "SELECT 1 AS v, 2 AS v"}, ConfigError, "rejected the query"),
+    ({"table": "accounts", "user": "nobody"}, ConfigError, "password_env"),
+    ({"table": "accounts", "columns": "id,balanse"}, SchemaUnsupported, "'balanse'.*'balance'"),
+    ({"table": "accounts", "partition_by": "dai"}, ConfigError, "partition_by.*'dai'"),
     (
         {"query": "SELECT 1 AS i, cast(1 AS decimal(50, 2)) AS n", "partition_by": "n"},
         ConfigError,
-        "partition_by names 'n', which .*38.* held",
+        "partition_by.*'n'.*38",
     ),
 )
 
@@ -410,14 +410,14 @@ def test_an_engine_that_refuses_a_login_is_not_said_to_be_silent(database: Site)
     dialect = "plain" if settings.kind == "mysql" else ""
     with (
         closing(open_engine(settings, dialect)) as engine,
-        pytest.raises(EngineUnavailable, match="refuses the login") as refused,
+        pytest.raises(EngineUnavailable, match="rejected the login") as refused,
         engine.cursor(),
     ):
         pass
     by_the_driver = refused.value.__cause__
     assert isinstance(by_the_driver, Exception)
     told = catalog_error("acme.t: its catalog", by_the_driver)
-    assert str(told).startswith("acme.t: its catalog refuses the login")
+    assert str(told).startswith("acme.t: its catalog rejected the login")
 
 
 def test_a_server_that_vanishes_is_missed_within_two_minutes(database: Site) -> None:
@@ -434,7 +434,7 @@ def test_a_server_that_vanishes_is_missed_within_two_minutes(database: Site) -> 
 def test_an_engine_that_takes_too_long_is_given_up(database: Site) -> None:
     sleep = "pg_sleep(9)::text" if database.world.name == "postgresql" else "sleep(9)"
     began = time.monotonic()
-    with pytest.raises(SourceUnavailable, match="was not read in time"):
+    with pytest.raises(SourceUnavailable, match="option.seconds"):
         database.source(query=f"SELECT {sleep} AS v", seconds="0.5").plan(None)
     assert time.monotonic() - began < 8
 
@@ -510,7 +510,7 @@ def test_what_stays_the_same_is_not_loaded_again(database: Site) -> None:
     assert source.plan(first.snapshot_id.snapshot).files == first.files
     source.unpin(f"accel-x-{first.snapshot_id.snapshot}")
     assert len(source.plan(second.snapshot_id.snapshot).files) == 3
-    with pytest.raises(SnapshotGone, match="only its present"):
+    with pytest.raises(SnapshotGone, match="retained"):
         source.plan(first.snapshot_id.snapshot)
     (label,) = source.pinned_labels("accel-x-")
     source.unpin(label)
@@ -558,7 +558,7 @@ def test_a_fault_inside_of_what_reads_is_told_without_its_inside(
     options = (("extract_dir", str(tmp_path)), ("table", "t"), ("uri", "grpc://h:1"))
     spec = SourceSpec(connector="engine", options=options)
     source = EngineSource(Dataset(tenant=TenantId("acme"), name="t", source=spec))
-    with pytest.raises(LoadError, match=r"acme\.t.*ended with 1; see the master's log$"):
+    with pytest.raises(LoadError, match=r"acme\.t.*code 1\. See the master's log\.$"):
         source.plan(None)
     assert "/some/path" in caplog.text
 
@@ -724,7 +724,7 @@ def test_what_nobody_wants_any_more_ends_at_the_server_too(worlds: Worlds, tmp_p
 
     source = site.source(query="SELECT max(pg_sleep(0.001)::text) FROM generate_series(1, 20000)")
     source.set_monitor(PlanMonitor(is_wanted=lambda: not runs()))
-    with pytest.raises(SourceUnavailable, match="not wanted any more"):
+    with pytest.raises(SourceUnavailable, match="canceled"):
         source.plan(None)
     assert site.files == []
     wait_until(lambda: not runs(), 10)

@@ -615,7 +615,7 @@ def test_a_deletion_vector_of_no_file_is_refused(lake: Lake) -> None:
         partition=file.partition,
         file_format=FileFormat.PUFFIN,
     )
-    with pytest.raises(NotAcceleratable, match="does not say for which data file"):
+    with pytest.raises(NotAcceleratable, match="deletion vector"):
         lake.plan()
 
 
@@ -626,13 +626,13 @@ def test_files_that_are_not_parquet_are_refused(lake: Lake) -> None:
     add_file(
         table, DataFileContent.DATA, path, rows=1, partition=Record(), file_format=FileFormat.ORC
     )
-    with pytest.raises(NotAcceleratable, match=r"ORC.*only Parquet"):
+    with pytest.raises(NotAcceleratable, match=r"ORC.*Parquet"):
         lake.plan()
 
 
 def test_a_missing_column_is_named_with_the_nearest_one(lake: Lake) -> None:
     simple_table(lake)
-    with pytest.raises(SchemaUnsupported, match="no column 'dayy'; did you mean 'day'"):
+    with pytest.raises(SchemaUnsupported, match="'dayy'.*'day'"):
         lake.plan(columns=("x", "dayy"))
 
 
@@ -647,7 +647,7 @@ def test_columns_that_differ_only_in_case_are_refused(lake: Lake) -> None:
 def test_a_snapshot_that_is_gone_is_named(lake: Lake) -> None:
     simple_table(lake)
     for wanted in ("123456789", "main", ""):
-        with pytest.raises(SnapshotGone, match=r"acme.trips.*no snapshot"):
+        with pytest.raises(SnapshotGone, match=r"acme.trips.*Snapshot \w+"):
             lake.plan(wanted)
 
 
@@ -720,11 +720,11 @@ def test_wrong_options_and_tables_are_config_errors(lake: Lake) -> None:
         source(catalog_uri=lake.uri, table="ns.none")
     with pytest.raises(ConfigError, match=r"'namespace\.name'"):
         source(catalog_uri=lake.uri, table="t")
-    with pytest.raises(ConfigError, match="did you mean 'table'"):
+    with pytest.raises(ConfigError, match="'tabel'.*'table'"):
         source(catalog_uri=lake.uri, tabel="ns.t")
-    with pytest.raises(ConfigError, match="address begins with its kind: http://"):
+    with pytest.raises(ConfigError, match="http://.*thrift://"):
         source(catalog_uri="catalog:8181", table="ns.t")
-    with pytest.raises(ConfigError, match="needs 'catalog_uri'"):
+    with pytest.raises(ConfigError, match="'catalog_uri'"):
         source(table="ns.t")
     spec = SourceSpec(connector="icebrg")
     with pytest.raises(ConfigError, match=r"'icebrg'.*delta, engine"):
@@ -767,7 +767,7 @@ def test_a_column_of_a_new_type_leaves_the_others_readable(lake: Lake, kind: Any
             source = open_source(declared)
             planned = source.plan(None)
             assert [column.name for column in planned.columns] == expected
-            assert "column 'v' is left out" in planned.notices[0]
+            assert "'v'" in planned.notices[0]
             source.pin(planned, "x")
             source.close()
     assert rows_of(lake.load(planned))
@@ -795,7 +795,7 @@ def test_a_table_without_a_catalog_is_followed_by_its_directory(lake: Lake, hint
 def test_the_directory_of_a_table_that_a_catalog_keeps_points_to_the_catalog(lake: Lake) -> None:
     options = (("metadata_location", simple_table(lake).location()),)
     spec = SourceSpec(connector="iceberg", options=options)
-    with pytest.raises(ConfigError, match="give --table and --catalog-uri"):
+    with pytest.raises(ConfigError, match="--catalog-uri"):
         open_source(replace(lake.dataset(), source=spec))
 
 

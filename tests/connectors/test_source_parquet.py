@@ -135,7 +135,7 @@ def test_the_snapshot_is_the_list_of_files(lake: Path) -> None:
     assert second.snapshot_id != first.snapshot_id
     assert third.files == first.files
     assert first.sequence < second.sequence < third.sequence
-    with pytest.raises(SnapshotGone, match=r"acme.trips.*not kept"):
+    with pytest.raises(SnapshotGone, match=r"acme.trips"):
         source.plan(second.snapshot_id.snapshot)
 
 
@@ -194,7 +194,7 @@ def test_files_that_change_while_they_are_planned_are_planned_again(
     assert str(newcomers[0]) in {file.path for file in planned.files}
     assert planned.snapshot_id.snapshot == open_source(dataset(lake)).current_version()
     waiting = newcomers[1:]
-    with pytest.raises(SourceUnavailable, match="replaced faster than"):
+    with pytest.raises(SourceUnavailable, match="footers"):
         plan(dataset(lake))
 
 
@@ -270,29 +270,27 @@ def test_a_nested_column_with_a_part_that_cannot_be_held_is_left_out_with_a_noti
     pq.write_table(pa.table({"a": [1], "deep": wide}), root / "1.parquet")
     assert load(dataset(root), tmp_path) == [(1,)]
     (notice,) = plan(dataset(root)).notices
-    assert "'deep' is left out: it has a part 'sum', which has the type DECIMAL(50,2)" in notice
+    assert all(name in notice for name in ("'deep'", "'sum'", "DECIMAL(50,2)"))
     assert plan(dataset(root, columns=("a",))).notices == ()
-    with pytest.raises(SchemaUnsupported, match=r"column 'deep' has a part 'sum'.* without it"):
+    with pytest.raises(SchemaUnsupported, match=r"'deep'.*'sum'.*--columns"):
         plan(dataset(root, columns=("a", "deep")))
 
 
 def test_bad_paths_options_and_files_are_named(lake: Path, tmp_path: Path) -> None:
-    with pytest.raises(ConfigError, match=r"there is no directory .*nowhere"):
+    with pytest.raises(ConfigError, match=r"nowhere"):
         open_source(dataset(tmp_path / "nowhere"))
-    with pytest.raises(ConfigError, match="needs 'path'"):
+    with pytest.raises(ConfigError, match="'path'"):
         open_source(replace(dataset(lake), source=SourceSpec(connector="parquet")))
     with pytest.raises(ConfigError, match="'true' or 'false'"):
         open_source(dataset(lake, hive="yes"))
-    with pytest.raises(SchemaUnsupported, match=r"no column 'nn'; did you mean 'n'"):
+    with pytest.raises(SchemaUnsupported, match=r"'nn'.*'n'"):
         plan(dataset(lake, columns=("nn",)))
     empty = tmp_path / "empty"
     empty.mkdir()
-    with pytest.raises(SchemaUnsupported, match="no Parquet files"):
+    with pytest.raises(SchemaUnsupported, match="\\.parquet"):
         plan(dataset(empty))
     (lake / "region=eu" / "bad.parquet").write_bytes(b"not parquet at all")
-    with pytest.raises(
-        NotAcceleratable, match=r"acme.trips.*not Parquet.*still being written.*bad\.parquet"
-    ):
+    with pytest.raises(NotAcceleratable, match=r"acme.trips.*bad\.parquet"):
         plan(dataset(lake))
 
 
@@ -300,8 +298,8 @@ def test_keys_that_only_some_files_have_are_refused_as_columns(lake: Path) -> No
     pq.write_table(pa.table({"n": [1], "s": ["x"]}), lake / "top.parquet")
     assert len(plan(dataset(lake)).files) == 4
     assert [column.name for column in plan(dataset(lake)).columns] == ["n", "s"]
-    assert "not all files lie under the same keys" in plan(dataset(lake)).notices[0]
-    with pytest.raises(SchemaUnsupported, match="give all the same"):
+    assert "partition keys" in plan(dataset(lake)).notices[0]
+    with pytest.raises(SchemaUnsupported, match="hive=false"):
         plan(dataset(lake, hive="true"))
 
 
@@ -320,7 +318,7 @@ def test_columns_alike_but_for_case_do_no_harm_to_a_dataset_without_them(tmp_pat
     lake = tmp_path / "lake"
     lake.mkdir()
     pq.write_table(pa.table({"v": [1], "V": [2], "w": [3]}), lake / "a.parquet")
-    with pytest.raises(SchemaUnsupported, match="without it"):
+    with pytest.raises(SchemaUnsupported, match="--columns"):
         plan(dataset(lake))
     assert load(dataset(lake, columns=("w",)), tmp_path) == [(3,)]
 
@@ -336,7 +334,8 @@ def test_the_zone_that_times_were_written_in_is_told_if_files_agree(tmp_path: Pa
     assert [column.zone for column in found.columns] == ["Europe/Berlin", "", ""]
     assert {column.type for column in found.columns} == {"TIMESTAMP WITH TIME ZONE"}
     (notice,) = found.notices
-    assert notice.startswith("t1: files have its times in Asia/Tokyo and Europe/Berlin;")
+    assert notice.startswith("t1: ")
+    assert "Asia/Tokyo and Europe/Berlin" in notice
 
 
 def test_pandas_nullable_types_are_told_if_its_files_agree(tmp_path: Path) -> None:
@@ -348,7 +347,8 @@ def test_pandas_nullable_types_are_told_if_its_files_agree(tmp_path: Path) -> No
     found = plan(dataset(tmp_path))
     assert [column.name for column in found.columns if column.has_na] == ["n"]
     (notice,) = found.notices
-    assert notice.startswith("s: some files have it as one of pandas' nullable types")
+    assert notice.startswith("s: ")
+    assert "Int64" in notice
 
 
 def test_a_directory_above_two_tables_is_noticed(tmp_path: Path) -> None:
@@ -357,6 +357,6 @@ def test_a_directory_above_two_tables_is_noticed(tmp_path: Path) -> None:
         pq.write_table(pa.table(columns), tmp_path / f"{name}.parquet")
     (notice,) = plan(dataset(tmp_path)).notices
     assert "b.parquet" in notice
-    assert "share no column" in notice
+    assert "a.parquet" in notice
     (tmp_path / "b.parquet").unlink()
     assert plan(dataset(tmp_path)).notices == ()

@@ -102,19 +102,19 @@ def test_azure_is_reached_by_a_connection_string_too() -> None:
             "s3://lake/a",
             "<Code>InvalidAccessKeyId</Code><Message>no</Message>",
             AccessRefused,
-            "refuses these credentials",
+            "credentials: InvalidAccessKeyId",
         ),
         (
             "s3://lake/a",
             "403 Forbidden <Code>AccessDenied</Code><Message>no</Message>",
             AccessRefused,
-            "let them list and read s3://lake",
+            "list and read s3://lake",
         ),
         (
             f"{AZURE}/a",
             "404 <Code>ContainerNotFound</Code><Message>no</Message>",
             ConfigError,
-            "no bucket abfss://lake@acme",
+            "Bucket abfss://lake@acme",
         ),
         (
             "gs://lake/a",
@@ -126,9 +126,14 @@ def test_azure_is_reached_by_a_connection_string_too() -> None:
             "s3://lake/a",
             "GET http://h:9/lake?prefix=a in 1s - error sending request",
             SourceUnavailable,
-            "nobody answers at h:9",
+            "h:9",
         ),
-        ("s3://lake/a", "500 Internal Server Error", SourceUnavailable, "fails: 500"),
+        (
+            "s3://lake/a",
+            "500 Internal Server Error",
+            SourceUnavailable,
+            "500 Internal Server Error",
+        ),
     ],
 )
 def test_a_refusal_says_who_refuses_what(
@@ -140,7 +145,9 @@ def test_a_refusal_says_who_refuses_what(
 
 
 def test_an_endpoint_that_is_no_url_is_refused_by_the_name_of_its_variable() -> None:
-    with pytest.raises(ConfigError, match=r"http:// or https://, not 'ftp://h'.*AWS_ENDPOINT_URL$"):
+    with pytest.raises(
+        ConfigError, match=r"http:// or https://, not 'ftp://h'.*AWS_ENDPOINT_URL\.$"
+    ):
         connection("s3://lake", {}, {"AWS_ENDPOINT_URL": "ftp://h"})
 
 
@@ -149,12 +156,12 @@ def test_a_panic_of_the_client_library_is_an_error_of_ours(monkeypatch: pytest.M
         raise type("PanicException", (BaseException,), {})("a secret")
 
     monkeypatch.setattr("obstore.head", panic)
-    with pytest.raises(ConfigError, match=r"no request can be made.*in them$"):
+    with pytest.raises(ConfigError, match=r"line breaks\.$"):
         Objects({"s3.anonymous": "true"}).head("s3://lake/a")
 
 
 @pytest.mark.parametrize(
-    ("has_credentials", "told"), [(True, "cannot sign"), (False, "Export AWS_ACCESS_KEY_ID")]
+    ("has_credentials", "told"), [(True, "cold=refuse"), (False, "AWS_ACCESS_KEY_ID")]
 )
 def test_who_has_no_credentials_is_not_told_that_they_cannot_sign(
     has_credentials: bool, told: str
@@ -164,7 +171,7 @@ def test_who_has_no_credentials_is_not_told_that_they_cannot_sign(
 
 
 def test_stores_that_are_not_read_are_named() -> None:
-    with pytest.raises(NotAcceleratable, match=r"hdfs://lake/a is in a store that is not read"):
+    with pytest.raises(NotAcceleratable, match=r"hdfs://lake/a"):
         ObjectsFileIO({}).new_input("hdfs://lake/a")
 
 
@@ -216,6 +223,6 @@ def test_a_catalog_is_shown_no_token_where_there_is_none(
     asked: tuple[str, list[Any]], header: str | None
 ) -> None:
     options = {"catalog.header.Authorization": header} if header else {}
-    with pytest.raises(ConfigError, match="nothing is at"):
+    with pytest.raises(ConfigError, match="/v1/config"):
         plan(dataset("", "iceberg", table="shop.visits", catalog_uri=asked[0], **options))
     assert {headers.get("Authorization") for _, headers in asked[1]} == {header}

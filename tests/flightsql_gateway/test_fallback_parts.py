@@ -170,10 +170,10 @@ def spec(engine: str = "flightsql", **options: str) -> FallbackSpec:
 @pytest.mark.parametrize(
     ("declared", "told"),
     [
-        (spec("oracle", uri="grpc://h:1"), "unknown fallback engine"),
+        (spec("oracle", uri="grpc://h:1"), "'oracle'"),
         (spec(uri="http://h:1"), "must begin with one of grpc://"),
         (spec(uri="grpc://h:99999"), "with a port up to 65535"),
-        (spec(uri="grpc://me:secret@h:1"), "no credentials in the fallback's uri"),
+        (spec(uri="grpc://me:secret@h:1"), "uri.*credentials"),
         (spec(uri="grpc://h:1", password="secret"), "no option 'password'"),
         (spec(uri="grpc://h:1", password_env="HOME"), "must begin with ACCEL_ENGINE_"),
         (spec(uri="grpc://h:1", pool_size="many"), "a number from 1 to 64"),

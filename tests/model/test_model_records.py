@@ -99,7 +99,7 @@ def test_an_epoch_moves_along_its_edges_only(begin: EpochState, end: EpochState)
         after = advance(before, end, because="it is time", at_ns=7)
         assert (after.state, after.reason, after.since_ns) == (end, "it is time", 7)
     else:
-        with pytest.raises(IllegalTransition, match=r"acme\.flights@1 cannot go from"):
+        with pytest.raises(IllegalTransition, match=r"acme\.flights@1"):
             advance(before, end, because="it is time", at_ns=7)
 
 

@@ -32,7 +32,8 @@ def test_what_gives_another_result_each_time_is_found(text: str) -> None:
     assert unstable_part(text) is not None
     told = refusal("acme.flights", text)
     assert told is not None
-    assert told.startswith("acme.flights: its row_filter has ")
+    assert told.startswith("acme.flights: ")
+    assert "row_filter" in told
 
 
 @pytest.mark.parametrize(
@@ -58,7 +59,7 @@ def test_what_depends_on_the_row_alone_is_not(text: str) -> None:
 def test_truncated_dates_in_a_way_that_is_not_understood_are_refused() -> None:
     told = refusal("acme.flights", "'hour'.date_trunc(day) = DATE '2024-01-01'")
     assert told is not None
-    assert "write date_trunc('hour', x)" in told
+    assert "date_trunc('hour', x)" in told
 
 
 def test_no_filter_is_a_filter_too() -> None:

@@ -271,7 +271,7 @@ def test_date_part_in_row_filter() -> None:
         "year( t) = 2024 AND date_part('month', t) = 1"
     )
     assert rewritten("regexp_extract(s, 'a') = 'extract(year from t)'").startswith("regexp")
-    assert "write date_part('year', x)" in refusal("date_part($$year$$, t) = 2024")
+    assert "date_part('year', x)" in refusal("date_part($$year$$, t) = 2024")
 
 
 @pytest.mark.parametrize("kind", sorted(TYPES))

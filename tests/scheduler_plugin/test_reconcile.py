@@ -545,4 +545,4 @@ def test_missing_dataset_reports_executor_failure() -> None:
     world = serving_world()
     world.put_executor(world.plans("host-1")[-1], ExecutorState.FAILED, "no credentials")
     (route,) = build_routing(world.view).datasets.values()
-    assert "it does not start on host-1: no credentials" in route.missing_because
+    assert "host-1: no credentials" in route.missing_because

@@ -303,7 +303,7 @@ def test_a_column_that_its_file_lacks_is_an_error_unless_the_plan_says_so(tmp_pa
 def test_a_lossy_cast_is_refused(tmp_path: Path, values: pa.Array, held: str) -> None:
     file = write(tmp_path / "a.parquet", {"c": values})
     order = order_for(tmp_path, file, columns=(Column(name="c", type=held),))
-    with pytest.raises(SchemaUnsupported, match=r"column 'c' (is|of a Parquet file holds)"):
+    with pytest.raises(SchemaUnsupported, match=r"olumn 'c' (is|has|of a Parquet file)"):
         load_shard(order)
     assert left_in(order) == []
 

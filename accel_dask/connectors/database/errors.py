@@ -1,4 +1,4 @@
-"""What drivers and servers report, as errors that say what to do."""
+"""Translates errors from database drivers and servers into errors that state a remedy."""
 
 from __future__ import annotations
 
@@ -18,19 +18,22 @@ from accel_dask.errors import (
     SourceUnavailable,
 )
 
-_LOGIN: Final = "the engine refuses the login; look at user, password_env or password_file"
-_RIGHTS: Final = "the user may not read it; GRANT SELECT on it"
-_MISSING: Final = "there is no such table"
-_CHANGED: Final = "its columns changed while it was read; publish again"
-_COLUMN: Final = "a column is not there"
-_SQL: Final = "the engine does not accept the query"
-_TIME: Final = "it was not read in time; filter it in a --query, or give it more: option.seconds"
+_LOGIN: Final = (
+    "The database rejected the login. Check the options user, password_env and password_file."
+)
+_RIGHTS: Final = "The user lacks permission to read the table. Use GRANT SELECT to allow it."
+_MISSING: Final = "The table does not exist."
+_CHANGED: Final = "The table's columns changed while it was being read. Publish again."
+_COLUMN: Final = "A column does not exist."
+_SQL: Final = "The database rejected the query."
+_TIME: Final = "Reading the table timed out. Filter it with --query, or raise option.seconds."
 
-# SQLSTATE of PostgreSQL, or its class, or number of MySQL's protocol: (our error, what to say).
+# Maps a PostgreSQL SQLSTATE or SQLSTATE class, or a MySQL error number, to an error and its
+# message.
 _KNOWN: Final[dict[str | int, tuple[type[AccelError], str]]] = {
     "28000": (AccessRefused, _LOGIN),
     "28P01": (AccessRefused, _LOGIN),
-    "3D000": (ConfigError, "there is no such database"),
+    "3D000": (ConfigError, "The database does not exist."),
     "42501": (AccessRefused, _RIGHTS),
     "42P01": (ConfigError, _MISSING),
     "3F000": (ConfigError, _MISSING),
@@ -39,7 +42,7 @@ _KNOWN: Final[dict[str | int, tuple[type[AccelError], str]]] = {
     "57014": (SourceUnavailable, _TIME),
     1044: (AccessRefused, _RIGHTS),
     1045: (AccessRefused, _LOGIN),
-    1049: (ConfigError, "there is no such database"),
+    1049: (ConfigError, "The database does not exist."),
     1054: (SchemaUnsupported, _COLUMN),
     1060: (ConfigError, _SQL),
     1064: (ConfigError, _SQL),
@@ -53,7 +56,7 @@ _KNOWN: Final[dict[str | int, tuple[type[AccelError], str]]] = {
 
 @contextmanager
 def translated(where: str) -> Iterator[None]:
-    """Errors of `LoadError`'s family or `ConfigError`, which name the table as `where`."""
+    """Translate any exception into a `LoadError` or `ConfigError` that is prefixed with `where`."""
     try:
         yield
     except (LoadError, ConfigError) as error:
@@ -66,14 +69,14 @@ def translated(where: str) -> Iterator[None]:
 
 def _load_error(where: str, error: Exception) -> AccelError:
     driver = error.__cause__ if isinstance(error, FallbackError) and error.__cause__ else error
-    told = describe_error(driver)
+    cause = describe_error(driver)
     number = driver.args[0] if driver.args else None
     state = getattr(driver, "sqlstate", None) or ""
     codes = (state, number if isinstance(number, int) else state[:2])
     known = next(filter(None, map(_KNOWN.get, codes)), None)
-    if known is None and "statement timeout" in told:
+    if known is None and "statement timeout" in cause:
         known = (SourceUnavailable, _TIME)
-    if known is None and LOGIN_REFUSED.search(told):
+    if known is None and LOGIN_REFUSED.search(cause):
         known = (AccessRefused, _LOGIN)
-    kind, what = known or (SourceUnavailable, "it could not be read")
-    return kind(f"{where}: {what}: {told}")
+    kind, summary = known or (SourceUnavailable, "The table could not be read.")
+    return kind(f"{where}: {summary} Cause: {cause}")

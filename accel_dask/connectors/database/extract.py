@@ -1,7 +1,7 @@
-"""Reads an engine's table into files, in a process of its own: the master has other things to do
-meanwhile, and a process can be ended.
+"""Extracts a database table to Parquet files in a child process.
 
-`source.py` starts it, with an `ExtractOrder` on standard input; it answers with one JSON line.
+A separate process keeps the master responsive and can be killed. It reads an `ExtractOrder` from
+standard input, and writes its progress and result as JSON lines.
 """
 
 from __future__ import annotations
@@ -50,18 +50,18 @@ _COMMAND: Final = (sys.executable, "-m", "accel_dask.connectors.database.extract
 _SMALL_SECONDS: Final = 5
 _UNVERIFIED: Final = frozenset({"mysql", "starrocks", "doris", "dremio"})
 _UNVERIFIED_NOTICE: Final = (
-    "engines of the dialect {} are read by their documentation, and none was ever tried: compare "
-    "rows before you rely on them"
+    "Support for the {} dialect is based on its documentation and has never been tested "
+    "against a server. Compare the rows before you rely on them."
 )
 INCOMING: Final = "accel-incoming-"
-"""What directories begin with whose files are not all there yet."""
+"""The name prefix of directories that are still being written."""
 LEFT_SECONDS: Final = 24 * 3600.0
-"""After so long one of them is of a process that was killed."""
+"""An incoming directory of this age was left behind by a killed process."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class EngineTable:
-    """A table or query, and where it is."""
+    """A table or query, and the database that it belongs to."""
 
     settings: EngineSettings
     dialect: str
@@ -75,32 +75,32 @@ class EngineTable:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ExtractOrder:
-    """What to read, and where to put it."""
+    """The table to extract and the location for its files."""
 
     dataset: Dataset
     table: EngineTable
     location: str
     seconds: float
-    """It takes no longer."""
+    """The timeout for the extraction."""
     is_empty: bool = False
-    """Whether just the columns are wanted."""
+    """Whether to extract only the schema, without rows."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Extract:
-    """What was read."""
+    """The result of an extraction."""
 
     files: tuple[str, ...]
-    """Their names in the order's location."""
+    """The file names, relative to the order's location."""
     notices: tuple[str, ...] = ()
     types: tuple[tuple[str, str], ...] = ()
     """See `Pin.types`."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class _Answer:
+class _Message:
     rows: int = 0
-    """So many were read; it goes on if that is all it says."""
+    """The number of rows read so far. A message with no other field is a progress report."""
     ok: Extract | None = None
     code: str = ""
     message: str = ""
@@ -110,11 +110,11 @@ class _Answer:
         return self.ok is not None or bool(self.code)
 
 
-def extract(order: ExtractOrder, watch: PlanMonitor = PlanMonitor()) -> Extract:  # noqa: B008 - frozen
-    """Read it. Files that are there already stay as they are; on failure nothing new is left.
+def extract(order: ExtractOrder, monitor: PlanMonitor = PlanMonitor()) -> Extract:  # noqa: B008 - immutable
+    """Extract the table. Existing files are unchanged, and a failure leaves no new files behind.
 
     Raises:
-        ConfigError, SourceUnavailable, SchemaUnsupported, NotAcceleratable: see `SnapshotSource`.
+        ConfigError, SourceUnavailable, SchemaUnsupported, NotAcceleratable: See `SnapshotSource`.
     """
     dataset, store = order.dataset, store_of(order)
     with translated(f"{dataset.dataset_id} ({order.table})"):
@@ -122,21 +122,23 @@ def extract(order: ExtractOrder, watch: PlanMonitor = PlanMonitor()) -> Extract:
     incoming = Path(tempfile.mkdtemp(prefix=f"{INCOMING}{os.getpid()}-", dir=store.workspace))
     try:
         with translated(f"{dataset.dataset_id} ({table})"), _opened(table, order) as opened:
-            names = select_columns(dataset, tuple(opened.held), opened.refused, str(table))
+            names = select_columns(dataset, tuple(opened.supported), opened.refused, str(table))
             by = table.partition_by
-            if by and by not in opened.held:
-                missing = f"{table} does not have{did_you_mean(by, opened.held)}"
+            if by and by not in opened.supported:
+                missing = f"does not exist in {table}{did_you_mean(by, opened.supported)}"
                 raise ConfigError(
-                    f"{dataset.dataset_id}: partition_by names {by!r}, which "
+                    f"{dataset.dataset_id}: The partition_by column {by!r} "
                     f"{opened.refused.get(by, missing)}"
                 )
             columns = [
-                opened.held[name] for name in dict.fromkeys((*names, table.partition_by)) if name
+                opened.supported[name]
+                for name in dict.fromkeys((*names, table.partition_by))
+                if name
             ]
             sort_by = tuple(name for name in dataset.sort_by if name in names)
             written = write_files(
                 schema_of(columns),
-                _counted(opened.read(columns, order.is_empty), watch),
+                _counted(opened.read(columns, order.is_empty), monitor),
                 Order(table.partition_by, sort_by),
                 incoming,
             )
@@ -153,7 +155,7 @@ def extract(order: ExtractOrder, watch: PlanMonitor = PlanMonitor()) -> Extract:
 
 
 def _with_dialect(table: EngineTable) -> EngineTable:
-    """`table`, whose server of MySQL's protocol was asked what it is if nobody said it."""
+    """Return `table` with its dialect, which is detected from a MySQL server if it is not set."""
     if table.settings.kind != "mysql" or table.dialect:
         return table
     from accel_dask.connectors.olap.mysql import dialect_at
@@ -162,16 +164,16 @@ def _with_dialect(table: EngineTable) -> EngineTable:
 
 
 def store_of(order: ExtractOrder) -> FileStore:
-    """Where its files are put."""
+    """Return the file store for the order's location."""
     return file_store(order.location, dict(storage_options(order.dataset.source.options)))
 
 
-def _counted(batches: Iterable[pa.RecordBatch], watch: PlanMonitor) -> Iterator[pa.RecordBatch]:
+def _counted(batches: Iterable[pa.RecordBatch], monitor: PlanMonitor) -> Iterator[pa.RecordBatch]:
     rows = 0
     for batch in batches:
         yield batch
         rows += batch.num_rows
-        watch.report_rows(rows)
+        monitor.report_rows(rows)
 
 
 def _opened(table: EngineTable, order: ExtractOrder) -> AbstractContextManager[OpenTable]:
@@ -196,28 +198,29 @@ def _opened(table: EngineTable, order: ExtractOrder) -> AbstractContextManager[O
     return open_flight_sql(engine, table.table, table.query, seconds, quote)
 
 
-def run_extract(order: ExtractOrder, watch: PlanMonitor) -> Extract:
-    """`extract` in a process of its own, which ends with the calling thread, and when nobody wants
-    it any more.
+def run_extract(order: ExtractOrder, monitor: PlanMonitor) -> Extract:
+    """Run `extract` in a child process.
+
+    The process is killed if the calling thread exits or the result is no longer needed.
 
     Raises:
-        LoadError, ConfigError: as `extract`; or it took too long, or ended without an answer.
+        LoadError, ConfigError: If `extract` fails or times out, or the process exits unexpectedly.
     """
     where = f"{order.dataset.dataset_id}: {order.table}"
     ends_at = time.monotonic() + order.seconds
     workspace = store_of(order).workspace
-    _remove_left(workspace)
+    _remove_abandoned(workspace)
 
     def poll(line: bytes) -> None:
         if time.monotonic() >= ends_at:
             raise SourceUnavailable(
-                f"{where} was not read within {order.seconds:g} s; filter it in a query, or give "
-                "it more time: option.seconds"
+                f"{where} could not be read within {order.seconds:g} s. Filter it with --query, "
+                "or raise option.seconds."
             )
-        if line and not (progress := decode(line, _Answer)).is_last:
-            watch.report_rows(progress.rows)
-            if not watch.is_wanted():
-                raise SourceUnavailable(f"{where} is not wanted any more")
+        if line and not (progress := decode(line, _Message)).is_last:
+            monitor.report_rows(progress.rows)
+            if not monitor.is_wanted():
+                raise SourceUnavailable(f"{where} is no longer needed, so reading it was canceled.")
 
     job = Job(_COMMAND)
     try:
@@ -226,31 +229,37 @@ def run_extract(order: ExtractOrder, watch: PlanMonitor) -> Extract:
     finally:
         for left in workspace.glob(f"{INCOMING}{job.pid}-*"):
             shutil.rmtree(left, ignore_errors=True)
-    if output.last_line and (answer := decode(output.last_line, _Answer)).is_last:
-        return _result(answer)
-    told = output.stderr[-10_000:].decode(errors="replace").strip()
-    logger.error("%s: the process that reads it ended with %s: %s", where, output.returncode, told)
+    if output.last_line and (message := decode(output.last_line, _Message)).is_last:
+        return _result(message)
+    stderr = output.stderr[-10_000:].decode(errors="replace").strip()
+    logger.error(
+        "%s: The extraction process exited with code %s: %s", where, output.returncode, stderr
+    )
     raise LoadError(
-        f"{where}: the process that reads it ended with {output.returncode}; see the master's log"
+        f"{where}: The extraction process exited with code {output.returncode}. See the "
+        "master's log."
     )
 
 
-def _remove_left(workspace: Path) -> None:
+def _remove_abandoned(workspace: Path) -> None:
     for directory in workspace.glob(f"{INCOMING}*"):
-        with suppress(FileNotFoundError):  # its process ends just now
+        with suppress(FileNotFoundError):  # its process has just removed it
             if time.time() - directory.stat().st_mtime > LEFT_SECONDS:
                 shutil.rmtree(directory, ignore_errors=True)
 
 
-def _result(answer: _Answer) -> Extract:
-    if answer.ok is None:
-        raise error_class(answer.code)(answer.message)
-    return answer.ok
+def _result(message: _Message) -> Extract:
+    if message.ok is None:
+        raise error_class(message.code)(message.message)
+    return message.ok
 
 
-class _Teller(threading.Thread):
-    """Says each second how many rows were read. A table that takes longer than a small one is read
-    with less weight, so that queries go first."""
+class _ProgressReporter(threading.Thread):
+    """Reports the row count every second.
+
+    After a few seconds it also lowers the process's priority, so that a large table does not slow
+    down queries.
+    """
 
     def __init__(self, descriptor: int) -> None:
         super().__init__(daemon=True)
@@ -263,11 +272,11 @@ class _Teller(threading.Thread):
             time.sleep(1)
             if second == _SMALL_SECONDS:
                 run_at_low_priority()
-            self.tell(_Answer(rows=self.rows))
+            self.send(_Message(rows=self.rows))
 
-    def tell(self, answer: _Answer) -> None:
+    def send(self, message: _Message) -> None:
         with self._lock:
-            os.write(self._descriptor, encode(answer) + b"\n")
+            os.write(self._descriptor, encode(message) + b"\n")
 
     def count(self, rows: int) -> None:
         self.rows = rows
@@ -276,16 +285,16 @@ class _Teller(threading.Thread):
 def main() -> None:
     die_with(int(sys.argv[1]))
     os.umask(0o077)
-    teller = _Teller(os.dup(1))
-    os.dup2(2, 1)  # whatever a library prints is no answer
+    reporter = _ProgressReporter(os.dup(1))
+    os.dup2(2, 1)  # keep library output out of the result stream
     order = decode(sys.stdin.buffer.read(), ExtractOrder)
-    teller.start()
+    reporter.start()
     try:
-        teller.tell(_Answer(ok=extract(order, PlanMonitor(report_rows=teller.count))))
+        reporter.send(_Message(ok=extract(order, PlanMonitor(report_rows=reporter.count))))
     except AccelError as error:
-        teller.tell(_Answer(code=error.code, message=str(error)))
+        reporter.send(_Message(code=error.code, message=str(error)))
 
 
 if __name__ == "__main__":
     main()
-    os._exit(0)  # drivers may wait for their servers
+    os._exit(0)  # skip driver cleanup, which may block on the server

@@ -1,5 +1,4 @@
-"""Where files of databases are put for hosts to load: a directory that all can read, or a prefix of
-an object store."""
+"""Storage for extracted files: a directory that all hosts can read, or an object store prefix."""
 
 from __future__ import annotations
 
@@ -19,34 +18,34 @@ from accel_dask.object_stores.options import is_remote
 
 
 class FileStore(Protocol):
-    """Files by their names below one place, which is one dataset's."""
+    """The extracted files of one dataset, identified by their relative names."""
 
     @property
     def workspace(self) -> Path:
         """An existing directory for files that are being written."""
 
     def ages(self) -> Mapping[str, float]:
-        """All files, each with the seconds since it was written."""
+        """Return the age in seconds of every file, by name."""
 
     def adopt(self, directory: Path, names: Iterable[str]) -> None:
-        """Take files over from a directory in `workspace`; those that are there already stay."""
+        """Move in files from a directory in `workspace`, skipping those that already exist."""
 
     def read(self, name: str) -> bytes | None:
-        """None: there is none."""
+        """Return the content of a file, or None if it does not exist."""
 
     def write(self, name: str, content: bytes) -> None: ...
 
     def remove(self, names: Iterable[str]) -> None: ...
 
     def place(self, names: Collection[str], read_ns: int) -> Place:
-        """Just these files, as they were found at `read_ns`."""
+        """Return a `Place` that lists only these files, with `read_ns` as its time of change."""
 
     def name_of(self, path: str) -> str:
-        """The name of the file at `path`."""
+        """Return the relative name of the file at `path`."""
 
 
 def file_store(location: str, options: Mapping[str, str]) -> FileStore:
-    """`options`: of the object store, if it is one."""
+    """Return the file store at `location`. `options` configure its object store, if any."""
     if is_remote(location):
         return _Prefix(location, Objects(options))
     return _Directory(Path(location).absolute())
@@ -62,8 +61,8 @@ class _Directory(FileStore):
             self._root.mkdir(parents=True, exist_ok=True)
         except OSError as error:
             raise ConfigError(
-                f"{self._root} cannot be made, where a database's data is put to be loaded: "
-                f"{error.strerror}; see extract_dir of [master]"
+                f"Cannot create the extract directory {self._root}: {error.strerror}. Check "
+                "extract_dir in the [master] settings."
             ) from error
         return self._root
 
@@ -71,7 +70,7 @@ class _Directory(FileStore):
         now, ages = time.time(), {}
         for directory, _, names in os.walk(self._root):
             for path in (Path(directory, name) for name in names):
-                with suppress(FileNotFoundError):  # others write and remove meanwhile
+                with suppress(FileNotFoundError):  # removed by another process
                     ages[str(path.relative_to(self._root))] = now - path.stat().st_mtime
         return ages
 
@@ -98,7 +97,7 @@ class _Directory(FileStore):
         for name in names:
             (self._root / name).unlink(missing_ok=True)
         for directory in (*self._root.glob("*"), self._root):
-            with suppress(OSError):  # it is not empty, or no directory
+            with suppress(OSError):  # not empty, or not a directory
                 directory.rmdir()
 
     def place(self, names: Collection[str], read_ns: int) -> Place:
@@ -118,7 +117,7 @@ class _ChosenFiles(LocalPlace):
         try:
             files = tuple(listed_file(str(path), path.stat()) for path in paths)
         except FileNotFoundError as error:
-            raise SnapshotGone(f"{error.filename} was removed; publish again") from error
+            raise SnapshotGone(f"{error.filename} was removed. Publish again.") from error
         return Listing(files, (), self._read_ns)
 
 
@@ -170,5 +169,5 @@ class _ChosenObjects(ObjectPlace):
     def list(self) -> Listing:
         files = tuple(file for file in super().list().files if file.path in self._paths)
         if len(files) < len(self._paths):
-            raise SnapshotGone(f"files below {self.root} were removed; publish again")
+            raise SnapshotGone(f"Files below {self.root} were removed. Publish again.")
         return Listing(files, (), self._read_ns)

@@ -1,4 +1,4 @@
-"""Tables of engines that speak Arrow Flight SQL: one statement reads them."""
+"""Reads a table from an Arrow Flight SQL server with a single statement."""
 
 from __future__ import annotations
 
@@ -36,15 +36,17 @@ def open_flight_sql(
     base = base_of(table, query, quote)
     with engine.session() as connection, connection.cursor() as cursor:
         engine.prepare(connection, cursor, seconds)
-        cursor.execute(f"SELECT * FROM {base} LIMIT 0")  # noqa: S608 - the owner's
+        cursor.execute(f"SELECT * FROM {base} LIMIT 0")  # noqa: S608 - owner's SQL
         columns = tuple(_column(field, quote) for field in cursor.fetch_arrow_table().schema)
         yield OpenTable(columns, partial(_read, cursor, base))
 
 
 def _column(field: pa.Field, quote: str) -> ReadColumn:
     kind = field.type
-    if any(is_it(kind) for is_it in _REFUSED):
-        return ReadColumn(field.name, pa.null(), "", f"is of type {kind}; cast it in a --query")
+    if any(matches(kind) for matches in _REFUSED):
+        return ReadColumn(
+            field.name, pa.null(), "", f"has the unsupported type {kind}; cast it in a --query"
+        )
     if pa.types.is_dictionary(kind) and kind.ordered:
         why = "is an ordered dictionary, whose order would be lost; cast it in a --query"
         return ReadColumn(field.name, pa.null(), "", why)

@@ -1,4 +1,4 @@
-"""Which tables and views a database has."""
+"""Lists the tables and views of a database."""
 
 from __future__ import annotations
 
@@ -21,14 +21,16 @@ ORDER BY table_schema, table_name LIMIT 1000000
 
 
 def list_tables(dataset: Dataset) -> tuple[str, ...]:
-    """All that the user may see at the database of `dataset`, as SCHEMA.NAME.
+    """Return the tables and views that are visible to the user, as SCHEMA.NAME.
 
     Raises:
-        ConfigError, SourceUnavailable: it cannot be asked.
+        ConfigError, SourceUnavailable: If the database cannot be queried.
     """
     settings = engine_settings(dataset)
     if settings.kind == "flightsql":
-        raise ConfigError(f"{settings} does not list its tables in one way; name one with --table")
+        raise ConfigError(
+            f"Listing tables is not supported for the {settings}. Specify a table with --table."
+        )
     dialect = "plain" if settings.kind == "mysql" else ""
     with (
         translated(f"{dataset.dataset_id} ({settings})"),

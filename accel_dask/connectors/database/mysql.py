@@ -1,7 +1,7 @@
-"""Tables of engines that speak MySQL's protocol, at one moment.
+"""Reads a consistent snapshot of a table over the MySQL protocol.
 
-Values come as texts and become columns of their types a thousand at a time: faster than a Python
-object for each, and nothing is rounded on the way.
+Values arrive as strings and are converted to typed columns in batches. This is faster than creating
+a typed Python object for each value, and involves no rounding.
 """
 
 from __future__ import annotations
@@ -32,28 +32,35 @@ from accel_dask.errors import SourceUnavailable
 from accel_dask.model.type_names import enum_refusal, enum_type
 
 _BATCH_ROWS: Final = 10_000
-_PATIENCE: Final = "SET SESSION net_write_timeout = 600"
-"""The server hangs up on who does not read for a minute, as while a disk is busy."""
-_MOMENT: Final = (
-    _PATIENCE,
+_WRITE_TIMEOUT_SQL: Final = "SET SESSION net_write_timeout = 600"
+"""By default the server disconnects a client that stalls for a minute, as on a busy disk."""
+_BEGIN_SNAPSHOT: Final = (
+    _WRITE_TIMEOUT_SQL,
     "START TRANSACTION WITH CONSISTENT SNAPSHOT, READ ONLY",
 )
-_BEGIN: Final = {"mariadb": _MOMENT, "mysql": _MOMENT, "starrocks": (), "doris": ()}
-"""By dialect. The last ones have no such transactions; there one statement reads one version."""
+_BEGIN: Final = {"mariadb": _BEGIN_SNAPSHOT, "mysql": _BEGIN_SNAPSHOT, "starrocks": (), "doris": ()}
+"""The statements that begin a snapshot, by dialect.
+
+StarRocks and Doris have no such transactions, but each statement reads a single version.
+"""
 
 _TRUNCATED: Final = frozenset({1260, 1301, 1931})
-"""Warnings of a result that was cut short: by `group_concat_max_len`, by `max_allowed_packet`, or
-by a limit of examined rows or iterations."""
+"""Warning codes for a result that was truncated by `group_concat_max_len`, `max_allowed_packet`, or
+a limit on examined rows or iterations.
+"""
 
-_BINARY, _UNSIGNED, _ENUM, _SET = 63, 32, 256, 2048  # of the protocol: character set and flags
+_BINARY, _UNSIGNED, _ENUM, _SET = 63, 32, 256, 2048  # protocol charset and column flags
 _LABEL: Final = re.compile(r"'((?:[^'\\]|''|\\.)*)'")
 _ESCAPE: Final = re.compile(r"''|\\.")
 _ESCAPED: Final = {"\\n": "\n", "\\r": "\r", "\\0": "\0"}
 _ENUM_NOTICE: Final = (
-    "<, >, min and max follow the order of this ENUM's labels, as ORDER BY does. Its database "
-    "compares them as strings, and so do CAST(... AS VARCHAR) and queries over MySQL's protocol"
+    "<, >, min and max follow the order of this ENUM's labels, as ORDER BY does. The source "
+    "database compares them as strings, and so do CAST(... AS VARCHAR) and queries over the "
+    "MySQL protocol."
 )
-_OTHER_ORDER: Final = "a {} is served as a string, and sorts differently in its database"
+_OTHER_ORDER: Final = (
+    "a {} is served as a string, which sorts differently than in the source database"
+)
 _INTEGERS: Final = {
     1: (pa.int8(), pa.uint8()),
     2: (pa.int16(), pa.uint16()),
@@ -75,9 +82,9 @@ _TYPES: Final = {
     _DATETIME: pa.timestamp("us"),
     _BIT: pa.uint64(),
 }
-_WAYS_OUT: Final = {
+_REMEDIES: Final = {
     "'0000-": "select nullif({0}, 0)",
-    "-00": "select what the date should be",
+    "-00": "replace it with a valid date",
     "'1970-01-01 ": "select time_to_sec({0})",
 }
 
@@ -95,37 +102,46 @@ def open_mysql(
             engine.prepare(connection, cursor, seconds)
             for statement in _BEGIN[dialect]:
                 cursor.execute(statement)
-            cursor.execute(f"SELECT * FROM {base} LIMIT 0")  # noqa: S608 - the owner's
+            cursor.execute(f"SELECT * FROM {base} LIMIT 0")  # noqa: S608 - owner's SQL
             fields = cursor._result.fields  # noqa: SLF001 - `description` lacks their flags
             columns = tuple(map(_column, fields))
             if _BEGIN[dialect]:
                 columns = _with_order(cursor, base, fields, columns, is_empty=is_empty)
             if table and dialect in VERSIONED:
                 before = partition_versions(cursor, table)
-        connection.decoders = {}  # texts stay texts
+        connection.decoders = {}  # leave values as strings
         rows = connection.cursor(SSCursor)
         try:
             yield OpenTable(columns, partial(_read, rows, base, dialect))
             if before and partition_versions(connection.cursor(), table) != before:
-                raise SourceUnavailable("its partitions changed while it was read; publish again")
+                raise SourceUnavailable(
+                    "The table's partitions changed while it was being read. Publish again."
+                )
         finally:
-            engine.leave(rows, is_good=False)  # else it would read the rest
+            engine.leave(rows, is_good=False)  # do not fetch the remaining rows
 
 
 def _column(field: Any) -> ReadColumn:
     code, sql = field.type_code, identifier(field.name, "`")
     is_unsigned = bool(field.flags & _UNSIGNED)
     if code in _DECIMALS:
-        signs = (not is_unsigned) + (field.scale > 0)  # its length counts the point, too
-        held = decimal_type(field.length - signs, field.scale)
-        why = "" if held else f"has {field.length - signs} digits, and 38 are held; cast it"
-        return ReadColumn(field.name, held or pa.null(), sql, why)
+        signs = (not is_unsigned) + (field.scale > 0)  # the length includes the sign and the point
+        arrow_type = decimal_type(field.length - signs, field.scale)
+        why = (
+            ""
+            if arrow_type
+            else (
+                f"has {field.length - signs} digits, which exceeds the limit of 38; cast it in a "
+                "--query"
+            )
+        )
+        return ReadColumn(field.name, arrow_type or pa.null(), sql, why)
     if code in _INTEGERS:
         return ReadColumn(field.name, _INTEGERS[code][is_unsigned], sql)
     if code == _FLOAT and field.scale < _NO_SCALE:  # FLOAT(7, 2) is shown and compared as rounded
         return ReadColumn(field.name, pa.float64(), sql)
     if code == _FLOAT:
-        sql = f"CAST({sql} AS DOUBLE) AS {sql}"  # else it is told with six digits
+        sql = f"CAST({sql} AS DOUBLE) AS {sql}"  # FLOAT is sent with only six digits
     if code in _TYPES:
         return ReadColumn(field.name, _TYPES[code], sql)
     return ReadColumn(field.name, pa.binary() if field.charsetnr == _BINARY else pa.string(), sql)
@@ -134,10 +150,10 @@ def _column(field: Any) -> ReadColumn:
 def _with_order(
     cursor: Any, base: str, fields: Sequence[Any], columns: Sequence[ReadColumn], *, is_empty: bool
 ) -> tuple[ReadColumn, ...]:
-    """Return `columns` with what determines the order of their strings: collations and labels."""
+    """Return `columns` with their collations and ENUM labels, which determine string order."""
     items = ", ".join(f"COLLATION(q.{identifier(column.name, '`')})" for column in columns)
     cursor.execute(
-        f"SELECT {items} FROM (SELECT 1) AS one "  # noqa: S608 - the owner's
+        f"SELECT {items} FROM (SELECT 1) AS one "  # noqa: S608 - owner's SQL
         f"LEFT JOIN (SELECT * FROM {base} LIMIT 0) AS q ON TRUE"
     )
     collations = cursor.fetchone()
@@ -171,8 +187,8 @@ def _labels(
 ) -> list[str]:
     """Return the labels of an ENUM column in ascending order.
 
-    The declaration is not enough: it has `?` for characters beyond U+FFFF, and it lacks the empty
-    string that represents an invalid value.
+    The declaration alone is not enough: it shows `?` for characters above U+FFFF, and it omits the
+    empty string that represents an invalid value.
     """
     labels = {
         number: _ESCAPE.sub(lambda escape: _ESCAPED.get(escape[0], escape[0][1]), label)
@@ -200,14 +216,14 @@ def _read(
     if is_counted:
         _check_complete(cursor.connection, received)
     if _BEGIN[dialect]:
-        cursor.connection.rollback()  # the server keeps old rows no longer than they are read
+        cursor.connection.rollback()  # let the server discard old row versions
 
 
 def _check_complete(connection: Any, received: int) -> None:
     """Check that the last statement's result was not truncated by the server or by a proxy.
 
     Raises:
-        SourceUnavailable: rows or parts of values are missing.
+        SourceUnavailable: If rows or parts of values are missing.
     """
     with connection.cursor() as cursor:
         cursor.execute("SELECT FOUND_ROWS() LIMIT 1")  # leaves the warnings in place
@@ -218,8 +234,8 @@ def _check_complete(connection: Any, received: int) -> None:
         problems.append(f"it found {found:,} rows and sent {received:,}")
     if problems:
         raise SourceUnavailable(
-            f"the database truncated the result ({problems[0]}); raise that limit in the server "
-            "or its proxy, then publish again"
+            f"The database truncated the result ({problems[0]}). Raise that limit in the server "
+            "or its proxy, then publish again."
         )
 
 
@@ -229,11 +245,11 @@ def _array(column: ReadColumn, values: Sequence[Any]) -> pa.Array:
         return pa.array(values, kind)
     if kind == _TYPES[_BIT] and any(isinstance(value, bytes) for value in values):
         return pa.array([None if v is None else int.from_bytes(v) for v in values], kind)
-    texts = pa.array(values, pa.string())
-    if pa.types.is_time(kind):  # there is no cast of texts to times of day
-        texts = pc.binary_join_element_wise("1970-01-01", texts, " ")
+    strings = pa.array(values, pa.string())
+    if pa.types.is_time(kind):  # Arrow cannot cast strings directly to times
+        strings = pc.binary_join_element_wise("1970-01-01", strings, " ")
     if pa.types.is_time(kind) or pa.types.is_timestamp(kind):
-        moment = ReadColumn(column.name, pa.timestamp("us"), "")
-        moments = cast(moment, texts, _WAYS_OUT)
-        return moments.cast(pa.int64()).cast(kind)
-    return cast(column, texts, _WAYS_OUT)
+        timestamp_column = ReadColumn(column.name, pa.timestamp("us"), "")
+        timestamps = cast(timestamp_column, strings, _REMEDIES)
+        return timestamps.cast(pa.int64()).cast(kind)
+    return cast(column, strings, _REMEDIES)

@@ -1,10 +1,9 @@
-"""PostgreSQL's tables at one moment.
+"""Reads a consistent snapshot of a PostgreSQL table.
 
-Why one statement at READ COMMITTED, not a transaction at REPEATABLE READ: the latter chooses its
-moment before it waits for a table that is being reloaded (TRUNCATE and INSERT in one transaction),
-and then sees an empty table. Here the columns are asked for first, in the same transaction: from
-then on nobody can reload or alter the tables, and the statement that reads them chooses its moment
-after that.
+The rows are read by one statement at READ COMMITTED. A REPEATABLE READ transaction would take its
+snapshot before waiting for a table that is being reloaded (TRUNCATE and INSERT in one transaction),
+and would then see an empty table. Instead, the columns are queried first in the same transaction.
+That locks the tables against TRUNCATE and ALTER before the reading statement takes its snapshot.
 """
 
 from __future__ import annotations
@@ -26,16 +25,16 @@ from accel_dask.connectors.database.tables import (
     batch_of,
     cast,
     identifier,
-    not_held,
     select,
+    unsupported_value,
 )
 from accel_dask.connectors.olap.adbc import PostgresEngine
 
-_END_ALONE: Final = (
+_CHECK_CLIENT_SQL: Final = (
     "SELECT set_config('client_connection_check_interval', '1s', false) "
     "WHERE current_setting('server_version_num')::int >= 140000"
 )
-"""Else the server goes on with a long statement although its reader was ended."""
+"""Makes the server cancel a long statement when its client has been killed."""
 _TYPES_SQL: Final = """
 WITH RECURSIVE step(place, type, arrays) AS (
     SELECT place, type, 0 FROM unnest(ARRAY[{types}]::oid[]) WITH ORDINALITY AS u(type, place)
@@ -48,7 +47,7 @@ SELECT typname::text, typtype::text, arrays, typcollation <> 0,
     ARRAY(SELECT enumlabel::text FROM pg_enum WHERE enumtypid = type ORDER BY enumsortorder)
 FROM step JOIN pg_type t ON t.oid = type WHERE typtype <> 'd' AND NOT ({is_array}) ORDER BY place
 """.replace("{is_array}", "typinput = 'array_in'::regproc")
-"""For each type: what remains of it without domains and arrays."""
+"""Resolves each type to its base type, unwrapping domains and arrays."""
 _COLLATIONS_SQL: Final = """
 SELECT coalesce(CASE WHEN c.collprovider = 'd' THEN
         coalesce(d ->> 'datlocale', d ->> 'daticulocale', d ->> 'datcollate')
@@ -58,13 +57,15 @@ FROM unnest(ARRAY[{names}]::text[]) WITH ORDINALITY AS u(name, place)
     (SELECT to_jsonb(b) FROM pg_database b WHERE datname = current_database()) AS database(d)
 ORDER BY place
 """
-"""For each collation: its name, or the database's locale, whose column depends on the version."""
+"""Returns each collation's name, or the database's locale, whose column depends on the version."""
 _BYTE_ORDER: Final = frozenset(
     {"c", "posix", "c.utf8", "c.utf-8", "ucs_basic", "pg_c_utf8", "pg_unicode_fast"}
 )
 _FIRST_DAY: Final = -2_440_588
-"""4714-11-24 BC, the first that PostgreSQL knows, in days from 1970 on. The driver makes `infinity`
-and `-infinity` into moments before it."""
+"""4714-11-24 BC, PostgreSQL's earliest date, in days since 1970.
+
+The driver converts `infinity` and `-infinity` to values before this date.
+"""
 _DAY_US: Final = 86_400_000_000
 _INFINITY: Final = "select nullif({0}, 'infinity')"
 
@@ -76,7 +77,7 @@ def open_postgres(
     base = base_of(table, query, '"')
     with engine.session() as connection, connection.cursor() as cursor:
         engine.prepare(connection, cursor, seconds)
-        cursor.execute(_END_ALONE)
+        cursor.execute(_CHECK_CLIENT_SQL)
         cursor.fetchall()
         cursor.execute("BEGIN ISOLATION LEVEL READ COMMITTED READ ONLY")
         columns = tuple(map(read_column, _describe(cursor, base)))
@@ -85,7 +86,7 @@ def open_postgres(
 
 def _describe(cursor: Any, base: str) -> list[PostgresColumn]:
     """Return the columns of `base`, and lock its tables against ALTER and TRUNCATE."""
-    names = cursor.adbc_execute_schema(f"SELECT * FROM {base}").names  # noqa: S608 - the owner's
+    names = cursor.adbc_execute_schema(f"SELECT * FROM {base}").names  # noqa: S608 - owner's SQL
     if not names:
         return []
     oids = _of_null_row(cursor, base, [f"pg_typeof(q.{_quoted(name)})::oid" for name in names])
@@ -95,7 +96,7 @@ def _describe(cursor: Any, base: str) -> list[PostgresColumn]:
         kind, category, arrays, is_collatable, labels = row
         columns[name] = PostgresColumn(
             name=name,
-            type=kind + "[]" * (arrays - 1),  # an array of a domain over an array is refused
+            type=kind + "[]" * (arrays - 1),  # an array of a domain over an array is rejected
             category=category if arrays < 2 else "b",
             is_array=arrays > 0,
             labels=tuple(labels),
@@ -113,17 +114,17 @@ def _describe(cursor: Any, base: str) -> list[PostgresColumn]:
 
 
 def _of_null_row(cursor: Any, base: str, expressions: Sequence[str]) -> list[str]:
-    """Evaluate `expressions` over a row `q` of NULLs of the column types; return SQL literals."""
+    """Evaluate `expressions` on a row `q` of typed NULLs, and return them as SQL literals."""
     items = ", ".join(f"quote_nullable({expression})" for expression in expressions)
     cursor.execute(
-        f"SELECT {items} FROM (SELECT) AS one "  # noqa: S608 - the owner's
+        f"SELECT {items} FROM (SELECT) AS one "  # noqa: S608 - owner's SQL
         f"LEFT JOIN (SELECT * FROM {base} LIMIT 0) AS q ON true"
     )
     return [column[0].as_py() for column in cursor.fetch_arrow_table().columns]
 
 
 def _collations(cursor: Any, base: str, names: Sequence[str]) -> list[tuple[str, str, bool]]:
-    """Return each of the columns `names` with its collation and whether that is deterministic."""
+    """Return each column in `names` with its collation and whether it is deterministic."""
     if not names:
         return []
     found = _of_null_row(cursor, base, [f"pg_collation_for(q.{_quoted(name)})" for name in names])
@@ -136,7 +137,7 @@ def _modifiers(cursor: Any, base: str, numerics: Sequence[PostgresColumn]) -> li
     if not numerics:
         return []
     items = ", ".join(_quoted(column.name) + "[1]" * column.is_array for column in numerics)
-    schema = cursor.adbc_execute_schema(f"SELECT {items} FROM {base}")  # noqa: S608 - the owner's
+    schema = cursor.adbc_execute_schema(f"SELECT {items} FROM {base}")  # noqa: S608 - owner's SQL
     return [int((field.metadata or {}).get(b"POSTGRESQL:typmod", b"-1")) for field in schema]
 
 
@@ -162,18 +163,18 @@ def _read(
     for batch in cursor.fetch_record_batch():
         for column, bounds in zip(lists, batch.columns[len(columns) :], strict=True):
             if found := pc.min(bounds).as_py():
-                what = "of several dimensions" if "][" in found else f"with the bounds {found}"
-                way_out = "select to_jsonb({0}) or ARRAY(SELECT unnest({0}))"
-                raise not_held(column, f"an array {what}", way_out)
+                shape = "with multiple dimensions" if "][" in found else f"with the bounds {found}"
+                remedy = "select to_jsonb({0}) or ARRAY(SELECT unnest({0}))"
+                raise unsupported_value(column, f"an array {shape}", remedy)
         yield batch_of(columns, list(map(_exact, columns, batch.columns)))
-    cursor.execute("ROLLBACK")  # others may alter the table while its rows are written to files
+    cursor.execute("ROLLBACK")  # release the locks before the files are written
 
 
 def _exact(column: ReadColumn, values: pa.Array) -> pa.Array:
     elements = values.flatten() if pa.types.is_list(column.type) else values
     is_date = pa.types.is_date(elements.type)
     if is_date or pa.types.is_timestamp(elements.type):
-        least = pc.min(elements.cast(pa.int32() if is_date else pa.int64())).as_py()
-        if least is not None and least < _FIRST_DAY * (1 if is_date else _DAY_US):
-            raise not_held(column, "infinity", _INFINITY)
+        minimum = pc.min(elements.cast(pa.int32() if is_date else pa.int64())).as_py()
+        if minimum is not None and minimum < _FIRST_DAY * (1 if is_date else _DAY_US):
+            raise unsupported_value(column, "infinity", _INFINITY)
     return cast(column, values, {})

@@ -1,4 +1,4 @@
-"""How each PostgreSQL type is read. A type that is not listed here is refused by name. Pure."""
+"""Defines how each PostgreSQL type is read. Types that are not listed here are rejected."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ class PostgresColumn:
 
     name: str
     type: str
-    """The `typname` of its values, or of its elements if it is an array."""
+    """The `typname` of the column, or of its elements if it is an array."""
     category: str = "b"
     """The `typtype` of the same type."""
     is_array: bool = False
@@ -58,7 +58,7 @@ _CAST: Final = {
     "money": ("numeric", pa.decimal128(22, 3)),
     "oid": ("bigint", pa.int64()),
 }
-"""By type: what to cast it to in PostgreSQL, and the Arrow type."""
+"""Maps each type to the type that it is cast to in PostgreSQL, and to its Arrow type."""
 _INTERVAL: Final = (
     "CASE WHEN isfinite({0}) THEN "
     "(extract(year FROM {0})::bigint * 12 + extract(month FROM {0})::bigint) || ' months ' "
@@ -66,7 +66,7 @@ _INTERVAL: Final = (
     "|| (extract(hour FROM {0})::bigint * 3600000000 + extract(minute FROM {0})::bigint * 60000000 "
     "+ extract(microseconds FROM {0})::bigint) || ' microseconds' ELSE {0}::text END"
 )
-"""Parquet's own interval type has neither microseconds nor a sign."""
+"""Formats an interval as a string, because Parquet's interval has no microseconds and no sign."""
 _ALTERNATIVES: Final = {
     "c": "its fields, ({0}).*",
     "r": "its bounds, lower({0}) and upper({0})",
@@ -76,7 +76,7 @@ _ALTERNATIVES: Final = {
     "hstore": "hstore_to_jsonb({0})",
     "vector": "{0}::real[]",
 }
-"""By `typname` or `typtype`: what to select instead of a type that is refused."""
+"""Suggested replacements for unsupported types, by `typname` or `typtype`."""
 
 
 def read_column(column: PostgresColumn) -> ReadColumn:
@@ -127,14 +127,17 @@ def _read_values(column: PostgresColumn, name: str, array: str) -> ReadColumn:
 
 def _read_numeric(column: PostgresColumn, name: str, array: str) -> ReadColumn:
     modifier = column.modifier - 4
-    way_out = f"in a --query: {name}::numeric(38, 6){array}"
+    remedy = f"in a --query: {name}::numeric(38, 6){array}"
     if modifier < 0:
-        why = f"is a numeric without a precision; give it one {way_out}"
+        why = f"is a numeric without a precision; specify one {remedy}"
         return ReadColumn(column.name, pa.null(), name, why)
     precision, scale = modifier >> 16, ((modifier & 0x7FF) ^ 0x400) - 0x400
     kind = decimal_type(precision, scale)
     if kind is None:
-        why = f"is a numeric({precision}, {scale}), and 38 digits are held; cast it {way_out}"
+        why = (
+            f"is a numeric({precision}, {scale}), which exceeds the limit of 38 digits; cast it "
+            f"{remedy}"
+        )
         return ReadColumn(column.name, pa.null(), name, why)
     function = "array_replace({0}, 'NaN', NULL)" if array else "nullif({0}, 'NaN')"
     return ReadColumn(column.name, kind, function.format(f"{name}::numeric{array}"))

@@ -1,7 +1,7 @@
-"""The files of databases' tables, kept for as long as an epoch may be loaded from them.
+"""Retains extracted files for as long as an epoch may be loaded from them.
 
-Beside the files of a dataset lie its pins: each names the files of a snapshot. A file that no pin
-names any more is removed.
+A dataset's pins are stored next to its files, and each pin lists the files of one snapshot. A file
+is removed when no pin lists it anymore.
 """
 
 from __future__ import annotations
@@ -17,24 +17,24 @@ from accel_dask.model.codec import decode, encode
 
 _PINS: Final = "pins/"
 _PIN: Final = re.compile(rf"(\w+)\.(\w+)/{_PINS}accel-\w+-\1-\2-.+", re.DOTALL)
-"""From the place above all datasets on. Others may have put files there, too."""
+"""Matches a pin's path relative to `extract_dir`, which may also contain unrelated files."""
 _WEEK: Final = 7 * 24 * 3600.0
-"""A pin that nobody prolonged for so long is of a cluster that is gone."""
+"""A pin that has not been renewed for this long belongs to a cluster that no longer exists."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Pin:
-    """The files of a snapshot, by their names."""
+    """The file names of a snapshot."""
 
     files: tuple[str, ...]
     read_ns: int
-    """When they were read."""
+    """The time at which the table was read."""
     types: tuple[tuple[str, str], ...] = ()
-    """Name and type of each column that the files store as strings."""
+    """The name and type of each column that the files store as strings."""
 
 
 class RetainedFiles:
-    """One dataset's."""
+    """The pins and extracted files of one dataset."""
 
     def __init__(self, store: FileStore) -> None:
         self._store = store
@@ -43,7 +43,7 @@ class RetainedFiles:
         return _labels(self._store.ages())
 
     def pinned(self, snapshot: str) -> Pin | None:
-        """The files of `snapshot`, if it is pinned."""
+        """Return the pin of `snapshot`, or None if it is not pinned."""
         labels = (label for label in self.labels() if label.endswith(f"-{snapshot}"))
         return next(map(self._read, labels), None)
 
@@ -51,8 +51,11 @@ class RetainedFiles:
         self._store.write(_PINS + label, encode(pin))
 
     def unpin(self, labels: Iterable[str]) -> None:
-        """Forget these pins, and remove the files that no other one names. Files that none ever did
-        are left for a day: another cluster may be about to pin them."""
+        """Remove these pins, and the files that no other pin lists.
+
+        Files that were never pinned are left for a day, because another cluster may be about to pin
+        them.
+        """
         labels = tuple(labels)
         released = {file for label in labels if (pin := self._read(label)) for file in pin.files}
         self._store.remove([_PINS + label for label in labels])
@@ -67,9 +70,9 @@ class RetainedFiles:
             and (name in released or age > LEFT_SECONDS)
         )
 
-    def tend(self, held: Collection[str]) -> None:
-        """Prolong the pins under the labels `held`, and remove those that are over."""
-        for label in held:
+    def renew(self, labels: Collection[str]) -> None:
+        """Renew the pins with the given labels, and remove the pins that have expired."""
+        for label in labels:
             pin = self._read(label)
             if pin is not None:
                 self.pin(label, pin)
@@ -77,8 +80,10 @@ class RetainedFiles:
         self.unpin([label for label in _labels(ages) if ages[_PINS + label] > _WEEK])
 
     def abandoned(self) -> frozenset[str]:
-        """In the place above all datasets: those whose pins nobody prolongs any more, as when they
-        were deleted while no master ran."""
+        """Return the datasets that have expired pins. The store must be the whole `extract_dir`.
+
+        This finds datasets that were deleted while no master was running.
+        """
         ages = self._store.ages().items()
         return frozenset(
             name.partition("/")[0] for name, age in ages if age > _WEEK and _PIN.fullmatch(name)
@@ -90,5 +95,5 @@ class RetainedFiles:
 
 
 def _labels(names: Iterable[str]) -> tuple[str, ...]:
-    """Of the pins among these files."""
+    """Return the sorted labels of the pins among these file names."""
     return tuple(sorted(name.removeprefix(_PINS) for name in names if name.startswith(_PINS)))

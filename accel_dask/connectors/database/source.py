@@ -36,24 +36,24 @@ from accel_dask.model.datasets.snapshot import SourceSnapshot
 
 _SECONDS: Final = 3600.0
 _RECHECK_SECONDS: Final = 600.0
-_LOOK_SECONDS: Final = 30.0
-"""Somebody waits. It takes long where the table is locked."""
+_PREVIEW_SECONDS: Final = 30.0
+"""The timeout for a preview, which a user waits for. A locked table would otherwise block it."""
 
 
 class EngineSource(SnapshotSource):
-    """An engine's table; see `SnapshotSource`."""
+    """A database table or query. See `SnapshotSource`."""
 
     def __init__(self, dataset: Dataset) -> None:
-        """Check the options.
+        """Validate the options.
 
         Raises:
-            ConfigError: they do not fit.
+            ConfigError: If an option is invalid.
         """
         self.dataset = dataset
         self._table = engine_table(dataset)
         self._seconds = _seconds(dataset, "seconds", _SECONDS)
         self._recheck_seconds = _seconds(dataset, "recheck_seconds", _RECHECK_SECONDS)
-        self._watch = PlanMonitor()
+        self._monitor = PlanMonitor()
 
     def current_version(self) -> str:
         period = recheck_period(str(self.dataset.dataset_id), self._recheck_seconds, time.time())
@@ -73,27 +73,27 @@ class EngineSource(SnapshotSource):
             with engine.cursor() as cursor:
                 return partition_versions(cursor, table.table)
 
-    def set_monitor(self, watch: PlanMonitor) -> None:
-        self._watch = watch
+    def set_monitor(self, monitor: PlanMonitor) -> None:
+        self._monitor = monitor
 
     def plan(self, snapshot: str | None) -> SourceSnapshot:
         order = self._order(self._location())
         if snapshot is not None:
-            pin = self._kept().pinned(snapshot)
+            pin = self._retained().pinned(snapshot)
             if pin is None:
                 raise SnapshotGone(
-                    f"{self._where}: an engine has only its present, and its snapshot {snapshot} "
-                    "is not kept any more"
+                    f"{self._where}: Snapshot {snapshot} is no longer retained, and a database "
+                    "cannot be read as of an earlier time."
                 )
             return self._planned(order, pin)
         read_ns = time.time_ns()
-        done = run_extract(order, self._watch)
+        done = run_extract(order, self._monitor)
         pin = Pin(files=done.files, read_ns=read_ns, types=done.types)
         return self._planned(order, pin, done.notices)
 
-    def preview(self, snapshot: str | None) -> SourceSnapshot:  # noqa: ARG002 - the master has them
+    def preview(self, snapshot: str | None) -> SourceSnapshot:  # noqa: ARG002 - only the master can read pinned files
         with tempfile.TemporaryDirectory(prefix="accel-look-") as directory:
-            seconds = min(self._seconds, _LOOK_SECONDS)
+            seconds = min(self._seconds, _PREVIEW_SECONDS)
             order = replace(self._order(directory), is_empty=True, seconds=seconds)
             done = extract(order)
             pin = Pin(files=done.files, read_ns=0, types=done.types)
@@ -108,34 +108,34 @@ class EngineSource(SnapshotSource):
             for column in planned.columns
             if column.type.startswith(("ENUM(", "INTERVAL"))
         )
-        self._kept().pin(label, Pin(files=files, read_ns=planned.sequence * 1000, types=types))
+        self._retained().pin(label, Pin(files=files, read_ns=planned.sequence * 1000, types=types))
 
     def unpin(self, label: str) -> None:
-        self._kept().unpin([label])
+        self._retained().unpin([label])
 
     def pinned_labels(self, prefix: str) -> tuple[str, ...]:
-        return tuple(label for label in self._kept().labels() if label.startswith(prefix))
+        return tuple(label for label in self._retained().labels() if label.startswith(prefix))
 
-    def renew_pins(self, held: Collection[str]) -> None:
-        self._kept().tend(held)
+    def renew_pins(self, labels: Collection[str]) -> None:
+        self._retained().renew(labels)
         root = self._location().rpartition("/")[0]
-        for dataset in self._kept(root).abandoned():
-            self._kept(f"{root}/{dataset}").tend(())
+        for dataset in self._retained(root).abandoned():
+            self._retained(f"{root}/{dataset}").renew(())
 
     @property
     def _where(self) -> str:
         return f"{self.dataset.dataset_id} ({self._table})"
 
-    def _kept(self, location: str = "") -> RetainedFiles:
+    def _retained(self, location: str = "") -> RetainedFiles:
         return RetainedFiles(store_of(self._order(location or self._location())))
 
     def _location(self) -> str:
         root = self.dataset.source.option("extract_dir")
         if not root:
             raise ConfigError(
-                f"{self.dataset.dataset_id}: name a directory that the master can write to and all "
-                "hosts can read, or a place in an object store: [master] extract_dir. A database's "
-                "data is put there to be loaded"
+                f"{self.dataset.dataset_id}: A database source requires extract_dir in the "
+                "[master] settings. Set it to a directory that the master can write and all "
+                "hosts can read, or to a location in an object store."
             )
         return f"{root.rstrip('/')}/{self.dataset.dataset_id}"
 
@@ -150,7 +150,7 @@ class EngineSource(SnapshotSource):
     def _planned(
         self, order: ExtractOrder, pin: Pin, notices: tuple[str, ...] = ()
     ) -> SourceSnapshot:
-        """What there is to load, as if the files were all that a directory has."""
+        """Plan the pinned files as if they were the entire content of a Parquet directory."""
         options = (("hive", "false"), ("path", order.location))
         source = ParquetSource(
             replace(self.dataset, source=SourceSpec(connector="parquet", options=options)),
@@ -172,22 +172,22 @@ class EngineSource(SnapshotSource):
 
 
 def _without_files(notice: str, planned: SourceSnapshot) -> str:
-    """Nobody knows the files by name."""
+    """Remove the names of extracted files from a notice, because they mean nothing to users."""
     for file in planned.files:
         notice = notice.replace(f" ({file.path})", "")
     return notice
 
 
 def engine_table(dataset: Dataset) -> EngineTable:
-    """What the options of `dataset` name.
+    """Return the table or query that the options of `dataset` describe.
 
     Raises:
-        ConfigError: they do not fit.
+        ConfigError: If the options are invalid.
     """
     option, where = dataset.source.option, str(dataset.dataset_id)
     table, query = option("table") or "", option("query") or ""
     if bool(table) == bool(query):
-        raise ConfigError(f"{where}: name a table, or a query in its place")
+        raise ConfigError(f"{where}: Set exactly one of the options table and query.")
     return EngineTable(
         settings=engine_settings(dataset),
         dialect=option("dialect") or "",
@@ -198,7 +198,7 @@ def engine_table(dataset: Dataset) -> EngineTable:
 
 
 def engine_settings(dataset: Dataset) -> EngineSettings:
-    """How to reach it; as `engine_table`."""
+    """Return the database's connection settings, or raise `ConfigError` if they are invalid."""
     option = dataset.source.option
     uri = option("uri") or ""
     return EngineSettings(
@@ -217,5 +217,7 @@ def _seconds(dataset: Dataset, option: str, default: float) -> float:
     except ValueError:
         seconds = 0.0
     if not seconds > 0:
-        raise ConfigError(f"{dataset.dataset_id}: {option} is a number above 0, not {text!r}")
+        raise ConfigError(
+            f"{dataset.dataset_id}: Option {option} must be a number greater than 0, not {text!r}."
+        )
     return seconds

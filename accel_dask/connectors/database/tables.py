@@ -1,4 +1,4 @@
-"""An engine's table or query, open at one moment: what every kind of engine gives."""
+"""Types and helpers that the readers for all kinds of database share."""
 
 from __future__ import annotations
 
@@ -12,12 +12,12 @@ import pyarrow as pa
 from accel_dask.errors import SchemaUnsupported
 
 MAX_DECIMAL_DIGITS: Final = 38
-"""Of a decimal."""
+"""The maximum supported precision of a decimal."""
 _VALUE: Final = re.compile(r"string:? '(?:1970-01-01 )?(.*?)'")
-"""In Arrow's words about a cast."""
+"""Extracts the offending value from Arrow's error message for a failed cast."""
 _KINDS: Final = (
     (pa.types.is_date, "date"),
-    (pa.types.is_timestamp, "point in time"),
+    (pa.types.is_timestamp, "timestamp"),
     (pa.types.is_time, "time of day"),
     (pa.types.is_list, "list"),
 )
@@ -25,46 +25,45 @@ _KINDS: Final = (
 
 @dataclass(frozen=True, slots=True)
 class ReadColumn:
-    """A column, and how it is read without loss."""
+    """A column, and how to read it without loss."""
 
     name: str
     type: pa.DataType
     sql: str
-    """What to select for it."""
+    """The expression that selects the column."""
     refusal: str = ""
-    """Why it cannot be held, and what to do; empty: it can."""
+    """Why the column is not supported, followed by a remedy. Empty if it is supported."""
     notice: str = ""
-    """What is otherwise with it here than in its database."""
+    """How the column behaves differently than in the source database, if it does."""
     served_type: str = ""
-    """DuckDB's type for values that Parquet has no type for, and that are stored as strings."""
+    """The DuckDB type of values that are stored as strings because Parquet has no matching type."""
     collation: str = ""
-    """The name of its collation, if that does not compare strings by their bytes."""
+    """The name of the column's collation, unless it compares strings byte by byte."""
     ignores_case: bool = False
     """Whether different strings can be equal under that collation."""
 
 
 @dataclass(frozen=True, slots=True)
 class OpenTable:
-    """A table or query whose columns stay as they are for as long as it is open."""
+    """A table or query whose columns cannot change while it is open."""
 
     columns: tuple[ReadColumn, ...]
     read: Callable[[Sequence[ReadColumn], bool], Iterator[pa.RecordBatch]]
-    """All rows at one moment, with just the columns that are named, as their types say; or no row.
-    To be called once."""
+    """Reads the given columns from one snapshot, or no rows if the flag is set. Call it only once.
+    """
 
     @property
     def refused(self) -> Mapping[str, str]:
-        """Columns that cannot be held, each with the reason."""
+        """The unsupported columns, each with the reason."""
         return {column.name: column.refusal for column in self.columns if column.refusal}
 
     @property
-    def held(self) -> Mapping[str, ReadColumn]:
+    def supported(self) -> Mapping[str, ReadColumn]:
         return {column.name: column for column in self.columns if not column.refusal}
 
 
 def decimal_type(precision: int, scale: int) -> pa.DataType | None:
-    """The type of numbers with so many digits, `scale` of them behind the point, in the engine's
-    own count; None: there are too many."""
+    """Return the Arrow type for a database's precision and scale, or None if it is too wide."""
     scale, precision = max(scale, 0), max(precision - min(scale, 0), scale)
     return pa.decimal128(precision, scale) if precision <= MAX_DECIMAL_DIGITS else None
 
@@ -87,45 +86,45 @@ def collation_notices(columns: Sequence[ReadColumn]) -> Iterator[str]:
         )
 
 
-def cast(column: ReadColumn, values: pa.Array, ways_out: Mapping[str, str]) -> pa.Array:
-    """`values`, as an engine sent them, in the column's type.
+def cast(column: ReadColumn, values: pa.Array, remedies: Mapping[str, str]) -> pa.Array:
+    """Cast `values` from the type that the database sent to the column's type.
 
     Args:
-        ways_out: by value that some engines have and no type of ours: what to do about it.
+        remedies: Maps fragments of unsupported values to a suggested remedy.
 
     Raises:
-        SchemaUnsupported: one of them would be changed.
+        SchemaUnsupported: If the cast would change a value.
     """
     if values.type == column.type:
         return values
     try:
         return values.cast(column.type)
     except pa.ArrowException as error:
-        told = str(error).splitlines()[0][:200]
-        value = _VALUE.search(told)
-        way_out = next((way for part, way in ways_out.items() if part in told), "")
-        raise not_held(column, value[1] if value else told, way_out) from error
+        message = str(error).splitlines()[0][:200]
+        value = _VALUE.search(message)
+        remedy = next((way for part, way in remedies.items() if part in message), "")
+        raise unsupported_value(column, value[1] if value else message, remedy) from error
 
 
-def not_held(column: ReadColumn, value: str, way_out: str) -> SchemaUnsupported:
-    """The error for a value that no type of ours has."""
-    kind = next((name for is_it, name in _KINDS if is_it(column.type)), str(column.type))
-    way_out = way_out.replace("{0}", column.name) or "cast it"
+def unsupported_value(column: ReadColumn, value: str, remedy: str) -> SchemaUnsupported:
+    """Return the error for a value that the column's type cannot represent."""
+    kind = next((name for matches, name in _KINDS if matches(column.type)), str(column.type))
+    remedy = remedy.replace("{0}", column.name) or "cast it"
     return SchemaUnsupported(
-        f"column {column.name!r} has the value {value!r}, which is no {kind} here; {way_out} in a "
-        "query, or name the dataset's columns without it"
+        f"Column {column.name!r} contains {value!r}, which is not a supported {kind}. In a "
+        f"--query, {remedy}, or omit the column with --columns."
     )
 
 
 def base_of(table: str, query: str, quote: str) -> str:
-    """What to select from.
+    """Return the FROM item for a table or query.
 
     Args:
-        table: as SCHEMA.NAME, or empty for `query`.
-        quote: the character around identifiers.
+        table: The table as SCHEMA.NAME, or an empty string if `query` is given.
+        quote: The character that quotes identifiers.
     """
     if query:
-        # On lines of its own, since it may end with a comment.
+        # The query goes on its own lines, because it may end with a comment.
         return f"(\n{query.strip().rstrip(';')}\n) AS accel_query"
     return ".".join(identifier(part, quote) for part in table.split("."))
 
@@ -135,7 +134,7 @@ def identifier(name: str, quote: str) -> str:
 
 
 def select(columns: Sequence[ReadColumn], base: str, *, is_empty: bool, modifier: str = "") -> str:
-    """The statement that reads `columns`."""
+    """Return the statement that reads `columns`."""
     limit = " LIMIT 0" if is_empty else ""
     items = ", ".join(column.sql for column in columns)
     return f"SELECT {modifier}{items} FROM {base}{limit}"  # noqa: S608

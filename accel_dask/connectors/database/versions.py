@@ -1,7 +1,7 @@
-"""Version strings that tell the poller when a database table should be read again.
+"""Version strings with which a poll detects that a database table should be read again.
 
-A version is a hint. What it misses is found by reading the table at least once per
-`recheck_period`: files are named by their content, so an unchanged table makes no new epoch.
+A version is only a hint. Changes that it misses are found by reading the table at least once per
+`recheck_period`. Files are named by their content, so an unchanged table creates no new epoch.
 """
 
 from __future__ import annotations
@@ -17,13 +17,19 @@ from accel_dask.model.names import quoted_text
 
 _SERVER: Final = """pg_current_snapshot()::text
     || CASE WHEN EXISTS (SELECT FROM pg_foreign_table) THEN clock_timestamp()::text ELSE '' END"""
-"""Which transactions have ended in the whole server. Foreign tables change without any here."""
+"""A version that changes whenever any transaction on the server ends.
+
+If foreign tables exist it always changes, because they can change without a local transaction.
+"""
 _COUNTERS_SUFFICE: Final = """current_setting('server_version_num')::int >= 150000
     AND current_setting('track_counts')::bool AND NOT pg_is_in_recovery()
     AND bool_and(NOT c.relrowsecurity
         AND (c.relkind IN ('p', 'm') OR c.relkind = 'r' AND NOT c.relhassubclass))"""
-"""Servers before 15 may report counters late, and standbys have none. Views, row security policies
-and inheritance make the rows depend on other tables."""
+"""The condition under which the table's statistics counters are a reliable version.
+
+Servers before 15 may report counters late, and standbys have none. Views, row security policies
+and inheritance make the rows depend on other tables.
+"""
 _RELATION: Final = """concat_ws('/', c.oid, c.xmin, pg_relation_filenode(c.oid),
     has_table_privilege(c.oid, 'SELECT'),
     (SELECT string_agg(a.xmin::text, ' ' ORDER BY a.attnum) FROM pg_attribute a
@@ -40,9 +46,9 @@ SELECT CASE WHEN {_COUNTERS_SUFFICE}
     THEN md5({_DATABASE} || string_agg({_RELATION}, ',' ORDER BY c.oid)) ELSE {_SERVER} END
 FROM pg_class c WHERE c.oid = {{table}}::regclass
     OR c.oid IN (SELECT relid FROM pg_partition_tree({{table}}::regclass))
-"""  # noqa: S608 - of constants
+"""  # noqa: S608 - constants only
 VERSIONED: Final = frozenset({"starrocks", "doris"})
-"""Dialects of engines whose partitions have versions."""
+"""The dialects in which partitions have versions."""
 _PARTITIONS: Final = ("PartitionId", "VisibleVersion")
 
 
@@ -56,11 +62,11 @@ def postgres_version(engine: OlapEngine, table: str) -> str:
 
 
 def partition_versions(cursor: Any, table: str) -> str:
-    """Of StarRocks and Doris: the version of each partition that queries see."""
+    """Return the visible version of each partition of a StarRocks or Doris table."""
     cursor.execute(f"SHOW PARTITIONS FROM {base_of(table, '', '`')}")
     names = [column[0] for column in cursor.description]
-    places = [names.index(name) for name in _PARTITIONS]
-    rows = sorted(tuple(str(row[place]) for place in places) for row in cursor.fetchall())
+    indexes = [names.index(name) for name in _PARTITIONS]
+    rows = sorted(tuple(str(row[index]) for index in indexes) for row in cursor.fetchall())
     return ",".join(":".join(row) for row in rows)
 
 
@@ -70,6 +76,8 @@ def recheck_period(dataset: str, seconds: float, now: float) -> int:
 
 
 def no_version(now: Callable[[], int] = time.time_ns) -> str:
-    """Of engines that do not say: a new one each time, so that each look reads the table. What is
-    the same is not loaded again."""
+    """Return a new version on every call, for databases that do not report one.
+
+    Every poll then reads the table, but unchanged data is not loaded again.
+    """
     return f"at {now()}"

@@ -1,8 +1,8 @@
-"""An engine's rows as Parquet files that are named by their content.
+"""Writes a database's rows to Parquet files that are named by their content.
 
-Rows are sorted and cut so that a change in a table changes few files: a file ends with its
-partition, or after a row that a hash of the row itself picks. Whoever adds a row to a table in
-which all files but one stay as they are, gets one new file.
+Rows are sorted and split so that a small change to the table changes few files. A file ends at the
+end of its partition, or after a boundary row that is chosen by a hash of the row itself. Inserting
+one row therefore usually changes only one file.
 """
 
 from __future__ import annotations
@@ -26,36 +26,38 @@ from accel_dask.errors import NotAcceleratable
 from accel_dask.model.names import quoted_text
 
 _STEP_ROWS: Final = 2048
-"""Sizes are looked at after so many rows, counted from where a file begins."""
+"""Sizes are checked after every step of this many rows, counted from the start of the file."""
 _GROUP_ROWS: Final = 122_880
 _GROUP_BYTES: Final = 64 * 1024 * 1024
 _FILE_BYTES: Final = 128 * 1024 * 1024
-"""In memory. A file ends at the next picked row; one of eight times the size ends anyway."""
+"""The in-memory size after which a file ends at the next boundary row. The hard limit is 8 times
+this.
+"""
 _PICKED: Final = 1024
-"""One row of so many is picked."""
-_MOST_PARTITIONS: Final = 20_000
+"""On average, one row in this many is a boundary row."""
+_MAX_PARTITIONS: Final = 20_000
 _MEMORY: Final = "1GB"
-_LONGEST_NAME: Final = 200
+_MAX_NAME_LENGTH: Final = 200
 
 
 @dataclass(frozen=True, slots=True)
 class Order:
-    """How rows are laid out."""
+    """How rows are partitioned and sorted."""
 
     partition_by: str
-    """A column, whose times count by their days; empty: there are no partitions."""
+    """The partition column, or an empty string for none. Timestamps are truncated to days."""
     sort_by: tuple[str, ...]
 
 
 def write_files(
     schema: pa.Schema, batches: Iterable[pa.RecordBatch], order: Order, directory: Path
 ) -> tuple[str, ...]:
-    """Write all rows to `directory`; the files' paths from there on. An empty table is one file
-    without rows.
+    """Write all rows to `directory`, and return the relative paths of the files.
+
+    An empty table produces one file without rows. Exceptions from `batches` are propagated.
 
     Raises:
-        NotAcceleratable: there are too many partitions.
-        Exception: what `batches` raises.
+        NotAcceleratable: If there are too many partitions.
     """
     source = _Rows(batches)
     reader = pa.RecordBatchReader.from_batches(_numbered(schema), source.batches())
@@ -70,7 +72,7 @@ def write_files(
         engine.execute("SET TimeZone = 'UTC'")
         values = (kind.value_type if pa.types.is_list(kind) else kind for kind in schema.types)
         if any(isinstance(kind, (pa.UuidType, pa.JsonType)) for kind in values):
-            engine.execute("SET arrow_lossless_conversion = true")  # else they become texts
+            engine.execute("SET arrow_lossless_conversion = true")  # preserves UUID and JSON
         engine.execute(f"SET temp_directory = {quoted_text(str(directory / 'spill'))}")
         engine.register("incoming", reader)
         try:
@@ -82,10 +84,11 @@ def write_files(
                 partition = stream.partition
                 partitions.add(partition)
                 written.append(_write(directory, partition, stored, stream.groups()))
-                if len(partitions) > _MOST_PARTITIONS:
+                if len(partitions) > _MAX_PARTITIONS:
                     raise NotAcceleratable(
-                        f"{order.partition_by!r} has more than {_MOST_PARTITIONS:,} values; "
-                        "partition by a column with fewer, such as a day"
+                        f"Column {order.partition_by!r} has more than {_MAX_PARTITIONS:,} "
+                        "distinct values. Partition by a column with fewer values, such as a "
+                        "date."
                     )
         except duckdb.Error as error:
             if source.error is not None:
@@ -101,7 +104,7 @@ def _stored_type(kind: pa.DataType) -> pa.DataType:
 
 
 class _Rows:
-    """Remembers why batches ended, which the engine tells as an error of its own."""
+    """Records the exception that ends the batches, because DuckDB replaces it with its own."""
 
     def __init__(self, batches: Iterable[pa.RecordBatch]) -> None:
         self._batches = batches
@@ -117,7 +120,7 @@ class _Rows:
 
 
 def _numbered(schema: pa.Schema) -> pa.Schema:
-    """Names that do not differ in case alone."""
+    """Rename the columns by position, because DuckDB rejects names that differ only in case."""
     return pa.schema([pa.field(f"c{n}", field.type) for n, field in enumerate(schema)])
 
 
@@ -132,40 +135,42 @@ def _sorted_sql(schema: pa.Schema, order: Order) -> str:
     first = [f"c{schema.get_field_index(name)}" for name in order.sort_by]
     by = ", ".join(dict.fromkeys((*first, *names)))
     return (
-        f"SELECT {', '.join(names)}, {partition} AS part, "  # noqa: S608 - numbered names
+        f"SELECT {', '.join(names)}, {partition} AS part, "  # noqa: S608 - generated names
         f"hash({', '.join(names)}) % {_PICKED} = 0 AS picked FROM incoming ORDER BY part, {by}"
     )
 
 
 class _Stream:
-    """Sorted rows, given out in steps that are counted from where a file begins: what is written
-    depends on the file's own rows alone."""
+    """Splits sorted rows into files and row groups.
+
+    Steps are counted from the start of each file, so a file's bytes depend only on its own rows.
+    """
 
     def __init__(self, rows: Iterable[pa.RecordBatch]) -> None:
         self._rows = iter(rows)
-        self._left: pa.RecordBatch | None = None
+        self._pending: pa.RecordBatch | None = None
 
     def fill(self) -> bool:
-        """Whether there are more rows."""
-        while self._left is None or not self._left.num_rows:
-            self._left = next(self._rows, None)
-            if self._left is None:
+        """Fetch the next batch if necessary, and return whether any rows remain."""
+        while self._pending is None or not self._pending.num_rows:
+            self._pending = next(self._rows, None)
+            if self._pending is None:
                 return False
         return True
 
     @property
     def partition(self) -> str:
-        assert self._left is not None
-        return str(self._left["part"][0])
+        assert self._pending is not None
+        return str(self._pending["part"][0])
 
     def groups(self) -> Iterator[pa.Table]:
-        """The row groups of one file."""
-        partition, file_bytes, is_over = self.partition, 0, False
-        while not is_over:
+        """Yield the row groups of one file."""
+        partition, file_bytes, is_finished = self.partition, 0, False
+        while not is_finished:
             group: list[pa.RecordBatch] = []
             size = rows = 0
-            while not is_over and rows < _GROUP_ROWS and size < _GROUP_BYTES:
-                step, is_over = self._step(partition, file_bytes + size)
+            while not is_finished and rows < _GROUP_ROWS and size < _GROUP_BYTES:
+                step, is_finished = self._step(partition, file_bytes + size)
                 group += step
                 rows += sum(part.num_rows for part in step)
                 size += sum(part.nbytes for part in step)
@@ -174,17 +179,17 @@ class _Stream:
                 yield pa.Table.from_batches(group).drop_columns(["part", "picked"])
 
     def _step(self, partition: str, file_bytes: int) -> tuple[list[pa.RecordBatch], bool]:
-        """The next rows, and whether the file ends behind them."""
+        """Return the next step's rows, and whether the file ends after them."""
         parts: list[pa.RecordBatch] = []
         missing = _STEP_ROWS
         while missing:
             if not self.fill() or self.partition != partition:
                 return parts, True
-            assert self._left is not None
-            part = self._left.slice(0, missing)
+            assert self._pending is not None
+            part = self._pending.slice(0, missing)
             length, is_end = _length(part, partition, file_bytes)
             parts.append(part.slice(0, length))
-            self._left = self._left.slice(length)
+            self._pending = self._pending.slice(length)
             missing -= length
             if is_end:
                 return parts, True
@@ -192,7 +197,7 @@ class _Stream:
 
 
 def _length(part: pa.RecordBatch, partition: str, file_bytes: int) -> tuple[int, bool]:
-    """How many rows of `part` belong to the file, and whether it ends behind them."""
+    """Return how many rows of `part` belong to the file, and whether the file ends after them."""
     length, is_end = part.num_rows, False
     if str(part["part"][-1]) != partition:
         length, is_end = pc.index(pc.not_equal(part["part"], partition), value=True).as_py(), True
@@ -204,7 +209,7 @@ def _length(part: pa.RecordBatch, partition: str, file_bytes: int) -> tuple[int,
 
 
 def _write(directory: Path, partition: str, schema: pa.Schema, groups: Iterable[pa.Table]) -> str:
-    """A file with these row groups; its path from `directory` on."""
+    """Write one file with these row groups, and return its path relative to `directory`."""
     file = directory / "unnamed.parquet"
     with pq.ParquetWriter(file, schema, compression="zstd") as writer:
         for group in groups:
@@ -213,9 +218,9 @@ def _write(directory: Path, partition: str, schema: pa.Schema, groups: Iterable[
     with file.open("rb") as content:
         name = hashlib.file_digest(content, "sha256").hexdigest()[:40]
         os.fsync(content.fileno())
-    above = f"part={quote(partition, safe='')[:_LONGEST_NAME]}/" if partition else ""
-    (directory / above).mkdir(exist_ok=True)
-    paths = (f"{above}{name}{f'-{copy}' if copy else ''}.parquet" for copy in itertools.count())
-    path = next(path for path in paths if not (directory / path).exists())  # rows may be the same
+    prefix = f"part={quote(partition, safe='')[:_MAX_NAME_LENGTH]}/" if partition else ""
+    (directory / prefix).mkdir(exist_ok=True)
+    paths = (f"{prefix}{name}{f'-{copy}' if copy else ''}.parquet" for copy in itertools.count())
+    path = next(path for path in paths if not (directory / path).exists())  # files can be identical
     file.rename(directory / path)
     return path

@@ -25,7 +25,7 @@ from deltalake.schema import Schema
 from pyarrow.fs import FileSelector, FileSystem
 
 ORIGINAL_TYPE: Final = "accel.originalType"
-"""In a copy, the field metadata that names the type for which `void` was substituted."""
+"""In a corrected copy, the field metadata key for the type that was replaced by `void`."""
 _LOG: Final = "_delta_log"
 _COMMIT: Final = re.compile(r"(\d{20})\.json")
 _CHECKPOINT: Final = re.compile(
@@ -35,7 +35,7 @@ _TYPE_FEATURES: Final = re.compile(r"(geospatial|collations|userDefinedType)(-\w
 """Table features that only permit column types, and do not change how other columns are read."""
 _SURROGATE: Final = re.compile(rb"\\ud[89ab]", re.IGNORECASE)
 _LAST_MILLISECOND: Final = 2**63 // 10**6
-"""A greater commit time is in another unit, and would overflow as nanoseconds."""
+"""A larger commit time must be in another unit, and would overflow as nanoseconds."""
 _REQUESTS: Final = 8
 
 
@@ -54,12 +54,12 @@ class DeltaLog:
         return tuple(sorted((int(commit[1]) for commit in commits if commit), reverse=True))
 
     def commit_times(self, versions: Sequence[int]) -> tuple[int, ...]:
-        """Return the Unix time in milliseconds of each commit; 0 if its file is gone."""
+        """Return the Unix time of each commit in milliseconds, or 0 if its file is missing."""
         with ThreadPoolExecutor(_REQUESTS) as pool:
             return tuple(pool.map(self._commit_time, versions))
 
     def copy(self, directory: Path, version: int | None) -> None:
-        """Write a corrected copy of what `version` (None: the newest) needs below `directory`."""
+        """Write a corrected copy of the log for `version`, or the latest, to `directory`."""
         target = directory / _LOG
         (target / "_sidecars").mkdir(parents=True)
 
@@ -108,8 +108,8 @@ def _segment(names: Iterable[str], version: int | None) -> list[str]:
     start = complete[-1][1] if complete else ""
     if files and not complete and int(files[0][1]) > 0:
         raise DeltaError(
-            f"the commits before version {int(files[0][1])} are gone, and no complete checkpoint "
-            "replaces them; restore the checkpoint file"
+            f"the commits before version {int(files[0][1])} are missing, and no complete "
+            "checkpoint replaces them; restore the checkpoint file"
         )
     return [
         *(match[0] for match in complete if match[1] == start),
@@ -118,7 +118,7 @@ def _segment(names: Iterable[str], version: int | None) -> list[str]:
 
 
 def _action(line: bytes) -> dict[str, Any]:
-    """Parse a line of a commit; the library reports those that are damaged."""
+    """Parse one line of a commit. Corrupt lines are left for the library to report."""
     try:
         action = json.loads(line)
     except ValueError:

@@ -1,4 +1,4 @@
-"""From a version of a Delta Lake table to a `SourceSnapshot`; used by the Delta connector."""
+"""Converts a version of a Delta Lake table to a `SourceSnapshot`."""
 
 from __future__ import annotations
 
@@ -65,7 +65,7 @@ _TYPES: Final = MappingProxyType(
 _DECIMAL: Final = re.compile(r"decimal\((\d+),\s*(\d+)\)")
 _PHYSICAL_NAME, _FIELD_ID = "delta.columnMapping.physicalName", "delta.columnMapping.id"
 _MAPPING_VERSION: Final = 2
-"""The reader version that implies column mapping; later ones list their features."""
+"""The reader version that implies column mapping. Later versions list their features."""
 _Z85: Final = string.digits + string.ascii_letters + ".-:+=^!/*?&<>()[]{}@%$#"
 _B85: Final = (
     string.digits + string.ascii_uppercase + string.ascii_lowercase + "!#$%&()*+-;<=>?@^_`{|}~"
@@ -73,12 +73,12 @@ _B85: Final = (
 _FROM_Z85: Final = str.maketrans(_Z85, _B85)
 _UUID_CHARACTERS: Final = 20
 _ABSOLUTE: Final = re.compile(r"/|[A-Za-z][A-Za-z0-9+.-]*:/")
-"""Begins the paths of files outside of the table's directory, as those of a shallow clone."""
+"""Matches the absolute path of a file outside the table's directory, as in a shallow clone."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Planned:
-    """What a version is planned with."""
+class PlanInputs:
+    """The inputs for planning one version of a table."""
 
     dataset: Dataset
     table: DeltaTable
@@ -87,24 +87,24 @@ class Planned:
     files: FileSystem
     """Reads paths relative to `root`."""
     where: str
-    """For messages: the dataset and its table."""
+    """The dataset and its table, for error messages."""
 
 
 @dataclass(frozen=True, slots=True)
-class _Held:
-    """A column that the dataset holds."""
+class _SelectedColumn:
+    """A column that the dataset loads."""
 
     column: Column
     in_files: str
-    """Its name in files and statistics."""
+    """The column's name in data files and statistics."""
     is_partition: bool
 
 
-def plan_version(planned: Planned) -> SourceSnapshot:
-    """Files, columns and statistics.
+def plan_version(planned: PlanInputs) -> SourceSnapshot:
+    """Return the files, columns and statistics of a table version.
 
     Raises:
-        SchemaUnsupported, NotAcceleratable: as `SnapshotSource.plan`.
+        SchemaUnsupported, NotAcceleratable: See `SnapshotSource.plan`.
     """
     table, metadata = planned.table, planned.table.metadata()
     fields = table.schema().fields
@@ -117,8 +117,8 @@ def plan_version(planned: Planned) -> SourceSnapshot:
     by_name = {field.name: field for field in fields if field.name not in refused}
     names = select_columns(planned.dataset, tuple(by_name), refused, planned.root)
     mode = _mapping_mode(planned)
-    held = tuple(
-        _Held(
+    selected = tuple(
+        _SelectedColumn(
             column=replace(
                 _printed(_column(by_name[name], mode)), is_padded=annotations[name].is_padded
             ),
@@ -127,8 +127,8 @@ def plan_version(planned: Planned) -> SourceSnapshot:
         )
         for name in names
     )
-    columns = tuple(one.column for one in held)
-    files = _data_files(planned, held, metadata.partition_columns)
+    columns = tuple(one.column for one in selected)
+    files = _data_files(planned, selected, metadata.partition_columns)
     return SourceSnapshot(
         snapshot_id=SnapshotId(
             table_uuid=str(metadata.id),
@@ -148,31 +148,31 @@ def plan_version(planned: Planned) -> SourceSnapshot:
 
 
 def _schema_id(table: DeltaTable) -> str:
-    """The library gives a field's metadata in another order each time."""
+    """Hash the schema with sorted keys, because the library's order of field metadata varies."""
     return digest(json.dumps(json.loads(table.schema().to_json()), sort_keys=True))[:8]
 
 
-def _mapping_mode(planned: Planned) -> str:
-    """`none`, `name` or `id`.
+def _mapping_mode(planned: PlanInputs) -> str:
+    """Return the column mapping mode: `none`, `name` or `id`.
 
     Raises:
-        NotAcceleratable: the table has a mode, and its protocol has not the feature. Trino 434
-            writes that, with physical names in some files and logical ones in others.
+        NotAcceleratable: If the table sets a mode but its protocol lacks the feature. Trino 434
+            writes such tables, with physical names in some files and logical names in others.
     """
     protocol, properties = planned.table.protocol(), planned.table.metadata().configuration
     mode: str = properties.get("delta.columnMapping.mode", "none").lower()
     is_listed = "columnMapping" in (protocol.reader_features or ())
     if mode != "none" and not is_listed and protocol.min_reader_version != _MAPPING_VERSION:
         raise NotAcceleratable(
-            f"{planned.where} has delta.columnMapping.mode={mode}, but its protocol lacks "
-            "columnMapping, so the names in its files are not known; write the table anew without "
-            "column mapping"
+            f"{planned.where} has delta.columnMapping.mode={mode}, but its protocol lacks the "
+            "columnMapping feature, so the column names in its files are unknown. Rewrite the "
+            "table without column mapping."
         )
     return mode
 
 
 def _physical_name(field: Field, mode: str) -> str:
-    """Empty: files have its own name."""
+    """Return the field's name in data files, or an empty string if it is the logical name."""
     return "" if mode == "none" else str(field.metadata.get(_PHYSICAL_NAME, ""))
 
 
@@ -181,7 +181,7 @@ def _printed(column: Column) -> Column:
 
 
 def file_paths(table: DeltaTable) -> frozenset[str]:
-    """The data files in the table's directory, by their path there."""
+    """Return the relative paths of the data files inside the table's directory."""
     stored = pa.table(table.get_add_actions())["path"].to_pylist()
     return frozenset(unquote(path) for path in stored if not _ABSOLUTE.match(path))
 
@@ -189,32 +189,32 @@ def file_paths(table: DeltaTable) -> frozenset[str]:
 def _refused_columns(
     fields: Sequence[Field], partition_columns: Sequence[str]
 ) -> Mapping[str, str]:
-    """Columns that no dataset can hold, and why."""
+    """Return the unsupported columns, each with the reason."""
     refused = {}
     for field in fields:
         if why := _refusal(field):
             refused[field.name] = why
         elif _engine_type(field) == "BLOB" and field.name in partition_columns:
-            # deltalake 1.7 and Sail 0.7 read others than they wrote: b"\\u0061" for b"a".
-            refused[field.name] = "has binary partition values, which writers note in several ways"
+            # deltalake 1.7 and Sail 0.7 do not round-trip these: b"a" is read as b"\\u0061".
+            refused[field.name] = "has binary partition values, which writers encode inconsistently"
     return refused
 
 
 def _refusal(field: Field) -> str:
-    """Why the engine cannot hold the field; empty: it can."""
+    """Return why the field is not supported, or an empty string if it is."""
     if original := field.metadata.get(ORIGINAL_TYPE):
         return f"contains values of the type {original}, which is not supported"
     parts = _parts(field.type)
     if not parts and _engine_type(field) is None:
-        return f"has the type {getattr(field.type, 'type', 'variant')}, which is not held"
+        return f"has the unsupported type {getattr(field.type, 'type', 'variant')}"
     for part in parts:
         if why := _refusal(part):
-            return f"has a part {part.name!r}, which {why}"
+            return f"has a field {part.name!r}, which {why}"
     return "" if field.name else NAMELESS
 
 
 def _parts(kind: object) -> Sequence[Field]:
-    """A struct's fields, a list's element, or a map's key and value; none of any other type."""
+    """Return a struct's fields, a list's element, a map's key and value, or else nothing."""
     match kind:
         case StructType():
             return tuple(kind.fields)
@@ -227,7 +227,7 @@ def _parts(kind: object) -> Sequence[Field]:
 
 
 def _engine_type(field: Field) -> str | None:
-    """The DuckDB type that holds every value of a plain column; None: there is none."""
+    """Return the DuckDB type for a primitive field, or None if there is no lossless one."""
     if not isinstance(field.type, PrimitiveType):
         return None
     kind: str = field.type.type
@@ -236,7 +236,7 @@ def _engine_type(field: Field) -> str | None:
 
 
 def _column(field: Field, mode: str) -> Column:
-    """A field that `_refusal` has nothing against."""
+    """Convert a supported field to a column."""
     parts = tuple(_column(part, mode) for part in _parts(field.type))
     kind, by_id = _engine_type(field), mode == "id"
     if kind is None:
@@ -255,17 +255,17 @@ def _column(field: Field, mode: str) -> Column:
 
 
 def _data_files(
-    planned: Planned, held: Sequence[_Held], partition_columns: Sequence[str]
+    planned: PlanInputs, selected: Sequence[_SelectedColumn], partition_columns: Sequence[str]
 ) -> Iterator[DataFile]:
     actions = pa.table(planned.table.get_add_actions())
     parts = ((name, _part(actions, "partition", name)) for name in partition_columns)
     partitions = {name: column for name, column in parts if column is not None}
     values = {name: _partition_values(column) for name, column in partitions.items()}
-    texts = {name: _texts(column) for name, column in partitions.items()}
-    stats = [(one.column, _stats(actions, one)) for one in held if not one.is_partition]
-    names = tuple((one.column.name, one.in_files) for one in held if not one.is_partition)
-    keys = tuple(one.column.name for one in held if one.is_partition)
-    is_by_id = any(one.column.field_id is not None for one in held)
+    strings = {name: _strings(column) for name, column in partitions.items()}
+    stats = [(one.column, _stats(actions, one)) for one in selected if not one.is_partition]
+    names = tuple((one.column.name, one.in_files) for one in selected if not one.is_partition)
+    keys = tuple(one.column.name for one in selected if one.is_partition)
+    is_by_id = any(one.column.field_id is not None for one in selected)
     known = ("path", "size_bytes", "num_records", "deletion_vector")
     files = actions.select([name for name in known if name in actions.schema.names]).to_pylist()
     for index, file in enumerate(files):
@@ -281,7 +281,7 @@ def _data_files(
             ),
             matching=Matching.FIELD_ID if is_by_id else Matching.NAME,
             names=None if is_by_id else names,
-            constants=tuple((name, texts[name][index]) for name in keys),
+            constants=tuple((name, strings[name][index]) for name in keys),
             stats=tuple(
                 guaranteed_stats(column, logged[index], rows, bool(vector))
                 for column, logged in stats
@@ -295,17 +295,17 @@ def _partition_values(column: pa.ChunkedArray) -> list[Any]:
     try:
         return list(column.to_pylist())
     except OverflowError:
-        return list(_texts(column))
+        return list(_strings(column))
 
 
 def _part(actions: pa.Table, of: str, name: str) -> pa.ChunkedArray | None:
-    """A column of a column."""
+    """Return the field `name` of the struct column `of`, or None if it does not exist."""
     index = actions[of].type.get_field_index(name) if of in actions.schema.names else -1
     return None if index < 0 else pc.struct_field(actions[of], [index])
 
 
 def _count_rows(files: FileSystem, stored: str) -> int:
-    """By the file's footer: its writer noted no statistics."""
+    """Read the row count from the footer of a file that has no usable count in the log."""
     path = unquote(stored)
     if _ABSOLUTE.match(stored):
         files, path = FileSystem.from_uri(stored)
@@ -313,44 +313,52 @@ def _count_rows(files: FileSystem, stored: str) -> int:
         return int(pq.read_metadata(file).num_rows)
 
 
-def _texts(values: pa.ChunkedArray) -> list[str | None]:
-    """Values as texts that the engine casts to their column's type."""
-    texts: list[str | None] = pc.cast(values, pa.string()).to_pylist()
+def _strings(values: pa.ChunkedArray) -> list[str | None]:
+    """Format values as strings that DuckDB can cast to the column's type."""
+    strings: list[str | None] = pc.cast(values, pa.string()).to_pylist()
     if pa.types.is_timestamp(values.type) and values.type.tz:
-        return [text and text.removesuffix("Z") + "+00" for text in texts]
-    return texts
+        return [text and text.removesuffix("Z") + "+00" for text in strings]
+    return strings
 
 
-def _stats(actions: pa.Table, held: _Held) -> Sequence[ColumnStats]:
+def _stats(actions: pa.Table, selected: _SelectedColumn) -> Sequence[ColumnStats]:
     """Return the statistics of each file as they are in the log."""
-    name, kind, nothing = held.column.name, held.column.type, [None] * actions.num_rows
-    if parts_of(kind):  # what there is, is of the parts
+    name, kind, nothing = selected.column.name, selected.column.type, [None] * actions.num_rows
+    if parts_of(kind):  # statistics exist only for its children
         return [ColumnStats(name=name)] * actions.num_rows
-    nulls = _part(actions, "null_count", held.in_files)
-    lower, upper = (_part(actions, bound, held.in_files) for bound in ("min", "max"))
+    nulls = _part(actions, "null_count", selected.in_files)
+    lower, upper = (_part(actions, bound, selected.in_files) for bound in ("min", "max"))
     if kind == "BLOB":  # not convertible to strings
         lower = upper = None
     return [
         ColumnStats(name=name, null_count=null, lower=low, upper=high)
         for null, low, high in zip(
             nothing if nulls is None else nulls.to_pylist(),
-            nothing if lower is None else _texts(lower),
-            nothing if upper is None else _texts(upper),
+            nothing if lower is None else _strings(lower),
+            nothing if upper is None else _strings(upper),
             strict=True,
         )
     ]
 
 
-def _deletion_vector(root: str, told: Mapping[str, Any]) -> DeletionVector:
-    """As https://github.com/delta-io/delta/blob/master/PROTOCOL.md describes it."""
-    where, size, rows = told["pathOrInlineDv"], told["sizeInBytes"], told["cardinality"]
-    if told["storageType"] == "i":
+def _deletion_vector(root: str, descriptor: Mapping[str, Any]) -> DeletionVector:
+    """Decode a descriptor as specified in
+    https://github.com/delta-io/delta/blob/master/PROTOCOL.md.
+    """
+    where, size, rows = (
+        descriptor["pathOrInlineDv"],
+        descriptor["sizeInBytes"],
+        descriptor["cardinality"],
+    )
+    if descriptor["storageType"] == "i":
         return DeletionVector(record_count=rows, inline=_from_z85(where)[:size])
     path = unquote(where)
-    if told["storageType"] == "u":
+    if descriptor["storageType"] == "u":
         prefix, uuid = where[:-_UUID_CHARACTERS], UUID(bytes=_from_z85(where[-_UUID_CHARACTERS:]))
         path = f"{root}/{prefix}{'/' if prefix else ''}deletion_vector_{uuid}.bin"
-    return DeletionVector(record_count=rows, path=path, offset=told["offset"] or 0, size_bytes=size)
+    return DeletionVector(
+        record_count=rows, path=path, offset=descriptor["offset"] or 0, size_bytes=size
+    )
 
 
 def _from_z85(text: str) -> bytes:

@@ -20,7 +20,7 @@ from pyarrow.fs import FileSystem, FileType, PyFileSystem
 
 from accel_dask.connectors.base import SnapshotInfo, SnapshotSource, errors_prefixed
 from accel_dask.connectors.delta.log import DeltaLog
-from accel_dask.connectors.delta.plan import Planned, file_paths, plan_version
+from accel_dask.connectors.delta.plan import PlanInputs, file_paths, plan_version
 from accel_dask.errors import (
     AccelError,
     ConfigError,
@@ -38,40 +38,45 @@ from accel_dask.object_stores.options import (
     scheme_of,
 )
 
-_PATIENCE: Final = MappingProxyType(
+_TIMEOUTS: Final = MappingProxyType(
     {"connect_timeout": "5s", "timeout": "30s", "max_retries": "8", "retry_timeout": "30s"}
 )
-"""With an object store; by itself the library waits for three minutes."""
+"""Timeouts for object stores. By default the library waits for three minutes."""
 _CAUSE: Final = re.compile(r"\s*\x1b\[31m↳\x1b\[0m\s*")
-"""Stands in the library's errors before what caused them."""
+"""The separator that precedes the cause in the library's error messages."""
 _CORRECTABLE: Final = re.compile(
     r"Unsupported Delta table type|_last_checkpoint|Invalid Checkpoint|Feature '"
 )
-"""Errors of the library that a corrected copy of the log may avoid."""
+"""Matches the library errors that a corrected copy of the log may avoid."""
 _CATALOG_MANAGED: Final = re.compile(
     r"catalog[-_ ]?(managed|owned)|max_catalog_version", re.IGNORECASE
 )
 _THROUGH_CATALOG: Final = (
-    "Read it through the catalog's Iceberg REST endpoint instead (--catalog-uri and --table; in "
-    "Unity Catalog, enable Iceberg reads on the table), or copy it to an external Delta Lake table"
+    "Read it through the catalog's Iceberg REST endpoint instead (--catalog-uri and --table; "
+    "in Unity Catalog, enable Iceberg reads on the table), or copy it to an external Delta "
+    "Lake table."
 )
 
 
 class DeltaSource(SnapshotSource):
-    """One Delta Lake table; see `SnapshotSource`. Nothing keeps a version's files from being
-    vacuumed, so there are no pins."""
+    """A Delta Lake table. See `SnapshotSource`.
+
+    Pins are not supported, because Delta Lake cannot protect a version's files from VACUUM.
+    """
 
     def __init__(self, dataset: Dataset) -> None:
-        """Check the options and find the table.
+        """Validate the options and open the table.
 
         Raises:
-            ConfigError: options that do not fit, or a table that does not exist.
-            NotAcceleratable: the table has a feature that is not known.
-            SourceUnavailable: the table's log cannot be read.
+            ConfigError: If an option is invalid or the table does not exist.
+            NotAcceleratable: If the table uses an unsupported feature.
+            SourceUnavailable: If the table's log cannot be read.
         """
         path = dataset.source.option("path")
         if not path:
-            raise ConfigError(f"{dataset.dataset_id}: the delta connector needs 'path'")
+            raise ConfigError(
+                f"{dataset.dataset_id}: The delta connector requires the option 'path'."
+            )
         self._dataset = dataset
         self._path = path.removeprefix("file://").rstrip("/") or "/"
         if scheme_of(self._path) == "uc":
@@ -85,7 +90,7 @@ class DeltaSource(SnapshotSource):
 
     def current_version(self) -> str:
         with self._operation():
-            table = self._open()  # opened again, to notice a table that was dropped and created
+            table = self._open()  # reopen, to detect a table that was dropped and recreated
             return f"{table.metadata().id}/{table.version()}"
 
     def plan(self, snapshot: str | None) -> SourceSnapshot:
@@ -93,13 +98,13 @@ class DeltaSource(SnapshotSource):
             table = newest = self._open()
             if snapshot not in {None, str(newest.version())}:
                 table = self._open_version(newest, str(snapshot))
-                gone = _first_missing(self._files(), table, newest)
-                if gone:
+                missing = _first_missing(self._files(), table, newest)
+                if missing:
                     raise SnapshotGone(
-                        f"{self._where}: {gone} of version {snapshot} is gone, as after VACUUM; "
-                        f"the newest version is {newest.version()}"
+                        f"{self._where}: File {missing} of version {snapshot} no longer exists, "
+                        f"possibly because of VACUUM. The latest version is {newest.version()}."
                     )
-            planned = Planned(
+            planned = PlanInputs(
                 dataset=self._dataset,
                 table=table,
                 root=self._path,
@@ -112,23 +117,26 @@ class DeltaSource(SnapshotSource):
             return found
 
     def history(self) -> tuple[SnapshotInfo, ...]:
-        """Versions whose log and files are there. VACUUM takes the oldest, so that from the first
-        one that is whole all later ones are taken to be."""
+        """Return the versions whose log and data files still exist.
+
+        VACUUM removes the oldest files first, so all versions after an intact one are assumed to be
+        intact.
+        """
         with self._operation():
             newest, log = self._open(), DeltaLog(self._files())
             versions = [version for version in log.versions() if version <= newest.version()]
-            first_gone = len(versions)
-            low = 1  # the newest is there
-            while low < first_gone:
-                middle = (low + first_gone) // 2
-                if self._is_whole(newest, str(versions[middle])):
+            first_missing = len(versions)
+            low = 1  # the latest version is always intact
+            while low < first_missing:
+                middle = (low + first_missing) // 2
+                if self._is_intact(newest, str(versions[middle])):
                     low = middle + 1
                 else:
-                    first_gone = middle
-            kept = versions[:first_gone]
+                    first_missing = middle
+            intact = versions[:first_missing]
             return tuple(
                 SnapshotInfo(snapshot=str(version), committed_at_ms=time)
-                for version, time in zip(kept, log.commit_times(kept), strict=True)
+                for version, time in zip(intact, log.commit_times(intact), strict=True)
             )
 
     @property
@@ -147,7 +155,7 @@ class DeltaSource(SnapshotSource):
         return PyFileSystem(DeltaStorageHandler(self._path, self._storage))
 
     def _open(self, version: int | None = None) -> DeltaTable:
-        """Open a version (None: the newest). It is valid until the `_operation` ends."""
+        """Open a version, or the latest if None. The table is valid until the `_operation` ends."""
         try:
             return DeltaTable(self._path, version=version, storage_options=self._storage)
         except DeltaError as error:
@@ -164,18 +172,19 @@ class DeltaSource(SnapshotSource):
     def _open_version(self, newest: DeltaTable, wanted: str) -> DeltaTable:
         if not wanted.isdecimal() or int(wanted) > newest.version():
             raise SnapshotGone(
-                f"{self._where}: there is no version {wanted}; the newest is {newest.version()}"
+                f"{self._where}: Version {wanted} does not exist. The latest version is "
+                f"{newest.version()}."
             )
         try:
             with self._reading():
                 return self._open(int(wanted))
         except SourceUnavailable as error:
             raise SnapshotGone(
-                f"{self._where}: version {wanted} is not in the table's log any more; the newest "
-                f"is {newest.version()}"
+                f"{self._where}: Version {wanted} is no longer in the table's log. The latest "
+                f"version is {newest.version()}."
             ) from error
 
-    def _is_whole(self, newest: DeltaTable, version: str) -> bool:
+    def _is_intact(self, newest: DeltaTable, version: str) -> bool:
         try:
             return not _first_missing(self._files(), self._open_version(newest, version), newest)
         except SnapshotGone:
@@ -183,62 +192,64 @@ class DeltaSource(SnapshotSource):
 
     @contextmanager
     def _reading(self) -> Iterator[None]:
-        """The library's errors as ours."""
+        """Translate the library's exceptions into `AccelError` subclasses."""
         try:
             yield
         except AccelError:
             raise
         except TableNotFoundError as error:
             raise ConfigError(
-                f"{self._dataset.dataset_id}: there is no Delta Lake table at {self._path}: it has "
-                "no _delta_log with a version in it"
+                f"{self._dataset.dataset_id}: There is no Delta Lake table at {self._path}: its "
+                "_delta_log is missing or empty."
             ) from error
         except (DeltaError, pa.ArrowException, OSError) as error:
-            told = _CAUSE.sub(": ", str(error)).partition("\n")[0][:500] or type(error).__name__
-            if _CATALOG_MANAGED.search(told.replace(self._path, "")):
+            message = _CAUSE.sub(": ", str(error)).partition("\n")[0][:500] or type(error).__name__
+            if _CATALOG_MANAGED.search(message.replace(self._path, "")):
                 raise NotAcceleratable(
                     f"{self._where} is managed by a catalog such as Unity Catalog (table feature "
                     "catalogManaged): only the catalog knows its latest commits, so its directory "
                     f"cannot be read. {_THROUGH_CATALOG}"
                 ) from error
-            if "Unsupported" in told:
+            if "Unsupported" in message:
                 raise NotAcceleratable(
-                    f"{self._where} cannot be read: {told}; drop the feature from the table"
+                    f"{self._where} cannot be read: {message}. Drop the feature from the table."
                 ) from error
-            if "Failed to parse value" in told:  # as 12.5 for a decimal(4, 2), which Trino writes
+            if "Failed to parse value" in message:  # e.g. Trino's 12.5 for a decimal(4, 2)
                 raise NotAcceleratable(
-                    f"{self._where}: deltalake does not understand a value in its log: {told}; "
-                    "write the table with other partition columns"
+                    f"{self._where}: deltalake cannot parse a value in the table's log: {message}. "
+                    "Rewrite the table with different partition columns."
                 ) from error
             if is_remote(self._path):
                 with errors_prefixed(self._dataset):
                     raise store_error(self._path, _CAUSE.sub(": ", str(error))) from error
-            raise SourceUnavailable(f"{self._where}: its log cannot be read: {told}") from error
+            raise SourceUnavailable(
+                f"{self._where}: Cannot read the table's log: {message}"
+            ) from error
 
 
 def _storage(path: str, options: Mapping[str, str]) -> dict[str, str] | None:
-    """How the library reaches an object store: it has the names of the one that reads the data."""
+    """Return deltalake's storage options, which have the same names as obstore's."""
     if not is_remote(path):
         return None
-    reached = connection(path, options)
-    told = {name: str(value) for name, value in reached.config.items()}
-    if reached.needs_profile:  # the library does not look there
+    settings = connection(path, options)
+    storage = {name: str(value) for name, value in settings.config.items()}
+    if settings.needs_profile:  # deltalake does not read AWS profiles
         profile = profile_credentials()
         try:
             known = profile()
-        except Exception as error:  # of botocore, such as for an expired SSO session
-            raise ConfigError(f"the AWS profile gives no credentials: {error}") from error
-        told |= {name: known[name] for name in ("access_key_id", "secret_access_key")}
-        if known["token"] or "AWS_SESSION_TOKEN" in os.environ:  # which belongs to other keys
-            told["session_token"] = known["token"] or ""
-        told = profile.config | told
-    return told | {"allow_http": str(reached.allows_http).lower()} | _PATIENCE
+        except Exception as error:  # from botocore, e.g. for an expired SSO session
+            raise ConfigError(f"Cannot get credentials from the AWS profile: {error}") from error
+        storage |= {name: known[name] for name in ("access_key_id", "secret_access_key")}
+        if known["token"] or "AWS_SESSION_TOKEN" in os.environ:  # that token belongs to other keys
+            storage["session_token"] = known["token"] or ""
+        storage = profile.config | storage
+    return storage | {"allow_http": str(settings.allows_http).lower()} | _TIMEOUTS
 
 
 def _may_be_misread(snapshot: SourceSnapshot) -> bool:
     """Return whether a column name or a partition value has a character above U+FFFF.
 
-    deltalake 1.7 reads some of these as others if the log escapes them as surrogate pairs.
+    deltalake 1.7 misreads some of these characters if the log escapes them as surrogate pairs.
     """
     values = {value for file in snapshot.files for _, value in file.constants if value}
     names = (f"{column.name} {column.type}" for column in snapshot.columns)
@@ -246,7 +257,9 @@ def _may_be_misread(snapshot: SourceSnapshot) -> bool:
 
 
 def _first_missing(files: FileSystem, table: DeltaTable, newest: DeltaTable) -> str | None:
-    """The first file of `table` that is gone. Those that `newest` has, too, are taken to be there,
-    and so are those that lie outside of the table."""
+    """Return the first file of `table` that no longer exists, or None.
+
+    Files that are also in `newest` or are outside the table's directory are assumed to exist.
+    """
     found = files.get_file_info(sorted(file_paths(table) - file_paths(newest)))
     return next((info.path for info in found if info.type == FileType.NotFound), None)

@@ -22,24 +22,25 @@ _Bounds = tuple[str | None, str | None]
 
 _DECIMAL: Final = re.compile(r"DECIMAL\((\d+),")
 _EXACT_DIGITS: Final = 15
-"""Decimals are written as JSON numbers, by some writers through a double."""
+"""The precision up to which decimal bounds are exact. Some writers convert them through a double.
+"""
 _REPLACEMENT: Final = "\ufffd"
 """Replaces a character that was truncated between two of its bytes."""
 _SUFFIXES: Final = f"{_REPLACEMENT}?\x7f"
 """Characters that writers append to a truncated maximum, or leave in place of half a character.
 Appending one does not always give an upper bound: U+FFFD sorts before every emoji."""
 _SUPPLEMENTARY: Final = re.compile("[\U00010000-\U0010ffff]")
-"""A maximum ends before these: deltalake 1.7 reads some as smaller ones if the log escapes them."""
+"""A maximum is cut before these characters, which deltalake 1.7 can misread as smaller ones."""
 _LAST_ODD_OFFSET: Final = 1972
 """Until this year some time zones had offsets with seconds, which the log's format omits."""
 
 
 def guaranteed_stats(column: Column, logged: ColumnStats, rows: int, deleted: bool) -> ColumnStats:
-    """Return what the `logged` statistics of a file of `rows` rows guarantee about `column`.
+    """Return what the `logged` statistics of a file with `rows` rows guarantee about `column`.
 
     Args:
-        deleted: whether the file has a deletion vector. Its null count is then only meaningful if
-            it is zero or the number of rows.
+        deleted: Whether the file has a deletion vector. Its null count is then meaningful only if
+            it is zero or equals the row count.
     """
     bounds = logged.lower, logged.upper
     decimal = _DECIMAL.match(column.type)
@@ -63,14 +64,17 @@ def _strings(lower: str | None, upper: str | None) -> _Bounds:
 
 
 def _floats(lower: str | None, upper: str | None) -> _Bounds:
-    """Drop both bounds if one is NaN, which also disturbs the comparisons that give the other."""
+    """Drop both bounds if either is NaN, because NaN also corrupts the computation of the other."""
     has_nan = any(math.isnan(float(bound)) for bound in (lower, upper) if bound)
     return (None, None) if has_nan else (lower, upper)
 
 
 def _doubles(lower: str | None, upper: str | None) -> _Bounds:
-    """Round outward to single precision: the column may have been widened from FLOAT, and then
-    `1.1` in the log stands for 1.100000023841858."""
+    """Round the bounds outward to single precision.
+
+    The column may have been widened from FLOAT, in which case `1.1` in the log stands for
+    1.100000023841858.
+    """
     lower, upper = _floats(lower, upper)
     return (
         None if lower is None else repr(-_single_at_least(-float(lower))),
@@ -95,7 +99,7 @@ def _timestamps(lower: str | None, upper: str | None) -> _Bounds:
 
 
 def _moved(text: str | None, *, is_upper: bool) -> str | None:
-    """Move a timestamp outward by the most that truncation can have removed."""
+    """Move a timestamp bound outward by the maximum amount that truncation can have removed."""
     if text is None:
         return None
     try:

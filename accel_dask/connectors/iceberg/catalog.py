@@ -1,4 +1,4 @@
-"""Catalogs of Iceberg tables: opened, and asked for their tables."""
+"""Opens Iceberg catalogs and looks up their tables."""
 
 from __future__ import annotations
 
@@ -46,11 +46,11 @@ _CONNECT_SECONDS, _CALL_SECONDS = 5.0, 30.0
 _SQLITE_FILE = re.compile(r"sqlite(\+\w+)?:///(?P<path>[^?]+)")
 _LISTED = 10
 _UNRESTRICTED: tuple[object, ...] = (None, [], True, {"type": "true"})
-_NOT_ICEBERG = "is no Iceberg table; name its directory with --parquet or --delta"
+_NOT_ICEBERG = "is not an Iceberg table. Specify its directory with --parquet or --delta."
 
 
 class _BoundedRestCatalog(RestCatalog):
-    """A REST catalog whose calls end; pyiceberg sets no time limit."""
+    """A REST catalog with request timeouts, which PyIceberg does not set."""
 
     def _create_session(self) -> Session:
         session = super()._create_session()
@@ -64,19 +64,20 @@ class _BoundedRestCatalog(RestCatalog):
         self, identifier_tuple: tuple[str, ...], table_response: TableResponse
     ) -> Table:
         table = super()._response_to_table(identifier_tuple, table_response)
-        # Properties of the table itself do not count: who writes to it must not get our login.
-        told = {**self.properties, **table_response.config}
-        if str(told.get("scan-planning-mode")).lower() == "server":
+        # Ignore the table's own properties. Otherwise anyone who can write to the table could
+        # redirect our credentials.
+        config = {**self.properties, **table_response.config}
+        if str(config.get("scan-planning-mode")).lower() == "server":
             raise _restricted("requires server-side scan planning (scan-planning-mode=server)")
-        if str(told.get("s3.remote-signing-enabled")).lower() == "true":
-            signer = {SIGNER: json.dumps(self._signer(told))}
+        if str(config.get("s3.remote-signing-enabled")).lower() == "true":
+            signer = {SIGNER: json.dumps(self._signer(config))}
             table.io = ObjectsFileIO({**table.io.properties, **signer})
         return table
 
-    def _signer(self, told: Mapping[str, Any]) -> Mapping[str, Any]:
-        """A `Signer`: the catalog, or who it says."""
-        server = told.get("signer.uri") or told.get("s3.signer.uri") or self.uri
-        path = told.get("signer.endpoint") or told.get("s3.signer.endpoint") or "v1/aws/s3/sign"
+    def _signer(self, config: Mapping[str, Any]) -> Mapping[str, Any]:
+        """Return the fields of a `Signer` for the catalog, or for the signer that it specifies."""
+        server = config.get("signer.uri") or config.get("s3.signer.uri") or self.uri
+        path = config.get("signer.endpoint") or config.get("s3.signer.endpoint") or "v1/aws/s3/sign"
         headers = get_header_properties(self.properties)
         if self._auth_manager is not None and (login := self._auth_manager.auth_header()):
             headers["Authorization"] = login
@@ -84,7 +85,7 @@ class _BoundedRestCatalog(RestCatalog):
 
 
 def _refuse_restrictions(response: Response, **_: object) -> None:
-    """Raise `NotAcceleratable` for a table with row filters or masks; pyiceberg ignores them."""
+    """Raise `NotAcceleratable` for a table with row filters or masks, which PyIceberg ignores."""
     if response.ok and b'"read-restrictions"' in response.content:
         restrictions = response.json().get("read-restrictions") or {}
         required = [name for name, value in restrictions.items() if value not in _UNRESTRICTED]
@@ -94,23 +95,24 @@ def _refuse_restrictions(response: Response, **_: object) -> None:
 
 def _restricted(how: str) -> NotAcceleratable:
     return NotAcceleratable(
-        f"the catalog {how} for this table. That is not supported, and reading the files directly "
-        "would bypass the catalog's row filters and column masks. Use credentials to which no "
-        "restrictions apply, or load the table through a query engine that applies them (--engine)"
+        f"The catalog {how} for this table. This is not supported, and reading the files "
+        "directly would bypass the catalog's row filters and column masks. Use credentials to "
+        "which no restrictions apply, or load the table through a query engine that applies "
+        "them (--engine)."
     )
 
 
 def _make_parsable(response: Response, **_: object) -> None:
-    """A catalog's answer with a table in it, as pyiceberg understands it."""
+    """Replace the column types that PyIceberg cannot parse in a catalog's response."""
     if response.ok and b'"schemas"' in response.content:
         known = with_known_types(response.text)
         if known is not None:
-            response._content = known.encode()  # noqa: SLF001 - there is no other way in
+            response._content = known.encode()  # noqa: SLF001 - no public setter
 
 
 @contextmanager
 def opening(dataset: Dataset) -> Iterator[None]:
-    """Errors of catalogs as ours."""
+    """Translate a catalog's exceptions into `AccelError` subclasses."""
     option = dataset.source.option
     at = option("metadata_location") or f"catalog {without_password(option('catalog_uri') or '')}"
     where = f"{dataset.dataset_id}: {at}"
@@ -128,13 +130,13 @@ def opening(dataset: Dataset) -> Iterator[None]:
             raise ConfigError(f"{where}: {option('table')} {_NOT_ICEBERG}") from error
         raise ConfigError(f"{where} cannot be opened: {error}") from error
     except FileNotFoundError as error:
-        raise ConfigError(f"{where}: the table's metadata is not there: {error}") from error
-    except Exception as error:  # drivers of any catalog raise anything
+        raise ConfigError(f"{where}: The table's metadata was not found: {error}") from error
+    except Exception as error:  # catalog drivers can raise any exception
         raise catalog_error(where, error) from error
 
 
 def open_catalog(dataset: Dataset) -> Catalog:
-    """The catalog with the dataset's table."""
+    """Open the catalog that contains the dataset's table."""
     catalog = catalog_of(dataset)
     if isinstance(catalog, SqlCatalog):
         table = dataset.source.option("table") or ""
@@ -143,7 +145,7 @@ def open_catalog(dataset: Dataset) -> Catalog:
 
 
 def catalog_of(dataset: Dataset) -> Catalog:
-    """The catalog that the options of `dataset` name, opened."""
+    """Open the catalog that the options of `dataset` describe."""
     options = dict(dataset.source.options)
     properties = {
         name.removeprefix("catalog."): value
@@ -156,10 +158,10 @@ def catalog_of(dataset: Dataset) -> Catalog:
     uri = options.get("catalog_uri", "")
     name, kind = options.get("catalog_name", "accel"), catalog_type(options)
     if kind == "rest":
-        told = with_region(nested(properties))
-        if not told.keys() & {"auth", "token", "credential"}:
-            told["auth"] = {"type": "noop"}  # else pyiceberg shows a token called "None"
-        return _BoundedRestCatalog(name, **told, uri=uri)
+        config = with_region(nested(properties))
+        if not config.keys() & {"auth", "token", "credential"}:
+            config["auth"] = {"type": "noop"}  # or PyIceberg sends the token "None"
+        return _BoundedRestCatalog(name, **config, uri=uri)
     if kind == "hive":
         return open_hive(name, properties, uri)
     if kind == "glue":
@@ -168,19 +170,20 @@ def catalog_of(dataset: Dataset) -> Catalog:
         return load_catalog(name, type=kind, **properties, uri=uri)
     if "://" not in uri:
         raise ConfigError(
-            f"{dataset.dataset_id}: a catalog's address begins with its kind: http:// or https:// "
-            "for a REST catalog, thrift:// for Hive, or a database's, such as sqlite:///"
+            f"{dataset.dataset_id}: The catalog URI must begin with a scheme: http:// or "
+            "https:// for a REST catalog, thrift:// for Hive, or a database scheme such as "
+            "sqlite:///."
         )
     _check_sqlite_file(dataset, uri)
-    # We only read: a wrong URI must not become a new, empty catalog.
+    # Do not create tables: a mistyped URI must not produce a new, empty catalog.
     return SqlCatalog(name, **{"init_catalog_tables": "false"} | properties, uri=uri)
 
 
 def table_names(dataset: Dataset) -> tuple[str, ...]:
-    """The tables of the catalog that the options of `dataset` name, sorted.
+    """Return the sorted names of the tables in the dataset's catalog.
 
     Raises:
-        ConfigError, SourceUnavailable: as `IcebergSource`.
+        ConfigError, SourceUnavailable: See `IcebergSource`.
     """
     with opening(dataset):
         catalog = catalog_of(dataset)
@@ -191,42 +194,45 @@ def table_names(dataset: Dataset) -> tuple[str, ...]:
 
 
 def table_at(dataset: Dataset) -> tuple[str, Mapping[str, str]]:
-    """Where the files of the table of `dataset` are, and by which properties they are reached, as
-    its catalog says now: the store's address, and often credentials that last for an hour.
+    """Fetch the table's location and storage options from the catalog.
+
+    The options include the object store's address, and often temporary credentials.
 
     Raises:
-        ConfigError, SourceUnavailable: as `IcebergSource`.
+        ConfigError, SourceUnavailable: See `IcebergSource`.
     """
     with opening(dataset):
         catalog = open_catalog(dataset)
         try:
             table = catalog.load_table(dataset.source.option("table") or "")
-            told = ((name, str(value)) for name, value in table.io.properties.items())
-            return table.location(), dict(storage_options(told))
+            config = ((name, str(value)) for name, value in table.io.properties.items())
+            return table.location(), dict(storage_options(config))
         finally:
             catalog.close()
 
 
 def _names(catalog: Catalog) -> Iterator[str]:
-    if isinstance(catalog, SqlCatalog):  # whatever name it has for itself
+    if isinstance(catalog, SqlCatalog):  # list the tables of every catalog name
         query = select(IcebergTables.table_namespace, IcebergTables.table_name).distinct()
         with catalog.engine.connect() as connection:
             yield from (f"{namespace}.{name}" for namespace, name in connection.execute(query))
         return
-    waiting, seen = list(catalog.list_namespaces()), set()
-    while waiting:
-        namespace = waiting.pop()
-        if namespace in seen:  # some catalogs list all of them whichever they are asked for
+    pending, seen = list(catalog.list_namespaces()), set()
+    while pending:
+        namespace = pending.pop()
+        if namespace in seen:  # some catalogs ignore the parent and list all namespaces
             continue
         seen.add(namespace)
         yield from (".".join(name) for name in catalog.list_tables(namespace))
-        with suppress(NotImplementedError, RESTError):  # not all have namespaces in namespaces
-            waiting += catalog.list_namespaces(namespace)
+        with suppress(NotImplementedError, RESTError):  # no nested namespaces
+            pending += catalog.list_namespaces(namespace)
 
 
 def row_in_database(dataset: Dataset, catalog: SqlCatalog, table: str) -> tuple[str, str | None]:
-    """The catalog's name under which its database holds the table, part of the rows' key there and
-    nothing that users know; and where the table's metadata is."""
+    """Return the catalog name and metadata location that a SQL catalog stores for `table`.
+
+    The catalog name is part of the row's key, but users rarely know it.
+    """
     wanted = dataset.source.option("catalog_name")
     namespace, _, table_name = table.rpartition(".")
     query = select(IcebergTables.catalog_name, IcebergTables.metadata_location).where(
@@ -239,8 +245,8 @@ def row_in_database(dataset: Dataset, catalog: SqlCatalog, table: str) -> tuple[
         raise NoSuchTableError(table)
     if len(locations) > 1:
         raise ConfigError(
-            f"{dataset.dataset_id}: the catalog database holds {table} under the names "
-            f"{', '.join(sorted(locations))}; set catalog_name to one of them"
+            f"{dataset.dataset_id}: The catalog database lists {table} under several catalog "
+            f"names: {', '.join(sorted(locations))}. Set catalog_name to one of them."
         )
     ((name, location),) = locations.items()
     return name, location
@@ -249,11 +255,11 @@ def row_in_database(dataset: Dataset, catalog: SqlCatalog, table: str) -> tuple[
 def _check_sqlite_file(dataset: Dataset, uri: str) -> None:
     match = _SQLITE_FILE.fullmatch(uri)
     if match and match["path"] != ":memory:" and not Path(match["path"]).is_file():
-        raise ConfigError(f"{dataset.dataset_id}: catalog {uri} does not exist")
+        raise ConfigError(f"{dataset.dataset_id}: Catalog {uri} does not exist.")
 
 
 def _missing(dataset: Dataset) -> str:
-    """Which part of the table's name the catalog does not have, and what it has instead."""
+    """Describe whether the namespace or the table is missing, and suggest alternatives."""
     table = dataset.source.option("table") or ""
     namespace, _, name = table.rpartition(".")
     with suppress(Exception), closing(catalog_of(dataset)) as catalog:
@@ -275,4 +281,4 @@ def _missing(dataset: Dataset) -> str:
 
 def _hint(name: str, known: Collection[str]) -> str:
     listed = ", ".join(sorted(known)[:_LISTED]) or "none"
-    return did_you_mean(name, known) or f"; there are {listed}"
+    return did_you_mean(name, known) or f". Available: {listed}."

@@ -1,4 +1,4 @@
-"""What the libraries of catalogs raise, as our errors: who refuses what, and what to do."""
+"""Translates exceptions from catalog libraries into errors that state a cause and a remedy."""
 
 from __future__ import annotations
 
@@ -25,71 +25,78 @@ from accel_dask.errors import AccessRefused, ConfigError, MissingPart, SourceUna
 
 _PASSWORD: Final = re.compile(r"(://[^:/@]+:)[^@/]+@")
 _Kind = type[ConfigError] | type[SourceUnavailable]
-_REFUSED: Final = "{where} refuses the configured credentials: {told}"
-_LATER: Final = "{where} does not answer: {told}"
+_REFUSED: Final = "{where} rejected the configured credentials: {cause}"
+_UNAVAILABLE: Final = "{where} is unavailable: {cause}"
 _BY_TYPE: Final[tuple[tuple[type[Exception], _Kind, str], ...]] = (
     (
         OAuthError,
         AccessRefused,
         (
-            "{where}: its token server refuses: {told}; set the right catalog.credential, and "
-            "catalog.scope if it wants one"
+            "{where}: The token server rejected the request: {cause}. Check "
+            "catalog.credential, and set catalog.scope if the server requires it."
         ),
     ),
     (
         UnauthorizedError,
         AccessRefused,
-        f"{_REFUSED}; set catalog.token, or catalog.credential with catalog.oauth2-server-uri",
+        f"{_REFUSED}. Set catalog.token, or catalog.credential with catalog.oauth2-server-uri.",
     ),
-    (AuthorizationExpiredError, AccessRefused, f"{_REFUSED}; set another catalog.token"),
+    (AuthorizationExpiredError, AccessRefused, f"{_REFUSED}. Set a new catalog.token."),
     (
         ForbiddenError,
         AccessRefused,
         (
-            "{where} refuses: {told}; log in by catalog.credential or catalog.token, as somebody "
-            "with permission to read this"
+            "{where} denied access: {cause}. Set catalog.credential or catalog.token for a "
+            "user with permission to read the table."
         ),
     ),
-    (BadRequestError, ConfigError, "{where} refuses: {told}; is the warehouse right?"),
-    (ServerError, SourceUnavailable, _LATER),
-    (ServiceUnavailableError, SourceUnavailable, _LATER),
-    (TooManyRequestsError, SourceUnavailable, _LATER),
-    (RESTError, ConfigError, "{where}: nothing is at {url}: {told}; is its path right?"),
+    (BadRequestError, ConfigError, "{where} rejected the request: {cause}. Check the warehouse."),
+    (ServerError, SourceUnavailable, _UNAVAILABLE),
+    (ServiceUnavailableError, SourceUnavailable, _UNAVAILABLE),
+    (TooManyRequestsError, SourceUnavailable, _UNAVAILABLE),
+    (
+        RESTError,
+        ConfigError,
+        "{where}: No catalog was found at {url}: {cause}. Check the path of the URI.",
+    ),
     (
         SSLError,
         ConfigError,
         (
-            "{where} shows a certificate that is not trusted: {told}; name its CA: "
-            "catalog.ssl.cabundle=/path"
+            "{where} presented an untrusted certificate: {cause}. Specify its CA with "
+            "catalog.ssl.cabundle=/path."
         ),
     ),
     (
         RequestException,
         SourceUnavailable,
-        "{where}: nobody answers at {host}: is it right, and can it be reached from here?",
+        (
+            "{where}: Cannot connect to {host}. Check the address, and that the server is "
+            "reachable from this machine."
+        ),
     ),
-    (ImportError, MissingPart, "{where}: {told}; pip install it"),
-    (NotInstalledError, MissingPart, "{where}: {told}"),
-    (ValueError, ConfigError, "{where} cannot be opened: {told}"),
+    (ImportError, MissingPart, "{where}: {cause}. Install the missing package with pip."),
+    (NotInstalledError, MissingPart, "{where}: {cause}"),
+    (ValueError, ConfigError, "{where} cannot be opened: {cause}"),
 )
-"""The first that fits counts."""
+"""Translations by exception type. The first match is used."""
 _BY_TEXT: Final[tuple[tuple[re.Pattern[str], _Kind, str], ...]] = (
     (
         LOGIN_REFUSED,
         AccessRefused,
-        "{where} refuses the login: {told}; look at the user and password in its address",
+        "{where} rejected the login: {cause}. Check the user and password in the catalog URI.",
     ),
     (
         re.compile("You must specify a region"),
         ConfigError,
-        "{where}: export AWS_REGION, or set catalog.glue.region",
+        "{where}: No AWS region is configured. Set AWS_REGION or catalog.glue.region.",
     ),
     (
         re.compile("Unable to locate credentials|get_frozen_credentials"),
         AccessRefused,
         (
-            "{where}: there are no credentials for AWS: export AWS_ACCESS_KEY_ID and "
-            "AWS_SECRET_ACCESS_KEY, or a profile, also where the cluster is started"
+            "{where}: No AWS credentials were found. Set AWS_ACCESS_KEY_ID and "
+            "AWS_SECRET_ACCESS_KEY, or a profile, both here and where the cluster is started."
         ),
     ),
     (
@@ -98,43 +105,44 @@ _BY_TEXT: Final[tuple[tuple[re.Pattern[str], _Kind, str], ...]] = (
         _REFUSED,
     ),
     (
-        # AWS refuses before its catalog sees the request, and not in the form of Iceberg's errors.
+        # AWS rejects the request before it reaches the catalog, and does not use Iceberg's error
+        # format.
         re.compile(r'RESTError 403: .*\{\s*"[Mm]essage"'),
         AccessRefused,
         (
-            f"{_REFUSED}; at AWS, look at the keys and at catalog.rest.sigv4-enabled, "
-            "signing-name and signing-region"
+            f"{_REFUSED}. For AWS, check the keys and the options catalog.rest.sigv4-enabled, "
+            "signing-name and signing-region."
         ),
     ),
     (
         re.compile("RESTError (400|403): Received unexpected|validation errors? for"),
         ConfigError,
-        "{where}: what answers there is no Iceberg REST catalog: {told}",
+        "{where}: The server is not an Iceberg REST catalog: {cause}",
     ),
     (
         re.compile("AccessDenied"),
         AccessRefused,
-        "{where} refuses: {told}; give the user permission to read this",
+        "{where} denied access: {cause}. Give the user permission to read the table.",
     ),
 )
-"""Errors of databases and of AWS's library."""
+"""Translations by message, for errors from databases and the AWS library."""
 
 
 def catalog_error(where: str, error: Exception) -> ConfigError | SourceUnavailable:
-    """`where` names the dataset and the catalog."""
+    """Translate `error`. `where` identifies the dataset and the catalog."""
     url = _url_of(error)
-    names = {"where": where, "told": _first_line(error), "url": url, "host": urlsplit(url).netloc}
-    for text, ours, sentence in _BY_TEXT:
-        if text.search(names["told"]):
-            return ours(sentence.format(**names))
-    for kind, ours, sentence in _BY_TYPE:
+    names = {"where": where, "cause": _first_line(error), "url": url, "host": urlsplit(url).netloc}
+    for text, error_type, template in _BY_TEXT:
+        if text.search(names["cause"]):
+            return error_type(template.format(**names))
+    for kind, error_type, template in _BY_TYPE:
         if isinstance(error, kind):
-            return ours(sentence.format(**names))
-    return SourceUnavailable(_LATER.format(**names))
+            return error_type(template.format(**names))
+    return SourceUnavailable(_UNAVAILABLE.format(**names))
 
 
 def _url_of(error: BaseException) -> str:
-    """What was asked: the catalog, or its token server."""
+    """Return the URL of the failed request, which went to the catalog or its token server."""
     request = getattr(error, "request", None)
     if request is None:
         return _url_of(error.__cause__) if error.__cause__ else "its address"

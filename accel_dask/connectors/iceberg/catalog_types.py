@@ -1,4 +1,4 @@
-"""Catalogs by their types: how each is told where it is, and when to give up."""
+"""Connection settings and timeouts for each type of catalog."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ _NESTED: Final = ("auth.", "ssl.")
 
 
 def catalog_type(options: Mapping[str, str]) -> str:
-    """What the source's option `catalog_type` says, or its address; `sql`: a database."""
+    """Return the option `catalog_type`, or infer the type from the URI. The default is `sql`."""
     scheme = options.get("catalog_uri", "").partition(":")[0].lower()
     return options.get("catalog_type", _SCHEMES.get(scheme, "sql")).lower()
 
@@ -33,14 +33,13 @@ def catalog_type(options: Mapping[str, str]) -> str:
 def with_region(
     properties: Mapping[str, Any], environ: Mapping[str, str] = os.environ
 ) -> dict[str, Any]:
-    """The region for AWS's library, which does not heed `AWS_REGION` as all others do."""
+    """Add the region from the environment, because botocore ignores `AWS_REGION`."""
     region = next(filter(None, map(environ.get, _REGIONS)), None)
     return ({"client.region": region} if region else {}) | dict(properties)
 
 
 def nested(properties: Mapping[str, str]) -> dict[str, Any]:
-    """Properties as pyiceberg wants those of authentication and TLS: `auth.oauth2.client_id` is a
-    value in a dictionary in a dictionary."""
+    """Convert dotted `auth.*` and `ssl.*` properties to the nested dictionaries of PyIceberg."""
     found: dict[str, Any] = {}
     for name, value in properties.items():
         *parents, last = name.split(".") if name.startswith(_NESTED) else [name]
@@ -52,42 +51,44 @@ def nested(properties: Mapping[str, str]) -> dict[str, Any]:
 
 
 def open_glue(name: str, properties: Mapping[str, Any], uri: str) -> Catalog:
-    """
+    """Open an AWS Glue catalog.
+
     Args:
-        uri: of an endpoint that is not AWS's own; `glue`: AWS's.
+        uri: `glue` for the AWS endpoint, or the URL of another endpoint.
 
     Raises:
-        MissingPart: boto3 is not installed.
+        MissingPart: If boto3 is not installed.
     """
     try:
         import botocore.session
         from botocore.config import Config
         from pyiceberg.catalog.glue import GlueCatalog
     except ImportError as error:
-        raise MissingPart("Glue catalogs need boto3: pip install boto3") from error
+        raise MissingPart("Glue catalogs require boto3. Run: pip install boto3") from error
     session = botocore.session.get_session()
-    patience = Config(connect_timeout=_CONNECT_SECONDS, read_timeout=_CALL_SECONDS)
-    session.set_default_client_config(patience)
-    ours = {"botocore_session": session, "glue.max-retries": _ATTEMPTS}
+    timeouts = Config(connect_timeout=_CONNECT_SECONDS, read_timeout=_CALL_SECONDS)
+    session.set_default_client_config(timeouts)
+    defaults = {"botocore_session": session, "glue.max-retries": _ATTEMPTS}
     endpoint = {"glue.endpoint": uri} if uri.startswith("http") else {}
-    return GlueCatalog(name, **ours | endpoint | dict(properties))
+    return GlueCatalog(name, **defaults | endpoint | dict(properties))
 
 
 def open_hive(name: str, properties: Mapping[str, Any], uri: str) -> Catalog:
-    """
+    """Open a Hive metastore catalog.
+
     Args:
-        uri: `thrift://host:port`, or several with commas between them, of which one must answer.
+        uri: `thrift://host:port`, or a comma-separated list of which one must be reachable.
 
     Raises:
-        MissingPart: thrift is not installed.
-        SourceUnavailable: none of them answers.
+        MissingPart: If thrift is not installed.
+        SourceUnavailable: If no server is reachable.
     """
     try:
         from pyiceberg.catalog.hive import HiveCatalog
     except ImportError as error:
-        raise MissingPart("Hive metastores are asked by thrift: pip install thrift") from error
-    catalog = HiveCatalog(name, **properties, uri=_answering(uri))
-    client = catalog._client  # noqa: SLF001 - there is no other way to set a time limit
+        raise MissingPart("Hive catalogs require thrift. Run: pip install thrift") from error
+    catalog = HiveCatalog(name, **properties, uri=_first_reachable(uri))
+    client = catalog._client  # noqa: SLF001 - no public way to set a timeout
     connect = client._init_thrift_transport  # noqa: SLF001
 
     def connect_bounded() -> Any:
@@ -101,12 +102,14 @@ def open_hive(name: str, properties: Mapping[str, Any], uri: str) -> Catalog:
     return catalog
 
 
-def _answering(uris: str) -> str:
-    """The first metastore that takes a connection. pyiceberg only ever asks the first."""
+def _first_reachable(uris: str) -> str:
+    """Return the first Hive metastore that accepts a connection. PyIceberg tries only the first."""
     for uri in filter(None, map(str.strip, uris.split(","))):
         address = urlsplit(uri)
         if not address.hostname:
-            raise ConfigError(f"{uri} is no address of a Hive metastore: thrift://HOST:PORT")
+            raise ConfigError(
+                f"{uri} is not a valid Hive metastore address. Use thrift://HOST:PORT."
+            )
         port = address.port or _METASTORE_PORT
         try:
             socket.create_connection((address.hostname, port), _CONNECT_SECONDS).close()
@@ -114,6 +117,6 @@ def _answering(uris: str) -> str:
             continue
         return f"thrift://{address.hostname}:{port}"
     raise SourceUnavailable(
-        f"no Hive metastore answers at {uris}: is the address right, and can it be reached from "
-        "here?"
+        f"Cannot connect to a Hive metastore at {uris}. Check the address, and that the server "
+        "is reachable from this machine."
     )

@@ -1,4 +1,4 @@
-"""Equality deletes of an Iceberg snapshot: by which columns they go, and what they can remove."""
+"""Resolves the key columns of Iceberg equality deletes, and prunes deletes that cannot match."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from pyiceberg.schema import Schema
 from pyiceberg.types import NestedField
 
 from accel_dask.connectors.iceberg.files import LiveFile, SequencedFile
-from accel_dask.connectors.iceberg.snapshots import Planned
+from accel_dask.connectors.iceberg.snapshots import PlanInputs
 from accel_dask.connectors.iceberg.values import bound_text, engine_type
 from accel_dask.errors import NotAcceleratable
 from accel_dask.model.datasets.bounds import bound_key
@@ -22,29 +22,32 @@ from accel_dask.model.type_names import FLOATS
 _LAST = "\U0010ffff"
 
 
-def delete_keys(planned: Planned, live: Iterable[LiveFile]) -> Mapping[int, NestedField]:
-    """By id, the columns that equality deletes go by.
+def delete_keys(planned: PlanInputs, live: Iterable[LiveFile]) -> Mapping[int, NestedField]:
+    """Return the key columns of all equality deletes, by field ID.
 
     Raises:
-        NotAcceleratable: one is not known, or its values cannot be compared.
+        NotAcceleratable: If a key column is unknown or its values cannot be compared.
     """
     wanted = set()
     for delete in {delete for one in live for delete in one.equality_deletes}:
         if not delete.file.equality_ids:
             raise NotAcceleratable(
-                f"{planned.where}: {delete.file.file_path} does not say which columns it goes by"
+                f"{planned.where}: Equality delete file {delete.file.file_path} does not "
+                "specify its key columns."
             )
         wanted.update(delete.file.equality_ids)
     return {field_id: _key(planned, field_id) for field_id in sorted(wanted)}
 
 
-def not_held(keys: Iterable[NestedField], fields: Sequence[NestedField]) -> tuple[NestedField, ...]:
-    """Those of `keys` that are not among `fields`, under names that none of these has."""
-    held = {field.field_id for field in fields}
+def unselected_keys(
+    keys: Iterable[NestedField], fields: Sequence[NestedField]
+) -> tuple[NestedField, ...]:
+    """Return the `keys` that are not among `fields`, renamed where their names would collide."""
+    selected = {field.field_id for field in fields}
     taken = {field.name for field in fields}
     renamed = []
     for key in keys:
-        if key.field_id in held:
+        if key.field_id in selected:
             continue
         name = key.name
         while name in taken:
@@ -55,23 +58,25 @@ def not_held(keys: Iterable[NestedField], fields: Sequence[NestedField]) -> tupl
 
 
 def without_idle_deletes(live: LiveFile, keys: Mapping[int, NestedField]) -> LiveFile:
-    """Without the equality deletes none of whose values is in the file, as their statistics tell.
-    So a delete leaves the shards alone that it changes nothing in."""
+    """Drop the equality deletes that, according to the statistics, match no row of the file.
+
+    A new delete then leaves unaffected shards unchanged.
+    """
     return replace(
         live,
         equality_deletes=tuple(
             delete
             for delete in live.equality_deletes
             if all(
-                _may_meet(delete.file, live.data.file, keys[field_id])
+                _may_overlap(delete.file, live.data.file, keys[field_id])
                 for field_id in delete.file.equality_ids or ()
             )
         ),
     )
 
 
-def _may_meet(one: ManifestFile, other: ManifestFile, key: NestedField) -> bool:
-    """Whether the files may have a value of the column `key` in common."""
+def _may_overlap(one: ManifestFile, other: ManifestFile, key: NestedField) -> bool:
+    """Return whether the two files may have a value of the column `key` in common."""
     if _may_have_nulls(one, key) and _may_have_nulls(other, key):
         return True
     return _may_reach(one, other, key) and _may_reach(other, one, key)
@@ -82,39 +87,39 @@ def _may_have_nulls(file: ManifestFile, key: NestedField) -> bool:
 
 
 def _may_reach(one: ManifestFile, other: ManifestFile, key: NestedField) -> bool:
-    """Whether `one` may have values that are not below all of `other`."""
+    """Return whether the maximum of `one` may be at least the minimum of `other`."""
     greatest, least = _bound(key, one.upper_bounds), _bound(key, other.lower_bounds)
     if greatest is None or least is None:
         return True
     if isinstance(greatest, str) and isinstance(least, str):
-        return greatest + _LAST >= least  # in case a writer cut a long one without rounding up
+        return greatest + _LAST >= least  # a writer may truncate without rounding up
     return bool(greatest >= least)
 
 
 def _bound(key: NestedField, bounds: Mapping[int, bytes] | None) -> Any:
-    """A value that compares with others of the column; None: not known."""
+    """Return a bound as a comparable value, or None if it is unknown."""
     text = bound_text(key.field_type, (bounds or {}).get(key.field_id))
     return None if text is None else bound_key(str(engine_type(key.field_type)), text)
 
 
-def _key(planned: Planned, field_id: int) -> NestedField:
-    """The column `field_id` as the snapshot's schema has it, or, where it was dropped since, as
-    wide as it ever was.
+def _key(planned: PlanInputs, field_id: int) -> NestedField:
+    """Return a key column from the snapshot's schema, or with its widest type if it was dropped.
 
     Raises:
-        NotAcceleratable: it is part of another one, or its values cannot be compared.
+        NotAcceleratable: If the column is nested or its values cannot be compared.
     """
     found = _field(planned.schema, field_id)
     if found is None:
         for schema in planned.table.schemas().values():
-            there = _field(schema, field_id)
-            if there is not None and (found is None or _is_wider(there, found)):
-                found = there
+            candidate = _field(schema, field_id)
+            if candidate is not None and (found is None or _is_wider(candidate, found)):
+                found = candidate
     if found is None or engine_type(found.field_type) in {None, *FLOATS}:
-        name = repr(found.name) if found else f"with the id {field_id}, which is inside another one"
+        name = repr(found.name) if found else f"with the nested field ID {field_id}"
         raise NotAcceleratable(
-            f"{planned.where}: rows were deleted by the values of the column {name}, which cannot "
-            "be compared reliably; compact the table (rewrite its data files) and publish again"
+            f"{planned.where}: An equality delete uses the column {name}, whose values cannot "
+            "be compared reliably. Compact the table (rewrite its data files) and publish "
+            "again."
         )
     return found
 

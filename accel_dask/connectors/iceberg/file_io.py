@@ -1,6 +1,6 @@
-"""An Iceberg table's metadata, reached by the library and with the credentials that read its data.
+"""A PyIceberg FileIO that reads metadata with the same library and credentials as the data.
 
-pyiceberg has file systems of its own, each with other options, other packages and other errors.
+PyIceberg's own file systems each have different options, dependencies and errors.
 """
 
 from __future__ import annotations
@@ -22,32 +22,32 @@ from accel_dask.object_stores.ranged import RangedFile
 
 
 class ObjectsFileIO(FileIO):
-    """Files of object stores by `Objects`, all others as pyiceberg does it."""
+    """Accesses object stores through `Objects`, and local files through PyIceberg's default."""
 
     def __init__(self, properties: Properties) -> None:
-        if region := properties.get("client.region"):  # some catalogs say that one alone
+        if region := properties.get("client.region"):  # some catalogs set only this property
             properties = {"s3.region": region} | properties
         super().__init__(properties)
         self._objects = Objects({n: v for n, v in properties.items() if isinstance(v, str)})
-        self._others = PyArrowFileIO(properties)
+        self._local = PyArrowFileIO(properties)
 
     def new_input(self, location: str) -> InputFile:
         if is_remote(location):
             return _Object(location, self._objects)
         if scheme_of(location) not in {"", "file"}:
             raise NotAcceleratable(
-                f"{location} is in a store that is not read here; those that are have addresses "
-                "with s3://, gs:// and abfss://"
+                f"{location} has an unsupported scheme. Supported object stores use s3://, "
+                "gs:// or abfss://."
             )
-        return self._others.new_input(location)
+        return self._local.new_input(location)
 
     def new_output(self, location: str) -> OutputFile:
         if is_remote(location):
             return _Object(location, self._objects)
-        return self._others.new_output(location)
+        return self._local.new_output(location)
 
     def names_in(self, directory: str) -> Sequence[str]:
-        """The names of the files in `directory`; none if there is no such one."""
+        """Return the names of the files in `directory`, or nothing if it does not exist."""
         if is_remote(directory):
             return [found.location.rpartition("/")[2] for found in self._objects.list(directory)]
         path = Path(directory.removeprefix("file://"))
@@ -58,15 +58,15 @@ class ObjectsFileIO(FileIO):
         if is_remote(path):
             self._objects.delete([path])
         else:
-            self._others.delete(location)
+            self._local.delete(location)
 
 
 FILE_IO: Final = MappingProxyType({PY_IO_IMPL: f"{__name__}.{ObjectsFileIO.__name__}"})
-"""The property by which pyiceberg takes it."""
+"""The property that makes PyIceberg use `ObjectsFileIO`."""
 
 
 _FIRST_BYTES: Final = 256 * 1024
-"""Fetched when a file is opened: all of most metadata."""
+"""The bytes fetched when a file is opened, which covers most metadata files entirely."""
 
 
 class _Object(InputFile, OutputFile):
@@ -100,14 +100,14 @@ class _Object(InputFile, OutputFile):
     def to_input_file(self) -> InputFile:
         return self
 
-    def create(self, overwrite: bool = False) -> _Written:
+    def create(self, overwrite: bool = False) -> _Upload:
         if not overwrite and self.exists():
             raise FileExistsError(self.location)
-        return _Written(self.location, self._objects)
+        return _Upload(self.location, self._objects)
 
 
-class _Written(io.BytesIO):
-    """Stored when it is closed."""
+class _Upload(io.BytesIO):
+    """A buffer that is uploaded when it is closed."""
 
     def __init__(self, location: str, objects: Objects) -> None:
         super().__init__()

@@ -1,6 +1,6 @@
-"""The data files of a snapshot, each with the deletes that count for it, out of its manifests.
+"""Reads a snapshot's manifests to find its data files and the deletes that apply to each.
 
-pyiceberg has a planner too, which refuses tables that have equality deletes.
+PyIceberg's own planner is not used because it rejects tables with equality deletes.
 """
 
 from __future__ import annotations
@@ -31,39 +31,40 @@ from accel_dask.connectors.iceberg.vectors import deletion_vector, read_deletes
 from accel_dask.model.datasets.snapshot import DeletionVector
 
 _PATH_IDS: Final = (2147483546, 2147483646)
-"""Under which field ids files of position deletes note the least and greatest path of a data file
-that they name. The second is DuckDB's mistake, and is only right for a column `_file`."""
+"""The field IDs under which position delete files record the bounds of their data file paths.
+
+DuckDB writes the second by mistake; it is the ID of the column `_file`.
+"""
 EVERYWHERE = ""
-"""The partition of deletes that count for all partitions."""
+"""The partition key of deletes that apply to all partitions."""
 
 
 @dataclass(frozen=True, slots=True)
 class SequencedFile:
-    """A file of data or deletes, with its place in the table's history."""
+    """A data or delete file with its sequence number."""
 
     file: DataFile
     sequence: int
     partition: str
-    """Tells its partition, with the spec that made it, from all others."""
+    """A key that uniquely identifies the file's partition and partition spec."""
 
 
 @dataclass(frozen=True, slots=True)
 class LiveFile:
-    """A data file and the deletes that count for it."""
+    """A data file and the deletes that apply to it."""
 
     data: SequencedFile
     position_deletes: tuple[DataFile, ...]
-    """None beside a vector, which has them all."""
+    """The position delete files. Empty if there is a deletion vector, which supersedes them."""
     vector: DeletionVector | None
     equality_deletes: tuple[SequencedFile, ...]
 
 
 def live_files(table: Table, snapshot: Snapshot) -> tuple[LiveFile, ...]:
-    """The data files of `snapshot`.
+    """Return the data files of `snapshot`.
 
     Raises:
-        ValueError: a manifest has a kind of files that pyiceberg does not know, or contradicts
-            itself.
+        ValueError: If a manifest is inconsistent or has a file type that PyIceberg does not know.
     """
     data: list[SequencedFile] = []
     positions = DeleteFileIndex()
@@ -76,7 +77,7 @@ def live_files(table: Table, snapshot: Snapshot) -> tuple[LiveFile, ...]:
         sequenced = SequencedFile(
             file, entry.sequence_number or 0, _partition(specs[file.spec_id], file)
         )
-        # Spark's manifests of format v1 do not say; the library then gives a plain 0.
+        # Spark's v1 manifests omit the content type, and PyIceberg then returns a plain 0.
         if file.content == DataFileContent.DATA:
             data.append(sequenced)
         elif file.file_format == FileFormat.PUFFIN:
@@ -106,7 +107,7 @@ def live_files(table: Table, snapshot: Snapshot) -> tuple[LiveFile, ...]:
                 ),
             ),
             vectors.get(one.file.file_path),
-            _later(one, by_partition),
+            _later_deletes(one, by_partition),
         )
         for one in data
     )
@@ -123,8 +124,11 @@ def _entries(table: Table, snapshot: Snapshot) -> Iterator[ManifestEntry]:
 
 
 def _only_path(deletes: DataFile) -> str | None:
-    """The data file that all of `deletes` are for, whatever partition these lie in: DuckDB puts
-    them into one of the table's newest partitions. None: they may be for several."""
+    """Return the only data file that `deletes` refers to, or None if there may be several.
+
+    The partition is ignored, because DuckDB writes delete files to one of the table's newest
+    partitions.
+    """
     lower, upper = deletes.lower_bounds or {}, deletes.upper_bounds or {}
     for field_id in _PATH_IDS:
         if field_id in lower and lower[field_id] == upper.get(field_id):
@@ -135,7 +139,7 @@ def _only_path(deletes: DataFile) -> str | None:
 def _match_truncated_paths(
     by_path: defaultdict[str, list[SequencedFile]], paths: Sequence[str]
 ) -> None:
-    """Attach deletes whose path bounds are only a prefix to all of the sorted `paths` with it."""
+    """Attach deletes with truncated path bounds to each of the sorted `paths` with that prefix."""
     for prefix in sorted(by_path.keys() - paths):
         for index in range(bisect_left(paths, prefix), len(paths)):
             if not paths[index].startswith(prefix):
@@ -150,11 +154,11 @@ def _partition(spec: PartitionSpec, file: DataFile) -> str:
     return f"{spec.spec_id} {values!r}"
 
 
-def _later(
+def _later_deletes(
     data: SequencedFile, by_partition: defaultdict[str, list[SequencedFile]]
 ) -> tuple[SequencedFile, ...]:
-    """Equality deletes never count for what was written with them or after them."""
-    there: Sequence[SequencedFile] = by_partition.get(EVERYWHERE, ())
+    """Return the equality deletes that apply to `data`, which are those committed after it."""
+    candidates: Sequence[SequencedFile] = by_partition.get(EVERYWHERE, ())
     if data.partition != EVERYWHERE:
-        there = [*there, *by_partition.get(data.partition, ())]
-    return tuple(delete for delete in there if delete.sequence > data.sequence)
+        candidates = [*candidates, *by_partition.get(data.partition, ())]
+    return tuple(delete for delete in candidates if delete.sequence > data.sequence)

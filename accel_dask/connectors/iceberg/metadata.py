@@ -1,5 +1,8 @@
-"""Tables with columns of types that pyiceberg cannot parse, such as `variant`: it refuses the whole
-table for one of them. Here such a column has the type `unknown`, and the others can be read."""
+"""Locates metadata files, and reads tables that have column types PyIceberg cannot parse.
+
+PyIceberg rejects a whole table for one such type, for example `variant`. This module replaces the
+type with `unknown`, so that the other columns can be read.
+"""
 
 from __future__ import annotations
 
@@ -21,9 +24,9 @@ from accel_dask.connectors.iceberg.file_io import ObjectsFileIO
 from accel_dask.errors import ConfigError
 
 UNPARSABLE: Final = (ValueError, ValidationError)
-"""What pyiceberg raises at metadata that it does not understand."""
+"""The exceptions that PyIceberg raises for metadata that it cannot parse."""
 _WORDS: Final = re.compile(r'"(?:type|element|key|value)"\s*:\s*"([^"]*)"')
-"""All types of columns, and a few words more."""
+"""Matches every column type in the metadata, and a few other words."""
 _OTHER_WORDS: Final = frozenset({"struct", "list", "map", "branch", "tag"})
 
 
@@ -33,14 +36,16 @@ _NUMBERED: Final = re.compile(r"v(\d+)(\.gz)?\.metadata\.json")
 
 
 def newest_metadata(location: str, files: Mapping[str, str]) -> str:
-    """The metadata file at `location`, or the newest one of the table whose directory it is. Most
-    writers note which one that is, after they have written it; ClickHouse and others do not.
+    """Return `location` if it is a metadata file, or else the latest one in that table directory.
+
+    Most writers update a version hint after writing the metadata. ClickHouse and some others do
+    not.
 
     Args:
-        files: properties by which files are reached.
+        files: The FileIO properties.
 
     Raises:
-        ConfigError: it is not such a directory, or its catalog alone knows the newest one.
+        ConfigError: If this is not a table directory, or only a catalog knows the latest file.
     """
     if location.endswith(_METADATA):
         return location
@@ -48,23 +53,24 @@ def newest_metadata(location: str, files: Mapping[str, str]) -> str:
     io = load_file_io(dict(files), directory)
     try:
         with io.new_input(f"{directory}/version-hint.text").open() as hint:
-            told = hint.read().decode().strip()
+            hinted = hint.read().decode().strip()
     except FileNotFoundError as error:
         version = _last_version(io, directory)
         if version is None:
             raise ConfigError(
-                f"{location} has no version-hint.text that names its newest metadata; if a catalog "
-                "keeps the table, give --table and --catalog-uri, else name a *.metadata.json"
+                f"{location} has no version-hint.text that identifies its latest metadata. If "
+                "the table is in a catalog, use --table and --catalog-uri. Otherwise specify a "
+                "*.metadata.json file."
             ) from error
-        told = str(version)
-    if not told.isdecimal():
-        return f"{directory}/{told.removesuffix(_METADATA)}{_METADATA}"
+        hinted = str(version)
+    if not hinted.isdecimal():
+        return f"{directory}/{hinted.removesuffix(_METADATA)}{_METADATA}"
 
     def find(version: int) -> str | None:
         names = (f"{directory}/v{version}{ending}" for ending in _ENDINGS)
         return next((name for name in names if io.new_input(name).exists()), None)
 
-    version = int(told)
+    version = int(hinted)
     newest = find(version)
     while later := find(version + 1):
         version, newest = version + 1, later
@@ -72,19 +78,20 @@ def newest_metadata(location: str, files: Mapping[str, str]) -> str:
 
 
 def _last_version(io: FileIO, directory: str) -> int | None:
-    """The last of the metadata files in `directory`, if they are numbered as those of tables
-    without a catalog are."""
-    there = io.names_in(directory) if isinstance(io, ObjectsFileIO) else ()
-    numbered = map(_NUMBERED.fullmatch, there)
+    """Return the highest N of the `vN.metadata.json` files in `directory`, or None."""
+    names = io.names_in(directory) if isinstance(io, ObjectsFileIO) else ()
+    numbered = map(_NUMBERED.fullmatch, names)
     return max((int(name[1]) for name in numbered if name), default=None)
 
 
 def load_or_read(
     load: Callable[[], Table], location: str | None, name: str, files: Mapping[str, str]
 ) -> Table:
-    """The table as `load` gives it; where that fails at a type, read from its metadata file at
-    `location`, and then not to be changed: its metadata would be written without the type.
-    `files`: properties by which files are reached."""
+    """Return the table from `load`, or read it from `location` if a column type is unparsable.
+
+    In the second case the table is read-only, because a commit would lose the original type.
+    `files` contains the FileIO properties.
+    """
     try:
         return load()
     except UNPARSABLE:
@@ -107,19 +114,21 @@ def load_or_read(
 
 
 def with_known_types(text: str) -> str | None:
-    """A table's metadata, or a catalog's answer that has it, with `unknown` for types that cannot
-    be parsed; None: there are none."""
+    """Replace unparsable types with `unknown` in table metadata or a catalog's response.
+
+    Return None if all types can be parsed.
+    """
     if all(map(_is_known, set(_WORDS.findall(text)) - _OTHER_WORDS)):
-        return None  # nearly always, and at a fraction of what parsing costs
-    answer = json.loads(text)
-    metadata = answer.get("metadata", answer)
+        return None  # the common case, and much cheaper than parsing
+    document = json.loads(text)
+    metadata = document.get("metadata", document)
     schemas = [*metadata.get("schemas", ()), *filter(None, [metadata.get("schema")])]
     replaced = [_replace(schema) for schema in schemas]
-    return json.dumps(answer) if any(replaced) else None
+    return json.dumps(document) if any(replaced) else None
 
 
 def _replace(kind: dict[str, Any]) -> bool:
-    """Replace what is below a struct, list or map; whether there was anything."""
+    """Replace the unparsable types within a nested type, and return whether there were any."""
     parts = [_replace_at(field, "type") for field in kind.get("fields", ())]
     parts += [_replace_at(kind, key) for key in ("element", "key", "value") if key in kind]
     return any(parts)

@@ -1,7 +1,7 @@
-"""From an Iceberg table's metadata to a `SourceSnapshot`; used by the Iceberg connector.
+"""Converts an Iceberg table's metadata to a `SourceSnapshot`.
 
-Nothing here goes by a column's name: names change meaning along a table's history, field ids
-do not.
+Columns are always identified by field ID, because a name can refer to different columns over the
+table's history.
 """
 
 from __future__ import annotations
@@ -28,11 +28,11 @@ from pyiceberg.types import DateType, DoubleType, FloatType, NestedField, String
 from accel_dask.connectors.iceberg.equality import (
     delete_keys,
     equality_delete,
-    not_held,
+    unselected_keys,
     without_idle_deletes,
 )
 from accel_dask.connectors.iceberg.files import LiveFile, live_files
-from accel_dask.connectors.iceberg.snapshots import Planned, history_order
+from accel_dask.connectors.iceberg.snapshots import PlanInputs, history_order
 from accel_dask.connectors.iceberg.values import (
     bound_text,
     engine_column,
@@ -58,17 +58,18 @@ from accel_dask.model.datasets.snapshot import (
 )
 
 _TRUNCATED: Final = 16
-"""The default length of string bounds. One that long may be a prefix that was not rounded up."""
+"""The default length of string bounds. A bound this long may be a prefix that was not rounded up.
+"""
 
 
-def plan_snapshot(planned: Planned, *, trusts_statistics: bool = True) -> SourceSnapshot:
-    """Files, columns and statistics.
+def plan_snapshot(planned: PlanInputs, *, trusts_statistics: bool = True) -> SourceSnapshot:
+    """Return the files, columns and statistics of a snapshot.
 
     Raises:
-        NotAcceleratable, SchemaUnsupported: as `SnapshotSource.plan`.
+        NotAcceleratable, SchemaUnsupported: See `SnapshotSource.plan`.
     """
     refused = _refused_columns(planned.schema)
-    fields = _held_fields(planned, refused)
+    fields = _selected_fields(planned, refused)
     live = _live_files(planned)
     keys = delete_keys(planned, live)
     needed = tuple(without_idle_deletes(one, keys) for one in live)
@@ -91,27 +92,27 @@ def plan_snapshot(planned: Planned, *, trusts_statistics: bool = True) -> Source
 
 
 def _names_in_snapshot(
-    planned: Planned, fields: Sequence[NestedField]
+    planned: PlanInputs, fields: Sequence[NestedField]
 ) -> tuple[tuple[str, str | None], ...]:
-    """How readers of the table as of the snapshot see our columns, where the names differ."""
+    """Return the columns whose names differ in the snapshot's own schema, with those names."""
     snapshot = planned.snapshot
     own_id = snapshot.schema_id if snapshot else None
     own = planned.table.schemas().get(own_id) if own_id is not None else None
-    if own is None:  # then they read it with the table's schema
+    if own is None:  # time travel then uses the table's current schema
         return ()
     names = {field.field_id: field.name for field in own.fields}
-    there = ((field.name, names.get(field.field_id)) for field in fields)
-    return tuple((name, there) for name, there in there if name != there)
+    stored = ((field.name, names.get(field.field_id)) for field in fields)
+    return tuple((name, stored) for name, stored in stored if name != stored)
 
 
-def _held_fields(planned: Planned, refused: Mapping[str, str]) -> tuple[NestedField, ...]:
+def _selected_fields(planned: PlanInputs, refused: Mapping[str, str]) -> tuple[NestedField, ...]:
     by_name = {field.name: field for field in planned.schema.fields if field.name not in refused}
     names = select_columns(planned.dataset, tuple(by_name), refused, planned.table_name)
     return tuple(by_name[name] for name in names)
 
 
 def _refused_columns(schema: Schema) -> Mapping[str, str]:
-    """Columns that no dataset can hold, and why."""
+    """Return the unsupported columns, each with the reason."""
     return {field.name: why for field in schema.fields if (why := refusal(field))}
 
 
@@ -120,24 +121,27 @@ def _column(field: NestedField) -> Column:
     return replace(column, type=printed_type(column.type))
 
 
-def _sort_columns(planned: Planned, held: dict[int, str]) -> tuple[str, ...]:
-    """The table's sort order as far as it goes by held columns, else its partition columns."""
+def _sort_columns(planned: PlanInputs, selected: dict[int, str]) -> tuple[str, ...]:
+    """Return the prefix of the sort order that uses loaded columns, or the partition columns."""
     names: list[str] = []
     for ordered in planned.table.sort_order().fields:
-        if not isinstance(ordered.transform, IdentityTransform) or ordered.source_id not in held:
+        if (
+            not isinstance(ordered.transform, IdentityTransform)
+            or ordered.source_id not in selected
+        ):
             break
-        names.append(held[ordered.source_id])
+        names.append(selected[ordered.source_id])
     if not names:
         names = [
-            held[part.source_id]
+            selected[part.source_id]
             for part in planned.table.spec().fields
-            if part.source_id in held
+            if part.source_id in selected
             and not isinstance(part.transform, BucketTransform | VoidTransform)
         ]
     return tuple(dict.fromkeys(names))
 
 
-def _live_files(planned: Planned) -> tuple[LiveFile, ...]:
+def _live_files(planned: PlanInputs) -> tuple[LiveFile, ...]:
     if planned.snapshot is None:
         return ()
     live = live_files(planned.table, planned.snapshot)
@@ -145,19 +149,19 @@ def _live_files(planned: Planned) -> tuple[LiveFile, ...]:
 
 
 def _data_files(
-    planned: Planned,
+    planned: PlanInputs,
     fields: Sequence[NestedField],
     live: Sequence[LiveFile],
     keys: Mapping[int, NestedField],
 ) -> tuple[DataFile, ...]:
-    keys_not_held = not_held(keys.values(), fields)
+    extra_keys = unselected_keys(keys.values(), fields)
     mapping = planned.table.name_mapping()
-    files = [_data_file(planned, fields, keys_not_held, mapping, one) for one in live]
+    files = [_data_file(planned, fields, extra_keys, mapping, one) for one in live]
     return tuple(sorted(files, key=lambda file: file.path))
 
 
 def _data_file(
-    planned: Planned,
+    planned: PlanInputs,
     fields: Sequence[NestedField],
     keys: Sequence[NestedField],
     mapping: NameMapping | None,
@@ -166,10 +170,13 @@ def _data_file(
     file = live.data.file
     if file.file_format != FileFormat.PARQUET:
         raise NotAcceleratable(
-            f"{planned.where}: {file.file_path} is {file.file_format.name}; only Parquet is read"
+            f"{planned.where}: {file.file_path} is in {file.file_format.name} format. Only "
+            "Parquet is supported."
         )
     if file.key_metadata:
-        raise NotAcceleratable(f"{planned.where}: {file.file_path} is encrypted")
+        raise NotAcceleratable(
+            f"{planned.where}: {file.file_path} is encrypted, which is not supported."
+        )
     read = (*fields, *keys) if live.equality_deletes else fields
     names = _names_in_file(planned, mapping, file.file_path) if mapping else None
     spec = planned.table.specs()[file.spec_id]
@@ -182,7 +189,7 @@ def _data_file(
         names=None if names is None else _named(read, names),
         part_names=None if names is None else _part_names(read, names),
         constants=_constants(spec, read, file),
-        # Its statistics are by the mapping of the day on which it was adopted, not by today's.
+        # An imported file's statistics follow the name mapping at import time, not the current one.
         stats=() if names is not None else tuple(_column_stats(field, file) for field in fields),
         deletes=_delete_files(planned, live),
         deletion_vector=live.vector,
@@ -196,7 +203,7 @@ def _data_file(
     )
 
 
-def _row_count(planned: Planned, file: ManifestFile) -> int:
+def _row_count(planned: PlanInputs, file: ManifestFile) -> int:
     """Return the file's row count. A wrong count of zero would hide the file from queries."""
     if file.record_count > 0 or file.file_format != FileFormat.PARQUET:
         return file.record_count
@@ -207,17 +214,19 @@ def _row_count(planned: Planned, file: ManifestFile) -> int:
         return file.record_count
 
 
-def _delete_files(planned: Planned, live: LiveFile) -> tuple[DeleteFile, ...]:
+def _delete_files(planned: PlanInputs, live: LiveFile) -> tuple[DeleteFile, ...]:
     equality = {one.file.file_path: one for one in live.equality_deletes}
     files = (*live.position_deletes, *(one.file for one in live.equality_deletes))
     for file in files:
         if file.file_format != FileFormat.PARQUET:
             raise NotAcceleratable(
-                f"{planned.where}: {file.file_path} holds deletes as {file.file_format.name}, and "
-                "only Parquet is read; compact the table and publish again"
+                f"{planned.where}: Delete file {file.file_path} is in {file.file_format.name} "
+                "format. Only Parquet is supported. Compact the table and publish again."
             )
         if file.key_metadata:
-            raise NotAcceleratable(f"{planned.where}: {file.file_path} is encrypted")
+            raise NotAcceleratable(
+                f"{planned.where}: {file.file_path} is encrypted, which is not supported."
+            )
     return tuple(
         DeleteFile(
             path=file.file_path,
@@ -244,7 +253,7 @@ def _partition_text(spec: PartitionSpec, file: ManifestFile) -> str:
 def _constants(
     spec: PartitionSpec, fields: Sequence[NestedField], file: ManifestFile
 ) -> tuple[tuple[str, str | None], ...]:
-    """Values of identity partitions: tables migrated from Hive keep them out of their files."""
+    """Return identity partition values, which tables migrated from Hive omit from their files."""
     by_id = {field.field_id: field for field in fields}
     found = []
     for index, part in enumerate(spec.fields):
@@ -258,16 +267,17 @@ def _constants(
 
 
 def _column_stats(field: NestedField, file: ManifestFile) -> ColumnStats:
-    if nested_parts(field.field_type):  # what there is, is of the parts
+    if nested_parts(field.field_type):  # statistics exist only for its children
         return ColumnStats(name=field.name)
     key = field.field_id
     nulls = (file.null_value_counts or {}).get(key)
     if isinstance(field.field_type, FloatType | DoubleType):
         nans = (file.nan_value_counts or {}).get(key)
         if nans is None:
-            # Such bounds are from Parquet's footers, and may lack all row groups that have a NaN.
+            # Such bounds come from Parquet footers, and may omit every row group that contains a
+            # NaN.
             return ColumnStats(name=field.name)
-        nulls = None if nulls is None else nulls + nans  # NaN becomes NULL here
+        nulls = None if nulls is None else nulls + nans  # NaN is served as NULL
     upper = bound_text(field.field_type, (file.upper_bounds or {}).get(key))
     if isinstance(field.field_type, StringType) and upper and len(upper.encode()) >= _TRUNCATED:
         upper = above_prefix(upper)
@@ -280,25 +290,27 @@ def _column_stats(field: NestedField, file: ManifestFile) -> ColumnStats:
 
 
 def _names_in_file(
-    planned: Planned, mapping: NameMapping, location: str
+    planned: PlanInputs, mapping: NameMapping, location: str
 ) -> Mapping[int, str] | None:
-    """By field id, what a file without field ids calls the table's columns and their parts; None:
-    it has field ids."""
+    """Return the names of a file's columns and nested fields by field ID, using the name mapping.
+
+    Return None if the file has its own field IDs.
+    """
     with planned.table.io.new_input(location).open() as opened:
         schema = pq.read_schema(opened)
     if any(_has_field_id(column) for column in schema):
         return None
     names: dict[int, str] = {}
-    twins = _find_names(tuple(mapping), pa.struct(schema), names)
-    if twins:
+    duplicates = _find_names(tuple(mapping), pa.struct(schema), names)
+    if duplicates:
         raise NotAcceleratable(
-            f"{planned.where}: {location} has both {twins[0]!r} and {twins[1]!r}, which the "
-            "table's name mapping takes for one column; rewrite the file"
+            f"{planned.where}: {location} has both {duplicates[0]!r} and {duplicates[1]!r}, "
+            "which the table's name mapping maps to the same column. Rewrite the file."
         )
     if not names:
         raise NotAcceleratable(
-            f"{planned.where}: {location} has no field ids and none of its columns "
-            f"({', '.join(schema.names)}) is in the table's name mapping"
+            f"{planned.where}: {location} has no field IDs, and none of its columns "
+            f"({', '.join(schema.names)}) is in the table's name mapping."
         )
     return names
 
@@ -306,23 +318,23 @@ def _names_in_file(
 def _find_names(
     mapped: Sequence[MappedField], kind: pa.DataType, names: dict[int, str]
 ) -> tuple[str, str] | None:
-    """Put the names that the parts of `kind` have into `names`; two that are said to be one."""
+    """Add the field names of `kind` to `names`. Return two names that map to one ID, if any."""
     by_name = {name: field for field in mapped for name in field.names}
     if pa.types.is_struct(kind):
-        there = [(field.name, field) for field in kind]
+        stored = [(field.name, field) for field in kind]
     elif pa.types.is_map(kind):
-        there = [("key", kind.key_field), ("value", kind.item_field)]
+        stored = [("key", kind.key_field), ("value", kind.item_field)]
     else:
-        there = [("element", kind.field(0))] if kind.num_fields else []
-    for name, field in there:
+        stored = [("element", kind.field(0))] if kind.num_fields else []
+    for name, field in stored:
         known = by_name.get(name)
         if known is None or known.field_id is None:
             continue
         if known.field_id in names:
             return names[known.field_id], name
         names[known.field_id] = name
-        if twins := _find_names(known.fields, field.type, names):
-            return twins
+        if duplicates := _find_names(known.fields, field.type, names):
+            return duplicates
     return None
 
 
@@ -333,7 +345,7 @@ def _named(fields: Sequence[NestedField], names: Mapping[int, str]) -> tuple[tup
 def _part_names(
     fields: Sequence[NestedField], names: Mapping[int, str]
 ) -> tuple[tuple[int, str], ...]:
-    """Of all that is inside of `fields`."""
+    """Return the field ID and stored name of every field nested within `fields`."""
     found: list[tuple[int, str]] = []
     for field in fields:
         parts = nested_parts(field.field_type)

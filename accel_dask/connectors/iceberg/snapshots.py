@@ -1,4 +1,4 @@
-"""Which of an Iceberg table's snapshots a dataset gets, and its place in the table's history."""
+"""Selects the Iceberg snapshot for a dataset, and orders snapshots in the table's history."""
 
 from __future__ import annotations
 
@@ -13,29 +13,32 @@ from accel_dask.errors import ConfigError, SnapshotGone
 from accel_dask.model.datasets.dataset import Dataset
 
 EMPTY_SNAPSHOT = "none"
-"""The snapshot id of a table that has none yet."""
+"""The snapshot ID used for a table that has no snapshots yet."""
 TAG_PREFIX = "accel-"
-"""What the names of our own tags begin with."""
+"""The name prefix of the tags that accel-dask creates."""
 
 _SEQUENCED = 2**41
-"""Above every time in milliseconds until 2039; see `history_order`."""
+"""Greater than any Unix time in milliseconds until 2039. See `history_order`."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Planned:
-    """What a snapshot is planned with: the schema is the snapshot's own, or, for the newest
-    one of a branch, the table's, which may have changed since without a new snapshot."""
+class PlanInputs:
+    """The inputs for planning one snapshot.
+
+    The latest snapshot of a branch uses the table's current schema, which can change without a new
+    snapshot. Any other snapshot uses its own schema.
+    """
 
     dataset: Dataset
     table: Table
     snapshot: Snapshot | None
     schema: Schema
     is_newest: bool
-    """Whether it is the state of the table itself."""
+    """Whether this is the current state of the table's main branch."""
 
     @property
     def where(self) -> str:
-        """For messages: the dataset and its table."""
+        """The dataset and its table, for error messages."""
         return f"{self.dataset.dataset_id} ({self.table_name})"
 
     @property
@@ -47,16 +50,16 @@ class Planned:
         return str(self.snapshot.snapshot_id) if self.snapshot else EMPTY_SNAPSHOT
 
 
-def newest_snapshot(dataset: Dataset, table: Table) -> Planned:
-    """The newest snapshot of what the dataset follows: the table, or the branch or tag `ref`.
+def newest_snapshot(dataset: Dataset, table: Table) -> PlanInputs:
+    """Return the latest snapshot of the main branch, or of the branch or tag in the option `ref`.
 
     Raises:
-        ConfigError: there is no such branch or tag.
+        ConfigError: If the branch or tag does not exist.
     """
     name = dataset.source.option("ref") or MAIN_BRANCH
-    if name == MAIN_BRANCH:  # a table without snapshots has not even this one
+    if name == MAIN_BRANCH:  # an empty table has no ref for its main branch
         newest = table.current_snapshot()
-        return Planned(
+        return PlanInputs(
             dataset=dataset, table=table, snapshot=newest, schema=table.schema(), is_newest=True
         )
     refs = table.metadata.refs
@@ -65,13 +68,13 @@ def newest_snapshot(dataset: Dataset, table: Table) -> Planned:
             sorted({MAIN_BRANCH, *(r for r in refs if not r.startswith(TAG_PREFIX))})
         )
         raise ConfigError(
-            f"{dataset.dataset_id}: {'.'.join(table.name())} has no branch or tag {name!r} (any "
-            f"more); it has {others}"
+            f"{dataset.dataset_id}: Table {'.'.join(table.name())} has no branch or tag "
+            f"{name!r}. Available: {others}."
         )
     snapshot_id = refs[name].snapshot_id
     if refs[name].snapshot_ref_type is SnapshotRefType.TAG:
         return _planned_by_id(dataset, table, str(snapshot_id), newest_id=str(snapshot_id))
-    return Planned(
+    return PlanInputs(
         dataset=dataset,
         table=table,
         snapshot=table.metadata.snapshot_by_id(snapshot_id),
@@ -80,12 +83,12 @@ def newest_snapshot(dataset: Dataset, table: Table) -> Planned:
     )
 
 
-def choose_snapshot(dataset: Dataset, table: Table, wanted: str | None) -> Planned:
-    """The snapshot to plan and the schema to read it with.
+def choose_snapshot(dataset: Dataset, table: Table, wanted: str | None) -> PlanInputs:
+    """Return the snapshot to plan and the schema to read it with.
 
     Raises:
-        SnapshotGone: the table has no such snapshot (any more).
-        ConfigError: as `newest_snapshot`.
+        SnapshotGone: If the snapshot does not exist.
+        ConfigError: See `newest_snapshot`.
     """
     newest = newest_snapshot(dataset, table)
     if wanted is None or wanted == newest.snapshot_name:
@@ -93,30 +96,32 @@ def choose_snapshot(dataset: Dataset, table: Table, wanted: str | None) -> Plann
     return _planned_by_id(dataset, table, wanted, newest_id=newest.snapshot_name)
 
 
-def _planned_by_id(dataset: Dataset, table: Table, wanted: str, *, newest_id: str) -> Planned:
+def _planned_by_id(dataset: Dataset, table: Table, wanted: str, *, newest_id: str) -> PlanInputs:
     snapshot = table.metadata.snapshot_by_id(int(wanted)) if wanted.isdecimal() else None
     if snapshot is None:
         raise SnapshotGone(
-            f"{dataset.dataset_id} ({'.'.join(table.name())}): there is no snapshot {wanted} "
-            f"(any more); the newest is {newest_id}"
+            f"{dataset.dataset_id} ({'.'.join(table.name())}): Snapshot {wanted} does not exist "
+            f"or has expired. The latest snapshot is {newest_id}."
         )
     schema = (
         table.schema() if snapshot.schema_id is None else table.schemas().get(snapshot.schema_id)
     )
     if schema is None:
         raise SnapshotGone(
-            f"{dataset.dataset_id}: schema {snapshot.schema_id} of snapshot {wanted} was removed "
-            "from the table's metadata; publish the newest snapshot"
+            f"{dataset.dataset_id}: Schema {snapshot.schema_id} of snapshot {wanted} was "
+            "removed from the table's metadata. Publish the latest snapshot."
         )
-    return Planned(dataset=dataset, table=table, snapshot=snapshot, schema=schema, is_newest=False)
+    return PlanInputs(
+        dataset=dataset, table=table, snapshot=snapshot, schema=schema, is_newest=False
+    )
 
 
-def history_order(planned: Planned) -> int:
-    """A number that grows along the table's history.
+def history_order(planned: PlanInputs) -> int:
+    """Return a number that increases over the table's history.
 
-    2**41 + sequence number * 2**20 + schema id: a change of the schema alone, which makes no
-    snapshot, is newer than the snapshot before it. Tables of format v1 have no sequence numbers;
-    there it is the time in milliseconds, which is less, so that an upgrade goes forward.
+    The number is 2**41 + sequence number * 2**20 + schema ID, so a schema change without a new
+    snapshot also counts as newer. Format v1 tables have no sequence numbers and use the time in
+    milliseconds instead. That is always smaller, so the number still increases after an upgrade.
     """
     snapshot = planned.snapshot
     if snapshot is None:

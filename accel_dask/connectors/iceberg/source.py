@@ -45,18 +45,18 @@ work_around()
 
 _TAG_ATTEMPTS = 4
 _PIN_MS = 7 * 24 * 3600 * 1000
-"""A tag of ours that nobody prolongs is over then, for whoever expires snapshots."""
+"""The lifetime of a tag. If it is not renewed in time, snapshot expiration removes it."""
 
 
 class IcebergSource(SnapshotSource):
-    """One table of an Iceberg catalog; see `SnapshotSource`."""
+    """An Iceberg table. See `SnapshotSource`."""
 
     def __init__(self, dataset: Dataset) -> None:
-        """Open the catalog and find the table.
+        """Open the catalog and load the table.
 
         Raises:
-            ConfigError: options that do not fit, or a catalog or table that does not exist.
-            SourceUnavailable: the catalog did not answer.
+            ConfigError: If an option is invalid, or the catalog or table does not exist.
+            SourceUnavailable: If the catalog does not respond.
         """
         self._dataset = dataset
         self._metadata_location = dataset.source.option("metadata_location")
@@ -76,7 +76,7 @@ class IcebergSource(SnapshotSource):
         self._trusts_statistics = False
 
     def current_version(self) -> str:
-        """Table, snapshot and schema: unlike the metadata file's name, our own tags leave it."""
+        """Return the table, snapshot and schema IDs, which our own tags do not change."""
         table = self._load_table()
         newest = newest_snapshot(self._dataset, table)
         snapshot = newest.snapshot.snapshot_id if newest.snapshot else 0
@@ -89,7 +89,7 @@ class IcebergSource(SnapshotSource):
             return plan_snapshot(planned, trusts_statistics=self._trusts_statistics)
 
     def history(self) -> tuple[SnapshotInfo, ...]:
-        """The current one and those that it was made from: not those that were withdrawn."""
+        """Return the current snapshot and its ancestors, which excludes rolled-back snapshots."""
         table = self._load_table()
         newest = newest_snapshot(self._dataset, table)
         return tuple(
@@ -107,9 +107,9 @@ class IcebergSource(SnapshotSource):
         name, snapshot_id = _tag_name(label), int(planned.snapshot_id.snapshot)
         try:
             self._set_tag(name, snapshot_id)
-        except Exception as error:  # noqa: BLE001 - any refusal of the catalog means: not pinned
+        except Exception as error:  # noqa: BLE001 - pinning is best effort
             logger.warning(
-                "%s: snapshot %s is not pinned, its files may expire while it is held: %s",
+                "%s: Could not pin snapshot %s, so its files may expire while it is served: %s",
                 self._dataset.dataset_id,
                 snapshot_id,
                 error,
@@ -121,9 +121,12 @@ class IcebergSource(SnapshotSource):
         name = _tag_name(label)
         try:
             self._set_tag(name, None)
-        except Exception as error:  # noqa: BLE001 - any refusal of the catalog leaves the tag
+        except Exception as error:  # noqa: BLE001 - unpinning is best effort
             logger.warning(
-                "%s: tag %s stays on its table: %s", self._dataset.dataset_id, name, error
+                "%s: Could not remove tag %s from the table: %s",
+                self._dataset.dataset_id,
+                name,
+                error,
             )
 
     def pinned_labels(self, prefix: str) -> tuple[str, ...]:
@@ -133,43 +136,47 @@ class IcebergSource(SnapshotSource):
             name for name in self._load_table().metadata.refs if name.startswith(_tag_name(prefix))
         )
 
-    def renew_pins(self, held: Collection[str]) -> None:
+    def renew_pins(self, labels: Collection[str]) -> None:
         if self._catalog is None:
             return
-        ours = frozenset(map(_tag_name, held))
+        ours = frozenset(map(_tag_name, labels))
         where = self._dataset.dataset_id
         table = self._load_table()
         for name, tag in tuple(table.metadata.refs.items()):
             try:
                 if name in ours:
                     self._set_tag(name, tag.snapshot_id)
-                elif name.startswith(TAG_PREFIX) and _left_ms(table, tag) < 0:
-                    logger.info("%s: tag %s is of a cluster that is gone", where, name)
-                    self._set_tag(name, None, is_over=True)
-            except Exception as error:  # noqa: BLE001 - any refusal of the catalog: as it was
-                logger.warning("%s: tag %s stays as it is: %s", where, name, error)
+                elif name.startswith(TAG_PREFIX) and _remaining_ms(table, tag) < 0:
+                    logger.info(
+                        "%s: Removing expired tag %s, which no cluster has renewed.", where, name
+                    )
+                    self._set_tag(name, None, only_if_expired=True)
+            except Exception as error:  # noqa: BLE001 - renewal is best effort
+                logger.warning("%s: Could not update tag %s: %s", where, name, error)
 
-    def _set_tag(self, name: str, wanted: int | None, *, is_over: bool = False) -> None:
-        """Make the tag point at the snapshot `wanted`, for as long as a pin lasts, or remove it;
-        with `is_over` only if its time is over."""
+    def _set_tag(self, name: str, wanted: int | None, *, only_if_expired: bool = False) -> None:
+        """Point the tag at the snapshot `wanted` and renew it, or remove it if `wanted` is None.
+
+        With `only_if_expired`, a tag that has not expired is left unchanged.
+        """
         for attempt in range(_TAG_ATTEMPTS):
             table = self._load_table()
-            there = table.metadata.refs.get(name)
-            left_ms = _left_ms(table, there) if there is not None else 0.0
-            if (there is None and wanted is None) or (is_over and left_ms >= 0):
-                return  # it is gone, or whose it is has prolonged it
-            is_right = there is not None and there.snapshot_id == wanted
-            if is_right and _PIN_MS / 2 < left_ms < float("inf"):
+            existing = table.metadata.refs.get(name)
+            remaining_ms = _remaining_ms(table, existing) if existing is not None else 0.0
+            if (existing is None and wanted is None) or (only_if_expired and remaining_ms >= 0):
+                return  # already removed, or renewed by its owner
+            is_current = existing is not None and existing.snapshot_id == wanted
+            if is_current and _PIN_MS / 2 < remaining_ms < float("inf"):
                 return
             change = table.manage_snapshots()
-            if there is not None:
+            if existing is not None:
                 change = change.remove_tag(name)
             if wanted is not None:
                 age_ms = max(0, _now_ms() - _written_ms(table, wanted))
                 change = change.create_tag(wanted, name, max_ref_age_ms=age_ms + _PIN_MS)
             try:
                 change.commit()
-            except CommitFailedException:  # someone else wrote to the table meanwhile
+            except CommitFailedException:  # a concurrent commit changed the table
                 if attempt == _TAG_ATTEMPTS - 1:
                     raise
 
@@ -178,7 +185,7 @@ class IcebergSource(SnapshotSource):
             self._catalog.close()
 
     def _load_table(self) -> Table:
-        """The table as it is now."""
+        """Load the table's current metadata."""
         with opening(self._dataset):
             catalog, name = self._catalog, self._dataset.source.option("table") or ""
             if catalog is None:
@@ -197,7 +204,7 @@ class IcebergSource(SnapshotSource):
 
     @contextmanager
     def _reading(self, where: str) -> Iterator[None]:
-        """Errors while manifests and footers are read."""
+        """Translate exceptions that occur while manifests and footers are read."""
         try:
             with errors_prefixed(self._dataset):
                 yield
@@ -205,39 +212,44 @@ class IcebergSource(SnapshotSource):
             raise
         except FileNotFoundError as error:
             raise SnapshotGone(
-                f"{where}: a file of the snapshot is gone ({error}); publish the newest snapshot"
+                f"{where}: A file of the snapshot no longer exists ({error}). Publish the "
+                "latest snapshot."
             ) from error
         except pa.ArrowInvalid as error:
-            raise NotAcceleratable(f"{where}: a data file is not Parquet: {error}") from error
+            raise NotAcceleratable(
+                f"{where}: A data file is not a valid Parquet file: {error}"
+            ) from error
         except ValueError as error:
-            raise NotAcceleratable(f"{where}: cannot be planned: {error}") from error
-        except Exception as error:  # file systems and drivers raise anything
+            raise NotAcceleratable(f"{where}: Cannot plan the snapshot: {error}") from error
+        except Exception as error:  # file systems and drivers can raise any exception
             raise SourceUnavailable(
-                f"{where}: planning failed: {type(error).__name__}: {str(error)[:500]}"
+                f"{where}: Planning failed: {type(error).__name__}: {str(error)[:500]}"
             ) from error
 
 
 def _rows_of(snapshot: Snapshot) -> int | None:
-    """Rows of a snapshot, as its writer summed them up. None with delete files: the sum has the
-    rows that these remove."""
+    """Return the row count from the snapshot's summary, or None if it is unknown.
+
+    With delete files it is unknown, because the summary still counts the deleted rows.
+    """
     summary = snapshot.summary
     if summary is None or summary["total-delete-files"] not in {None, "0"}:
         return None
-    told = summary["total-records"]
-    return int(told) if told and told.isdecimal() else None
+    total = summary["total-records"]
+    return int(total) if total and total.isdecimal() else None
 
 
 def _check_catalog_options(dataset: Dataset) -> None:
     for name in ("catalog_uri", "table"):
         if not dataset.source.option(name):
             raise ConfigError(
-                f"{dataset.dataset_id}: the iceberg connector needs {name!r} "
-                "(or metadata_location alone)"
+                f"{dataset.dataset_id}: The iceberg connector requires the option {name!r}, "
+                "unless metadata_location is set."
             )
     if "." not in (dataset.source.option("table") or ""):
         raise ConfigError(
-            f"{dataset.dataset_id}: table must be 'namespace.name', "
-            f"not {dataset.source.option('table')!r}"
+            f"{dataset.dataset_id}: The table must be given as 'namespace.name', not "
+            f"{dataset.source.option('table')!r}."
         )
 
 
@@ -246,13 +258,13 @@ def _now_ms() -> int:
 
 
 def _written_ms(table: Table, snapshot_id: int) -> int:
-    """When the snapshot was written: the age of a tag counts from there."""
+    """Return the snapshot's commit time, from which Iceberg measures the age of a tag."""
     snapshot = table.snapshot_by_id(snapshot_id)
     return snapshot.timestamp_ms if snapshot else _now_ms()
 
 
-def _left_ms(table: Table, tag: SnapshotRef) -> float:
-    """For how long the tag still keeps its snapshot; infinite: for ever."""
+def _remaining_ms(table: Table, tag: SnapshotRef) -> float:
+    """Return the time until the tag expires, which is infinite if it has no maximum age."""
     if tag.max_ref_age_ms is None:
         return float("inf")
     return _written_ms(table, tag.snapshot_id) + tag.max_ref_age_ms - _now_ms()

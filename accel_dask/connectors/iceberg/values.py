@@ -1,4 +1,4 @@
-"""Iceberg types and single values in the engine's words; used by the Iceberg connector."""
+"""Converts Iceberg types and values to their DuckDB equivalents."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ _TYPES: dict[type[IcebergType], str] = {
     TimestampType: "TIMESTAMP",
     TimestamptzType: "TIMESTAMP WITH TIME ZONE",
     TimestampNanoType: "TIMESTAMP_NS",
-    TimestamptzNanoType: "TIMESTAMP WITH TIME ZONE",  # loads fail at what is finer
+    TimestamptzNanoType: "TIMESTAMP WITH TIME ZONE",  # sub-microsecond values fail to load
     StringType: "VARCHAR",
     UUIDType: "UUID",
     FixedType: "BLOB",
@@ -63,14 +63,14 @@ _UNUSUAL_YEAR = re.compile(r"(0000|-\d+|\d{5,})-\d\d-\d\d")
 
 
 def engine_type(iceberg_type: IcebergType) -> str | None:
-    """The DuckDB type that holds every value of `iceberg_type`; None: there is none."""
+    """Return the DuckDB type for a primitive Iceberg type, or None if there is no lossless one."""
     if isinstance(iceberg_type, DecimalType):
         return f"DECIMAL({iceberg_type.precision},{iceberg_type.scale})"
     return _TYPES.get(type(iceberg_type))
 
 
 def nested_parts(iceberg_type: IcebergType) -> tuple[NestedField, ...]:
-    """A struct's fields, a list's element, or a map's key and value; none of any other type."""
+    """Return a struct's fields, a list's element, a map's key and value, or else nothing."""
     match iceberg_type:
         case StructType():
             return iceberg_type.fields
@@ -83,7 +83,7 @@ def nested_parts(iceberg_type: IcebergType) -> tuple[NestedField, ...]:
 
 
 def engine_column(field: NestedField) -> Column:
-    """A field that `refusal` has nothing against, as the engine has it."""
+    """Convert a supported field to a column."""
     parts = tuple(map(engine_column, nested_parts(field.field_type)))
     kind = engine_type(field.field_type)
     if kind is None:
@@ -100,26 +100,27 @@ def engine_column(field: NestedField) -> Column:
 
 
 def refusal(field: NestedField) -> str:
-    """Why the engine cannot hold the field; empty: it can."""
+    """Return why the field is not supported, or an empty string if it is."""
     parts = nested_parts(field.field_type)
     if not parts and engine_type(field.field_type) is None:
         kind = type(field.field_type).__name__.removesuffix("Type").lower()
-        return f"has the type {kind}, which is not held"
+        return f"has the unsupported type {kind}"
     if parts and field.initial_default is not None:
-        return "has a default of a nested type, which is not read"
+        return "has a default value of a nested type, which is not supported"
     if wrong := part_names_refusal(part.name for part in parts):
         return wrong
     for part in parts:
         if why := refusal(part):
-            return f"has a part {part.name!r}, which {why}"
+            return f"has a field {part.name!r}, which {why}"
     return "" if field.name else NAMELESS
 
 
 def bound_text(iceberg_type: IcebergType, bound: bytes | None) -> str | None:
-    """A manifest's bound as text that the engine casts to the column's type.
+    """Return a manifest's bound as a string that DuckDB can cast to the column's type.
 
-    None where there is no bound or it is not to be trusted: binary values, UUIDs (older writers
-    ordered them as signed numbers), NaN, dates outside the calendar, lengths of another type.
+    Return None if the bound is missing or unreliable. That applies to binary values, UUIDs (which
+    older writers ordered as signed numbers), NaN, dates outside the years 1 to 9999, and bounds
+    whose length does not match the type.
     """
     if bound is None:
         return None
@@ -136,14 +137,14 @@ def _bound_text(iceberg_type: IcebergType, bound: bytes) -> str | None:
         case BooleanType():
             return "true" if bound[0] else "false"
         case IntegerType() | LongType():
-            # A promoted column keeps the bounds of its narrower days.
+            # Files written before a type promotion still have bounds of the narrower type.
             return str(struct.unpack("<i" if len(bound) == 4 else "<q", bound)[0])
         case FloatType() | DoubleType():
             number = struct.unpack("<f" if len(bound) == 4 else "<d", bound)[0]
             return None if math.isnan(number) else repr(number)
         case DecimalType():
             unscaled = int.from_bytes(bound, "big", signed=True)
-            # Arithmetic of `Decimal` would round to its context's 28 digits.
+            # `Decimal` arithmetic would round to the context's 28 digits.
             digits = tuple(map(int, str(abs(unscaled))))
             exact = Decimal((int(unscaled < 0), digits, -iceberg_type.scale))
             return value_text(iceberg_type, exact)
@@ -164,8 +165,10 @@ def _bound_text(iceberg_type: IcebergType, bound: bytes) -> str | None:
 
 
 def value_text(iceberg_type: IcebergType, value: Any) -> str | None:
-    """A value as text that the engine casts to the column's type; times may be numbers of
-    days, microseconds or nanoseconds, as manifests have them."""
+    """Return a value as a string that DuckDB can cast to the column's type.
+
+    Dates and times may be given as numbers of days, microseconds or nanoseconds, as in manifests.
+    """
     if value is None:
         return None
     match iceberg_type:

@@ -1,7 +1,7 @@
-"""Deletion vectors of Iceberg's format v3: which part of which Puffin file is whose.
+"""Locates the deletion vectors of Iceberg format v3 within Puffin files.
 
-pyiceberg reads manifests as format v2 has them, without the fields that say so, and takes two
-vectors in one Puffin file for the same.
+PyIceberg reads manifests with the v2 schema, which lacks the fields that locate a vector, so it
+cannot distinguish two vectors in the same Puffin file.
 """
 
 from __future__ import annotations
@@ -24,11 +24,11 @@ from pyiceberg.manifest import (
 
 from accel_dask.model.datasets.snapshot import DeletionVector
 
-_PLACES: Final = {field.name: place for place, field in enumerate(DATA_FILE_TYPE[3].fields)}
+_FIELD_INDEXES: Final = {field.name: index for index, field in enumerate(DATA_FILE_TYPE[3].fields)}
 
 
 def read_deletes(manifest: ManifestFile, io: FileIO) -> list[ManifestEntry]:
-    """The live entries of a manifest of deletes, with all fields of format v3."""
+    """Return the live entries of a delete manifest, with all fields of format v3."""
     with AvroFile[ManifestEntry](
         io.new_input(manifest.manifest_path),
         MANIFEST_ENTRY_SCHEMAS[3],
@@ -43,17 +43,19 @@ def read_deletes(manifest: ManifestFile, io: FileIO) -> list[ManifestEntry]:
 
 
 def deletion_vector(file: DataFile) -> tuple[str, DeletionVector]:
-    """The vector that an entry tells of, and the data file that it counts for.
+    """Return the path of the data file that a manifest entry refers to, and its deletion vector.
 
     Raises:
-        ValueError: the entry does not say where it is, or for which file.
+        ValueError: If the entry lacks the vector's position or its data file.
     """
     wanted = ("referenced_data_file", "content_offset", "content_size_in_bytes")
     data_file, offset, size = (
-        file[_PLACES[name]] if _PLACES[name] < len(file) else None for name in wanted
+        file[_FIELD_INDEXES[name]] if _FIELD_INDEXES[name] < len(file) else None for name in wanted
     )
     if data_file is None or offset is None or size is None:
-        raise ValueError(f"{file.file_path} does not say for which data file it has deletes")
+        raise ValueError(
+            f"{file.file_path} does not specify the data file or position of its deletion vector"
+        )
     vector = DeletionVector(
         record_count=file.record_count, path=file.file_path, offset=offset, size_bytes=size - 8
     )

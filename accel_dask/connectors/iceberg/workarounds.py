@@ -1,6 +1,6 @@
-"""What pyiceberg does wrong, worked around where it is still wrong.
+"""Workarounds for PyIceberg bugs, each applied only if the installed version has the bug.
 
-Each entry has a test that fails once the library is right, so that it can go.
+Each workaround has a test that fails once the bug is fixed, so that it can be removed.
 """
 
 from __future__ import annotations
@@ -22,12 +22,12 @@ from pyiceberg.types import (
 
 
 def decodes_doubles_exactly() -> bool:
-    """Whether pyiceberg reads a DOUBLE of a manifest as such. 0.12.0 goes by way of a single."""
+    """Return whether PyIceberg decodes doubles exactly. Version 0.12.0 rounds them to floats."""
     return bool(new_decoder(struct.pack("<d", 0.1)).read_double() == 0.1)
 
 
 class _ExactDecoder:
-    """A decoder of pyiceberg whose DOUBLEs have all their digits. Its type cannot be derived."""
+    """Wraps PyIceberg's decoder, which cannot be subclassed, to decode doubles exactly."""
 
     def __init__(self, data: bytes) -> None:
         inner: Any = new_decoder(data)
@@ -40,7 +40,7 @@ class _ExactDecoder:
 
 
 def reads_all_defaults() -> bool:
-    """Whether columns of every type may have a default. 0.12.0 refuses the whole table for one."""
+    """Return whether PyIceberg accepts defaults of all types. Version 0.12.0 rejects the table."""
     try:
         NestedField(1, "c", TimestampNanoType(), initial_default="2024-01-01T00:00:00.000000001")
     except TypeError:
@@ -53,12 +53,12 @@ def _text(_: object, value: str) -> str:
 
 
 def _any(_: object, __: object) -> str:
-    """Nested columns with a default are left out; to pyiceberg all defaults are plain values."""
+    """Return a placeholder default for a nested column, which datasets omit anyway."""
     return ""
 
 
 def work_around() -> None:
-    """Repair the library for this process. Manifests have DOUBLEs as values of partitions only."""
+    """Patch PyIceberg in this process. In manifests, doubles occur only as partition values."""
     if not reads_all_defaults():
         register: Any = from_json.register
         for kind in (TimestampNanoType, TimestamptzNanoType):

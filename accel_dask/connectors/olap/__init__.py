@@ -1,1 +1,1 @@
-"""OLAP engines behind memory. Entry: `registry`; what an engine must do: `base`."""
+"""Clients for fallback engines and source databases. Start with `registry`, then `dbapi`."""

@@ -1,4 +1,4 @@
-"""Engines spoken to by ADBC: any with Arrow Flight SQL, and PostgreSQL."""
+"""ADBC clients for Arrow Flight SQL servers and PostgreSQL."""
 
 from __future__ import annotations
 
@@ -43,10 +43,12 @@ _POSTGRES_SETTINGS: Final = {
     "transform_null_equals": "off",
     "xmlbinary": "base64",
 }
-"""Settings that change results, and that a server, database or role may have other defaults for.
-`lc_monetary` is not among them: it defines what a stored `money` value means."""
+"""Settings that affect results, and whose defaults a server, database or role can override.
+
+`lc_monetary` is deliberately absent, because it defines the meaning of a stored `money` value.
+"""
 _POSTGRES_SESSION: Final = (
-    # Tables are still found by the role's path, but nothing may hide a built-in function.
+    # Keep the role's search path for tables, but let nothing shadow a built-in function.
     (
         "SELECT pg_catalog.set_config('search_path', pg_catalog.concat('pg_catalog, ', "
         "pg_catalog.current_setting('search_path')), false) "
@@ -57,7 +59,7 @@ _POSTGRES_SESSION: Final = (
         f"set_config('{name}', '{value}', false)" for name, value in _POSTGRES_SETTINGS.items()
     ),
 )
-_GONE: Final = (
+_DISCONNECT_MESSAGES: Final = (
     "unavailable", "connection refused", "connection reset", "could not connect", "no connection",
     "server closed the connection", "terminating connection", "broken pipe", "eof", "shutting down",
     "the database system is", "io:", "connection", "unauthenticated",
@@ -65,25 +67,25 @@ _GONE: Final = (
 
 
 class AdbcEngine(OlapEngine):
-    """Common to both: answers come as Arrow."""
+    """The base class for ADBC drivers, which return results as Arrow batches."""
 
     def _batches(self, cursor: Any, schema: pa.Schema) -> Iterator[pa.RecordBatch]:
         for batch in cursor.fetch_record_batch():
             yield conform_batch(batch, schema)
 
-    def _is_gone(self, error: BaseException) -> bool:
+    def _is_disconnect(self, error: BaseException) -> bool:
         text = describe_error(error).lower()
-        return any(word in text for word in _GONE)
+        return any(word in text for word in _DISCONNECT_MESSAGES)
 
     def _cancel(self, connection: Any, cursor: Any) -> None:  # noqa: ARG002
         try:
             cursor.adbc_cancel()
-        except Exception as error:  # noqa: BLE001 - it may have ended by itself meanwhile
-            log.info("a query could not be cancelled: %s", describe_error(error))
+        except Exception as error:  # noqa: BLE001 - the query may already have finished
+            log.info("Could not cancel a query: %s", describe_error(error))
 
 
 class FlightSqlEngine(AdbcEngine):
-    """Any engine with Arrow Flight SQL: Sail, StarRocks >= 3.5, Dremio, Doris."""
+    """A client for an Arrow Flight SQL server, such as Sail, StarRocks 3.5+, Dremio or Doris."""
 
     describes_by_arrow = True
 
@@ -117,13 +119,13 @@ class FlightSqlEngine(AdbcEngine):
             **{
                 StatementOptions.TIMEOUT_QUERY.value: f"{seconds:.3f}",
                 StatementOptions.TIMEOUT_FETCH.value: f"{seconds:.3f}",
-                StatementOptions.TIMEOUT_UPDATE.value: f"{seconds:.3f}",  # of preparing too
+                StatementOptions.TIMEOUT_UPDATE.value: f"{seconds:.3f}",  # also covers preparing
             }
         )
 
 
 class PostgresEngine(AdbcEngine):
-    """PostgreSQL. Every connection is read-only and in UTC."""
+    """A PostgreSQL client. Every connection is read-only and uses UTC."""
 
     def __init__(self, settings: EngineSettings) -> None:
         super().__init__(settings, _POSTGRES_SESSION)
@@ -148,7 +150,7 @@ class PostgresEngine(AdbcEngine):
 
 
 def _conninfo(settings: EngineSettings) -> str:
-    """libpq's connection string; every value quoted."""
+    """Return a libpq connection string with every value quoted."""
     values = {
         "host": settings.host,
         "port": str(settings.port),

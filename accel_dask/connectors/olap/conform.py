@@ -1,5 +1,7 @@
-"""What an engine sent, as exactly the schema that our own engine would give. Nothing is guessed:
-a value that does not convert without loss, or another type, is an error."""
+"""Converts a fallback engine's result to exactly the schema that DuckDB would return.
+
+An incompatible type, or a value that cannot be converted without loss, is an error.
+"""
 
 from __future__ import annotations
 
@@ -14,32 +16,35 @@ from accel_dask.errors import EngineDisagrees, integer_too_wide
 
 
 def conform_batch(batch: pa.RecordBatch, schema: pa.Schema) -> pa.RecordBatch:
-    """
+    """Convert an Arrow batch to `schema`.
+
     Raises:
-        EngineDisagrees: it cannot be brought to `schema`.
-        UnsupportedQuery: an integer needs more than 64 bits, which memory refuses too.
+        EngineDisagrees: If the batch cannot be converted.
+        UnsupportedQuery: If an integer exceeds 64 bits, which executors also reject.
     """
     _check_count(batch.num_columns, schema)
     columns = [
         _converted(column, field) for column, field in zip(batch.columns, schema, strict=True)
     ]
     if not columns:
-        raise EngineDisagrees("the engine sent a batch without columns")
+        raise EngineDisagrees("The fallback engine returned a batch without columns.")
     return pa.record_batch(columns, schema=schema)
 
 
 def _check_count(count: int, schema: pa.Schema) -> None:
     if count != len(schema):
-        raise EngineDisagrees(f"the engine sent {count} columns where {len(schema)} were asked for")
+        raise EngineDisagrees(
+            f"The fallback engine returned {count} columns, but {len(schema)} were expected."
+        )
 
 
 def _converted(column: pa.Array, field: pa.Field) -> pa.Array:
     if isinstance(column, pa.ExtensionArray):
-        column = column.storage  # PostgreSQL's numeric: digits as text
+        column = column.storage  # PostgreSQL's numeric arrives as a string
         if not (pa.types.is_decimal(field.type) or pa.types.is_integer(field.type)):
-            _disagree(field, "a number as text")
+            _raise_mismatch(field, "a numeric string")
     elif not _may_convert(column.type, field.type):
-        _disagree(field, str(column.type))
+        _raise_mismatch(field, str(column.type))
     if column.type == field.type:
         return column
     try:
@@ -47,19 +52,20 @@ def _converted(column: pa.Array, field: pa.Field) -> pa.Array:
             column = column.cast(pa.decimal128(38, 0))
         if pa.types.is_integer(column.type) and pa.types.is_decimal(field.type):
             column = column.cast(pa.decimal128(20, 0))
-        return column.cast(field.type)  # safe: fails where a value would change
+        return column.cast(field.type)  # a safe cast, which fails if a value would change
     except pa.ArrowException as error:
         if field.type == pa.int64() and not pa.types.is_string(column.type):
             raise integer_too_wide(field.name) from error
         raise EngineDisagrees(
-            f"column {field.name!r}: the engine sent a value that is not a {field.type}: "
-            f"{str(error).splitlines()[0][:200]}"
+            f"Column {field.name!r}: The fallback engine returned a value that is not a valid "
+            f"{field.type}: {str(error).splitlines()[0][:200]}"
         ) from error
 
 
-def _disagree(field: pa.Field, sent: str) -> None:
+def _raise_mismatch(field: pa.Field, sent: str) -> None:
     raise EngineDisagrees(
-        f"column {field.name!r}: the engine sent {sent} where {field.type} was asked for"
+        f"Column {field.name!r}: The fallback engine returned {sent}, but {field.type} was "
+        "expected."
     )
 
 
@@ -90,11 +96,11 @@ _PYTHON: Final[tuple[tuple[Any, frozenset[type]], ...]] = (
 
 
 def conform_rows(rows: Sequence[Sequence[Any]], schema: pa.Schema) -> pa.RecordBatch:
-    """Rows of Python values, as a MySQL client gives them, in `schema`.
+    """Convert rows of Python values from a MySQL client to a batch with `schema`.
 
     Raises:
-        EngineDisagrees: they are something else.
-        UnsupportedQuery: an integer needs more than 64 bits, which memory refuses too.
+        EngineDisagrees: If a value cannot be converted.
+        UnsupportedQuery: If an integer exceeds 64 bits, which executors also reject.
     """
     if rows:
         _check_count(len(rows[0]), schema)
@@ -107,27 +113,27 @@ def _array(values: Sequence[Any], field: pa.Field) -> pa.Array:
     allowed = next((types for test, types in _PYTHON if test(field.type)), frozenset())
     kinds_sent = set(map(type, values)) - {type(None)}
     if not kinds_sent <= allowed:
-        _disagree(field, ", ".join(sorted(kind.__name__ for kind in kinds_sent - allowed)))
+        _raise_mismatch(field, ", ".join(sorted(kind.__name__ for kind in kinds_sent - allowed)))
     if pa.types.is_boolean(field.type):
         if not set(values) <= {0, 1, None}:
-            _disagree(field, "a number other than 0 and 1")
+            _raise_mismatch(field, "a number other than 0 and 1")
         values = [None if value is None else bool(value) for value in values]
     elif pa.types.is_integer(field.type) and Decimal in kinds_sent:
-        values = [_whole(value, field) for value in values]
+        values = [_as_integer(value, field) for value in values]
     try:
         return pa.array(values, field.type)
     except (pa.ArrowException, OverflowError) as error:
         if field.type == pa.int64() and isinstance(error, OverflowError):
             raise integer_too_wide(field.name) from error
         raise EngineDisagrees(
-            f"column {field.name!r}: the engine sent a value that is not a {field.type}: "
-            f"{str(error).splitlines()[0][:200]}"
+            f"Column {field.name!r}: The fallback engine returned a value that is not a valid "
+            f"{field.type}: {str(error).splitlines()[0][:200]}"
         ) from error
 
 
-def _whole(value: Any, field: pa.Field) -> int | None:
+def _as_integer(value: Any, field: pa.Field) -> int | None:
     if value is None:
         return None
     if value != int(value):
-        _disagree(field, f"{value}")
+        _raise_mismatch(field, f"{value}")
     return int(value)

@@ -1,5 +1,7 @@
-"""Engines whose drivers speak Python's DBAPI: a pool of connections, and answers streamed from a
-cursor. What sets a driver apart is for those who derive from it."""
+"""The base class for DB-API clients, with a connection pool and streamed results.
+
+Subclasses implement the driver-specific parts.
+"""
 
 from __future__ import annotations
 
@@ -21,79 +23,85 @@ log = logging.getLogger(__name__)
 CONNECT_SECONDS: Final = 5.0
 METADATA_SECONDS: Final = 10.0
 SILENT_SECONDS: Final = 60
-"""Then the kernel asks whether the server is still there, again each `PROBE_SECONDS`; after
-`PROBES` in vain it is gone. Linux would wait for two hours."""
+"""The idle time before TCP keepalive probes start. Linux's default is two hours.
+
+Probes are sent every `PROBE_SECONDS`, and the connection is dropped after `PROBES` failures.
+"""
 PROBE_SECONDS: Final = 10
 PROBES: Final = 6
 _BROKEN: Final = "driver is in unknown state"
-"""Said by a driver that has failed in this process for good."""
+"""The error message of a driver that has failed permanently in this process."""
 LOGIN_REFUSED: Final = re.compile(
     r"authentication failed|no password supplied|unauthenticated|access denied for user|"
     r'FATAL:\s+(role|database) "|no pg_hba.conf entry',
     re.IGNORECASE,
 )
-"""Said by servers that answer, and let nobody in by that user and password. PostgreSQL's client has
-no SQLSTATE where there is no connection."""
+"""Matches the messages with which servers reject a login.
+
+The PostgreSQL client reports no SQLSTATE when it fails to connect.
+"""
 
 
 class OlapEngine:
-    """One engine. Connects when it is first needed; used by several threads."""
+    """A thread-safe client for one database or fallback engine. It connects on first use."""
 
     describes_by_arrow = False
-    """Whether `columns` tells types by Arrow's names rather than by the engine's own."""
+    """Whether `columns` returns Arrow's type names instead of the server's."""
 
     def __init__(self, settings: EngineSettings, session: Sequence[str] = ()) -> None:
-        """`session`: statements that every connection begins with."""
+        """Create a client. The statements in `session` are run on every new connection."""
         self._settings: Final = settings
         self._session = session
         self._pool: Pool[Any] = Pool(
             self._open, self._drop, size=settings.pool_size, name=str(settings)
         )
 
-    # What a driver has to say
+    # Driver-specific methods
 
     def columns(self, table: Sequence[str], quoted: str) -> tuple[tuple[str, str], ...]:
-        """Names and types of a table's columns, none if there is no such table. `quoted` is the
-        table as its dialect writes it.
+        """Return the names and types of a table's columns, or nothing if it does not exist.
+
+        Args:
+            quoted: The table's name, quoted for the server's dialect.
 
         Raises:
-            EngineUnavailable, EngineFailed: it did not say.
+            EngineUnavailable, EngineFailed: If the lookup fails.
         """
         raise NotImplementedError
 
     def _connect(self) -> Any:
-        """A new connection."""
+        """Open a new connection."""
         raise NotImplementedError
 
     def prepare(self, connection: Any, cursor: Any, seconds: float) -> None:
-        """Tell the driver or server how long the next statement of `cursor` may take."""
+        """Set the timeout for the next statement of `cursor`."""
         raise NotImplementedError
 
     def _batches(self, cursor: Any, schema: pa.Schema) -> Iterator[pa.RecordBatch]:
-        """The answer to the statement that `cursor` has executed."""
+        """Yield the result of the statement that `cursor` has executed."""
         raise NotImplementedError
 
-    def _is_gone(self, error: BaseException) -> bool:
-        """Whether `error` says that there is no server any more."""
+    def _is_disconnect(self, error: BaseException) -> bool:
+        """Return whether `error` means that the connection to the server was lost."""
         raise NotImplementedError
 
     def _cancel(self, connection: Any, cursor: Any) -> None:
-        """End the statement of `cursor` at the server."""
+        """Cancel the statement of `cursor` on the server."""
         raise NotImplementedError
 
     def _stream(self, connection: Any) -> Any:
-        """A cursor that does not fetch all of an answer at once."""
+        """Return a cursor that streams results instead of fetching them all at once."""
         return connection.cursor()
 
     def leave(self, cursor: Any, *, is_good: bool) -> None:  # noqa: ARG002
-        """Nobody wants more of the answer; `is_good`: that was all of it."""
+        """Release `cursor`. `is_good` means that its result was read completely."""
         close_quietly(cursor)
 
     def _drop(self, connection: Any) -> None:
-        """Give up a connection."""
+        """Close a connection, ignoring errors."""
         close_quietly(connection)
 
-    # What all have in common
+    # Methods shared by all drivers
 
     def _open(self) -> Any:
         try:
@@ -101,7 +109,7 @@ class OlapEngine:
         except AccelError:
             raise
         except Exception as error:
-            raise self._unavailable("does not answer", error) from error
+            raise self._unavailable("is unreachable", error) from error
         try:
             with connection.cursor() as cursor:
                 for statement in self._session:
@@ -115,10 +123,10 @@ class OlapEngine:
 
     @contextlib.contextmanager
     def session(self) -> Iterator[Any]:
-        """A connection for one long piece of work, outside of the pool.
+        """Open a dedicated connection outside the pool, for long-running work.
 
         Raises:
-            EngineUnavailable, EngineFailed: there is none.
+            EngineUnavailable, EngineFailed: If the connection cannot be opened.
         """
         connection = self._open()
         try:
@@ -128,8 +136,8 @@ class OlapEngine:
 
     @contextlib.contextmanager
     def cursor(self, seconds: float = METADATA_SECONDS) -> Iterator[Any]:
-        """A cursor for small statements, which may take so long."""
-        connection = self._pool.take(seconds)
+        """Provide a pooled cursor for short statements, with a timeout of `seconds`."""
+        connection = self._pool.acquire(seconds)
         is_good = False
         try:
             cursor = connection.cursor()
@@ -144,27 +152,27 @@ class OlapEngine:
         except Exception as error:
             raise self._translated(error) from error
         finally:
-            self._pool.give(connection, is_good=is_good)
+            self._pool.release(connection, is_good=is_good)
 
     def run(self, sql: str, schema: pa.Schema, limits: RunLimits) -> EngineStream:
-        """Start a query. Waits for a connection at most as long as the limits allow.
+        """Start a query. The wait for a connection is bounded by `limits.seconds`.
 
         Raises:
-            EngineUnavailable, EngineFailed, DeadlineExceeded: it did not start.
+            EngineUnavailable, EngineFailed, DeadlineExceeded: If the query cannot be started.
         """
-        connection = self._pool.take(limits.seconds)
+        connection = self._pool.acquire(limits.seconds)
         try:
             cursor = self._stream(connection)
         except Exception as error:
-            self._pool.give(connection, is_good=False)
+            self._pool.release(connection, is_good=False)
             raise self._translated(error) from error
 
         def release(is_good: bool) -> None:
             self.leave(cursor, is_good=is_good)
-            self._pool.give(connection, is_good=is_good)
+            self._pool.release(connection, is_good=is_good)
 
         def batches() -> Iterator[pa.RecordBatch]:
-            # The driver asks when the first batch is wanted, so that a cancel reaches it.
+            # Execute only when the first batch is read, so that the caller can already cancel.
             self.prepare(connection, cursor, limits.seconds)
             cursor.execute(sql)
             yield from self._batches(cursor, schema)
@@ -179,22 +187,19 @@ class OlapEngine:
         )
 
     def _translated(self, error: BaseException) -> AccelError:
-        if self._is_gone(error):
+        if self._is_disconnect(error):
             self._pool.drop_idle()
-            return self._unavailable("went away", error)
-        return EngineFailed(f"{self._settings} did not answer the query: {describe_error(error)}")
+            return self._unavailable("closed the connection", error)
+        return EngineFailed(f"The query failed on the {self._settings}: {describe_error(error)}")
 
-    def _unavailable(self, what: str, error: BaseException) -> EngineUnavailable:
-        told = describe_error(error)
-        if LOGIN_REFUSED.search(told):
-            what = "refuses the login"
-        return EngineUnavailable(f"{self._settings} {what}: {told}")
+    def _unavailable(self, problem: str, error: BaseException) -> EngineUnavailable:
+        cause = describe_error(error)
+        if LOGIN_REFUSED.search(cause):
+            problem = "rejected the login"
+        return EngineUnavailable(f"The {self._settings} {problem}: {cause}")
 
     def ping(self) -> None:
-        """
-        Raises:
-            EngineUnavailable: it does not answer.
-        """
+        """Run a trivial query, and raise `EngineUnavailable` if the server does not respond."""
         with self.cursor() as cursor:
             cursor.execute("SELECT 1")
             cursor.fetchall()
@@ -203,17 +208,20 @@ class OlapEngine:
         self._pool.close()
 
 
-def close_quietly(thing: Any) -> None:
+def close_quietly(resource: Any) -> None:
     try:
-        thing.close()
-    except Exception as error:  # noqa: BLE001 - of something that is given up anyway
-        log.debug("closing a connection: %s", describe_error(error))
+        resource.close()
+    except Exception as error:  # noqa: BLE001 - the resource is being discarded
+        log.debug("Error while closing a connection: %s", describe_error(error))
 
 
 def describe_error(error: BaseException) -> str:
-    """The driver's words, in a line."""
+    """Return the driver's error message as a single line."""
     text = " ".join(str(error).split())
     if _BROKEN in text:
-        log.critical("a driver broke, for all engines of its kind in this process: %s", text)
-        return f"its driver broke in this process; restart the gateway ({text[:200]})"
+        log.critical(
+            "A driver failed permanently, which affects all of its connections in this process: %s",
+            text,
+        )
+        return f"the driver failed permanently in this process; restart the gateway ({text[:200]})"
     return text[:400] or type(error).__name__

@@ -1,5 +1,7 @@
-"""Engines that speak MySQL's protocol: MariaDB, MySQL, StarRocks, Doris. Rows are Python values
-on their way, about 20,000 a second, so answers should be small."""
+"""A client for MariaDB, MySQL, StarRocks and Doris, over the MySQL protocol.
+
+Rows pass through Python objects at about 20,000 per second, so results should be small.
+"""
 
 from __future__ import annotations
 
@@ -28,7 +30,9 @@ log = logging.getLogger(__name__)
 
 _KILL_SECONDS: Final = 1
 _BATCH_ROWS: Final = 1000
-_GONE: Final = frozenset({1040, 1045, 1053, 1158, 1159, 1160, 1161, 1927, 2002, 2003, 2006, 2013})
+_DISCONNECT_CODES: Final = frozenset(
+    {1040, 1045, 1053, 1158, 1159, 1160, 1161, 1927, 2002, 2003, 2006, 2013}
+)
 _ALL_ROWS: Final = 2**64 - 1
 _COMMON_SESSION: Final = (
     (
@@ -41,7 +45,7 @@ _COMMON_SESSION: Final = (
     ),
     "SET SESSION TRANSACTION ISOLATION LEVEL REPEATABLE READ, READ ONLY",
 )
-"""Settings that change results, and that `SET GLOBAL` or `init_connect` may have changed."""
+"""Settings that affect results, and that `SET GLOBAL` or `init_connect` may have changed."""
 _SESSION: Final[dict[str, tuple[str, ...]]] = {
     "mariadb": (
         (
@@ -61,7 +65,7 @@ _SESSION: Final[dict[str, tuple[str, ...]]] = {
     "doris": ("SET time_zone = 'UTC'", f"SET sql_select_limit = {2**63 - 1}"),
     "plain": (),
 }
-"""Makes every session one in which what the dialect writes means what it should."""
+"""The session settings that each dialect's generated SQL relies on."""
 _TIMEOUTS: Final[dict[str, Callable[[float], str]]] = {
     "mariadb": lambda seconds: f"SET SESSION max_statement_time = {seconds:.3f}",
     "mysql": lambda seconds: f"SET SESSION max_execution_time = {max(int(seconds * 1000), 1)}",
@@ -71,12 +75,13 @@ _TIMEOUTS: Final[dict[str, Callable[[float], str]]] = {
 
 
 class MySqlEngine(OlapEngine):
-    """One engine, in the dialect of which its sessions are set up."""
+    """A client for one server, whose sessions are configured for its dialect."""
 
     def __init__(self, settings: EngineSettings, dialect: str) -> None:
         if dialect not in _SESSION:
             raise ConfigError(
-                f"{settings}: unknown dialect {dialect!r}; known dialects: {', '.join(_SESSION)}"
+                f"Unknown dialect {dialect!r} for the {settings}. Supported dialects: "
+                f"{', '.join(_SESSION)}."
             )
         super().__init__(settings, _SESSION[dialect])
         self._dialect = dialect
@@ -96,7 +101,7 @@ class MySqlEngine(OlapEngine):
             database=settings.database or None,
             charset="utf8mb4",
             connect_timeout=seconds,
-            read_timeout=seconds,  # of the greeting too: a stopped server gives none
+            read_timeout=seconds,  # also covers the handshake with a hung server
             write_timeout=seconds,
             autocommit=True,
             ssl=context,
@@ -123,8 +128,8 @@ class MySqlEngine(OlapEngine):
             return tuple((str(column), str(kind)) for column, kind in cursor.fetchall())
 
     def prepare(self, connection: Any, cursor: Any, seconds: float) -> None:  # noqa: ARG002
-        # A server that has gone silent: the socket's own limit is the last resort.
-        connection._read_timeout = seconds + 1  # noqa: SLF001 - it has no other way per statement
+        # The socket timeout is the last resort if the server stops responding.
+        connection._read_timeout = seconds + 1  # noqa: SLF001 - no public per-statement timeout
         with connection.cursor() as plain:
             plain.execute(_TIMEOUTS[self._dialect](seconds))
 
@@ -140,33 +145,35 @@ class MySqlEngine(OlapEngine):
     def leave(self, cursor: Any, *, is_good: bool) -> None:
         if is_good:
             cursor.close()
-        elif cursor._result is not None:  # noqa: SLF001 - else it reads the rest when it goes
+        elif cursor._result is not None:  # noqa: SLF001 - stop it from draining the result
             cursor._result.unbuffered_active = False  # noqa: SLF001
             cursor._result = None  # noqa: SLF001
 
     def _drop(self, connection: Any) -> None:
         with contextlib.suppress(Exception):
-            connection._force_close()  # noqa: SLF001 - its close() may wait for a server
+            connection._force_close()  # noqa: SLF001 - close() may block on the server
 
     def _cancel(self, connection: Any, cursor: Any) -> None:  # noqa: ARG002
-        """Stop the statement at the server; then its socket, so that nobody waits for the end."""
+        """Kill the statement on the server, then close its socket to unblock any reader."""
         try:
             other = self._connect(_KILL_SECONDS)
             with other, other.cursor() as killer:
                 killer.execute(f"KILL QUERY {int(connection.thread_id())}")
-        except Exception as error:  # noqa: BLE001 - the closed socket ends it as well, later
-            log.info("%s: a query could not be killed: %s", self._settings, describe_error(error))
+        except Exception as error:  # noqa: BLE001 - closing the socket also ends the query
+            log.info("Could not kill a query on the %s: %s", self._settings, describe_error(error))
         _force_close(connection)
 
-    def _is_gone(self, error: BaseException) -> bool:
-        return isinstance(error, OSError) or (bool(error.args) and error.args[0] in _GONE)
+    def _is_disconnect(self, error: BaseException) -> bool:
+        return isinstance(error, OSError) or (
+            bool(error.args) and error.args[0] in _DISCONNECT_CODES
+        )
 
 
 def dialect_at(settings: EngineSettings) -> str:
-    """`mariadb` or `mysql`: what the server calls itself.
+    """Return `mariadb` or `mysql`, according to the server's version string.
 
     Raises:
-        EngineUnavailable: it does not answer.
+        EngineUnavailable: If the server does not respond.
     """
     with MySqlEngine(settings, "plain").session() as connection:
         return "mariadb" if "MariaDB" in connection.get_server_info() else "mysql"

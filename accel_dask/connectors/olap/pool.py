@@ -1,4 +1,4 @@
-"""A bounded pool of connections to one engine."""
+"""A bounded connection pool."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ C = TypeVar("C")
 
 
 class Pool(Generic[C]):
-    """At most `size` connections, opened when needed, kept for the next query."""
+    """A pool of at most `size` connections, which are opened on demand and reused."""
 
     def __init__(
         self, open_: Callable[[], C], close: Callable[[C], None], *, size: int, name: str
@@ -27,56 +27,58 @@ class Pool(Generic[C]):
         self._used = 0
         self._is_closed = False
 
-    def take(self, seconds: float) -> C:
-        """A connection, given back with `give`.
+    def acquire(self, seconds: float) -> C:
+        """Acquire a connection. The caller must return it with `release`.
 
         Raises:
-            EngineUnavailable: none became free in time, or none could be opened.
+            EngineUnavailable: If no connection becomes free within `seconds`, or opening one fails.
         """
-        until = time.monotonic() + seconds
+        deadline = time.monotonic() + seconds
         with self._changed:
             while not self._idle and self._used >= self._size:
-                left = until - time.monotonic()
-                if left <= 0 or not self._changed.wait(left):
+                remaining = deadline - time.monotonic()
+                if remaining <= 0 or not self._changed.wait(remaining):
                     raise EngineUnavailable(
-                        f"all {self._size} connections to {self._name} are busy; raise the "
-                        "fallback option pool_size, or retry later"
+                        f"All {self._size} connections to the {self._name} are busy. Retry "
+                        "later, or raise the fallback option pool_size."
                     )
             if self._is_closed:
-                raise EngineUnavailable(f"{self._name} is closed")
+                raise EngineUnavailable(f"The connection pool for the {self._name} is closed.")
             self._used += 1
             if self._idle:
                 return self._idle.pop()
         try:
             return self._open()
         except BaseException:
-            self._less()
+            self._free_slot()
             raise
 
-    def give(self, connection: C, *, is_good: bool) -> None:
-        """Give it back; one in an unknown state is closed."""
+    def release(self, connection: C, *, is_good: bool) -> None:
+        """Return a connection to the pool, or close it if its state is unknown."""
         with self._changed:
-            is_kept = is_good and not self._is_closed
-            if is_kept:
+            is_reusable = is_good and not self._is_closed
+            if is_reusable:
                 self._idle.append(connection)
-        if not is_kept:
-            self._close_aside(connection)
-        self._less()
+        if not is_reusable:
+            self._close_in_background(connection)
+        self._free_slot()
 
-    def _close_aside(self, connection: C) -> None:
-        """Some drivers say goodbye, and wait for an answer that a silent server never gives."""
+    def _close_in_background(self, connection: C) -> None:
+        """Close a connection in a thread, because some drivers block if the server does not
+        respond.
+        """
         threading.Thread(
             target=self._close, args=(connection,), name="engine-close", daemon=True
         ).start()
 
     def drop_idle(self) -> None:
-        """Close those that are not in use: the engine may be another one by now."""
+        """Close the idle connections, because the server may have restarted."""
         with self._changed:
             idle, self._idle = self._idle, []
         for connection in idle:
-            self._close_aside(connection)
+            self._close_in_background(connection)
 
-    def _less(self) -> None:
+    def _free_slot(self) -> None:
         with self._changed:
             self._used -= 1
             self._changed.notify()

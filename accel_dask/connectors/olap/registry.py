@@ -1,4 +1,4 @@
-"""From a dataset's fallback to the engine that it names."""
+"""Creates the client for a database or fallback engine."""
 
 from __future__ import annotations
 
@@ -8,15 +8,15 @@ from accel_dask.errors import MissingPart
 
 
 def open_engine(settings: EngineSettings, dialect: str) -> OlapEngine:
-    """The engine; it connects when it is first asked. Close it.
+    """Return a client that connects on first use. The caller must close it.
 
     Raises:
-        ConfigError: the dialect is none of this kind.
-        MissingPart: a package is not installed.
+        ConfigError: If the dialect does not match the protocol.
+        MissingPart: If the driver is not installed.
     """
     try:
         if settings.kind == "mysql":
-            import pymysql  # noqa: F401 - told now, not at the first query
+            import pymysql  # noqa: F401 - fail now, not at the first query
 
             from accel_dask.connectors.olap.mysql import MySqlEngine
 
@@ -29,6 +29,6 @@ def open_engine(settings: EngineSettings, dialect: str) -> OlapEngine:
             return PostgresEngine(settings)
     except ImportError as error:
         raise MissingPart(
-            f'{settings} needs {error.name}: pip install "accel-dask[olap]"'
+            f'The {settings} requires {error.name}. Run: pip install "accel-dask[olap]"'
         ) from error
     return FlightSqlEngine(settings)

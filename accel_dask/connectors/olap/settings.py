@@ -1,4 +1,4 @@
-"""How to reach an engine: a fallback's options, checked; credentials are named, never held."""
+"""Validated connection settings for databases and fallback engines."""
 
 from __future__ import annotations
 
@@ -13,9 +13,8 @@ from accel_dask.errors import ConfigError
 from accel_dask.model.datasets.fallback import FallbackSpec
 from accel_dask.model.names import did_you_mean
 
-PASSWORD_PREFIX: Final = "ACCEL_ENGINE_"  # noqa: S105 - a prefix of names
-"""Environment variables that may hold an engine's password all begin so: a dataset's options
-must not be a way to read others."""
+PASSWORD_PREFIX: Final = "ACCEL_ENGINE_"  # noqa: S105 - not a password
+"""The required prefix of password variables, so that options cannot expose other variables."""
 
 _SCHEMES: Final = {
     "flightsql": ("grpc", "grpc+tcp", "grpc+tls"),
@@ -25,26 +24,27 @@ _SCHEMES: Final = {
 ALL_SCHEMES: Final = tuple(scheme for schemes in _SCHEMES.values() for scheme in schemes)
 _DEFAULT_PORTS: Final = {"flightsql": 0, "mysql": 3306, "postgresql": 5432}
 OPTIONS: Final = {
-    "uri": "the engine's address, without credentials: " + ", ".join(
+    "uri": "The engine's address, without credentials: " + ", ".join(
         f"{schemes[0]}://host:port" for schemes in _SCHEMES.values()
     ),
-    "user": "the user name",
-    "password_env": "the environment variable of the gateway that has the password; it begins "
-    f"with {PASSWORD_PREFIX}",
-    "password_file": "a file of the gateway's host that has the password",
-    "tls_ca_file": "file with the certificates to trust",
-    "dialect": "the engine's dialect of SQL",
-    "table": "the dataset's table in the engine, as schema.table",
-    "time_travel": "iceberg: the engine reads the dataset's own table, as of the snapshot that "
-    "is served; never: it reads what the table has now",
-    "unverified_dialect": "accept: use a dialect that the project could not test",
-    "pool_size": "connections that one gateway may have",
+    "user": "The user name",
+    "password_env": "The environment variable on the gateway that contains the password. Its "
+    f"name must begin with {PASSWORD_PREFIX}",
+    "password_file": "A file on the gateway's machine that contains the password",
+    "tls_ca_file": "A file with the CA certificates to trust",
+    "dialect": "The engine's SQL dialect",
+    "table": "The name of the dataset's table in the engine, as schema.table",
+    "time_travel": "With `iceberg`, the engine reads the dataset's Iceberg table as of the "
+"served snapshot. With `never` (the default), it reads the table's current data",
+    "unverified_dialect": "Set this to `accept` to use a dialect that has not been tested "
+"against a real server",
+    "pool_size": "The maximum number of connections per gateway",
 }  # fmt: skip
 
 
 @dataclass(frozen=True, slots=True)
 class EngineSettings:
-    """What tells one engine from another. Two datasets with equal settings share it."""
+    """The connection settings of one server. Datasets with equal settings share a client."""
 
     kind: str
     uri: str
@@ -54,7 +54,7 @@ class EngineSettings:
     tls_ca_file: str = ""
     pool_size: int = 8
     secret: str = field(default="", repr=False)
-    """The password itself, where it was looked up already."""
+    """The password, if it has already been resolved."""
 
     @property
     def host(self) -> str:
@@ -76,85 +76,94 @@ class EngineSettings:
         return f"{self.kind} engine at {self.host}:{self.port}"
 
     def password(self, environ: Mapping[str, str] | None = None) -> str:
-        """
+        """Return the password, or an empty string if none is configured.
+
         Raises:
-            ConfigError: it is not where the options say.
+            ConfigError: If the environment variable or file is missing.
         """
         if self.secret:
             return self.secret
         if self.password_env:
             password = (os.environ if environ is None else environ).get(self.password_env)
             if password is None:
-                raise ConfigError(f"{self}: the environment has no {self.password_env}")
+                raise ConfigError(
+                    f"Environment variable {self.password_env}, the password for the {self}, is "
+                    "not set."
+                )
             return password
         if self.password_file:
-            return read_file_text(self.password_file, f"the password for {self}")
+            return read_file_text(self.password_file, f"the password for the {self}")
         return ""
 
 
-def kind_at(uri: str, whose: str) -> str:
-    """The kind of engine at `uri`.
+def kind_at(uri: str, context: str) -> str:
+    """Return the protocol of the server at `uri`. `context` is the prefix for error messages.
 
     Raises:
-        ConfigError: there is none of its scheme, or it has a password.
+        ConfigError: If the scheme is not supported or the URI contains a password.
     """
-    parts = _split(uri, whose)
+    parts = _split(uri, context)
     for kind, schemes in _SCHEMES.items():
         if parts.scheme in schemes:
             if parts.password:
                 raise ConfigError(
-                    f"{whose}: no password in the engine's address; say where it is: "
-                    "--option password_env=ACCEL_SOURCE_... or password_file=/path"
+                    f"{context}: The URI must not contain a password. Use --option "
+                    "password_env=ACCEL_SOURCE_... or password_file=/path instead."
                 )
             return kind
     raise ConfigError(
-        f"{whose}: an engine's address begins with one of "
-        f"{', '.join(scheme + '://' for scheme in ALL_SCHEMES)}"
+        f"{context}: The URI must begin with one of "
+        f"{', '.join(scheme + '://' for scheme in ALL_SCHEMES)}."
     )
 
 
-def _split(uri: str, whose: str) -> SplitResult:
+def _split(uri: str, context: str) -> SplitResult:
     try:
         parts = urlsplit(uri)
         _ = parts.port
     except ValueError as error:
         raise ConfigError(
-            f"{whose}: an engine's address is scheme://host:port, with a port up to 65535"
+            f"{context}: The URI must have the form scheme://host:port, with a port up to 65535."
         ) from error
     return parts
 
 
-def engine_settings(spec: FallbackSpec, whose: str) -> EngineSettings:
-    """
+def engine_settings(spec: FallbackSpec, context: str) -> EngineSettings:
+    """Return the validated settings of a fallback engine.
+
     Raises:
-        ConfigError: an option is unknown, missing or wrong.
+        ConfigError: If an option is unknown, missing or invalid.
     """
     if spec.engine not in _SCHEMES:
         raise ConfigError(
-            f"{whose}: unknown fallback engine {spec.engine!r}; known engines: "
-            f"{', '.join(_SCHEMES)}"
+            f"{context}: Unknown fallback engine {spec.engine!r}. Supported engines: "
+            f"{', '.join(_SCHEMES)}."
         )
     for name, _ in spec.options:
         if name not in OPTIONS:
-            hint = did_you_mean(name, OPTIONS) or f"; known options: {', '.join(OPTIONS)}"
-            raise ConfigError(f"{whose}: a fallback has no option {name!r}{hint}")
-    parts = _split(spec.option("uri"), whose)
+            hint = did_you_mean(name, OPTIONS) or f". Supported options: {', '.join(OPTIONS)}."
+            raise ConfigError(f"{context}: A fallback engine has no option {name!r}{hint}")
+    parts = _split(spec.option("uri"), context)
     if parts.scheme not in _SCHEMES[spec.engine]:
         raise ConfigError(
-            f"{whose}: the fallback's uri must begin with one of "
-            f"{', '.join(scheme + '://' for scheme in _SCHEMES[spec.engine])}"
+            f"{context}: The fallback's uri must begin with one of "
+            f"{', '.join(scheme + '://' for scheme in _SCHEMES[spec.engine])}."
         )
     if parts.username or parts.password:
         raise ConfigError(
-            f"{whose}: no credentials in the fallback's uri; use user and password_env "
-            "or password_file"
+            f"{context}: The fallback's uri must not contain credentials. Use the options user "
+            "and password_env or password_file."
         )
     variable = spec.option("password_env")
     if variable and not variable.startswith(PASSWORD_PREFIX):
-        raise ConfigError(f"{whose}: password_env must begin with {PASSWORD_PREFIX}")
+        raise ConfigError(
+            f"{context}: The variable in password_env must begin with {PASSWORD_PREFIX}."
+        )
     size = spec.option("pool_size", "8")
     if not size.isdecimal() or not 1 <= int(size) <= 64:
-        raise ConfigError(f"{whose}: pool_size is a number from 1 to 64, not {size!r}")
+        raise ConfigError(
+            f"{context}: Option pool_size must be a number from 1 to 64, not {size!r}."
+        )
     return EngineSettings(
         kind=spec.engine,
         uri=spec.option("uri"),

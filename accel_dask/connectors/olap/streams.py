@@ -1,4 +1,4 @@
-"""An engine's answer under its limits; what every kind of engine wraps its batches in."""
+"""Streams a fallback engine's result and enforces the limits on it."""
 
 from __future__ import annotations
 
@@ -21,18 +21,20 @@ from accel_dask.errors import (
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RunLimits:
-    """Bounds of one query at an engine."""
+    """The limits of one query on a fallback engine."""
 
     seconds: float
     max_rows: int
     max_bytes: int
     promised_rows: int | None = None
-    """More rows than this cannot be right; None: nothing is known."""
+    """The most rows that a correct result can have, or None if unknown."""
 
 
 class EngineStream:
-    """Batches of one answer, in exactly the schema that was asked for. Counts rows and bytes, knows
-    the deadline, and gives the connection back once."""
+    """The batches of one result, in exactly the requested schema.
+
+    The stream enforces the row, byte and time limits, and releases its connection exactly once.
+    """
 
     def __init__(
         self,
@@ -44,7 +46,7 @@ class EngineStream:
         cancel: Callable[[], None],
         release: Callable[[bool], None],
     ) -> None:
-        """`release` is told whether the connection may be used again."""
+        """Wrap `batches`. `release` is called with whether the connection can be reused."""
         self._batches = batches
         self._limits: Final = limits
         self._engine = engine
@@ -52,20 +54,20 @@ class EngineStream:
         self._cancel = cancel
         self._release: Callable[[bool], None] | None = release
         self._lock = threading.Lock()
-        self._ends_at = time.monotonic() + limits.seconds
+        self._deadline = time.monotonic() + limits.seconds
         self._rows = self._bytes = 0
-        self._is_cancelled = self._is_whole = False
+        self._is_cancelled = self._is_complete = False
 
     def read(self) -> pa.RecordBatch | None:
-        """The next batch; None: that was all of the answer.
+        """Return the next batch, or None at the end of the result.
 
         Raises:
-            EngineUnavailable: it went away.
-            EngineFailed: it failed on the query.
-            EngineDisagrees: it gave something else than was asked.
-            RowLimit, DeadlineExceeded: a limit was reached.
+            EngineUnavailable: If the connection was lost.
+            EngineFailed: If the query failed on the engine.
+            EngineDisagrees: If the result does not have the expected schema or size.
+            RowLimit, DeadlineExceeded: If a limit was exceeded.
         """
-        if self._is_whole:
+        if self._is_complete:
             return None
         try:
             batch = next(self._batches, None)
@@ -75,29 +77,30 @@ class EngineStream:
             raise self._error(error) from error
         self._check_time()
         if batch is None:
-            self._is_whole = True
+            self._is_complete = True
             return None
         self._count(batch)
         return batch
 
     def _error(self, error: BaseException) -> AccelError:
         if self._is_cancelled:
-            return QueryCancelled(f"the query at {self._engine} was cancelled")
-        if time.monotonic() >= self._ends_at - 0.05:
-            return self._late()
+            return QueryCancelled(f"The query on the {self._engine} was canceled.")
+        if time.monotonic() >= self._deadline - 0.05:
+            return self._timeout_error()
         return self._translate(error)
 
-    def _late(self) -> DeadlineExceeded:
+    def _timeout_error(self) -> DeadlineExceeded:
         return DeadlineExceeded(
-            f"{self._engine} did not answer within {self._limits.seconds:.1f} s, the limit of the "
-            "tenant's fallback_deadline_ms or what was left of the query's own"
+            f"The {self._engine} did not finish the query within {self._limits.seconds:.1f} s. "
+            "The limit is the tenant's fallback_deadline_ms, or the time remaining until the "
+            "query's own deadline."
         )
 
     def _check_time(self) -> None:
         if self._is_cancelled:
-            raise QueryCancelled(f"the query at {self._engine} was cancelled")
-        if time.monotonic() >= self._ends_at:
-            raise self._late()
+            raise QueryCancelled(f"The query on the {self._engine} was canceled.")
+        if time.monotonic() >= self._deadline:
+            raise self._timeout_error()
 
     def _count(self, batch: pa.RecordBatch) -> None:
         self._rows += batch.num_rows
@@ -105,26 +108,26 @@ class EngineStream:
         limits = self._limits
         if limits.promised_rows is not None and self._rows > limits.promised_rows:
             raise EngineDisagrees(
-                f"{self._engine} sent {self._rows:,} rows of an answer that has at most "
-                f"{limits.promised_rows:,}"
+                f"The {self._engine} returned {self._rows:,} rows, but the result can have at "
+                f"most {limits.promised_rows:,}."
             )
         if self._rows > limits.max_rows:
             raise RowLimit(
-                f"the answer of {self._engine} has more than {limits.max_rows:,} rows, the "
-                "limit of its fallback (fallback_max_rows, or the client's own max_result_rows); "
-                "aggregate, filter or add a LIMIT"
+                f"The result from the {self._engine} exceeds the limit of {limits.max_rows:,} "
+                "rows (fallback_max_rows, or the client's max_result_rows). Aggregate, filter "
+                "or add a LIMIT."
             )
         if self._bytes > limits.max_bytes:
             raise RowLimit(
-                f"the answer of {self._engine} has more than {limits.max_bytes:,} bytes, the "
-                "limit of its fallback (fallback_max_bytes, or the client's own max_result_bytes); "
-                "ask for fewer columns or rows"
+                f"The result from the {self._engine} exceeds the limit of {limits.max_bytes:,} "
+                "bytes (fallback_max_bytes, or the client's max_result_bytes). Select fewer "
+                "columns or rows."
             )
 
     def cancel(self) -> None:
-        """End it at the engine too. From any thread; a blocked `read` fails."""
+        """Cancel the query on the engine. Any thread may call this; a blocked `read` then fails."""
         self._is_cancelled = True
-        if not self._is_whole:
+        if not self._is_complete:
             self._cancel()
 
     def close(self) -> None:
@@ -132,6 +135,6 @@ class EngineStream:
             release, self._release = self._release, None
         if release is None:
             return
-        if not self._is_whole and not self._is_cancelled:
+        if not self._is_complete and not self._is_cancelled:
             self._cancel()
-        release(self._is_whole)
+        release(self._is_complete)

@@ -1,7 +1,7 @@
-"""Ordered categories in Parquet files: pandas' ordered categoricals, Arrow's ordered dictionaries
-and Polars' Enum. They are served as an ENUM.
+"""Reads ordered categories from Parquet files, so that they can be served as an ENUM.
 
-The footer only marks such a column. Its categories are the dictionary page of each row group.
+These are pandas ordered categoricals, Arrow ordered dictionaries and Polars enums. The footer only
+marks such a column; the categories are in the dictionary page of each row group.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ import pyarrow.parquet as pq
 from accel_dask.model.type_names import enum_refusal, enum_type
 
 Categories = tuple[str, ...]
-"""In ascending order. Empty: the file has values, but not their order."""
+"""Categories in ascending order. Empty if the file has values but does not store their order."""
 
 _BUFFER_BYTES: Final = 64 * 1024
 _POLARS_KEYS: Final = (b"_PL_ENUM_VALUES2", b"_PL_ENUM_VALUES")
@@ -63,10 +63,10 @@ def _polars_labels(encoded: bytes) -> Iterator[str]:
 
 
 def ordered_type(found: Mapping[Categories, str]) -> tuple[str, str]:
-    """Return the type that keeps the order of all lists of categories, or why there is none.
+    """Return a type that preserves the order of all category lists, and the reason if none does.
 
     Args:
-        found: each distinct list, with the path of a file that has it.
+        found: Each distinct list, with the path of a file that contains it.
     """
     if () in found:
         return "", f"is an ordered category, but {found[()]} does not store the order"
@@ -84,7 +84,7 @@ def ordered_type(found: Mapping[Categories, str]) -> tuple[str, str]:
 
 
 def order_remedy(name: str, kind: str) -> str:
-    """Return how to proceed with a column of the type `kind` whose order is not known."""
+    """Return the remedy for a column of the type `kind` whose category order is unknown."""
     return (
         f"declare the order with the option schema=\"{name} ENUM('low', 'high')\", or ignore it "
         f'with schema="{name} {kind}"'

@@ -31,10 +31,10 @@ def uncommitted_files(
     """Yield each listed file that Spark would not read, with the reason.
 
     Args:
-        tables: the result of `find_tables`.
+        tables: The result of `find_tables`.
 
     Raises:
-        NotAcceleratable: a commit record cannot be parsed.
+        NotAcceleratable: If a commit record cannot be parsed.
     """
     sinks = {table for table in tables.values() if table.format is Format.SPARK_SINK}
     logs = {sink: _sink_files(place, sink.directory) for sink in sinks}
@@ -96,6 +96,6 @@ def _read(place: Place, paths: Iterable[str]) -> Iterator[tuple[str, bytes]]:
 
 def _unreadable(path: str) -> NotAcceleratable:
     return NotAcceleratable(
-        f"the commit record {path} cannot be parsed, so it is not known which files are "
-        "committed. Publish again when the writer has finished"
+        f"Cannot parse the commit record {path}, so it is unknown which files are committed. "
+        "Publish again when the writer has finished."
     )

@@ -1,4 +1,4 @@
-"""The footers of Parquet files, read once per file."""
+"""Reads and caches the footers of Parquet files."""
 
 from __future__ import annotations
 
@@ -35,45 +35,51 @@ from accel_dask.model.datasets.snapshot import ColumnStats
 from accel_dask.model.type_names import FLOATS
 
 _FEW_FILES: Final = 32
-"""Opening an engine costs 12 ms of CPU, as much as reading so many footers more than once."""
+"""Up to this many footers are read with a shared DuckDB instance that has no metadata cache.
+
+A new instance costs 12 ms of CPU, about as much as parsing this many footers repeatedly.
+"""
 _BATCH: Final = 250
 _READERS: Final = 8
-_MOST_KEPT: Final = 300_000
-"""Columns of footers that are remembered, about 100 MiB."""
+_MAX_CACHED_COLUMNS: Final = 300_000
+"""The capacity of the footer cache in columns, which is about 100 MiB."""
 _SETTLED_NS: Final = 1_000_000_000
-"""A file changed later than so long ago may change again without another time of change."""
-# Statistics of these types are not texts that cast back to the same value.
+"""Younger files are not cached, because they can change again without a new timestamp."""
+# The statistics of these types do not round-trip through strings.
 _NO_BOUNDS: Final = ("BLOB", "UUID", "INT96")
 _NO_INDEX: Final = StoredIndex()
 
 
 @dataclass(frozen=True, slots=True)
 class FileFacts:
-    """What a footer says."""
+    """The information from one file's footer."""
 
     rows: int
     columns: tuple[FileColumn, ...]
     stats: Mapping[str, ColumnStats]
-    """Statistics of columns that can be held, in the file's own types; none of nested ones, whose
-    parts have them."""
+    """The statistics of the supported scalar columns, in the file's own types."""
     has_iceberg_schema: bool = False
     """Whether the footer has the key that Iceberg's writers add."""
     index: StoredIndex = _NO_INDEX
     categories: Mapping[str, frozenset[Categories]] = field(default_factory=dict)
-    """The categories of each ordered string column; none for other ordered columns, including
-    those that the writer moved into directory names."""
+    """The categories of each ordered string column.
+
+    The set is empty for other ordered columns, including those that the writer moved into directory
+    names.
+    """
 
 
 def read_facts(files: Sequence[ListedFile], place: Place, source: str) -> Mapping[str, FileFacts]:
-    """What the footers of `files` say, by path; those that were read before are not read again.
-    These are all files that `source` has now: the footers of its others are forgotten.
+    """Return the footer information of `files` by path, using the cache where possible.
+
+    `files` must be all current files of `source`, because its other cache entries are evicted.
 
     Raises:
-        duckdb.Error: a file is gone, or is not Parquet.
-        LoadError, ConfigError: as `place`.
+        duckdb.Error: If a file is missing or is not a Parquet file.
+        LoadError, ConfigError: If `place` cannot read a file.
     """
     known = _KNOWN.find(files)
-    _KNOWN.forget_others(source, known.keys())
+    _KNOWN.evict_others(source, known.keys())
     missing = [file for file in files if file.path not in known]
     if missing:
         started_ns = time.time_ns()
@@ -85,24 +91,24 @@ def read_facts(files: Sequence[ListedFile], place: Place, source: str) -> Mappin
         settled = [
             f for f in missing if max(f.changed_ns, f.modified_ns) < started_ns - _SETTLED_NS
         ]
-        _KNOWN.keep(source, settled, known)
+        _KNOWN.store(source, settled, known)
     return known
 
 
-class _Kept(NamedTuple):
+class _CachedFooter(NamedTuple):
     source: str
     file: ListedFile
     facts: FileFacts
 
 
-class _Entries(LRUCache[str, _Kept]):
+class _Entries(LRUCache[str, _CachedFooter]):
     """Footers by path, with an index by source that follows evictions."""
 
     def __init__(self) -> None:
-        super().__init__(_MOST_KEPT, getsizeof=lambda entry: 1 + len(entry.facts.stats))
+        super().__init__(_MAX_CACHED_COLUMNS, getsizeof=lambda entry: 1 + len(entry.facts.stats))
         self.paths_by_source: dict[str, set[str]] = {}
 
-    def add(self, entry: _Kept) -> None:
+    def add(self, entry: _CachedFooter) -> None:
         self.pop(entry.file.path, None)
         self[entry.file.path] = entry
         self.paths_by_source.setdefault(entry.source, set()).add(entry.file.path)
@@ -115,7 +121,7 @@ class _Entries(LRUCache[str, _Kept]):
             del self.paths_by_source[source]
 
 
-class _KnownFooters:
+class _FooterCache:
     """A thread-safe LRU cache of footers. An entry is valid only while its file is unchanged."""
 
     def __init__(self) -> None:
@@ -127,31 +133,31 @@ class _KnownFooters:
             entries = [(file, self._entries.get(file.path)) for file in files]
         return {file.path: entry.facts for file, entry in entries if entry and entry.file == file}
 
-    def keep(
+    def store(
         self, source: str, files: Iterable[ListedFile], facts: Mapping[str, FileFacts]
     ) -> None:
         with self._lock:
             for file in files:
-                self._entries.add(_Kept(source, file, facts[file.path]))
+                self._entries.add(_CachedFooter(source, file, facts[file.path]))
 
-    def forget_others(self, source: str, paths: Iterable[str]) -> None:
+    def evict_others(self, source: str, paths: Iterable[str]) -> None:
         with self._lock:
             for path in self._entries.paths_by_source.get(source, set()).difference(paths):
                 del self._entries[path]
 
 
-_KNOWN: Final = _KnownFooters()
+_KNOWN: Final = _FooterCache()
 
 
 @contextmanager
 def _engine_for(files: int) -> Iterator[duckdb.DuckDBPyConnection]:
-    """To read the footers of so many files with."""
+    """Provide a DuckDB connection that suits reading the given number of footers."""
     if files <= _FEW_FILES:
-        with _standing_engine().cursor() as cursor:
+        with _shared_engine().cursor() as cursor:
             yield cursor
         return
     with _new_engine() as engine:
-        engine.execute("SET GLOBAL parquet_metadata_cache = true")  # and it goes with the engine
+        engine.execute("SET GLOBAL parquet_metadata_cache = true")  # freed on close
         yield engine
 
 
@@ -162,8 +168,8 @@ def _new_engine() -> duckdb.DuckDBPyConnection:
 
 
 @cache
-def _standing_engine() -> duckdb.DuckDBPyConnection:
-    """One for all sources of the process, opened when first used. It keeps nothing."""
+def _shared_engine() -> duckdb.DuckDBPyConnection:
+    """Return the process-wide DuckDB instance, which caches nothing."""
     engine = _new_engine()
     engine.execute("SET GLOBAL enable_external_file_cache = false")
     return engine
@@ -175,17 +181,17 @@ def _read(
     with place.opened(files) as places, engine.cursor() as cursor:
         paths = [[glob.escape(path) for path in places]]
 
-        def ask(sql: str) -> list[tuple[Any, ...]]:
+        def query(sql: str) -> list[tuple[Any, ...]]:
             return cursor.execute(sql, paths).fetchall()
 
-        writers = ask(WRITERS_SQL)
-        columns = top_level_columns(ask(SCHEMA_SQL), writers)
-        groups = ask(
+        writers = query(WRITERS_SQL)
+        columns = top_level_columns(query(SCHEMA_SQL), writers)
+        groups = query(
             "SELECT file_name, path_in_schema, column_id, row_group_num_rows, num_values, "
             "stats_null_count, stats_nan_count, stats_min_value, stats_max_value "
             "FROM parquet_metadata($1)"
         )
-    of_iceberg = {path for path, key, _ in writers if key == b"iceberg.schema"}
+    iceberg_paths = {path for path, key, _ in writers if key == b"iceberg.schema"}
     indexes = {path: stored_index(value) for path, key, value in writers if key == b"pandas"}
     pandas = {path: value for path, key, value in writers if key == b"pandas"}
     listed = {file.path: file for file in files}
@@ -193,7 +199,7 @@ def _read(
     by_column: dict[tuple[str, str], list[tuple[Any, ...]]] = {}
     for path, name, number, group_rows, *group in groups:
         by_column.setdefault((path, name), []).append(tuple(group))
-        if number == 0:  # a file has one column at least
+        if number == 0:  # every file has at least one column
             rows[path] += group_rows
     schemas: dict[tuple[FileColumn, ...], tuple[FileColumn, ...]] = {}
     return {
@@ -202,12 +208,14 @@ def _read(
             schemas.setdefault(columns[path], columns[path]),
             MappingProxyType(
                 {
-                    column.name: _statistics(column, held, by_column.get((path, column.name), ()))
+                    column.name: _statistics(
+                        column, column_type, by_column.get((path, column.name), ())
+                    )
                     for column in columns[path]
-                    if not column.parts and (held := dataset_type(column)) is not None
+                    if not column.parts and (column_type := dataset_type(column)) is not None
                 }
             ),
-            has_iceberg_schema=path in of_iceberg,
+            has_iceberg_schema=path in iceberg_paths,
             index=indexes.get(path, _NO_INDEX),
             categories=_categories(place, listed[places[path]], columns[path], pandas.get(path)),
         )
@@ -228,20 +236,24 @@ def _categories(
             with place.open(file) as content:
                 found |= read_categories(content, strings)
         except OSError as error:
-            raise SnapshotGone(f"{file.path} cannot be read: {error}") from error
+            raise SnapshotGone(f"Cannot read {file.path}: {error}") from error
     return found
 
 
-def _statistics(column: FileColumn, held: str, groups: Iterable[tuple[Any, ...]]) -> ColumnStats:
+def _statistics(
+    column: FileColumn, column_type: str, groups: Iterable[tuple[Any, ...]]
+) -> ColumnStats:
     parts: list[tuple[ColumnStats | None, int]] = []
     for rows, nulls, nans, lower, upper in groups:
-        if held in FLOATS:  # NaN becomes NULL, and min and max say nothing of it
+        if column_type in FLOATS:  # NaN is served as NULL, and min and max ignore it
             known_nulls = None if nulls is None or nans is None else nulls + nans
         else:
             known_nulls = nulls
-        # Backslashes may be the engine's escapes of bytes that are no text.
+        # A backslash may be DuckDB's escape for bytes that are not valid UTF-8.
         known = not column.type.startswith(_NO_BOUNDS) and "\\" not in f"{lower}{upper}"
-        if held in FLOATS and "nan" in f"{lower}{upper}":  # it also disturbs the other bound
+        if (
+            column_type in FLOATS and "nan" in f"{lower}{upper}"
+        ):  # NaN also corrupts the other bound
             known = False
         stats = ColumnStats(
             name=column.name,
@@ -250,9 +262,9 @@ def _statistics(column: FileColumn, held: str, groups: Iterable[tuple[Any, ...]]
             upper=upper if known else None,
         )
         parts.append((stats, rows))
-    return merge_stats(column.name, held, parts)
+    return merge_stats(column.name, column_type, parts)
 
 
 def single_as_double(text: str) -> str:
-    """A bound of a FLOAT column as the DOUBLE of the same value: 0.1 is 0.10000000149011612."""
+    """Convert a FLOAT bound to the DOUBLE with the same value, as 0.1 to 0.10000000149011612."""
     return repr(struct.unpack("<f", struct.pack("<f", float(text)))[0])

@@ -27,7 +27,7 @@ _READERS: Final = 8
 
 @dataclass(frozen=True, slots=True)
 class KeyConflict:
-    """A file with a row whose value differs from that of its directory. None is NULL."""
+    """A file with a row whose value differs from its directory's value. None represents NULL."""
 
     path: str
     column: str
@@ -42,14 +42,14 @@ def first_conflict(
     values: Mapping[str, KeyValues],
     keys: Collection[str],
 ) -> KeyConflict | None:
-    """Return the first conflict in the directory keys `keys`, or None if all rows agree.
+    """Return the first conflict in the partition keys `keys`, or None if all rows agree.
 
-    The column is read from each file whose footer does not show that it agrees.
+    The column is read from each file whose footer statistics do not prove that it agrees.
 
     Raises:
-        NotAcceleratable: such a column cannot be read.
+        NotAcceleratable: If such a column cannot be read.
     """
-    doubtful = [
+    unproven = [
         (file, column, text)
         for file in files
         if facts[file.path].rows
@@ -69,7 +69,7 @@ def first_conflict(
 
     pool = ThreadPoolExecutor(_READERS)
     try:
-        return next(filter(None, pool.map(lambda one: check(*one), doubtful)), None)
+        return next(filter(None, pool.map(lambda one: check(*one), unproven)), None)
     finally:
         pool.shutdown(cancel_futures=True)
 
@@ -106,8 +106,8 @@ def _distinct_values(place: Place, file: ListedFile, name: str) -> Iterator[str 
                     yield from map(_text, column.unique().to_pylist())
     except (pa.ArrowException, OSError, OverflowError) as error:
         raise NotAcceleratable(
-            f"column {name!r} of {file.path} cannot be compared with the directory of that name: "
-            f"{error}. Set the option hive_conflict to 'file' or 'directory'"
+            f"Cannot compare column {name!r} of {file.path} with the directory of the same "
+            f"name: {error}. Set the option hive_conflict to 'file' or 'directory'."
         ) from error
 
 

@@ -1,4 +1,4 @@
-"""The files under a path of a file system, listed cheaply."""
+"""Lists the files below a path on a local or mounted file system."""
 
 from __future__ import annotations
 
@@ -13,38 +13,40 @@ from pathlib import Path
 
 @dataclass(frozen=True, slots=True)
 class ListedFile:
-    """A file as it was listed."""
+    """An entry in a file listing."""
 
     path: str
     size_bytes: int
     modified_ns: int
     changed_ns: int
-    """When its content or its directory entry changed; nobody can set it."""
+    """The file's ctime, which unlike the modification time cannot be set by a program."""
     inode: int
     version: str
-    """Tells its content from another one under the same path."""
+    """A value that changes when the file's content changes."""
 
 
 @dataclass(frozen=True, slots=True)
 class Listing:
-    """All files of a source at one moment."""
+    """All files of a source at one point in time."""
 
     files: tuple[ListedFile, ...]
-    """By path."""
+    """The non-empty files, sorted by path."""
     empty: tuple[str, ...]
-    """Paths of files without a single byte."""
+    """The paths of empty files."""
     changed_ns: int
-    """When a file was last written, added or removed."""
+    """The last time at which a file was written, added or removed."""
     others: tuple[str, ...] = ()
-    """Paths of the other entries of the files' directories: hidden names, and names that do not end
-    in `.parquet` or do not match the pattern."""
+    """The paths of other entries in the same directories.
+
+    These have hidden names, or names that do not end in `.parquet` or do not match the pattern.
+    """
 
 
 def list_files(root: Path, pattern: str | None) -> Listing:
-    """The files below `root`, or those that `pattern` matches.
+    """List the files below `root`, or the files that match `pattern`.
 
     Raises:
-        OSError: the directory cannot be read.
+        OSError: If a directory cannot be read.
     """
     times, others = [0], list[str]()
     if pattern is None:
@@ -75,12 +77,16 @@ def listed_file(path: str, status: os.stat_result) -> ListedFile:
 def _walk(
     directory: str, times: list[int], others: list[str]
 ) -> Iterator[tuple[str, os.stat_result]]:
-    """Files whose names end in `.parquet`; directories remember when entries came and went."""
+    """Yield the `.parquet` files below `directory`.
+
+    The modification time of each directory, which reflects added and removed files, is appended to
+    `times`.
+    """
     try:
-        times.append(os.stat(directory).st_mtime_ns)  # noqa: PTH116 - thousands of them
+        times.append(os.stat(directory).st_mtime_ns)  # noqa: PTH116 - pathlib is too slow here
         with os.scandir(directory) as scan:
             entries = list(scan)
-    except FileNotFoundError:  # removed meanwhile
+    except FileNotFoundError:  # removed concurrently
         return
     for entry in entries:
         is_visible = not is_hidden(entry.name)
@@ -97,7 +103,7 @@ def _matching(
 ) -> Iterator[tuple[str, os.stat_result]]:
     matches = {
         path: status
-        for match in glob.iglob(pattern, recursive=True)  # noqa: PTH207 - of an absolute pattern
+        for match in glob.iglob(pattern, recursive=True)  # noqa: PTH207 - the pattern is absolute
         if not any(map(is_hidden, Path(match).relative_to(root).parts))
         for path, status in _stat(match)
     }
@@ -111,7 +117,7 @@ def _matching(
 
 
 def entries_of(directory: str, limit: int | None = None) -> tuple[str, ...]:
-    """Return the paths of the entries of `directory`; none if it is missing or not readable.
+    """Return the paths of the entries in `directory`, or nothing if it is missing or unreadable.
 
     The path of a subdirectory ends with a slash.
     """
@@ -123,7 +129,7 @@ def entries_of(directory: str, limit: int | None = None) -> tuple[str, ...]:
 
 
 def parents_of(path: str) -> Iterator[str]:
-    """Yield the directories above `path`, innermost first, up to its bucket or below `/`."""
+    """Yield the ancestors of `path`, innermost first, up to the bucket or top-level directory."""
     while (path := path.rpartition("/")[0]) and not path.endswith(":/"):
         yield path
 
@@ -131,9 +137,9 @@ def parents_of(path: str) -> Iterator[str]:
 def _stat(
     path: str, is_wanted: Callable[[int], bool] = stat.S_ISREG
 ) -> Iterator[tuple[str, os.stat_result]]:
-    """Nothing where there is nothing (any more) of the kind that is wanted."""
+    """Yield `path` with its status, unless it does not exist or has the wrong file type."""
     try:
-        status = os.stat(path)  # noqa: PTH116 - thousands of them
+        status = os.stat(path)  # noqa: PTH116 - pathlib is too slow here
     except FileNotFoundError:
         return
     if is_wanted(status.st_mode):
@@ -141,5 +147,5 @@ def _stat(
 
 
 def is_hidden(name: str) -> bool:
-    """Writers keep under such names what is not finished, or is no data; `_day=5` is a key."""
+    """Return whether `name` marks a temporary or metadata file. `_day=5` is a partition key."""
     return name.startswith(".") or (name.startswith("_") and "=" not in name)

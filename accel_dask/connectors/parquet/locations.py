@@ -1,4 +1,4 @@
-"""Where a source's Parquet files are: under a path of a file system, or in an object store."""
+"""A common interface to Parquet files on a file system and in an object store."""
 
 from __future__ import annotations
 
@@ -29,58 +29,55 @@ from accel_dask.object_stores.options import is_remote
 from accel_dask.object_stores.ranged import RangedFile
 
 _PATTERN: Final = re.compile(r"[*?\[]")
-_FEW: Final = 1000
-"""Objects that are looked at for a table's metadata: one page of a listing."""
+_SAMPLE_SIZE: Final = 1000
+"""The number of objects to examine for table metadata, which is one page of a listing."""
 
 
 class Place(Protocol):
-    """All Parquet files of a source."""
+    """The location of a source's Parquet files."""
 
     @property
     def root(self) -> PurePath:
-        """The directory that everything lies under."""
+        """The directory that contains all of the files."""
 
     def list(self) -> Listing:
-        """The files that are there now.
+        """List the current files.
 
         Raises:
-            SourceUnavailable: they cannot be listed.
-            ConfigError: there is no such place, or it is not for us.
+            SourceUnavailable: If the listing fails.
+            ConfigError: If the location does not exist or access is denied.
         """
 
     @property
     def real_directory(self) -> str:
-        """`root` as an absolute path without symbolic links, or as a URL."""
+        """The root as an absolute path without symbolic links, or as a URL."""
 
-    def sample(self, directory: str, limit: int | None = _FEW) -> tuple[str, ...]:
+    def sample(self, directory: str, limit: int | None = _SAMPLE_SIZE) -> tuple[str, ...]:
         """Return up to `limit` paths in `directory`, which may be outside of `root` or missing."""
 
     def read(self, path: str) -> bytes:
         """Return the content of a small file.
 
         Raises:
-            SourceUnavailable: it cannot be read.
+            SourceUnavailable: If the file cannot be read.
         """
 
     def open(self, file: ListedFile) -> IO[bytes] | io.RawIOBase:
         """Open a listed file for random access. The caller must close it."""
 
     def opened(self, files: Sequence[ListedFile]) -> AbstractContextManager[Mapping[str, str]]:
-        """Paths that the engine reads the footers of `files` by, each with the file's own."""
+        """Provide local paths from which DuckDB reads the footers, mapped to the originals."""
 
 
 class LocalPlace:
-    """A directory, a file or a pattern on a mounted file system."""
+    """A directory, file or glob pattern on a mounted file system."""
 
     def __init__(self, path: str) -> None:
-        """
-        Raises:
-            ConfigError: there is no such directory.
-        """
+        """Raise `ConfigError` if `path` is not a pattern and does not exist."""
         self._path = Path(path).absolute()
         self._is_pattern = glob.has_magic(path)
         if not self._is_pattern and not self._path.exists():
-            raise ConfigError(f"there is no directory {path}")
+            raise ConfigError(f"Path {path} does not exist.")
 
     @property
     def root(self) -> Path:
@@ -94,20 +91,20 @@ class LocalPlace:
                 return list_files(self.root, str(self._path))
             return list_files(self._path, None)
         except OSError as error:
-            raise SourceUnavailable(f"{self._path} cannot be listed: {error}") from error
+            raise SourceUnavailable(f"Cannot list {self._path}: {error}") from error
 
     @property
     def real_directory(self) -> str:
         return str(self.root.resolve())
 
-    def sample(self, directory: str, limit: int | None = _FEW) -> tuple[str, ...]:
+    def sample(self, directory: str, limit: int | None = _SAMPLE_SIZE) -> tuple[str, ...]:
         return entries_of(directory, limit)
 
     def read(self, path: str) -> bytes:
         try:
             return Path(path).read_bytes()
         except OSError as error:
-            raise SourceUnavailable(f"{path} cannot be read: {error}") from error
+            raise SourceUnavailable(f"Cannot read {path}: {error}") from error
 
     def open(self, file: ListedFile) -> IO[bytes]:
         return Path(file.path).open("rb")
@@ -118,7 +115,7 @@ class LocalPlace:
 
 
 class ObjectPlace:
-    """A prefix, an object or a pattern in an object store."""
+    """A prefix, object or glob pattern in an object store."""
 
     def __init__(self, location: str, objects: Objects) -> None:
         self._location = location.rstrip("/")
@@ -139,17 +136,18 @@ class ObjectPlace:
         prefix = self._location if self._pattern is None else fixed_part(self._location)
         found, others = [], []
         for listed in self._objects.list(prefix):
-            if self._is_ours(listed.location):
+            if self._is_data_file(listed.location):
                 found.append(_listed(listed))
             elif listed.size_bytes or is_hidden(listed.location.rpartition("/")[2]):
-                # Other empty objects stand for directories.
+                # Other empty objects are directory markers.
                 others.append(listed.location)
         if self._pattern is None and not found:
-            # A store lists what is below a prefix, and not the object of that very name.
-            alone = self._objects.head(self._location) if split(self._location)[1] else None
-            found = [_listed(alone)] if alone else []
+            # A listing includes the objects below a prefix, but not the object with exactly that
+            # name.
+            single = self._objects.head(self._location) if split(self._location)[1] else None
+            found = [_listed(single)] if single else []
         files = tuple(sorted((f for f in found if f.size_bytes), key=lambda file: file.path))
-        # Nothing tells when an object was removed: what is listed later is newer.
+        # Object stores do not record deletion times, so a later listing counts as newer.
         now = max([time.time_ns(), *(file.modified_ns for file in files)])
         empty = tuple(sorted(file.path for file in found if not file.size_bytes))
         return Listing(files, empty, now, tuple(sorted(others)))
@@ -158,15 +156,15 @@ class ObjectPlace:
     def real_directory(self) -> str:
         return str(self.root).replace(":/", "://", 1)
 
-    def sample(self, directory: str, limit: int | None = _FEW) -> tuple[str, ...]:
+    def sample(self, directory: str, limit: int | None = _SAMPLE_SIZE) -> tuple[str, ...]:
         listed = islice(self._objects.list(directory), limit)
-        # Empty objects stand for directories.
+        # Empty objects are directory markers.
         return tuple(found.location + ("" if found.size_bytes else "/") for found in listed)
 
     def read(self, path: str) -> bytes:
         found = self._objects.head(path)
         if found is None:
-            raise SourceUnavailable(f"{path} was removed while it was read; publish again")
+            raise SourceUnavailable(f"{path} was removed while it was being read. Publish again.")
         return bytes(self._objects.read(path, 0, found.size_bytes)[0]) if found.size_bytes else b""
 
     def open(self, file: ListedFile) -> RangedFile:
@@ -175,7 +173,7 @@ class ObjectPlace:
             file.size_bytes,
         )
 
-    def _is_ours(self, location: str) -> bool:
+    def _is_data_file(self, location: str) -> bool:
         below = PurePosixPath(location).relative_to(self.root)
         if any(map(is_hidden, below.parts)):
             return False
@@ -200,15 +198,15 @@ def _listed(found: ListedObject) -> ListedFile:
 
 
 def fixed_part(pattern: str) -> str:
-    """The directory above the first name of `pattern` that has a wildcard."""
+    """Return the longest directory prefix of `pattern` that contains no wildcard."""
     return _PATTERN.split(pattern, maxsplit=1)[0].rpartition("/")[0] or "/"
 
 
 def place_of(path: str, options: Mapping[str, str]) -> Place:
-    """The place at `path`; `options` say how its object store is reached.
+    """Return the `Place` for `path`. `options` configure its object store, if any.
 
     Raises:
-        ConfigError: there is no such directory.
+        ConfigError: If a local path does not exist.
     """
     if is_remote(path):
         return ObjectPlace(path, Objects(options))

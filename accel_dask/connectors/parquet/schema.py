@@ -1,7 +1,7 @@
-"""One schema for the files of a directory, as their writers change it over the years. Pure.
+"""Merges the schemas of a directory's files, which can evolve over time.
 
-Columns come and go, numbers grow wider, a file may hold no value of a column. What can be held
-without loss is; what cannot is refused only if the dataset holds that column.
+Columns can be added, dropped or widened, and a file can have only NULLs in a column. Types are
+merged where that is lossless. A conflict is an error only if the dataset loads that column.
 """
 
 from __future__ import annotations
@@ -30,64 +30,64 @@ from accel_dask.model.type_names import FLOATS, fields_of, nested_type, parts_of
 
 _INSTANT = "TIMESTAMP WITH TIME ZONE"
 _INSTANTS = ("TIMESTAMP", _INSTANT)
-_OF_NOTHING = "INTEGER"
-"""The type of a column without a single value, as the engine has it."""
+_ALL_NULL_TYPE = "INTEGER"
+"""The type that DuckDB gives a column that contains only NULLs."""
 
 
 @dataclass(slots=True)
 class _Column:
-    """A column over all files so far."""
+    """The merged state of one column over the files seen so far."""
 
     name: str
     kind: str = ""
     path: str = ""
-    """Path of the file that the type is from."""
-    is_of_rows: bool = False
-    """Whether a file with rows has it; the types of others do not count."""
-    has_open_zone: bool = False
-    """Whether all types so far were INT96 without a word on their zone."""
+    """The path of the file that determined the type."""
+    is_in_nonempty_file: bool = False
+    """Whether the column occurs in a file with rows. If so, files without rows are ignored."""
+    has_unknown_zone: bool = False
+    """Whether all types so far were INT96 without time zone information."""
     conflict: str = ""
     refused: str = ""
     zones: set[str] = field(default_factory=set)
     nullable: set[bool] = field(default_factory=set)
     declared: str = ""
-    """The type that its owner wants."""
+    """The type from the option `schema`, if any."""
 
 
 @dataclass(frozen=True, slots=True)
 class DirectorySchema:
-    """The columns of all files."""
+    """The merged schema of all files."""
 
     types: Mapping[str, str]
-    """By name, oldest first: the type that holds all values."""
+    """The merged type of each column by name, oldest column first."""
     refused: Mapping[str, str]
-    """Columns that no dataset can hold, and why."""
+    """The unsupported columns, each with the reason."""
     conflicts: Mapping[str, str] = field(default_factory=dict)
-    """Columns of `types` whose files do not agree, and how."""
+    """The columns in `types` on which files conflict, each with a description."""
     zones: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
-    """Time zones in which files have their instants; empty texts: UTC."""
+    """The time zones that the files use for each timestamp column. An empty string is UTC."""
     nullable: Mapping[str, frozenset[bool]] = field(default_factory=dict)
-    """Whether files have the column as one of pandas' nullable types; both: some have."""
+    """Whether the files have a pandas nullable type for each column. Both values if they differ."""
     ordered: frozenset[str] = frozenset()
-    """Folded names of the ordered categories whose order the files do not store."""
+    """The case-folded names of ordered categories whose order the files do not store."""
 
 
 def declared_schema(where: str, option: str) -> Mapping[str, str]:
-    """The option `schema`, `zip VARCHAR, "the price" DECIMAL(12,2)`: types by name.
+    """Parse the option `schema`, such as `zip VARCHAR, "the price" DECIMAL(12,2)`.
 
     Raises:
-        ConfigError: it is not of that form, or names a type that cannot be declared.
+        ConfigError: If the syntax is invalid or a type cannot be declared.
     """
     types: dict[str, str] = {}
     for name, text in fields_of(f"STRUCT({option})") if option.strip() else ():
         kind = known_type(text)
         if not name or kind is None:
             raise ConfigError(
-                f"{where}: the schema has {f'{name} {text}'.strip()!r}; write it as NAME TYPE, "
-                f"NAME TYPE, with the types {', '.join(TEXT_TYPES)}"
+                f"{where}: Invalid entry {f'{name} {text}'.strip()!r} in the option schema. Use "
+                f"NAME TYPE, NAME TYPE with the types {', '.join(TEXT_TYPES)}."
             )
         if folded(name) in map(folded, types):
-            raise ConfigError(f"{where}: the schema names {name!r} twice")
+            raise ConfigError(f"{where}: The option schema lists {name!r} twice.")
         types[name] = kind
     return types
 
@@ -95,8 +95,13 @@ def declared_schema(where: str, option: str) -> Mapping[str, str]:
 def common_schema(
     files: Iterable[tuple[str, FileFacts]], declared: Mapping[str, str]
 ) -> DirectorySchema:
-    """The columns of `files`, given with their paths, oldest first. Names that differ only in
-    case are one column, unless one file has both. `declared`: types by folded name."""
+    """Merge the schemas of `files`, which are given with their paths, oldest first.
+
+    Names that differ only in case are the same column, unless one file has both.
+
+    Args:
+        declared: The types from the option `schema`, by case-folded name.
+    """
     columns: dict[str, _Column] = {}
     seen: set[tuple[tuple[FileColumn, ...], bool]] = set()
     categories: dict[str, dict[Categories, str]] = {}
@@ -107,14 +112,16 @@ def common_schema(
         if (facts.columns, facts.rows > 0) in seen:
             continue
         seen.add((facts.columns, facts.rows > 0))
-        twins = _twins(facts.columns)
+        duplicates = _case_duplicates(facts.columns)
         for column in facts.columns:
             key = folded(column.name)
             wanted = declared.get(key, "")
             known = columns.setdefault(key, _Column(column.name, wanted, declared=wanted))
             _add(known, column, path, has_rows=facts.rows > 0)
-            if folded(column.name) in twins:
-                known.conflict = f"stands twice in {path}, in upper and lower case; rewrite it"
+            if folded(column.name) in duplicates:
+                known.conflict = (
+                    f"occurs twice in {path}, with names that differ only in case; rewrite the file"
+                )
     for key, found in categories.items():
         if found and key not in declared and columns[key].kind == "VARCHAR":
             _keep_order(columns[key], found)
@@ -123,7 +130,7 @@ def common_schema(
         if known.kind and known.refused:
             known.conflict = f"{known.refused}; in {known.path} it is {known.kind}"
     return DirectorySchema(
-        {c.name: _settled(c.kind or NULL_TYPE) for c in every if c.kind or not c.refused},
+        {c.name: _concrete_type(c.kind or NULL_TYPE) for c in every if c.kind or not c.refused},
         {c.name: c.refused for c in every if c.refused and not c.kind},
         {c.name: c.conflict for c in every if c.conflict},
         {c.name: tuple(sorted(c.zones)) for c in every if c.kind == _INSTANT},
@@ -139,16 +146,16 @@ def _keep_order(column: _Column, found: Mapping[Categories, str]) -> None:
         column.conflict = f"{why}; {order_remedy(column.name, 'VARCHAR')}"
 
 
-def _settled(kind: str) -> str:
-    """`kind`, with a type for what is without values in all files."""
+def _concrete_type(kind: str) -> str:
+    """Return `kind` with a concrete type for anything that is NULL in all files."""
     if kind == NULL_TYPE:
-        return _OF_NOTHING
-    parts = [(name, _settled(part)) for name, part in parts_of(kind)]
+        return _ALL_NULL_TYPE
+    parts = [(name, _concrete_type(part)) for name, part in parts_of(kind)]
     return nested_type(kind, parts) if parts else kind
 
 
 def annotations_of(facts: Iterable[FileFacts], names: Iterable[str]) -> Mapping[str, Annotation]:
-    """Return the annotation of each of the columns `names`: what any file with rows says."""
+    """Return the annotation of each column in `names`, combined over all files that have rows."""
     by_folded = {folded(name): name for name in names}
     found = dict.fromkeys(by_folded.values(), Annotation())
     every = tuple(facts)
@@ -162,58 +169,61 @@ def annotations_of(facts: Iterable[FileFacts], names: Iterable[str]) -> Mapping[
     return found
 
 
-def index_notices(facts: Iterable[FileFacts], held: Collection[str]) -> tuple[str, ...]:
+def index_notices(facts: Iterable[FileFacts], selected: Collection[str]) -> tuple[str, ...]:
     """Return notices about the named levels of pandas' index in the files."""
     indexes = {fact.index for fact in facts}
-    named = sorted({name for index in indexes for name in index.named if name in held})
+    named = sorted({name for index in indexes for name in index.named if name in selected})
     ranges = sorted({name for index in indexes for name in index.ranges})
     return (
         *(
-            f"the pandas index {name!r} is served as a column, as by reset_index()"
+            f"The pandas index {name!r} is served as a column, as if by reset_index()."
             for name in named
         ),
         *(
-            f"the pandas index {name!r} is not served from files that record it only as a range. "
-            "Write them with to_parquet(index=True)"
+            f"The pandas index {name!r} is not served from files that record it only as a "
+            "range. Write them with to_parquet(index=True)."
             for name in ranges
         ),
     )
 
 
 def unrelated_files(files: Iterable[tuple[str, FileFacts]]) -> tuple[str, ...]:
-    """One file of each group of files that have no column in common with those of others, as where
-    two tables lie under one directory; none if all belong together."""
+    """Return one file from each group of files that shares no column with the other groups.
+
+    Several groups suggest that the directory contains several tables. If there is only one group,
+    the result is empty.
+    """
     groups: list[tuple[set[str], str]] = []
     by_schema = {facts.columns: path for path, facts in files if facts.rows}
     for columns, path in by_schema.items():
         names = {folded(column.name) for column in columns}
-        apart = []
+        disjoint = []
         for group in groups:
             if names.isdisjoint(group[0]):
-                apart.append(group)
+                disjoint.append(group)
             else:
                 names |= group[0]
-        groups = [*apart, (names, path)]
+        groups = [*disjoint, (names, path)]
     return tuple(sorted(path for _, path in groups)) if len(groups) > 1 else ()
 
 
-def _twins(columns: Sequence[FileColumn]) -> set[str]:
+def _case_duplicates(columns: Sequence[FileColumn]) -> set[str]:
     names = [folded(column.name) for column in columns]
     return set() if len(set(names)) == len(names) else {n for n in names if names.count(n) > 1}
 
 
 def _add(known: _Column, column: FileColumn, path: str, *, has_rows: bool) -> None:
-    counts = has_rows or not (known.is_of_rows or known.declared)
+    counts = has_rows or not (known.is_in_nonempty_file or known.declared)
     if column.type == NULL_TYPE or not counts:
         return
     if known.declared:
         _check_declared(known, column, path)
         return
-    if has_rows and not known.is_of_rows:  # what files without rows said does not count
+    if has_rows and not known.is_in_nonempty_file:  # discard the types from files without rows
         known.kind = known.refused = known.conflict = ""
         known.zones.clear()
         known.nullable.clear()
-        known.is_of_rows = True
+        known.is_in_nonempty_file = True
     kind = dataset_type(column)
     known.zones.add(column.zone)
     if column.has_na is not None:
@@ -221,17 +231,21 @@ def _add(known: _Column, column: FileColumn, path: str, *, has_rows: bool) -> No
     if kind is None:
         known.refused = known.refused or f"{refusal(column)} ({path})"
         return
-    is_open = column.type == "INT96"
-    if known.kind in _INSTANTS and kind in _INSTANTS and (is_open or known.has_open_zone):
-        # Spark writes instants so, in UTC; its newer files say that they are.
-        common: str | None = known.kind if is_open else kind
+    is_zone_unknown = column.type == "INT96"
+    if (
+        known.kind in _INSTANTS
+        and kind in _INSTANTS
+        and (is_zone_unknown or known.has_unknown_zone)
+    ):
+        # Spark writes UTC timestamps as INT96, and only its newer files mark them as UTC.
+        common: str | None = known.kind if is_zone_unknown else kind
     else:
         common = common_type(known.kind, kind) if known.kind else kind
-    known.has_open_zone = is_open and (known.has_open_zone or not known.kind)
+    known.has_unknown_zone = is_zone_unknown and (known.has_unknown_zone or not known.kind)
     if common is None:
         known.conflict = known.conflict or (
-            f"is {known.kind} in {known.path} and {kind} in {path}, which no type holds without "
-            "loss; rewrite one of them"
+            f"is {known.kind} in {known.path} but {kind} in {path}, and no type can represent "
+            "both without loss; rewrite one of the files"
         )
     elif common != known.kind:
         known.kind, known.path = common, path
@@ -241,48 +255,52 @@ def _check_declared(known: _Column, column: FileColumn, path: str) -> None:
     known.zones.add(column.zone)
     if conversion(column, known.declared) is None:
         known.conflict = known.conflict or (
-            f"is {column.type or 'of an unknown type'} in {path}, which cannot be read as "
-            f"{known.declared}, as the schema declares it, without loss; declare another type"
+            f"is {column.type or 'of an unknown type'} in {path}, which cannot be converted to "
+            f"the declared type {known.declared} without loss; declare another type"
         )
 
 
 @dataclass(frozen=True, slots=True)
-class HeldInFile:
-    """How files of one schema have the columns that a dataset holds."""
+class ColumnMapping:
+    """The mapping of a dataset's columns to the columns of one file schema."""
 
     names: tuple[tuple[str, str], ...] | None
-    """Those that they have, each with its name there; None: all of them under their own names, and
-    none of the partition's keys."""
+    """The columns that are present, each with its name in the files.
+
+    None if all are present under their own names and the files contain no partition key.
+    """
     columns: tuple[tuple[str, str, FileColumn | None], ...]
-    """By name and type: the column there; None: it is not there, or without values."""
+    """Each column's name and type, with the file's column, or None if it is absent or all NULL."""
 
 
-def held_in_file(
-    columns: Iterable[FileColumn], held: Mapping[str, str], keys: Iterable[str]
-) -> HeldInFile:
-    """
+def map_columns(
+    columns: Iterable[FileColumn], selected: Mapping[str, str], keys: Iterable[str]
+) -> ColumnMapping:
+    """Map a dataset's columns to the columns of one file schema.
+
     Args:
-        columns: of the files.
-        held: types by name.
-        keys: columns that directory names give, which count more than the files.
+        columns: The columns of the files.
+        selected: The types of the dataset's columns, by name.
+        keys: The partition keys, which take precedence over columns in the files.
     """
-    there = {folded(column.name): column for column in columns if column.type != NULL_TYPE}
-    found = tuple((name, kind, there.get(folded(name))) for name, kind in held.items())
+    present = {folded(column.name): column for column in columns if column.type != NULL_TYPE}
+    found = tuple((name, kind, present.get(folded(name))) for name, kind in selected.items())
     names = tuple((name, column.name) for name, _, column in found if column is not None)
-    is_plain = names == tuple((name, name) for name in held)
-    is_plain = is_plain and not any(folded(key) in there for key in keys)
-    return HeldInFile(None if is_plain else names, found)
+    is_plain = names == tuple((name, name) for name in selected)
+    is_plain = is_plain and not any(folded(key) in present for key in keys)
+    return ColumnMapping(None if is_plain else names, found)
 
 
 def lost_digits(
-    files: Iterable[tuple[str, FileFacts]], held: Mapping[tuple[FileColumn, ...], HeldInFile]
+    files: Iterable[tuple[str, FileFacts]], selected: Mapping[tuple[FileColumn, ...], ColumnMapping]
 ) -> Mapping[str, str]:
-    """Columns that cannot be loaded since a value of theirs would lose digits, and what helps. Only
-    the smallest and the largest value of each file are known before they are loaded.
+    """Return the columns that cannot be loaded without losing precision, each with a remedy.
+
+    Only each file's minimum and maximum can be checked before loading.
 
     Args:
-        files: with their paths.
-        held: by the columns of files.
+        files: The footers, with their paths.
+        selected: The column mapping for each file schema.
     """
     at_risk = {
         columns: [
@@ -293,7 +311,7 @@ def lost_digits(
             and found.may_fail
             and found.refuses == LOSS
         ]
-        for columns, in_file in held.items()
+        for columns, in_file in selected.items()
     }
     lost: dict[str, str] = {}
     for path, facts in files:
@@ -306,29 +324,31 @@ def lost_digits(
     return lost
 
 
-def file_stats(facts: FileFacts, held: HeldInFile) -> tuple[ColumnStats, ...]:
-    """The file's statistics of the columns `held`, in the types that these have."""
+def file_stats(facts: FileFacts, selected: ColumnMapping) -> tuple[ColumnStats, ...]:
+    """Return the file's statistics for the selected columns, converted to the dataset's types."""
     found = []
-    for name, kind, column in held.columns:
+    for name, kind, column in selected.columns:
         if column is None:
             found.append(ColumnStats(name=name, null_count=facts.rows))
             continue
         stats = facts.stats.get(column.name, ColumnStats(name=name))
         stored = None if column.parts else dataset_type(column)
         if stored != kind or column.name != name:
-            lower, upper = (_as(kind, stored, bound) for bound in (stats.lower, stats.upper))
+            lower, upper = (
+                _convert_bound(kind, stored, bound) for bound in (stats.lower, stats.upper)
+            )
             nulls = stats.null_count if kind not in FLOATS or stored != "VARCHAR" else None
             stats = replace(stats, name=name, null_count=nulls, lower=lower, upper=upper)
         found.append(stats)
     return tuple(found)
 
 
-def _as(kind: str, stored: str | None, bound: str | None) -> str | None:
-    """A bound of a column of type `stored` as text of the type `kind`."""
+def _convert_bound(kind: str, stored: str | None, bound: str | None) -> str | None:
+    """Convert a bound from the type `stored` to the type `kind`, or return None if impossible."""
     if bound is None or kind == stored:
         return bound
     if "VARCHAR" in {stored, kind}:
-        return None  # texts have another order
+        return None  # strings sort differently
     if (stored, kind) == ("FLOAT", "DOUBLE"):
         return single_as_double(bound)
     if stored == "DATE":

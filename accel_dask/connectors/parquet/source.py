@@ -21,14 +21,14 @@ from accel_dask.connectors.parquet.key_conflicts import first_conflict
 from accel_dask.connectors.parquet.listing import ListedFile, Listing, is_hidden
 from accel_dask.connectors.parquet.locations import Place, place_of
 from accel_dask.connectors.parquet.schema import (
-    HeldInFile,
+    ColumnMapping,
     annotations_of,
     common_schema,
     declared_schema,
     file_stats,
-    held_in_file,
     index_notices,
     lost_digits,
+    map_columns,
     unrelated_files,
 )
 from accel_dask.connectors.parquet.table_formats import Format, Table, find_tables, table_by_footer
@@ -71,10 +71,10 @@ from accel_dask.model.names import did_you_mean, folded
 from accel_dask.model.type_names import FLOATS
 
 _ATTEMPTS: Final = 5
-"""To read the footers of files that do not change meanwhile."""
+"""The number of attempts to read all footers without the listing changing in the meantime."""
 _MAY_BE_PARQUET: Final = re.compile(r"^[^.]*$|\.(parq|pq)", re.IGNORECASE)
-"""Of a file's name. Hive's have no ending."""
-_OVERRIDE: Final = "To read every file regardless, set the option ignore_table_format=true"
+"""Matches the names of files that may be Parquet. Hive's files have no extension."""
+_OVERRIDE: Final = "To read every file regardless, set the option ignore_table_format=true."
 _ORDER_LOST: Final = (
     "is an ordered category, but Parquet stores that order only for top-level string columns, so "
     "its values would be compared in their natural order"
@@ -83,24 +83,30 @@ _NO_KEYS: Final = PartitionKeys(MappingProxyType({}))
 
 
 class ParquetSource(SnapshotSource):
-    """Parquet files under one path; see `SnapshotSource`."""
+    """The Parquet files below one path. See `SnapshotSource`."""
 
     def __init__(
         self,
         dataset: Dataset,
         place: Place | None = None,
-        called: str = "",
+        display_name: str = "",
         types: Mapping[str, str] | None = None,
     ) -> None:
-        """Check the options. Other sources that have files name their `place`, and what users call
-        it. Their `types` replace the option `schema`.
+        """Validate the options.
+
+        Args:
+            place: The files, if another connector provides them.
+            called: The name of that connector's source, for messages.
+            types: Column types that replace the option `schema`.
 
         Raises:
-            ConfigError: they do not fit, or there is no such directory.
+            ConfigError: If an option is invalid or the directory does not exist.
         """
         path = dataset.source.option("path")
         if not path:
-            raise ConfigError(f"{dataset.dataset_id}: the parquet connector needs 'path'")
+            raise ConfigError(
+                f"{dataset.dataset_id}: The parquet connector requires the option 'path'."
+            )
         self._hive = _choice(dataset, "hive", "auto", "true", "false")
         self._hive_conflict = _choice(dataset, "hive_conflict", "error", "file", "directory")
         ignores_format = _choice(dataset, "ignore_table_format", "false", "true") == "true"
@@ -109,13 +115,13 @@ class ParquetSource(SnapshotSource):
         self._path = path.removeprefix("file://")
         with errors_prefixed(self._dataset):
             self._place = place or place_of(path, dict(dataset.source.options))
-        self._path = called or self._path
+        self._path = display_name or self._path
         self._types = types or declared_schema(
             str(dataset.dataset_id), dataset.source.option("schema") or ""
         )
 
     def current_version(self) -> str:
-        """The snapshot, and which files are empty: that is told, though nothing is loaded."""
+        """Return the snapshot ID plus a hash of the empty files, which appear in a notice."""
         listing = self._list()
         snapshot = _snapshot_of(listing.files)
         if not listing.empty:
@@ -129,14 +135,15 @@ class ParquetSource(SnapshotSource):
             found = _snapshot_of(listing.files)
             if snapshot is not None and snapshot != found:
                 raise SnapshotGone(
-                    f"{self._where}: the files are {found} by now, not {snapshot}; earlier ones "
-                    "are not kept by a directory"
+                    f"{self._where}: Snapshot {snapshot} is not available, because a directory "
+                    f"has no history. The current snapshot is {found}."
                 )
             if not listing.files:
                 empty = f" ({_describe_empty(listing.empty)})" if listing.empty else ""
                 raise SchemaUnsupported(
-                    f"{self._where}: there are no Parquet files{empty}, so no columns; write at "
-                    "least one, or give a pattern if their names do not end in .parquet"
+                    f"{self._where}: No Parquet files were found{empty}, so the columns are "
+                    "unknown. Write at least one file, or use a glob pattern if the names do "
+                    "not end in .parquet."
                 )
             outcome = self._read(listing)
             before, listing = listing, self._list()
@@ -145,8 +152,8 @@ class ParquetSource(SnapshotSource):
                     raise outcome
                 return self._plan(listing, found, outcome)
         raise SourceUnavailable(
-            f"{self._where}: files are replaced faster than they can be looked at; publish again "
-            "once their writer is done"
+            f"{self._where}: The files keep changing while their footers are being read. "
+            "Publish again when the writer has finished."
         )
 
     @property
@@ -193,25 +200,26 @@ class ParquetSource(SnapshotSource):
                 for text in (found.in_file, found.in_directory)
             )
             raise SchemaUnsupported(
-                f"{self._where}: column {found.column!r} is {in_file} in {found.path}, but the "
-                f"directory name says {in_directory}. To use the values in the files, set the "
-                "option hive_conflict=file (or hive=false, which ignores all directory names). To "
-                "use the directory names, set hive_conflict=directory"
+                f"{self._where}: Column {found.column!r} is {in_file} in {found.path}, but "
+                f"{in_directory} in the directory name. To use the values in the files, set the "
+                "option hive_conflict=file (or hive=false, which ignores all directory names). "
+                "To use the directory names, set hive_conflict=directory."
             )
 
     def _read(self, listing: Listing) -> Mapping[str, FileFacts] | SnapshotGone | NotAcceleratable:
-        """The footers; or why they cannot be read, which counts if the files are still there."""
+        """Return the footers, or an error that the caller raises if the listing has not changed."""
         try:
             with errors_prefixed(self._dataset):
                 return read_facts(listing.files, self._place, self._where)
         except (SnapshotGone, NotAcceleratable) as error:
             return error
         except duckdb.IOException as error:
-            return SnapshotGone(f"{self._where}: a file cannot be read: {error}")
+            return SnapshotGone(f"{self._where}: Cannot read a file: {error}")
         except duckdb.Error as error:
             return NotAcceleratable(
-                f"{self._where}: a file is not Parquet, or is still being written (then publish "
-                f"again once it is whole; who renames files when they are, avoids this): {error}"
+                f"{self._where}: A file is not valid Parquet or is still being written. Publish "
+                "again when it is complete; writers can avoid this by renaming finished files "
+                f"into place. Cause: {error}"
             )
 
     def _refuse_unordered_keys(self, keys: PartitionKeys, unordered: Collection[str]) -> None:
@@ -219,8 +227,8 @@ class ParquetSource(SnapshotSource):
         for name, kind in keys.types.items():
             if folded(name) in unordered:
                 raise SchemaUnsupported(
-                    f"{self._where}: column {name!r} is an ordered category, but directory names "
-                    f"do not store the order; {order_remedy(name, kind)}"
+                    f"{self._where}: Column {name!r} is an ordered category, but directory "
+                    f"names do not store the order; {order_remedy(name, kind)}."
                 )
 
     def _plan(
@@ -245,7 +253,8 @@ class ParquetSource(SnapshotSource):
         annotations = annotations_of((facts[file.path] for file in by_age), stored)
         caveats = {name: found.caveat for name, found in annotations.items() if found.caveat}
         unordered = schema.ordered - declared.keys()
-        # A string column is among these only if it has no categories, and so no order to lose.
+        # A string column is in `unordered` only if it has no categories, so it has no order to
+        # lose.
         caveats |= {
             n: _ORDER_LOST
             for n, kind in stored.items()
@@ -258,41 +267,45 @@ class ParquetSource(SnapshotSource):
         for name in names:
             if name in schema.conflicts and name in stored:
                 raise SchemaUnsupported(
-                    f"{self._where}: column {name!r} {schema.conflicts[name]}; or list the "
-                    "dataset's columns without it"
+                    f"{self._where}: Column {name!r} {schema.conflicts[name]}. Alternatively, "
+                    "omit the column with --columns."
                 )
-        held = {name: types[name] for name in names}
-        keys = PartitionKeys({name: kind for name, kind in keys.types.items() if name in held})
+        selected = {name: types[name] for name in names}
+        keys = PartitionKeys({name: kind for name, kind in keys.types.items() if name in selected})
         self._refuse_key_conflicts(listing, facts, values, keys)
         self._refuse_unordered_keys(keys, unordered)
-        zones = {name: schema.zones.get(name, ("",)) for name in held}
+        zones = {name: schema.zones.get(name, ("",)) for name in selected}
         zones |= dict.fromkeys(keys.types, ("",))
         notices += tuple(
-            f"{name}: files have its times in {' and '.join(zone or 'UTC' for zone in found)}; "
-            "clients get them in UTC"
+            f"{name}: The files use the time zones "
+            f"{' and '.join(zone or 'UTC' for zone in found)}, so clients receive the values in "
+            "UTC."
             for name, found in zones.items()
             if len(found) > 1
         )
-        nullable = {name: schema.nullable[name] for name in held if name in schema.nullable}
+        nullable = {name: schema.nullable[name] for name in selected if name in schema.nullable}
         nullable = {name: found for name, found in nullable.items() if name not in keys.types}
         notices += tuple(
-            f"{name}: some files have it as one of pandas' nullable types, such as Int64, others "
-            "not; clients take its missing values for NaN"
+            f"{name}: Only some files use a pandas nullable type such as Int64, so clients "
+            "treat missing values as NaN."
             for name, found in nullable.items()
             if len(found) > 1
         )
-        in_files = {name: kind for name, kind in held.items() if name not in keys.types}
+        in_files = {name: kind for name, kind in selected.items() if name not in keys.types}
         by_schema = {
-            columns: held_in_file(columns, in_files, keys.types)
+            columns: map_columns(columns, in_files, keys.types)
             for columns in {fact.columns for fact in facts.values()}
         }
-        if self._dataset.row_filter is None:  # which may leave out the rows
+        if self._dataset.row_filter is None:  # a filter may exclude the affected rows
             self._refuse_losses(((file.path, facts[file.path]) for file in by_age), by_schema)
         unrelated = unrelated_files((file.path, facts[file.path]) for file in by_age)
         if unrelated:
             named = " and ".join(unrelated[:3])
             notices += (
-                f"{named} share no column: if they are several tables, give the directory of one",
+                (
+                    f"{named} have no column in common. If they belong to different tables, "
+                    "specify the directory of one table."
+                ),
             )
         incomplete = _describe_empty(listing.empty)
         columns = tuple(
@@ -304,7 +317,7 @@ class ParquetSource(SnapshotSource):
                 has_na=nullable.get(name) == frozenset([True]),
                 is_ordered="ENUM(" in kind,
             )
-            for name, kind in held.items()
+            for name, kind in selected.items()
         )
         return SourceSnapshot(
             snapshot_id=SnapshotId(
@@ -331,7 +344,7 @@ class ParquetSource(SnapshotSource):
                 *((incomplete,) if incomplete else ()),
                 *left_out_notices(self._dataset, refused),
                 *stored_value_notices(columns, caveats),
-                *index_notices(facts.values(), held),
+                *index_notices(facts.values(), selected),
                 *notices,
                 *(() if glob.has_magic(self._path) else _unread(listing.others, root)),
             ),
@@ -341,28 +354,25 @@ class ParquetSource(SnapshotSource):
     def _refuse_losses(
         self,
         files: Iterable[tuple[str, FileFacts]],
-        held: Mapping[tuple[FileColumn, ...], HeldInFile],
+        selected: Mapping[tuple[FileColumn, ...], ColumnMapping],
     ) -> None:
-        """
-        Raises:
-            SchemaUnsupported: a column has values that would lose digits, so no load can succeed.
-        """
-        for name, why in lost_digits(files, held).items():
+        """Raise `SchemaUnsupported` if a column's values would lose precision during the load."""
+        for name, why in lost_digits(files, selected).items():
             raise SchemaUnsupported(
-                f"{self._where}: column {name!r} {why}; or list the dataset's columns without it"
+                f"{self._where}: Column {name!r} {why}. Alternatively, omit the column with "
+                "--columns."
             )
 
-    def _check_declared(self, there: Sequence[str]) -> None:
-        """
-        Raises:
-            ConfigError: a type is declared for a column that is not there.
-        """
+    def _check_declared(self, available: Sequence[str]) -> None:
+        """Raise `ConfigError` if the option `schema` declares a column that does not exist."""
         for name in self._types:
-            if folded(name) not in map(folded, there):
-                hint = did_you_mean(name, there) or f"; there are {', '.join(there)}"
+            if folded(name) not in map(folded, available):
+                hint = (
+                    did_you_mean(name, available) or f". Available columns: {', '.join(available)}."
+                )
                 raise ConfigError(
-                    f"{self._where}: the schema names {name!r}, a column that neither"
-                    f" files nor directories have{hint}"
+                    f"{self._where}: The option schema lists {name!r}, which is not a column in "
+                    f"the files or directory names{hint}"
                 )
 
     def _keys(
@@ -371,7 +381,7 @@ class ParquetSource(SnapshotSource):
         stored: Mapping[str, str],
         declared: Mapping[str, str],
     ) -> tuple[PartitionKeys, tuple[str, ...]]:
-        """The columns that directory names give, and what to say of them."""
+        """Return the partition keys from the directory names, and any notices about them."""
         values = tuple(by_path.values())
         if self._hive == "false":
             return _NO_KEYS, ()
@@ -379,23 +389,27 @@ class ParquetSource(SnapshotSource):
             if not any(values):
                 return _NO_KEYS, ()
             keys = {path: tuple(key for key, _ in of_file) for path, of_file in by_path.items()}
-            usual = max(Counter(keys.values()).items(), key=lambda pair: (pair[1], pair[0]))[0]
-            odd = next(path for path, of_file in keys.items() if of_file != usual)
+            most_common = max(Counter(keys.values()).items(), key=lambda pair: (pair[1], pair[0]))[
+                0
+            ]
+            outlier = next(path for path, of_file in keys.items() if of_file != most_common)
             notice = (
-                "directory names do not become columns: not all files lie under the same keys; "
-                f"most lie under {', '.join(usual) or 'none'}, and {odd} does not"
+                "Directory names are not used as columns, because the files have different "
+                f"partition keys. Most files have {', '.join(most_common) or 'none'}, "
+                f"but {outlier} does not."
             )
             return _NO_KEYS, (notice,)
         return partition_keys(self._where, values, declared, stored), ()
 
 
 def _choice(dataset: Dataset, option: str, default: str, *others: str) -> str:
-    """Return the value of an option; raise `ConfigError` if it is not one of those given."""
+    """Return the value of an option, or raise `ConfigError` if it is not an allowed value."""
     value = dataset.source.option(option) or default
     if value != default and value not in others:
         allowed = " or ".join(map(repr, others))
         raise ConfigError(
-            f"{dataset.dataset_id}: {option} is {allowed} (default: {default!r}), not {value!r}"
+            f"{dataset.dataset_id}: Option {option} must be {allowed} (default: {default!r}), "
+            f"not {value!r}."
         )
     return value
 
@@ -405,11 +419,11 @@ def _describe_empty(paths: Sequence[str]) -> str:
         return ""
     more = len(paths) - 1
     others = f" and {more} other{'s' if more > 1 else ''}" if more else ""
-    return f"{paths[0]}{others} without a single byte: not read"
+    return f"Skipped the empty file {paths[0]}{others}"
 
 
 def _unread(others: Sequence[str], root: PurePath) -> tuple[str, ...]:
-    """A notice of files that are left out for their names alone."""
+    """Return a notice about files that may be Parquet but are skipped because of their names."""
     unread = [
         path
         for path in others
@@ -418,8 +432,10 @@ def _unread(others: Sequence[str], root: PurePath) -> tuple[str, ...]:
     ]
     if not unread:
         return ()
-    told = f"{counted(len(unread), 'file')} not read, such as {unread[0]}"
-    return (f"{told}: only names that end in .parquet are; a pattern names others",)
+    summary = f"Skipped {counted(len(unread), 'file')}, such as {unread[0]}"
+    return (
+        f"{summary}. Only names that end in .parquet are read. Use a glob pattern to read others.",
+    )
 
 
 def _snapshot_of(files: Sequence[ListedFile]) -> str:
@@ -430,23 +446,24 @@ def _snapshot_of(files: Sequence[ListedFile]) -> str:
 def _data_file(
     file: ListedFile,
     facts: FileFacts,
-    held: HeldInFile,
+    selected: ColumnMapping,
     values: KeyValues,
     keys: PartitionKeys,
     defaults: PartitionKeys,
 ) -> DataFile:
-    """Describe a file. `defaults` are the directory keys that apply only to columns it lacks."""
+    """Describe a file. `defaults` are partition keys that apply only if it lacks the column."""
     types = dict(keys.types)
     constants = keys.constants(values)
     values_by_key = {folded(key): text for key, text in values}
-    for name, kind, _ in held.columns if defaults.types else ():
+    for name, kind, _ in selected.columns if defaults.types else ():
         if name in defaults.types and all(folded(c.name) != folded(name) for c in facts.columns):
             text = values_by_key[folded(name)]
             value = None if text is None else value_text(kind, text)
             if value is None and text is not None:
                 raise SchemaUnsupported(
                     f"{file.path} has no column {name!r}, and its directory's value {text!r} is "
-                    f"not a {kind} as in the other files. Set hive=false or hive_conflict=directory"
+                    f"not a {kind} as in the other files. Set hive=false or "
+                    "hive_conflict=directory."
                 )
             types[name] = kind
             constants += ((name, value),)
@@ -457,14 +474,14 @@ def _data_file(
         version=file.version,
         partition=partition_text(values),
         matching=Matching.NAME,
-        names=held.names,
+        names=selected.names,
         constants=constants,
         stats=(
-            *(stats for stats in file_stats(facts, held) if stats.name not in types),
+            *(stats for stats in file_stats(facts, selected) if stats.name not in types),
             *(
                 _constant_stats(name, text, facts.rows)
                 for name, text in constants
-                if types[name] not in FLOATS  # which may be NaN
+                if types[name] not in FLOATS  # the value may be NaN
             ),
         ),
     )

@@ -1,8 +1,8 @@
-"""Detection of table formats among Parquet files.
+"""Detects Parquet files that belong to a table format such as Delta Lake or Iceberg.
 
-The files of a table are not its rows: they can include deleted, replaced and uncommitted rows, and
-only the table's metadata says which are current. A table is recognized by its metadata directory,
-at any level above a file, or by the names and footers of its data files.
+Such files can contain deleted, replaced and uncommitted rows, and only the table's metadata
+identifies the current ones. A table is recognized by its metadata directory, at any level above a
+file, or by the names and footers of its data files.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from accel_dask.errors import AccessRefused
 
 
 class Format(StrEnum):
-    """A layout in which metadata decides which files count."""
+    """A table format, in which metadata determines which files are current."""
 
     DELTA = "Delta Lake"
     ICEBERG = "Iceberg"
@@ -32,7 +32,7 @@ class Format(StrEnum):
     LANCE = "Lance"
     HIVE_ACID = "Hive ACID"
     SPARK_SINK = "Spark Structured Streaming"
-    """Its log is read, see `commits`."""
+    """Supported, because `commits` reads its log."""
 
 
 _UUID: Final = r"[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}"
@@ -62,22 +62,22 @@ _MARKERS: Final = (*((kind, re.escape(name) + rest) for kind, name, rest in _MET
 _MARKER: Final = re.compile(f"/(?:{'|'.join(f'({pattern})' for _, pattern in _MARKERS)})")
 _METADATA_DIRECTORIES: Final = frozenset(name for _, name, _ in _METADATA)
 _ICEBERG_FILE: Final = re.compile(rf"/(?:\d{{5}}-\d+-|\d{{8}}_\d{{6}}_\w+-)?{_UUID}[^/]*$")
-"""File names of the Iceberg libraries, Trino and DuckDB; conclusive only with field ids."""
+"""Matches the file names of Iceberg libraries, Trino and DuckDB. Conclusive only with field IDs."""
 _REQUESTS: Final = 8
 
 
 @dataclass(frozen=True, slots=True, order=True)
 class Table:
-    """A table that files belong to."""
+    """A table that some of the listed files belong to."""
 
     directory: str
     format: Format
     has_metadata: bool = True
-    """False: only data files were recognized, so `directory` may be a part of the table."""
+    """Whether metadata was found. If not, `directory` may be only a part of the table."""
 
     @property
     def refusal(self) -> str:
-        """Why its files are not read as plain Parquet, and how to serve the table instead."""
+        """A message on why the files cannot be read as plain Parquet, and what to do instead."""
         directory = self.directory if self.has_metadata else "DIRECTORY"
         remedy = {
             Format.DELTA: f"Declare it with --delta {directory}",
@@ -101,7 +101,7 @@ def find_tables(place: Place, listing: Listing) -> Mapping[str, Table]:
     """
     above = (place.real_directory, *parents_of(place.real_directory))
     probes = [f"{path}/{name}" for path in above for name in _METADATA_DIRECTORIES]
-    # A file system is listed without the content of hidden and unmatched directories.
+    # A local listing omits the content of hidden and unmatched directories.
     others = (path.removesuffix("/") for path in listing.others)
     probes += [path for path in others if path.rpartition("/")[2] in _METADATA_DIRECTORIES]
 
@@ -150,5 +150,5 @@ def _tables_in(paths: Iterable[str]) -> Iterator[Table]:
 
 
 def _precedence(table: Table) -> tuple[bool, int, int]:
-    """Prefer metadata to file names, then the innermost table, then the formats that are read."""
+    """Prefer metadata to file names, then the innermost table, then the supported formats."""
     return not table.has_metadata, -len(table.directory), list(Format).index(table.format)

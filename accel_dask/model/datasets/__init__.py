@@ -1,1 +1,1 @@
-"""Records of data: datasets, snapshots, epochs, load plans, and what columns hold."""
+"""Records that describe data: datasets, snapshots, epochs, load plans and column types."""

@@ -1,10 +1,9 @@
-"""The Arrow schema that writers leave in a Parquet file's footer, as far as it changes what the
-file's numbers mean.
+"""Reads the parts of a Parquet footer's Arrow schema that affect the meaning of stored values.
 
-pyarrow and polars store durations and periods as plain integers, and 128-bit integers as plain
-bytes; only the schema under the key `ARROW:schema` tells. pyarrow cannot read a schema that has
-128-bit integers, so its flatbuffer is read here: https://arrow.apache.org/docs/format/Columnar.html
-(Schema.fbs), a table of fields with name, type and metadata.
+PyArrow and Polars store durations and periods as plain integers, and 128-bit integers as plain
+bytes. Only the schema under the footer key `ARROW:schema` identifies them. PyArrow cannot read a
+schema that contains 128-bit integers, so this module parses the FlatBuffer itself. The format is
+defined by Schema.fbs; see https://arrow.apache.org/docs/format/Columnar.html.
 """
 
 from __future__ import annotations
@@ -22,7 +21,7 @@ from typing import Final, TypeVar
 
 
 class _Type(IntEnum):
-    """Types of Schema.fbs that matter here."""
+    """The type IDs of Schema.fbs that this module uses."""
 
     INT = 2
     TIMESTAMP = 10
@@ -31,7 +30,7 @@ class _Type(IntEnum):
 
 
 Kinds = tuple[tuple[str, "Kinds"], ...]
-"""Of each part of a nested column: what `arrow_kinds` says of it, and the same of its parts."""
+"""For each child of a nested column, its `arrow_kinds` value and the kinds of its own children."""
 
 _EXTENSIONS: Final[Mapping[str, str]] = MappingProxyType(
     {"pandas.period": "PERIOD", "arrow.bool8": "BOOL8"}
@@ -39,10 +38,10 @@ _EXTENSIONS: Final[Mapping[str, str]] = MappingProxyType(
 _NATIVE_EXTENSIONS: Final = frozenset(
     {"arrow.uuid", "arrow.json", "google:sqlType:datetime", "google:sqlType:json"}
 )
-"""The stored type has the meaning of these. BigQuery's clients write the last two."""
+"""Extension types whose storage type has the same meaning. BigQuery clients write the last two."""
 _ZONE: Final = re.compile(r"[A-Za-z][\w+-]*(/[\w+-]+)*")
 _HOURS: Final = re.compile(r"([+-])(\d\d):00")
-_MOST_ZONE: Final = 40
+_MAX_ZONE_LENGTH: Final = 40
 _NANOSECONDS: Final = 3
 _UTC: Final = frozenset(["UTC", "Etc/UTC", "GMT", "Z", "Zulu", "utc"])
 _CONTINUATION: Final = b"\xff\xff\xff\xff"
@@ -50,46 +49,43 @@ _CONTINUATION: Final = b"\xff\xff\xff\xff"
 T = TypeVar("T")
 
 
-@lru_cache(maxsize=256)  # the files of a directory have few different ones
+@lru_cache(maxsize=256)  # files in one directory usually share a schema
 def arrow_kinds(value: bytes) -> Mapping[str, str]:
-    """By top-level column, what its Arrow type says beyond the Parquet type: `DURATION`, `PERIOD`,
-    `INT128`, `BOOL8`, or of a timestamp `TZ` (it has a zone), `NS` or `US`; other columns are left
-    out.
+    """Return, by top-level column, the type information that Arrow adds to the Parquet type.
+
+    The values are `DURATION`, `PERIOD`, `INT128` and `BOOL8`, and for timestamps `TZ` (with a time
+    zone), `NS` or `US`. Other columns are omitted.
 
     Args:
-        value: of the footer's key `ARROW:schema`. One that is no Arrow schema says nothing.
+        value: The value of the footer key `ARROW:schema`. An invalid one gives an empty result.
     """
     return MappingProxyType({name: kind for name, kind in _read(value, _field) if kind})
 
 
 @lru_cache(maxsize=256)
 def arrow_parts(value: bytes) -> Mapping[str, Kinds]:
-    """By nested top-level column: the kinds of a struct's fields, a list's element, or a map's key
-    and value.
+    """Return, by nested top-level column, the kinds of its fields, element, or key and value.
 
-    Args:
-        value: as of `arrow_kinds`.
+    `value` is the same as for `arrow_kinds`.
     """
     return MappingProxyType({name: parts for name, parts in _read(value, _parts) if parts})
 
 
 @lru_cache(maxsize=256)
 def arrow_zones(value: bytes) -> Mapping[str, str]:
-    """By top-level column of times, the zone whose clock they are shown by, if it is not UTC: a
-    name of the IANA database. Offsets of whole hours have one, too; others are left out.
+    """Return the IANA time zone of each top-level timestamp column whose zone is not UTC.
 
-    Args:
-        value: as of `arrow_kinds`.
+    Whole-hour offsets are converted to IANA names, and other offsets are omitted. `value` is the
+    same as for `arrow_kinds`.
     """
     return MappingProxyType({name: zone for name, zone in _read(value, _zone) if zone})
 
 
 @lru_cache(maxsize=256)
 def arrow_extensions(value: bytes) -> Mapping[str, str]:
-    """Return, by top-level column, the first extension type in it whose meaning is not kept.
+    """Return, by top-level column, the first extension type whose meaning would be lost.
 
-    Args:
-        value: as of `arrow_kinds`.
+    `value` is the same as for `arrow_kinds`.
     """
     return MappingProxyType({name: kind for name, kind in _read(value, _extension) if kind})
 
@@ -105,8 +101,7 @@ def _extension(field: _Table) -> tuple[str, str]:
 def arrow_ordered(value: bytes) -> frozenset[str]:
     """Return the top-level columns that are or contain an ordered dictionary.
 
-    Args:
-        value: as of `arrow_kinds`.
+    `value` is the same as for `arrow_kinds`.
     """
     return frozenset(name for name, is_ordered in _read(value, _ordered) if is_ordered)
 
@@ -118,22 +113,22 @@ def _ordered(field: _Table) -> tuple[str, bool]:
     return field.text(0), is_ordered or is_polars or any(_ordered(p)[1] for p in field.tables(5))
 
 
-def _read(value: bytes, look: Callable[[_Table], tuple[str, T]]) -> list[tuple[str, T]]:
-    """What `look` finds in each field of the schema; nothing if `value` is none."""
+def _read(value: bytes, extract: Callable[[_Table], tuple[str, T]]) -> list[tuple[str, T]]:
+    """Apply `extract` to each field of the schema. Return an empty list if `value` is invalid."""
     try:
         message = base64.b64decode(value, validate=True)
         start = 8 if message.startswith(_CONTINUATION) else 4
         schema = _Table.root(message[start:]).table(2)
-        return [look(field) for field in schema.tables(1)] if schema else []
+        return [extract(field) for field in schema.tables(1)] if schema else []
     except (binascii.Error, struct.error, IndexError, UnicodeDecodeError):
         return []
 
 
 def _parts(field: _Table) -> tuple[str, Kinds]:
-    below = tuple(field.tables(5))
-    if field.number(2, "B") == _Type.MAP and below:
-        below = tuple(below[0].tables(5))  # there is a struct of both between
-    return field.text(0), tuple((_field(part)[1], _parts(part)[1]) for part in below)
+    children = tuple(field.tables(5))
+    if field.number(2, "B") == _Type.MAP and children:
+        children = tuple(children[0].tables(5))  # skip the struct that wraps the key and value
+    return field.text(0), tuple((_field(part)[1], _parts(part)[1]) for part in children)
 
 
 def _zone(field: _Table) -> tuple[str, str]:
@@ -142,10 +137,10 @@ def _zone(field: _Table) -> tuple[str, str]:
         return field.text(0), ""
     zone = details.text(1)
     if hours := _HOURS.fullmatch(zone):
-        # POSIX counts them from the other side.
+        # POSIX zone names have the opposite sign.
         sign, count = "-" if hours[1] == "+" else "+", int(hours[2])
         return field.text(0), f"Etc/GMT{sign}{count}" if count else ""
-    is_name = len(zone) <= _MOST_ZONE and _ZONE.fullmatch(zone) is not None
+    is_name = len(zone) <= _MAX_ZONE_LENGTH and _ZONE.fullmatch(zone) is not None
     return field.text(0), zone if is_name and zone not in _UTC else ""
 
 
@@ -166,7 +161,7 @@ def _field(field: _Table) -> tuple[str, str]:
 
 @dataclass(frozen=True, slots=True)
 class _Table:
-    """A table of a flatbuffer: its slots are found through a list of offsets."""
+    """A FlatBuffer table, whose slots are located through a vtable of offsets."""
 
     buffer: bytes
     position: int
@@ -202,7 +197,7 @@ class _Table:
         return at + _unpack("I", self.buffer, at)
 
     def _at(self, slot: int) -> int:
-        """Where the slot's value is; 0: it has its default."""
+        """Return the position of the slot's value, or 0 if the slot has its default."""
         offsets = self.position - _unpack("i", self.buffer, self.position)
         if 4 + 2 * slot >= _unpack("H", self.buffer, offsets):
             return 0

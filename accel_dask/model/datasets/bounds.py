@@ -1,4 +1,4 @@
-"""Order and merge of statistics whose bounds are texts; used by connectors and sharding."""
+"""Compares and merges column statistics, whose bounds are stored as strings."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ BoundKey = int | float | Decimal | str
 MEASURED_CHARACTERS: Final = 128
 """Longer strings are truncated in the statistics that a loader reports."""
 
-# ISO texts of four-digit years order as their instants do; anything else has no key.
+# ISO strings with four-digit years sort chronologically. Other strings have no sort key.
 _ISO = {
     "DATE": re.compile(r"\d{4}-\d\d-\d\d"),
     "TIME": re.compile(r"\d\d:\d\d:\d\d(\.\d+)?"),
@@ -28,8 +28,7 @@ _ISO["TIMESTAMP_NS"] = _ISO["TIMESTAMP"]
 
 
 def bound_key(column_type: str, text: str) -> BoundKey | None:
-    """A value that compares as the engine compares `text` cast to `column_type`; None where
-    we do not know how to."""
+    """Return a key that sorts like `text` cast to `column_type` in DuckDB, or None if unknown."""
     if column_type == "VARCHAR":
         return text  # code point order is UTF-8 byte order
     if column_type == "BOOLEAN":
@@ -56,14 +55,14 @@ def _number(column_type: str, text: str) -> BoundKey | None:
 
 
 def above_prefix(prefix: str) -> str | None:
-    """Return a string above all that begin with `prefix`, or None if there is none."""
-    while prefix and ord(prefix[-1]) in {0xD7FF, 0x10FFFF}:  # no character follows these
+    """Return a string greater than all that begin with `prefix`, or None if there is none."""
+    while prefix and ord(prefix[-1]) in {0xD7FF, 0x10FFFF}:  # these have no valid successor
         prefix = prefix[:-1]
     return prefix[:-1] + chr(ord(prefix[-1]) + 1) if prefix else None
 
 
 def shortened(stats: ColumnStats, characters: int) -> ColumnStats:
-    """Return `stats` with bounds of at most `characters` characters; only strings have more."""
+    """Return `stats` with its string bounds truncated to at most `characters` characters."""
     lower, upper = stats.lower, stats.upper
     if max(len(lower or ""), len(upper or "")) <= characters:
         return stats
@@ -75,8 +74,10 @@ def shortened(stats: ColumnStats, characters: int) -> ColumnStats:
 def merge_stats(
     name: str, column_type: str, parts: Iterable[tuple[ColumnStats | None, int]]
 ) -> ColumnStats:
-    """The statistics of one column over all `parts`, each with its number of rows. What one
-    part does not say, the whole does not know."""
+    """Merge one column's statistics over `parts`, each of which is given with its row count.
+
+    A statistic that is unknown for any part is unknown in the result.
+    """
     nulls: int | None = 0
     lowers: list[str] | None = []
     uppers: list[str] | None = []
@@ -87,7 +88,7 @@ def merge_stats(
         known = stats or ColumnStats(name=name)
         nulls = None if nulls is None or known.null_count is None else nulls + known.null_count
         if known.null_count == rows:
-            continue  # no values, so no bounds to wait for
+            continue  # an all-NULL part does not affect the bounds
         lowers = _with(lowers, known.lower)
         uppers = _with(uppers, known.upper)
         exact = exact and known.exact
@@ -107,7 +108,7 @@ def _with(bounds: list[str] | None, bound: str | None) -> list[str] | None:
 
 
 def _extreme(column_type: str, bounds: list[str] | None, *, want_least: bool) -> str | None:
-    if bounds is not None and len(bounds) == 1:  # nearly always, of thousands of small files
+    if bounds is not None and len(bounds) == 1:  # the common case with small files
         return None if bound_key(column_type, bounds[0]) is None else bounds[0]
     keyed: list[tuple[BoundKey, str]] = []
     for bound in bounds or ():
@@ -117,5 +118,5 @@ def _extreme(column_type: str, bounds: list[str] | None, *, want_least: bool) ->
         keyed.append((key, bound))
     if not keyed:
         return None
-    # All keys of one column type have one Python type, so they compare.
+    # All keys of one column type have the same Python type, so they are comparable.
     return (min if want_least else max)(keyed, key=lambda pair: pair[0])[1]

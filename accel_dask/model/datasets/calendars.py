@@ -1,8 +1,8 @@
-"""Dates and timestamps that Spark and Hive store in another calendar or time zone. Pure.
+"""Corrects dates and timestamps that Spark and Hive store in another calendar or time zone.
 
 Parquet counts days in the proleptic Gregorian calendar. Spark 2, later versions in the rebase mode
-`LEGACY`, and Hive count days before 1582-10-15 in the Julian calendar, and say so in the footer.
-Reading such a value means keeping its year, month and day, which changes its number.
+`LEGACY`, and Hive count days before 1582-10-15 in the Julian calendar, and record this in the
+footer. Such a value is read by preserving its year, month and day, which changes its day number.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ _DAY_US: Final = 86_400_000_000
 _GREGORIAN_DAY: Final = -141_427
 """1582-10-15, in days since 1970."""
 _STANDARD_TIME_DAY: Final = -25_567
-"""1900-01-01. Before it, the offsets of a time zone depend on the writer's Java version."""
+"""1900-01-01. Before this day, time zone offsets depend on the writer's Java version."""
 _JULIAN_MARCH: Final = 719_470
 """Days from 0000-03-01 in the Julian calendar to 1970-01-01."""
 
@@ -51,14 +51,14 @@ class Calendar:
     """How a column's stored numbers differ from Parquet's definition."""
 
     is_certain: bool = True
-    """Whether old values are known to be Julian; otherwise they are refused."""
+    """Whether old values are known to be Julian. If not, they are rejected."""
     zone: str = ""
-    """The writer's time zone; empty: UTC, not recorded, or the column has dates."""
+    """The writer's time zone. Empty if it is UTC or unknown, or if the column contains dates."""
     is_local: bool = False
     """Whether values are wall-clock times that the writer converted from `zone` to UTC."""
 
     def sql(self, value: str, kind: str, failure: str) -> str:
-        """Return SQL for the corrected `value`, an expression of the date or timestamp type `kind`.
+        """Return SQL that corrects `value`, an expression of the date or timestamp type `kind`.
 
         Args:
             failure: SQL that raises the error for `AMBIGUOUS` values.
@@ -91,15 +91,15 @@ def _wall_clock(micros: str, zone: str) -> str:
     if offset := _OFFSET.fullmatch(zone):
         minutes = int(offset[1] + "1") * (int(offset[2]) * 60 + int(offset[3]))
         return f"make_timestamp({micros} + {minutes * 60_000_000})"
-    # Braces would be taken for the placeholders of `Conversion`.
+    # Braces would be mistaken for the placeholders of `Conversion`.
     return f"timezone({quoted_text(zone.replace('{', ''))}, make_timestamptz({micros}))"
 
 
 def calendar_of(kind: str, footer: Mapping[bytes, bytes]) -> Calendar | None:
-    """Return the calendar of a column of the stored type `kind`, or None if it is Parquet's own.
+    """Return the calendar of a column with the stored type `kind`, or None if it is standard.
 
     Args:
-        footer: the file's key-value metadata.
+        footer: The file's key-value metadata.
     """
     is_int96 = kind.startswith("INT96")
     if not is_int96 and kind not in {"DATE", "TIMESTAMP", _INSTANT}:
@@ -110,7 +110,7 @@ def calendar_of(kind: str, footer: Mapping[bytes, bytes]) -> Calendar | None:
         return Calendar() if kind == "DATE" and footer.get(_HIVE_PROLEPTIC) == b"false" else None
     version = tuple(map(int, re.findall(rb"\d{1,4}", footer.get(_SPARK_VERSION, b""))[:2]))
     if kind == "TIMESTAMP" and version >= (3, 2):
-        return None  # TIMESTAMP_NTZ is never rebased; earlier versions do not mark their instants
+        return None  # TIMESTAMP_NTZ is never rebased; older versions do not mark UTC timestamps
     key, corrected_since = (_LEGACY_INT96, (3, 1)) if is_int96 else (_LEGACY, (3, 0))
     if key in footer or (version and version < corrected_since):
         return Calendar(zone="" if kind == "DATE" else _zone(footer.get(_SPARK_ZONE)))

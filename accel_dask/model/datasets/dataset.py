@@ -1,4 +1,4 @@
-"""Datasets as their owner declares them, and the request to publish a new snapshot."""
+"""Dataset declarations and publish requests."""
 
 from __future__ import annotations
 
@@ -14,74 +14,76 @@ SHARD_TARGET_BYTES: Final = 64 * 1024 * 1024
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SourceSpec:
-    """Which connector reads the source, and what it needs to find it."""
+    """The connector that reads a source, and the options that locate the source."""
 
     connector: str
     """The name of an installed connector, such as `iceberg` or `parquet`."""
     options: tuple[tuple[str, str], ...] = ()
-    """Sorted key/value pairs; each connector documents its own."""
+    """Sorted key-value pairs. Each connector declares the options that it accepts."""
 
     def option(self, key: str) -> str | None:
         return dict(self.options).get(key)
 
     def with_options(self, **options: str) -> SourceSpec:
-        """The same with these options, in place of its own of the same names."""
+        """Return a copy in which the given options are added or replaced."""
         return replace(self, options=tuple(sorted((dict(self.options) | options).items())))
 
 
 class Spread(StrEnum):
-    """How a dataset's shards are laid over hosts."""
+    """How a dataset's shards are distributed across hosts."""
 
     TOGETHER = "together"
-    """All shards on the same hosts as the tenant's other datasets that are laid together."""
+    """All shards are placed on the same hosts as the tenant's other `together` datasets."""
     SPREAD = "spread"
-    """Each shard on its own hosts, balanced by bytes."""
+    """Shards are distributed across hosts and balanced by size."""
     EVERYWHERE = "everywhere"
-    """All shards on every host: for small dimensions that spread facts are joined with."""
+    """Every host has all shards. Use this for small dimension tables that are joined with `spread`
+    fact tables.
+    """
 
 
 class ColdPolicy(StrEnum):
-    """What becomes of queries on shards that are in no executor's memory."""
+    """How queries on shards that are not in memory are handled."""
 
     REFUSE = "refuse"
-    """Queries on such shards are refused, and so is a snapshot that does not fit into memory."""
+    """Such queries are rejected, and a snapshot that does not fit in memory fails to publish."""
     ALLOW = "allow"
-    """A cold executor reads the snapshot's own files, within the tenant's cold budget."""
+    """A cold executor reads the source's files, within the tenant's limits for cold reads."""
 
 
 MAX_RETAINED: Final = 32
-"""Epochs of one dataset: each generation of executors attaches them all."""
+"""The maximum number of retained epochs per dataset. Every executor attaches all of them."""
 EVERY_HOST: Final = 1_000_000
-"""The number of replicas that means one on every host."""
+"""A replica count that stands for one replica on every host."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Rollup:
-    """A pre-aggregate that the loader builds beside the rows; see `model.datasets.rollup`."""
+    """A pre-aggregated table that is built with each shard. See `model.datasets.rollup`."""
 
     name: str
     dimensions: tuple[str, ...]
-    """Columns, or time grains over them: `carrier`, `date_trunc('day', ts)`."""
+    """Columns or truncated times to group by, such as `carrier` or `date_trunc('day', ts)`."""
     measures: tuple[str, ...]
-    """Aggregates of columns: `count(*)`, `sum(delay)`."""
+    """Aggregates to compute, such as `count(*)` or `sum(delay)`."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Hold:
-    """A snapshot that a dataset stays at until it is released, whatever is new at its source."""
+    """Keeps a dataset at one snapshot until it is released, even if the source changes."""
 
     snapshot: str
-    """The source's own snapshot id."""
+    """The snapshot's ID at the source."""
     since_ns: int
     because: str = ""
-    """For people."""
+    """The operator's reason for the hold."""
     before: Hold | None = None
-    """What held until then, and holds again if the snapshot cannot be loaded."""
+    """The previous hold, which is restored if this snapshot cannot be loaded."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Dataset:
-    """A named table of one tenant, fed by one source."""
+    """A named table that belongs to one tenant and is loaded from one source."""
 
     KIND: ClassVar[str] = "dataset"
 
@@ -89,53 +91,74 @@ class Dataset:
     name: str
     source: SourceSpec
     columns: tuple[str, ...] = ()
-    """Source columns to hold, in this order; empty: all."""
+    """The source columns to load, in this order. By default all columns are loaded."""
     row_filter: str | None = None
-    """A SQL predicate over the held columns; rows that fail it are not loaded."""
+    """A SQL condition on the loaded columns. Only rows that satisfy it are loaded."""
     sort_by: tuple[str, ...] = ()
-    """Columns that rows are sorted by; empty: the source's sort order, else its partition
-    columns."""
+    """The columns to sort rows by. The default is the source's sort order, or else its partition
+    columns.
+    """
     replicas: int = 1
-    """On how many hosts each shard is held (fewer where there are fewer hosts)."""
+    """The number of hosts that store each shard. It is capped at the number of hosts."""
     spread: Spread = Spread.TOGETHER
-    """How the shards are laid over hosts."""
+    """How the shards are distributed across hosts."""
     shard_target_bytes: int = SHARD_TARGET_BYTES
-    """Source bytes that one shard should hold when it is loaded, within a factor of about two.
-    Where `cold` is allowed, the default shrinks to an eighth of the tenant's memory for shards."""
+    """The target size of a new shard, in bytes of source files. Actual sizes can differ by a factor
+    of about two. With `cold=allow`, the default is capped at one eighth of the tenant's shard
+    memory.
+    """
     merged_shard_bytes: int = 256 * 1024 * 1024
-    """Source bytes up to which shards are merged as they age; 0: they never are. Nor are they where
-    `cold` is allowed."""
+    """The maximum size of a merged shard, in bytes of source files. Shards are merged as they age.
+    Merging is disabled by 0 and by `cold=allow`.
+    """
     rollups: tuple[Rollup, ...] = ()
-    """Pre-aggregates that are built beside the rows."""
+    """Pre-aggregated tables that are built with each shard."""
     cold: ColdPolicy = ColdPolicy.REFUSE
-    """Whether shards that are not in memory are read from the source's files."""
+    """Whether queries may read shards that are not in memory from the source's files."""
     hot_shards: int | None = None
-    """With `cold` allowed: hold only so many shards in memory, the last ones of the sort order; by
-    default as many as fit, and those that save queries most."""
+    """The number of shards to load into memory, taken from the end of the sort order. By default,
+    as many as fit are loaded, preferring those that save the most query time. Requires
+    `cold=allow`.
+    """
     pin_where: str | None = None
-    """With `cold` allowed: shards that a query with this SQL condition would read are held in
-    memory whether they are read or not; `true`: all."""
+    """A SQL condition. Shards that a query with this condition would read always stay in memory,
+    even if they are not queried. `true` pins all shards. Requires `cold=allow`.
+    """
     guaranteed_bytes: int = 0
-    """With `cold` allowed: so many bytes of its shards, each counted once, are held in memory
-    however much the tenant's other datasets would gain by them."""
+    """The bytes of shards, not counting replicas, that stay in memory even if the tenant's other
+    datasets would benefit more from that memory. Requires `cold=allow`.
+    """
     poll_seconds: float = 0.0
-    """How often the master looks for a new snapshot by itself; 0: only when told."""
+    """How often the master polls the source for a new snapshot. With 0, snapshots are published
+    only on request.
+    """
     max_staleness_seconds: float = 300.0
-    """Seconds within which new data is to be served, from the publish or the poll that finds it.
-    Its loads gain CPU weight as that time passes; beyond it the dataset is reported as late."""
+    """The target time between a publish request or poll that detects new data and serving that
+    data. Loads get more CPU as this deadline approaches. After it passes, the dataset is reported
+    as late.
+    """
     fallback: FallbackSpec | None = None
-    """An engine that answers where memory does not; by default there is none."""
+    """The fallback engine, which runs queries that cannot be served from memory. By default there
+    is none.
+    """
     hold: Hold | None = None
-    """None: the newest snapshot is published when one is asked for, or found by polling."""
+    """The snapshot that the dataset is held at. Without a hold, each publish loads the latest
+    snapshot.
+    """
     epoch_set: str = ""
-    """The tenant's datasets that name the same set are published together, and switch at once."""
+    """The name of an epoch set. A tenant's datasets in the same set are published together and
+    switch to their new epochs atomically.
+    """
     watermark: str = ""
-    """A column, such as the day. A set switches only if all members that name one have the same
-    greatest value in it, by their sources' statistics."""
+    """A column, such as a date. An epoch set switches only if all members that have a watermark
+    column have the same maximum value in it.
+    """
     retain_epochs: int = 0
-    """How many replaced epochs stay in memory, for `AS OF` and rollbacks."""
+    """The number of replaced epochs that stay in memory for `AS OF` queries and rollbacks."""
     retain_seconds: float = 0.0
-    """How long each of them stays; 0: until it is one too many. Set alone, it keeps up to 32."""
+    """How long a replaced epoch stays in memory. With 0, it stays until `retain_epochs` is
+    exceeded. If `retain_epochs` is not set, up to 32 epochs are retained.
+    """
 
     @property
     def max_retained(self) -> int:
@@ -147,12 +170,12 @@ class Dataset:
 
     @property
     def wanted_replicas(self) -> int:
-        """Replicas of each shard; more than there are hosts means one on each."""
+        """The number of replicas per shard. It can exceed the number of hosts."""
         return EVERY_HOST if self.spread is Spread.EVERYWHERE else self.replicas
 
     @property
     def merges_shards(self) -> bool:
-        """Shards that may be cold are evicted and read one by one, so they keep their size."""
+        """Whether shards are merged. Shards that may be cold are not, as each is evicted whole."""
         return self.merged_shard_bytes > 0 and self.cold is ColdPolicy.REFUSE
 
     @property
@@ -162,9 +185,9 @@ class Dataset:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PublishRequest:
-    """A hint that a dataset has a new snapshot. The source is always asked again.
+    """A notification that a dataset may have a new snapshot. The master always checks the source.
 
-    There is one per dataset. Later ones coalesce into its `next`.
+    A dataset has at most one request. Later requests are coalesced into its `next` field.
     """
 
     KIND: ClassVar[str] = "publish"
@@ -172,25 +195,28 @@ class PublishRequest:
     tenant: TenantId
     name: str
     nonce: str
-    """Identifies the request to whoever waits for it."""
+    """Identifies the request to a caller that waits for its outcome."""
     requested_by: str
     requested_at_ns: int
     snapshot: str | None = None
-    """The source's own snapshot id; None: the newest."""
+    """The snapshot's ID at the source, or None for the latest snapshot."""
     turn: int = 0
-    """How many requests were answered since the dataset last had none."""
+    """The number of requests completed since the dataset last had no pending request."""
     next: PublishRequest | None = None
-    """Takes its place when it is answered: the source may have been asked before that one came."""
+    """The request to run next. It may have arrived after the source was already checked."""
 
     def joined_by(self, notice: PublishRequest) -> PublishRequest:
-        """What is requested after `notice`. One for the same snapshot, or again for the newest,
-        never disturbs the work on this one; one for another takes its place."""
+        """Return the pending request after `notice` has arrived.
+
+        A request for the same snapshot, or another one for the latest, is queued without
+        interrupting this one. A request for a different snapshot replaces this one.
+        """
         if notice.snapshot != self.snapshot:
             return replace(notice, turn=self.turn)
         return self if self.next else replace(self, next=replace(notice, turn=self.turn + 1))
 
     def is_same(self, other: PublishRequest | None) -> bool:
-        """Whether `other` is this request, whatever waits behind either."""
+        """Return whether `other` is this request, ignoring any request queued behind either."""
         return other is not None and replace(other, next=self.next) == self
 
     @property
@@ -203,8 +229,7 @@ class PublishRequest:
 
 
 def snapshot_to_publish(dataset: Dataset, request: PublishRequest) -> str | None:
-    """The source's snapshot id that `request` is for: the one it names, else the one that the
-    dataset is held at; None: the newest."""
+    """Return the requested snapshot ID, or else the held one, or None for the latest snapshot."""
     return request.snapshot or (dataset.hold.snapshot if dataset.hold else None)
 
 

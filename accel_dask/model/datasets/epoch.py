@@ -1,4 +1,4 @@
-"""Epochs and their state machine; the master moves them, everyone else only reads."""
+"""Epochs and their state machine. Only the master changes an epoch."""
 
 from __future__ import annotations
 
@@ -23,17 +23,17 @@ from accel_dask.model.ids import (
 
 class EpochState(StrEnum):
     LOADING = "LOADING"
-    """Shards are being built; nothing of it is visible."""
+    """Shards are being built. The epoch is not visible to queries."""
     VALIDATING = "VALIDATING"
-    """All shards are on their hosts; executors that hold them are being rehearsed."""
+    """All shards are on their hosts, and new executors are running a test query on them."""
     READY = "READY"
-    """The dataset's serving pointer names it."""
+    """The dataset's serving pointer refers to this epoch."""
     RETAINED = "RETAINED"
-    """Replaced, and still in memory for `AS OF` and rollbacks."""
+    """The epoch was replaced, but stays in memory for `AS OF` queries and rollbacks."""
     RETIRING = "RETIRING"
-    """Replaced; kept until every gateway has moved on. Then the record is deleted."""
+    """The epoch was replaced. It is deleted once no gateway routes to it."""
     FAILED = "FAILED"
-    """Never served. Kept for its reason; holds no memory."""
+    """The epoch was never served. It uses no memory, and its record only preserves the error."""
 
 
 EPOCH_EDGES: Final[dict[EpochState, frozenset[EpochState]]] = {
@@ -44,17 +44,17 @@ EPOCH_EDGES: Final[dict[EpochState, frozenset[EpochState]]] = {
     EpochState.RETIRING: frozenset(),
     EpochState.FAILED: frozenset(),
 }
-"""VALIDATING may go back to LOADING: a host that held a shard was lost meanwhile."""
+"""The allowed transitions. VALIDATING returns to LOADING if a host with a shard is lost."""
 
 OPEN_STATES: Final = frozenset({EpochState.LOADING, EpochState.VALIDATING})
-"""An epoch on its way; a dataset has at most one."""
+"""The states of an epoch that is being published. A dataset has at most one such epoch."""
 HOLDING_STATES: Final = frozenset(EpochState) - {EpochState.FAILED}
-"""An epoch whose shards hosts must hold."""
+"""The states in which hosts must store the epoch's shards."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class EpochEvent:
-    """One step of an epoch's life and why it was taken."""
+    """One state transition of an epoch, with its reason."""
 
     at_ns: int
     state: EpochState
@@ -63,29 +63,29 @@ class EpochEvent:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ShardSummary:
-    """What planning and routing need to know of one shard of an epoch."""
+    """The information about one shard that planning and routing need."""
 
     shard_id: ShardId
     rows: int | None
     source_bytes: int
     stats: tuple[ColumnStats, ...] = ()
-    """For pruning: of all columns or, where that is too much, of those that prune most."""
+    """Statistics for pruning. If they are too large, only the most selective columns are kept."""
     age: int = 0
-    """As in `LoadTask`."""
+    """See `LoadTask.age`."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ServedSnapshot:
-    """A snapshot that a dataset has served, for who wants to go back to it."""
+    """A snapshot that a dataset served earlier, and can be rolled back to."""
 
     snapshot_id: SnapshotId
     sequence: int
-    """As of an epoch."""
+    """See `Epoch.sequence`."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Epoch:
-    """Our activation of one snapshot of one dataset."""
+    """One snapshot of one dataset, as the cluster loads and serves it."""
 
     KIND: ClassVar[str] = "epoch"
 
@@ -93,65 +93,65 @@ class Epoch:
     dataset: str
     number: EpochNumber
     snapshot_id: SnapshotId | None
-    """None only where planning failed before the snapshot was known."""
+    """The snapshot, or None if planning failed before it was identified."""
     sequence: int
-    """The source's history order; see `SourceSnapshot.sequence`."""
+    """The snapshot's position in the source's history. See `SourceSnapshot.sequence`."""
     state: EpochState
     replicas: int
     columns: tuple[Column, ...] = ()
     shards: tuple[ShardSummary, ...] = ()
     rollups: tuple[Rollup, ...] = ()
-    """Rollups that every shard has."""
+    """The rollups that every shard contains."""
     rollup_rows: tuple[tuple[int, ...], ...] = ()
-    """Rows of the rollups of each of `shards`; empty before the epoch is READY."""
+    """For each shard, the row count of each rollup. Empty until the epoch is READY."""
     names_in_snapshot: tuple[tuple[str, str | None], ...] = ()
-    """As in `SourceSnapshot`."""
+    """See the field of the same name in `SourceSnapshot`."""
     declaration: str = ""
-    """Digest of all that the dataset's declaration said of what to load, and how, when it was
-    opened."""
+    """A digest of the dataset settings that determined what this epoch loads, and how."""
     row_filter: str | None = None
     """The dataset's row filter when the epoch was opened."""
     source_query: str = ""
-    """Digest of the table or query that was asked of a database; empty: the source is none."""
+    """For a database source, a digest of the table name or query. Otherwise empty."""
     plan_digest: str = ""
-    """SHA-256 of the load plan's blob."""
+    """The SHA-256 hash of the stored load plan."""
     cold: ColdPolicy = ColdPolicy.REFUSE
-    """The dataset's `cold` when the epoch was opened, as `hot_shards`."""
+    """The dataset's `cold` setting when the epoch was opened. The same applies to `hot_shards`."""
     hot_shards: int | None = None
     notices: tuple[str, ...] = ()
-    """The first of those of `SourceSnapshot`, when the source was last looked at."""
+    """The first few of `SourceSnapshot.notices`, from the latest check of the source."""
     contradictions: tuple[Contradiction, ...] = ()
     """Columns whose source statistics are known to be wrong, and are not used."""
     idle_deletes: IdleDeletes = IdleDeletes.NONE
-    """As in `SourceSnapshot`."""
+    """See the field of the same name in `SourceSnapshot`."""
     watermark: Watermark | None = None
     """The dataset's watermark as measured before the switch; None if it had none."""
     incomplete: str = ""
-    """Why the snapshot's files are incomplete, as in `SourceSnapshot`, when the source was last
-    looked at."""
+    """`SourceSnapshot.incomplete`, from the latest check of the source."""
     source_version: str = ""
-    """What the last poll of the source before it gave; empty: it was not polled."""
+    """The source version that the preceding poll returned. Empty if the source was not polled."""
     committed_ns: int = 0
-    """As in `SourceSnapshot`."""
+    """See the field of the same name in `SourceSnapshot`."""
     noticed_ns: int = 0
-    """When its news was first asked for, be it of epochs that FAILED; 0: it brings none."""
+    """When the new data was first noticed, including by failed epochs. 0 if there is no new data.
+    """
     served_before: tuple[ServedSnapshot, ...] = ()
-    """Other snapshots of its table that were served before it was opened, the last one first."""
+    """Other snapshots of the same table that were served earlier, most recent first."""
     publish_nonce: str = ""
-    """The publish request that it answers."""
+    """The nonce of the publish request that created this epoch."""
     same_rows_as: EpochNumber | None = None
-    """The published epoch whose rows it has, in other shards; None: it was published itself."""
+    """For an epoch created by a merge, the published epoch with the same rows. Otherwise None."""
     merges_between: tuple[EpochNumber, ...] = ()
-    """The epochs of earlier merges that served those rows, too."""
+    """Epochs created by earlier merges that also served the same rows."""
     busy_hosts: tuple[WorkerId, ...] = ()
-    """While LOADING: hosts where other tasks keep the Dask worker from its loads."""
+    """While LOADING, the hosts whose Dask worker is too busy with other tasks to start the loads.
+    """
     is_made_good: bool = False
-    """Whether a later publish found that the snapshot served is the one that is wanted; for a
-    FAILED epoch."""
+    """For a FAILED epoch, whether a later publish found that the right snapshot is already served.
+    """
     served_from: int = 0
-    """The revision that its switch was decided on: the same for all epochs of one switch."""
+    """The revision at which the switch to this epoch was decided. It is shared by an epoch set."""
     served_until: int = 0
-    """While RETAINED: the `served_from` of the epoch that replaced it."""
+    """While RETAINED, the `served_from` of the epoch that replaced this one."""
     story: tuple[EpochEvent, ...] = ()
 
     @property
@@ -164,24 +164,29 @@ class Epoch:
 
     @property
     def earlier(self) -> tuple[ServedSnapshot, ...]:
-        """What there is to go back to: who goes back twice goes two steps, and not forward."""
+        """The rollback targets. Newer snapshots are excluded, so repeated rollbacks keep going
+        back.
+        """
         return tuple(one for one in self.served_before if one.sequence < self.sequence)
 
     def is_older_than(self, other: Epoch) -> bool:
-        """Whether its snapshot is. Only one table's history has an order: a dataset that was
-        declared anew over another source goes forward."""
+        """Return whether this epoch's snapshot is older than that of `other`.
+
+        Only snapshots of the same table are ordered. An epoch from a different source is never
+        older.
+        """
         own, others = self.snapshot_id, other.snapshot_id
         is_same_table = own is None or others is None or own.table_uuid == others.table_uuid
         return is_same_table and self.sequence < other.sequence
 
     @property
     def reason(self) -> str:
-        """Why it is in the state it is in."""
+        """The reason for the current state."""
         return self.story[-1].because if self.story else ""
 
     @property
     def since_ns(self) -> int:
-        """When it entered its state."""
+        """The time at which the epoch entered its current state."""
         return self.story[-1].at_ns if self.story else 0
 
     def __str__(self) -> str:
@@ -190,8 +195,11 @@ class Epoch:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LastEpoch:
-    """The highest epoch number of a dataset that was deleted: if it is declared again, its
-    numbers go on from there. Tickets and people know an epoch by its number."""
+    """The highest epoch number of a deleted dataset.
+
+    If the dataset is created again, numbering continues from here, because tickets and users
+    identify an epoch by its number.
+    """
 
     KIND: ClassVar[str] = "last_epoch"
 
@@ -213,16 +221,16 @@ def epoch_path(dataset: DatasetId, number: EpochNumber) -> Path:
 
 
 def advance(epoch: Epoch, to: EpochState, *, because: str, at_ns: int) -> Epoch:
-    """`epoch` in state `to`.
+    """Return `epoch` after a transition to the state `to`.
 
     Raises:
-        IllegalTransition: its state does not lead there; the message tells its story.
+        IllegalTransition: If the transition is not allowed. The message includes the history.
     """
     if to not in EPOCH_EDGES[epoch.state]:
         message = "; ".join(f"{line.state}: {line.because}" for line in epoch.story)
         raise IllegalTransition(
-            f"epoch {epoch} cannot go from {epoch.state} to {to} ({because}). "
-            f"History: {message or 'none'}"
+            f"Epoch {epoch} cannot change from {epoch.state} to {to} ({because}). History: "
+            f"{message or 'none'}"
         )
     line = EpochEvent(at_ns=at_ns, state=to, because=because)
     return replace(epoch, state=to, story=(*epoch.story[-15:], line), busy_hosts=())

@@ -1,4 +1,4 @@
-"""When and by which engine a dataset's queries are answered where memory does not."""
+"""Settings that decide when a query is sent to a fallback engine instead of memory."""
 
 from __future__ import annotations
 
@@ -7,29 +7,30 @@ from enum import StrEnum
 
 
 class FallbackPolicy(StrEnum):
-    """For which reasons the engine is asked. Each but the last includes the one before."""
+    """When the fallback engine is used. Each policy includes the cases of the one before it."""
 
     NEVER = "never"
-    """The engine is not asked."""
+    """The fallback engine is never used."""
     ON_MISS = "on_miss"
-    """The dataset has no epoch in memory."""
+    """The fallback engine is used when the dataset has no epoch in memory."""
     ON_BREACH = "on_breach"
-    """Or the query is beyond a limit of its tenant (rows, bytes, CPU, memory, time), or would wait
-    too long for one of the tenant's slots."""
+    """It is also used when a query exceeds a tenant limit (rows, bytes, CPU, memory or time), or
+    would wait too long for a slot.
+    """
     ON_ERROR = "on_error"
-    """Or no executor answers."""
+    """It is also used when no executor responds."""
     ALWAYS = "always"
-    """Memory is not asked at all."""
+    """Every query is sent to the fallback engine."""
 
 
 class FallbackReason(StrEnum):
-    """Why one query went to the engine."""
+    """The reason why a query was sent to the fallback engine."""
 
     MISS = "miss"
     BREACH = "breach"
-    """A cap, before the first batch."""
+    """The query exceeded a limit before it returned its first batch."""
     OVERLOAD = "overload"
-    """No place in memory in time, as it turned out or as was predicted: `ResourceExhausted`."""
+    """The wait for a slot was, or was predicted to be, too long (`ResourceExhausted`)."""
     ERROR = "error"
     POLICY = "policy"
 
@@ -47,14 +48,15 @@ _REASONS = {
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FallbackSpec:
-    """The engine that holds a dataset's rows too, and when to ask it."""
+    """A fallback engine that also has the dataset's rows, and the policy for using it."""
 
     engine: str
-    """`flightsql`, `mysql` or `postgresql`: how it is spoken to."""
+    """The engine's protocol: `flightsql`, `mysql` or `postgresql`."""
     policy: FallbackPolicy = FallbackPolicy.ON_ERROR
     options: tuple[tuple[str, str], ...] = ()
-    """Sorted; `connectors/olap/registry.py` says which there are. Never a password: the name of
-    an environment variable or file that has it."""
+    """Sorted options; see `connectors/olap/settings.py`. A password is never stored here, only the
+    name of the environment variable or file that contains it.
+    """
 
     def option(self, key: str, default: str = "") -> str:
         return dict(self.options).get(key, default)

@@ -10,17 +10,17 @@ from accel_dask.model.type_names import FLOATS
 
 
 def file_stats(columns: Iterable[Column], file: DataFile) -> dict[str, ColumnStats]:
-    """What is known of a file's columns, also of those that its partition gives a value."""
+    """Return a file's statistics by column, including columns that come from its partition."""
     by_name = {stats.name: stats for stats in file.stats}
-    held = tuple(columns)
-    types = {column.name: column.type for column in held}
+    all_columns = tuple(columns)
+    types = {column.name: column.type for column in all_columns}
     for name, value in file.constants:
-        says_nothing = by_name.get(name, ColumnStats(name=name)) == ColumnStats(name=name)
-        if value is not None and says_nothing and types.get(name) not in FLOATS:
+        is_unknown = by_name.get(name, ColumnStats(name=name)) == ColumnStats(name=name)
+        if value is not None and is_unknown and types.get(name) not in FLOATS:
             by_name[name] = ColumnStats(
                 name=name, null_count=0, lower=value, upper=value, exact=True
             )
-    for column in held:  # bounds of stored values do not apply to those that reading changes
+    for column in all_columns:  # stored bounds are invalid for values that are corrected on read
         stats = by_name.get(column.name)
         if stats is not None and column.is_padded:
             by_name[column.name] = ColumnStats(name=column.name, null_count=stats.null_count)

@@ -1,4 +1,4 @@
-"""Load plans: what the master orders, and what one loader builds."""
+"""Load plans, the orders that loaders receive, and the manifests that they produce."""
 
 from __future__ import annotations
 
@@ -11,12 +11,14 @@ from accel_dask.model.datasets.snapshot import Column, ColumnStats, DataFile, Sn
 from accel_dask.model.ids import DatasetId, EpochNumber, ShardId, TenantId
 
 SHARD_FORMAT: Final = 3
-"""Version of the shard file's layout. Part of every shard id: a new one reloads everything."""
+"""The version of the shard file format. It is part of every shard ID, so changing it reloads all
+shards.
+"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ValueRange:
-    """Values of a column from `lower` to `upper`, both included, written as in `ColumnStats`."""
+    """An inclusive range of a column's values. The bounds are formatted as in `ColumnStats`."""
 
     column: str
     lower: str
@@ -25,7 +27,7 @@ class ValueRange:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LoadTask:
-    """One shard: everything that a loader needs, and nothing about where it runs."""
+    """Everything that a loader needs to build one shard, independent of the host."""
 
     shard_id: ShardId
     columns: tuple[Column, ...]
@@ -34,24 +36,27 @@ class LoadTask:
     sort_by: tuple[str, ...] = ()
     rollups: tuple[Rollup, ...] = ()
     rows: int | None = None
-    """Rows that the source promises; None where a filter or deletes leave it open."""
+    """The expected row count, or None if a row filter or deletes make it unknown."""
     source_bytes: int = 0
-    """Sum of the data files' sizes."""
+    """The total size of the data files."""
     stats: tuple[ColumnStats, ...] = ()
-    """The files' statistics merged. The loader reports rows that contradict them."""
+    """The merged statistics of the files. The loader reports rows that contradict them."""
     made_of: tuple[ShardId, ...] = ()
-    """Shards that have the rows of `files`. A host that holds them need not read the source."""
+    """Existing shards that contain the rows of `files`. A host that has them skips the source."""
     without: tuple[ValueRange, ...] = ()
-    """With one shard in `made_of`: its rows that are of other files."""
+    """If `made_of` has one shard, the ranges of its rows to delete because they are from other
+    files.
+    """
     trimmed_bytes: int = 0
-    """Source bytes of all rows that were deleted so, whose room the shard file may still take."""
+    """The source bytes of all rows deleted by `without`. They may still occupy space in the file.
+    """
     age: int = 0
-    """Refreshes that have left its rows as they are."""
+    """The number of refreshes that have left the shard's rows unchanged."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LoadPlan:
-    """The master's order for one epoch; kept as a content-addressed blob."""
+    """The load tasks of one epoch. The plan is stored as a content-addressed blob."""
 
     tenant: TenantId
     dataset: str
@@ -60,7 +65,8 @@ class LoadPlan:
     columns: tuple[Column, ...]
     tasks: tuple[LoadTask, ...]
     cut: str = ""
-    """Digest of how files were made into shards. A refresh keeps shards only if it cuts alike."""
+    """A digest of the sharding settings. A refresh reuses shards only if the digest is unchanged.
+    """
 
     @property
     def dataset_id(self) -> DatasetId:
@@ -69,7 +75,7 @@ class LoadPlan:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LoadOrder:
-    """One loader's whole input: the shard, and the budget to build it on."""
+    """A loader's complete input: the shard to build and its resource limits."""
 
     tenant: TenantId
     dataset: str
@@ -77,17 +83,19 @@ class LoadOrder:
     task: LoadTask
     threads: int
     max_file_bytes: int
-    """A shard file larger than this breaks the tenant's budget and is not kept."""
+    """The maximum size of the shard file. A larger file exceeds the tenant's quota and is
+    discarded.
+    """
     source: SourceSpec | None = None
-    """Says how an object store with the files is reached; secrets are named."""
+    """The source, for access to its object store. Secrets are referenced by name only."""
     is_merge: bool = False
-    """Whether a `Merge` wants the shard, and no epoch waits for it."""
+    """Whether the shard is for a `Merge`, in which case no epoch is waiting for it."""
 
-    # The host's to say
+    # The host fills in the remaining fields.
     shard_dir: str = ""
-    """Where the shard file goes; usually on a memory file system."""
+    """The directory for the shard file, usually on an in-memory file system."""
     spill_dir: str = ""
-    """Where a sort may spill: a plain directory, never the shard directory."""
+    """The directory to which sorts spill. It is never the shard directory."""
     memory_bytes: int = 0
 
     def __str__(self) -> str:
@@ -96,7 +104,7 @@ class LoadOrder:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ShardManifest:
-    """What a shard file is; written beside it as `<shard id>.json`."""
+    """The metadata of a shard file, written next to it as `<shard id>.json`."""
 
     format_version: int
     shard_id: ShardId
@@ -104,15 +112,15 @@ class ShardManifest:
     file_bytes: int
     file_sha256: str
     row_checksum: str
-    """Order-independent over all rows, so that replicas can be compared."""
+    """An order-independent checksum of all rows, used to compare replicas."""
     columns: tuple[Column, ...]
     stats: tuple[ColumnStats, ...]
-    """Exact, of every column, as loaded."""
+    """Exact statistics of every column, measured from the loaded rows."""
     fields: tuple[ColumnStats, ...] = ()
-    """As `stats`, of the first fields of structs."""
+    """Exact statistics of the first few struct fields."""
     contradictions: tuple[Contradiction, ...] = ()
-    """Where the rows contradict the source's statistics."""
+    """The columns in which the rows contradict the source's statistics."""
     load_ms: int
     peak_memory_bytes: int
     rollup_rows: tuple[int, ...] = ()
-    """Rows of each of the task's rollups, in their order."""
+    """The row count of each rollup, in the task's order."""

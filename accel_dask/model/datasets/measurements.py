@@ -1,4 +1,4 @@
-"""What reading a source's rows showed, and where that contradicts the source's statistics."""
+"""Statistics measured from a source's rows, and their contradictions with its own statistics."""
 
 from __future__ import annotations
 
@@ -13,14 +13,14 @@ from accel_dask.model.datasets.snapshot import Column, ColumnStats
 from accel_dask.model.ids import EpochNumber
 
 ALL_COLUMNS: Final = ""
-"""The column of a contradiction that concerns a whole file, such as a wrong row count."""
+"""The column name used when a contradiction concerns a whole file, such as a wrong row count."""
 _DETAIL_CHARACTERS: Final = 160
 _MAX_COLUMNS: Final = 64
-"""Limits the contradictions in the records of replicas, executors and epochs."""
+"""The maximum number of contradictions in a replica, executor or epoch record."""
 LONG_STRINGS: Final = (
-    f"it has strings of more than {MEASURED_CHARACTERS} characters; use another column"
+    f"it contains strings longer than {MEASURED_CHARACTERS} characters; use another column"
 )
-"""The problem of a watermark whose greatest value is too long to be recorded."""
+"""The `problem` of a watermark whose maximum value is too long to record."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -33,23 +33,24 @@ class Contradiction:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Watermark:
-    """The greatest value of a column, as measured in the rows."""
+    """The maximum value of a column, as measured in the rows."""
 
     column: str
     value: str | None = None
     """None if the column has no values, or if there is a `problem`."""
     problem: str = ""
-    """Why the greatest value cannot be determined, and what to do about it."""
+    """Why the maximum cannot be determined, followed by the remedy."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class InspectionResult:
-    """What a cold executor found in the cold shards of an epoch before it became READY."""
+    """The result of a cold executor's inspection of an epoch's cold shards during validation."""
 
     dataset: str
     epoch: EpochNumber
     shard_count: int
-    """The number of shards that were cold at the time; it only grows until the epoch serves."""
+    """The number of shards that were cold at the time. It can only grow until the epoch is served.
+    """
     contradictions: tuple[Contradiction, ...] = ()
     watermark: Watermark | None = None
 
@@ -88,7 +89,7 @@ def _is_outside(column_type: str, value: str | None, bound: str | None, *, is_up
     limit = None if bound is None else _key(column_type, bound)
     if value is None or limit is None:
         return False
-    key = _key(column_type, value)  # None for infinite dates and years outside of 1 to 9999
+    key = _key(column_type, value)  # None for infinite dates and years outside 1 to 9999
     return key is None or bool(key > limit if is_upper else key < limit)
 
 
@@ -106,7 +107,7 @@ def one_per_column(contradictions: Iterable[Contradiction]) -> tuple[Contradicti
     for contradiction in contradictions:
         first.setdefault(contradiction.column, contradiction)
     if len(first) > _MAX_COLUMNS:
-        detail = f"the rows contradict those of more than {_MAX_COLUMNS} columns"
+        detail = f"the rows contradict the statistics of more than {_MAX_COLUMNS} columns"
         return (Contradiction(column=ALL_COLUMNS, detail=detail),)
     return tuple(first.values())
 
@@ -128,14 +129,15 @@ def contradiction_notices(contradictions: Sequence[Contradiction]) -> tuple[str,
     more = f", as are those of {others} more" if others else ""
     return (
         (
-            f"the source's statistics{subject} are wrong ({first.detail}){more}; they are ignored, "
-            "so queries may read more cold shards. Rewrite the files or recompute their statistics"
+            f"The source's statistics{subject} are wrong ({first.detail}){more}. They are "
+            "ignored, so queries may read more cold shards. Rewrite the files or recompute "
+            "their statistics."
         ),
     )
 
 
 def greatest(column: Column, values: Iterable[str | None]) -> Watermark:
-    """Return the greatest of the measured maximums `values`, of which None stands for no rows."""
+    """Return the greatest of the measured maximums in `values`, where None means no rows."""
     keys: dict[str, Any] = {v: bound_key(column.type, v) for v in values if v is not None}
     for value, key in keys.items():
         if key is None:

@@ -1,4 +1,4 @@
-"""The index of a pandas DataFrame, which `to_parquet` stores as extra columns. Pure."""
+"""Detects the index of a pandas DataFrame, which `to_parquet` stores as extra columns."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ class StoredIndex:
     """The levels of the index of a file, by column name."""
 
     unnamed: tuple[str, ...] = ()
-    """Row labels under a generated name; they are not data of the table."""
+    """Levels with a generated name. These are row labels, not table data."""
     named: tuple[str, ...] = ()
     ranges: tuple[str, ...] = ()
     """Named levels that are recorded as a range in the footer, and have no column."""
@@ -24,7 +24,7 @@ class StoredIndex:
 
 @lru_cache(maxsize=256)
 def stored_index(value: bytes) -> StoredIndex:
-    """Return the index that the footer key `pandas` describes; none if `value` is not valid."""
+    """Return the index described by the footer key `pandas`, or an empty one if it is invalid."""
     try:
         levels = json.loads(value)["index_columns"]
         columns = [level for level in levels if isinstance(level, str)]

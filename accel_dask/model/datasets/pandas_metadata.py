@@ -1,8 +1,8 @@
-"""What pandas leaves in a Parquet file's footer about the types that its columns had.
+"""Reads the original column types that pandas records in a Parquet footer.
 
-pandas has two families of types for numbers, truth values and texts: NumPy's, where a missing value
-is NaN, and its own nullable ones (`Int64`, `boolean`, `Float64`, `string`), where it is `pd.NA` and
-a comparison with it is missing, too. `pandas.read_parquet` gives back what was written.
+pandas has two families of numeric, boolean and string types. In the NumPy types a missing value is
+NaN. In the nullable types (`Int64`, `boolean`, `Float64`, `string`) it is `pd.NA`, and comparing
+with it also gives `pd.NA`. `pandas.read_parquet` restores the type that was written.
 """
 
 from __future__ import annotations
@@ -15,12 +15,12 @@ from typing import Final
 _NULLABLE: Final = re.compile(r"U?Int(8|16|32|64)|Float(32|64)|boolean|string|\w+\[pyarrow\]")
 
 
-@lru_cache(maxsize=256)  # the files of a directory have few different ones
+@lru_cache(maxsize=256)  # files in one directory usually share a schema
 def nullable_columns(value: bytes) -> frozenset[str]:
-    """The columns that had one of pandas' nullable types.
+    """Return the columns that had a pandas nullable type.
 
     Args:
-        value: of the footer's key `pandas`. One that is not pandas' says nothing.
+        value: The value of the footer key `pandas`. An invalid one gives an empty result.
     """
     try:
         columns = json.loads(value)["columns"]
@@ -35,11 +35,7 @@ def nullable_columns(value: bytes) -> frozenset[str]:
 
 @lru_cache(maxsize=256)
 def ordered_categories(value: bytes) -> frozenset[str]:
-    """The columns that were categories with an order of their own.
-
-    Args:
-        value: as for `nullable_columns`.
-    """
+    """Return the columns that were ordered categoricals, given the footer key `pandas`."""
     try:
         columns = json.loads(value)["columns"]
         return frozenset(

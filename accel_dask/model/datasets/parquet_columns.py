@@ -1,7 +1,7 @@
-"""The columns of a Parquet file, out of its footer. Pure.
+"""Derives the columns of a Parquet file from its footer.
 
-The engine's own types do not tell what they really hold: it reads decimals of more than 38 digits
-as DOUBLE, and takes durations for integers. So types are named here after the footer.
+DuckDB's types do not always reflect the stored values: it reads decimals of more than 38 digits as
+DOUBLE, and durations as integers. This module therefore names types according to the footer.
 """
 
 from __future__ import annotations
@@ -30,49 +30,49 @@ SCHEMA_SQL: Final = (
     "repetition_type = 'REPEATED', num_children FROM parquet_schema($1) "
     "ORDER BY file_name, column_id"
 )
-"""Given a list of patterns: the rows that `top_level_columns` takes."""
+"""Returns the schema rows for `top_level_columns`. The parameter is a list of glob patterns."""
 _ANNOTATION_KEYS: Final = (b"ARROW:schema", SPARK_SCHEMA, *CALENDAR_KEYS)
 _KEYS: Final = (b"pandas", b"iceberg.schema", *_ANNOTATION_KEYS)
 WRITERS_SQL: Final = (
     "SELECT file_name, key, coalesce(value, '') FROM parquet_kv_metadata($1) "  # noqa: S608
     f"WHERE key IN {tuple(key.decode() for key in _KEYS)}"
 )
-"""The same: what writers say of their columns beside the schema."""
+"""Returns the writers' key-value metadata for the same list of patterns."""
 NULL_TYPE: Final = '"NULL"'
-"""The type of a column without a single value."""
+"""The type of a column that contains only NULLs."""
 MAX_DECIMAL_DIGITS: Final = 38
-"""Of a decimal that is held."""
+"""The maximum supported precision of a decimal."""
 _PLAIN: Final = Annotation()
 _TIMES: Final = frozenset({"US", "NS", "TZ"})
 
 
 @dataclass(frozen=True, slots=True)
 class FileColumn:
-    """A column, or a part of one, as a Parquet file's footer has it."""
+    """A column, or a child of a nested column, as described by a Parquet footer."""
 
     name: str
     field_id: int | None
     type: str
-    """The engine's name, or one that `parquet_types` knows more of."""
+    """DuckDB's name for the type, or a more specific name that `parquet_types` defines."""
     bytes16: bool = False
-    """Whether values have 16 bytes each, as UUIDs without their mark do."""
+    """Whether every value has 16 bytes, as unannotated UUIDs do."""
     zone: str = ""
-    """The time zone of times: see `arrow_zones`."""
+    """The time zone of a timestamp column. See `arrow_zones`."""
     has_na: bool | None = None
-    """Whether it is one of `nullable_columns`; None: pandas did not write the file."""
+    """Whether the column had a pandas nullable type, or None if pandas did not write the file."""
     is_ordered: bool = False
-    """Whether it was written as an ordered category."""
+    """Whether the column was written as an ordered categorical."""
     parts: tuple[FileColumn, ...] = ()
-    """Of a struct its fields, of a list its element, of a map key and value."""
+    """The fields of a struct, the element of a list, or the key and value of a map."""
     calendar: Calendar | None = None
-    """How its dates or timestamps are corrected; None: they need no correction."""
+    """The correction for dates or timestamps, or None if they need none."""
     annotation: Annotation = _PLAIN
-    """What the writer's metadata says about a top-level column."""
+    """For a top-level column, the annotation from the writer's metadata."""
 
 
 @dataclass(frozen=True, slots=True)
 class _Node:
-    """A row of `SCHEMA_SQL`, with those below it."""
+    """A row of `SCHEMA_SQL` together with its children."""
 
     name: str
     field_id: int | None
@@ -82,17 +82,17 @@ class _Node:
     precision: int | None
     scale: int | None
     is_repeated: bool
-    below: tuple[_Node, ...]
+    children: tuple[_Node, ...]
 
 
 def top_level_columns(
     nodes: Iterable[tuple[Any, ...]], writers: Iterable[tuple[str, bytes, bytes]]
 ) -> Mapping[str, tuple[FileColumn, ...]]:
-    """By file, the root's children out of its schema tree, which comes depth first.
+    """Return the top-level columns of each file.
 
     Args:
-        nodes: rows of `SCHEMA_SQL`.
-        writers: rows of `WRITERS_SQL`.
+        nodes: The rows of `SCHEMA_SQL`, which list each schema tree in depth-first order.
+        writers: The rows of `WRITERS_SQL`.
     """
     schemas: dict[str, bytes] = {}
     nullable, ordered = {}, {}
@@ -106,15 +106,15 @@ def top_level_columns(
             indexes[file] = stored_index(value)
         elif key == b"ARROW:schema":
             schemas[file] = value
-    known: dict[Any, tuple[FileColumn, ...]] = {}  # files of a directory have few different ones
+    known: dict[Any, tuple[FileColumn, ...]] = {}  # most files share a schema
     columns = {}
     for file, rows in groupby(nodes, itemgetter(0)):
-        told = schemas.get(file, b""), nullable.get(file), ordered.get(file, frozenset())
+        hints = schemas.get(file, b""), nullable.get(file), ordered.get(file, frozenset())
         tree = tuple(row[1:] for row in rows)
         footer, index = footers.get(file, {}), indexes.get(file, StoredIndex())
-        identity = tree, told, tuple(footer.items()), index
+        identity = tree, hints, tuple(footer.items()), index
         if identity not in known:
-            plain = _columns(_tree(iter(tree)), *told)
+            plain = _columns(_tree(iter(tree)), *hints)
             known[identity] = tuple(_annotated(column, footer, index) for column in plain)
         columns[file] = known[identity]
     return columns
@@ -140,9 +140,9 @@ def _columns(
     root: _Node, schema: bytes, nullable: frozenset[str] | None, ordered: frozenset[str]
 ) -> tuple[FileColumn, ...]:
     kinds, parts, zones = arrow_kinds(schema), arrow_parts(schema), arrow_zones(schema)
-    if schema:  # pandas' metadata outlives a cast to plain strings
+    if schema:  # the pandas metadata survives a cast to plain strings
         ordered = arrow_ordered(schema) | {
-            node.name for node in root.below if node.name in ordered and node.kind != "VARCHAR"
+            node.name for node in root.children if node.name in ordered and node.kind != "VARCHAR"
         }
     return tuple(
         _file_column(
@@ -153,30 +153,33 @@ def _columns(
             has_na=None if nullable is None else node.name in nullable,
             is_ordered=node.name in ordered,
         )
-        for node in root.below
+        for node in root.children
     )
 
 
 def _tree(rows: Iterator[tuple[Any, ...]]) -> _Node:
-    name, field_id, kind, physical, length, precision, scale, is_repeated, children = next(rows)
-    below = tuple(_tree(rows) for _ in range(children or 0))
-    return _Node(name, field_id, kind or "", physical, length, precision, scale, is_repeated, below)
+    name, field_id, kind, physical, length, precision, scale, is_repeated, count = next(rows)
+    children = tuple(_tree(rows) for _ in range(count or 0))
+    return _Node(
+        name, field_id, kind or "", physical, length, precision, scale, is_repeated, children
+    )
 
 
 def _file_column(
     node: _Node, kind: str, arrow: tuple[str, Kinds], name: str = "", **more: Any
 ) -> FileColumn:
-    """
+    """Convert a schema node to a column.
+
     Args:
-        kind: the engine's type of it: of a repeated node also that of one element.
-        arrow: what the Arrow schema says of it and of its parts.
+        kind: The node's DuckDB type. For a repeated node this can be the element type.
+        arrow: The Arrow kinds of the node and its children.
     """
-    below = _parts(node, kind)
-    if below:
-        known = arrow[1] if len(arrow[1]) == len(below) else (("", ()),) * len(below)
+    children = _parts(node, kind)
+    if children:
+        known = arrow[1] if len(arrow[1]) == len(children) else (("", ()),) * len(children)
         parts = tuple(
-            _file_column(part, part_kind, told, part_name)
-            for (part_name, part, part_kind), told in zip(below, known, strict=True)
+            _file_column(part, part_kind, hints, part_name)
+            for (part_name, part, part_kind), hints in zip(children, known, strict=True)
         )
         return FileColumn(name or node.name, node.field_id, kind, parts=parts, **more)
     stored = _stored_type(kind, node.physical, node.precision, node.scale, arrow[0])
@@ -185,24 +188,27 @@ def _file_column(
 
 
 def _parts(node: _Node, kind: str) -> list[tuple[str, _Node, str]]:
-    """Name, node and type of each part; none of what has none, or has them otherwise than any
-    writer that is known. Older ones leave out levels of the tree."""
+    """Return the name, node and type of each child of a nested column.
+
+    The result is empty for a scalar column or an unrecognized layout. Older writers omit levels of
+    the tree.
+    """
     if kind.endswith("[]"):
         element = kind.removesuffix("[]")
         if node.is_repeated and node.kind == kind:
             return [("element", node, element)]
-        if len(node.below) != 1:
+        if len(node.children) != 1:
             return []
-        inner = node.below[0]
-        if len(inner.below) == 1 and inner.below[0].kind == element:
-            inner = inner.below[0]
+        inner = node.children[0]
+        if len(inner.children) == 1 and inner.children[0].kind == element:
+            inner = inner.children[0]
         return [("element", inner, element)]
     if kind.startswith("MAP("):
-        entries = node.below[0].below if len(node.below) == 1 else ()
+        entries = node.children[0].children if len(node.children) == 1 else ()
         names = ("key", "value")
         return [(n, part, part.kind) for n, part in zip(names, entries, strict=False)]
     if kind.startswith("STRUCT("):
-        return [(part.name, part, part.kind) for part in node.below]
+        return [(part.name, part, part.kind) for part in node.children]
     return []
 
 

@@ -1,7 +1,7 @@
-"""What a Parquet file's columns really hold, and how each is read as a type of ours without loss.
+"""Maps Parquet column types to dataset types, and converts values between them without loss.
 
-Types are named as `FileColumn` has them: the engine's names, or one of `_REFUSED` and `_NAMED`
-below. Nested columns are taken apart: of each part the same holds. Pure.
+Types are named as in `FileColumn`: by DuckDB's name, or by a key of `_REFUSED` or `_NAMED`. The
+same rules apply recursively to the children of nested columns.
 """
 
 from __future__ import annotations
@@ -53,17 +53,17 @@ _SAME: Final = frozenset(
 )
 _NAMED: Final = MappingProxyType(
     {
-        "INT96": "TIMESTAMP",  # or an instant: it does not say
+        "INT96": "TIMESTAMP",  # the file does not record whether it is UTC
         "INT96_US": "TIMESTAMP",
         "INT96_TZ": "TIMESTAMP WITH TIME ZONE",
         "INT96_NS": "TIMESTAMP_NS",
         "TIME_NS": "TIME",
-        "TIME WITH TIME ZONE": "TIME",  # Parquet's is in UTC
+        "TIME WITH TIME ZONE": "TIME",  # always UTC in Parquet
         "TIMESTAMPTZ_NS": "TIMESTAMP WITH TIME ZONE",
         "BOOL8": "BOOLEAN",
     }
 )
-"""Types of files that are held as another one."""
+"""File types that are loaded as a different type."""
 _REFUSED: Final = MappingProxyType(
     {
         "DURATION": "write it as a number of seconds or microseconds",
@@ -72,49 +72,52 @@ _REFUSED: Final = MappingProxyType(
         "INTERVAL": "write it as a number of days or seconds",
     }
 )
-"""Types that are not held, and what to write instead."""
+"""Unsupported types, each with a suggested alternative."""
 INT96_AS: Final = "int96_as='struct'"
-"""The argument of `read_parquet` with which the nanoseconds of INT96 times are not cut off."""
-CONVERSION_ERROR_MARKER: Final = "of a Parquet file holds"
-"""Stands in the error of a value that a checked conversion would change."""
+"""The `read_parquet` argument that preserves the nanoseconds of INT96 timestamps."""
+CONVERSION_ERROR_MARKER: Final = "of a Parquet file contains"
+"""The phrase that identifies the error of a failed checked conversion."""
 _AMBIGUOUS: Final = "{ambiguous}"
-LOSS: Final = "values that would lose digits"
+LOSS: Final = "values that would lose precision"
 
 
 def dataset_type(column: FileColumn) -> str | None:
-    """The type of ours that holds every value of `column`; None: there is none."""
+    """Return the dataset type that can represent every value of `column`, or None."""
     if column.parts:
-        kinds = [_held_part(part) for part in column.parts]
+        kinds = [_part_type(part) for part in column.parts]
         parts = [(p.name, kind) for p, kind in zip(column.parts, kinds, strict=True) if kind]
-        is_held = len(parts) == len(kinds) and not part_names_refusal(
+        is_supported = len(parts) == len(kinds) and not part_names_refusal(
             part.name for part in column.parts
         )
-        return nested_type(column.type, parts) if is_held else None
+        return nested_type(column.type, parts) if is_supported else None
     decimal = _DECIMAL.fullmatch(column.type)
     if decimal:
         return column.type if int(decimal[1]) <= MAX_DECIMAL_DIGITS else None
     return column.type if column.type in _SAME else _NAMED.get(column.type)
 
 
-def _held_part(part: FileColumn) -> str | None:
+def _part_type(part: FileColumn) -> str | None:
     return NULL_TYPE if part.type == NULL_TYPE else dataset_type(part)
 
 
 def refusal(column: FileColumn) -> str:
-    """Why `column` is not held, and what its writer may do."""
+    """Return why `column` is not supported, and how to write it instead."""
     if wrong := part_names_refusal(part.name for part in column.parts):
         return wrong
     for part in column.parts:
-        if _held_part(part) is None:
-            return f"has a part {part.name!r}, which {refusal(part)}"
+        if _part_type(part) is None:
+            return f"has a field {part.name!r}, which {refusal(part)}"
     if _DECIMAL.fullmatch(column.type):
-        return f"has the type {column.type}, and 38 digits are held; write it as DECIMAL(38, ...)"
-    way_out = _REFUSED.get(column.type, "write it as another type")
-    return f"has the type {column.type or 'unknown'}, which is not held; {way_out}"
+        return (
+            f"has the type {column.type}, which exceeds the limit of 38 digits; write it as "
+            "DECIMAL(38, ...)"
+        )
+    remedy = _REFUSED.get(column.type, "write it as another type")
+    return f"has the unsupported type {column.type or 'unknown'}; {remedy}"
 
 
 def common_type(first: str, second: str) -> str | None:
-    """The type that holds all values of two of ours, if these are of one kind."""
+    """Return a type that can represent all values of both dataset types, or None."""
     if second in {first, NULL_TYPE}:
         return first
     if first == NULL_TYPE:
@@ -137,13 +140,13 @@ def common_type(first: str, second: str) -> str | None:
 
 
 def _common_nested(first: str, second: str) -> str | None:
-    """Of structs with all fields of both."""
+    """Return the common type of two nested types. For structs it has the fields of both."""
     if _shape(first) != _shape(second):
         return None
     parts = {folded(name): (name, kind) for name, kind in parts_of(first)}
     for name, kind in parts_of(second):
-        known, there = parts.get(folded(name), (name, kind))
-        common = common_type(there, kind)
+        known, existing = parts.get(folded(name), (name, kind))
+        common = common_type(existing, kind)
         if common is None:
             return None
         parts[folded(name)] = known, common
@@ -154,12 +157,12 @@ def _shape(kind: str) -> str:
     return "[]" if kind.endswith("[]") else kind.partition("(")[0]
 
 
-def _widens(kind: str, held: str) -> bool:
-    """Whether integers of type `found` are a part of those of type `held`."""
-    if held in _SIGNED:
-        narrower = _SIGNED[: _SIGNED.index(held)]
-        return kind == held or kind in narrower or kind in _UNSIGNED[: len(narrower)]
-    return kind in _UNSIGNED[: _UNSIGNED.index(held) + 1]
+def _widens(kind: str, target: str) -> bool:
+    """Return whether every integer of the type `kind` fits in the type `target`."""
+    if target in _SIGNED:
+        narrower = _SIGNED[: _SIGNED.index(target)]
+        return kind == target or kind in narrower or kind in _UNSIGNED[: len(narrower)]
+    return kind in _UNSIGNED[: _UNSIGNED.index(target) + 1]
 
 
 def _common_decimal(first: str, second: str) -> str | None:
@@ -172,7 +175,7 @@ def _common_decimal(first: str, second: str) -> str | None:
 
 
 def _digits(kind: str) -> tuple[int, int] | None:
-    """Digits before and after the point; None: it is no exact number."""
+    """Return the digits before and after the decimal point, or None if not an exact number."""
     decimal = _DECIMAL.fullmatch(kind)
     if decimal:
         return int(decimal[1]) - int(decimal[2]), int(decimal[2])
@@ -181,31 +184,33 @@ def _digits(kind: str) -> tuple[int, int] | None:
 
 @dataclass(frozen=True, slots=True)
 class Conversion:
-    """How to read a column of a file as a type of ours."""
+    """Describes how to read a file's column as a dataset type."""
 
     read_as: str
-    """The type to ask the file's reader for."""
+    """The type to request from the Parquet reader."""
     expression: str = "{0}"
-    """SQL for the column read so; fails on a value that would be changed."""
+    """SQL that converts the column `{0}`. It fails on any value that the conversion would change.
+    """
     is_int96: bool = False
     refuses: str = LOSS
-    """What the values are that it fails on."""
+    """A description of the values on which the conversion fails."""
 
     @property
     def may_fail(self) -> bool:
-        """Whether there may be values that it would change."""
+        """Whether the conversion can fail on some values."""
         return "{loss}" in self.expression
 
     def sql(self, column: str, name: str) -> str:
-        """
+        """Return the SQL expression for this conversion.
+
         Args:
-            column: an identifier in SQL.
-            name: as the column's owner knows it, for the error.
+            column: The column as a SQL identifier.
+            name: The column's name for error messages.
         """
         failures = {"{loss}": self.refuses, _AMBIGUOUS: AMBIGUOUS}
         sql = self.expression.replace("{0}", column)
         for placeholder, values in failures.items():
-            message = f"column {name!r} {CONVERSION_ERROR_MARKER} {values}"
+            message = f"Column {name!r} {CONVERSION_ERROR_MARKER} {values}"
             sql = sql.replace(placeholder, f"error({quoted_text(message)})")
         return sql
 
@@ -220,97 +225,105 @@ def _checked(read_as: str, result: str, is_exact: str, *, is_int96: bool = False
 
 _BELOW_MICROSECONDS: Final = re.compile(r"\.\d{6}\d*[1-9]")
 _INTEGER: Final = re.compile(r"-?\d+")
-_MOST_EXACT: Final = 2**53
-"""The integer up to which DOUBLE has all of them."""
+_MAX_EXACT_INTEGER: Final = 2**53
+"""DOUBLE represents every integer up to this value exactly."""
 _INT96_PARTS: Final = "STRUCT(date DATE, time TIME_NS)"
 _TIME_IS_EXACT: Final = "{0}.time::TIME::TIME_NS = {0}.time"
 
 
 Find = Callable[[Sequence[FileColumn], Column], FileColumn | None]
-"""Finds a struct's field among those of a file; None: the file lacks it."""
+"""Finds a struct field among a file's fields, or returns None if the file lacks it."""
 
 
-def part_by_name(there: Sequence[FileColumn], wanted: Column) -> FileColumn | None:
+def part_by_name(existing: Sequence[FileColumn], wanted: Column) -> FileColumn | None:
     name = folded(wanted.source_name or wanted.name)
-    return next((field for field in there if folded(field.name) == name), None)
+    return next((field for field in existing if folded(field.name) == name), None)
 
 
 def conversion(
-    file_column: FileColumn, held: str, parts: Sequence[Column] = (), find: Find = part_by_name
+    file_column: FileColumn, target: str, parts: Sequence[Column] = (), find: Find = part_by_name
 ) -> Conversion | None:
-    """How to read `file_column` as the type `held`, value for value; None: it may not be.
+    """Return the lossless conversion of `file_column` to `target`, or None if there is none.
 
     Args:
-        parts: `Column.parts` of the column that holds it.
+        parts: The `Column.parts` of the target column.
     """
     if file_column.type == NULL_TYPE:
-        return Conversion(held)
-    if file_column.parts or parts_of(held):
-        return _of_nested(file_column, held, parts, find)
-    found = _of_plain(file_column, held)
+        return Conversion(target)
+    if file_column.parts or parts_of(target):
+        return _convert_nested(file_column, target, parts, find)
+    found = _convert_scalar(file_column, target)
     if found is None or file_column.calendar is None:
         return found
-    return replace(found, expression=file_column.calendar.sql(found.expression, held, _AMBIGUOUS))
+    return replace(found, expression=file_column.calendar.sql(found.expression, target, _AMBIGUOUS))
 
 
-def _of_plain(file_column: FileColumn, held: str) -> Conversion | None:
+def _convert_scalar(file_column: FileColumn, target: str) -> Conversion | None:
     if file_column.type in _REFUSED:
         return None
     kind = file_column.type
     if kind.startswith("INT96"):
-        return _from_int96(held)
-    if kind == held or (kind in _SAME and _casts(kind, held)):
-        return Conversion(held)
-    if (kind, held) in {("JSON", "VARCHAR"), ("BOOL8", "BOOLEAN"), ("TIME WITH TIME ZONE", "TIME")}:
-        return Conversion(held)
-    if (kind, held) == ("BLOB", "UUID") and file_column.bytes16:
-        return Conversion(held)
-    if kind in {"BIGINT", "UBIGINT"} and held == "DOUBLE":
-        return _checked(kind, "{0}::DOUBLE", f"{{0}} BETWEEN -{_MOST_EXACT} AND {_MOST_EXACT}")
-    if (kind, held) == ("TIME_NS", "TIME") or (
-        kind in {"TIMESTAMP_NS", "TIMESTAMPTZ_NS"} and held in _INSTANTS
+        return _from_int96(target)
+    if kind == target or (kind in _SAME and _casts(kind, target)):
+        return Conversion(target)
+    if (kind, target) in {
+        ("JSON", "VARCHAR"),
+        ("BOOL8", "BOOLEAN"),
+        ("TIME WITH TIME ZONE", "TIME"),
+    }:
+        return Conversion(target)
+    if (kind, target) == ("BLOB", "UUID") and file_column.bytes16:
+        return Conversion(target)
+    if kind in {"BIGINT", "UBIGINT"} and target == "DOUBLE":
+        return _checked(
+            kind, "{0}::DOUBLE", f"{{0}} BETWEEN -{_MAX_EXACT_INTEGER} AND {_MAX_EXACT_INTEGER}"
+        )
+    if (kind, target) == ("TIME_NS", "TIME") or (
+        kind in {"TIMESTAMP_NS", "TIMESTAMPTZ_NS"} and target in _INSTANTS
     ):
-        return _checked(kind, f"{{0}}::{held}", f"{{0}}::{held}::{kind} = {{0}}")
-    return Conversion(held) if _widens_decimal(kind, held) else _declared(kind, held)
+        return _checked(kind, f"{{0}}::{target}", f"{{0}}::{target}::{kind} = {{0}}")
+    return Conversion(target) if _widens_decimal(kind, target) else _declared(kind, target)
 
 
-def _declared(kind: str, held: str) -> Conversion | None:
-    """Conversions that nobody asks for but who declares a column's type."""
-    if (kind, held) == ("BLOB", "VARCHAR"):  # old writers do not mark their texts
+def _declared(kind: str, target: str) -> Conversion | None:
+    """Return a conversion that applies only when the user declares the column's type."""
+    if (kind, target) == ("BLOB", "VARCHAR"):  # old writers do not annotate strings
         found = _checked(kind, "decode({0})", "TRY(decode({0})) IS NOT NULL")
-        return replace(found, refuses="bytes that are no text")
-    if held == "VARCHAR":
+        return replace(found, refuses="bytes that are not valid UTF-8")
+    if target == "VARCHAR":
         return Conversion(kind, "{0}::VARCHAR") if kind in _DIGITS else None
-    if kind in _DIGITS and _digits(held):
-        found = _checked(kind, f"{{0}}::{held}", f"TRY_CAST({{0}} AS {held}) IS NOT NULL")
-        return replace(found, refuses=f"numbers that are no {held}")
-    if kind == "VARCHAR" and enum_labels(held):
-        found = _checked(kind, f"{{0}}::{held}", f"TRY_CAST({{0}} AS {held}) IS NOT NULL")
+    if kind in _DIGITS and _digits(target):
+        found = _checked(kind, f"{{0}}::{target}", f"TRY_CAST({{0}} AS {target}) IS NOT NULL")
+        return replace(found, refuses=f"numbers that do not fit in {target}")
+    if kind == "VARCHAR" and enum_labels(target):
+        found = _checked(kind, f"{{0}}::{target}", f"TRY_CAST({{0}} AS {target}) IS NOT NULL")
         return replace(
             found, refuses="strings that are not labels of its ENUM; see the option schema"
         )
-    pattern = pattern_of(held)
+    pattern = pattern_of(target)
     if pattern is None or kind not in {"VARCHAR", "JSON"}:
         return None
-    cast = f"TRY_CAST({{0}} AS {held})"
+    cast = f"TRY_CAST({{0}} AS {target})"
     is_value = f"regexp_full_match({{0}}, {quoted_text(pattern)}) AND {cast} IS NOT NULL"
-    return replace(_checked("VARCHAR", cast, is_value), refuses=f"texts that are no {held}")
+    return replace(
+        _checked("VARCHAR", cast, is_value), refuses=f"strings that are not valid {target} values"
+    )
 
 
-def _of_nested(
-    file_column: FileColumn, held: str, parts: Sequence[Column], find: Find
+def _convert_nested(
+    file_column: FileColumn, target: str, parts: Sequence[Column], find: Find
 ) -> Conversion | None:
-    """As the file has it, and built anew from its parts where these differ."""
-    there, shape = file_column.parts, _shape(held)
-    if _shape(file_column.type) != shape or len({folded(p.name) for p in there}) < len(there):
+    """Return the conversion of a nested column, which rebuilds it if any of its children differ."""
+    existing, shape = file_column.parts, _shape(target)
+    if _shape(file_column.type) != shape or len({folded(p.name) for p in existing}) < len(existing):
         return None
-    parts = parts or [Column(name=name, type=kind) for name, kind in parts_of(held)]
-    found = [find(there, part) for part in parts] if shape == "STRUCT" else there
-    is_alike = [part.name for part in parts] == [part.name for part in there]
+    parts = parts or [Column(name=name, type=kind) for name, kind in parts_of(target)]
+    found = [find(existing, part) for part in parts] if shape == "STRUCT" else existing
+    is_identical = [part.name for part in parts] == [part.name for part in existing]
     is_int96, read, values = False, [], []
     for part, stored in zip(parts, found, strict=True):
         if stored is None:
-            is_alike = False
+            is_identical = False
             default = "NULL" if part.default is None else quoted_text(part.default)
             values.append(f"CAST({default} AS {part.type})")
             continue
@@ -320,19 +333,21 @@ def _of_nested(
         value = inner.expression
         if part.type in FLOATS and (shape, part.name) != ("MAP", "key"):
             value = f"CASE WHEN isnan({value}) THEN NULL ELSE {value} END"
-        is_alike &= value == "{0}"
+        is_identical &= value == "{0}"
         is_int96 |= inner.is_int96
         read.append((stored.name, inner.read_as))
         if shape != "[]":
             value = value.replace("{0}", f"struct_extract({{0}}, {quoted_text(stored.name)})")
         values.append(value)
-    read_as = nested_type(held, read) if read else file_column.type
-    return Conversion(read_as, "{0}" if is_alike else _built(shape, parts, values), is_int96)
+    read_as = nested_type(target, read) if read else file_column.type
+    return Conversion(
+        read_as, "{0}" if is_identical else _rebuild_sql(shape, parts, values), is_int96
+    )
 
 
-def _built(shape: str, parts: Sequence[Column], values: Sequence[str]) -> str:
-    """SQL for a nested value `{0}` of new parts."""
-    element = f"x{sum(value.count('lambda') for value in values)}"  # another name in each depth
+def _rebuild_sql(shape: str, parts: Sequence[Column], values: Sequence[str]) -> str:
+    """Return SQL that rebuilds the nested value `{0}` from converted children."""
+    element = f"x{sum(value.count('lambda') for value in values)}"  # unique per nesting level
     if shape == "[]":
         return f"list_transform({{0}}, lambda {element}: {values[0].replace('{0}', element)})"
     fields = ", ".join(f"{quoted_text(p.name)}: {v}" for p, v in zip(parts, values, strict=True))
@@ -344,44 +359,50 @@ def _built(shape: str, parts: Sequence[Column], values: Sequence[str]) -> str:
 
 
 def digits_lost(bound: str) -> str:
-    """What a conversion that may fail does to the value `bound`, and what helps; empty: nothing.
+    """Return why a checked conversion would change `bound`, or an empty string if it would not.
 
     Args:
-        bound: a time or an integer as text, out of a file's statistics.
+        bound: A time or an integer from a file's statistics, as a string.
     """
     if _BELOW_MICROSECONDS.search(bound):
-        return "has nanoseconds, and microseconds are held; rewrite it to microseconds"
-    if _INTEGER.fullmatch(bound) and abs(int(bound)) > _MOST_EXACT:
-        return "has integers that DOUBLE, its type in other files, would round; rewrite those"
+        return (
+            "has nanosecond values, but is loaded with microsecond precision; rewrite it with "
+            "microseconds"
+        )
+    if _INTEGER.fullmatch(bound) and abs(int(bound)) > _MAX_EXACT_INTEGER:
+        return (
+            "is DOUBLE in some files, which would round the integers in others; rewrite the "
+            "files with one type"
+        )
     return ""
 
 
-def _from_int96(held: str) -> Conversion | None:
-    if held in _INSTANTS:
-        result = f"({{0}}.date + {{0}}.time::TIME)::{held}"
+def _from_int96(target: str) -> Conversion | None:
+    if target in _INSTANTS:
+        result = f"({{0}}.date + {{0}}.time::TIME)::{target}"
         return _checked(_INT96_PARTS, result, _TIME_IS_EXACT, is_int96=True)
-    if held == "TIMESTAMP_NS":
+    if target == "TIMESTAMP_NS":
         result = "make_timestamp_ns(epoch_ns({0}.date) + epoch_ns({0}.time))"
         return Conversion(_INT96_PARTS, result, is_int96=True)
     return None
 
 
-def _casts(kind: str, held: str) -> bool:
-    if held in _SIGNED or held in _UNSIGNED:
-        return kind in _DIGITS and _widens(kind, held)
-    if held in _INSTANTS:
-        return kind in _INSTANTS or (kind, held) == ("DATE", "TIMESTAMP")  # all are UTC here
-    if held == "TIMESTAMP_NS":
-        return kind in {"DATE", "TIMESTAMP"}  # fails on what is centuries away
-    if held == "FLOAT":
+def _casts(kind: str, target: str) -> bool:
+    if target in _SIGNED or target in _UNSIGNED:
+        return kind in _DIGITS and _widens(kind, target)
+    if target in _INSTANTS:
+        return kind in _INSTANTS or (kind, target) == ("DATE", "TIMESTAMP")  # all are UTC
+    if target == "TIMESTAMP_NS":
+        return kind in {"DATE", "TIMESTAMP"}  # fails outside the years 1677 to 2262
+    if target == "FLOAT":
         return kind in _NARROW
-    return held == "DOUBLE" and kind in _DIGITS.keys() - {"BIGINT", "UBIGINT"} | {"FLOAT"}
+    return target == "DOUBLE" and kind in _DIGITS.keys() - {"BIGINT", "UBIGINT"} | {"FLOAT"}
 
 
-def _widens_decimal(kind: str, held: str) -> bool:
-    if not _DECIMAL.fullmatch(held):
+def _widens_decimal(kind: str, target: str) -> bool:
+    if not _DECIMAL.fullmatch(target):
         return False
-    before, after = _digits(kind), _digits(held)
+    before, after = _digits(kind), _digits(target)
     return (
         before is not None and after is not None and before[0] <= after[0] and before[1] <= after[1]
     )

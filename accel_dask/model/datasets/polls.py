@@ -1,4 +1,4 @@
-"""What the master last heard of the sources that it polls."""
+"""The results of the master's most recent polls of sources."""
 
 from __future__ import annotations
 
@@ -10,18 +10,18 @@ from accel_dask.model.ids import DatasetId, Path, TenantId
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Poll:
-    """One dataset's source."""
+    """The polling status of one dataset's source."""
 
     tenant: TenantId
     dataset: str
     checked_ns: int
-    """When it was last asked."""
+    """The time of the latest poll."""
     failures: int = 0
-    """Polls in a row that failed, up to the last one."""
+    """The number of consecutive failed polls, including the latest one."""
     error: str = ""
-    """The error of the last poll; empty: it was answered."""
+    """The error of the latest poll, or an empty string if it succeeded."""
     failing_since_ns: int = 0
-    """When the first of `failures` was."""
+    """The time of the first of the consecutive failures."""
 
     @property
     def dataset_id(self) -> DatasetId:
@@ -30,19 +30,19 @@ class Poll:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Reading:
-    """A publish request that the master has been at for a while."""
+    """The progress of a publish request that is taking a while to plan."""
 
     tenant: TenantId
     dataset: str
     rows: int
-    """So many were read, of a database's table."""
+    """The number of rows extracted from a database so far."""
     waits_for: str = ""
-    """What else keeps it from getting on."""
+    """What the request is waiting for, if anything."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Polls:
-    """All of them, as the leading master writes them every now and then."""
+    """The status of all polls and slow requests. The leading master writes it periodically."""
 
     KIND: ClassVar[str] = "polls"
 

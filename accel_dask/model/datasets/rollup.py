@@ -1,9 +1,9 @@
-"""Rollups: what a declaration says, checked, and the table that it makes of a shard's rows.
+"""Parses and validates rollup declarations, and derives their table schemas.
 
-A dimension is a column, or a time grain over one: `date_trunc('day', ts)`. A measure is `count(*)`
-or `count`, `sum`, `min`, `max` or `avg` of a column. In the rollup's table a dimension has its
-column's own name and type, at the beginning of its grain, so that an expression that does not look
-below the grain gives the same over either table.
+A dimension is a column or a truncated time, such as `date_trunc('day', ts)`. A measure is
+`count(*)`, or the `count`, `sum`, `min`, `max` or `avg` of a column. In the rollup table, a
+dimension keeps the name and type of its column and contains the start of each time interval. An
+expression that needs no finer grain therefore gives the same result on either table.
 """
 
 from __future__ import annotations
@@ -24,7 +24,8 @@ from accel_dask.model.type_names import FLOATS, INTEGERS, enum_labels
 
 GRAINS: Final = ("minute", "hour", "day", "week", "month", "quarter", "year")
 MAX_ROLLUPS: Final = 8
-"""The most rollups of one dataset. Each costs a few bytes a shard in the epoch's record."""
+"""The maximum number of rollups per dataset. Each adds a few bytes per shard to the epoch record.
+"""
 _MAX_PARTS: Final = 32
 _NAME: Final = r'(?:"(?:[^"]|"")+"|[^\W\d]\w*)'
 _DIMENSION: Final = re.compile(
@@ -37,11 +38,11 @@ _MEASURE: Final = re.compile(
 _FUNCTIONS: Final = ("count", "sum", "min", "max", "avg")
 _TABLE_PREFIX: Final = "rollup_"
 _MEASURE_PREFIX: Final = "rollup:"
-"""Before the name of a measure's column, which no column of a source is likely to have."""
+"""The prefix of measure column names, chosen to avoid collisions with source columns."""
 
 _DECIMAL: Final = re.compile(r"DECIMAL\((\d+),(\d+)\)")
 _MAX_SUMMED_DIGITS: Final = 26
-"""The sum of a trillion decimals of so many digits does not overflow."""
+"""The sum of a trillion decimals with this many digits cannot overflow."""
 _SCALARS: Final = INTEGERS | frozenset(
     [
         "BOOLEAN", "DATE", "HUGEINT", "TIME", "TIMESTAMP", "TIMESTAMP WITH TIME ZONE",
@@ -57,7 +58,7 @@ class Dimension:
 
     column: str
     grain: str = ""
-    """One of `GRAINS`; empty: the column's values as they are."""
+    """One of `GRAINS`, or an empty string if the values are not truncated."""
 
     def __str__(self) -> str:
         name = _plain_or_quoted(self.column)
@@ -66,7 +67,7 @@ class Dimension:
 
 @dataclass(frozen=True, slots=True)
 class Measure:
-    """An aggregate of a column; of all rows, without one."""
+    """An aggregate of a column, or of all rows if `column` is None."""
 
     function: str
     column: str | None = None
@@ -81,12 +82,12 @@ COUNT: Final = Measure("count")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RollupTable:
-    """A rollup over the columns of a snapshot."""
+    """The schema of a rollup, resolved against the columns of a snapshot."""
 
     name: str
     dimensions: tuple[tuple[Dimension, Column], ...]
     measures: tuple[tuple[Measure, Column], ...]
-    """Measures as they are kept; `count(*)` is the first, and averages are sums and counts."""
+    """The stored measures. `count(*)` is first, and an average is stored as a sum and a count."""
 
     @property
     def table(self) -> str:
@@ -98,48 +99,49 @@ class RollupTable:
 
 
 def rollup_name(table: str) -> str:
-    """The rollup whose table this is."""
+    """Return the name of the rollup that is stored in `table`."""
     return table.removeprefix(_TABLE_PREFIX)
 
 
 def grains_of(kind: str) -> tuple[str, ...]:
-    """The grains over a column of this type, finest first."""
+    """Return the time grains that a column of this type supports, finest first."""
     return _GRAINS_OF.get(kind, ())
 
 
 def parse_rollup(text: str) -> Rollup:
-    """The rollup that `name: dimensions; measures` declares, each comma-separated.
+    """Parse a rollup of the form `name: dimensions; measures`, with comma-separated lists.
 
     Raises:
-        ConfigError: it is written in another way.
+        ConfigError: If the text does not have that form.
     """
     name, colon, rest = text.partition(":")
     dimensions, semicolon, measures = rest.partition(";")
     if not colon or not semicolon:
         raise ConfigError(
-            f"the rollup {text!r} is not of the form \"name: date_trunc('day', ts), carrier; "
-            'count(*), sum(delay)"'
+            f"Invalid rollup {text!r}. Use the form \"name: date_trunc('day', ts), carrier; "
+            'count(*), sum(delay)".'
         )
     return Rollup(name=name.strip(), dimensions=_elements(dimensions), measures=_elements(measures))
 
 
 def read_rollups(text: str) -> tuple[Rollup, ...]:
-    """The `[[rollup]]` tables of a TOML text, each with name, dimensions and measures.
+    """Parse the `[[rollup]]` tables of a TOML document.
 
     Raises:
-        ConfigError: it holds something else.
+        ConfigError: If the document is invalid, or a table lacks a name, dimensions or measures.
     """
     try:
         tables = tomllib.loads(text)["rollup"]
         parts = [(table["name"], table["dimensions"], table["measures"]) for table in tables]
     except (tomllib.TOMLDecodeError, KeyError, TypeError) as error:
         raise ConfigError(
-            f"rollups are [[rollup]] tables with name, dimensions and measures: {error!r}"
+            f"Invalid rollup file: {error!r}. It must contain [[rollup]] tables with name, "
+            "dimensions and measures."
         ) from error
     for name, *lists in parts:
-        texts = [name, *(text for one in lists for text in one)]
-        if not all(isinstance(text, str) for text in texts) or any(map(_is_text, lists)):
-            raise ConfigError(f"rollup {name!r}: dimensions and measures are lists of texts")
+        strings = [name, *(text for one in lists for text in one)]
+        if not all(isinstance(text, str) for text in strings) or any(map(_is_text, lists)):
+            raise ConfigError(f"Rollup {name!r}: dimensions and measures must be lists of strings.")
     return tuple(
         Rollup(name=name, dimensions=tuple(dimensions), measures=tuple(measures))
         for name, dimensions, measures in parts
@@ -151,70 +153,72 @@ def _is_text(value: object) -> bool:
 
 
 def describe_rollup(rollup: Rollup) -> str:
-    """A rollup as text, as `parse_rollup` reads it."""
+    """Format a rollup in the syntax that `parse_rollup` accepts."""
     return f"{rollup.name}: {', '.join(rollup.dimensions)}; {', '.join(rollup.measures)}"
 
 
 def check_rollups(dataset: DatasetId, rollups: Sequence[Rollup]) -> None:
-    """What can be checked without the snapshot's columns.
+    """Validate `rollups` as far as possible without the snapshot's columns.
 
     Raises:
-        ConfigError: names dataset, rollup and what cannot be used.
+        ConfigError: If a rollup is invalid.
     """
     if len(rollups) > MAX_ROLLUPS:
         raise ConfigError(
-            f"dataset {dataset}: {len(rollups)} rollups are declared, the limit is {MAX_ROLLUPS}; "
-            "drop those that answer the fewest queries"
+            f"Dataset {dataset} has {len(rollups)} rollups, but the limit is {MAX_ROLLUPS}. "
+            "Drop the least used ones."
         )
     names = Counter(folded(rollup.name) for rollup in rollups)
     for rollup in rollups:
-        where = f"dataset {dataset}, rollup {rollup.name!r}"
+        where = f"Dataset {dataset}, rollup {rollup.name!r}"
         if not re.fullmatch(r"[A-Za-z][A-Za-z0-9_]{0,62}", rollup.name):
             raise ConfigError(
-                f"{where}: the name cannot be used; use letters, digits and underscores, "
-                "beginning with a letter"
+                f"{where}: The name must begin with a letter and contain only letters, digits "
+                "and underscores."
             )
         if names[folded(rollup.name)] > 1:
-            raise ConfigError(f"{where}: there are two rollups of that name")
+            raise ConfigError(f"{where}: The name is used by more than one rollup.")
         if not rollup.dimensions or not rollup.measures:
-            raise ConfigError(f"{where}: name at least one dimension and one measure")
+            raise ConfigError(f"{where}: At least one dimension and one measure are required.")
         if len(rollup.dimensions) + len(rollup.measures) > _MAX_PARTS:
-            raise ConfigError(f"{where}: dimensions and measures are limited to {_MAX_PARTS}")
-        columns = Counter(folded(_dimension(where, text).column) for text in rollup.dimensions)
-        twice = next((name for name, count in columns.items() if count > 1), None)
-        if twice is not None:
             raise ConfigError(
-                f"{where}: column {twice!r} is in two dimensions; keep the finer one, coarser "
-                "grains are derived from it"
+                f"{where}: A rollup can have at most {_MAX_PARTS} dimensions and measures."
+            )
+        columns = Counter(folded(_dimension(where, text).column) for text in rollup.dimensions)
+        duplicate = next((name for name, count in columns.items() if count > 1), None)
+        if duplicate is not None:
+            raise ConfigError(
+                f"{where}: Column {duplicate!r} is used in two dimensions. Keep only the finer "
+                "grain; coarser grains are derived from it."
             )
         for text in rollup.measures:
             _measure(where, text)
 
 
 def rollup_table(dataset: DatasetId, rollup: Rollup, columns: Iterable[Column]) -> RollupTable:
-    """The table of `rollup` over rows with `columns`.
+    """Return the schema of `rollup` over a table with `columns`.
 
     Raises:
-        ConfigError: as `check_rollups`.
-        SchemaUnsupported: names the dataset, the rollup and the column that it cannot use.
+        ConfigError: If the rollup is invalid.
+        SchemaUnsupported: If a column is missing or has an unsuitable type.
     """
-    held = {folded(column.name): column for column in columns}
-    where = f"dataset {dataset}, rollup {rollup.name!r}"
+    by_name = {folded(column.name): column for column in columns}
+    where = f"Dataset {dataset}, rollup {rollup.name!r}"
     dimensions = []
     for text in rollup.dimensions:
         dimension = _dimension(where, text)
-        column = _held(where, dimension.column, held)
+        column = _find_column(where, dimension.column, by_name)
         _check_dimension(where, dimension, column)
         dimensions.append((replace(dimension, column=column.name), column))
     measures: dict[Measure, Column] = {}
-    kept = [_kept(where, text, held) for text in rollup.measures]
-    for measure, column_type in [(COUNT, "BIGINT"), *(one for found in kept for one in found)]:
+    stored = [_stored_measures(where, text, by_name) for text in rollup.measures]
+    for measure, column_type in [(COUNT, "BIGINT"), *(one for found in stored for one in found)]:
         name = _MEASURE_PREFIX + str(measure)
         is_count = measure.function == "count"
         measures[measure] = Column(name=name, type=column_type, nullable=not is_count)
     names = Counter(folded(c.name) for c in [*(c for _, c in dimensions), *measures.values()])
     if max(names.values()) > 1:
-        raise SchemaUnsupported(f"{where}: a column is named like one of its measures")
+        raise SchemaUnsupported(f"{where}: A column has the same name as one of the measures.")
     return RollupTable(
         name=rollup.name, dimensions=tuple(dimensions), measures=tuple(measures.items())
     )
@@ -223,10 +227,10 @@ def rollup_table(dataset: DatasetId, rollup: Rollup, columns: Iterable[Column]) 
 def resolve_rollups(
     dataset: DatasetId, rollups: Sequence[Rollup], columns: Sequence[Column]
 ) -> tuple[Rollup, ...]:
-    """`rollups` in one spelling, so that shards do not depend on how they were written.
+    """Return `rollups` in canonical form, so that shard IDs do not depend on their spelling.
 
     Raises:
-        ConfigError, SchemaUnsupported: as `rollup_table`.
+        ConfigError, SchemaUnsupported: See `rollup_table`.
     """
     check_rollups(dataset, rollups)
     resolved = []
@@ -243,7 +247,7 @@ def resolve_rollups(
 
 
 def _elements(text: str) -> tuple[str, ...]:
-    """The comma-separated elements of a list, parentheses and quotes kept whole."""
+    """Split a list at the commas that are outside parentheses and quotes."""
     elements, depth, quote, start = [], 0, "", 0
     for at, letter in enumerate(text):
         if quote:
@@ -263,13 +267,12 @@ def _dimension(where: str, text: str) -> Dimension:
     match = _DIMENSION.fullmatch(text)
     if match is None:
         raise ConfigError(
-            f"{where}: {text!r} is not a dimension; write a column's name or date_trunc('day', "
-            "column)"
+            f"{where}: {text!r} is not a dimension. Use a column name or date_trunc('day', column)."
         )
     grain = (match["grain"] or "").lower()
     if grain and grain not in GRAINS:
         raise ConfigError(
-            f"{where}: {grain!r} in {text!r} is not a grain; choose one of {', '.join(GRAINS)}"
+            f"{where}: {grain!r} in {text!r} is not a grain. Use one of {', '.join(GRAINS)}."
         )
     return Dimension(_unquoted(match["over"] or match["plain"]), grain)
 
@@ -279,38 +282,39 @@ def _measure(where: str, text: str) -> Measure:
     function = match["function"].lower() if match else ""
     if match is None or function not in _FUNCTIONS:
         raise ConfigError(
-            f"{where}: {text!r} is not a measure; write count(*), or count, sum, min, max or avg "
-            "of "
-            "one column"
+            f"{where}: {text!r} is not a measure. Use count(*), or the count, sum, min, max or "
+            "avg of one column."
         )
     if match["argument"] == "*":
         if function != "count":
-            raise ConfigError(f"{where}: {text!r}: only count takes *")
+            raise ConfigError(f"{where}: {text!r} is invalid. Only count accepts *.")
         return COUNT
     return Measure(function, _unquoted(match["argument"]))
 
 
-def _kept(where: str, text: str, held: dict[str, Column]) -> list[tuple[Measure, str]]:
-    """The measures that are kept for `text`, each with its type."""
+def _stored_measures(
+    where: str, text: str, by_name: dict[str, Column]
+) -> list[tuple[Measure, str]]:
+    """Return the measures that must be stored to compute `text`, with their types."""
     measure = _measure(where, text)
     if measure.column is None:
         return [(COUNT, "BIGINT")]
-    column = _held(where, measure.column, held)
+    column = _find_column(where, measure.column, by_name)
     count = (Measure("count", column.name), "BIGINT")
     if measure.function == "count":
         return [count]
     if measure.function in {"min", "max"}:
         if not _is_scalar(column.type):
-            raise _cannot(where, text, column, "of such values no order is kept")
+            raise _unsupported(where, text, column, "min and max are not supported for that type")
         return [(Measure(measure.function, column.name), column.type)]
     if measure.function == "avg" and column.type == "BOOLEAN":
-        raise _cannot(where, text, column, "it is not a number")
+        raise _unsupported(where, text, column, "it is not a number")
     total = (Measure("sum", column.name), _sum_type(where, text, column))
     return [total, count] if measure.function == "avg" else [total]
 
 
 def _sum_type(where: str, text: str, column: Column) -> str:
-    """DuckDB's own type of the sum."""
+    """Return the type that DuckDB gives the sum of `column`."""
     if column.type in INTEGERS or column.type == "BOOLEAN":
         return "HUGEINT"
     if column.type in FLOATS:
@@ -318,41 +322,40 @@ def _sum_type(where: str, text: str, column: Column) -> str:
     decimal = _DECIMAL.fullmatch(column.type)
     if decimal is None:
         why = "its sums may overflow" if "HUGEINT" in column.type else "it is not a number"
-        raise _cannot(where, text, column, why)
+        raise _unsupported(where, text, column, why)
     if int(decimal[1]) > _MAX_SUMMED_DIGITS:
-        raise _cannot(where, text, column, "its sums may overflow")
+        raise _unsupported(where, text, column, "its sums may overflow")
     return f"DECIMAL(38,{decimal[2]})"
 
 
 def _check_dimension(where: str, dimension: Dimension, column: Column) -> None:
     if dimension.grain and dimension.grain not in grains_of(column.type):
         grains = ", ".join(grains_of(column.type)) or "none"
-        raise _cannot(where, str(dimension), column, f"its grains are: {grains}")
+        raise _unsupported(where, str(dimension), column, f"the supported grains are: {grains}")
     if column.type in FLOATS:
-        raise _cannot(
-            where, str(dimension), column, "numbers that are not exact make no dimensions"
+        raise _unsupported(
+            where, str(dimension), column, "floating-point columns cannot be dimensions"
         )
     if not _is_scalar(column.type):
-        raise _cannot(where, str(dimension), column, "its values make no dimensions")
+        raise _unsupported(where, str(dimension), column, "that type cannot be a dimension")
 
 
 def _is_scalar(kind: str) -> bool:
     return kind in _SCALARS or kind in FLOATS or bool(_DECIMAL.fullmatch(kind) or enum_labels(kind))
 
 
-def _cannot(where: str, text: str, column: Column, why: str) -> SchemaUnsupported:
+def _unsupported(where: str, text: str, column: Column, why: str) -> SchemaUnsupported:
     return SchemaUnsupported(
-        f"{where}: {text} cannot be used, column {column.name} is of type {column.type}: {why}"
+        f"{where}: Cannot use {text} because column {column.name} has the type {column.type}: "
+        f"{why}."
     )
 
 
-def _held(where: str, name: str, held: dict[str, Column]) -> Column:
-    column = held.get(folded(name))
+def _find_column(where: str, name: str, by_name: dict[str, Column]) -> Column:
+    column = by_name.get(folded(name))
     if column is None:
-        near = did_you_mean(name, (one.name for one in held.values()))
-        raise SchemaUnsupported(
-            f"{where} names column {name!r}, which the dataset does not hold{near}"
-        )
+        hint = did_you_mean(name, (one.name for one in by_name.values()))
+        raise SchemaUnsupported(f"{where}: The dataset has no column {name!r}{hint or '.'}")
     return column
 
 

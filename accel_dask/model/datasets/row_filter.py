@@ -1,7 +1,7 @@
-"""What a dataset's row filter must not do: give other rows when it is evaluated again.
+"""Rejects row filters that are not deterministic.
 
-Every host loads its own replica of a shard, and a lost one is loaded anew. If a filter depends on
-the time, on chance or on the session, replicas of one shard differ, and answers with them.
+Each host loads its own replica of a shard, and lost replicas are reloaded. If a filter depended on
+the time, a random value or the session, replicas would differ, and so would query results.
 """
 
 from __future__ import annotations
@@ -12,7 +12,8 @@ from typing import Final
 from accel_dask.model import duckdb_workarounds
 from accel_dask.model.names import folded
 
-# Found in the engine's own list by a test. `age` of one argument counts from today.
+# A test checks this set against DuckDB's function list. `age` with one argument depends on the
+# current date.
 UNSTABLE: Final = frozenset({
     "age", "ago", "current_catalog", "current_connection_id", "current_database",
     "current_date", "current_localtime", "current_localtimestamp", "current_query",
@@ -43,7 +44,7 @@ _TOKEN: Final = re.compile(
 
 
 def unstable_part(row_filter: str) -> str | None:
-    """The first thing in it that may give another result the next time; None: there is none."""
+    """Return the first nondeterministic element of the filter, or None if there is none."""
     tokens = [match for match in _TOKEN.finditer(row_filter) if match["skipped"] is None]
     for index, token in enumerate(tokens):
         name = folded(token["word"] or token["quoted"] or "")
@@ -58,23 +59,23 @@ def unstable_part(row_filter: str) -> str | None:
 
 
 def refusal(dataset: str, row_filter: str | None) -> str | None:
-    """Why a dataset may not have this filter, and the way out; None: it may."""
+    """Return why the filter is not allowed, with a remedy, or None if it is allowed."""
     if row_filter is None:
         return None
-    fault = duckdb_workarounds.refusal(row_filter)
-    if fault:
-        return f"{dataset}: its row_filter {fault}"
+    problem = duckdb_workarounds.refusal(row_filter)
+    if problem:
+        return f"{dataset}: The row_filter {problem}."
     part = unstable_part(row_filter)
     if part is None:
         return None
     return (
-        f"{dataset}: its row_filter has {part}, which may give other rows each time it is "
-        "evaluated, and replicas of one shard would differ; use constants and functions of "
-        "columns alone (a column of that name must be quoted)"
+        f"{dataset}: The row_filter contains {part}, which is not deterministic, so replicas of "
+        "a shard could differ. Use only constants and functions of columns. If this is a "
+        "column name, quote it."
     )
 
 
 def _is_in_expression(tokens: list[re.Match[str]], index: int) -> bool:
-    """`FROM` of `EXTRACT(year FROM ts)` and its like: not behind an opening parenthesis."""
+    """Return whether the token is a `FROM` within an expression such as `EXTRACT(year FROM ts)`."""
     name = tokens[index]["word"].lower()
     return name == "from" and index > 0 and tokens[index - 1]["other"] != "("

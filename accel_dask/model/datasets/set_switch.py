@@ -1,4 +1,4 @@
-"""A publish of all datasets of an epoch set, from its first request to its switch."""
+"""The record of an epoch set's publish, from the first request to the switch."""
 
 from __future__ import annotations
 
@@ -8,13 +8,15 @@ from typing import ClassVar, Final
 from accel_dask.model.ids import EpochNumber, Path, TenantId
 
 MAX_SET_MEMBERS: Final = 32
-"""One transaction of the store switches them."""
+"""The maximum size of an epoch set, whose members all switch in one metastore transaction."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SetSwitch:
-    """Exists while the set is being published; each member has one request answered in it. It is
-    filed under the first member, whose decisions end it."""
+    """A publish of an epoch set in progress, which handles one request for each member.
+
+    The record is stored under the first member, whose reconciliation completes it.
+    """
 
     KIND: ClassVar[str] = "set_switch"
 
@@ -22,9 +24,9 @@ class SetSwitch:
     epoch_set: str
     members: tuple[str, ...]
     unanswered: tuple[str, ...]
-    """Members whose sources are still to be looked at."""
+    """The members whose sources have not been checked yet."""
     epochs: tuple[tuple[str, EpochNumber], ...] = ()
-    """What the answers made, FAILED ones too. A member with nothing new has none."""
+    """The epochs created so far, including failed ones. A member without new data has none."""
 
     @property
     def path(self) -> Path:

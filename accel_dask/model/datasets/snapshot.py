@@ -1,4 +1,4 @@
-"""What a source says of one of its snapshots: identity, columns, files, statistics."""
+"""A connector's description of a snapshot: its identity, columns, files and statistics."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from enum import StrEnum
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SnapshotId:
-    """The identity of a snapshot. Time is not part of it."""
+    """The identity of a snapshot, which does not include a timestamp."""
 
     table_uuid: str
     snapshot: str
@@ -22,72 +22,82 @@ class SnapshotId:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Column:
-    """A column as we hold it."""
+    """A column of a dataset."""
 
     name: str
     type: str
-    """A type as DuckDB writes it, such as `BIGINT` or `STRUCT(a DECIMAL(12,2), b DATE[])`."""
+    """The type as DuckDB prints it, such as `BIGINT` or `STRUCT(a DECIMAL(12,2), b DATE[])`."""
     nullable: bool = True
     source_name: str = ""
-    """The column's name in data files without field ids; empty: the same as `name`."""
+    """The column's name in data files without field IDs. Empty if it equals `name`."""
     field_id: int | None = None
-    """The column's Iceberg field id; None: matched by name."""
+    """The Iceberg field ID, or None if the column is matched by name."""
     zone: str = ""
-    """For instants: the IANA name of the zone that the writer had them in, if all files agree;
-    empty: UTC. Values are the same instants whatever it says."""
+    """For timestamps with a time zone, the writer's IANA zone if all files agree. Empty for UTC. It
+    affects only how the values are displayed.
+    """
     has_na: bool = False
-    """Whether all files that pandas wrote have it as one of its nullable types, such as `Int64`, by
-    which clients compare missing values. Values are the same whatever it says."""
+    """Whether the column has a pandas nullable type, such as `Int64`, in all files that pandas
+    wrote. It affects only how the client compares missing values.
+    """
     default: str | None = None
-    """Its value in files that lack it, in text that DuckDB casts to its type; None: NULL."""
+    """The value for files that lack the column, as a string that DuckDB can cast. None means NULL.
+    """
     is_ordered: bool = False
-    """For an ENUM: whether its source also compares values in the order of the labels. MySQL only
-    sorts in that order, and compares them as strings."""
+    """For an ENUM, whether the source also compares values in label order. MySQL sorts in label
+    order but compares the values as strings.
+    """
     is_padded: bool = False
     """Whether it is a `char(n)` column at the source. Trailing spaces are removed on reading."""
     parts: tuple[Column, ...] = ()
-    """Of a nested column whose parts have field ids, or other names in files: a struct's fields, a
-    list's `element`, or a map's `key` and `value`. Empty: files have the names in `type`."""
+    """The children of a nested column, if they have field IDs or different names in the files.
+
+    These are a struct's fields, a list's `element`, or a map's `key` and `value`. If this is empty,
+    the files use the names in `type`.
+    """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ColumnStats:
-    """What is known of one column's values. Every figure may be missing.
+    """The statistics of one column. Any of them may be unknown.
 
-    `lower` and `upper` are bounds, not always values that occur, in the text that
-    DuckDB casts to the column's type (ISO dates, plain decimals).
+    `lower` and `upper` are bounds, and not necessarily values that occur. They are strings that
+    DuckDB can cast to the column's type, such as ISO dates and plain decimals.
     """
 
     name: str
-    """A column's, or as `field_name` has it."""
+    """The name of a column, or the `field_name` of a struct field."""
     null_count: int | None = None
     lower: str | None = None
     upper: str | None = None
     exact: bool = False
-    """True: the bounds are values that occur."""
+    """Whether the bounds are the actual minimum and maximum."""
 
     def __post_init__(self) -> None:
-        # Every shard names the same columns, and every process has all of them.
+        # Intern the name to save memory: every process stores it once per shard.
         object.__setattr__(self, "name", sys.intern(str(self.name)))
 
 
 def field_name(column: str, way: Iterable[str]) -> str:
-    """What statistics call a field of a struct, `way` being its name behind those of the fields
-    that it is in, all folded. No column's name has a NUL in it."""
+    """Return the name under which the statistics of a struct field are stored.
+
+    `way` is the path of case-folded field names within `column`. The separator is NUL, which no
+    column name contains.
+    """
     return "\0".join((column, *way))
 
 
 class IdleDeletes(StrEnum):
-    """What a plan did with delete files that, by the statistics, remove no row of a data file."""
+    """How a plan treated delete files that, according to the statistics, match no rows."""
 
     NONE = "none"
     SKIPPED = "skipped"
     APPLIED = "applied"
-    """They are applied nevertheless, because the statistics are known to be wrong."""
+    """The deletes are applied anyway, because the statistics are known to be wrong."""
 
 
 class Matching(StrEnum):
-    """How a data file's columns are found."""
+    """How a data file's columns are matched to the dataset's columns."""
 
     FIELD_ID = "field_id"
     NAME = "name"
@@ -95,57 +105,62 @@ class Matching(StrEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class EqualityDelete:
-    """Which rows a file of Iceberg's equality deletes removes: those that are equal to one of its
-    own in all of the columns `field_ids`, where NULL equals NULL."""
+    """The scope of an Iceberg equality delete file.
+
+    The file deletes each row that equals one of its own rows in all of `field_ids`. NULL equals
+    NULL.
+    """
 
     field_ids: tuple[int, ...]
     sequence: int
-    """It counts for data files with a smaller one."""
+    """The delete applies to data files with a lower sequence number."""
     partition: str = ""
-    """It counts for data files of this partition; empty: of all."""
+    """The delete applies to data files in this partition, or in all partitions if this is empty."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DeleteFile:
-    """Rows of data files that are gone."""
+    """A file that lists deleted rows of data files."""
 
     path: str
     size_bytes: int
     record_count: int
     equality: EqualityDelete | None = None
-    """None: it holds positions."""
+    """The scope of an equality delete file, or None for a position delete file."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class EqualityScope:
-    """What a data file has to do with `EqualityDelete`."""
+    """The properties of a data file that determine which equality deletes apply to it."""
 
     sequence: int
     partition: str
     columns: tuple[Column, ...] = ()
-    """Columns that equality deletes go by and the dataset does not hold. Their names differ from
-    those of its columns, and the data file's `names` and `constants` tell of them too."""
+    """Key columns of the equality deletes that the dataset does not load.
+
+    Their names differ from those of the dataset's columns. The data file's `names` and `constants`
+    also cover them.
+    """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DeletionVector:
-    """Rows of one data file that are gone, as a bitmap of their positions (Delta Lake, Iceberg
-    v3)."""
+    """A bitmap of the deleted row positions in one data file (Delta Lake and Iceberg v3)."""
 
     record_count: int
-    """Rows that it deletes."""
+    """The number of deleted rows."""
     inline: bytes = b""
-    """The bitmap itself, where the table's metadata has it."""
+    """The bitmap, if it is stored in the table's metadata."""
     path: str = ""
-    """Else the file that holds it, among others,"""
+    """The file that contains the bitmap, if it is not inline."""
     offset: int = 0
-    """where it begins there, with its length,"""
+    """The position in that file of the 4-byte length that precedes the bitmap."""
     size_bytes: int = 0
-    """and the bytes of the bitmap between its length and its checksum, of 4 bytes each."""
+    """The size of the bitmap, excluding the 4-byte length and the 4-byte checksum."""
 
     @property
     def end(self) -> int:
-        """Where it ends in its file."""
+        """The position in the file just after the checksum."""
         return self.offset + 4 + self.size_bytes + 4
 
 
@@ -157,33 +172,39 @@ class DataFile:
     size_bytes: int
     record_count: int
     version: str = ""
-    """Tells this content from another under the same path, such as a modification time;
-    empty: files at this source never change."""
+    """A value that changes with the content, such as a modification time. Empty for immutable
+    files.
+    """
     partition: str = ""
-    """The partition it belongs to, in a text whose order is the partitions' order."""
+    """The file's partition, as a string that sorts in partition order."""
     matching: Matching = Matching.NAME
     names: tuple[tuple[str, str], ...] | None = None
-    """With `Matching.NAME`: which of our columns the file holds, each with its name there;
-    None: all of them, under `source_name` or `name`."""
+    """With `Matching.NAME`, the dataset columns in this file, each with its name in the file.
+
+    None means that the file has all columns, under their `source_name` or `name`.
+    """
     part_names: tuple[tuple[int, str], ...] | None = None
-    """With `names`: which parts of nested columns the file holds, by field id, each with its name
-    there; None: as `names`."""
+    """With `names`, the field ID and stored name of each nested field in this file.
+
+    None means that the file has all nested fields, under their usual names.
+    """
     constants: tuple[tuple[str, str | None], ...] = ()
-    """Values, from its path or partition, of columns that the file itself may lack."""
+    """Column values that come from the file's path or partition, and that the file itself may lack.
+    """
     stats: tuple[ColumnStats, ...] = ()
     deletes: tuple[DeleteFile, ...] = ()
     equality: EqualityScope | None = None
-    """None: no equality deletes count for it."""
+    """The scope for equality deletes, or None if none apply to this file."""
     deletion_vector: DeletionVector | None = None
 
     @property
     def is_whole(self) -> bool:
-        """Whether none of its rows is deleted."""
+        """Whether the file has no deleted rows."""
         return not self.deletes and self.deletion_vector is None
 
     @property
     def paths(self) -> tuple[str, ...]:
-        """Its own, and those of the files that say which of its rows are deleted."""
+        """The paths of the data file, its delete files and its deletion vector."""
         vector = self.deletion_vector
         vectors = (vector.path,) if vector is not None and vector.path else ()
         return (self.path, *(delete.path for delete in self.deletes), *vectors)
@@ -191,23 +212,25 @@ class DataFile:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SourceSnapshot:
-    """A snapshot as its connector planned it: all that is needed to cut and load it."""
+    """A planned snapshot, with everything that is needed to split it into shards and load it."""
 
     snapshot_id: SnapshotId
     sequence: int
-    """Grows along a table's history; an older snapshot has a smaller one."""
+    """A number that increases with each new snapshot of the table."""
     columns: tuple[Column, ...]
     files: tuple[DataFile, ...]
     committed_ns: int = 0
-    """Unix time at which it was written at its source; 0: the source does not say."""
+    """The Unix time at which the snapshot was committed, or 0 if unknown."""
     sort_by: tuple[str, ...] = ()
-    """The source's own sort order, or its partition columns; names of `columns`."""
+    """The source's sort order or partition columns, as names from `columns`."""
     names_in_snapshot: tuple[tuple[str, str | None], ...] = ()
-    """Columns that the snapshot's own schema has under another name, or not at all (None): the
-    table's schema changed since. Whoever reads the table as of the snapshot sees these names."""
+    """Columns that were renamed or added since the snapshot, with their name in it or None.
+
+    A time travel query on the source table sees these names.
+    """
     notices: tuple[str, ...] = ()
-    """What the dataset's owner should know, in sentences: columns left out, and why."""
+    """Messages for the dataset's owner, such as which columns were omitted and why."""
     idle_deletes: IdleDeletes = IdleDeletes.NONE
     incomplete: str = ""
-    """The one of `notices` that tells of files that should hold data and do not, as after a writer
-    died; empty: there are none."""
+    """The notice about files that should contain data but do not, as after a writer crash, if any.
+    """

@@ -1,4 +1,4 @@
-"""Annotations in Spark's JSON schema that change what a column's stored values mean. Pure.
+"""Reads annotations in Spark's JSON schema that change the meaning of a column's stored values.
 
 Delta Lake has such a schema in its log, and Spark writes one into each Parquet footer.
 """
@@ -21,17 +21,17 @@ _BINARY: Final = re.compile(r"(spark\.)?UTF8_BINARY(\.[\d.]+)?", re.IGNORECASE)
 
 @dataclass(frozen=True, slots=True)
 class Annotation:
-    """What the schema says about a top-level column."""
+    """The annotations of a top-level column."""
 
     caveat: str = ""
-    """The meaning that is lost if the column is served as stored, as a predicate of "it"."""
+    """The meaning that is lost if the column is served as stored. It completes "The column ..."."""
     is_padded: bool = False
-    """Whether it has the type `char(n)`, whose trailing spaces are not significant."""
+    """Whether the column has the type `char(n)`, in which trailing spaces are not significant."""
 
 
-@lru_cache(maxsize=256)  # the files of a directory have few different ones
+@lru_cache(maxsize=256)  # files in one directory usually share a schema
 def spark_annotations(schema: bytes) -> Mapping[str, Annotation]:
-    """Return the annotation of each column; none if `schema` is not a Spark schema."""
+    """Return the annotation of each column, or an empty mapping if `schema` is invalid."""
     try:
         found = {field["name"]: _annotation(field) for field in json.loads(schema)["fields"]}
     except (ValueError, TypeError, KeyError, AttributeError, RecursionError):

@@ -1,6 +1,6 @@
-"""Values of other types that are written as text, in files and in names of directories. Pure.
+"""Strict parsing of typed values from strings in files and directory names.
 
-The engine's own casts are too kind: '1.5' is the INTEGER 2 to them, and a TIMESTAMP loses its zone.
+DuckDB's casts are too lenient: they turn '1.5' into the INTEGER 2, and drop a TIMESTAMP's zone.
 """
 
 from __future__ import annotations
@@ -36,10 +36,10 @@ _PATTERNS: Final[Mapping[str, str]] = MappingProxyType(
         "UUID": "[0-9a-fA-F]{8}(-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}",
     }
 )
-"""Regular expressions, for Python and for the engine."""
+"""Regular expressions that are valid in both Python and DuckDB."""
 TEXT_TYPES: Final = ("VARCHAR", *_PATTERNS, "DECIMAL(p,s)", "ENUM('a', 'b')")
-"""What a text can be read as."""
-_OTHER_NAMES: Final[Mapping[str, str]] = MappingProxyType(
+"""The types that a string can be converted to."""
+_ALIASES: Final[Mapping[str, str]] = MappingProxyType(
     {
         **dict.fromkeys(["TEXT", "STRING"], "VARCHAR"),
         **dict.fromkeys(["TIMESTAMPTZ"], "TIMESTAMP WITH TIME ZONE"),
@@ -53,7 +53,7 @@ _OTHER_NAMES: Final[Mapping[str, str]] = MappingProxyType(
 
 
 def known_type(text: str) -> str | None:
-    """One of `TEXT_TYPES` by one of its names in SQL; None: it is none."""
+    """Return the canonical name of one of `TEXT_TYPES` given any SQL alias, or None if unknown."""
     if labels := enum_labels(text.strip()):
         return None if enum_refusal(labels) else enum_type(labels)
     kind = " ".join(text.upper().split())
@@ -61,13 +61,15 @@ def known_type(text: str) -> str | None:
     if decimal:
         digits, scale = int(decimal[1]), int(decimal[2])
         return f"DECIMAL({digits},{scale})" if scale <= digits <= 38 and digits else None
-    kind = _OTHER_NAMES.get(kind, kind)
+    kind = _ALIASES.get(kind, kind)
     return kind if kind in TEXT_TYPES else None
 
 
 def pattern_of(kind: str) -> str | None:
-    """The regular expression that all texts for values of the type `kind` match, and others whose
-    numbers are too large; None: texts are not read as such values."""
+    """Return a regular expression for strings of the type `kind`, or None if it is unsupported.
+
+    The expression checks only the format, so it also matches values that are out of range.
+    """
     decimal = _DECIMAL.fullmatch(kind)
     if decimal:
         return f"[+-]?[0-9]+([.][0-9]{{0,{decimal[2]}}}0*)?"
@@ -75,7 +77,7 @@ def pattern_of(kind: str) -> str | None:
 
 
 def value_text(kind: str, text: str) -> str | None:
-    """`text` as the engine casts it to the type `kind`; None: it is no value of it."""
+    """Return `text` in a form that DuckDB can cast to `kind`, or None if it is invalid."""
     if kind == "VARCHAR":
         return text
     if labels := enum_labels(kind):
@@ -91,8 +93,8 @@ def value_text(kind: str, text: str) -> str | None:
 
 def _integer(kind: str, text: str) -> str:
     number, bits = int(text[:40]), _BITS[kind.removeprefix("U")]
-    least, limit = (0, 2**bits) if kind.startswith("U") else (-(2 ** (bits - 1)), 2 ** (bits - 1))
-    if len(text) > 40 or not least <= number < limit:
+    minimum, limit = (0, 2**bits) if kind.startswith("U") else (-(2 ** (bits - 1)), 2 ** (bits - 1))
+    if len(text) > 40 or not minimum <= number < limit:
         raise OverflowError
     return str(number)
 
@@ -107,7 +109,7 @@ def _decimal(kind: str, text: str) -> str:
 
 
 def _nanoseconds(text: str) -> str:
-    datetime.fromisoformat(text)  # or it is none
+    datetime.fromisoformat(text)  # raises ValueError if invalid
     return text.replace("T", " ")
 
 

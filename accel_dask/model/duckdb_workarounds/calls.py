@@ -1,4 +1,4 @@
-"""Calls of functions, found in the text of SQL."""
+"""Finds function calls in SQL text without parsing it fully."""
 
 from __future__ import annotations
 
@@ -22,8 +22,8 @@ _TOKEN: Final = re.compile(
 Token = re.Match[str]
 
 
-class Call(NamedTuple):
-    """A function's name, and the tokens of each argument."""
+class FunctionCall(NamedTuple):
+    """A function call, with the tokens of its name and of each argument."""
 
     name: Token
     arguments: tuple[tuple[Token, ...], ...]
@@ -31,11 +31,11 @@ class Call(NamedTuple):
     close: Token
 
 
-def calls_of(sql: str, names: Set[str]) -> Iterator[Call]:
-    """Calls of functions with these names, which are in lower case, in the order of their ends."""
+def calls_of(sql: str, names: Set[str]) -> Iterator[FunctionCall]:
+    """Yield the calls to the functions in `names` (lower case), ordered by where they end."""
     tokens = [token for token in _TOKEN.finditer(sql) if token["skipped"] is None]
     open_calls: list[list[int] | None] = []
-    """For each open parenthesis: None, or where the call's tokens of `(` and `,` are."""
+    """For each open bracket, the token indexes of the call's `(` and commas, or None if no call."""
     for index, token in enumerate(tokens):
         match token["other"]:
             case "(" | "[" | "{":
@@ -47,7 +47,7 @@ def calls_of(sql: str, names: Set[str]) -> Iterator[Call]:
                 marks = open_calls.pop() if open_calls else None
                 if marks is not None:
                     ends = [*marks[1:], index]
-                    yield Call(
+                    yield FunctionCall(
                         tokens[marks[0] - 1],
                         tuple(tuple(tokens[a + 1 : b]) for a, b in zip(marks, ends, strict=True)),
                         tuple(tokens[mark] for mark in marks[1:]),
@@ -61,19 +61,18 @@ def calls_of(sql: str, names: Set[str]) -> Iterator[Call]:
 
 
 def name_of(token: Token) -> str:
-    """In lower case; empty: it is no name."""
+    """Return an identifier token in lower case, or an empty string for any other token."""
     return folded(token["word"] or (token["quoted"] or "").replace('""', '"'))
 
 
 def text_of(token: Token) -> str:
-    """What is in a plain text, in lower case; empty: it is none."""
+    """Return a string literal's content in lower case, or an empty string for any other token."""
     text = token["text"] or ""
     return folded(text.strip("'")) if text.startswith("'") else ""
 
 
 def column_of(tokens: tuple[Token, ...]) -> str:
-    """The name of the column that `tokens` are, in lower case, without its table's; empty: they are
-    something else."""
+    """Return the unqualified, lower-case column name in `tokens`, or else an empty string."""
     names, dots = tokens[::2], tokens[1::2]
     is_column = all(map(name_of, names)) and all(dot["other"] == "." for dot in dots)
     return name_of(tokens[-1]) if is_column and len(tokens) % 2 else ""

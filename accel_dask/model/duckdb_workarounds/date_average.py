@@ -1,8 +1,8 @@
-"""`avg(d)` of a DATE fails as soon as one day lies outside 1677 to 2262.
+"""Works around `avg(d)` failing on a DATE outside the years 1677 to 2262.
 
-DuckDB 2.0 takes it for the average of TIMESTAMP_NS, which ends there, so that one "valid until
-9999-12-31" is enough. As a TIMESTAMP every day has its place, and the average is of that type, as
-it is of medians.
+DuckDB 2.0 averages dates as TIMESTAMP_NS, which is limited to that range, so a single "valid until
+9999-12-31" causes an error. A cast to TIMESTAMP covers all dates, and gives the average the same
+type as the median.
 """
 
 from __future__ import annotations
@@ -15,12 +15,12 @@ _NAMES: Final = frozenset(["avg", "mean"])
 
 
 class Average(NamedTuple):
-    """An average of a column by its own name."""
+    """An average whose argument is a plain column reference."""
 
     end: int
-    """Where the column's name ends."""
+    """The position just after the column name."""
     column: str
-    """In lower case, without its table's."""
+    """The unqualified column name, in lower case."""
 
     @property
     def is_understood(self) -> bool:
@@ -28,12 +28,12 @@ class Average(NamedTuple):
 
     @property
     def edits(self) -> tuple[tuple[int, int, str], ...]:
-        """Start, end, and what to put there."""
+        """The edits to apply, each as start, end and replacement."""
         return ((self.end, self.end, "::TIMESTAMP"),)
 
 
 def averages_of_columns(sql: str) -> list[Average]:
-    """All in `sql`, in the order of their ends."""
+    """Return the averages of plain columns in `sql`, ordered by where they end."""
     if not any(name in sql.lower() for name in _NAMES):
         return []
     averages = []

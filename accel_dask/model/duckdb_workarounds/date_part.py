@@ -1,9 +1,9 @@
-"""`date_part('year', t)` and `extract(year FROM t)` of a TIMESTAMP_S, _MS or _NS that is stored.
+"""Works around wrong results of `date_part` and `extract` on TIMESTAMP_S, _MS and _NS columns.
 
-DuckDB 2.0 tells the range of the years from the column's smallest and largest value, and reads
-these as if they were of another unit: years about 56,000. Groups, conditions and joins that trust
-the range give other years, no rows or an error. Only parts that grow with the time have a range.
-The functions of one argument, `year(t)`, are the same and have none of it.
+DuckDB 2.0 derives the range of `date_part('year', t)` from the column's minimum and maximum, but
+interprets them in the wrong unit, which gives years around 56,000. Grouping, filters and joins that
+rely on this range return wrong years, no rows or an error. Only parts that increase with time have
+such a range. The equivalent one-argument functions, such as `year(t)`, are not affected.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final, NamedTuple
 
-from accel_dask.model.duckdb_workarounds.calls import Call, calls_of, name_of, text_of
+from accel_dask.model.duckdb_workarounds.calls import FunctionCall, calls_of, name_of, text_of
 
 TYPES: Final = frozenset(["TIMESTAMP_S", "TIMESTAMP_MS", "TIMESTAMP_NS"])
 _NAMES: Final = frozenset(["date_part", "datepart", "extract"])
@@ -28,16 +28,15 @@ _SPELLINGS: Final = {
 GROWING_PARTS: Final[Mapping[str, str]] = {
     spelling: part for part, spellings in _SPELLINGS.items() for spelling in spellings.split()
 }
-"""How a part may be written, and the function that gives it."""
+"""Maps each spelling of an affected part to the equivalent function."""
 
 
 class PartOfTime(NamedTuple):
-    """A call for a part that grows with the time, or one that may be."""
+    """A call that extracts an affected part, or whose part cannot be determined."""
 
     start: int
     end: int
-    """Where the function's name begins, and its last argument; equal: it is called in a way that is
-    not understood."""
+    """The start of the last argument. It equals `start` if the call has an unsupported form."""
     function: str
 
     @property
@@ -46,12 +45,12 @@ class PartOfTime(NamedTuple):
 
     @property
     def edits(self) -> tuple[tuple[int, int, str], ...]:
-        """Start, end, and what to put there: `date_part('year',` becomes `year(`."""
+        """The edits that turn `date_part('year',` into `year(`, as start, end and replacement."""
         return ((self.start, self.end, f"{self.function}("),)
 
 
 def parts_of_times(sql: str) -> list[PartOfTime]:
-    """All in `sql`, in the order of their ends."""
+    """Return the affected calls in `sql`, ordered by where they end."""
     text = sql.lower()
     if "part" not in text and "extract" not in text:
         return []
@@ -59,8 +58,8 @@ def parts_of_times(sql: str) -> list[PartOfTime]:
     return [part for part in parts if part is not None]
 
 
-def _part(call: Call) -> PartOfTime | None:
-    """None: another part."""
+def _part(call: FunctionCall) -> PartOfTime | None:
+    """Return the description of an affected call, or None if its part is not affected."""
     start = call.name.start()
     first = call.arguments[0]
     if name_of(call.name) == "extract":
@@ -68,7 +67,7 @@ def _part(call: Call) -> PartOfTime | None:
         part = name_of(first[0]) or text_of(first[0]) if is_plain else ""
         end = first[1].end() if is_plain else start
     else:
-        is_list = bool(first) and first[0]["other"] == "["  # gives a struct, which has no range
+        is_list = bool(first) and first[0]["other"] == "["  # returns a struct, which has no range
         if is_list and len(call.arguments) == 2:
             return None
         is_plain = len(call.arguments) == 2 and len(first) == 1

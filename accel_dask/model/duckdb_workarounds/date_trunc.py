@@ -1,17 +1,23 @@
-"""`date_trunc('hour', d)` of a DATE, compared with a constant, is compared with another day.
+"""Works around wrong comparisons of `date_trunc('hour', d)` with a constant when `d` is a DATE.
 
-DuckDB 2.0 compares `d` itself with a range instead, and casts the range's ends to the type of `d`.
-Of a DATE both are the same day: midnight is not found. It does so over a bare column only.
-`coalesce(d, NULL)` is none, and the same otherwise.
+DuckDB 2.0 rewrites the comparison as a range condition on `d`, and casts both ends of the range to
+the type of `d`. For a DATE they become the same day, so midnight does not match. DuckDB applies
+this rewrite only to a plain column, so the equivalent `coalesce(d, NULL)` avoids it.
 
-Of an era it errs whatever the type.
+Truncation to an era is wrong for every type.
 """
 
 from __future__ import annotations
 
 from typing import Final, NamedTuple
 
-from accel_dask.model.duckdb_workarounds.calls import Call, calls_of, column_of, name_of, text_of
+from accel_dask.model.duckdb_workarounds.calls import (
+    FunctionCall,
+    calls_of,
+    column_of,
+    name_of,
+    text_of,
+)
 
 _NAMES: Final = frozenset(["date_trunc", "datetrunc"])
 _DAY_OR_LONGER: Final = frozenset(
@@ -19,19 +25,20 @@ _DAY_OR_LONGER: Final = frozenset(
     for unit in ("day", "week", "month", "quarter", "year", "decade")
     for plural in ("", "s")
 )
-"""Units whose ranges end at days themselves. What is not listed counts as shorter."""
+"""Units whose ranges end on day boundaries. Any other unit is treated as shorter than a day."""
 
 
 class Truncation(NamedTuple):
-    """A call of date_trunc, of a column or an expression, to less than a day."""
+    """A call to `date_trunc` with a unit shorter than a day."""
 
     comma: int
-    """Where in the text the comma between its arguments is; -1: it is called in another way."""
+    """The position of the comma between the arguments, or -1 if the call has an unsupported form.
+    """
     close: int
-    """Where its closing parenthesis is."""
+    """The position of the closing parenthesis."""
     column: str
-    """The column's own name in lower case, without its table's; empty: an expression, or
-    its type does not matter."""
+    """The unqualified, lower-case column name. Empty for an expression, or if any type is affected.
+    """
 
     @property
     def is_understood(self) -> bool:
@@ -39,7 +46,7 @@ class Truncation(NamedTuple):
 
     @property
     def edits(self) -> tuple[tuple[int, int, str], ...]:
-        """Start, end, and what to put there. Neither touches the argument's own text."""
+        """The edits, as start, end and replacement. They leave the argument's text unchanged."""
         return (
             (self.comma, self.comma + 1, ", coalesce("),
             (self.close, self.close + 1, ", NULL))"),
@@ -47,15 +54,15 @@ class Truncation(NamedTuple):
 
 
 def short_truncations(sql: str) -> list[Truncation]:
-    """All in `sql`, in the order of their ends."""
+    """Return the affected calls in `sql`, ordered by where they end."""
     if "trunc" not in sql.lower():
         return []
     truncations = (_truncation(call) for call in calls_of(sql, _NAMES))
     return [truncation for truncation in truncations if truncation is not None]
 
 
-def _truncation(call: Call) -> Truncation | None:
-    """None: to a day or longer, or of a constant or a parameter."""
+def _truncation(call: FunctionCall) -> Truncation | None:
+    """Describe an affected call. Return None for long units and for constant arguments."""
     if len(call.arguments) != 2:
         return Truncation(-1, call.close.start(), "")
     unit, argument = call.arguments

@@ -1,1 +1,1 @@
-"""Records of what serves: replicas, executors, placements, tickets."""
+"""Records used to serve queries: replicas, executors, placements and tickets."""

@@ -1,5 +1,8 @@
-"""What a gateway tells operators of its queries. It is written to the store every few seconds, so
-each list is short, and nothing in it has a value that a user wrote."""
+"""The summary of recent queries that a gateway reports to operators.
+
+It is written to the metastore every few seconds, so every list is short. It never contains values
+from users' queries.
+"""
 
 from __future__ import annotations
 
@@ -7,30 +10,30 @@ from dataclasses import dataclass
 from typing import Final
 
 RECENT_MINUTES: Final = 5
-"""How long a slow or failed query is told of, up to a minute more."""
+"""How long a slow or failed query is reported. It can remain for up to one more minute."""
 FAILURE_SECONDS: Final = 60.0
-"""A failure that has not recurred for this long is over, unless it is known to persist."""
+"""A failure that has not recurred for this long is resolved, unless it is known to persist."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class QuerySample:
-    """One query that runs or was slow."""
+    """A query that is running, was slow, or failed."""
 
     tenant: str
     user: str
     query_id: str
     statement: str
-    """Its beginning, without values; empty: it has no plan."""
+    """The beginning of the statement, without literals. Empty if the query has no plan."""
     started_at_ms: int
     total_ms: float
     rows: int
     outcome: str = ""
-    """`OK`, or the error's code; empty: it runs."""
+    """`OK` or an error code. Empty while the query is running."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Failures:
-    """A tenant's recent queries that failed with one code."""
+    """A tenant's recent queries that failed with the same error code."""
 
     count: int
     last: QuerySample
@@ -38,7 +41,7 @@ class Failures:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DatasetFailure:
-    """Queries of one dataset that currently fail because of the cluster, not of their SQL."""
+    """Queries on one dataset that are failing because of the cluster rather than their SQL."""
 
     tenant: str
     dataset: str
@@ -47,12 +50,12 @@ class DatasetFailure:
     code: str
     count: int
     query_id: str
-    """Of the latest failed query."""
+    """The ID of the latest failed query."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TenantLatency:
-    """Of a tenant's queries in the last ten seconds."""
+    """The latency of a tenant's queries over the last ten seconds."""
 
     tenant: str
     p50_ms: float
@@ -63,7 +66,7 @@ class TenantLatency:
 class Activity:
     running_count: int = 0
     running: tuple[QuerySample, ...] = ()
-    """Those that have run for longest."""
+    """The queries that have been running the longest."""
     slowest: tuple[QuerySample, ...] = ()
     failures: tuple[Failures, ...] = ()
     dataset_failures: tuple[DatasetFailure, ...] = ()

@@ -1,4 +1,4 @@
-"""Executor plans (what the master wants) and executors (what runs)."""
+"""Executor plans, which describe the desired state, and the records of running executors."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from accel_dask.model.tenant import Quota
 
 
 class Attachment(NamedTuple):
-    """One shard of one epoch, attached by an executor."""
+    """One shard of one epoch that an executor has attached."""
 
     dataset: str
     epoch: EpochNumber
@@ -32,17 +32,17 @@ class Attachment(NamedTuple):
 
 
 class ExecutorKind(StrEnum):
-    """Where an executor's shards come from."""
+    """Where an executor reads its shards from."""
 
     HOT = "hot"
     """Shard files in the host's memory."""
     COLD = "cold"
-    """The snapshot's own files, read anew by each query."""
+    """The source's files, which every query reads again."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class ExecutorPlan:
-    """One generation of a tenant's executor on a host. Never changed; replaced or deleted."""
+    """One generation of a tenant's executor on a host. A plan is never modified, only replaced."""
 
     KIND: ClassVar[str] = "executor_plan"
 
@@ -50,14 +50,14 @@ class ExecutorPlan:
     tenant: TenantId
     generation: int
     attachments: tuple[Attachment, ...]
-    """Sorted. One epoch per dataset."""
+    """The shards to attach, in sorted order."""
     quota: Quota
     kind: ExecutorKind = ExecutorKind.HOT
     because: str = ""
 
     @cached_property
     def attached(self) -> frozenset[Attachment]:
-        """`attachments` as a set."""
+        """The attachments as a set."""
         return frozenset(self.attachments)
 
     @cached_property
@@ -75,14 +75,14 @@ class ExecutorPlan:
 
 class ExecutorState(StrEnum):
     READY = "READY"
-    """Attached, locked down, rehearsed, answering."""
+    """The executor has attached its shards, locked down DuckDB and passed a test query."""
     FAILED = "FAILED"
-    """Could not be brought up; `reason` says why. Tried again with back-off."""
+    """The executor failed to start; see `reason`. The start is retried with backoff."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Executor:
-    """A running executor, on its own lease."""
+    """A running executor. The record is attached to the executor's own lease."""
 
     KIND: ClassVar[str] = "executor"
 
@@ -90,18 +90,18 @@ class Executor:
     tenant: TenantId
     generation: int
     incarnation: str
-    """Random, new at each start; tickets name it."""
+    """A random ID that changes with every start."""
     state: ExecutorState
     address: str = ""
-    """`host:port`, where it takes tickets; see `wire.frames`."""
+    """The `host:port` at which the executor accepts tickets. See `wire.frames`."""
     pid: int = 0
     worker_incarnation: Revision = Revision(0)  # noqa: RUF009
     start_ms: int = 0
-    """From the order to READY."""
+    """The time that the executor took to become READY."""
     resident_bytes: int = 0
     reason: str = ""
     inspected: tuple[InspectionResult, ...] = ()
-    """What a cold executor found in the epochs that were being validated when it started."""
+    """For a cold executor, its inspection of the epochs that were validating when it started."""
     unread: tuple[tuple[str, str], ...] = ()
     """For a cold executor, each `dataset@epoch` whose files it cannot read, with the error."""
 

@@ -1,4 +1,4 @@
-"""What executors measured of a query: sent with its answer, kept in its receipt."""
+"""Measurements that executors return with a query's result, and that appear in its receipt."""
 
 from __future__ import annotations
 
@@ -9,38 +9,38 @@ import msgspec
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MeasuredPart:
-    """One peer's share of a query's inputs."""
+    """The measurements of one part of a query that a peer executor computed."""
 
     address: str
-    """Address of the executor that gave the part; receipts name its worker and generation
-    instead."""
+    """The address of the peer. Receipts show its host and generation instead."""
     rows: int
     bytes: int
     ms: float
-    """From asking the first executor to the last row."""
+    """The time from the request to the first peer until the last row arrived."""
     cpu_ms: float
     scanned_rows: int | None = None
     alternatives: int = 0
-    """Executors that were asked for it before and did not give it."""
+    """The number of peers that were tried first and failed."""
 
 
-# Made and written for every query, which takes a dataclass twice as long.
+# Created and encoded for every query. A dataclass would take twice as long.
 class Measured(msgspec.Struct, frozen=True, kw_only=True):
-    """One ticket's cost in the executor that ran it. Times in milliseconds."""
+    """The cost of one ticket in the executor that ran it. Times are in milliseconds."""
 
     queue_ms: float
-    """Waiting for a thread of the engine."""
+    """The time spent waiting for a DuckDB thread."""
     gather_ms: float
-    """Fetching the inputs; 0: there were none."""
+    """The time spent fetching inputs from peers, or 0 if there were none."""
     engine_ms: float
-    """Binding and computing, without waiting for whoever reads the answer."""
+    """The time spent binding and executing, excluding waits for the client to read."""
     cpu_ms: float
-    """CPU time of all threads. The engine's are shared: what queries use at once is split
-    evenly."""
+    """The CPU time of all threads. DuckDB's shared threads are split evenly among running queries.
+    """
     rows: int
     bytes: int
     scanned_rows: int | None = None
-    """None: the engine did not count. As `peak_memory_bytes`."""
+    """The number of rows scanned. This and `peak_memory_bytes` are None if they were not measured.
+    """
     peak_memory_bytes: int | None = None
     gathered_rows: int = 0
     gathered_bytes: int = 0
@@ -48,5 +48,5 @@ class Measured(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def total_cpu_ms(self) -> float:
-        """With that of the parts."""
+        """The CPU time including that of all parts."""
         return self.cpu_ms + sum(part.cpu_ms for part in self.parts)

@@ -1,4 +1,4 @@
-"""Merges: a shard that hosts build in the background, of several that are served."""
+"""Merges, in which hosts combine several served shards into one in the background."""
 
 from __future__ import annotations
 
@@ -10,10 +10,10 @@ from accel_dask.model.ids import DatasetId, Path, ShardId, TenantId, WorkerId
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Merge:
-    """The master's order to merge shards; a dataset has at most one.
+    """The master's order to merge shards. A dataset has at most one.
 
-    It belongs to no epoch, so refreshes pass it by until one takes the merged shard over. It uses
-    memory that is promised to nobody, and is deleted when somebody needs that.
+    A merge belongs to no epoch, so refreshes ignore it until one of them adopts the merged shard.
+    It uses only unreserved memory, and is deleted when that memory is needed.
     """
 
     KIND: ClassVar[str] = "merge"
@@ -23,12 +23,12 @@ class Merge:
     shard_id: ShardId
     """The merged shard."""
     parts: tuple[ShardId, ...]
-    """The shards that it replaces."""
+    """The shards that the merged shard replaces."""
     workers: tuple[WorkerId, ...]
-    """Hosts that build and hold it."""
+    """The hosts that build and store the merged shard."""
     max_file_bytes: int
     plan_digest: str
-    """SHA-256 of the blob of a load plan whose only task is the merged shard."""
+    """The SHA-256 hash of a stored load plan whose only task is the merged shard."""
 
     @property
     def dataset_id(self) -> DatasetId:

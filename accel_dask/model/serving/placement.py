@@ -1,4 +1,4 @@
-"""Where an epoch's shards belong, and which epoch a dataset serves."""
+"""The placement of an epoch's shards on hosts, and the pointer to a dataset's serving epoch."""
 
 from __future__ import annotations
 
@@ -20,23 +20,23 @@ from accel_dask.model.ids import (
     epoch_segment,
 )
 
-_NONE: Final[frozenset[ShardId]] = frozenset()  # each empty one takes 216 bytes
+_NONE: Final[frozenset[ShardId]] = frozenset()  # shared: each empty frozenset takes 216 bytes
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FailedAdmission:
-    """A cold shard that was to come into memory, and could not be loaded."""
+    """A failed attempt to load a cold shard into memory."""
 
     shard_id: ShardId
     at_ns: int
     reason: str
     is_too_large: bool = False
-    """Whether it only needs more room than it was given."""
+    """Whether the load failed only because the shard needs more memory than it was given."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class Placement:
-    """The hosts that must hold each shard of one epoch. Written by the master alone."""
+    """The hosts that must store each shard of one epoch. Only the master writes this record."""
 
     KIND: ClassVar[str] = "placement"
 
@@ -44,18 +44,18 @@ class Placement:
     dataset: str
     epoch: EpochNumber
     hosts: tuple[tuple[ShardId, tuple[WorkerId, ...]], ...]
-    """A shard without hosts is cold: it is read from the source's files."""
+    """The hosts of each shard. A shard without hosts is cold, and is read from the source's files.
+    """
     cold_because: str = ""
-    """Why some shards are cold, for people."""
+    """A message that explains why some shards are cold."""
     warming: tuple[ShardId, ...] = ()
-    """Shards that got their hosts while the epoch served, and are read cold until executors have
-    them."""
+    """Shards that were placed while the epoch was serving. They are read cold until attached."""
     failed_admission: FailedAdmission | None = None
-    """The last one."""
+    """The latest failed admission, if any."""
 
     @cached_property
     def groups(self) -> Mapping[tuple[WorkerId, ...], tuple[ShardId, ...]]:
-        """The shards that have the same hosts. Most placements have one group."""
+        """The shards grouped by their set of hosts. Most placements have one group."""
         groups: defaultdict[tuple[WorkerId, ...], list[ShardId]] = defaultdict(list)
         for workers, placed in groupby(self.hosts, itemgetter(1)):
             groups[workers] += map(itemgetter(0), placed)
@@ -63,7 +63,7 @@ class Placement:
 
     @cached_property
     def by_host(self) -> Mapping[WorkerId, tuple[ShardId, ...]]:
-        """The shards of each host that has any."""
+        """The shards on each host that has any."""
         by_host: dict[WorkerId, tuple[ShardId, ...]] = {}
         for workers, shards in self.groups.items():
             for worker in workers:
@@ -95,7 +95,7 @@ class Placement:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Serving:
-    """A dataset's serving pointer: the one epoch that answers its queries."""
+    """A dataset's serving pointer, which identifies the epoch that queries read."""
 
     KIND: ClassVar[str] = "serving"
 

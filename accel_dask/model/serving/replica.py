@@ -1,4 +1,4 @@
-"""Replicas: one shard file on one host. Its host alone writes the record."""
+"""Replicas and their state machine. Only the replica's host writes its record."""
 
 from __future__ import annotations
 
@@ -34,8 +34,11 @@ REPLICA_EDGES: Final[dict[ReplicaState, frozenset[ReplicaState]]] = {
     ReplicaState.READY: frozenset({ReplicaState.FAILED}),
     ReplicaState.FAILED: frozenset({ReplicaState.LOADING}),
 }
-"""LOADING may start over (its loader died with its host); READY fails when found damaged.
-A replica that is not wanted any more is deleted, from whatever state."""
+"""The allowed transitions.
+
+LOADING restarts if the loader died with its host, and READY fails if the file is found to be
+corrupt. A replica that is no longer needed is deleted from any state.
+"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -47,27 +50,27 @@ class Replica:
     worker: WorkerId
     shard_id: ShardId
     worker_incarnation: Revision
-    """The host's registration that vouches for it; another one does not count."""
+    """The host incarnation that reported the replica. It is invalid under any other incarnation."""
     state: ReplicaState
     attempt: int = 1
     rows: int = 0
     file_bytes: int = 0
     row_checksum: str = ""
     rollup_rows: tuple[int, ...] = ()
-    """Rows of the shard's rollups, as in `ShardManifest`."""
+    """See `ShardManifest.rollup_rows`."""
     stats: tuple[ColumnStats, ...] = ()
-    """The measured statistics of its columns, as in `ShardManifest`."""
+    """See `ShardManifest.stats`."""
     contradictions: tuple[Contradiction, ...] = ()
     fields: tuple[ColumnStats, ...] = ()
-    """Of fields of structs, as in `ShardManifest`."""
+    """See `ShardManifest.fields`."""
     error_code: str = ""
     retryable: bool = False
     reason: str = ""
     load_ms: int = 0
     fetched_bytes: int = 0
-    """While LOADING: what was fetched from the object store of its source, now and then."""
+    """While LOADING, the bytes fetched from the object store so far. Updated periodically."""
     waits_for: str = ""
-    """While LOADING: what keeps it from getting on, as an object store that is busy."""
+    """While LOADING, what the load is waiting for, such as a throttled object store."""
 
     @property
     def path(self) -> Path:
@@ -79,14 +82,14 @@ def replica_path(worker: WorkerId, shard_id: ShardId) -> Path:
 
 
 def move(replica: Replica, to: ReplicaState, **changes: Any) -> Replica:
-    """`replica` in state `to`, with `changes` to its other fields.
+    """Return `replica` in the state `to`, with `changes` applied to its other fields.
 
     Raises:
-        IllegalTransition: its state does not lead there.
+        IllegalTransition: If the transition is not allowed.
     """
     if to not in REPLICA_EDGES[replica.state]:
         raise IllegalTransition(
-            f"replica of shard {replica.shard_id} on {replica.worker} cannot go from "
-            f"{replica.state} to {to} (attempt {replica.attempt}: {replica.reason})"
+            f"The replica of shard {replica.shard_id} on {replica.worker} cannot change from "
+            f"{replica.state} to {to} (attempt {replica.attempt}: {replica.reason})."
         )
     return replace(replica, state=to, **{"fetched_bytes": 0, "waits_for": "", **changes})

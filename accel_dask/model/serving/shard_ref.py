@@ -1,4 +1,4 @@
-"""One shard of one epoch, by name: what a call may be narrowed to, and what Dask tasks read."""
+"""A reference to one shard of one epoch, used to restrict a query such as a Dask task's."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True, slots=True)
 class ShardRef:
-    """Names a shard within a cluster."""
+    """Identifies a shard within a cluster."""
 
     tenant: str
     dataset: str

@@ -1,10 +1,11 @@
-"""Tickets: signed, self-contained orders. An executor runs nothing else.
+"""Tickets: signed, self-contained requests, which are the only thing that an executor runs.
 
-A signed payload begins with its signature, HMAC-SHA-256 (RFC 2104). Of a large one, its size and
-hash are signed, and come next: whoever receives it knows whose it is before making room for it.
+A signed payload begins with its HMAC-SHA-256 signature (RFC 2104). For a large payload, the
+signature covers only the size and hash that follow it, so that the receiver can authenticate the
+sender before allocating memory for the rest.
 
-Each tenant's tickets have a key of their own, derived from the cluster's. An executor holds
-its tenant's and no other, so it can make nothing that another tenant's executors or a gateway take.
+Each tenant has its own ticket key, derived from the cluster's key. An executor has only its own
+tenant's key, so it cannot sign anything that a gateway or another tenant's executor accepts.
 """
 
 from __future__ import annotations
@@ -23,22 +24,22 @@ from accel_dask.model.ids import EpochNumber, ShardId, TenantId
 from accel_dask.model.serving.executor import Attachment
 
 DATA_TABLE: Final = "data"
-"""The table of a shard file with its rows."""
+"""The name of the table that contains a shard file's rows."""
 _SIGNATURE_BYTES = 32
 _SIZE = struct.Struct("<Q")
 HEAD_BYTES: Final = _SIGNATURE_BYTES + _SIZE.size + 32
-"""Length of the head that stands before a large signed payload."""
+"""The length of the header that precedes a large signed payload."""
 MAX_SMALL_BYTES: Final = 64 * 1024
-"""Signed payloads beyond this size are large."""
+"""A signed payload that exceeds this size is signed as a large payload."""
 _LARGE = "large"
-_KEPT_KEYS = 4096
-"""Tenants whose keys are at hand."""
+_MAX_CACHED_KEYS = 4096
+"""The maximum number of cached keys."""
 _INPUT_NAME = re.compile(r"input_[0-9]{1,6}")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class EpochToken:
-    """The epoch, and the shards of it, that a fragment reads."""
+    """An epoch and those of its shards that a query fragment reads."""
 
     dataset: str
     epoch: EpochNumber
@@ -47,7 +48,7 @@ class EpochToken:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Source:
-    """A peer executor, and the signed ticket of the part that it is asked for."""
+    """A peer executor and the signed ticket for the part to request from it."""
 
     address: str
     ticket: bytes
@@ -55,27 +56,29 @@ class Source:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Piece:
-    """One peer's share of an input."""
+    """The part of an input that one peer provides."""
 
     alternatives: tuple[Source, ...]
-    """Executors that can give the same share; tried in order, until one gives its first batch."""
+    """The executors that can provide this piece. They are tried in order until one returns a batch.
+    """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Input:
-    """A relation that a ticket's SQL names as `"<name>"`: the rows of its pieces, in their order.
-    All pieces have one schema."""
+    """A relation that a ticket's SQL refers to by `name`.
+
+    Its rows are those of its pieces, in order. All pieces have the same schema.
+    """
 
     name: str
-    """Name of the input in the statement: `input_0`."""
+    """The name of the input in the statement, such as `input_0`."""
     pieces: tuple[Piece, ...]
     max_rows: int
-    """Rows while this input is fetched: of all inputs of the ticket together."""
+    """The limit on the total rows of all the ticket's inputs while this input is fetched."""
     max_bytes: int
-    """Bytes of Arrow buffers while this input is fetched: of all inputs of the ticket together."""
+    """The limit on the total Arrow bytes of all the ticket's inputs while this input is fetched."""
     enough_rows: int | None = None
-    """Any complete pieces that together have this many rows may stand for the whole input. None:
-    all pieces are needed."""
+    """If set, fetching may stop once complete pieces total this many rows."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -86,60 +89,69 @@ class Ticket:
     query_id: str
     tenant: TenantId
     sql: str
-    """Physical SQL: every table is an attached shard, named by `shard_relation`, or an input."""
+    """Physical SQL, in which every table is an input or a shard named by `shard_relation`."""
     parameters: bytes = b""
-    """Arrow IPC stream with one row, a column per `?`; empty: none."""
+    """An Arrow IPC stream with one row and one column per parameter. Empty if there are none."""
     tokens: tuple[EpochToken, ...]
     expires_at_ms: int
-    """Wall clock; refused afterwards."""
+    """The wall-clock time after which the ticket is rejected."""
     timeout_ms: int
-    """From the moment the executor takes it; it stands still while whoever asked reads."""
+    """The timeout from when the executor accepts the ticket, excluding waits for the client to
+    read.
+    """
     client_idle_ms: int = 60_000
-    """How long the answer waits for whoever asked to take more of it."""
+    """How long the executor waits for the client to read more of the result."""
     max_result_rows: int
     max_result_bytes: int = 0
-    """The most bytes of the answer, in Arrow buffers; 0: the executor's quota."""
+    """The maximum size of the result in Arrow buffers, or 0 to use the executor's quota."""
     max_cpu_ms: int = 0
-    """0: the executor's quota."""
+    """The maximum CPU time, or 0 to use the executor's quota."""
     measure: bool = False
-    """Have the engine count rows scanned and peak memory, which takes it some 0.3 ms."""
+    """Whether DuckDB measures scanned rows and peak memory, which costs about 0.3 ms."""
     max_batch_bytes: int = 2 * 1024 * 1024
     describe_only: bool = False
-    """Bind and return the schema with no rows."""
+    """Whether to only bind the query and return its schema without rows."""
     inputs: tuple[Input, ...] = ()
-    """What the executor fetches from its peers before it runs the SQL."""
+    """The inputs that the executor fetches from its peers before it runs the SQL."""
     is_part: bool = False
-    """For another executor's input: runs on slots of its own and has no inputs itself."""
+    """Whether the result is another executor's input. Parts use separate slots and have no inputs.
+    """
     store_unreachable: bool = False
-    """From a gateway that has lost the store, so that others may have its share of the tenant's
-    concurrency. An executor whose host hears from the store refuses it."""
+    """Whether the gateway has lost its connection to the metastore.
+
+    Other gateways may then have taken over its share of the tenant's concurrency, so an executor
+    whose host can reach the metastore rejects the ticket.
+    """
 
 
 def shard_database(shard_id: ShardId) -> str:
-    """The name under which executors attach a shard file."""
+    """Return the database name under which executors attach a shard file."""
     return f"s_{shard_id}"
 
 
 def shard_relation(shard_id: ShardId, table: str = DATA_TABLE) -> str:
-    """The SQL name of a shard's table in an executor."""
+    """Return the qualified SQL name of a shard's table in an executor."""
     return f'"{shard_database(shard_id)}"."main"."{table}"'
 
 
-@lru_cache(maxsize=_KEPT_KEYS)
+@lru_cache(maxsize=_MAX_CACHED_KEYS)
 def purpose_key(cluster_key: bytes, purpose: str) -> bytes:
-    """A key of its own for each use of the cluster's key, so that nothing signed for one use
-    passes for another, and none tells the cluster's key or another one."""
+    """Derive a separate key for one purpose.
+
+    A signature for one purpose is invalid for any other, and a derived key reveals neither the
+    cluster's key nor any other derived key.
+    """
     return hmac.digest(cluster_key, purpose.encode(), hashlib.sha256)
 
 
-@lru_cache(maxsize=_KEPT_KEYS)
+@lru_cache(maxsize=_MAX_CACHED_KEYS)
 def tenant_key(cluster_key: bytes, tenant: TenantId) -> bytes:
-    """What signs the tickets of `tenant`; all that its executors hold."""
+    """Return the key that signs the tickets of `tenant`. It is the only key its executors have."""
     return purpose_key(cluster_key, f"ticket/{tenant}")
 
 
 def sign(payload: bytes, key: bytes) -> bytes:
-    """`payload` behind its signature."""
+    """Return `payload` prefixed with its signature."""
     if _SIGNATURE_BYTES + len(payload) <= MAX_SMALL_BYTES:
         return _digest(payload, key) + payload
     head = _SIZE.pack(len(payload)) + hashlib.sha256(payload).digest()
@@ -147,10 +159,10 @@ def sign(payload: bytes, key: bytes) -> bytes:
 
 
 def verify(signed: bytes, key: bytes) -> bytes:
-    """The payload of `signed`.
+    """Verify `signed` and return its payload.
 
     Raises:
-        Unauthenticated: the signature is not this key's, or the payload is not what was signed.
+        Unauthenticated: If the signature does not match the key or the payload.
     """
     verify_begun(signed, len(signed), key)
     if len(signed) <= MAX_SMALL_BYTES:
@@ -161,24 +173,27 @@ def verify(signed: bytes, key: bytes) -> bytes:
     return payload
 
 
-def verify_begun(begun: bytes | memoryview, size: int, key: bytes) -> None:
-    """Check that a signed payload of `size` bytes is signed by `key`. `begun`: all of it; of a
-    large one its first `HEAD_BYTES` are enough, and tell that it is to have this size.
+def verify_begun(head: bytes | memoryview, size: int, key: bytes) -> None:
+    """Verify the signature of a signed payload of `size` bytes.
+
+    Args:
+        begun: The entire signed payload if it is small. For a large one, the first `HEAD_BYTES` are
+            enough to verify the signature and the size.
 
     Raises:
-        Unauthenticated: it is not.
+        Unauthenticated: If the signature or size does not match.
     """
     is_small = size <= MAX_SMALL_BYTES
-    covered = begun[_SIGNATURE_BYTES : None if is_small else HEAD_BYTES]
+    covered = head[_SIGNATURE_BYTES : None if is_small else HEAD_BYTES]
     digest = _digest(covered, key if is_small else purpose_key(key, _LARGE))
-    if not hmac.compare_digest(begun[:_SIGNATURE_BYTES], digest):
+    if not hmac.compare_digest(head[:_SIGNATURE_BYTES], digest):
         raise _not_valid()
     if not is_small and _SIZE.unpack_from(covered)[0] != size - HEAD_BYTES:
         raise _not_valid()
 
 
 def _not_valid() -> Unauthenticated:
-    return Unauthenticated("the ticket's signature is not valid here")
+    return Unauthenticated("The ticket's signature is not valid.")
 
 
 def _digest(payload: bytes | memoryview, key: bytes) -> bytes:
@@ -187,45 +202,49 @@ def _digest(payload: bytes | memoryview, key: bytes) -> bytes:
     return signature.digest()
 
 
-@lru_cache(maxsize=_KEPT_KEYS)
+@lru_cache(maxsize=_MAX_CACHED_KEYS)
 def _keyed(key: bytes) -> hmac.HMAC:
-    """With only the key in it."""
+    """Return an HMAC that is initialized with `key`, for callers to copy."""
     return hmac.new(key, digestmod=hashlib.sha256)
 
 
 def fence(ticket: Ticket, tenant: TenantId, attached: AbstractSet[Attachment]) -> None:
-    """Check that this executor serves all that `ticket` reads.
+    """Check that this executor has attached every shard that `ticket` reads.
 
     Raises:
-        StaleEpoch: another tenant's ticket, or an epoch or shard not attached here.
+        StaleEpoch: If the ticket is for another tenant, or an epoch or shard is not attached.
     """
     if ticket.tenant != tenant:
-        raise StaleEpoch(f"this executor does not serve tenant {ticket.tenant}")
+        raise StaleEpoch(f"This executor does not serve tenant {ticket.tenant}.")
     for token in ticket.tokens:
         for shard_id in token.shards:
-            # A tuple is as good as an `Attachment` here, and is made in half the time.
+            # A plain tuple compares equal to an `Attachment`, and is twice as fast to create.
             if (token.dataset, token.epoch, shard_id) not in attached:
                 raise StaleEpoch(
-                    f"epoch {token.epoch} of {ticket.tenant}.{token.dataset} is not served "
-                    "here (any more); plan the query again"
+                    f"This executor does not serve epoch {token.epoch} of "
+                    f"{ticket.tenant}.{token.dataset}. Retry the query."
                 )
 
 
 def check_inputs(ticket: Ticket) -> None:
-    """Check the form of what `ticket` asks of other executors.
+    """Check that the inputs of `ticket` are well formed.
 
     Raises:
-        InvariantViolated: whoever wrote the ticket made a mistake.
+        InvariantViolated: If they are not, which indicates a bug in the ticket's sender.
     """
     if not ticket.inputs:
         return
     if ticket.is_part:
         raise InvariantViolated(
-            f"the part {ticket.query_id} has inputs of its own, which a part may not have"
+            f"Ticket {ticket.query_id} is a part, so it must not have inputs of its own."
         )
     names = [source.name for source in ticket.inputs]
     if len(set(names)) != len(names) or not all(map(_INPUT_NAME.fullmatch, names)):
-        raise InvariantViolated(f"the inputs of {ticket.query_id} are badly named: {names}")
+        raise InvariantViolated(
+            f"The inputs of ticket {ticket.query_id} have invalid or duplicate names: {names}."
+        )
     for given in ticket.inputs:
         if not given.pieces or not all(piece.alternatives for piece in given.pieces):
-            raise InvariantViolated(f"{given.name} of {ticket.query_id} names no executor to ask")
+            raise InvariantViolated(
+                f"Input {given.name} of ticket {ticket.query_id} has no executor to fetch from."
+            )

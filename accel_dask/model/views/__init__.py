@@ -1,1 +1,4 @@
-"""What makes a change cost as much as it touches, in a cluster of any size. Entry: `view`."""
+"""Incremental views, in which the cost of a change does not depend on the size of the cluster.
+
+Start with `view`.
+"""

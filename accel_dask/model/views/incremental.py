@@ -1,4 +1,4 @@
-"""Results of one decision for many subjects, of which only those are made again that may differ."""
+"""Evaluates one decision for many subjects, and recomputes only the stale results."""
 
 from __future__ import annotations
 
@@ -16,33 +16,41 @@ W = TypeVar("W", bound=View)
 
 
 class Incremental(Generic[V]):
-    """A subject is the first `depth` names of a path in one of `sources`, such as a tenant and a
-    dataset. It is decided again when something that its last decision read has changed, or when
-    the time has come that it named by `View.expire`. For one thread at a time."""
+    """The cached results of one decision, by subject. Not thread-safe.
+
+    A subject is the first `depth` names of a path in one of `sources`, such as a tenant and a
+    dataset. It is recomputed when anything that its last decision read has changed, or when the
+    time that the decision passed to `View.expire` is reached.
+    """
 
     def __init__(self, sources: Iterable[type | Index[Any, Any]], depth: int) -> None:
         self._sources = tuple(map(head_of, sources))
         self._depth = depth
         self.results: Final[dict[Path, V]] = {}
-        """The results that are not None, in the order in which they came to be."""
+        """The results that are not None, in the order in which they were first computed."""
         self.decided = 0
-        """Decisions made so far."""
+        """The number of decisions computed so far."""
         self._roots: dict[object, Any] = {}
-        """Each kind and index that was read, as in the last view."""
+        """The root node, in the previous view, of each record kind and index that was read."""
         self._own = set(self._sources)
-        """Where subjects read under their own names. Most reads are such; they need no entry."""
+        """The kinds and indexes that subjects read under their own names.
+
+        Most reads are of this sort, and need no entry in `_readers`.
+        """
         self._read: dict[Path, tuple[Address, ...]] = {}
         self._readers: dict[Address, set[Path]] = {}
         self._deadlines: dict[Path, float] = {}
         self._timers: list[tuple[float, Path]] = []
-        """A heap of `_deadlines`, and of some that hold no longer."""
+        """A heap of the entries in `_deadlines`. It can also contain outdated entries."""
         self._stale: set[Path] = set()
 
     def update(
         self, view: W, decide: Callable[..., V | None], now: float = 0.0
     ) -> dict[Path, V | None]:
-        """Call `decide(view, *subject)` for the stale subjects, in their order; the results that
-        have changed. If it raises, all of them stay stale."""
+        """Call `decide(view, *subject)` for each stale subject in order, and return what changed.
+
+        If `decide` raises, all of these subjects remain stale.
+        """
         if not self.follow(view, now):
             return {}
         changed: dict[Path, V | None] = {}
@@ -55,7 +63,7 @@ class Incremental(Generic[V]):
             if reads.until <= now:
                 unsettled.add(subject)
                 reads = Reads()
-            self._note(view, subject, reads)
+            self._record_reads(view, subject, reads)
             if result != self.results.get(subject):
                 changed[subject] = result
         self._stale = unsettled
@@ -67,11 +75,11 @@ class Incremental(Generic[V]):
         return changed
 
     def in_order(self) -> list[V]:
-        """`results` in order of their subjects."""
+        """Return the results, ordered by subject."""
         return [self.results[subject] for subject in sorted(self.results)]
 
     def follow(self, view: View, now: float = 0.0) -> bool:
-        """Find the subjects that are stale in `view` at `now`; whether there are any."""
+        """Mark the subjects that are stale in `view` at `now`, and return whether there are any."""
         if not self._roots:
             self._roots = {source: view.read((source,)) for source in self._sources}
             self._stale.update(*(prefixes(root, self._depth) for root in self._roots.values()))
@@ -88,8 +96,11 @@ class Incremental(Generic[V]):
         return bool(self._stale)
 
     def touch(self, address: Address) -> None:
-        """Make the readers of `address` stale. A fact from outside the view has an address at which
-        there is no record: its readers read that, and its owner touches it."""
+        """Mark every subject that read `address` as stale.
+
+        State outside the view can be tracked through an address that has no record: decisions read
+        that address, and the owner of the state touches it after each change.
+        """
         self._stale.update(self._readers.get(address, ()))
         if address[0] in self._own and len(address) == self._depth + 1:
             self._stale.add(address[1:])
@@ -99,7 +110,7 @@ class Incremental(Generic[V]):
         for prefix in {path[:length] for path in paths for length in range(len(path) + 1)}:
             self.touch((head, *prefix))
 
-    def _note(self, view: View, subject: Path, reads: Reads) -> None:
+    def _record_reads(self, view: View, subject: Path, reads: Reads) -> None:
         foreign = []
         for address in reads.seen:
             head = address[0]

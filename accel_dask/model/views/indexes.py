@@ -16,8 +16,10 @@ _BUCKETS: Final = tuple(map(str, range(512)))
 
 
 def bucket_of(shard_id: ShardId) -> Path:
-    """Where `REPLICAS_BY_SHARD` has a shard, among others. A change copies the nodes above it, so
-    no node may have a million children."""
+    """Return the bucket of a shard in `REPLICAS_BY_SHARD`.
+
+    Every change copies the nodes above it, so buckets keep the number of children per node small.
+    """
     number = hash(shard_id)
     return _BUCKETS[number & 511], _BUCKETS[number >> 9 & 511]
 
@@ -32,14 +34,14 @@ REPLICAS_BY_SHARD: Final = Index(
 PLACEMENTS_BY_HOST: Final = Index(
     Placement, lambda p: {(worker, p.tenant, f"{p.dataset}@{p.epoch}"): p for worker in p.by_host}
 )
-"""By host, then tenant."""
+"""Placements by host, then by tenant."""
 MERGES_BY_HOST: Final = Index(Merge, lambda m: {(w, m.tenant, m.dataset): m for w in m.workers})
 PLANS_BY_TENANT: Final = Index(ExecutorPlan, lambda plan: {_by_tenant(plan): plan})
-"""By tenant, host and generation, as the next two."""
+"""Executor plans by tenant, host and generation. The next two indexes use the same keys."""
 COLD_PLANS_BY_TENANT: Final = Index(
     ExecutorPlan, lambda plan: {_by_tenant(plan): plan} if plan.kind is ExecutorKind.COLD else {}
 )
 EXECUTORS_BY_TENANT: Final = Index(
     Executor, lambda executor: {_by_tenant(executor): replace(executor, resident_bytes=0)}
 )
-"""Without their resident memory, which changes all the time and decides nothing."""
+"""Executors without their resident memory, which changes constantly and affects no decision."""

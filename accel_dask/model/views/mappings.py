@@ -1,4 +1,4 @@
-"""Mappings that are cheap to make: one reads through to a view, one shares what has not changed."""
+"""Mappings that are cheap to create: a lazy lookup and a copy-on-write map."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ V = TypeVar("V")
 
 
 class Lookup(Mapping[K, V]):
-    """Asks for each value when it is wanted, so that a reader of one does not depend on all."""
+    """A mapping that fetches values lazily, so that a reader depends only on the keys it uses."""
 
     __slots__ = ("_find", "_keys")
 
@@ -37,7 +37,7 @@ class Lookup(Mapping[K, V]):
 
 
 class ByDataset(Mapping[DatasetId, V]):
-    """Immutable values by dataset, kept by tenant."""
+    """An immutable mapping keyed by dataset. Copies share the entries of unchanged tenants."""
 
     __slots__ = ("_tenants",)
 
@@ -45,7 +45,7 @@ class ByDataset(Mapping[DatasetId, V]):
         self._tenants: dict[TenantId, dict[DatasetId, V]] = {}
 
     def changed(self, changes: Mapping[DatasetId, V | None]) -> ByDataset[V]:
-        """These values after `changes`, of which None deletes."""
+        """Return a copy with `changes` applied. A value of None deletes the entry."""
         touched: dict[TenantId, dict[DatasetId, V]] = {}
         for dataset, value in changes.items():
             known = self._tenants.get(dataset.tenant, {})
@@ -67,7 +67,7 @@ class ByDataset(Mapping[DatasetId, V]):
         return after
 
     def of(self, tenant: TenantId) -> Mapping[DatasetId, V]:
-        """The values of one tenant's datasets."""
+        """Return the entries of one tenant."""
         return self._tenants.get(tenant, {})
 
     def __getitem__(self, dataset: DatasetId) -> V:

@@ -1,5 +1,8 @@
-"""An immutable tree of values by path. A changed tree shares all untouched nodes with the old one,
-so `is` tells whether anything under a prefix differs."""
+"""An immutable tree of values, keyed by path.
+
+A modified tree shares all unchanged nodes with the original, so `is` shows whether anything under a
+prefix has changed.
+"""
 
 from __future__ import annotations
 
@@ -14,13 +17,15 @@ _MAX_TOUCHED: Final = 32
 
 
 class Node:
-    """Children by name: values, and nodes that are not empty. No value's path begins another's."""
+    """A node whose children are values or non-empty nodes. No value's path is a prefix of
+    another's.
+    """
 
     __slots__ = ("_base", "_names", "_touched", "_values", "children", "stamp")
 
     def __init__(self, children: dict[str, Any]) -> None:
         self.children: Final = children
-        self.stamp = object()  # names this node without keeping it alive
+        self.stamp = object()  # identifies this node without keeping it alive
         self._base: object = None
         self._touched: tuple[str, ...] = ()
         self._names: tuple[str, ...] | None = None
@@ -35,14 +40,14 @@ class Node:
 
     @property
     def values(self) -> tuple[Any, ...]:
-        """All values below, in path order."""
+        """All values below this node, in path order."""
         if self._values is None:
             below = map(self.children.__getitem__, self.names)
             self._values = tuple(chain.from_iterable(map(values_of, below)))
         return self._values
 
     def changed(self, changes: Iterable[tuple[Path, Any]], depth: int = 0) -> Node:
-        """This tree with a value put at each path; None deletes a value."""
+        """Return a tree with each value set at its path. A value of None deletes the entry."""
         updates: dict[str, Any] = {}
         deeper: dict[str, list[tuple[Path, Any]]] = {}
         for change in changes:
@@ -68,7 +73,7 @@ class Node:
         return node
 
     def differing(self, old: Node) -> Collection[str]:
-        """The names whose children are not those of `old`."""
+        """Return the names of the children that differ from those of `old`."""
         if self._base is old.stamp:
             return self._touched
         now, was = self.children, old.children
@@ -80,14 +85,14 @@ EMPTY: Final = Node({})
 
 
 def values_of(node: Any) -> tuple[Any, ...]:
-    """The values below a node in path order; of a value itself, of None none."""
+    """Return the values below a node in path order, a value as a 1-tuple, or nothing for None."""
     if type(node) is Node:
         return node.values
     return () if node is None else (node,)
 
 
 def differences(old: Any, new: Any, path: Path = ()) -> Iterator[tuple[Path, Any, Any]]:
-    """Path, old and new value of each value that differs; None: absent."""
+    """Yield the path, old value and new value of each difference. An absent value is None."""
     if old is new:
         return
     if type(old) is not Node and type(new) is not Node:
@@ -99,7 +104,7 @@ def differences(old: Any, new: Any, path: Path = ()) -> Iterator[tuple[Path, Any
 
 
 def prefixes(node: Any, depth: int) -> list[Path]:
-    """The first `depth` names of all paths below `node`, each once."""
+    """Return the distinct prefixes of length `depth` of the paths below `node`."""
     level: list[tuple[Path, Any]] = [((), node or EMPTY)]
     for _ in range(depth):
         level = [((*at, name), child) for at, up in level for name, child in up.children.items()]

@@ -1,7 +1,7 @@
-"""Records at one revision, whatever their kinds: how they are kept, indexed and read.
+"""Stores, indexes and reads the records at one revision, independent of their kinds.
 
-Every read goes through `View.read`. A tracked view notes there what was read, so nobody lists what
-a decision depends on, and no list can be incomplete.
+Every read goes through `View.read`, where a tracked view records it. The dependencies of a decision
+are therefore derived automatically and cannot be incomplete.
 """
 
 from __future__ import annotations
@@ -21,12 +21,12 @@ P = ParamSpec("P")
 W = TypeVar("W", bound="View")
 
 Address = tuple[Any, ...]
-"""A kind or an `Index`, and then the first names of paths in it."""
+"""A record kind or an `Index`, followed by a path prefix within it."""
 
 
 @dataclass(frozen=True, slots=True)
 class Versioned(Generic[R]):
-    """A record with the store revisions at which it was created and last written."""
+    """A record with the metastore revisions at which it was created and last modified."""
 
     record: R
     create_revision: Revision
@@ -35,15 +35,18 @@ class Versioned(Generic[R]):
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Index(Generic[R, V]):
-    """The records of one type by other paths, or a part of each. It is built at its first use, and
-    follows changes from then on. A write that leaves its values equal disturbs no reader."""
+    """A secondary index over the records of one type.
+
+    It is built on first use and then updated incrementally. A write that leaves the indexed values
+    unchanged does not invalidate any reader.
+    """
 
     record_type: type[R]
     entries: Callable[[R], Mapping[Path, V]]
-    """A record's values. All paths have one length, and no two records share one."""
+    """Returns a record's index entries. All paths must be unique and have the same length."""
 
     def changes(self, old: Node | None, new: Node | None) -> Iterator[tuple[Path, V | None]]:
-        """How the index changes when its records change from `old` to `new`."""
+        """Yield the changes to the index when its records change from `old` to `new`."""
         for _, was, now in differences(old, new):
             before = self.entries(was.record) if was else {}
             after = self.entries(now.record) if now else {}
@@ -57,11 +60,11 @@ class Index(Generic[R, V]):
 
 @dataclass(slots=True)
 class Reads:
-    """What one result rests on."""
+    """The dependencies of one result."""
 
     seen: dict[Address, object] = field(default_factory=dict)
     until: float = math.inf
-    """The result may differ from this time on, in seconds of a steady clock."""
+    """The monotonic time, in seconds, from which the result may differ."""
 
 
 @dataclass(slots=True)
@@ -69,20 +72,23 @@ class _Derived:
     value: object
     reads: Reads
     checked: object
-    """The stamp of a root in which all of `reads` is as it was."""
+    """The stamp of a root for which all of `reads` are known to be unchanged."""
 
 
 @dataclass(slots=True)
 class _Caches:
-    """What was last worked out, shared by a view and all that stem from it. Each entry is checked
-    against the view that asks, so threads with views of different ages need no lock."""
+    """Computed values that a view shares with all views derived from it.
+
+    Each entry is validated against the view that reads it, so threads with views of different
+    revisions need no lock.
+    """
 
     indexes: dict[Index[Any, Any], tuple[Node | None, Node]] = field(default_factory=dict)
     derived: dict[Path, dict[object, _Derived]] = field(default_factory=dict)
 
 
 class View:
-    """Immutable, and safe to read from several threads."""
+    """An immutable, thread-safe view of records."""
 
     def __init__(self, revision: int, entries: Mapping[Path, Versioned[Any]]) -> None:
         self._revision = Revision(revision)
@@ -92,7 +98,7 @@ class View:
         self._reads: Reads | None = None
 
     def changed(self, revision: int, changes: Mapping[Path, Versioned[Any] | None]) -> Self:
-        """The view after `changes`, of which None deletes."""
+        """Return a view with `changes` applied. A value of None deletes the record."""
         view = self.tracked(self._reads)
         view._revision = Revision(revision)
         view._root = self._root.changed(changes.items())
@@ -104,7 +110,7 @@ class View:
         return view
 
     def tracked(self, reads: Reads | None) -> Self:
-        """This view, noting in `reads` all that is read of it."""
+        """Return a copy of this view that records every read in `reads`."""
         view = object.__new__(type(self))
         view._revision = self._revision
         view._root = self._root
@@ -115,16 +121,16 @@ class View:
 
     @property
     def reads(self) -> Reads | None:
-        """Where reads are noted; None: nowhere."""
+        """The object in which reads are recorded, or None if the view is not tracked."""
         return self._reads
 
     def expire(self, at: float = -math.inf) -> None:
-        """Note that what is being decided may differ from `at` on; by default at any time."""
+        """Record that the current decision may differ from the time `at`, or at any time."""
         if self._reads is not None:
             self._reads.until = min(self._reads.until, at)
 
     def read(self, address: Address) -> Any:
-        """The node or value at `address`, or None."""
+        """Return the node or value at `address`, or None."""
         if not address:
             self.expire()
             return self._root
@@ -160,48 +166,50 @@ class View:
         return self._revision
 
     def of(self, record_type: type[R], *under: str) -> tuple[Versioned[R], ...]:
-        """The records of one type whose paths go on with `under`, in path order."""
+        """Return the versioned records of one type below the path `under`, in path order."""
         return values_of(self.read((kind_of(record_type), *under)))
 
     def records(self, record_type: type[R], *under: str) -> Iterator[R]:
-        """As `of`, without their revisions."""
+        """Return the same records as `of`, without their revisions."""
         return (entry.record for entry in self.of(record_type, *under))
 
     def find(self, record_type: type[R], path: Path) -> R | None:
-        """The record at `path`, or None."""
+        """Return the record at `path`, or None."""
         record = getattr(self.read(path), "record", None)
         return record if isinstance(record, record_type) else None
 
     def indexed(self, index: Index[Any, V], *under: str) -> tuple[V, ...]:
-        """The values of `index` whose paths begin with `under`, in path order."""
+        """Return the values of `index` whose paths begin with `under`, in path order."""
         return values_of(self.read((index, *under)))
 
     def names(self, source: type | Index[Any, Any], *under: str) -> tuple[str, ...]:
-        """The names that follow `under` in the paths of a record type or an index, sorted."""
+        """Return the sorted names directly below `under` in a record type or an index."""
         node: Node = self.read((head_of(source), *under)) or EMPTY
         return node.names
 
     def changes_since(
         self, old: View, record_type: type[R]
     ) -> Iterator[tuple[Path, Versioned[R] | None, Versioned[R] | None]]:
-        """Path, old and new entry of each record of a type that is not as in `old`."""
+        """Yield the path, old entry and new entry of each record of a type that changed since
+        `old`.
+        """
         kind = (kind_of(record_type),)
         return differences(old.read(kind), self.read(kind), kind)
 
     def derive(self, function: Callable[..., V], owner: Path) -> V:
-        """See `derived`."""
-        kept = self._caches.derived.setdefault(owner, {})
-        known = kept.get(function)
-        if known is None or not self._holds(known):
+        """Return the cached result of `function`, or compute it. See `derived`."""
+        cached = self._caches.derived.setdefault(owner, {})
+        known = cached.get(function)
+        if known is None or not self._is_valid(known):
             reads = Reads()
             value = function(self.tracked(reads), *owner[1:])
-            known = kept[function] = _Derived(value, reads, self._root.stamp)
+            known = cached[function] = _Derived(value, reads, self._root.stamp)
         if self._reads is not None:
             self._reads.seen.update(known.reads.seen)
             self.expire(known.reads.until)
         return cast("V", known.value)
 
-    def _holds(self, known: _Derived) -> bool:
+    def _is_valid(self, known: _Derived) -> bool:
         if known.checked is not self._root.stamp:
             for address, node in known.reads.seen.items():
                 if self._at(address) is not node:
@@ -213,21 +221,22 @@ class View:
 def derived(
     owner: type | None = None,
 ) -> Callable[[Callable[Concatenate[W, P], V]], Callable[Concatenate[W, P], V]]:
-    """Keeps the result of a pure function for all views in which what it read is unchanged.
+    """Cache a pure function's result across all views in which its reads are unchanged.
 
-    The function takes a view and the name of an `owner`, a host or a tenant, with whom the result
-    goes; or the view alone. Its result holds no view, and nobody may change it.
+    The function takes a view and, if `owner` is given, the name of a host or tenant. The cached
+    result is dropped when that owner is deleted. The result must not refer to a view, and callers
+    must not modify it.
     """
     kind = (kind_of(owner),) if owner else ()
 
-    def keep(function: Callable[..., V]) -> Callable[..., V]:
+    def decorate(function: Callable[..., V]) -> Callable[..., V]:
         @wraps(function)
-        def kept(view: View, *name: str) -> V:
+        def cached(view: View, *name: str) -> V:
             return view.derive(function, kind + name)
 
-        return kept
+        return cached
 
-    return keep
+    return decorate
 
 
 def kind_of(record_type: Any) -> str:
@@ -236,5 +245,5 @@ def kind_of(record_type: Any) -> str:
 
 
 def head_of(source: type | Index[Any, Any]) -> object:
-    """What the addresses in a record type or an index begin with."""
+    """Return the first element of the addresses in a record type or an index."""
     return source if isinstance(source, Index) else kind_of(source)
