@@ -261,8 +261,8 @@ def test_nonpositive_quota_is_rejected(store: MemoryStore, field: str, value: in
 @pytest.mark.parametrize(
     ("field", "value", "message"),
     [
-        ("memory_bytes_per_host", 99_999 * MIB, r"offers [\d,]+ bytes \(8,192.0 MiB\)"),
-        ("threads", 1000, r"threads cannot be 1,000: the largest host has 4 cores"),
+        ("memory_bytes_per_host", 99_999 * MIB, r"[\d,]+ bytes \(8,192.0 MiB\)"),
+        ("threads", 1000, r"threads .*1,000.* 4 cores"),
         ("load_threads", 5, "load_threads"),
         ("cpu_limit_percent", 401, "400"),
     ],

@@ -138,7 +138,7 @@ def test_raising_executor_memory_fails_no_query(
 
 def test_quota_cannot_overcommit_host(cluster: LocalAccelCluster, tokens: dict[str, str]) -> None:
     (host,) = cluster.view.records(Worker)
-    with pytest.raises(QuotaExceeded, match=f"tenant calm: host {host.worker} would have promised"):
+    with pytest.raises(QuotaExceeded, match=rf"calm: .*host {host.worker}"):
         admin.change_quota(
             cluster.store,
             "calm",

@@ -297,7 +297,7 @@ def test_changing_database_is_served_as_consistent_snapshot(
         with writing(server.execute, transfer):
             assert cluster.publish("bank", "accounts").is_new
         server.execute("ALTER TABLE accounts RENAME TO moved")
-        with pytest.raises(LoadError, match="there is no such table"):
+        with pytest.raises(LoadError, match="table does not exist"):
             cluster.publish("bank", "accounts")
         server.execute("ALTER TABLE moved RENAME TO accounts")
         load.wait_more()

@@ -1,6 +1,6 @@
-"""Tables in catalogs and stores that take Java, npm or half a gigabyte: run by `make catalogs`.
+"""Tests against catalogs and object stores with large dependencies. Run by `make catalogs`.
 
-pyiceberg writes each one by file systems of its own (Arrow's, adlfs); here it is read by ours.
+PyIceberg writes each table with its own file systems, and the connector reads it with ours.
 """
 
 from __future__ import annotations
@@ -41,13 +41,13 @@ AZURE = f"abfss://lake@{servers.AZURE_ACCOUNT}.dfs.core.windows.net"
 
 @pytest.fixture(scope="module", autouse=True)
 def clients() -> None:
-    """What their users install: boto3, thrift, adlfs."""
+    """Require the optional client packages: boto3, thrift and adlfs."""
     sys.path.append(servers.PYTHON)
 
 
 @pytest.fixture(scope="module")
 def started() -> Iterator[Callable[[Callable[[], ServerProcess]], ServerProcess]]:
-    """Starts each server once."""
+    """Provide a function that starts each server only once."""
     known: dict[Any, ServerProcess] = {}
     with ExitStack() as stack:
 
@@ -65,7 +65,7 @@ Started = Callable[[Callable[[], ServerProcess]], ServerProcess]
 
 @pytest.fixture
 def s3(object_store: ObjectStore, monkeypatch: pytest.MonkeyPatch) -> Mapping[str, str]:
-    """How pyiceberg reaches the bucket; we go by the environment."""
+    """Return PyIceberg's options for the bucket. The connector uses the environment instead."""
     for name, value in (object_store.environment | {"AWS_REGION": "us-east-1"}).items():
         monkeypatch.setenv(name, value)
     return {
@@ -77,7 +77,7 @@ def s3(object_store: ObjectStore, monkeypatch: pytest.MonkeyPatch) -> Mapping[st
 
 
 def write(place: str, **catalog: str) -> None:
-    """Have another tool write a table at `place`; empty: where its catalog wants it."""
+    """Write a table with PyIceberg at `place`, or at the catalog's default location if empty."""
     writer = load_catalog("writer", **catalog)
     writer.create_namespace_if_not_exists("shop", {"location": place} if place else {})
     location = f"{place}/visits" if place else None
@@ -101,7 +101,7 @@ def check(tmp_path: Path, *, can_write: bool = True, **options: str) -> None:
     assert_cold_reads_like_hot(tasks, tmp_path / "shards", links)
     with pytest.raises(ConfigError, match=r"'shop\.visit'.*'visits'"):
         plan(dataset("", "iceberg", table="shop.visit", **options))
-    with pytest.raises(ConfigError, match="namespace 'shoop'.*'shop'"):
+    with pytest.raises(ConfigError, match=r"namespace 'shoop'.*'shop'"):
         plan(dataset("", "iceberg", table="shoop.visits", **options))
 
 
@@ -152,7 +152,7 @@ def test_google(started: Started, tmp_path: Path, monkeypatch: pytest.MonkeyPatc
     account = servers.service_account(started(servers.tokens), tmp_path / "account.json")
     monkeypatch.setenv("GOOGLE_BASE_URL", host)
     monkeypatch.setenv("GOOGLE_SERVICE_ACCOUNT", str(account))
-    # The emulator takes no objects by the API that its clients for S3 use.
+    # The emulator does not accept uploads through its S3-compatible API.
     check(tmp_path / "loaded", can_write=False, catalog_uri=uri)
 
 
@@ -183,7 +183,7 @@ def test_a_rest_catalog_with_a_token_server(
     catalog.close()
 
 
-def test_a_rest_catalog_that_wants_requests_signed_as_aws_does(
+def test_rest_catalog_with_sigv4(
     object_store: ObjectStore,
     s3: Mapping[str, str],
     tmp_path: Path,

@@ -1,4 +1,4 @@
-"""What a declaration's author is told of its source before anything is loaded."""
+"""Describing a source before anything is loaded."""
 
 from __future__ import annotations
 
@@ -31,6 +31,6 @@ def test_a_source_is_described_without_loading_it(tmp_path: Path) -> None:
     assert found.size_bytes == sum(file.stat().st_size for file in tmp_path.iterdir())
 
 
-def test_a_source_that_is_not_there_is_named(tmp_path: Path) -> None:
+def test_missing_source_is_reported(tmp_path: Path) -> None:
     with pytest.raises(ConfigError, match=r"acme\.trips: .*nowhere"):
         describe_source(dataset(tmp_path / "nowhere"))

@@ -1,4 +1,4 @@
-"""What a catalog, a directory or a bucket has to declare."""
+"""Discovery of tables in catalogs, directories and buckets."""
 
 from __future__ import annotations
 
@@ -37,9 +37,7 @@ def rows(found: Found) -> int:
     return describe_source(declared).rows
 
 
-def test_directories_are_tables_and_their_keys_are_not(
-    tmp_path: Path, lakehouse: Lakehouse
-) -> None:
+def test_discovers_directories_but_not_partitions(tmp_path: Path, lakehouse: Lakehouse) -> None:
     for path in ("sales/year=2024/m=1/a", "sales/year=2025/m=2/b", "eu/trips/a", "us/trips/a"):
         (tmp_path / "lake" / path).parent.mkdir(parents=True, exist_ok=True)
         pq.write_table(ROWS, tmp_path / "lake" / f"{path}.parquet")
@@ -54,7 +52,7 @@ def test_directories_are_tables_and_their_keys_are_not(
     assert (found[1].files, rows(found[1])) == (2, 6)
 
 
-def test_the_tables_of_a_sql_catalog_whatever_its_name(lakehouse: Lakehouse) -> None:
+def test_discovers_sql_catalog_with_any_name(lakehouse: Lakehouse) -> None:
     lakehouse.write("Daily-Sales", 1, rows=5)
     lakehouse.write("trips", 1, rows=7)
     found = discover(at("iceberg", catalog_uri=lakehouse.catalog_uri))
@@ -89,14 +87,14 @@ def test_a_bucket_and_a_rest_catalog(
         },
     )
     catalog.create_namespace("discovered")
-    catalog.create_namespace("beside")  # SeaweedFS lists both as parts of each
+    catalog.create_namespace("beside")  # SeaweedFS lists each as a child of the other
     catalog.create_table("discovered.orders", schema=ROWS.schema).append(ROWS)
     found = discover(at("iceberg", **object_store.catalog_options))
     (orders,) = pick(found, ["discovered.orders"])
     assert rows(orders) == 3
 
 
-def test_what_cannot_be_looked_at_is_told(tmp_path: Path) -> None:
+def test_unreachable_location_is_reported(tmp_path: Path) -> None:
     with pytest.raises(ConfigError, match=re.escape(str(tmp_path))):
         discover(at("parquet", path=str(tmp_path / "nowhere")))
     with pytest.raises(ConfigError, match="sqlite://"):

@@ -1,4 +1,4 @@
-"""Engines over TLS, with certificates of a CA of one's own: trusted by name, refused otherwise."""
+"""TLS connections to databases with a private CA, which is trusted only if it is configured."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def certificates(tmp_path_factory: pytest.TempPathFactory) -> Certificates:
 
 @dataclass
 class Secured:
-    """A server that wants TLS and a password."""
+    """A server that requires TLS and a password."""
 
     settings: EngineSettings
     dialect: str
@@ -89,7 +89,7 @@ def mariadb(certificates: Certificates) -> Secured:
 
 
 def flight_sql(certificates: Certificates) -> Secured:
-    """A gateway of our own: Flight SQL with TLS and passwords, which Sail does not have."""
+    """Start our own gateway, because Sail supports neither TLS nor passwords."""
     world = World(
         settings=GatewaySettings(
             port=0,
@@ -112,7 +112,7 @@ def secured(request: pytest.FixtureRequest, certificates: Certificates) -> Itera
     found.close()
 
 
-def ask(secured: Secured, **changes: str) -> list[int]:
+def query(secured: Secured, **changes: str) -> list[int]:
     settings = replace(secured.settings, password_env=PASSWORD, **changes)
     schema = pa.schema([pa.field("n", pa.int32())])
     with (
@@ -123,15 +123,15 @@ def ask(secured: Secured, **changes: str) -> list[int]:
         return found.column(0).to_pylist() if found is not None else []
 
 
-def test_an_engine_is_spoken_to_by_tls_with_the_ca_that_is_trusted(
+def test_connects_with_trusted_ca(
     secured: Secured, certificates: Certificates, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv(PASSWORD, secured.password)
-    assert ask(secured, tls_ca_file=certificates.path("ca.pem")) == [1]
+    assert query(secured, tls_ca_file=certificates.path("ca.pem")) == [1]
 
 
 @pytest.mark.parametrize("case", ["another CA", "no CA", "another name", "no such file"])
-def test_a_server_that_is_not_certainly_the_right_one_is_told_nothing(
+def test_unverified_server_is_rejected(
     case: str, secured: Secured, certificates: Certificates, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv(PASSWORD, secured.password)
@@ -146,26 +146,26 @@ def test_a_server_that_is_not_certainly_the_right_one_is_told_nothing(
         case _:
             changes["tls_ca_file"] = certificates.path("none.pem")
     with pytest.raises((EngineUnavailable, ConfigError)) as refused:
-        ask(secured, **changes)
+        query(secured, **changes)
     assert secured.password not in str(refused.value)
 
 
-def test_a_wrong_password_is_no_way_in(
+def test_wrong_password_is_rejected(
     secured: Secured, certificates: Certificates, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv(PASSWORD, "guessed")
     with pytest.raises((EngineUnavailable, EngineFailed)) as refused:
-        ask(secured, tls_ca_file=certificates.path("ca.pem"))
+        query(secured, tls_ca_file=certificates.path("ca.pem"))
     assert "guessed" not in str(refused.value)
 
 
-def test_without_tls_a_server_that_wants_it_is_not_reached(
+def test_plaintext_connection_to_tls_server_fails(
     secured: Secured, certificates: Certificates, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv(PASSWORD, secured.password)
     plain = secured.settings.uri.replace("+tls", "")
-    if secured.settings.kind == "postgresql":  # its client takes the TLS that is offered
-        assert ask(secured, uri=plain) == [1]
+    if secured.settings.kind == "postgresql":  # libpq uses TLS whenever it is offered
+        assert query(secured, uri=plain) == [1]
         return
     with pytest.raises(AccelError):
-        ask(secured, uri=plain)
+        query(secured, uri=plain)

@@ -1,4 +1,4 @@
-"""Iceberg tables of format v3 with deletion vectors: Sail's, against what it reads itself."""
+"""Iceberg v3 tables with deletion vectors, written by Sail and compared with its own reads."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ def sail() -> Iterator[SailServer]:
     server.close()
 
 
-def asked(sail: SailServer, sql: str) -> pa.Table:
+def query_sail(sail: SailServer, sql: str) -> pa.Table:
     with sail._engine.cursor(60.0) as cursor:
         cursor.execute(sql)
         return cursor.fetch_arrow_table()
@@ -59,18 +59,18 @@ def dataset_of(table: Path) -> Dataset:
 
 @pytest.mark.parametrize("keys", ["", "PARTITIONED BY (day)"])
 def test_every_snapshot_reads_as_sail_reads_it(sail: SailServer, tmp_path: Path, keys: str) -> None:
-    """Where there are partitions, one Puffin file has the vectors of several data files."""
+    """With partitions, one Puffin file contains the vectors of several data files."""
     name, path = f"trips{len(keys)}", tmp_path / "t"
-    asked(
+    query_sail(
         sail,
         f"CREATE TABLE {name} (id BIGINT, day DATE, page STRING) USING iceberg {keys} "
         f"LOCATION 'file://{path}' TBLPROPERTIES ('format-version'='3', {MERGE_ON_READ})",
     )
     read: dict[str, pa.Table] = {}
     for change in HISTORY:
-        asked(sail, change.format(name))
+        query_sail(sail, change.format(name))
         source = open_source(dataset_of(path))
-        read[source.plan(None).snapshot_id.snapshot] = asked(
+        read[source.plan(None).snapshot_id.snapshot] = query_sail(
             sail, f"SELECT id, day, page FROM {name}"
         )
     assert len(read) == len(HISTORY)

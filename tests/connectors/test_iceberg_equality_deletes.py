@@ -1,5 +1,8 @@
-"""Tables with equality deletes: Sail's, against what it reads itself, and random histories that no
-writer at hand can make, against the rows that are left when each delete is carried out at once."""
+"""Iceberg tables with equality deletes.
+
+Tables from Sail are compared with Sail's own reads. Random histories, which no available writer can
+produce, are compared with a model that applies each delete immediately.
+"""
 
 from __future__ import annotations
 
@@ -49,7 +52,7 @@ def sail() -> Iterator[SailServer]:
         server.close()
 
 
-def asked(sail: SailServer, sql: str) -> pa.Table:
+def query_sail(sail: SailServer, sql: str) -> pa.Table:
     with sail._engine.cursor(60.0) as cursor:
         cursor.execute(sql)
         return cursor.fetch_arrow_table()
@@ -80,16 +83,16 @@ HISTORY = (
     MERGE,
     "DELETE FROM {0} WHERE day < DATE '2024-03-02'",
     "INSERT INTO {0} VALUES (1, 'a', DATE '2024-03-01', 1.25, TIMESTAMP '2024-03-01 10:00:00')",
-    # From here on deletes are bitmaps, and those from before stay as they are.
+    # Later deletes are deletion vectors, and the earlier ones remain unchanged.
     "ALTER TABLE {0} SET TBLPROPERTIES ('format-version'='3', 'write.update.mode'='merge-on-read')",
     "DELETE FROM {0} WHERE id = 4",
     "UPDATE {0} SET word = 'later' WHERE id = 1",
 )
 
 
-def test_rows_that_sail_deletes_by_value_are_gone(sail: SailServer, tmp_path: Path) -> None:
+def test_equality_deletes_from_sail_are_applied(sail: SailServer, tmp_path: Path) -> None:
     name = "trips"
-    asked(
+    query_sail(
         sail,
         f"CREATE TABLE {name} (id BIGINT, word STRING, day DATE, m DECIMAL(9,2), at TIMESTAMP) "
         f"USING iceberg LOCATION 'file://{tmp_path}/t' TBLPROPERTIES "
@@ -100,10 +103,10 @@ def test_rows_that_sail_deletes_by_value_are_gone(sail: SailServer, tmp_path: Pa
         f"({n}, {word}, DATE '2024-03-0{1 + n % 3}', {n}.25, TIMESTAMP '2024-03-01 0{n}:00:00')"
         for n, word in enumerate(["'a'", "'b'", "'b'", "NULL", "'e'", "NULL", "''", "'a'"])
     )
-    asked(sail, f"INSERT INTO {name} VALUES {values}")
+    query_sail(sail, f"INSERT INTO {name} VALUES {values}")
     for change in HISTORY:
-        asked(sail, change.format(name))
-        expected = asked(sail, f"SELECT * FROM {name}")
+        query_sail(sail, change.format(name))
+        expected = query_sail(sail, f"SELECT * FROM {name}")
         found = loaded(tmp_path / "t", tmp_path)
         assert rows_of(found) == rows_of(expected)
         narrow = loaded(tmp_path / "t", tmp_path, columns=("word",))
@@ -111,14 +114,14 @@ def test_rows_that_sail_deletes_by_value_are_gone(sail: SailServer, tmp_path: Pa
         assert snapshots_of(dataset_at(tmp_path / "t"))[0].rows in {None, len(expected)}
 
 
-# --- histories that no writer at hand can make ------------------------------------------------
+# --- random histories ---
 
 WORDS = ("a", "b", "", None)
 REGIONS = ("eu", "us", None)
 
 
 class History:
-    """A table, and the rows that it must have: each change is carried out on both."""
+    """A table and a model of its expected rows. Each change is applied to both."""
 
     def __init__(self, lake: Lake, seed: int) -> None:
         self.random = random.Random(seed)
@@ -131,7 +134,7 @@ class History:
         )
         self.table = lake.catalog.create_table("ns.t", schema=schema)
         self.rows: list[tuple[int, dict[int, Any]]] = []
-        """The spec that each was written with, and its values by field id."""
+        """For each row, the partition spec that it was written with and its values by field ID."""
 
     def names(self) -> dict[int, str]:
         return {field.field_id: field.name for field in self.table.schema().fields}
@@ -150,7 +153,7 @@ class History:
         return {key: known.get(key, any_of(WORDS)) for key in self.names()}
 
     def delete(self) -> None:
-        """By the values of some columns, in a partition or everywhere."""
+        """Delete by the values of some columns, in one partition or in all."""
         names = self.names()
         by = self.random.sample(sorted(names), self.random.randint(1, min(2, len(names))))
         gone = [{key: row[key] for key in by} for row in (self._row(), self._row())]
@@ -194,7 +197,7 @@ class History:
 
 
 @pytest.mark.parametrize("seed", range(12))
-def test_random_histories_have_the_rows_that_their_deletes_left(lake: Lake, seed: int) -> None:
+def test_random_histories_match_model(lake: Lake, seed: int) -> None:
     history = History(lake, seed)
     history.append()
     changes = (history.append, history.delete, history.delete, history.change_schema)
@@ -213,7 +216,7 @@ def simple_table(lake: Lake, **columns: Any) -> Table:
     return table
 
 
-def test_a_key_that_was_dropped_and_added_again_is_the_old_one(lake: Lake) -> None:
+def test_readded_key_column_keeps_old_field_id(lake: Lake) -> None:
     table = simple_table(lake)
     add_equality_deletes(table, pa.table({"b": ["x"]}))
     for change in ("delete_column", "add_column"):
@@ -225,7 +228,7 @@ def test_a_key_that_was_dropped_and_added_again_is_the_old_one(lake: Lake) -> No
     assert rows_of(lake.load(lake.plan())) == [(2, None), (4, "x")]
 
 
-def test_files_without_field_ids_lose_rows_by_value(lake: Lake) -> None:
+def test_equality_deletes_apply_to_files_without_field_ids(lake: Lake) -> None:
     table = lake.catalog.create_table(
         "ns.t", schema=Schema(NestedField(1, "a", LongType()), NestedField(2, "b", StringType()))
     )
@@ -236,7 +239,7 @@ def test_files_without_field_ids_lose_rows_by_value(lake: Lake) -> None:
     assert rows_of(lake.load(lake.plan(columns=("a",)))) == [(2,)]
 
 
-def test_deletes_by_value_and_by_position_count_together(lake: Lake) -> None:
+def test_equality_and_position_deletes_combine(lake: Lake) -> None:
     table = simple_table(lake, a=[1, 2, 3, 4], b=["x", "y", "x", "z"])
     add_position_deletes(table, lambda n: n == 1)
     add_equality_deletes(table, pa.table({"b": ["x"]}))
@@ -245,8 +248,8 @@ def test_deletes_by_value_and_by_position_count_together(lake: Lake) -> None:
     assert (described.rows, described.deleted_rows) == (4, None)
 
 
-def test_deletes_leave_files_alone_that_have_none_of_their_values(lake: Lake) -> None:
-    """Their shards are the same ones as before, and are not loaded again."""
+def test_deletes_skip_files_without_matching_values(lake: Lake) -> None:
+    """Their shard IDs are unchanged, so they are not reloaded."""
     table = simple_table(lake, a=[1, 2, 3], b=["x", "y", "z"])
     table.append(pa.table({"a": [11, 12], "b": ["x", None]}))
     before = {file.path: file for file in lake.plan().files}
@@ -259,11 +262,11 @@ def test_deletes_leave_files_alone_that_have_none_of_their_values(lake: Lake) ->
 
 
 def test_keys_that_cannot_be_compared_are_refused(lake: Lake) -> None:
-    """The format does not allow numbers with a floating point."""
+    """The format does not allow floating-point keys."""
     table = simple_table(lake, a=[1, 2], x=[0.0, -0.0])
     assert isinstance(table.schema().find_type("x"), DoubleType)
     add_equality_deletes(table, pa.table({"x": [0.0]}))
-    with pytest.raises(NotAcceleratable, match=r"acme\.trips.*column 'x'.*compact"):
+    with pytest.raises(NotAcceleratable, match=r"acme\.trips.*'x'.*Compact"):
         lake.plan(columns=("a",))
 
 

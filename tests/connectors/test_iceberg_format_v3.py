@@ -1,5 +1,8 @@
-"""What version 3 of Iceberg's format adds to tables, beside deletes. No writer at hand makes these
-tables, so their metadata is changed by hand; the oracle is pyiceberg, which reads them."""
+"""Features of Iceberg format v3 other than deletes.
+
+No available writer produces these tables, so their metadata is edited by hand. PyIceberg is the
+oracle.
+"""
 
 from __future__ import annotations
 
@@ -33,7 +36,7 @@ def lake(tmp_path: Path) -> Lake:
 
 
 def make_v3(table: Table, *fields: dict[str, Any]) -> None:
-    """Give the table format 3, and its newest schema `fields` in place of those of the same id."""
+    """Upgrade the table to v3, and replace the fields with the same IDs in its latest schema."""
     path = Path(table.refresh().metadata_location.removeprefix("file://"))
     metadata = json.loads(path.read_text())
     metadata |= {"format-version": 3, "next-row-id": 0, "last-column-id": 99}
@@ -64,7 +67,7 @@ DEFAULTS: tuple[tuple[Any, Any, Any], ...] = (
 )  # fmt: skip
 
 
-def test_files_from_before_a_column_have_its_default(lake: Lake) -> None:
+def test_older_files_get_column_default(lake: Lake) -> None:
     rows = pa.table({"x": [1, 2]})
     table = lake.catalog.create_table("ns.t", schema=rows.schema)
     table.append(rows)
@@ -78,7 +81,7 @@ def test_files_from_before_a_column_have_its_default(lake: Lake) -> None:
     assert rows_of(table.refresh().scan().to_arrow()) == [(1, *expected), (2, *expected)]
 
 
-def test_a_file_that_has_the_column_has_no_defaults(lake: Lake) -> None:
+def test_default_is_not_used_for_stored_column(lake: Lake) -> None:
     rows = pa.table({"x": [1, 2], "word": ["a", None]})
     table = lake.catalog.create_table("ns.t", schema=rows.schema)
     table.append(rows)
@@ -86,7 +89,7 @@ def test_a_file_that_has_the_column_has_no_defaults(lake: Lake) -> None:
     assert rows_of(lake.load(lake.plan())) == [(1, "a"), (2, None)]
 
 
-def test_a_missing_partition_value_is_no_default(lake: Lake) -> None:
+def test_null_partition_value_overrides_default(lake: Lake) -> None:
     schema = Schema(NestedField(1, "x", LongType()), NestedField(2, "region", StringType()))
     spec = PartitionSpec(PartitionField(2, 1000, IdentityTransform(), "region"))
     table = lake.catalog.create_table("ns.t", schema=schema, partition_spec=spec)
@@ -112,7 +115,7 @@ def test_rows_are_deleted_by_a_default(lake: Lake) -> None:
 
 
 def with_times(lake: Lake, nanoseconds: list[int], zone: str | None = None) -> Table:
-    """A table with the column `at` of 64-bit numbers, for which one file has times."""
+    """Return a table with a 64-bit column `at`, for which one file contains timestamps."""
     table = lake.catalog.create_table("ns.t", schema=Schema(NestedField(1, "x", LongType())))
     table.append(pa.table({"x": [0]}))
     with table.update_schema() as update:
@@ -130,7 +133,7 @@ def with_times(lake: Lake, nanoseconds: list[int], zone: str | None = None) -> T
     return table
 
 
-def test_times_keep_their_nanoseconds_and_row_ids_are_no_columns(lake: Lake) -> None:
+def test_nanoseconds_are_kept_and_row_ids_hidden(lake: Lake) -> None:
     times = [1_700_000_000_123_456_789, -1, 0]
     table = with_times(lake, times)
     default = "2024-01-01T00:00:00.000000007"
@@ -146,7 +149,7 @@ def test_times_keep_their_nanoseconds_and_row_ids_are_no_columns(lake: Lake) -> 
 
 
 @pytest.mark.parametrize(("nanoseconds", "is_held"), [(5_000, True), (5_001, False)])
-def test_instants_are_held_where_nothing_is_lost(
+def test_timestamptz_ns_loads_only_without_loss(
     lake: Lake, nanoseconds: int, is_held: bool
 ) -> None:
     make_v3(
@@ -160,7 +163,7 @@ def test_instants_are_held_where_nothing_is_lost(
         lake.load(lake.plan())
 
 
-def test_files_from_before_a_part_of_a_column_have_its_default(lake: Lake) -> None:
+def test_older_files_get_nested_field_default(lake: Lake) -> None:
     rows = pa.table({"deep": [[{"x": 1}, None], []]})
     table = lake.catalog.create_table("ns.t", schema=rows.schema)
     table.append(rows)

@@ -1,4 +1,4 @@
-"""Datasets that follow a branch or a tag of an Iceberg table, as pyiceberg reads it."""
+"""Datasets that follow a branch or tag of an Iceberg table, compared with PyIceberg."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def lake(tmp_path: Path) -> Lake:
 
 @pytest.fixture
 def table(lake: Lake) -> Table:
-    """One row on all branches, then one more each: 2 on `dev`, 3 on `main`; the tag `first`."""
+    """Return a table with row 1 at the tag `first`, plus row 2 on `dev` and row 3 on `main`."""
     table = lake.catalog.create_table("ns.t", schema=pa.schema([("x", pa.int64())]))
     table.append(pa.table({"x": [1]}))
     first = table.current_snapshot()
@@ -72,7 +72,7 @@ def test_a_dataset_follows_a_branch_or_a_tag(
     assert rows_of(found) == rows_of(table.scan().use_ref(name).to_arrow())
 
 
-def test_what_is_new_on_a_branch_is_new_to_its_followers_alone(lake: Lake, table: Table) -> None:
+def test_branch_commit_changes_only_its_own_version(lake: Lake, table: Table) -> None:
     names = ("main", "dev", "first")
     before = {name: version(following(lake, name)) for name in names}
     older = planned(following(lake, "dev"))
@@ -83,7 +83,7 @@ def test_what_is_new_on_a_branch_is_new_to_its_followers_alone(lake: Lake, table
     assert newer.sequence > older.sequence
 
 
-def test_the_history_of_a_branch_is_what_can_be_gone_back_to(lake: Lake, table: Table) -> None:
+def test_history_follows_branch(lake: Lake, table: Table) -> None:
     dataset = following(lake, "dev")
     kept = [one.snapshot for one in snapshots_of(dataset)]
     refs = table.refresh().metadata.refs
@@ -92,9 +92,7 @@ def test_the_history_of_a_branch_is_what_can_be_gone_back_to(lake: Lake, table: 
     assert rows_of(load_snapshot(dataset, back, lake.path)) == [(1,)]
 
 
-def test_branches_have_the_columns_of_the_table_and_tags_their_own(
-    lake: Lake, table: Table
-) -> None:
+def test_branch_uses_table_schema_and_tag_its_own(lake: Lake, table: Table) -> None:
     with table.update_schema() as update:
         update.add_column("word", StringType())
     columns = {
@@ -115,7 +113,7 @@ def test_pins_keep_the_snapshots_of_a_branch(lake: Lake, table: Table) -> None:
     source.close()
 
 
-def test_a_branch_that_is_not_there_is_named_with_those_that_are(lake: Lake, table: Table) -> None:
+def test_missing_branch_error_lists_refs(lake: Lake, table: Table) -> None:
     source = open_source(following(lake, "dev"))
     source.pin(source.plan(None), "trips-1")
     table.refresh().manage_snapshots().remove_branch("dev").commit()

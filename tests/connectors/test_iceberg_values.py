@@ -1,4 +1,4 @@
-"""Iceberg's bounds and values as texts that the engine casts."""
+"""Conversion of Iceberg bounds and values to strings that DuckDB can cast."""
 
 from __future__ import annotations
 
@@ -81,18 +81,18 @@ def test_a_bound_is_text_that_casts_back_to_its_value(
         (LongType(), b"\x01"),
         (DateType(), struct.pack("<i", 2**31 - 1)),
         (TimestampType(), struct.pack("<q", 2**62)),
-        (TimestampType(), struct.pack("<i", 1)),  # of days when the column was a date
+        (TimestampType(), struct.pack("<i", 1)),  # written when the column was a date
         (StringType(), b"\xff\xfe"),
         (StringType(), b"a\0"),
         (BinaryType(), b"a"),
         (UUIDType(), bytes(16)),
     ],
 )
-def test_a_bound_that_is_not_to_be_trusted_is_none(kind: IcebergType, bound: bytes | None) -> None:
+def test_unreliable_bound_is_none(kind: IcebergType, bound: bytes | None) -> None:
     assert bound_text(kind, bound) is None
 
 
-def test_a_promoted_column_keeps_the_bounds_of_its_narrower_days() -> None:
+def test_promoted_column_decodes_narrower_bounds() -> None:
     assert bound_text(LongType(), struct.pack("<i", -7)) == "-7"
     assert bound_text(DoubleType(), struct.pack("<f", 0.25)) == "0.25"
     assert bound_text(DecimalType(18, 2), b"\xff") == "-0.01"
@@ -105,12 +105,12 @@ def test_nanoseconds_of_bounds_are_kept_where_the_column_has_them() -> None:
     assert bound_text(TimestamptzNanoType(), bound) == "2023-11-14 22:13:20.123456+00"
 
 
-def test_types_without_an_exact_home_have_none() -> None:
+def test_unsupported_types_map_to_none() -> None:
     assert engine_type(ListType(1, LongType())) is None
     assert engine_type(DecimalType(12, 2)) == "DECIMAL(12,2)"
 
 
-def test_values_of_partitions_are_written_as_the_engine_reads_them() -> None:
+def test_partition_values_use_duckdb_syntax() -> None:
     assert value_text(StringType(), None) is None
     assert value_text(DateType(), 19_000) == "2022-01-08"
     assert value_text(DateType(), dt.date(2022, 1, 8)) == "2022-01-08"
@@ -118,7 +118,7 @@ def test_values_of_partitions_are_written_as_the_engine_reads_them() -> None:
     assert value_text(LongType(), -3) == "-3"
 
 
-def test_partition_texts_order_as_their_values() -> None:
+def test_partition_strings_sort_by_value() -> None:
     values: list[object] = [None, -(10**18), -11, -2, -1, 0, 1, 9, 10, 10**18]
     texts = [ordered_text(value) for value in values]
     assert texts == sorted(texts)

@@ -1,5 +1,7 @@
-"""Structs, lists and maps of Iceberg and Delta Lake tables whose parts change: as their libraries
-read them. What Parquet directories do is with the random files."""
+"""Schema evolution of nested columns in Iceberg and Delta Lake, compared with their libraries.
+
+Nested columns in Parquet directories are covered by test_parquet_random_files.py.
+"""
 
 from __future__ import annotations
 
@@ -63,8 +65,10 @@ def lake(tmp_path: Path) -> Lake:
 
 
 def value(kind: pa.DataType, number: int) -> Any:
-    """One of any type; every seventh is NULL. Lists and maps never are: pyiceberg 0.12 takes those
-    of structs for empty ones, when it reads and when it writes."""
+    """Return a value of any type. Every seventh value is NULL, except for lists and maps.
+
+    PyIceberg 0.12 reads and writes NULL lists and maps of structs as empty ones.
+    """
     if pa.types.is_map(kind):
         return [(key, value(kind.item_type, number + at)) for at, key in enumerate("ab")]
     if pa.types.is_list(kind) or pa.types.is_large_list(kind):
@@ -119,7 +123,7 @@ def reorder(update: UpdateSchema) -> None:
     update.rename_column("place", "stops.of")
 
 
-def test_parts_are_found_by_field_id_whatever_became_of_their_names(lake: Lake) -> None:
+def test_renamed_fields_are_matched_by_id(lake: Lake) -> None:
     table = lake.catalog.create_table("ns.t", schema=SCHEMA)
     table.append(rows(table.schema().as_arrow(), 0))
     changes = (rename, take_over_a_name, widen, drop, add_again, reorder)
@@ -140,7 +144,7 @@ def test_parts_of_files_without_field_ids_are_found_by_the_name_mapping(lake: La
     table = lake.catalog.create_table("ns.t", schema=SCHEMA)
     for number, change in enumerate((rename, reorder)):
         written = rows(table.schema().as_arrow(), 10 * number)
-        with duckdb.connect() as engine:  # which writes none
+        with duckdb.connect() as engine:  # writes no field IDs
             engine.register("written", written)
             engine.execute(f"COPY written TO '{lake.path}/{number}.parquet'")
         table.add_files([f"file://{lake.path}/{number}.parquet"])
@@ -151,7 +155,7 @@ def test_parts_of_files_without_field_ids_are_found_by_the_name_mapping(lake: La
     assert rows_of(lake.load(planned)) == rows_of(table.scan().to_arrow())
 
 
-def test_a_file_that_has_field_ids_for_columns_alone_is_refused(lake: Lake) -> None:
+def test_file_without_nested_field_ids_is_refused(lake: Lake) -> None:
     table = lake.catalog.create_table("ns.t", schema=SCHEMA)
     table.append(rows(table.schema().as_arrow(), 0))
     place = pa.StructArray.from_arrays([pa.array([1])], ["a"])
@@ -167,8 +171,8 @@ def test_a_file_that_has_field_ids_for_columns_alone_is_refused(lake: Lake) -> N
 
 
 @pytest.mark.parametrize("mapping", ["name", "id"])
-def test_parts_are_found_by_their_names_in_files(tmp_path: Path, mapping: str) -> None:
-    """Two fields of a struct swap names, and one is dropped and added anew, as Spark does it."""
+def test_delta_fields_are_matched_by_physical_name(tmp_path: Path, mapping: str) -> None:
+    """Two struct fields swap names, and another is dropped and added again, as Spark does it."""
     path = tmp_path / "t"
     source = SourceSpec(connector="delta", options=(("path", str(path)),))
     dataset = Dataset(tenant=TenantId("acme"), name="t", source=source)

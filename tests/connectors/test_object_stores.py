@@ -1,4 +1,4 @@
-"""Sources in a real object store: what is loaded, how much of it travels, and what goes wrong."""
+"""Sources in a real object store: loaded rows, transferred bytes and failures."""
 
 from __future__ import annotations
 
@@ -126,7 +126,7 @@ def test_patterns_and_single_objects(store: ObjectStore, path: str, found: list[
     assert listed == [f"{scheme}://lake/many/{key}.parquet" for key in found]
 
 
-def test_only_the_columns_that_are_held_travel(
+def test_only_selected_columns_are_downloaded(
     store: ObjectStore, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     wide = visits()
@@ -163,10 +163,10 @@ def test_only_the_columns_that_are_held_travel(
     assert needed < fetched < 1.1 * needed + 64 * 1024 < size / 2
 
 
-def test_narrow_columns_that_are_not_held_stay_in_the_store_too(
+def test_adjacent_unselected_columns_are_skipped(
     store: ObjectStore, faulty: FaultyStore, tmp_path: Path
 ) -> None:
-    """No chunk alone is worth a request more; side by side they are most of the file."""
+    """Each chunk is too small to skip alone, but adjacent chunks make up most of the file."""
     random = np.random.default_rng(3)
     names = ("id", *(f"c{number}" for number in range(1, 20)))
     wide = pa.table({name: random.integers(0, 2**62, 50_000) for name in names})
@@ -181,9 +181,7 @@ def test_narrow_columns_that_are_not_held_stay_in_the_store_too(
     assert sum(sent) < 1.1 * file.stat().st_size * 3 / 20
 
 
-def test_a_copy_that_the_disk_takes_only_in_part_is_an_error(
-    store: ObjectStore, tmp_path: Path
-) -> None:
+def test_partial_write_of_copy_fails(store: ObjectStore, tmp_path: Path) -> None:
     store.put_bytes("full/a", b"x" * 100_000)
     script = f"""
 import pathlib, resource
@@ -193,7 +191,7 @@ wanted = ObjectRef(location="s3://lake/full/a", size_bytes=100_000)
 Copies(Objects({{}}), pathlib.Path({str(tmp_path)!r})).whole([wanted])
 """
     ended = subprocess.run([sys.executable, "-Bc", script], capture_output=True, check=False)
-    assert re.search(b"s3://lake/full/a cannot be copied to .*: File too large", ended.stderr)
+    assert re.search(b"s3://lake/full/a to .*: File too large", ended.stderr)
 
 
 def test_an_object_that_is_replaced_or_removed_after_planning_is_never_read(
@@ -213,7 +211,7 @@ def test_an_object_that_is_replaced_or_removed_after_planning_is_never_read(
         load(declared, again, tmp_path)
 
 
-def test_who_may_not_read_a_bucket_is_told_so(
+def test_bucket_access_errors_are_reported(
     store: ObjectStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with pytest.raises(ConfigError, match=r"shop\.visits: Bucket s3://nowhere"):
@@ -223,7 +221,7 @@ def test_who_may_not_read_a_bucket_is_told_so(
         plan(dataset("s3://lake/dir"))
 
 
-def test_who_has_no_credentials_is_told_where_to_export_them(
+def test_missing_credentials_error_names_variables(
     store: ObjectStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for name in store.environment:
@@ -251,7 +249,7 @@ def test_keys_may_be_named_by_the_dataset(
     assert rows_of(load(declared, plan(declared), tmp_path)) == rows_of(visits(10))
 
 
-# --- a store that fails ----------------------------------------------------------------------
+# --- object store failures ---
 
 
 @pytest.fixture
@@ -263,7 +261,7 @@ def faulty(store: ObjectStore, monkeypatch: pytest.MonkeyPatch) -> Iterator[Faul
 
 
 @pytest.mark.parametrize("spoil", [slow_down, cut_off])
-def test_a_store_that_is_busy_or_cuts_connections_is_asked_again(
+def test_throttling_and_resets_are_retried(
     store: ObjectStore, faulty: FaultyStore, tmp_path: Path, spoil: Any
 ) -> None:
     store.put("busy/a.parquet", visits(), row_group_size=30_000)
@@ -274,18 +272,14 @@ def test_a_store_that_is_busy_or_cuts_connections_is_asked_again(
     assert faulty.requests > before + 3
 
 
-def test_a_store_that_always_sends_less_is_given_up(
-    store: ObjectStore, faulty: FaultyStore
-) -> None:
+def test_persistently_short_responses_fail(store: ObjectStore, faulty: FaultyStore) -> None:
     objects._library().put(store.bucket, "less/a", b"0123456789")
     faulty.spoil = send_less
     with pytest.raises(SourceUnavailable, match=r"s3://lake/less/a: .*bytes"):
         Objects({}).read("s3://lake/less/a", 0, 10)
 
 
-def test_a_loader_says_that_its_store_is_busy(
-    store: ObjectStore, faulty: FaultyStore, tmp_path: Path
-) -> None:
+def test_loader_reports_throttling(store: ObjectStore, faulty: FaultyStore, tmp_path: Path) -> None:
     store.put("waits/a.parquet", visits(10))
     declared = dataset("s3://lake/waits")
     (task,) = cut_shards(declared, plan(declared))
@@ -315,7 +309,7 @@ def test_a_refusal_in_the_middle_of_a_load_fails_it_with_the_reason(
         load(declared, planned, tmp_path)
 
 
-def test_a_store_that_does_not_answer_is_an_error_in_time(
+def test_unreachable_store_fails_promptly(
     store: ObjectStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("AWS_ENDPOINT_URL", "http://127.0.0.1:9")
@@ -324,7 +318,7 @@ def test_a_store_that_does_not_answer_is_an_error_in_time(
         plan(dataset("s3://lake/dir"))
 
 
-def test_what_is_no_parquet_is_named(store: ObjectStore) -> None:
+def test_non_parquet_object_is_reported(store: ObjectStore) -> None:
     objects._library().put(store.bucket, "text/a.parquet", b"no Parquet at all, but some text")
     with pytest.raises(NotAcceleratable, match=r"text/a\.parquet"):
         plan(dataset("s3://lake/text"))
@@ -365,7 +359,7 @@ def test_a_table_of_a_rest_catalog_is_loaded_and_pinned(
     source.close()
 
 
-def test_sail_stands_in_with_the_same_snapshot_of_a_table_in_the_store(catalog: Catalog) -> None:
+def test_sail_fallback_reads_same_snapshot(catalog: Catalog) -> None:
     table = catalog.create_table("shop.behind", schema=visits(1).schema)
     table.append(visits(10))
     first = table.current_snapshot()
@@ -378,21 +372,23 @@ def test_sail_stands_in_with_the_same_snapshot_of_a_table_in_the_store(catalog: 
 
 
 @pytest.fixture
-def handing_out(store: ObjectStore, monkeypatch: pytest.MonkeyPatch) -> Iterator[HandingOut]:
-    """The catalog, which says how its tables are reached; nobody else has credentials."""
+def vending_catalog(
+    store: ObjectStore, monkeypatch: pytest.MonkeyPatch
+) -> Iterator[VendingCatalog]:
+    """Provide a catalog that vends credentials, and remove all other credentials."""
     for name in store.environment:
         if name.startswith("AWS_"):
             monkeypatch.delenv(name)
-    front = HandingOut(store)
+    front = VendingCatalog(store)
     yield front
     front.close()
 
 
-class HandingOut(FaultyStore):
+class VendingCatalog(FaultyStore):
     def __init__(self, store: ObjectStore) -> None:
         super().__init__(store.catalog["uri"])
         self.asked: list[Mapping[str, str]] = []
-        """The headers of who asked for a table."""
+        """The headers of each request for a table."""
         self.config: dict[str, str] = {"s3.endpoint": store.endpoint, "client.region": "us-east-1"}
         login_at = f"{store.catalog_uri}/v1/oauth/tokens"
         self.options = store.catalog_options | {
@@ -412,22 +408,22 @@ class HandingOut(FaultyStore):
         return True
 
 
-def test_credentials_that_a_catalog_hands_out_are_used_and_renewed(
-    catalog: Catalog, handing_out: HandingOut, tmp_path: Path
+def test_vended_credentials_are_used_and_renewed(
+    catalog: Catalog, vending_catalog: VendingCatalog, tmp_path: Path
 ) -> None:
     catalog.create_table("shop.handed", schema=visits(1).schema).append(visits())
-    handing_out.config |= {
+    vending_catalog.config |= {
         "s3.access-key-id": ACCESS_KEY,
         "s3.secret-access-key": SECRET_KEY,
         "s3.session-token-expires-at-ms": str(int(time.time() * 1000)),
-        "s3.remote-signing-enabled": "true",  # credentials are better
+        "s3.remote-signing-enabled": "true",  # vended credentials take precedence
     }
-    declared = dataset("", "iceberg", table="shop.handed", **handing_out.options)
+    declared = dataset("", "iceberg", table="shop.handed", **vending_catalog.options)
     planned = plan(declared)
-    before = len(handing_out.asked)
+    before = len(vending_catalog.asked)
     assert rows_of(load(declared, planned, tmp_path)) == rows_of(visits())
-    assert len(handing_out.asked) > before + 1, "they are over at once"
-    assert {asked["X-Iceberg-Access-Delegation"] for asked in handing_out.asked} == {
+    assert len(vending_catalog.asked) > before + 1, "they are over at once"
+    assert {asked["X-Iceberg-Access-Delegation"] for asked in vending_catalog.asked} == {
         "vended-credentials"
     }
 
@@ -440,28 +436,28 @@ def signer() -> Iterator[RequestSigner]:
 
 
 def test_a_table_whose_catalog_signs_each_request_is_loaded(
-    catalog: Catalog, handing_out: HandingOut, signer: RequestSigner, tmp_path: Path
+    catalog: Catalog, vending_catalog: VendingCatalog, signer: RequestSigner, tmp_path: Path
 ) -> None:
     table = catalog.create_table("shop.signed", schema=visits(1).schema)
     with table.update_spec() as spec:
         spec.add_identity("agent")
     agents = pa.array([("a b", "c=d+e", "ü/%20")[row % 3] for row in range(1000)])
-    with table.transaction() as change:  # who writes to a table does not say who gets our login
+    with table.transaction() as change:  # table properties must not redirect our credentials
         change.set_properties({"s3.signer.uri": "http://127.0.0.1:9", "signer.uri": "http://h:9"})
     table.append(visits(1000).set_column(3, "agent", agents))
-    handing_out.config |= {"s3.remote-signing-enabled": "true", "s3.signer.uri": signer.uri}
-    declared = dataset("", "iceberg", table="shop.signed", **handing_out.options)
-    signer.knows = lambda login: login in {a.get("Authorization") for a in handing_out.asked}
+    vending_catalog.config |= {"s3.remote-signing-enabled": "true", "s3.signer.uri": signer.uri}
+    declared = dataset("", "iceberg", table="shop.signed", **vending_catalog.options)
+    signer.knows = lambda login: login in {a.get("Authorization") for a in vending_catalog.asked}
     planned = plan(declared)
     assert rows_of(load(declared, planned, tmp_path)) == rows_of(table.scan().to_arrow())
     signed = {unquote(url).partition("/warehouse/")[2] for url in signer.signed}
     assert {file.path.partition("/warehouse/")[2] for file in planned.files} < signed
     steps = {step.what: step.told for step in check_connectivity(declared).steps}
-    assert steps["credentials"] == "none, the catalog signs each request"
+    assert steps["credentials"] == "none; the catalog signs each request"
     assert "footer" in steps
 
 
-def test_what_a_signing_catalog_or_its_store_refuses_is_told_with_the_reason(
+def test_remote_signing_errors_include_reason(
     store: ObjectStore, signer: RequestSigner, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for name in store.environment:
@@ -501,7 +497,7 @@ def test_what_a_signing_catalog_or_its_store_refuses_is_told_with_the_reason(
     )
 
 
-def test_deleted_rows_stay_away_also_by_columns_that_are_not_held(
+def test_deletes_apply_on_unselected_columns(
     store: ObjectStore, catalog: Catalog, tmp_path: Path
 ) -> None:
     table = catalog.create_table("shop.deleted", schema=visits(1).schema)
@@ -569,7 +565,7 @@ def test_cold_shards_are_read_by_links_and_without_credentials(
     assert_cold_reads_like_hot(tasks, tmp_path / "shards", links)
 
 
-def test_many_threads_read_one_object_right(store: ObjectStore) -> None:
+def test_concurrent_reads_of_one_object(store: ObjectStore) -> None:
     store.put("threads/a.parquet", visits(), row_group_size=20_000)
     declared = dataset("s3://lake/threads")
     tasks, links = linked_tasks(declared, plan(declared))
@@ -583,7 +579,7 @@ def test_many_threads_read_one_object_right(store: ObjectStore) -> None:
             assert answer.to_pylist() == [expected]
 
 
-def test_a_cold_query_asks_few_times_for_each_row_group(
+def test_cold_query_makes_few_requests_per_row_group(
     store: ObjectStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     store.put("few/a.parquet", visits(), row_group_size=ROWS // 10)
@@ -602,7 +598,7 @@ def test_a_cold_query_asks_few_times_for_each_row_group(
     assert len(asked) <= 3 * 2 + 4, "two row groups, and the footer"
 
 
-def test_a_link_that_is_over_is_renewed_and_a_replaced_object_is_never_read(
+def test_expired_url_is_renewed_and_replaced_object_rejected(
     store: ObjectStore,
 ) -> None:
     store.put("links/a.parquet", visits(1000))
@@ -629,7 +625,7 @@ def test_a_link_that_is_over_is_renewed_and_a_replaced_object_is_never_read(
 
 
 @pytest.mark.parametrize("failure", [ColdReadFailed, ColdStoreUnavailable])
-def test_a_cold_read_that_fails_after_its_first_rows_is_no_fault_of_the_query(
+def test_midstream_cold_failure_is_not_a_query_error(
     store: ObjectStore, faulty: FaultyStore, failure: type[ColdReadFailed]
 ) -> None:
     for number in range(12):
@@ -657,7 +653,7 @@ def hang_up(_: int, request: Any, *__: Any) -> bool:
 
 
 @pytest.mark.parametrize("is_frozen", [False, True])
-def test_a_store_that_has_died_is_named_long_before_the_query_has_no_time_left(
+def test_dead_store_is_reported_before_deadline(
     store: ObjectStore, faulty: FaultyStore, caplog: pytest.LogCaptureFixture, is_frozen: bool
 ) -> None:
     store.put("dead/a.parquet", visits(1000))
@@ -702,10 +698,10 @@ def test_tenants_cannot_name_the_objects_of_their_shards(store: ObjectStore) -> 
                 ask_engine(engine, f"SELECT * FROM '{name}'", *tasks)
 
 
-# --- what `source test` says --------------------------------------------------------------------
+# --- output of `source test` ---
 
 
-def test_each_step_to_a_file_is_told_with_where_credentials_come_from(
+def test_connectivity_reports_steps_and_credentials(
     store: ObjectStore, catalog: Catalog, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     store.put("reached/a.parquet", visits(10))
@@ -753,7 +749,7 @@ def test_each_step_to_a_file_is_told_with_where_credentials_come_from(
         ),
     ],
 )
-def test_the_step_that_fails_is_the_last_and_says_why(
+def test_connectivity_stops_at_failed_step(
     monkeypatch: pytest.MonkeyPatch, path: str, variable: str, value: str, failed: str, why: str
 ) -> None:
     if variable:
@@ -764,8 +760,8 @@ def test_the_step_that_fails_is_the_last_and_says_why(
     assert re.search(why, last.told)
 
 
-def test_what_was_read_of_a_database_is_kept_in_a_store(store: ObjectStore, tmp_path: Path) -> None:
-    """For hosts that share no disk."""
+def test_database_extract_in_object_store(store: ObjectStore, tmp_path: Path) -> None:
+    """Hosts without a shared disk need the extract in an object store."""
     files = file_store(f"s3://{BUCKET}/extracts/shop.visits", {})
     kept = RetainedFiles(files)
     rows = pa.table({"day": [1, 1, 2], "n": [1, 2, 3]})

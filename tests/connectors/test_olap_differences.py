@@ -1,7 +1,7 @@
-"""Why the portable subset spells things out or refuses them: engines really differ, here and now.
+"""Demonstrates the engine differences that the portable SQL subset works around or rejects.
 
-Each fact is one question in an engine's own words, to which it answers otherwise than DuckDB. If
-one of them ever agrees, the rule that rests on it may go.
+Each case is a query in an engine's own dialect whose result differs from DuckDB's. If the results
+ever agree, the corresponding rule can be removed.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ SPELLED_OUT = (
     ("timestamps have no zone", "sail", "select timestamp '2023-01-31 00:00:00'", None),
     ("DISTINCT FROM", "mariadb", "select 1 is distinct from null", None),
 )  # fmt: skip
-"""Name, engine, its SQL, DuckDB's SQL where it is another."""
+"""Each case has a name, an engine, its SQL, and DuckDB's SQL if that differs."""
 
 REFUSED = (
     ("select x / n as q from fact", "mariadb", "select 1e0 / 0e0", "select 1e0 / 0e0"),
@@ -117,7 +117,7 @@ REFUSED = (
     ("select sum(x) as t from fact group by k having sum(x) = 1.5", "sail",
      "select 0.1e0 + 0.2e0 + 0.3e0", "select 0.3e0 + 0.2e0 + 0.1e0"),
 )  # fmt: skip
-"""What is refused, an engine, its words for the bare construct, DuckDB's where they are others."""
+"""Each case has the rejected construct, an engine, its SQL, and DuckDB's SQL if that differs."""
 
 
 def asked(ask: Any) -> Any:
@@ -140,7 +140,7 @@ def plain() -> Iterator[duckdb.DuckDBPyConnection]:
 
 @pytest.fixture(scope="module")
 def with_facts(worlds: Worlds, plain: duckdb.DuckDBPyConnection) -> Worlds:
-    """Each engine with a small table `t`."""
+    """Create a small table `t` in each engine."""
     rows = plain.sql("FROM t").to_arrow_table()
     for kind in ("mariadb", "postgresql", "sail"):
         try:
@@ -161,7 +161,7 @@ def with_facts(worlds: Worlds, plain: duckdb.DuckDBPyConnection) -> Worlds:
 
 
 @pytest.mark.parametrize(("name", "kind", "sql", "ours"), SPELLED_OUT)
-def test_an_engine_answers_otherwise_what_its_dialect_spells_out(
+def test_rewritten_construct_differs_in_engine(
     name: str,
     kind: str,
     sql: str,
@@ -175,7 +175,7 @@ def test_an_engine_answers_otherwise_what_its_dialect_spells_out(
 
 
 @pytest.mark.parametrize(("refused", "kind", "sql", "ours"), REFUSED)
-def test_what_is_refused_an_engine_answers_otherwise(
+def test_rejected_construct_differs_in_engine(
     refused: str,
     kind: str,
     sql: str,

@@ -1,4 +1,4 @@
-"""What every kind of engine must do under limits, cancels, faults and lies."""
+"""The behavior of every engine client under limits, cancellation, failures and wrong results."""
 
 from __future__ import annotations
 
@@ -51,12 +51,12 @@ ENDS_WITHIN_SECONDS = 45.0
 
 
 def check_idle(world: EngineWorld) -> None:
-    """The server comes to rest: what it was asked is not going on behind our back."""
+    """Check that the server becomes idle, so the query is no longer running."""
     deadline = time.monotonic() + ENDS_WITHIN_SECONDS
     while True:
         before = busy_seconds(world)
         threading.Event().wait(0.4)
-        if busy_seconds(world) - before < 0.04:  # others may want the processor too
+        if busy_seconds(world) - before < 0.04:  # allows for other load on the machine
             return
         assert time.monotonic() < deadline, f"{world.name} goes on computing"
 
@@ -66,7 +66,7 @@ def read_all(stream: EngineStream) -> None:
         pass
 
 
-def test_a_deadline_is_kept_and_the_engine_stops(engine_world: EngineWorld, worlds: Worlds) -> None:
+def test_deadline_stops_query(engine_world: EngineWorld, worlds: Worlds) -> None:
     query = compile_sql(SLOW, worlds.tables)
     began = time.monotonic()
     with pytest.raises(DeadlineExceeded, match="fallback_deadline_ms"):
@@ -112,7 +112,7 @@ def test_more_than_the_limit_is_an_error(
     assert engine_world.ask(compile_sql("select count(*) as n from dim", worlds.tables)).rows
 
 
-def test_more_rows_than_promised_are_no_answer(engine_world: EngineWorld, worlds: Worlds) -> None:
+def test_more_rows_than_expected_fail(engine_world: EngineWorld, worlds: Worlds) -> None:
     limited = compile_sql("select id from fact order by id limit 3", worlds.tables)
     all_rows = compile_sql("select id from fact order by id", worlds.tables)
     with pytest.raises(EngineDisagrees, match="at most 3"):
@@ -139,7 +139,7 @@ WRONG_TYPES = (
 
 
 @pytest.mark.parametrize(("sql", "wanted"), WRONG_TYPES)
-def test_another_type_than_promised_is_no_answer(
+def test_unexpected_type_fails(
     sql: str, wanted: pa.DataType, engine_world: EngineWorld, worlds: Worlds
 ) -> None:
     query = compile_sql(sql, worlds.tables)
@@ -147,9 +147,7 @@ def test_another_type_than_promised_is_no_answer(
         engine_world.ask_sql(engine_world.sql(query), pa.schema([pa.field("c", wanted)]))
 
 
-def test_what_it_cannot_read_is_an_error_and_the_next_query_is_answered(
-    engine_world: EngineWorld, worlds: Worlds
-) -> None:
+def test_invalid_query_fails_and_client_recovers(engine_world: EngineWorld, worlds: Worlds) -> None:
     with pytest.raises(EngineFailed):
         engine_world.ask_sql("SELEKT 1", pa.schema([pa.field("c", pa.int32())]))
     assert engine_world.ask(compile_sql("select count(*) as n from dim", worlds.tables)).rows
@@ -168,7 +166,7 @@ def test_connections_are_bounded(engine_world: EngineWorld, worlds: Worlds) -> N
     with (
         closing(engine),
         closing(engine.run(sql, schema, LIMITS)),
-        pytest.raises(EngineUnavailable, match="1 connections.*pool_size"),
+        pytest.raises(EngineUnavailable, match=r"1 connections.*pool_size"),
     ):
         engine.run(sql, schema, replace(LIMITS, seconds=0.2))
 
@@ -191,39 +189,42 @@ def test_an_engine_that_is_down_is_unavailable(kind: str, worlds: Worlds) -> Non
 
 
 @pytest.fixture(params=KINDS)
-def mortal(request: pytest.FixtureRequest, worlds: Worlds, tmp_path: Path) -> Iterator[EngineWorld]:
-    """A server of its own, to be killed."""
+def killable(
+    request: pytest.FixtureRequest, worlds: Worlds, tmp_path: Path
+) -> Iterator[EngineWorld]:
+    """Start a dedicated server that the test can kill."""
     worlds.start(request.param)
     world = start_world(request.param, {"fact": worlds.rows["fact"]}, tmp_path / "mortal")
     yield world
     world.close()
 
 
-def test_death_in_the_middle_of_an_answer_is_an_error(mortal: EngineWorld, worlds: Worlds) -> None:
+def test_server_crash_during_result_fails(killable: EngineWorld, worlds: Worlds) -> None:
     query = compile_sql(
         "select a.id as i, b.id as j, c.id as k, a.s as s from fact a, fact b, fact c",
         worlds.tables,
     )
     limits = replace(LIMITS, max_rows=1 << 40, max_bytes=1 << 50)
-    with closing(mortal.engine.run(mortal.sql(query), schema_of(query), limits)) as stream:
+    with closing(killable.engine.run(killable.sql(query), schema_of(query), limits)) as stream:
         assert stream.read() is not None
-        for process in psutil.Process(mortal.server.process.pid).children(recursive=True):
-            with contextlib.suppress(psutil.NoSuchProcess):  # PostgreSQL ends them all with one
+        for process in psutil.Process(killable.server.process.pid).children(recursive=True):
+            # PostgreSQL exits if one process is killed
+            with contextlib.suppress(psutil.NoSuchProcess):
                 process.send_signal(signal.SIGKILL)
-        mortal.server.process.send(signal.SIGKILL)
+        killable.server.process.send(signal.SIGKILL)
         with pytest.raises((EngineUnavailable, EngineFailed)):
             read_all(stream)
     with pytest.raises(EngineUnavailable):
-        mortal.engine.ping()
+        killable.engine.ping()
 
 
-def test_silence_ends_at_the_deadline(mortal: EngineWorld, worlds: Worlds) -> None:
-    if mortal.name == "postgresql":
+def test_hung_server_times_out(killable: EngineWorld, worlds: Worlds) -> None:
+    if killable.name == "postgresql":
         pytest.skip("libpq waits for a stopped server; the governor does not")
     query = compile_sql("select count(*) as n from fact", worlds.tables)
-    assert mortal.ask(query).rows == ((400,),)
-    with frozen(mortal.server.process.pid):
+    assert killable.ask(query).rows == ((400,),)
+    with frozen(killable.server.process.pid):
         began = time.monotonic()
         with pytest.raises((DeadlineExceeded, EngineUnavailable)):
-            mortal.ask(query, replace(LIMITS, seconds=1.0))
+            killable.ask(query, replace(LIMITS, seconds=1.0))
         assert time.monotonic() - began < 6.0

@@ -1,5 +1,7 @@
-"""A table whose schema changed without a new snapshot: Sail, which reads the table as of that
-snapshot with the snapshot's own schema, gives the same rows as memory."""
+"""Schema changes without a new snapshot.
+
+Sail reads the snapshot with its original schema, and must still return the same rows as memory.
+"""
 
 from __future__ import annotations
 
@@ -94,7 +96,7 @@ def test_the_pinned_engine_reads_what_memory_holds(
 def test_the_pinned_engine_reads_promoted_columns_as_memory_does(
     sail: EngineWorld, tmp_path: Path
 ) -> None:
-    """It sees them with the types that they had before."""
+    """The engine sees the columns with their earlier types."""
     lake = Lake(tmp_path)
     kinds = (pa.int32(), pa.float32(), pa.decimal128(9, 2))
     values = ([2**31 - 1, -5, None], [0.1, math.nan, 2.5], [Decimal("9999999.99"), None, 1])
@@ -117,7 +119,7 @@ def assert_the_same(
     sail: EngineWorld, table: IcebergTable, planned: SourceSnapshot, asked: list[str],
     expected: list[tuple[Any, ...]],
 ) -> None:  # fmt: skip
-    """Of what is asked for in SQL."""
+    """Assert that the engine and memory return the same result."""
     name = f"t{abs(hash(table.location()))}"
     sail.server.register(name, table.location())
     sail.names[name] = (name,)

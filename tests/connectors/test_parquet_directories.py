@@ -1,4 +1,4 @@
-"""Directories of Parquet files as people have them: many writers, years of changes."""
+"""Realistic Parquet directories, with many writers and years of schema changes."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def root(tmp_path: Path) -> Path:
 
 
 def write(root: Path, *files: Mapping[str, Any]) -> None:
-    """Each file newer than the one before."""
+    """Write the files with increasing modification times."""
     for number, columns in enumerate(files):
         pq.write_table(pa.table(dict(columns)), root / f"{number}.parquet")
 
@@ -79,17 +79,17 @@ def nanoseconds(*values: int, zone: str | None = None) -> pa.Array:
         ),
     ],
 )
-def test_a_column_that_grew_wider_holds_all_its_values(
+def test_widened_column_keeps_all_values(
     root: Path, tmp_path: Path, older: pa.Array, newer: pa.Array, kind: str, values: list[Any]
 ) -> None:
-    """Whichever file is the newer one."""
+    """The result does not depend on which file is newer."""
     write(root, {"n": [0], "c": older}, {"n": [1], "c": newer}, {"n": [2], "c": older})
     assert [column.type for column in plan(dataset(root)).columns] == ["BIGINT", kind]
     found = load(dataset(root, sort_by=("n",)), tmp_path)
     assert [value for _, value in found] == [*values, values[0]]
 
 
-def test_columns_come_and_go_and_change_their_case(root: Path, tmp_path: Path) -> None:
+def test_added_dropped_and_recased_columns(root: Path, tmp_path: Path) -> None:
     write(
         root,
         {"n": [0], "gone": ["a"], "Name": ["old"]},
@@ -110,7 +110,7 @@ def test_columns_come_and_go_and_change_their_case(root: Path, tmp_path: Path) -
         ([{"x": {"y": 1}}], [{"x": {"y": "1"}}], r"STRUCT.*BIGINT.* STRUCT.*VARCHAR"),
     ],
 )
-def test_a_column_whose_files_contradict_each_other_is_refused_only_if_it_is_held(
+def test_type_conflict_fails_only_if_selected(
     root: Path, tmp_path: Path, older: list[Any], newer: list[Any], message: str
 ) -> None:
     write(root, {"n": [1], "c": older}, {"n": [2], "c": newer})
@@ -120,7 +120,7 @@ def test_a_column_whose_files_contradict_each_other_is_refused_only_if_it_is_hel
 
 
 def test_a_column_without_a_name_is_left_out(root: Path, tmp_path: Path) -> None:
-    """SQL has no way to ask for it."""
+    """SQL cannot refer to such a column."""
     write(root, {"n": [1], "": ["x"]}, {"n": [2]})
     assert load(dataset(root, sort_by=("n",)), tmp_path) == [(1,), (2,)]
     assert "''" in plan(dataset(root)).notices[0]
@@ -128,10 +128,8 @@ def test_a_column_without_a_name_is_left_out(root: Path, tmp_path: Path) -> None
         plan(dataset(root, columns=("n", "")))
 
 
-def test_files_without_rows_or_bytes_say_nothing_of_a_columns_type(
-    root: Path, tmp_path: Path
-) -> None:
-    """As pandas writes an empty frame: every column is of text, or of nothing."""
+def test_empty_files_do_not_affect_types(root: Path, tmp_path: Path) -> None:
+    """pandas writes every column of an empty frame as a string or NULL type."""
     empty = [{"n": pa.array([], kind)} for kind in (pa.string(), pa.date32(), pa.null())]
     write(root, *empty, {"n": [5]})
     (root / "touched.parquet").touch()
@@ -142,10 +140,10 @@ def test_files_without_rows_or_bytes_say_nothing_of_a_columns_type(
     assert planned.notices == (planned.incomplete,)
 
 
-def test_a_file_without_a_byte_is_news_for_the_poller_and_makes_no_other_snapshot(
+def test_empty_file_changes_version_but_not_snapshot(
     root: Path,
 ) -> None:
-    """Its writer may have died, and a day is missing."""
+    """An empty file can mean that its writer crashed and data is missing."""
     write(root, {"n": [5]})
     source = open_source(dataset(root))
     version, snapshot = source.current_version(), source.plan(None).snapshot_id
@@ -157,7 +155,7 @@ def test_a_file_without_a_byte_is_news_for_the_poller_and_makes_no_other_snapsho
     assert source.current_version() == version
 
 
-def test_a_directory_with_nothing_but_empty_files_says_so(root: Path) -> None:
+def test_only_empty_files_is_reported(root: Path) -> None:
     for name in ("a.parquet", "b.parquet"):
         (root / name).touch()
     with pytest.raises(SchemaUnsupported, match=r"a\.parquet and 1 other"):
@@ -208,7 +206,7 @@ DAY = dt.timedelta(days=1)
         (duckdb_file("NULL"), "INTEGER", None),
     ],
 )  # fmt: skip
-def test_what_a_writer_wrote_is_what_is_served(
+def test_values_round_trip_from_each_writer(
     root: Path, tmp_path: Path, write_file: Callable[[Path], None], kind: str, value: Any
 ) -> None:
     write_file(root / "1.parquet")
@@ -234,7 +232,7 @@ def test_what_a_writer_wrote_is_what_is_served(
         (duckdb_file("1::VARIANT"), "VARIANT"),
     ],
 )  # fmt: skip
-def test_what_would_lose_its_meaning_is_refused_by_name_with_a_way_out(
+def test_unsupported_type_is_refused_with_remedy(
     root: Path, write_file: Callable[[Path], None], message: str
 ) -> None:
     write_file(root / "1.parquet")
@@ -263,7 +261,7 @@ def test_a_value_that_does_not_fit_is_never_rounded(
     assert plan(dataset(root, columns=("n",))).columns
 
 
-def test_a_value_that_no_statistics_told_of_is_never_rounded(root: Path, tmp_path: Path) -> None:
+def test_value_missed_by_statistics_is_not_rounded(root: Path, tmp_path: Path) -> None:
     write(root, {"c": nanoseconds(1_000, 2_001, 3_000, zone="UTC")})
     with pytest.raises(SchemaUnsupported, match=r"'c' .*precision.*microseconds"):
         load(dataset(root), tmp_path)
@@ -316,7 +314,7 @@ def test_types_of_keys_can_be_declared(root: Path, tmp_path: Path) -> None:
             plan(dataset(root, schema=types))
 
 
-def test_declared_types_are_read_out_of_texts_one_to_one(root: Path, tmp_path: Path) -> None:
+def test_declared_types_parse_strings_exactly(root: Path, tmp_path: Path) -> None:
     older = {
         "zip": ["01234", None],
         "seen": ["2024-02-29 12:30", "2024-02-29T12:30:00.5"],
@@ -358,7 +356,7 @@ def test_declared_types_are_read_out_of_texts_one_to_one(root: Path, tmp_path: P
         (dt.timedelta(1), "BIGINT", "DURATION in .* BIGINT"),
     ],
 )
-def test_what_a_declared_type_would_change_is_refused_by_name(
+def test_lossy_declared_type_is_refused(
     root: Path, tmp_path: Path, value: Any, kind: str, message: str
 ) -> None:
     write(root, {"c": [value]})
@@ -367,7 +365,7 @@ def test_what_a_declared_type_would_change_is_refused_by_name(
 
 
 def test_keys_that_polars_writes_keep_their_types(root: Path, tmp_path: Path) -> None:
-    """It leaves them in the files, too."""
+    """Polars also stores the keys in the files."""
     noon = dt.datetime(2024, 2, 29, 12, 30)  # noqa: DTZ001 - without a zone
     keys = {
         "real": pl.Series([0.1, math.nan]),
@@ -394,7 +392,7 @@ def test_partitions_are_in_the_order_of_their_values(root: Path) -> None:
     assert months == [str(month) for month in range(1, 13)]
 
 
-def test_files_that_are_left_out_for_their_names_are_told_of(root: Path) -> None:
+def test_files_skipped_by_name_are_reported(root: Path) -> None:
     write(root, {"n": [1]})
     for name in ("000000_0", "a.parq", "b.PARQUET", "README.md", "_SUCCESS", ".0.parquet.crc"):
         (root / name).write_bytes((root / "0.parquet").read_bytes())
@@ -403,7 +401,7 @@ def test_files_that_are_left_out_for_their_names_are_told_of(root: Path) -> None
     assert str(root / "000000_0") in notice
 
 
-def test_the_file_that_keeps_directories_from_being_columns_is_named(root: Path) -> None:
+def test_file_with_different_keys_is_reported(root: Path) -> None:
     for directory in (root / "day=1", root / "day=2", root):
         directory.mkdir(exist_ok=True)
         write(directory, {"n": [1]})

@@ -1,5 +1,4 @@
-"""Random directories: files of several writers, whose columns come, go and grow wider, hold just
-the values that were written."""
+"""Random directories with several writers and evolving columns load exactly the written values."""
 
 from __future__ import annotations
 
@@ -41,16 +40,21 @@ FAMILIES: dict[str, list[pa.DataType]] = {
     "text": [pa.string(), pa.large_string(), pa.dictionary(pa.int32(), pa.string())],
     "flag": [pa.bool_()],
 }  # fmt: skip
-"""Types that a column of one meaning may have had over the years."""
+"""Families of types that one column can have in different files."""
 
 
 NESTED = ("whole", "money", "moment", "hour", "text", "flag")
-"""Of parts; old files do not tell instants from times, and no engine writes small floats nested."""
+"""The families for nested fields.
+
+Old files do not mark UTC timestamps, and no writer supports nested half floats.
+"""
 
 
 def nested_type(draw: random.Random, shape: str) -> pa.DataType:
-    """A struct that has some parts, in any order, or a list or map of such; parts are called like
-    their families."""
+    """Return a struct with random fields in random order, or a list or map of such structs.
+
+    Each field is named after its family.
+    """
     families = draw.sample(NESTED, draw.randint(1, 4))
     parts = []
     for family in families:
@@ -64,7 +68,7 @@ def nested_type(draw: random.Random, shape: str) -> pa.DataType:
 
 
 def value(draw: random.Random, family: str, kind: pa.DataType) -> Any:
-    """One that `kind` holds exactly."""
+    """Return a value that `kind` represents exactly."""
     if draw.random() < 0.2:
         return None
     if pa.types.is_struct(kind):
@@ -90,9 +94,9 @@ def value(draw: random.Random, family: str, kind: pa.DataType) -> Any:
 
 
 def write(draw: random.Random, table: pa.Table, path: Path) -> None:
-    """By one of the writers that there are; DuckDB takes no half floats."""
+    """Write `table` with a random writer. DuckDB does not support half floats."""
     writers = ["pyarrow", "old pyarrow"]
-    if not any(map(pa.types.is_nested, table.schema.types)):  # others write maps as lists
+    if not any(map(pa.types.is_nested, table.schema.types)):  # other writers store maps as lists
         writers += ["polars", "pandas"]
     writers += [] if pa.float16() in table.schema.types else ["duckdb"]
     match draw.choice(writers):
@@ -103,7 +107,7 @@ def write(draw: random.Random, table: pa.Table, path: Path) -> None:
         case "polars":
             pl.from_arrow(table).write_parquet(path)  # type: ignore[union-attr]
         case "pandas":
-            # Missing integers would make floats of the others, which no decimals go with.
+            # pandas converts integers with NULLs to floats, which cannot be merged with decimals.
             table.to_pandas(date_as_object=True, integer_object_nulls=True).to_parquet(path)
         case "duckdb":
             with duckdb.connect() as engine:
@@ -112,7 +116,7 @@ def write(draw: random.Random, table: pa.Table, path: Path) -> None:
 
 
 def make_directory(draw: random.Random, root: Path) -> list[dict[str, Any]]:
-    """Files below `root`; the rows that are in them."""
+    """Write random files below `root`, and return their rows."""
     families = draw.sample([*sorted(FAMILIES), "struct", "list", "map"], 4)
     rows: list[dict[str, Any]] = []
     for number in range(draw.randint(1, 4)):
@@ -131,8 +135,11 @@ def make_directory(draw: random.Random, root: Path) -> list[dict[str, Any]]:
 
 
 def plain(found: Any) -> Any:
-    """Dates as their midnights and instants as their times in UTC, so that they compare; structs
-    without the parts that have no value, which a file may lack."""
+    """Normalize a value for comparison.
+
+    Dates become midnight, zoned timestamps become UTC, and NULL struct fields are dropped because a
+    file may lack them.
+    """
     if isinstance(found, dict):
         return {name: plain(part) for name, part in found.items() if plain(part) is not None}
     if isinstance(found, list | tuple):
@@ -146,7 +153,7 @@ def plain(found: Any) -> Any:
 
 @settings(max_examples=30, deadline=None)
 @given(seed=st.integers(0, 2**32))
-def test_a_directory_holds_just_what_was_written(seed: int) -> None:
+def test_directory_loads_written_values(seed: int) -> None:
     draw = random.Random(seed)
     with tempfile.TemporaryDirectory() as place:
         root = Path(place) / "lake"

@@ -1,4 +1,4 @@
-"""Secrets of sources: named in the store, read where the source is opened."""
+"""Source secrets, which are referenced in the metastore and resolved when the source is opened."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ def with_options(*options: tuple[str, str], connector: str = "iceberg") -> Datas
 
 
 @pytest.mark.parametrize("name", SECRETS)
-def test_a_secret_itself_is_refused_with_the_way_out(name: str) -> None:
+def test_plain_secret_is_refused_with_remedy(name: str) -> None:
     with pytest.raises(ConfigError) as refused:
         check_source(with_options((name, "hunter2")))
     assert f"{name}_env=ACCEL_SOURCE_" in str(refused.value)
@@ -64,22 +64,20 @@ def test_a_password_in_an_address_is_a_secret_too() -> None:
     assert "hunter2" not in str(refused.value)
 
 
-def test_what_is_no_secret_is_left_alone() -> None:
+def test_ordinary_options_are_unchanged() -> None:
     check_source(with_options(*PLAIN, ("catalog.s3.access-key-id", "reader")))
     assert with_secrets(with_options(*PLAIN), {}) == with_options(*PLAIN)
 
 
-def test_only_variables_made_for_it_may_be_named() -> None:
+def test_variable_requires_prefix() -> None:
     foreign = with_options(("catalog.token_env", "AWS_SECRET_ACCESS_KEY"))
-    with pytest.raises(ConfigError, match="token_env.* ACCEL_SOURCE_"):
+    with pytest.raises(ConfigError, match=r"token_env.* ACCEL_SOURCE_"):
         check_source(foreign)
     with pytest.raises(ConfigError, match="AWS_SECRET_ACCESS_KEY"):
         with_secrets(foreign, {"AWS_SECRET_ACCESS_KEY": "hunter2"})
 
 
-def test_the_source_gets_what_the_options_name(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_source_receives_resolved_secrets(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     class Source:
         def __init__(self, dataset: Dataset) -> None:
             self.options = dict(dataset.source.options)
@@ -102,14 +100,14 @@ def test_the_source_gets_what_the_options_name(
     }
 
 
-def test_a_secret_that_is_not_there_is_told_by_name(tmp_path: Path) -> None:
-    with pytest.raises(ConfigError, match="ACCEL_SOURCE_TOKEN.*token_env"):
+def test_missing_secret_is_reported(tmp_path: Path) -> None:
+    with pytest.raises(ConfigError, match=r"ACCEL_SOURCE_TOKEN.*token_env"):
         with_secrets(with_options(("catalog.token_env", "ACCEL_SOURCE_TOKEN")), {})
     with pytest.raises(ConfigError, match=r"catalog.*No such file"):
         with_secrets(with_options(("catalog.token_file", str(tmp_path / "none"))), {})
 
 
-def test_a_dataset_from_before_with_a_secret_can_be_held_and_released() -> None:
+def test_legacy_dataset_with_secret_supports_holds() -> None:
     old = with_options(("catalog.token", "hunter2"))
     with MemoryStore() as store:
         admin.create_tenant(store, old.tenant)

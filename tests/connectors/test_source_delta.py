@@ -1,5 +1,4 @@
-"""The Delta Lake connector and the loader together: tables that deltalake and Sail wrote, against
-their own reading."""
+"""The Delta Lake connector and the loader, compared with the reads of deltalake and Sail."""
 
 from __future__ import annotations
 
@@ -111,10 +110,10 @@ def sail() -> Iterator[SailServer]:
 
 @pytest.mark.parametrize("mapping", ["none", "name", "id"])
 @pytest.mark.parametrize("keys", ["", "PARTITIONED BY (day)"])
-def test_rows_that_deletion_vectors_delete_are_gone(
+def test_deletion_vectors_are_applied(
     tmp_path: Path, sail: SailServer, mapping: str, keys: str
 ) -> None:
-    """Sail deletes, updates and merges with them; deltalake never does."""
+    """Sail uses deletion vectors for deletes, updates and merges. deltalake never writes them."""
     path, name = tmp_path / "t", f"t_{tmp_path.name.replace('-', '_')}"
     properties = f"'delta.enableDeletionVectors'='true', 'delta.columnMapping.mode'='{mapping}'"
     read: dict[int, pa.Table] = {}
@@ -154,7 +153,7 @@ def rows_by(sail: SailServer, query: str) -> pa.Table:
 
 
 def typed(draw: random.Random, rows: int) -> pa.Table:
-    """Values whose bounds writers round, cut or leave out."""
+    """Return values whose bounds writers round, truncate or omit."""
 
     def moment() -> dt.datetime:
         return dt.datetime(2024, 3, 1, tzinfo=dt.UTC) + dt.timedelta(0, 0, draw.randrange(10**10))
@@ -190,9 +189,7 @@ def typed(draw: random.Random, rows: int) -> pa.Table:
 
 
 @pytest.mark.parametrize("seed", range(8))
-def test_every_type_lands_exactly_within_the_bounds_that_were_planned(
-    tmp_path: Path, seed: int
-) -> None:
+def test_all_types_load_exactly_within_bounds(tmp_path: Path, seed: int) -> None:
     draw, path = random.Random(seed), tmp_path / "t"
     for rows in (1, 2, 30):
         write_deltalake(path, typed(draw, rows), mode="append")
@@ -215,18 +212,18 @@ def test_partition_values_of_every_type_come_from_the_log(tmp_path: Path, key: s
     assert rows_of(load_snapshot(dataset_of(path), planned, tmp_path)) == expected
 
 
-def test_binary_partition_values_are_left_out_as_long_as_deltalake_reads_others(
+def test_binary_partition_values_are_omitted(
     tmp_path: Path,
 ) -> None:
     table = pa.table({"n": [1], "b": pa.array([b"a"], pa.binary())})
     write_deltalake(tmp_path, table, partition_by=["b"])
-    assert read_by_deltalake(tmp_path)["b"].to_pylist() == [rb"\u0061"]  # else hold them
+    assert read_by_deltalake(tmp_path)["b"].to_pylist() == [rb"\u0061"]  # if fixed, support them
     (notice,) = plan(tmp_path).notices
     assert "'b'" in notice
     assert "binary" in notice
 
 
-def test_texts_that_directories_cannot_hold_are_partition_values(tmp_path: Path) -> None:
+def test_partition_values_with_special_characters(tmp_path: Path) -> None:
     values = ["a b", "ä", "100%", "x/y", "a=b", None, "q?*[z]", "%41", "o'x", "c:/d", "e#f", "g+h"]
     table = pa.table({"n": list(range(len(values))), "p": values})
     write_deltalake(tmp_path / "t", table, partition_by=["p"])
@@ -276,7 +273,7 @@ def write_log(
     file: dict[str, Any] | None = None,
     schema: str = "",
 ) -> None:
-    """A table's first version as other writers may make it."""
+    """Write the first version of a table's log by hand, to imitate other writers."""
     fields = [{"name": n, "type": kind, "nullable": True, "metadata": {}} for n, kind in columns]
     actions: list[dict[str, Any]] = [
         {"protocol": {"minReaderVersion": 1, "minWriterVersion": 2} | protocol},
@@ -298,7 +295,7 @@ def write_log(
     log.write_text("\n".join(map(json.dumps, actions)))
 
 
-def test_a_missing_table_an_unknown_feature_and_a_damaged_log_are_told_apart(
+def test_table_errors_are_distinguished(
     tmp_path: Path,
 ) -> None:
     with pytest.raises(ConfigError, match=r"/missing.*_delta_log"):
@@ -322,7 +319,7 @@ def test_a_missing_table_an_unknown_feature_and_a_damaged_log_are_told_apart(
 
 
 @pytest.mark.parametrize("mode", ["name", "id", "none"])
-def test_physical_names_never_count_unless_mapping_is_in_force(tmp_path: Path, mode: str) -> None:
+def test_physical_names_require_column_mapping(tmp_path: Path, mode: str) -> None:
     """Trino 434 writes a mode without the feature if there is a timestamp without zone."""
 
     def field(name: str, kind: Any, number: int) -> dict[str, Any]:
@@ -346,11 +343,11 @@ def test_physical_names_never_count_unless_mapping_is_in_force(tmp_path: Path, m
     if mode == "none":
         assert_every_version_reads_like_its_writer(tmp_path / "t", tmp_path)
     else:
-        with pytest.raises(NotAcceleratable, match="columnMapping.mode="):
+        with pytest.raises(NotAcceleratable, match=r"columnMapping.mode="):
             plan(tmp_path / "t")
 
 
-def test_a_partition_value_that_deltalake_rejects_is_told_as_that(tmp_path: Path) -> None:
+def test_unparsable_partition_value_is_reported(tmp_path: Path) -> None:
     write_deltalake(tmp_path, pa.table({"n": [1], "d": [Decimal("12.50")]}), partition_by=["d"])
     log = tmp_path / "_delta_log/00000000000000000000.json"
     log.write_text(log.read_text().replace('"d":"12.50"', '"d":"12.5"'))
@@ -359,7 +356,7 @@ def test_a_partition_value_that_deltalake_rejects_is_told_as_that(tmp_path: Path
 
 
 def test_files_without_statistics_and_outside_of_the_table_are_read(tmp_path: Path) -> None:
-    """As after a conversion and in a shallow clone."""
+    """Such files result from a conversion or a shallow clone."""
     (tmp_path / "a b").mkdir()
     file = tmp_path / "a b" / "x%.parquet"
     pq.write_table(pa.table({"n": [1, 2, 3]}), file)
@@ -373,7 +370,7 @@ def test_files_without_statistics_and_outside_of_the_table_are_read(tmp_path: Pa
 
 
 def test_names_in_files_differ_in_case_from_those_of_the_table(tmp_path: Path) -> None:
-    """As after CONVERT TO DELTA. Spark reads them; deltalake and Sail find NULLs."""
+    """This happens after CONVERT TO DELTA. Only Spark reads the values; the others return NULL."""
     table = pa.table({"ID": [1, 2], "Page": ["a", None]})
     pq.write_table(table, tmp_path / "a.parquet")
     file = {"path": "a.parquet", "size": (tmp_path / "a.parquet").stat().st_size}
@@ -382,7 +379,7 @@ def test_names_in_files_differ_in_case_from_those_of_the_table(tmp_path: Path) -
     assert rows_of(loaded) == rows_of(table)
 
 
-def test_a_vector_in_the_log_itself_deletes_rows(tmp_path: Path) -> None:
+def test_inline_deletion_vector_is_applied(tmp_path: Path) -> None:
     features = {"readerFeatures": ["deletionVectors"], "writerFeatures": ["deletionVectors"]}
     protocol = {"minReaderVersion": 3, "minWriterVersion": 7} | features
     pq.write_table(pa.table({"n": list(range(40))}), tmp_path / "a.parquet")
@@ -412,7 +409,7 @@ def test_a_vector_in_the_log_itself_deletes_rows(tmp_path: Path) -> None:
 def test_renamed_and_replaced_columns_keep_and_lose_their_values(
     tmp_path: Path, mapping: str
 ) -> None:
-    """Names are swapped, and a column is dropped and added anew, as Spark does it: in the log."""
+    """Names are swapped and a column is dropped and added again, only in the log, as Spark does."""
     path = tmp_path / "t"
     write_deltalake(path, visits(0, 9), configuration={"delta.columnMapping.mode": mapping})
     (log,) = (path / "_delta_log").glob("*.json")
@@ -433,19 +430,17 @@ def test_renamed_and_replaced_columns_keep_and_lose_their_values(
     assert loaded["id"].to_pylist() == [n / 8 for n in range(9)]
 
 
-def test_columns_that_cannot_be_held_are_left_out_with_a_notice(tmp_path: Path) -> None:
+def test_unsupported_columns_are_omitted_with_notice(tmp_path: Path) -> None:
     array = {"type": "array", "elementType": "void", "containsNull": True}
     write_log(tmp_path, {}, ("n", "long"), ("list", array), ("gap", "void"))
     planned = plan(tmp_path)
     assert [column.name for column in planned.columns] == ["n"]
     assert [notice.split("'")[1] for notice in planned.notices] == ["list", "gap"]
-    with pytest.raises(SchemaUnsupported, match="'element'.*void"):
+    with pytest.raises(SchemaUnsupported, match=r"'element'.*void"):
         plan(tmp_path, columns=("list",))
 
 
-def test_a_damaged_deletion_vector_is_no_load_and_no_cold_read(
-    tmp_path: Path, sail: SailServer
-) -> None:
+def test_corrupt_deletion_vector_fails_load_and_cold_read(tmp_path: Path, sail: SailServer) -> None:
     path = tmp_path / "t"
     sail.execute(
         f"CREATE TABLE damaged (id BIGINT) USING delta LOCATION '{path}' "

@@ -1,4 +1,4 @@
-"""Databases as sources: every snapshot is one moment, values are exact or refused by name."""
+"""Database sources: snapshots are consistent, and values are either exact or rejected."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ pytestmark = pytest.mark.contract
 
 @dataclass
 class Site:
-    """A server with tables of ours, and where its data is put."""
+    """A server with test tables, and the directory for its extracts."""
 
     world: EngineWorld
     directory: Path
@@ -100,7 +100,7 @@ def database(
 
 
 def in_this_process(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A process of its own takes a second to start; one test has it."""
+    """Extract in this process, which saves a second. One test covers the child process."""
     monkeypatch.setattr("accel_dask.connectors.database.source.run_extract", extract)
 
 
@@ -111,7 +111,7 @@ def rows_of(planned: SourceSnapshot, columns: str = "*") -> list[tuple[Any, ...]
     ).fetchall()
 
 
-def test_all_rows_are_those_that_the_engine_has(site: Site, worlds: Worlds) -> None:
+def test_rows_match_database(site: Site, worlds: Worlds) -> None:
     name = ".".join(site.world.names["fact"])
     with closing(site.source(table=name, partition_by="d")) as source:
         planned = source.plan(None)
@@ -123,16 +123,14 @@ def test_all_rows_are_those_that_the_engine_has(site: Site, worlds: Worlds) -> N
     assert sorted(map(repr, rows_of(planned, names))) == sorted(map(repr, expected))
 
 
-def test_who_looks_reads_no_rows(site: Site) -> None:
+def test_preview_reads_no_rows(site: Site) -> None:
     described = site.source(table=".".join(site.world.names["fact"])).preview(None)
     assert [column.name for column in described.columns][:3] == ["id", "k", "n"]
     assert described.files == ()
     assert site.files == []
 
 
-def test_who_looks_does_not_wait_long_for_a_table_that_is_locked(
-    database: Site, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_preview_of_locked_table_times_out(database: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("accel_dask.connectors.database.source._PREVIEW_SECONDS", 0.3)
     make_accounts(database.execute)
     lock: tuple[str, ...] = ("BEGIN", "LOCK TABLE accounts")
@@ -141,11 +139,11 @@ def test_who_looks_does_not_wait_long_for_a_table_that_is_locked(
     with database.world.server.connect() as connection, connection.cursor() as cursor:
         for statement in lock:
             cursor.execute(statement)
-        with pytest.raises(SourceUnavailable, match="option.seconds"):
+        with pytest.raises(SourceUnavailable, match=r"option.seconds"):
             database.source(table="accounts").preview(None)
 
 
-def test_each_snapshot_is_one_moment_of_a_table_that_is_written_to(database: Site) -> None:
+def test_snapshot_is_consistent_under_writes(database: Site) -> None:
     make_accounts(database.execute)
 
     seen = set()
@@ -174,7 +172,7 @@ def test_a_table_that_is_reloaded_in_a_transaction_is_never_empty(
 
 
 def write_metadata_at_once(monkeypatch: pytest.MonkeyPatch, directory: Path) -> None:
-    """As an object store does. Sail reads the newest file that it lists, also one just begun."""
+    """Write metadata atomically, as an object store does. Sail would read a half-written file."""
     write = ToOutputFile.table_metadata
 
     def then_rename(metadata: TableMetadata, output: OutputFile) -> None:
@@ -365,7 +363,7 @@ REFUSED = (
 
 
 @pytest.mark.parametrize(("kind", "sql", "told"), REFUSED)
-def test_what_would_be_changed_is_refused_by_name(
+def test_lossy_values_are_refused(
     kind: str,
     sql: str,
     told: str,
@@ -396,7 +394,7 @@ FAULTS: tuple[tuple[dict[str, str], type[AccelError], str], ...] = (
 
 
 @pytest.mark.parametrize(("options", "kind", "told"), FAULTS)
-def test_faults_are_told_by_name(
+def test_errors_name_their_cause(
     options: dict[str, str], kind: type[AccelError], told: str, database: Site
 ) -> None:
     make_accounts(database.execute)
@@ -405,7 +403,7 @@ def test_faults_are_told_by_name(
     assert database.files == []
 
 
-def test_an_engine_that_refuses_a_login_is_not_said_to_be_silent(database: Site) -> None:
+def test_rejected_login_is_not_reported_as_unreachable(database: Site) -> None:
     settings = engine_settings(database.source(table="t", user="nobody").dataset)
     dialect = "plain" if settings.kind == "mysql" else ""
     with (
@@ -420,8 +418,8 @@ def test_an_engine_that_refuses_a_login_is_not_said_to_be_silent(database: Site)
     assert str(told).startswith("acme.t: its catalog rejected the login")
 
 
-def test_a_server_that_vanishes_is_missed_within_two_minutes(database: Site) -> None:
-    """The kernel asks for it; firewalls, too, forget connections that are silent for longer."""
+def test_keepalive_detects_lost_server(database: Site) -> None:
+    """TCP keepalive detects this, and also stops firewalls from dropping idle connections."""
     table = database.source(table="t")._table
     remote = f":{table.settings.port:04X}"
     with open_engine(table.settings, table.dialect or "plain").session():
@@ -431,21 +429,21 @@ def test_a_server_that_vanishes_is_missed_within_two_minutes(database: Site) -> 
     assert 0 < min(waits) <= 60
 
 
-def test_an_engine_that_takes_too_long_is_given_up(database: Site) -> None:
+def test_slow_extract_times_out(database: Site) -> None:
     sleep = "pg_sleep(9)::text" if database.world.name == "postgresql" else "sleep(9)"
     began = time.monotonic()
-    with pytest.raises(SourceUnavailable, match="option.seconds"):
+    with pytest.raises(SourceUnavailable, match=r"option.seconds"):
         database.source(query=f"SELECT {sleep} AS v", seconds="0.5").plan(None)
     assert time.monotonic() - began < 8
 
 
-def test_a_connection_that_is_cut_in_the_middle_leaves_nothing(database: Site) -> None:
+def test_lost_connection_leaves_no_files(database: Site) -> None:
     make_accounts(database.execute)
     wide = "a.id AS x, b.id AS y, c.id AS z, repeat('w', 1000) AS w"
     many = f"SELECT {wide} FROM accounts a, accounts b, accounts c"
 
     def cut() -> None:
-        """As an administrator does."""
+        """Terminate the connection as an administrator would."""
         if database.world.name == "postgresql":
             database.execute(
                 "SELECT pg_terminate_backend(pid) FROM pg_stat_activity "
@@ -488,7 +486,7 @@ def test_its_tables_can_be_discovered(database: Site) -> None:
     assert [step.what for step in steps] == ["database's server", "tables", "table"]
 
 
-def test_what_stays_the_same_is_not_loaded_again(database: Site) -> None:
+def test_unchanged_partitions_are_not_reloaded(database: Site) -> None:
     database.execute(
         "DROP TABLE IF EXISTS sales",
         "CREATE TABLE sales (day date, amount decimal(10, 2))",
@@ -517,7 +515,7 @@ def test_what_stays_the_same_is_not_loaded_again(database: Site) -> None:
     assert database.files == []
 
 
-def test_pins_that_nobody_prolongs_go_with_their_files(tmp_path: Path) -> None:
+def test_expired_pins_and_files_are_removed(tmp_path: Path) -> None:
     options = {"uri": "grpc://h:1", "table": "t", "extract_dir": str(tmp_path)}
     spec = SourceSpec(connector="engine", options=tuple(options.items()))
     source = EngineSource(Dataset(tenant=TenantId("acme"), name="t", source=spec))
@@ -542,7 +540,7 @@ def test_pins_that_nobody_prolongs_go_with_their_files(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("directory", ["", "/proc/nowhere"])
-def test_without_a_place_for_its_data_nothing_is_read(directory: str) -> None:
+def test_extract_dir_is_required(directory: str) -> None:
     options = (("uri", "grpc://h:1"), ("table", "t"), ("extract_dir", directory))
     spec = SourceSpec(connector="engine", options=options)
     source = EngineSource(Dataset(tenant=TenantId("acme"), name="t", source=spec))
@@ -550,7 +548,7 @@ def test_without_a_place_for_its_data_nothing_is_read(directory: str) -> None:
         source.plan(None)
 
 
-def test_a_fault_inside_of_what_reads_is_told_without_its_inside(
+def test_extract_crash_hides_traceback(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     fault = (sys.executable, "-c", "raise ZeroDivisionError('/some/path')")
@@ -563,7 +561,7 @@ def test_a_fault_inside_of_what_reads_is_told_without_its_inside(
     assert "/some/path" in caplog.text
 
 
-def test_postgres_tells_cheaply_whether_a_table_changed(worlds: Worlds, tmp_path: Path) -> None:
+def test_postgres_version_detects_changes(worlds: Worlds, tmp_path: Path) -> None:
     site = Site(worlds.start("postgresql"), tmp_path)
     make_accounts(site.execute)
     site.execute("SELECT pg_stat_force_next_flush()")
@@ -684,7 +682,7 @@ def test_global_settings_of_mariadb_change_no_result(
         )
 
 
-def test_foreign_tables_of_postgres_are_read_at_each_look(worlds: Worlds, tmp_path: Path) -> None:
+def test_foreign_tables_are_read_at_each_poll(worlds: Worlds, tmp_path: Path) -> None:
     site = Site(worlds.start("postgresql"), tmp_path)
     site.execute(
         "CREATE FOREIGN DATA WRAPPER far",
@@ -698,8 +696,8 @@ def test_foreign_tables_of_postgres_are_read_at_each_look(worlds: Worlds, tmp_pa
         site.execute("DROP FOREIGN DATA WRAPPER far CASCADE")
 
 
-def test_a_process_of_its_own_reads_the_table(worlds: Worlds, tmp_path: Path) -> None:
-    """And removes what one that was killed has left, but nothing of others."""
+def test_extract_runs_in_child_process(worlds: Worlds, tmp_path: Path) -> None:
+    """It also removes the leftovers of a killed process, but no other files."""
     site = Site(worlds.start("postgresql"), tmp_path)
     make_accounts(site.execute)
     others, left = (tmp_path / "acme.t" / name for name in ("incoming-mail", f"{INCOMING}1-x"))
@@ -711,7 +709,7 @@ def test_a_process_of_its_own_reads_the_table(worlds: Worlds, tmp_path: Path) ->
     assert not left.exists()
 
 
-def test_what_nobody_wants_any_more_ends_at_the_server_too(worlds: Worlds, tmp_path: Path) -> None:
+def test_canceled_extract_stops_on_server(worlds: Worlds, tmp_path: Path) -> None:
     site = Site(worlds.start("postgresql"), tmp_path)
 
     def runs() -> bool:
@@ -749,9 +747,7 @@ def test_one_more_row_changes_one_file(tmp_path: Path, monkeypatch: pytest.Monke
     assert len(after - before) <= 2
 
 
-def test_files_of_the_same_rows_are_all_kept(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_identical_files_are_all_kept(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("accel_dask.connectors.database.write_files._FILE_BYTES", 1000)
     table = pa.table({"id": [3] * 10_000})
     files = write_files(table.schema, table.to_batches(), Order("", ()), tmp_path)
@@ -760,7 +756,7 @@ def test_files_of_the_same_rows_are_all_kept(
 
 
 class Cursor:
-    """Says of partitions what the documentation of StarRocks has."""
+    """A cursor that reports partitions as the StarRocks documentation describes."""
 
     description = (("PartitionId",), ("PartitionName",), ("VisibleVersion",), ("State",))
 
@@ -774,7 +770,7 @@ class Cursor:
         return [(n, f"p{n}", version, "NORMAL") for n, version in enumerate(self._versions)]
 
 
-def test_versions_of_partitions_tell_whether_a_table_changed() -> None:
+def test_partition_versions_detect_changes() -> None:
     first = partition_versions(Cursor(2, 7), "shop.orders")
     assert partition_versions(Cursor(2, 7), "shop.orders") == first
     assert partition_versions(Cursor(2, 8), "shop.orders") != first

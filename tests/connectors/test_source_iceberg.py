@@ -1,4 +1,4 @@
-"""The Iceberg connector and the loader together, against pyiceberg's own reading as the oracle."""
+"""The Iceberg connector and the loader, compared with PyIceberg's own reads."""
 
 from __future__ import annotations
 
@@ -80,7 +80,7 @@ def lake(tmp_path: Path) -> Lake:
 
 
 def assert_reads_like_the_oracle(lake: Lake, table: Table) -> None:
-    """Every snapshot, pinned, and the newest state, have the rows that pyiceberg reads."""
+    """Assert that every snapshot and the current table have the rows that PyIceberg reads."""
     table = lake.catalog.load_table(table.name())
     newest = lake.plan()
     assert rows_of(lake.load(newest)) == rows_of(table.scan().to_arrow())
@@ -229,7 +229,7 @@ def test_every_snapshot_of_an_evolving_table_reads_as_pyiceberg_reads_it(
     assert_reads_like_the_oracle(lake, table)
 
 
-def test_changes_in_a_row_read_as_pyiceberg_reads_them(lake: Lake) -> None:
+def test_consecutive_changes_match_pyiceberg(lake: Lake) -> None:
     table = simple_table(lake)
     for change in (promote, swap_names, delete_some):
         change(table)
@@ -261,7 +261,7 @@ def test_a_file_without_field_ids_is_read_through_the_name_mapping(lake: Lake) -
 
 
 def test_a_new_column_takes_the_values_of_files_that_have_its_name_and_no_ids(lake: Lake) -> None:
-    """findings/iceberg-new-columns-take-old-values.sh"""
+    """See findings/iceberg-new-columns-take-old-values.sh."""
     schema = Schema(NestedField(1, "a", LongType()), NestedField(2, "b", StringType()))
     table = lake.catalog.create_table("ns.t", schema=schema)
     table.add_files([plain_file(lake, "one", {"b": ["p", "q"], "a": [3, 4]})])
@@ -270,7 +270,7 @@ def test_a_new_column_takes_the_values_of_files_that_have_its_name_and_no_ids(la
     with table.update_schema() as update:
         update.delete_column("b")
     with table.update_schema() as update:
-        update.add_column("b", StringType())  # the mapping's "b" is this one from now on
+        update.add_column("b", StringType())  # the mapping's "b" now means this column
     newest = table.scan().to_arrow()
     assert rows_of(lake.load(lake.plan())) == rows_of(newest)
     table.append(pa.table({"a": [7], "b": ["new"]}))
@@ -370,7 +370,7 @@ def all_types_rows() -> pa.Table:
     return pa.Table.from_pylist(values, schema=ALL_TYPES.as_arrow())
 
 
-def test_every_type_lands_exactly(lake: Lake) -> None:
+def test_all_types_load_exactly(lake: Lake) -> None:
     table = lake.catalog.create_table("ns.t", schema=ALL_TYPES)
     table.append(all_types_rows())
     assert_reads_like_the_oracle(lake, table)
@@ -379,7 +379,7 @@ def test_every_type_lands_exactly(lake: Lake) -> None:
     assert loaded.schema.field("instant").type == pa.timestamp("us", tz="UTC")
 
 
-def test_position_deletes_with_columns_named_like_the_engines_own(lake: Lake) -> None:
+def test_position_deletes_with_reserved_column_names(lake: Lake) -> None:
     table = lake.catalog.create_table("ns.t", schema=ALL_TYPES)
     table.append(all_types_rows())
     add_position_deletes(table, lambda n: n in {1, 2})
@@ -401,7 +401,7 @@ def test_an_empty_table_and_an_emptied_one_load_as_one_empty_shard(lake: Lake) -
     assert emptied.sequence > planned.sequence
 
 
-def test_only_the_chosen_columns_and_rows_are_held_in_the_chosen_order(lake: Lake) -> None:
+def test_columns_filter_and_sort_are_applied(lake: Lake) -> None:
     simple_table(lake)
     changes: dict[str, Any] = {"columns": ("m", "x"), "row_filter": "x % 2 = 0", "sort_by": ("x",)}
     loaded = lake.load(lake.plan(**changes), **changes)
@@ -412,7 +412,7 @@ def test_only_the_chosen_columns_and_rows_are_held_in_the_chosen_order(lake: Lak
 # --- identity and order ----------------------------------------------------------------------
 
 
-def test_a_change_of_the_schema_alone_is_another_newer_snapshot_for_us(lake: Lake) -> None:
+def test_schema_change_counts_as_newer_snapshot(lake: Lake) -> None:
     table = simple_table(lake)
     source = open_source(lake.dataset())
     before, version = source.plan(None), source.current_version()
@@ -434,12 +434,12 @@ def test_sequence_grows_with_every_commit(lake: Lake) -> None:
     assert found == sorted(set(found))
 
 
-def test_a_pinned_snapshot_survives_expiry_and_its_tag_goes_with_unpin(lake: Lake) -> None:
+def test_pin_survives_expiry_until_unpinned(lake: Lake) -> None:
     table = simple_table(lake)
     source = open_source(lake.dataset())
     planned = source.plan(None)
     source.pin(planned, "trips-1")
-    source.pin(planned, "trips-1")  # again, as after a lost answer
+    source.pin(planned, "trips-1")  # a retry after a lost response
     assert source.pinned_labels("accel-trips-") == ("accel-trips-1",)
     assert source.pinned_labels("accel-tri-") == ()
     delete_some(table)
@@ -452,13 +452,11 @@ def test_a_pinned_snapshot_survives_expiry_and_its_tag_goes_with_unpin(lake: Lak
     assert again.files == planned.files
     source.unpin("trips-1")
     assert "accel-trips-1" not in lake.catalog.load_table("ns.t").metadata.refs
-    assert source.current_version() == version  # our tags are no news
+    assert source.current_version() == version  # our tags do not change the version
     source.close()
 
 
-def test_a_pin_lasts_while_its_cluster_prolongs_it_and_no_longer(
-    lake: Lake, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_pin_expires_unless_renewed(lake: Lake, monkeypatch: pytest.MonkeyPatch) -> None:
     simple_table(lake)
     source = open_source(lake.dataset())
     planned = source.plan(None)
@@ -497,7 +495,7 @@ def test_a_metadata_file_alone_is_a_source(lake: Lake) -> None:
 
 
 class RestStub:
-    """The four calls of Iceberg's REST catalog that reading takes, over another catalog."""
+    """A read-only Iceberg REST catalog that delegates to another catalog."""
 
     def __init__(self, lake: Lake, *, status: int = 200) -> None:
         class Handler(BaseHTTPRequestHandler):
@@ -519,7 +517,7 @@ class RestStub:
                 self.wfile.write(json.dumps(answer).encode())
 
             def log_message(self, *args: Any) -> None:
-                """Quiet."""
+                """Suppress request logs."""
 
         self.server = ThreadingHTTPServer(("127.0.0.1", 0), Handler)
         self.thread = threading.Thread(target=self.server.serve_forever, args=(0.05,))
@@ -540,8 +538,8 @@ def rest_dataset(port: int, table: str = "ns.t") -> Dataset:
     return Dataset(tenant=TenantId("acme"), name="trips", source=spec)
 
 
-def test_a_table_tells_the_snapshots_that_it_can_go_back_to(lake: Lake) -> None:
-    """Not those that were withdrawn: their rows were taken back for a reason."""
+def test_history_lists_ancestors(lake: Lake) -> None:
+    """Rolled-back snapshots are excluded, because their rows were withdrawn deliberately."""
     table = simple_table(lake)
     first = table.current_snapshot()
     table.append(simple_rows(10, 5))
@@ -559,7 +557,7 @@ def test_a_rest_catalog_is_a_source(lake: Lake) -> None:
     with RestStub(lake) as dataset:
         source = open_source(dataset)
         planned = source.plan(None)
-        source.pin(planned, "refused")  # the stub cannot write: left alone
+        source.pin(planned, "refused")  # the stub is read-only, so this is a no-op
         source.close()
         assert planned == lake.plan()
         with pytest.raises(ConfigError, match=r"no table 'ns\.none'"):
@@ -570,7 +568,7 @@ def test_a_rest_catalog_is_a_source(lake: Lake) -> None:
         open_source(dataset)
 
 
-def test_a_rest_catalog_that_never_answers_is_unavailable(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_hung_rest_catalog_times_out(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(iceberg_catalog, "_CALL_SECONDS", 0.2)
     with socket.create_server(("127.0.0.1", 0)) as listening:
         port = listening.getsockname()[1]
@@ -602,7 +600,7 @@ def test_a_tag_is_set_although_others_write_to_the_table(
 # --- refusals --------------------------------------------------------------------------------
 
 
-def test_a_deletion_vector_of_no_file_is_refused(lake: Lake) -> None:
+def test_deletion_vector_without_data_file_is_refused(lake: Lake) -> None:
     table = simple_table(lake)
     path = lake.path / "dv.puffin"
     path.write_bytes(b"PFA1")
@@ -630,9 +628,9 @@ def test_files_that_are_not_parquet_are_refused(lake: Lake) -> None:
         lake.plan()
 
 
-def test_a_missing_column_is_named_with_the_nearest_one(lake: Lake) -> None:
+def test_missing_column_error_suggests_name(lake: Lake) -> None:
     simple_table(lake)
-    with pytest.raises(SchemaUnsupported, match="'dayy'.*'day'"):
+    with pytest.raises(SchemaUnsupported, match=r"'dayy'.*'day'"):
         lake.plan(columns=("x", "dayy"))
 
 
@@ -644,10 +642,10 @@ def test_columns_that_differ_only_in_case_are_refused(lake: Lake) -> None:
     assert [c.field_id for c in lake.plan(columns=("A",)).columns] == [2]
 
 
-def test_a_snapshot_that_is_gone_is_named(lake: Lake) -> None:
+def test_missing_snapshot_is_reported(lake: Lake) -> None:
     simple_table(lake)
     for wanted in ("123456789", "main", ""):
-        with pytest.raises(SnapshotGone, match=r"acme.trips.*Snapshot \w+"):
+        with pytest.raises(SnapshotGone, match=r"acme\.trips.*Snapshot .* expired"):
             lake.plan(wanted)
 
 
@@ -720,9 +718,9 @@ def test_wrong_options_and_tables_are_config_errors(lake: Lake) -> None:
         source(catalog_uri=lake.uri, table="ns.none")
     with pytest.raises(ConfigError, match=r"'namespace\.name'"):
         source(catalog_uri=lake.uri, table="t")
-    with pytest.raises(ConfigError, match="'tabel'.*'table'"):
+    with pytest.raises(ConfigError, match=r"'tabel'.*'table'"):
         source(catalog_uri=lake.uri, tabel="ns.t")
-    with pytest.raises(ConfigError, match="http://.*thrift://"):
+    with pytest.raises(ConfigError, match=r"http://.*thrift://"):
         source(catalog_uri="catalog:8181", table="ns.t")
     with pytest.raises(ConfigError, match="'catalog_uri'"):
         source(table="ns.t")
@@ -739,7 +737,7 @@ def test_a_corrupt_data_file_is_refused(lake: Lake) -> None:
     path.write_bytes(bytes(len(content)))  # the same size, all zeros
     with pytest.raises(LoadError, match="Parquet"):
         lake.load(planned)
-    content[4:200] = bytes(196)  # sound footer, broken pages
+    content[4:200] = bytes(196)  # valid footer, corrupt pages
     path.write_bytes(bytes(content))
     with pytest.raises(LoadError):
         lake.load(planned)
@@ -752,7 +750,7 @@ def test_a_corrupt_data_file_is_refused(lake: Lake) -> None:
      "element": "variant", "element-required": False}],
 )  # fmt: skip
 def test_a_column_of_a_new_type_leaves_the_others_readable(lake: Lake, kind: Any) -> None:
-    """Types that pyiceberg knows, and such that it refuses the whole table for."""
+    """This covers types that PyIceberg parses, and types for which it rejects the whole table."""
     table = simple_table(lake)
     path = Path(table.metadata_location.removeprefix("file://"))
     metadata = json.loads(path.read_text())
@@ -776,7 +774,7 @@ def test_a_column_of_a_new_type_leaves_the_others_readable(lake: Lake, kind: Any
 
 @pytest.mark.parametrize("hint", ["1", "2", "3\n", "v3", "v3.metadata.json"])
 def test_a_table_without_a_catalog_is_followed_by_its_directory(lake: Lake, hint: str) -> None:
-    """The hint is written after the metadata, so it may be late."""
+    """The hint is written after the metadata, so it can be out of date."""
     table = simple_table(lake, is_partitioned=False)
     directory = lake.path / "alone" / "metadata"
     directory.mkdir(parents=True)
@@ -792,14 +790,14 @@ def test_a_table_without_a_catalog_is_followed_by_its_directory(lake: Lake, hint
     source.close()
 
 
-def test_the_directory_of_a_table_that_a_catalog_keeps_points_to_the_catalog(lake: Lake) -> None:
+def test_directory_of_catalog_table_suggests_catalog(lake: Lake) -> None:
     options = (("metadata_location", simple_table(lake).location()),)
     spec = SourceSpec(connector="iceberg", options=options)
     with pytest.raises(ConfigError, match="--catalog-uri"):
         open_source(replace(lake.dataset(), source=spec))
 
 
-def test_a_wrong_size_in_the_metadata_says_what_helps(lake: Lake) -> None:
+def test_wrong_file_size_error_has_remedy(lake: Lake) -> None:
     simple_table(lake)
     planned = lake.plan()
     file = replace(planned.files[0], size_bytes=planned.files[0].size_bytes + 1)
@@ -839,10 +837,10 @@ def test_a_rolled_back_table_gives_its_older_snapshot(lake: Lake) -> None:
         (LongType(), -(2**63), 0),
     ],
 )  # fmt: skip
-def test_a_partition_value_that_is_in_no_file_has_all_its_digits(
+def test_partition_only_value_keeps_precision(
     lake: Lake, kind: Any, value: Any, other: Any
 ) -> None:
-    """As tables migrated from Hive have them."""
+    """Tables migrated from Hive have such values."""
     schema = Schema(NestedField(1, "x", LongType()), NestedField(2, "c", kind))
     spec = PartitionSpec(PartitionField(2, 1000, IdentityTransform(), "c"))
     table = lake.catalog.create_table("ns.t", schema=schema, partition_spec=spec)
@@ -856,7 +854,7 @@ def test_a_partition_value_that_is_in_no_file_has_all_its_digits(
 
 
 def _as_stored(value: Any) -> Any:
-    """A partition's value as manifests have it."""
+    """Return a partition value in the form that manifests store."""
     match value:
         case dt.datetime():
             since = value.replace(tzinfo=dt.UTC) - dt.datetime(1970, 1, 1, tzinfo=dt.UTC)
@@ -872,12 +870,12 @@ def _as_stored(value: Any) -> Any:
 
 
 def test_pyiceberg_still_needs_our_decoder() -> None:
-    """Once it does not, `connectors.iceberg.faults` can go."""
+    """When this fails, remove the decoder from `connectors.iceberg.workarounds`."""
     assert not iceberg_faults.decodes_doubles_exactly()
 
 
 def test_pyiceberg_still_needs_our_defaults() -> None:
-    """Once it does not, they can go from `connectors.iceberg.faults`."""
+    """When this fails, remove the defaults from `connectors.iceberg.workarounds`."""
     code = (
         "from pyiceberg.types import NestedField, TimestampNanoType as T; "
         "NestedField(1, 'c', T(), initial_default='2024-01-01T00:00:00.000000001')"
@@ -893,4 +891,4 @@ def test_decimals_with_all_their_digits_are_loaded(lake: Lake) -> None:
     assert sorted(rows_of(lake.load(lake.plan()))) == sorted((value,) for value in values)
 
 
-# --- writing what pyiceberg does not write ---------------------------------------------------
+# --- helpers that write what PyIceberg cannot ---

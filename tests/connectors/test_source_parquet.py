@@ -1,4 +1,4 @@
-"""The Parquet connector and the loader together, against the engine's own reading."""
+"""The Parquet connector and the loader, compared with DuckDB's own reads."""
 
 from __future__ import annotations
 
@@ -71,7 +71,7 @@ def rows_of(table: pa.Table) -> list[tuple[Any, ...]]:
 
 @pytest.fixture
 def lake(tmp_path: Path) -> Path:
-    """Three files of two regions, in directories with keys."""
+    """Write three files for two regions, in partition directories."""
     root = tmp_path / "lake"
     for number, (region, name) in enumerate([("eu", "a"), ("eu", "b"), ("us%2Fwest", "a")]):
         folder = root / f"region={region}"
@@ -81,7 +81,7 @@ def lake(tmp_path: Path) -> Path:
     return root
 
 
-def test_a_directory_is_read_whole(lake: Path, tmp_path: Path) -> None:
+def test_directory_is_read_completely(lake: Path, tmp_path: Path) -> None:
     found = load(dataset(lake, sort_by=("n", "s")), tmp_path)
     with duckdb.connect() as engine:
         expected = engine.execute(
@@ -90,9 +90,7 @@ def test_a_directory_is_read_whole(lake: Path, tmp_path: Path) -> None:
     assert sorted(found, key=repr) == sorted(expected, key=repr)
 
 
-def test_keys_in_directory_names_are_columns_and_say_which_files_go_together(
-    lake: Path, tmp_path: Path
-) -> None:
+def test_directory_keys_become_columns_and_partitions(lake: Path, tmp_path: Path) -> None:
     assert [file.partition for file in plan(dataset(lake)).files] == [
         "region=eu",
         "region=eu",
@@ -111,7 +109,7 @@ def test_a_pattern_chooses_files(lake: Path, tmp_path: Path) -> None:
     assert len(load(dataset(lake / "region=eu" / "a.parquet"), tmp_path)) == 3
 
 
-def test_what_writers_have_not_finished_is_not_read(lake: Path) -> None:
+def test_temporary_files_are_ignored(lake: Path) -> None:
     for name in ("_temporary/x.parquet", "region=eu/.hidden.parquet", "region=eu/_x.parquet"):
         (lake / name).parent.mkdir(exist_ok=True)
         (lake / name).write_bytes(b"half a file")
@@ -124,7 +122,7 @@ def test_the_snapshot_is_the_list_of_files(lake: Path) -> None:
     assert source.current_version() == first.snapshot_id.snapshot
     assert source.plan(first.snapshot_id.snapshot) == first
     folder = lake / "region=eu"
-    tick = 10**9  # the clock of files may stand still for milliseconds
+    tick = 10**9  # file timestamps can have a coarse resolution
     changed = folder.stat().st_mtime_ns + tick
     pq.write_table(pa.table({"n": [7], "s": ["new"]}), folder / "c.parquet")
     os.utime(folder, ns=(changed, changed))
@@ -150,10 +148,10 @@ def test_a_file_rewritten_in_place_is_another_file_even_with_the_same_size(lake:
 
 
 @pytest.mark.parametrize("few", [0, 99])
-def test_every_plan_reads_the_footers_anew(
+def test_plan_rereads_changed_footers(
     lake: Path, few: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Also where the files are few and the engine is one that stays."""
+    """This also holds for a few files, which are read with the shared DuckDB instance."""
     monkeypatch.setattr(parquet_files, "_FEW_FILES", few)
     path = lake / "region=eu" / "a.parquet"
     then = path.stat().st_mtime_ns
@@ -164,10 +162,10 @@ def test_every_plan_reads_the_footers_anew(
         assert (found["n"].lower, found["n"].upper) == (str(low), str(low + 1))
 
 
-def test_the_footer_of_a_file_is_forgotten_with_the_file(
+def test_footer_is_evicted_when_file_is_removed(
     lake: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(parquet_files, "_SETTLED_NS", -(10**18))  # these files are young
+    monkeypatch.setattr(parquet_files, "_SETTLED_NS", -(10**18))  # cache even new files
     files = parquet_source.place_of(str(lake), {}).list().files
     plan(dataset(lake))
     assert len(parquet_files._KNOWN.find(files)) == len(files)
@@ -179,7 +177,7 @@ def test_the_footer_of_a_file_is_forgotten_with_the_file(
 def test_files_that_change_while_they_are_planned_are_planned_again(
     lake: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """One snapshot never has footers of another."""
+    """A snapshot never includes footers from another snapshot."""
     newcomers = [lake / "region=eu" / f"new{number}.parquet" for number in range(9)]
     waiting = newcomers[:1]
 
@@ -203,7 +201,7 @@ def test_footers_of_files_that_did_not_change_are_not_read_again(
     lake: Path, few: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(parquet_files, "_FEW_FILES", few)
-    monkeypatch.setattr(parquet_files, "_SETTLED_NS", -(10**18))  # these files are young
+    monkeypatch.setattr(parquet_files, "_SETTLED_NS", -(10**18))  # cache even new files
     read: list[str] = []
     original = parquet_files._read
 
@@ -245,11 +243,11 @@ def test_every_type_keeps_its_values(tmp_path: Path) -> None:
 def test_statistics_come_from_the_footers(lake: Path) -> None:
     stats = {stats.name: stats for stats in plan(dataset(lake)).files[0].stats}
     assert (stats["n"].null_count, stats["n"].lower, stats["n"].upper) == (1, "0", "1")
-    # A backslash may be the engine's escape of something else, so there is no bound.
+    # A backslash may be DuckDB's escape character, so the bound is dropped.
     assert (stats["s"].null_count, stats["s"].upper) == (0, "é")
 
 
-def test_nan_is_not_taken_for_a_missing_null(tmp_path: Path) -> None:
+def test_null_count_accounts_for_nan(tmp_path: Path) -> None:
     root = tmp_path / "nan"
     root.mkdir()
     pq.write_table(pa.table({"f": [1.0, float("nan"), None]}), root / "1.parquet")
@@ -261,7 +259,7 @@ def test_columns_in_another_order_are_the_same_columns(lake: Path, tmp_path: Pat
     assert (99, "z", "eu") in load(dataset(lake), tmp_path)
 
 
-def test_a_nested_column_with_a_part_that_cannot_be_held_is_left_out_with_a_notice(
+def test_unsupported_nested_column_is_omitted(
     tmp_path: Path,
 ) -> None:
     root = tmp_path / "nested"
@@ -314,7 +312,7 @@ def test_a_decimal_and_its_bounds_are_exact(tmp_path: Path) -> None:
     ]
 
 
-def test_columns_alike_but_for_case_do_no_harm_to_a_dataset_without_them(tmp_path: Path) -> None:
+def test_case_collision_is_ignored_if_unselected(tmp_path: Path) -> None:
     lake = tmp_path / "lake"
     lake.mkdir()
     pq.write_table(pa.table({"v": [1], "V": [2], "w": [3]}), lake / "a.parquet")
@@ -323,7 +321,7 @@ def test_columns_alike_but_for_case_do_no_harm_to_a_dataset_without_them(tmp_pat
     assert load(dataset(lake, columns=("w",)), tmp_path) == [(3,)]
 
 
-def test_the_zone_that_times_were_written_in_is_told_if_files_agree(tmp_path: Path) -> None:
+def test_time_zone_is_reported_if_files_agree(tmp_path: Path) -> None:
     def written(name: str, *zones: str) -> None:
         columns = {f"t{i}": pa.array([0], pa.timestamp("us", zone)) for i, zone in enumerate(zones)}
         pq.write_table(pa.table(columns), tmp_path / f"{name}.parquet")
@@ -338,11 +336,11 @@ def test_the_zone_that_times_were_written_in_is_told_if_files_agree(tmp_path: Pa
     assert "Asia/Tokyo and Europe/Berlin" in notice
 
 
-def test_pandas_nullable_types_are_told_if_its_files_agree(tmp_path: Path) -> None:
+def test_nullable_type_is_reported_if_files_agree(tmp_path: Path) -> None:
     one = pd.DataFrame({"n": pd.array([1, None], "Int64"), "i": [1, 2], "s": pd.array(["a"] * 2)})
     one.astype({"s": "string"}).to_parquet(tmp_path / "1.parquet")
     one.astype({"s": "str"}).to_parquet(tmp_path / "2.parquet")
-    # What others write says nothing of it.
+    # Files from other writers do not affect this.
     pq.write_table(pa.table({"n": [1], "i": [1], "s": ["a"]}), tmp_path / "3.parquet")
     found = plan(dataset(tmp_path))
     assert [column.name for column in found.columns if column.has_na] == ["n"]
@@ -357,6 +355,6 @@ def test_a_directory_above_two_tables_is_noticed(tmp_path: Path) -> None:
         pq.write_table(pa.table(columns), tmp_path / f"{name}.parquet")
     (notice,) = plan(dataset(tmp_path)).notices
     assert "b.parquet" in notice
-    assert "a.parquet" in notice
+    assert "c.parquet" in notice
     (tmp_path / "b.parquet").unlink()
     assert plan(dataset(tmp_path)).notices == ()

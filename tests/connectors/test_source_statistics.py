@@ -281,7 +281,7 @@ def test_a_contradiction_in_memory_protects_cold_shards_in_later_epochs_too(tmp_
 
 
 def test_a_shard_is_not_trimmed_by_bounds_that_belong_to_another_file(tmp_path: Path) -> None:
-    """The first two files have each other's bounds, so those of the shard are right."""
+    """The bounds of the first two files are swapped, so the shard's combined bounds are correct."""
     claimed = [1, 0, *range(2, 8)]
     files = [(pa.table({"id": [n]}), logged(id=(claimed[n],) * 2)) for n in range(8)]
     write_delta(tmp_path / "t", {"id": "long"}, files)
@@ -355,7 +355,7 @@ def test_a_wrong_footer_is_noticed_although_the_log_has_no_statistics(tmp_path: 
 
 
 def test_deprecated_bounds_in_signed_byte_order_lose_no_cold_row(tmp_path: Path) -> None:
-    """Older writers compared the bytes of strings and decimals, and all integers, as signed."""
+    """Older writers compared string and decimal bytes, and all integers, as signed values."""
     rows = pa.table(
         {
             "id": [0, 1, 2],
@@ -387,7 +387,7 @@ def test_deprecated_bounds_in_signed_byte_order_lose_no_cold_row(tmp_path: Path)
             assert world.ids(dataset, where) == [0], where
 
 
-def test_iceberg_bounds_that_were_cut_without_rounding_and_a_count_of_zero(tmp_path: Path) -> None:
+def test_iceberg_unrounded_bounds_and_zero_count(tmp_path: Path) -> None:
     text = "a" * 16 + "z"
     table = write_iceberg(
         tmp_path / "t",
@@ -530,7 +530,7 @@ def test_a_watermark_that_is_declared_later_is_measured_in_cold_shards(tmp_path:
         assert [world.served(member).watermark.value for member in both] == ["1", "1"]
 
 
-def test_bounds_skip_shards_when_the_time_for_checks_is_over(
+def test_bounds_skip_shards_after_inspection_timeout(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(cold_engine, "_CHECKING_SECONDS", 0)

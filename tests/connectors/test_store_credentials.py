@@ -1,4 +1,4 @@
-"""Which credentials object stores are shown, and what their refusals mean."""
+"""The credentials that are sent to object stores, and the translation of their errors."""
 
 from __future__ import annotations
 
@@ -33,8 +33,8 @@ KEY = base64.b64encode(b"a key").decode()
 
 
 @pytest.fixture
-def asked() -> Iterator[tuple[str, list[Any]]]:
-    """The address of a store that has nothing, and the requests that it got."""
+def recording_store() -> Iterator[tuple[str, list[Any]]]:
+    """Provide the address of an empty object store, and the list of requests that it receives."""
     requests: list[Any] = []
 
     class Handler(BaseHTTPRequestHandler):
@@ -45,7 +45,7 @@ def asked() -> Iterator[tuple[str, list[Any]]]:
         do_GET = do_HEAD  # noqa: N815 - the server looks for this name
 
         def log_message(self, *_: Any) -> None:
-            """Quiet."""
+            """Suppress request logs."""
 
     with ThreadingHTTPServer(("127.0.0.1", 0), Handler) as server:
         threading.Thread(target=server.serve_forever, args=(0.02,)).start()
@@ -53,10 +53,10 @@ def asked() -> Iterator[tuple[str, list[Any]]]:
         server.shutdown()
 
 
-def test_keys_of_a_dataset_go_without_the_session_token_of_the_environment(
-    asked: tuple[str, list[Any]], monkeypatch: pytest.MonkeyPatch
+def test_dataset_keys_ignore_environment_token(
+    recording_store: tuple[str, list[Any]], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    endpoint, requests = asked
+    endpoint, requests = recording_store
     monkeypatch.setenv("AWS_ACCESS_KEY_ID", "environment")
     monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "environment")
     monkeypatch.setenv("AWS_SESSION_TOKEN", "environment")
@@ -69,12 +69,13 @@ def test_keys_of_a_dataset_go_without_the_session_token_of_the_environment(
     assert with_environment["x-amz-security-token"] == "environment"
 
 
-def test_a_shared_access_signature_counts_beside_a_key_in_the_environment(
-    asked: tuple[str, list[Any]], monkeypatch: pytest.MonkeyPatch
+def test_sas_token_overrides_environment_key(
+    recording_store: tuple[str, list[Any]], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    endpoint, requests = asked
+    endpoint, requests = recording_store
     monkeypatch.setenv("AZURE_STORAGE_ACCOUNT_KEY", KEY)
-    for name in ("adls.sas-token", "adls.sas-token.acme.dfs.core.windows.net"):  # a catalog's way
+    # as catalogs name it
+    for name in ("adls.sas-token", "adls.sas-token.acme.dfs.core.windows.net"):
         own = {"adls.endpoint": endpoint, name: "sv=1&sig=own"}
         assert Objects(own).head(f"{AZURE}/a") is None
         path, headers = requests.pop()
@@ -136,7 +137,7 @@ def test_azure_is_reached_by_a_connection_string_too() -> None:
         ),
     ],
 )
-def test_a_refusal_says_who_refuses_what(
+def test_store_errors_are_translated(
     location: str, text: str, kind: type[AccelError], told: str
 ) -> None:
     error = store_error(location, text)
@@ -144,14 +145,14 @@ def test_a_refusal_says_who_refuses_what(
     assert told in str(error)
 
 
-def test_an_endpoint_that_is_no_url_is_refused_by_the_name_of_its_variable() -> None:
+def test_invalid_endpoint_error_names_variable() -> None:
     with pytest.raises(
         ConfigError, match=r"http:// or https://, not 'ftp://h'.*AWS_ENDPOINT_URL\.$"
     ):
         connection("s3://lake", {}, {"AWS_ENDPOINT_URL": "ftp://h"})
 
 
-def test_a_panic_of_the_client_library_is_an_error_of_ours(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_library_panic_becomes_config_error(monkeypatch: pytest.MonkeyPatch) -> None:
     def panic(*_: Any, **__: Any) -> None:
         raise type("PanicException", (BaseException,), {})("a secret")
 
@@ -163,14 +164,12 @@ def test_a_panic_of_the_client_library_is_an_error_of_ours(monkeypatch: pytest.M
 @pytest.mark.parametrize(
     ("has_credentials", "told"), [(True, "cold=refuse"), (False, "AWS_ACCESS_KEY_ID")]
 )
-def test_who_has_no_credentials_is_not_told_that_they_cannot_sign(
-    has_credentials: bool, told: str
-) -> None:
+def test_signing_error_distinguishes_missing_credentials(has_credentials: bool, told: str) -> None:
     text = "PUT http://169.254.169.254/latest/api/token - error sending request"
     assert told in str(link_error("s3://lake", text, has_credentials=has_credentials))
 
 
-def test_stores_that_are_not_read_are_named() -> None:
+def test_unsupported_scheme_is_reported() -> None:
     with pytest.raises(NotAcceleratable, match=r"hdfs://lake/a"):
         ObjectsFileIO({}).new_input("hdfs://lake/a")
 
@@ -219,10 +218,10 @@ def test_a_delta_source_renews_the_credentials_of_a_profile_without_a_foreign_to
 
 
 @pytest.mark.parametrize("header", [None, "Basic own"])
-def test_a_catalog_is_shown_no_token_where_there_is_none(
-    asked: tuple[str, list[Any]], header: str | None
+def test_no_token_is_sent_if_none_is_configured(
+    recording_store: tuple[str, list[Any]], header: str | None
 ) -> None:
     options = {"catalog.header.Authorization": header} if header else {}
     with pytest.raises(ConfigError, match="/v1/config"):
-        plan(dataset("", "iceberg", table="shop.visits", catalog_uri=asked[0], **options))
-    assert {headers.get("Authorization") for _, headers in asked[1]} == {header}
+        plan(dataset("", "iceberg", table="shop.visits", catalog_uri=recording_store[0], **options))
+    assert {headers.get("Authorization") for _, headers in recording_store[1]} == {header}

@@ -1,7 +1,7 @@
-"""Iceberg tables that other programs wrote, their snapshots against what the writer reads in them.
+"""Iceberg tables from other programs, compared snapshot by snapshot with the writer's own reads.
 
-`tables/write_*.py` wrote them; they lie in a real object store, under the addresses that their
-metadata has. Polars writes its table while the test runs.
+The tables were written by `tables/write_*.py`, and are uploaded to a real object store at the
+addresses in their metadata. Polars writes its table during the test.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ from accel_dask.worker_plugin.loader.main import load_shard
 pytestmark = pytest.mark.contract
 
 EACH = 3
-"""Of so many snapshots one is read. With 1 all are, as after new tables were written."""
+"""Only every nth snapshot is read. Set this to 1 to read all of them after writing new tables."""
 
 
 @pytest.mark.parametrize("writer", ["clickhouse", "duckdb", "spark", "trino"])
@@ -47,7 +47,7 @@ def test_snapshots_read_as_their_writer_reads_them(
             writers.submit(object_store.put_bytes, key.removeprefix("lake/"), content)
     for _, of_table in groupby(answers, key=lambda answer: answer.table):
         newest_first = reversed(tuple(of_table))
-        # What goes wrong in one step is seen after the next ones, too.
+        # An error in one step is still visible after the following steps.
         some = [one for n, one in enumerate(newest_first) if one.ref or n % EACH == 0]
         assert_reads_alike(some, tmp_path)
 
@@ -93,7 +93,7 @@ def test_each_snapshot_that_polars_writes_reads_as_polars_reads_it(tmp_path: Pat
 
 
 def assert_reads_alike(answers: Sequence[Answer], directory: Path) -> None:
-    """All `answers`, which are of one table, are given out of memory and out of its files."""
+    """Assert that both memory and cold reads return all `answers`, which are for one table."""
     planned = [shards_of(expected, directory) for expected in answers]
     tasks = tuple({task.shard_id: task for shards in planned for task in shards}.values())
     spec = make_spec(directory / "shards", *(task.shard_id for task in tasks), quota=COLD_QUOTA)
@@ -113,7 +113,7 @@ def assert_reads_alike(answers: Sequence[Answer], directory: Path) -> None:
 
 
 def shards_of(wanted: Answer, directory: Path) -> tuple[LoadTask, ...]:
-    """The shards of a snapshot, in memory and as their source has them."""
+    """Load the shards of a snapshot, and return their load tasks."""
     options = {"metadata_location": wanted.table} | ({"ref": wanted.ref} if wanted.ref else {})
     source = SourceSpec(connector="iceberg", options=tuple(sorted(options.items())))
     declared = Dataset(tenant=TenantId("shop"), name="kept", source=source)

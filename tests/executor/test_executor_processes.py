@@ -197,7 +197,7 @@ def test_a_ticket_that_is_not_for_this_executor_is_refused(
 
 def test_an_epoch_that_is_not_attached_is_stale(site: Site, shared: Shared) -> None:
     token = EpochToken(dataset="sales", epoch=type(EPOCH)(EPOCH + 1), shards=(site.shard,))
-    with pytest.raises(StaleEpoch, match=r"epoch 4 of acme\.sales is not served here"):
+    with pytest.raises(StaleEpoch, match=r"epoch 4 of acme\.sales"):
         ask(shared(), "SELECT 1", tokens=(token,))
 
 

@@ -1,4 +1,4 @@
-"""The Arrow schema in a Parquet footer, read as far as it changes what numbers mean."""
+"""Parsing of the Arrow schema in a Parquet footer."""
 
 from __future__ import annotations
 
@@ -31,11 +31,11 @@ def encoded(schema: pa.Schema) -> bytes:
     return base64.b64encode(schema.serialize().to_pybytes())
 
 
-def test_only_types_that_parquet_does_not_tell_are_named() -> None:
+def test_only_types_beyond_parquet_are_reported() -> None:
     assert arrow_kinds(encoded(SCHEMA)) == KINDS
 
 
-def test_parts_of_nested_columns_are_told_in_their_order() -> None:
+def test_nested_kinds_are_in_order() -> None:
     deep = pa.map_(pa.string(), pa.list_(pa.struct([("n", pa.int8()), ("d", pa.duration("s"))])))
     schema = pa.schema([*SCHEMA, ("map", deep)])
     within = ("", ((("", (("", ()), ("DURATION", ()))),)))
@@ -45,7 +45,7 @@ def test_parts_of_nested_columns_are_told_in_their_order() -> None:
     }
 
 
-def test_zones_of_times_are_names_that_engines_know() -> None:
+def test_time_zones_are_iana_names() -> None:
     written = {
         "Europe/Berlin": "Europe/Berlin",
         "America/Argentina/Buenos_Aires": "America/Argentina/Buenos_Aires",
@@ -68,7 +68,7 @@ def test_a_schema_that_pyarrow_cannot_read_is_read(tmp_path: Path) -> None:
     assert arrow_kinds(raw[start : start + length]) == {"big": "INT128"}
 
 
-def test_what_is_no_arrow_schema_says_nothing() -> None:
+def test_invalid_schema_gives_empty_result() -> None:
     assert arrow_kinds(b"") == arrow_kinds(b"not base64!") == arrow_kinds(b"AAAA") == {}
 
 
@@ -82,7 +82,7 @@ def test_damaged_schemas_never_raise() -> None:
         arrow_zones(base64.b64encode(bytes(damaged)))
 
 
-def test_the_footer_of_pyarrow_has_it_under_the_key_that_is_asked_for(tmp_path: Path) -> None:
+def test_pyarrow_uses_expected_footer_key(tmp_path: Path) -> None:
     pq.write_table(SCHEMA.empty_table(), tmp_path / "1.parquet")
     metadata = pq.read_metadata(tmp_path / "1.parquet").metadata
     assert arrow_kinds(metadata[b"ARROW:schema"]) == KINDS

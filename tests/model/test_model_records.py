@@ -93,7 +93,7 @@ def serving_world() -> World:
 
 
 @pytest.mark.parametrize(("begin", "end"), list(itertools.product(EpochState, EpochState)))
-def test_an_epoch_moves_along_its_edges_only(begin: EpochState, end: EpochState) -> None:
+def test_epoch_allows_only_valid_transitions(begin: EpochState, end: EpochState) -> None:
     before = epoch(state=begin)
     if end in EPOCH_EDGES[begin]:
         after = advance(before, end, because="it is time", at_ns=7)
@@ -103,14 +103,14 @@ def test_an_epoch_moves_along_its_edges_only(begin: EpochState, end: EpochState)
             advance(before, end, because="it is time", at_ns=7)
 
 
-def test_an_illegal_move_tells_the_epochs_story() -> None:
+def test_illegal_transition_reports_history() -> None:
     told = EpochEvent(at_ns=1, state=EpochState.FAILED, because="the source was away")
     broken = replace(epoch(state=EpochState.FAILED), story=(told,))
     with pytest.raises(IllegalTransition, match="the source was away"):
         advance(broken, EpochState.READY, because="hope", at_ns=2)
 
 
-def test_a_story_does_not_grow_for_ever() -> None:
+def test_epoch_history_is_bounded() -> None:
     moving = epoch()
     for at in range(100):
         to = EpochState.VALIDATING if at % 2 == 0 else EpochState.LOADING
@@ -120,7 +120,7 @@ def test_a_story_does_not_grow_for_ever() -> None:
 
 
 @pytest.mark.parametrize(("begin", "end"), list(itertools.product(ReplicaState, ReplicaState)))
-def test_a_replica_moves_along_its_edges_only(begin: ReplicaState, end: ReplicaState) -> None:
+def test_replica_allows_only_valid_transitions(begin: ReplicaState, end: ReplicaState) -> None:
     if end in REPLICA_EDGES[begin]:
         assert move(replica(begin), end, attempt=2).attempt == 2
     else:
@@ -208,7 +208,7 @@ def test_an_executor_plan_has_one_epoch_of_a_dataset() -> None:
         check_invariants(world.view)
 
 
-def test_a_replica_of_an_earlier_life_of_its_host_does_not_count() -> None:
+def test_replica_of_old_incarnation_is_not_ready() -> None:
     world = serving_world()
     assert world.view.ready_replicas(ShardId("a"))
     world.host_down("host-1")
@@ -256,7 +256,7 @@ def test_requirements_see_rewrites_and_incarnations() -> None:
     assert not holds(world.view, incarnation), "another life of the same host"
 
 
-def test_an_under_requirement_does_not_mistake_a_longer_name_for_a_child() -> None:
+def test_prefix_requirement_matches_whole_segments() -> None:
     world = World().begin(hosts=0)
     revision = world.view.revision
     world.host_up("host-10")
@@ -331,14 +331,14 @@ def test_a_signature_covers_every_byte() -> None:
 
 
 @pytest.mark.parametrize("length", [0, 1, 32, 63, 64, 65, 200])
-def test_signatures_are_the_standards(length: int) -> None:
+def test_signatures_match_standard_hmac(length: int) -> None:
     key = bytes(range(length))
     for payload in (b"", b"payload", b"x" * 5000, b"x" * (MAX_SMALL_BYTES - 32)):
         expected = hmac.digest(key, payload, hashlib.sha256)
         assert sign(payload, key) == sign(payload, key) == expected + payload
 
 
-def test_a_large_payload_is_known_by_its_first_bytes() -> None:
+def test_large_payload_is_verified_by_header() -> None:
     payload = b"x" * (MAX_SMALL_BYTES - 31)
     signed = sign(payload, b"key")
     assert verify(signed, b"key") == payload
@@ -356,7 +356,7 @@ def test_a_large_payload_is_known_by_its_first_bytes() -> None:
             verify_begun(begun, size, key)
 
 
-def test_every_tenant_and_every_use_has_a_key_of_its_own() -> None:
+def test_derived_keys_are_distinct() -> None:
     cluster_key = bytes(32)
     keys = [
         cluster_key,
@@ -365,7 +365,7 @@ def test_every_tenant_and_every_use_has_a_key_of_its_own() -> None:
         tenant_key(bytes([1] * 32), TenantId("acme")),
         purpose_key(cluster_key, "bearer"),
         purpose_key(cluster_key, "handle"),
-        # What whoever has a tenant's key can derive
+        # Keys that the holder of a tenant's key can derive.
         purpose_key(tenant_key(cluster_key, TenantId("acme")), "bearer"),
         tenant_key(tenant_key(cluster_key, TenantId("acme")), TenantId("globex")),
     ]

@@ -1,4 +1,4 @@
-"""What pandas writes into a Parquet footer about its own types, and what we read out of it."""
+"""Parsing of the type metadata that pandas writes to a Parquet footer."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ PLAIN = {
 
 
 def footer(tmp_path: Path) -> bytes:
-    """Of a file with a column of each type, which has the type's name."""
+    """Return the metadata of a file with one column per type, each named after its type."""
     columns = {name: pd.Series(values, dtype=name) for name, values in (NULLABLE | PLAIN).items()}
     pd.DataFrame(columns).to_parquet(tmp_path / "1.parquet")
     found: bytes = pq.read_metadata(tmp_path / "1.parquet").metadata[b"pandas"]
@@ -37,7 +37,7 @@ def test_columns_are_nullable_where_pandas_reads_them_back_as_such(tmp_path: Pat
     )
 
 
-def test_what_is_not_pandas_metadata_says_nothing(tmp_path: Path) -> None:
+def test_invalid_metadata_gives_empty_result(tmp_path: Path) -> None:
     others: list[object] = [
         None, 1, "x", [], {}, {"columns": None}, {"columns": [1]}, {"columns": [{"name": "n"}]},
     ]  # fmt: skip

@@ -1,4 +1,4 @@
-"""Row filters whose result depends on more than the row."""
+"""Detection of nondeterministic row filters."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ from accel_dask.model.datasets.row_filter import UNSTABLE, refusal, unstable_par
         "CASE WHEN today() > day THEN true ELSE false END",
     ],
 )
-def test_what_gives_another_result_each_time_is_found(text: str) -> None:
+def test_nondeterministic_filter_is_refused(text: str) -> None:
     assert unstable_part(text) is not None
     told = refusal("acme.flights", text)
     assert told is not None
@@ -52,26 +52,25 @@ def test_what_gives_another_result_each_time_is_found(text: str) -> None:
         "knows(name)",
     ],
 )
-def test_what_depends_on_the_row_alone_is_not(text: str) -> None:
+def test_deterministic_filter_is_accepted(text: str) -> None:
     assert refusal("acme.flights", text) is None
 
 
-def test_truncated_dates_in_a_way_that_is_not_understood_are_refused() -> None:
+def test_unsupported_date_trunc_form_is_refused() -> None:
     told = refusal("acme.flights", "'hour'.date_trunc(day) = DATE '2024-01-01'")
     assert told is not None
     assert "date_trunc('hour', x)" in told
 
 
-def test_no_filter_is_a_filter_too() -> None:
+def test_missing_filter_is_accepted() -> None:
     assert refusal("acme.flights", None) is None
 
 
 OF_THE_ZONE = {"make_timestamptz", "timezone"}
 
 
-def test_every_function_that_the_engine_calls_volatile_is_known() -> None:
-    """But for those that depend on the session's time zone, which is UTC wherever shards are
-    loaded: functions of instants, and two more."""
+def test_all_volatile_duckdb_functions_are_listed() -> None:
+    """Functions that depend only on the session's time zone are exempt, because loaders use UTC."""
     found = duckdb.execute(
         "SELECT DISTINCT lower(function_name) FROM duckdb_functions() "
         "WHERE function_type = 'scalar' AND stability <> 'CONSISTENT' AND NOT "

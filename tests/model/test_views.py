@@ -1,4 +1,4 @@
-"""Views, their indexes and what is derived from them, against plain dictionaries."""
+"""Views, indexes and derived results, compared with plain dictionaries."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ def pointing_at(view: View, name: str) -> tuple[Path, ...]:
 
 
 def decision(view: View, name: str) -> object:
-    """What it reads depends on what it has read."""
+    """Compute a result whose later reads depend on its earlier reads."""
     target = view.find(Owner, ("owner", name)).points_at
     if target == "a":
         return pointing_at(view, name)
@@ -72,7 +72,7 @@ def expected(plain: Plain, name: str) -> object:
         min_size=8,
     )
 )
-def test_results_follow_any_history_also_one_that_forks_and_skips_views(
+def test_results_match_model_for_any_history(
     steps: list[tuple[int, Plain, bool]],
 ) -> None:
     history: list[tuple[View, Plain]] = [(View(0, {}), {})] * 3
@@ -98,19 +98,19 @@ def two_owners() -> View:
     ("changes", "decided"),
     [
         ({("item", "b", "y"): "c"}, 0),
-        ({("item", "b", "x"): "a"}, 0),  # written again, but the same to the index
+        ({("item", "b", "x"): "a"}, 0),  # rewritten, but unchanged in the index
         ({("item", "b", "x"): None}, 1),
-        ({("item", "c", "x"): "b"}, 1),  # where there was nothing to read
+        ({("item", "c", "x"): "b"}, 1),  # a previously empty address
     ],
 )
-def test_only_readers_of_a_change_are_decided_again(changes: Plain, decided: int) -> None:
+def test_only_dependent_results_are_recomputed(changes: Plain, decided: int) -> None:
     view, results = two_owners(), Incremental((Owner,), depth=1)
     results.update(view, decision)
     results.update(written(view, changes), decision)
     assert results.decided == 2 + decided
 
 
-def test_a_decision_rests_until_its_deadline() -> None:
+def test_result_is_cached_until_deadline() -> None:
     view, results = two_owners(), Incremental((Owner,), depth=1)
     for now, decided in ((0, 2), (4.9, 2), (5, 3), (9, 5)):
         results.update(view, lambda view, name: view.expire({"a": 5, "b": 9}[name]), now)
@@ -124,7 +124,7 @@ def test_no_change_is_lost_when_a_decision_raises() -> None:
     assert results.update(view, lambda *_: 1) == {("a",): 1, ("b",): 1}
 
 
-def test_nothing_keeps_the_records_of_an_owner_that_is_gone() -> None:
+def test_deleted_owner_releases_records() -> None:
     items = derived(Owner)(lambda view, name: view.of(Item, name))
     view, results = two_owners(), Incremental((Owner,), depth=1)
     results.update(view, items)

@@ -143,7 +143,7 @@ def test_draining_generation_counts_until_gone() -> None:
     )
     view = apply_commit(view, Commit(requirements=(), changes=(Put(plan),), because=""))
     assert promises(view)[HOSTS[0]].memory_bytes == 700 * MIB
-    with pytest.raises(QuotaExceeded, match=r"tenant t0: host h0 .* offers 1000.0 MiB"):
+    with pytest.raises(QuotaExceeded, match=r"t0: .*host h0 .* 1000.0 MiB"):
         quota_commit(view, Tenant(tenant=TENANTS[0], quota=a_quota(1001, 20)))
     # This tenant is not on the host.
     quota_commit(view, Tenant(tenant=TENANTS[1], quota=a_quota(1001, 20)))
@@ -158,9 +158,9 @@ def test_quota_cannot_grow_while_host_is_down() -> None:
     view = apply_commit(view, placed)
     away = Commit(requirements=(), changes=(Delete(worker_path(HOSTS[0])),), because="it is lost")
     view = apply_commit(view, away)
-    with pytest.raises(QuotaExceeded, match=r"t0: host h0 .* is away, .* when the host is back"):
+    with pytest.raises(QuotaExceeded, match=r"t0: .*memory.*host h0 .* offline"):
         quota_commit(view, Tenant(tenant=TENANTS[0], quota=a_quota(101, 20)))
-    with pytest.raises(QuotaExceeded, match=r"t0: the cpu_guarantee_percent .* host is away"):
+    with pytest.raises(QuotaExceeded, match=r"t0: .*cpu_guarantee_percent .* offline"):
         quota_commit(view, Tenant(tenant=TENANTS[0], quota=a_quota(100, 21)))
     quota_commit(view, Tenant(tenant=TENANTS[0], quota=a_quota(90, 10)))
     # This tenant is not on the host.

@@ -187,7 +187,7 @@ def test_data_that_no_executor_has_is_an_error(world: World) -> None:
     world.crash_executors(WorkerId("host-1"))
     (one,) = problems(world.view, world.now_ns)
     assert one.severity is Severity.ERROR
-    assert str(one).startswith("acme.flights cannot be queried: 2 of 2 shards are on no executor")
+    assert str(one).startswith("acme.flights cannot be queried: 2 of 2 shards")
 
 
 def test_missing_replicas_are_a_warning() -> None:

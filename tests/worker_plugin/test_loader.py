@@ -561,7 +561,7 @@ def test_a_malformed_order_is_a_crash_with_its_reason() -> None:
     )
     assert process.returncode != 0
     assert process.stdout == b""
-    assert b"not a LoadOrder" in process.stderr
+    assert b"LoadOrder record" in process.stderr
 
 
 def test_the_answer_is_one_line_that_decodes(tmp_path: Path) -> None:

@@ -1,4 +1,4 @@
-"""Runs a command beside an object store with an Iceberg REST catalog, which are empty.
+"""Runs a command with an empty object store and Iceberg REST catalog.
 
 PYTHONPATH=tests/support python tests/connectors/tables/with_store.py COMMAND...
 """

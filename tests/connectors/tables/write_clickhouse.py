@@ -1,6 +1,6 @@
-"""Writes clickhouse.tar.xz: Iceberg tables of ClickHouse, which need no catalog.
+"""Writes clickhouse.tar.xz, which contains ClickHouse's Iceberg tables. They need no catalog.
 
-It runs in an environment of its own, `pip install chdb==4.5.1 pyarrow pandas`, by `with_store.py`.
+Run it with `with_store.py` in a separate environment: `pip install chdb==4.5.1 pyarrow pandas`.
 """
 
 from __future__ import annotations
@@ -53,7 +53,7 @@ def read(session: Session, sql: str) -> pa.Table:
 
 
 def write(session: Session, name: str, words: dict[str, str]) -> list[Answer]:
-    """The table `name`, and what ClickHouse reads in older snapshots and in it as it is."""
+    """Write the table `name`, and return what ClickHouse reads from its snapshots."""
     address = f"{os.environ['AWS_ENDPOINT_URL']}/lake/clickhouse/{name}/"
     keys = f"'{os.environ['AWS_ACCESS_KEY_ID']}', '{os.environ['AWS_SECRET_ACCESS_KEY']}'"
     for statement in LIFE.format(table=name, place=f"'{address}', {keys}", **words).split(";"):

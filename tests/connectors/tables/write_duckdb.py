@@ -1,7 +1,8 @@
-"""Writes duckdb.tar.xz: tables of DuckDB's Iceberg extension, which needs a catalog.
+"""Writes duckdb.tar.xz, which contains tables from DuckDB's Iceberg extension.
 
-It runs in an environment of its own, `pip install duckdb==1.5.5 duckdb-extension-iceberg==1.5.5
-duckdb-extension-avro==1.5.5 duckdb-extension-httpfs==1.5.5 pyarrow pandas`, by `with_store.py`.
+Run it with `with_store.py` in a separate environment: `pip install duckdb==1.5.5
+duckdb-extension-iceberg==1.5.5 duckdb-extension-avro==1.5.5 duckdb-extension-httpfs==1.5.5 pyarrow
+pandas`.
 """
 
 from __future__ import annotations
@@ -90,7 +91,7 @@ def connection() -> duckdb.DuckDBPyConnection:
 
 
 def write(engine: duckdb.DuckDBPyConnection, name: str, script: str, **words: str) -> list[Answer]:
-    """The table `name`, and what DuckDB reads in older snapshots and in it as it is."""
+    """Write the table `name`, and return what DuckDB reads from its snapshots."""
     table, location = f"lake.ns.{name}", f"s3://lake/duckdb/{name}"
     for statement in script.format(table=table, location=location, **words).split(";"):
         print(name, " ".join(statement.split())[:90], flush=True)

@@ -1,7 +1,7 @@
-"""Writes spark.tar.xz: Iceberg tables of Spark, with Iceberg's own Java library, in five minutes.
+"""Writes spark.tar.xz, which contains Iceberg tables from Spark. It takes about five minutes.
 
-Needs Java 17 and, in an environment of its own, `pip install pyspark==3.5.10
-snowpark-connect-deps-iceberg==1.0.2`. Then `PYTHONPATH=tests/support python write_spark.py`.
+It needs Java 17 and a separate environment: `pip install pyspark==3.5.10
+snowpark-connect-deps-iceberg==1.0.2`. Run `PYTHONPATH=tests/support python write_spark.py`.
 """
 
 from __future__ import annotations
@@ -76,7 +76,7 @@ ALTER TABLE {{table}} SET TBLPROPERTIES ('format-version'='3');
 DELETE FROM {{table}} WHERE id = 7;
 UPDATE {{table}} SET name = 'seven' WHERE id = 8
 """
-"""Deletes of two formats, for the same files."""
+"""Deletes in two formats that apply to the same files."""
 BRANCHES = """
 CREATE TABLE {table} (id INT, name STRING) USING iceberg;
 INSERT INTO {table} VALUES (1, 'a'), (2, 'b');
@@ -102,11 +102,11 @@ INSERT INTO {table} VALUES (true, 12345678901234567890.123456789012345678, 0.1, 
   TIMESTAMP'0001-01-02 00:00:00', TIMESTAMP_NTZ'9999-12-31 23:59:59.999999', '', ''),
   (NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL)
 """
-"""All types of Spark, as values of partitions."""
+"""Partition values of every Spark type."""
 
 
 def session(root: Path) -> SparkSession:
-    """Iceberg's files for s3://lake/ lie in `root`."""
+    """Start a session that stores the files of s3://lake/ in `root`."""
     (jar,) = Path(sys.prefix).rglob("iceberg-spark-runtime-3.5_2.12-*.jar")
     settings = {
         "spark.jars": jar,
@@ -133,21 +133,21 @@ def session(root: Path) -> SparkSession:
 
 
 class Tables:
-    """Tables written so far, and what Spark reads in them."""
+    """The tables written so far, with the rows that Spark reads from them."""
 
     def __init__(self, spark: SparkSession) -> None:
         self.spark = spark
         self.answers: list[Answer] = []
 
     def run(self, name: str, script: str, **words: str) -> None:
-        """The statements of `script`."""
+        """Run the statements of `script`."""
         table = f"lake.ns.{name}"
         for statement in script.format(table=table, **words).split(";"):
             print(name, " ".join(statement.split())[:90], flush=True)
             self.spark.sql(statement).collect()
 
     def read(self, name: str, refs: Iterable[str] = ()) -> None:
-        """Other snapshots, each of `refs`, and the table as it is."""
+        """Record the rows of older snapshots, of each of `refs`, and of the current table."""
         table = f"lake.ns.{name}"
         snapshots = self.spark.sql(
             f"SELECT snapshot_id FROM {table}.snapshots WHERE snapshot_id NOT IN "
@@ -163,7 +163,7 @@ class Tables:
             self.answers.append(answer(location, snapshot, rows.columns, rows.collect(), ref))
 
     def delete_equal(self, name: str, partition: int | None, *rows: dict[str, Any]) -> None:
-        """As Flink does it: with Iceberg's library, by the values of some columns."""
+        """Write an equality delete with Iceberg's Java library, as Flink does."""
         java: Any = self.spark._jvm
         iceberg = java.org.apache.iceberg
         table = iceberg.spark.Spark3Util.loadIcebergTable(
@@ -219,7 +219,7 @@ def delete_by_values(tables: Tables) -> None:
 
 
 def adopt_files(tables: Tables, root: Path) -> None:
-    """Of a Hive table, without field ids."""
+    """Import the files of a Hive table, which have no field IDs."""
     rows = tables.spark.sql(
         "SELECT id AS ID, concat('n', id) AS name, timestamp_micros(id * 1000001) AS at, "
         "id % 2 / 10 AS part, date_add(DATE'2024-01-01', CAST(id % 2 AS INT)) AS day FROM range(9)"

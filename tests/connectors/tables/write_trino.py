@@ -1,7 +1,7 @@
-"""Writes trino.tar.xz: an Iceberg table of Trino 434, at four of its metadata files.
+"""Writes trino.tar.xz, which contains four versions of an Iceberg table from Trino 434.
 
-It needs `pip install trino pyarrow`, and a Trino on TRINO_PORT whose catalog `ice` has a schema `s`
-in the bucket `lake` of the store that AWS_ENDPOINT_URL names.
+It needs `pip install trino pyarrow`, and a Trino server on TRINO_PORT. Its catalog `ice` must have
+a schema `s` in the bucket `lake` of the object store at AWS_ENDPOINT_URL.
 """
 
 from __future__ import annotations
@@ -40,23 +40,23 @@ def main() -> None:
     ).cursor()
     store = fs.S3FileSystem(endpoint_override=os.environ["AWS_ENDPOINT_URL"])
 
-    def ask(sql: str) -> list[Any]:
+    def query(sql: str) -> list[Any]:
         return list(cursor.execute(sql).fetchall())
 
     def files() -> list[str]:
-        [[path]] = ask('SELECT "$path" FROM kept LIMIT 1')
+        [[path]] = query('SELECT "$path" FROM kept LIMIT 1')
         table = fs.FileSelector(path.removeprefix("s3://").partition("/data/")[0], recursive=True)
         return [one.path for one in store.get_file_info(table) if one.is_file]
 
-    ask("DROP TABLE IF EXISTS kept")
+    query("DROP TABLE IF EXISTS kept")
     for setting in SMALL_ROW_GROUPS:
-        ask(f"SET SESSION ice.parquet_writer_{setting}")
+        query(f"SET SESSION ice.parquet_writer_{setting}")
     answers = []
     for step in LIFE.split("\n\n"):
         for statement in step.split(";"):
-            ask(statement)
+            query(statement)
         newest = max(path for path in files() if path.endswith(".metadata.json"))
-        rows = ask("SELECT * FROM kept")
+        rows = query("SELECT * FROM kept")
         answers.append(answer(f"s3://{newest}", "", [c.name for c in cursor.description], rows))
     keep("trino", {path: store.open_input_stream(path).read() for path in files()}, answers)
 
