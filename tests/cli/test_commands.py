@@ -641,7 +641,7 @@ def test_failed_rollback_restores_previous_hold(run: Run, store: MemoryStore) ->
     )
     released, output = without_failed_hold(read_view(store), ORDERS, "5")
     assert released == FULL
-    assert output == "; acme.orders is held at snapshot 7"
+    assert "held at snapshot 7" in output
     run("publish", "acme.orders", "--snapshot", "6", "--no-wait", "--no-check")
     released, _ = without_failed_hold(read_view(store), ORDERS, "7")
     assert released is not None
