@@ -15,7 +15,7 @@ _NOT_IN_NAMES = re.compile(r"[^A-Za-z0-9]+")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Found:
+class DiscoveredTable:
     """A table that can be declared as a dataset."""
 
     name: str
@@ -30,7 +30,7 @@ class Found:
 
 def discover(
     dataset: Dataset, skipped: Callable[[str], None] = lambda _: None
-) -> tuple[Found, ...]:
+) -> tuple[DiscoveredTable, ...]:
     """Return all tables at the location of `dataset`, sorted by label.
 
     The dataset's name is used only in error messages.
@@ -46,7 +46,7 @@ def discover(
         tables = list(connector.discover(dataset, skipped))
     names = _names([table.label for table in tables])
     return tuple(
-        Found(
+        DiscoveredTable(
             name=name,
             label=table.label,
             source=table.source,
@@ -72,7 +72,7 @@ def _identifier(text: str) -> str:
     return name if name[0].isalpha() else f"t_{name}"
 
 
-def pick(found: Sequence[Found], wanted: Iterable[str]) -> tuple[Found, ...]:
+def pick(found: Sequence[DiscoveredTable], wanted: Iterable[str]) -> tuple[DiscoveredTable, ...]:
     """Return the tables in `found` whose name or label is in `wanted`.
 
     Raises:

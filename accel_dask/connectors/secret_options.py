@@ -49,11 +49,11 @@ def with_secrets(dataset: Dataset, environ: Mapping[str, str] | None = None) -> 
     Raises:
         ConfigError: If a referenced environment variable or file is missing.
     """
-    options = resolved(str(dataset.dataset_id), dataset.source.options, environ)
+    options = resolve_secrets(str(dataset.dataset_id), dataset.source.options, environ)
     return replace(dataset, source=replace(dataset.source, options=tuple(sorted(options.items()))))
 
 
-def resolved(
+def resolve_secrets(
     where: str, options: Iterable[tuple[str, str]], environ: Mapping[str, str] | None = None
 ) -> dict[str, str]:
     """Return `options` with their secrets resolved. `where` is the prefix for error messages.

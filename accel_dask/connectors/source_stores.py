@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from accel_dask.connectors.registry import connector_of
-from accel_dask.connectors.secret_options import resolved
+from accel_dask.connectors.secret_options import resolve_secrets
 from accel_dask.model.datasets.dataset import Dataset
 from accel_dask.object_stores.objects import Objects, ProgressCallback
 from accel_dask.object_stores.options import storage_options
@@ -19,5 +19,5 @@ def objects_of(dataset: Dataset, on_progress: ProgressCallback | None = None) ->
         ConfigError: If the connector is unknown, or a secret that an option refers to is missing.
     """
     # Resolve only the storage options: a host may not have the catalog's secrets.
-    options = resolved(str(dataset.dataset_id), storage_options(dataset.source.options))
+    options = resolve_secrets(str(dataset.dataset_id), storage_options(dataset.source.options))
     return Objects(options, connector_of(dataset).credential_provider(dataset), on_progress)

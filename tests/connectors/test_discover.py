@@ -13,7 +13,7 @@ from pyiceberg.catalog import load_catalog
 from whole_cluster import Lakehouse
 
 from accel_dask.connectors.describe import describe_source
-from accel_dask.connectors.discover import Found, discover, pick
+from accel_dask.connectors.discover import DiscoveredTable, discover, pick
 from accel_dask.errors import ConfigError, SourceUnavailable
 from accel_dask.model.datasets.dataset import Dataset, SourceSpec
 from accel_dask.model.ids import TenantId
@@ -28,11 +28,11 @@ def at(connector: str, **options: str) -> Dataset:
     return Dataset(tenant=TenantId("acme"), name="discover", source=source)
 
 
-def names(found: tuple[Found, ...]) -> list[tuple[str, str, str]]:
+def names(found: tuple[DiscoveredTable, ...]) -> list[tuple[str, str, str]]:
     return [(one.label, one.name, one.source.connector) for one in found]
 
 
-def rows(found: Found) -> int:
+def rows(found: DiscoveredTable) -> int:
     declared = Dataset(tenant=TenantId("acme"), name=found.name, source=found.source)
     return describe_source(declared).rows
 

@@ -27,7 +27,7 @@ from waiting import wait_until
 from accel_dask.connectors.base import PlanMonitor
 from accel_dask.connectors.connectivity import check_connectivity
 from accel_dask.connectors.database.extract import INCOMING, extract
-from accel_dask.connectors.database.source import EngineSource, engine_settings
+from accel_dask.connectors.database.source import DatabaseSource, engine_settings
 from accel_dask.connectors.database.versions import partition_versions
 from accel_dask.connectors.database.write_files import Order, write_files
 from accel_dask.connectors.describe import describe_source
@@ -57,7 +57,7 @@ class Site:
     world: EngineWorld
     directory: Path
 
-    def source(self, **options: str) -> EngineSource:
+    def source(self, **options: str) -> DatabaseSource:
         columns = tuple(filter(None, options.pop("columns", "").split(",")))
         named = {
             "uri": self.world.server.uri,
@@ -65,7 +65,7 @@ class Site:
             "extract_dir": str(self.directory),
         } | options
         spec = SourceSpec(connector="engine", options=tuple(sorted(named.items())))
-        return EngineSource(
+        return DatabaseSource(
             Dataset(tenant=TenantId("acme"), name="t", source=spec, columns=columns)
         )
 
@@ -518,7 +518,7 @@ def test_unchanged_partitions_are_not_reloaded(database: Site) -> None:
 def test_expired_pins_and_files_are_removed(tmp_path: Path) -> None:
     options = {"uri": "grpc://h:1", "table": "t", "extract_dir": str(tmp_path)}
     spec = SourceSpec(connector="engine", options=tuple(options.items()))
-    source = EngineSource(Dataset(tenant=TenantId("acme"), name="t", source=spec))
+    source = DatabaseSource(Dataset(tenant=TenantId("acme"), name="t", source=spec))
     for dataset in ("acme.t", "acme.deleted", "others"):
         (tmp_path / dataset / "pins").mkdir(parents=True)
         for name in ("old", "new"):
@@ -543,7 +543,7 @@ def test_expired_pins_and_files_are_removed(tmp_path: Path) -> None:
 def test_extract_dir_is_required(directory: str) -> None:
     options = (("uri", "grpc://h:1"), ("table", "t"), ("extract_dir", directory))
     spec = SourceSpec(connector="engine", options=options)
-    source = EngineSource(Dataset(tenant=TenantId("acme"), name="t", source=spec))
+    source = DatabaseSource(Dataset(tenant=TenantId("acme"), name="t", source=spec))
     with pytest.raises(ConfigError, match=r"acme\.t.*extract_dir"):
         source.plan(None)
 
@@ -555,7 +555,7 @@ def test_extract_crash_hides_traceback(
     monkeypatch.setattr("accel_dask.connectors.database.extract._COMMAND", fault)
     options = (("extract_dir", str(tmp_path)), ("table", "t"), ("uri", "grpc://h:1"))
     spec = SourceSpec(connector="engine", options=options)
-    source = EngineSource(Dataset(tenant=TenantId("acme"), name="t", source=spec))
+    source = DatabaseSource(Dataset(tenant=TenantId("acme"), name="t", source=spec))
     with pytest.raises(LoadError, match=r"acme\.t.*code 1\. See the master's log\.$"):
         source.plan(None)
     assert "/some/path" in caplog.text

@@ -20,7 +20,7 @@ from accel_dask.model.datasets.dataset import Dataset
 from accel_dask.model.ids import TenantId
 
 if TYPE_CHECKING:
-    from accel_dask.connectors.discover import Found
+    from accel_dask.connectors.discover import DiscoveredTable
 
 
 def discover(
@@ -107,7 +107,7 @@ def discover(
             )
 
 
-def _show(found: tuple[Found, ...]) -> None:
+def _show(found: tuple[DiscoveredTable, ...]) -> None:
     from accel_dask.scheduler_plugin.status.tables import mib
 
     table = Table("table", "dataset", "format", "files", "size")

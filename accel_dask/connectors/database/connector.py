@@ -67,9 +67,9 @@ class DatabaseConnector(Connector):
     )
 
     def open(self, dataset: Dataset) -> SnapshotSource:
-        from accel_dask.connectors.database.source import EngineSource
+        from accel_dask.connectors.database.source import DatabaseSource
 
-        return EngineSource(dataset)
+        return DatabaseSource(dataset)
 
     def check_declaration(self, dataset: Dataset) -> None:
         if uri := dataset.source.option("uri"):

@@ -60,7 +60,7 @@ LEFT_SECONDS: Final = 24 * 3600.0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class EngineTable:
+class DatabaseTable:
     """A table or query, and the database that it belongs to."""
 
     settings: EngineSettings
@@ -78,7 +78,7 @@ class ExtractOrder:
     """The table to extract and the location for its files."""
 
     dataset: Dataset
-    table: EngineTable
+    table: DatabaseTable
     location: str
     seconds: float
     """The timeout for the extraction."""
@@ -154,7 +154,7 @@ def extract(order: ExtractOrder, monitor: PlanMonitor = PlanMonitor()) -> Extrac
     return Extract(files=written, notices=notices, types=types)
 
 
-def _with_dialect(table: EngineTable) -> EngineTable:
+def _with_dialect(table: DatabaseTable) -> DatabaseTable:
     """Return `table` with its dialect, which is detected from a MySQL server if it is not set."""
     if table.settings.kind != "mysql" or table.dialect:
         return table
@@ -176,7 +176,7 @@ def _counted(batches: Iterable[pa.RecordBatch], monitor: PlanMonitor) -> Iterato
         monitor.report_rows(rows)
 
 
-def _opened(table: EngineTable, order: ExtractOrder) -> AbstractContextManager[OpenTable]:
+def _opened(table: DatabaseTable, order: ExtractOrder) -> AbstractContextManager[OpenTable]:
     from accel_dask.connectors.olap.adbc import FlightSqlEngine, PostgresEngine
     from accel_dask.connectors.olap.mysql import MySqlEngine
 

@@ -118,7 +118,7 @@ def open_mysql(
                     "The table's partitions changed while it was being read. Publish again."
                 )
         finally:
-            engine.leave(rows, is_good=False)  # do not fetch the remaining rows
+            engine.release_cursor(rows, is_good=False)  # do not fetch the remaining rows
 
 
 def _column(field: Any) -> ReadColumn:

@@ -13,7 +13,7 @@ from urllib.parse import urlsplit
 from accel_dask.connectors.base import PlanMonitor, SnapshotSource
 from accel_dask.connectors.database.errors import translated
 from accel_dask.connectors.database.extract import (
-    EngineTable,
+    DatabaseTable,
     ExtractOrder,
     extract,
     run_extract,
@@ -40,7 +40,7 @@ _PREVIEW_SECONDS: Final = 30.0
 """The timeout for a preview, which a user waits for. A locked table would otherwise block it."""
 
 
-class EngineSource(SnapshotSource):
+class DatabaseSource(SnapshotSource):
     """A database table or query. See `SnapshotSource`."""
 
     def __init__(self, dataset: Dataset) -> None:
@@ -50,7 +50,7 @@ class EngineSource(SnapshotSource):
             ConfigError: If an option is invalid.
         """
         self.dataset = dataset
-        self._table = engine_table(dataset)
+        self._table = database_table(dataset)
         self._seconds = _seconds(dataset, "seconds", _SECONDS)
         self._recheck_seconds = _seconds(dataset, "recheck_seconds", _RECHECK_SECONDS)
         self._monitor = PlanMonitor()
@@ -178,7 +178,7 @@ def _without_files(notice: str, planned: SourceSnapshot) -> str:
     return notice
 
 
-def engine_table(dataset: Dataset) -> EngineTable:
+def database_table(dataset: Dataset) -> DatabaseTable:
     """Return the table or query that the options of `dataset` describe.
 
     Raises:
@@ -188,7 +188,7 @@ def engine_table(dataset: Dataset) -> EngineTable:
     table, query = option("table") or "", option("query") or ""
     if bool(table) == bool(query):
         raise ConfigError(f"{where}: Set exactly one of the options table and query.")
-    return EngineTable(
+    return DatabaseTable(
         settings=engine_settings(dataset),
         dialect=option("dialect") or "",
         table=table,

@@ -93,7 +93,7 @@ class OlapEngine:
         """Return a cursor that streams results instead of fetching them all at once."""
         return connection.cursor()
 
-    def leave(self, cursor: Any, *, is_good: bool) -> None:  # noqa: ARG002
+    def release_cursor(self, cursor: Any, *, is_good: bool) -> None:  # noqa: ARG002
         """Release `cursor`. `is_good` means that its result was read completely."""
         close_quietly(cursor)
 
@@ -168,7 +168,7 @@ class OlapEngine:
             raise self._translated(error) from error
 
         def release(is_good: bool) -> None:
-            self.leave(cursor, is_good=is_good)
+            self.release_cursor(cursor, is_good=is_good)
             self._pool.release(connection, is_good=is_good)
 
         def batches() -> Iterator[pa.RecordBatch]:

@@ -142,7 +142,7 @@ class MySqlEngine(OlapEngine):
         while rows := cursor.fetchmany(_BATCH_ROWS):
             yield conform_rows(rows, schema)
 
-    def leave(self, cursor: Any, *, is_good: bool) -> None:
+    def release_cursor(self, cursor: Any, *, is_good: bool) -> None:
         if is_good:
             cursor.close()
         elif cursor._result is not None:  # noqa: SLF001 - stop it from draining the result
