@@ -108,7 +108,7 @@ def test_old_epoch_is_served_despite_object_store_faults(
         (refusing("ExpiredToken", 400), "credentials: ExpiredToken"),
         (refusing("RequestTimeTooSkewed", 403), "RequestTimeTooSkewed"),
         (after_planning(lambda: write(99)), "was replaced"),
-        (after_planning(lambda: object_store.delete(key)), "replaced or removed|not there"),
+        (after_planning(lambda: object_store.delete(key)), "replaced or removed|does not exist"),
     ]
     front = FaultyStore(object_store.endpoint)
     for name, value in {**object_store.environment, "AWS_ENDPOINT_URL": front.endpoint}.items():

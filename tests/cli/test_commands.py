@@ -665,7 +665,7 @@ def test_unknown_snapshot_changes_nothing(run: Run, store: MemoryStore, tmp_path
         ("publish", "acme.orders", "--snapshot", "123"),
     ):
         message = error_message(run(*command))
-        assert "not 123" in message
+        assert "Snapshot 123" in message
         assert "no snapshot history" in message
         assert "accel-dask dataset hold acme.orders" in message
         assert "--no-check" not in message, "the source was reached"
@@ -743,7 +743,7 @@ def test_directory_can_be_held_only_at_served_snapshot(
         world.settle()
     assert "no snapshot history" in run("dataset", "snapshots", "acme.flights").output
     message = error_message(run("dataset", "rollback", "acme.flights"))
-    assert "not 5" in message
+    assert "Snapshot 5" in message
     assert "accel-dask dataset hold acme.flights" in message
     assert held == []
     assert run("dataset", "rollback", "acme.flights", "7").exit_code == 0

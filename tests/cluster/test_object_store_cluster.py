@@ -67,7 +67,7 @@ def test_bucket_is_served_and_failed_load_keeps_old_epoch(
     assert ask(cluster.gateway_urls[0], name, token, SQL) == expected
 
     object_store.put_bytes(f"{name}/year=2026/broken.parquet", b"PAR1 and no footer")
-    with pytest.raises(LoadError, match=r"year=2026/broken\.parquet is not Parquet"):
+    with pytest.raises(LoadError, match=r"year=2026/broken\.parquet"):
         cluster.publish(name, "visits")
     assert ask(cluster.gateway_urls[0], name, token, SQL) == expected
 

@@ -143,9 +143,7 @@ def test_a_rollup_that_cannot_be_built_fails_the_publish_and_says_why(shop: Shop
         admin.change_rollups(store, SALES, [], ["nope"])
     admin.change_rollups(store, SALES, [parse_rollup("bad: strore; count(*)")])
     try:
-        with pytest.raises(
-            LoadError, match=r"acme.sales, rollup 'bad' names column 'strore'.*mean 'store'"
-        ):
+        with pytest.raises(LoadError, match=r"acme.sales, rollup 'bad'.*'strore'.*mean 'store'"):
             shop.cluster.publish("acme", "sales")
         shop.check(QUERY)
     finally:

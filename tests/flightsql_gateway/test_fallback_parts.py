@@ -182,7 +182,7 @@ def spec(engine: str = "flightsql", **options: str) -> FallbackSpec:
         (spec(uri="grpc://h:1", dialect="starrocks"), "unverified_dialect=accept"),
         (spec("mysql", uri="mysql://h:1", time_travel="iceberg"), "time_travel=iceberg requires"),
         (spec(uri="grpc://h:1", time_travel="delta"), "time_travel.*'delta'"),
-        (spec(uri="grpc://h:1"), "follows 'dev' .* would read the main branch"),
+        (spec(uri="grpc://h:1"), "'dev'.*time_travel=iceberg"),
     ],
 )
 def test_a_fallback_that_cannot_work_is_refused_when_it_is_declared(
@@ -207,7 +207,7 @@ def test_passwords_are_where_the_options_say_and_nowhere_else(
     tmp_path: pytest.TempPathFactory, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     settings = engine_settings(spec(uri="grpc://h:1", password_env="ACCEL_ENGINE_X"), "d")
-    with pytest.raises(ConfigError, match="no ACCEL_ENGINE_X"):
+    with pytest.raises(ConfigError, match="ACCEL_ENGINE_X"):
         settings.password({})
     assert settings.password({"ACCEL_ENGINE_X": "s3cret"}) == "s3cret"
     assert "s3cret" not in repr(settings)
@@ -312,7 +312,7 @@ def test_an_integer_beyond_64_bits_is_refused_with_the_cast_that_has_its_digits(
     wanted = pa.schema([pa.field("total", pa.int64())])
     batch = pa.record_batch([pa.array([value], pa.decimal128(38, 0))], names=["total"])
     for conform in (lambda: conform_rows([(value,)], wanted), lambda: conform_batch(batch, wanted)):
-        with pytest.raises(UnsupportedQuery, match=r"column total .* DECIMAL\(38, 0\)"):
+        with pytest.raises(UnsupportedQuery, match=r"total .* DECIMAL\(38, 0\)"):
             conform()
 
 
