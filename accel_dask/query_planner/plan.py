@@ -213,11 +213,10 @@ class ValuePlace:
 
     number: int
     """Among the literals of the statement's form."""
-    quote: int
-    """Quotes on each side; they are outside of `start` and `end`."""
     start: int
     end: int
-    node: exp.Literal
+    node: exp.Literal | exp.In
+    """The literal, or the IN whose whole list is the place."""
 
 
 class FormFacts:
@@ -257,8 +256,8 @@ class ParsedQuery:
     set_operations: int = 0
     series: tuple[exp.Expr, ...] = ()
     """The calls of `range` and `generate_series`."""
-    form: str = ""
-    """Text of its form, as `places` and `fixed` noted by `gate.places`."""
+    form: tuple[str, ...] = ()
+    """The key of its statement form. `gate.places` sets it, as well as `places` and `fixed`."""
     places: tuple[ValuePlace, ...] = ()
     fixed: tuple[tuple[int, str], ...] = ()
     """All other literals of the form: number and text."""

@@ -9,12 +9,12 @@ from typing import Final
 from accel_dask.query_planner.gate.places import (
     fits,
     parse_with_places,
-    plain_form,
     values_of,
     with_values,
 )
 from accel_dask.query_planner.physical import SplicedText, numbered_marks
 from accel_dask.query_planner.plan import Edit, ParsedQuery, PlanContext, QueryDraft
+from accel_dask.sql_text.forms import DUCKDB
 
 _MAX_KNOWN: Final = 4
 
@@ -45,11 +45,11 @@ def rewritten(draft: QueryDraft, edits: Iterable[Edit], context: PlanContext) ->
 
 def _parsed(sql: str, known: list[ParsedQuery], context: PlanContext) -> ParsedQuery:
     """`sql`, parsed. `known`: what other values of the same statement became."""
-    form = plain_form(sql)
+    form = DUCKDB.form(sql)
     for parsed in known:
-        if fits(parsed, sql, form):
-            return with_values(parsed, values_of(parsed, sql, form))
-    parsed = parse_with_places(sql, form, context)
+        if fits(parsed, form):
+            return with_values(parsed, values_of(parsed, form))
+    parsed = parse_with_places(form, context)
     if parsed.places:
         known.append(parsed)
         del known[:-_MAX_KNOWN]

@@ -20,6 +20,10 @@ The caller uses it to serialize and limit that work. A cache hit never calls it.
 which case the exception propagates and the call can be repeated.
 """
 
+MAX_INLINE_LENGTH: Final = 2048
+"""The number of characters of new values that a cache hit may analyze without taking a turn."""
+TREE_BYTES_PER_CHARACTER: Final = 200
+"""The estimated memory of a syntax tree, per character of its statement."""
 _MAX_SHARE: Final = 8
 """One entry may use at most this fraction (1/n) of a cache's bytes."""
 

@@ -1,4 +1,4 @@
-"""SQL text in tokens, without a parser: enough to tell values, names and comments apart."""
+"""A minimal tokenizer that distinguishes literals, quoted names and comments."""
 
 from __future__ import annotations
 
@@ -14,37 +14,42 @@ _TOKEN: Final = re.compile(
     |(?P<other>\w[\w$]*|.)""",
     re.VERBOSE | re.DOTALL,
 )
-_COMMENT_MARK: Final = re.compile(r"/\*|\*/")
+_COMMENT_DELIMITER: Final = re.compile(r"/\*|\*/")
 
 
 def tokens(sql: str) -> Iterator[tuple[str, str]]:
-    """All of `sql` as (kind, text). Kinds: `space` (comments too), `value` (a text or a number),
-    `quoted` (a name), `other`. What is not closed reaches to the end."""
-    at = 0
-    while found := _TOKEN.match(sql, at):
-        end = _comment_end(sql, at) if found[0] == "/*" else found.end()
-        yield str(found.lastgroup), sql[at:end]
-        at = end
+    """Yield the kind and text of each token. The texts add up to `sql`.
+
+    The kinds are `space` (whitespace or a comment), `value` (a string or a number), `quoted` (a
+    quoted name) and `other`. A token that is not terminated extends to the end of `sql`.
+    """
+    position = 0
+    while token := _TOKEN.match(sql, position):
+        end = (comment_end(sql, position) or len(sql)) if token[0] == "/*" else token.end()
+        yield str(token.lastgroup), sql[position:end]
+        position = end
 
 
-def _comment_end(sql: str, start: int) -> int:
-    """Comments nest."""
+def comment_end(sql: str, start: int) -> int | None:
+    """Return the end of the possibly nested comment at `start`, or None if it is not terminated."""
     depth = 0
-    for mark in _COMMENT_MARK.finditer(sql, start):
-        depth += 1 if mark[0] == "/*" else -1
+    for delimiter in _COMMENT_DELIMITER.finditer(sql, start):
+        depth += 1 if delimiter[0] == "/*" else -1
         if not depth:
-            return mark.end()
-    return len(sql)
+            return delimiter.end()
+    return None
 
 
 def outline(sql: str, max_bytes: int) -> str:
-    """The beginning of `sql` on one line, without comments and with `?` for each value and for
-    what a terminal would not print."""
+    """Return the start of `sql` on one line, without comments.
+
+    Literals and unprintable characters are replaced by `?`.
+    """
     shown = ""
     for kind, text in tokens(sql):
         if kind == "space":
             shown += "" if shown[-1:] in {"", " "} else " "
-        elif kind == "quoted":  # tools name a column by its expression, values included
+        elif kind == "quoted":  # Tools name a column after its expression, including literals.
             name = text.replace('"', "")
             shown += f'"{outline(name, max_bytes)}"'
         else:

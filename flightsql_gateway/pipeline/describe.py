@@ -9,7 +9,7 @@ import pyarrow as pa
 
 from accel_dask.errors import LimitExceeded, NotResident, RoutingError, UnsupportedQuery
 from accel_dask.query_planner.plan import QueryPlan
-from accel_dask.query_planner.recently_used import RecentlyUsed
+from accel_dask.sql_text.cache import BoundedCache, CacheBudget
 from flightsql_gateway.pipeline.catalog.recognize import flavor_of
 from flightsql_gateway.pipeline.fallback.request import fallback_request
 from flightsql_gateway.pipeline.local import answer_locally, explained
@@ -28,7 +28,7 @@ class Descriptions:
     ) -> None:
         self._planner = planner
         self._run = run
-        self._schemas: RecentlyUsed[Hashable, pa.Schema] = RecentlyUsed(1000)
+        self._schemas: BoundedCache[Hashable, pa.Schema] = BoundedCache(CacheBudget(1000))
 
     def check(self, query: Query) -> QueryPlan | None:
         """Check what can be checked without running it: its plan, if it has one now.
@@ -79,7 +79,7 @@ class Descriptions:
             for _ in answer.batches():
                 pass
         if is_kept:
-            self._schemas.keep(self._schema_key(query, answer.plan), answer.schema)
+            self._schemas.put(self._schema_key(query, answer.plan), answer.schema)
         return answer.plan, answer.schema
 
     def _schema_key(self, query: Query, plan: QueryPlan) -> Hashable:

@@ -16,6 +16,7 @@ from accel_dask.query_planner.bind.lineage import Lineage
 from accel_dask.query_planner.cache.plans import PlanCache
 from accel_dask.query_planner.pipeline import plan_query, result_lineage, shards_to_read
 from accel_dask.query_planner.plan import ParsedQuery, PlanContext, QueryPlan, Scan
+from accel_dask.sql_text.cache import CacheBudget
 from flightsql_gateway.observability.heat import HeatCounter
 from flightsql_gateway.pipeline.record import QueryRecord
 from flightsql_gateway.pipeline.requests.limits import AskedLimits, lowered
@@ -37,7 +38,7 @@ class Planner:
         self._heat = heat
         self.routing: Final = routing
         self._plans = PlanCache()
-        self._large_plans = PlanCache(_MAX_LARGE)
+        self._large_plans = PlanCache(CacheBudget(_MAX_LARGE))
         self._parsing_large = threading.Lock()
 
     def plan(

@@ -9,26 +9,26 @@ from accel_dask.model.cluster import ClusterView
 from accel_dask.model.ids import TenantId
 from accel_dask.model.routing import build_routing
 from accel_dask.query_planner.bind.binder import Bindings
-from accel_dask.query_planner.cache.form_plans import Basis, FormPlans
+from accel_dask.query_planner.cache.form_plans import FormPlans, PlanInputs
+from accel_dask.query_planner.cache.pruning import FormPruning
 from accel_dask.query_planner.plan import PlanContext
-from accel_dask.query_planner.prune.values import ValueFilters
-from accel_dask.query_planner.recently_used import RecentlyUsed
+from accel_dask.sql_text.cache import BoundedCache, CacheBudget
 from accel_dask.sql_text.literals import without_literals
 
 SQL = "SELECT sum(n1) FROM \"t 2\" WHERE name = 'Ann''s' AND n1 > 4711.5"
 
 
-def test_a_fault_of_kept_plans_tells_its_place_and_no_value(
+def test_plan_template_failure_is_logged_with_traceback_but_without_values(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    def fail(*_: object) -> None:
+    def fail(*_: object, **__: object) -> None:
         raise ValueError("cannot read 'Ann'")
 
-    monkeypatch.setattr(ValueFilters, "kept", fail)
+    monkeypatch.setattr(FormPruning, "masks", fail)
     context = PlanContext(tenant=TenantId("acme"), routing=build_routing(ClusterView(0, {})))
-    plans = FormPlans(Basis(context.routing, context.quota, ()), RecentlyUsed(10))
-    monkeypatch.setattr(plans, "_filters", ValueFilters(Bindings(), {}, ()))
-    assert plans.filled(SQL, (), context) is None
+    plans = FormPlans(PlanInputs(context.routing, context.quota, ()), BoundedCache(CacheBudget(10)))
+    monkeypatch.setattr(plans, "_pruning", FormPruning(Bindings(), {}, ()))
+    assert plans.find(SQL, (), context) is None
     assert 'SELECT sum(n1) FROM "t 2" WHERE name = ?? AND n1 > ?' in caplog.text
     assert "ValueError" in caplog.text
     assert "in fail" in caplog.text, "where it was raised"
@@ -36,15 +36,15 @@ def test_a_fault_of_kept_plans_tells_its_place_and_no_value(
     assert "4711" not in caplog.text
 
 
-def test_where_values_are_not_plain_to_see_the_statement_is_not_told() -> None:
+def test_statement_that_could_hide_a_value_is_logged_by_length_only() -> None:
     sql = "SELECT 1 -- the patient's name is Ann"
     assert without_literals(sql) == f"a statement of {len(sql)} characters"
 
 
 def test_errors_that_quote_the_query_are_logged_by_their_code() -> None:
-    told = "Could not convert string 'Ann' to INT32"
-    error = InvalidQuery(told)
-    error.__cause__ = ValueError(f"{told} LINE 1: {SQL}")
+    message = "Could not convert string 'Ann' to INT32"
+    error = InvalidQuery(message)
+    error.__cause__ = ValueError(f"{message} LINE 1: {SQL}")
     assert error.for_logs() == "INVALID_QUERY (ValueError)"
     limit = MemoryLimit("the tenant's limit is 1 GiB")
     limit.__cause__ = MemoryError("no room")

@@ -1,5 +1,4 @@
-"""A statement of a form that is known gets the plan of a first look, whatever its values are and
-whatever has changed between."""
+"""Cached plans equal uncached plans, for any values and after any change of routing or quota."""
 
 # ruff: noqa: E501 - a statement is easier to read in one line
 
@@ -9,12 +8,14 @@ import random
 import re
 from collections import Counter
 from collections.abc import Iterator
+from contextlib import nullcontext
 from dataclasses import replace
 
 import duckdb
 import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
+from literal_mutations import commented, mutated
 from routes import executor_route
 from test_pruning_property import DAYS, NAMES, World, conditions, make_world, of
 
@@ -28,7 +29,8 @@ from accel_dask.query_planner.cache import form_plans, known_form
 from accel_dask.query_planner.cache.plans import PlanCache
 from accel_dask.query_planner.pipeline import drafted, plan_query
 from accel_dask.query_planner.plan import PlanContext, QueryDraft, QueryPlan
-from accel_dask.sql_text.literals import form_of
+from accel_dask.sql_text.cache import CacheBudget
+from accel_dask.sql_text.forms import DUCKDB
 
 pytestmark = pytest.mark.property
 
@@ -44,7 +46,7 @@ def worlds() -> Iterator[list[World]]:
 
 
 class Strict:
-    """In place of a log: whatever is told there is a fault."""
+    """A logger that fails the test, because the cache only logs its own bugs."""
 
     def error(self, message: str, *args: object) -> None:
         raise AssertionError(message % args)
@@ -53,14 +55,14 @@ class Strict:
 
 
 @pytest.fixture(autouse=True, scope="module")
-def _nothing_goes_wrong_in_silence() -> Iterator[None]:
+def _fail_on_logged_errors() -> Iterator[None]:
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(form_plans, "log", Strict())
         yield
 
 
 def executors(rng: random.Random, routes: dict[str, DatasetRoute]) -> tuple[ExecutorRoute, ...]:
-    """Most of them have everything, one may read the source's files."""
+    """Return executors, most of which have all shards. Some are cold."""
     everything = [
         Attachment(name, EPOCH, one.shard_id)
         for name, found in routes.items()
@@ -81,8 +83,8 @@ def executors(rng: random.Random, routes: dict[str, DatasetRoute]) -> tuple[Exec
     return tuple(found)
 
 
-def held_by(world: World, hosts: int) -> RoutingTable:
-    """Of each dataset's shards each host has its part."""
+def distributed(world: World, hosts: int) -> RoutingTable:
+    """Return a routing table that distributes all shards over `hosts` hosts."""
     everything = [
         Attachment(name, EPOCH, one.shard_id)
         for name, found in world.routes.items()
@@ -98,7 +100,7 @@ def held_by(world: World, hosts: int) -> RoutingTable:
 
 
 def routing(rng: random.Random, world: World, revision: int) -> RoutingTable:
-    """The world's datasets somewhere, some of them of other shards than it has."""
+    """Return a random routing table for the datasets, sometimes with different shards."""
     routes = dict(world.routes)
     if rng.random() < 0.3:
         name = rng.choice("tu")
@@ -116,7 +118,7 @@ def routing(rng: random.Random, world: World, revision: int) -> RoutingTable:
 
 
 def rebuilt(table: RoutingTable) -> RoutingTable:
-    """The same, of other objects."""
+    """Return an equal routing table that consists of new objects."""
     found = {
         key: replace(
             one,
@@ -129,10 +131,12 @@ def rebuilt(table: RoutingTable) -> RoutingTable:
 
 
 def with_other_values(rng: random.Random, sql: str) -> str:
-    """`sql` with other digits in its literals; most dates are ones."""
-    form = form_of(sql)
-    for start, end in form.literals if form is not None else ():
-        text = sql[start:end]
+    """Return `sql` with other digits in its literals. Most dates remain valid."""
+    form = DUCKDB.form(sql)
+    for start, literal in zip(form.offsets, form.literals, strict=True):
+        text, end = literal, start + len(literal)
+        if not re.search(r"\d", text):
+            continue
         day = re.search(r"\d{4}-\d\d-\d\d", text)
         if rng.random() < 0.2:
             continue
@@ -184,9 +188,7 @@ def planned(make: object, sql: str, context: PlanContext) -> QueryPlan | str:
     suppress_health_check=[HealthCheck.too_slow, HealthCheck.data_too_large],
 )
 @given(seed=st.integers(0, 10**6), form=statements())
-def test_a_known_form_is_planned_as_at_first_sight(
-    worlds: list[World], seed: int, form: str
-) -> None:
+def test_cached_plan_equals_uncached_plan(worlds: list[World], seed: int, form: str) -> None:
     rng = random.Random(seed)
     world, cache = worlds[seed % WORLDS], PlanCache()
     quotas = [Quota(), Quota(max_result_rows=7), Quota(max_scan_rows=2)]
@@ -202,8 +204,8 @@ def test_a_known_form_is_planned_as_at_first_sight(
             context = replace(context, routing=rebuilt(context.routing))
         elif chance < 0.3:
             context = replace(context, quota=rng.choice(quotas))
-        sql = with_other_values(rng, form)
-        if sql in sent:  # is answered out of plans by statement
+        sql = with_other_values(rng, form) if seed % 2 else mutated(rng, DUCKDB, form, 0.3)
+        if sql in sent:  # It would hit the cache of exact statements.
             continue
         sent.add(sql)
         assert planned(cache.plan, sql, context) == planned(plan_query, sql, context)
@@ -228,15 +230,15 @@ PARTED = (
     suppress_health_check=[HealthCheck.too_slow],
 )
 @given(seed=st.integers(0, 10**6), form=st.sampled_from(PARTED), hosts=st.integers(2, 3))
-def test_a_known_form_is_cut_into_parts_as_at_first_sight(
+def test_cached_distributed_plan_equals_uncached_plan(
     worlds: list[World], seed: int, form: str, hosts: int
 ) -> None:
     rng = random.Random(seed)
-    cache, table = PlanCache(), held_by(worlds[seed % WORLDS], hosts)
+    cache, table = PlanCache(), distributed(worlds[seed % WORLDS], hosts)
     for number in range(40):
         context = PlanContext(tenant=ACME, routing=table, seed=rng.choice("ab"))
         sql = re.sub(r"(?<=[<>] )\d\b", lambda _: rng.choice("05"), form)
-        sql = sql.replace("77", str(number + 10))  # else it is answered out of plans by statement
+        sql = sql.replace("77", str(number + 10))  # Avoid the cache of exact statements.
         expected = planned(plan_query, sql, context)
         assert planned(cache.plan, sql, context) == expected
 
@@ -254,7 +256,7 @@ def test_most_statements_of_a_known_form_are_not_planned_again(
 
     monkeypatch.setattr(known_form, "drafted", counted)
     rng = random.Random(5)
-    tables = [held_by(worlds[0], hosts) for hosts in (1, 2)]
+    tables = [distributed(worlds[0], hosts) for hosts in (1, 2)]
     forms = [
         STATEMENTS[number].format(
             "i > 5 AND day BETWEEN DATE '2013-01-01' AND DATE '2013-02-01' AND NOT b IN (1, 2)",
@@ -272,6 +274,51 @@ def test_most_statements_of_a_known_form_are_not_planned_again(
                 seen["all"] += 1
                 seen["spread"] += bool(found.fragments[0].inputs)
     assert seen["planned"] < seen["all"] // 2
-    # A share: how many are spread at all depends on where the random rows are.
+    # The number of distributed plans depends on the random rows, so compare a ratio.
     assert seen["spread"] > 100
     assert seen["planned spread"] < seen["spread"] * 3 // 4
+
+
+LOOKUPS = (
+    "SELECT i FROM t WHERE i = 5 AND s = 'a'",
+    "SELECT i FROM t WHERE s IN ('a', 'b') AND i NOT IN (1) AND b = ? ORDER BY m",
+    "SELECT s, sum(i) FROM t WHERE s BETWEEN 'a' AND 'b' OR s LIKE 'a%' AND i > -1 GROUP BY 1",
+    "WITH x AS (SELECT i FROM t WHERE s >= 'a') SELECT max(x.i), current_schema() FROM x JOIN t ON x.i = t.i AND t.m < 1.5 JOIN u ON u.i = t.i WHERE u.day IN ('2013-01-01')",
+    "SELECT i FROM t WHERE ts < TIMESTAMP '2013-01-01 10:00:00' AND d > CAST(1.5 AS DOUBLE) AND date_trunc('hour', day) >= '2013-01-01' AND i = '5'",
+)  # fmt: skip
+
+
+@pytest.mark.parametrize("hosts", [1, 2])
+@pytest.mark.parametrize("form", LOOKUPS)
+def test_cached_plan_equals_uncached_plan_for_hostile_values_and_comments(
+    worlds: list[World], form: str, hosts: int
+) -> None:
+    rng, cache = random.Random(1), PlanCache()
+    context = PlanContext(tenant=ACME, routing=distributed(worlds[1], hosts), seed="same")
+    for _ in range(40):
+        sql = commented(rng, mutated(rng, DUCKDB, form).replace("trunc('", "trunc( '"))
+        assert planned(cache.plan, sql, context) == planned(plan_query, sql, context)
+
+
+def test_hits_do_not_take_a_turn(worlds: list[World]) -> None:
+    cache, turns = PlanCache(), list[str]()
+    context = PlanContext(tenant=ACME, routing=distributed(worlds[0], 1))
+    for number in range(1, 12):
+        items = ", ".join(map(str, range(10**6, 10**6 + number)))
+        sql = f"/* {number} */ SELECT i FROM t WHERE s <> '{'é' * number}' AND i IN ({items})"
+        cache.plan(sql, context, lambda sql=sql: nullcontext(turns.append(sql)))
+    assert len(turns) == 2
+
+
+def test_error_position_includes_comments(worlds: list[World]) -> None:
+    context = PlanContext(tenant=ACME, routing=distributed(worlds[0], 1))
+    assert "line 3" in str(planned(PlanCache().plan, "/*\n\n*/ SELECT i,, s FROM t", context))
+
+
+def test_huge_statements_do_not_evict_others(worlds: list[World]) -> None:
+    cache = PlanCache(CacheBudget(entries=100, bytes=2**20))
+    context = PlanContext(tenant=ACME, routing=distributed(worlds[0], 1))
+    small = cache.plan("SELECT i FROM t", context)
+    for number in range(10):
+        cache.plan(f"SELECT '{'x' * 20_000}', {number} FROM t", context)
+    assert cache.plan("SELECT i FROM t", context) is small

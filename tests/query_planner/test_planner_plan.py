@@ -17,6 +17,7 @@ from accel_dask.query_planner.cache import known_form
 from accel_dask.query_planner.cache.plans import PlanCache
 from accel_dask.query_planner.pipeline import drafted, explain, plan_query
 from accel_dask.query_planner.plan import FragmentKind, PlanContext, QueryDraft, QueryPlan
+from accel_dask.sql_text.cache import CacheBudget
 
 ACME, RIVAL = TenantId("acme"), TenantId("rival")
 
@@ -310,7 +311,7 @@ def test_plans_of_tenants_are_kept_apart() -> None:
 
 
 def test_the_cache_forgets_the_least_used() -> None:
-    cache = PlanCache(capacity=3)
+    cache = PlanCache(CacheBudget(entries=3))
     for number in range(10):
         cache.plan(f"select {number} from flights", context(ROUTING))
     assert len(cache) == 3

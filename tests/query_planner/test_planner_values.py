@@ -7,6 +7,8 @@ import re
 from collections.abc import Iterator
 
 import pytest
+from literal_mutations import mutated
+from sqlglot import exp
 from tpch_data import QUERIES
 
 from accel_dask.errors import AccelError
@@ -17,12 +19,12 @@ from accel_dask.query_planner.gate.parse import parse
 from accel_dask.query_planner.gate.places import (
     fits,
     parse_with_places,
-    plain_form,
     values_of,
     with_values,
 )
+from accel_dask.query_planner.physical import SplicedText
 from accel_dask.query_planner.plan import ParsedQuery, PlanContext, QueryDraft
-from accel_dask.sql_text.literals import form_of
+from accel_dask.sql_text.forms import DUCKDB
 
 CONTEXT = PlanContext(tenant=TenantId("acme"), routing=build_routing(ClusterView(0, {})))
 
@@ -43,10 +45,10 @@ STATEMENTS = (
 
 
 def changed(sql: str, draw: random.Random) -> str:
-    """`sql` with other digits in its literals."""
-    form = form_of(sql)
-    assert form is not None
-    for start, end in form.literals:
+    """Return `sql` with other digits in its literals."""
+    form = DUCKDB.form(sql)
+    for start, literal in zip(form.offsets, form.literals, strict=True):
+        end = start + len(literal)
         digits = re.sub(r"\d", lambda _: str(draw.randrange(1, 10)), sql[start:end])
         sql = sql[:start] + digits + sql[end:]
     return sql
@@ -58,9 +60,16 @@ def parsed(sql: str) -> ParsedQuery:
     return found
 
 
-def told(query: ParsedQuery) -> list[object]:
-    """Everything that a later pass can see."""
-    nodes = [(type(node), node.arg_key, sorted(node.meta.items())) for node in query.tree.walk()]
+def snapshot(query: ParsedQuery) -> list[object]:
+    """Return everything that a later pass can observe."""
+    nodes = [
+        (
+            type(node),
+            node.arg_key,
+            {} if isinstance(node.parent, exp.In) and isinstance(node, exp.Literal) else node.meta,
+        )
+        for node in query.tree.walk()
+    ]
     tables = [(t.start, t.end, t.parts, t.has_alias, t.node.sql()) for t in query.tables]
     assert all(any(t.node is node for node in query.tree.walk()) for t in query.tables)
     return [
@@ -77,55 +86,58 @@ def statements() -> Iterator[str]:
 
 
 def filled(known: ParsedQuery, sql: str) -> ParsedQuery | None:
-    """`sql` in the tree of `known`, if it fits."""
-    form = plain_form(sql)
-    return with_values(known, values_of(known, sql, form)) if fits(known, sql, form) else None
+    """Return `sql` in the tree of `known`, or None if it does not fit."""
+    form = DUCKDB.form(sql)
+    return with_values(known, values_of(known, form)) if fits(known, form) else None
 
 
 @pytest.mark.parametrize("sql", list(statements()))
-def test_a_statement_with_other_values_is_what_parsing_gives(sql: str) -> None:
+def test_substituting_values_equals_parsing(sql: str) -> None:
     draw, known = random.Random(3), list[ParsedQuery]()
     count = 0
     for number in range(8):
         statement = changed(sql, draw) if number % 2 else sql
         try:
-            expected = told(parsed(statement))
+            expected = snapshot(parsed(statement))
         except AccelError:  # a month of 99 in an INTERVAL, or the like
             continue
         found = next((one for query in known if (one := filled(query, statement))), None)
         if found is None:
-            known.append(parse_with_places(statement, plain_form(statement), CONTEXT))
+            known.append(parse_with_places(DUCKDB.form(statement), CONTEXT))
         else:
             count += bool(found.places)
-            assert told(found) == expected
+            assert snapshot(found) == expected
     assert count or "UNION" in sql or "-5" in sql or "LIKE" in sql or sql not in STATEMENTS
 
 
-def test_values_of_conditions_may_differ_and_nothing_else() -> None:
+def test_only_values_of_conditions_may_differ() -> None:
     sql = (
         "SELECT a + 1 FROM t WHERE d BETWEEN DATE '1994-01-01' AND DATE '1994-01-01' + 29 LIMIT 10"
     )
-    known = parse_with_places(sql, plain_form(sql), CONTEXT)
+    known = parse_with_places(DUCKDB.form(sql), CONTEXT)
     for other, is_same in (
         (sql.replace("1994-01-01'", "1995-12-31'"), True),
         (sql.replace("+ 29", "+ 30"), True),
         (sql.replace("LIMIT 10", "LIMIT 20"), False),
         (sql.replace("a + 1", "a + 2"), False),
-        (sql.replace("+ 29", "+ 300"), False),
-        (sql.replace("'1994-01-01'", "'1994-1-01'", 1), False),
+        (sql.replace("+ 29", "+ 300"), True),
+        (sql.replace("'1994-01-01'", "'1994-1-01'", 1), True),
     ):
         assert (filled(known, other) is not None) == is_same, other
 
 
-@pytest.mark.parametrize(
-    "sql",
-    ["SELECT 1 -- 2", "SELECT /* 3 */ 1", "SELECT $1", "SELECT ?", r"SELECT '\1'", "SELECT 'é1'"],
-)
-def test_what_is_not_plain_to_see_has_no_form(sql: str) -> None:
-    assert form_of(sql) is None
+@pytest.mark.parametrize("sql", STATEMENTS)
+def test_offsets_follow_values_of_other_lengths(sql: str) -> None:
+    draw, known = random.Random(3), parse_with_places(DUCKDB.form(sql), CONTEXT)
+    for _ in range(30):
+        statement = mutated(draw, DUCKDB, sql, 0.3)
+        if found := filled(known, statement):
+            assert located(found) == located(parsed(statement))
 
 
-def test_the_digits_of_names_are_part_of_a_form() -> None:
-    form = form_of("SELECT a1, \"b 2\", 1e5, t.c3, 'x4', 0.5 FROM s WHERE d=6 AND e<>'7''8'")
-    assert form is not None
-    assert form.text == "SELECT a1, \"b 2\", 1e5, t.c3, 'x0', 0.0 FROM s WHERE d=0 AND e<>'0''0'"
+def located(query: ParsedQuery) -> list[object]:
+    """Return the text, the tree, and the position in the text of each node but the literals."""
+    text = SplicedText(query, ())
+    spans = [text.span(node) for node in query.tree.walk() if not isinstance(node, exp.Literal)]
+    tables = [(table.start, table.end) for table in query.tables]
+    return [query.text, repr(query.tree), spans, tables, query.edits, query.marks]

@@ -13,6 +13,7 @@ from accel_dask.model.names import folded
 from accel_dask.model.serving.ticket import DATA_TABLE
 from accel_dask.model.type_names import VALUE_BYTES, fields_of
 from accel_dask.query_planner.bind.scopes import Names
+from accel_dask.query_planner.gate.places import value_spans
 from accel_dask.query_planner.physical import SplicedText
 from accel_dask.query_planner.plan import Scan
 
@@ -37,7 +38,7 @@ class UsedColumns:
     def _words(self) -> Counter[str]:
         """The number of occurrences of each name in the SQL text."""
         text = self._parsed.text
-        for start, end in self._without:
+        for start, end in (*self._without, *value_spans(self._parsed)):
             text = text[:start] + " " * (end - start) + text[end:]
         return Counter(
             folded(quoted.replace('""', '"') or plain) for quoted, plain in _NAMES.findall(text)
@@ -67,9 +68,8 @@ class UsedColumns:
         """Return the used columns of the scan's table in order. There is always at least one."""
         if self._without:
             return self._find_used(scan)
-        # Words inside literals can only add columns, so the result is valid for the whole statement
-        # form.
-        columns, key = scan.route.columns, (scan.reference.start, scan.route.table)
+        # The values of conditions are ignored, so the result applies to the whole statement form.
+        columns, key = scan.route.columns, (id(scan.reference.node), scan.route.table)
         known = self._parsed.facts.of(_CachedColumns).get(key)
         if known is not None and known[0] is columns:
             return known[1]

@@ -1,1 +1,1 @@
-"""Plans that are used again: by statement, and by its form. Entry: `plans`."""
+"""The cache of plans, by statement and by statement form. The entry point is `plans.PlanCache`."""

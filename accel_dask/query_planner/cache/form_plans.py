@@ -1,15 +1,14 @@
-"""Plans of one form of statements: new values mostly give a plan that was made before.
+"""Plan templates, which give the plan for new values of a statement form without planning.
 
-Values decide which shards may match. All else of a plan follows from those, from the form and from
-what is routed where; so where other values of a form leave the same shards, their plan is this one
-with their text put in. Plans over rollups are not kept so: values decide in more ways which of
-them answers.
+The values of conditions only decide which shards may match. Everything else in a plan follows from
+those shards, the form and the routing table. So if two statements of one form read the same shards,
+their plans differ only in the values. Datasets with rollups are excluded, because the values also
+decide which rollup can be used.
 """
 
 from __future__ import annotations
 
 import logging
-import re
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from typing import Final, NamedTuple
@@ -17,41 +16,37 @@ from typing import Final, NamedTuple
 from accel_dask.model.routing import DatasetRoute, ExecutorRoute, RoutingTable
 from accel_dask.model.tenant import Quota
 from accel_dask.query_planner.bind.scopes import Names
+from accel_dask.query_planner.cache.pruning import FormPruning, ShardMasks, Values
 from accel_dask.query_planner.distribute.split import split
 from accel_dask.query_planner.gate.places import with_values
 from accel_dask.query_planner.log_privacy import without_text
 from accel_dask.query_planner.month_starts import optimize_date_trunc
 from accel_dask.query_planner.plan import Fragment, PlanContext, QueryDraft, QueryPlan
-from accel_dask.query_planner.prune.values import Kept, ValueFilters, Values
-from accel_dask.query_planner.recently_used import RecentlyUsed
 from accel_dask.query_planner.route import executors_of, in_order
+from accel_dask.sql_text.cache import BoundedCache
 from accel_dask.sql_text.literals import without_literals
+from accel_dask.sql_text.templates import SqlTemplate, marker
 
 log = logging.getLogger(__name__)
 
 _MAX_SQL: Final = 16 * 1024
-"""Characters of a fragment that is kept so."""
-_MAX_SPREAD: Final = 300
-
-_FIRST_MARK: Final = 0xE000
-_MAX_MARKS: Final = 0xF900 - _FIRST_MARK
-_MARKED: Final = re.compile(r"([\ue000-\uf8ff])\1*")
-"""Characters that stand for nothing, each for one value for as long as this is: no statement that
-has a form holds them."""
+"""The limit on the total length of the SQL in a template, in characters."""
+_PLAN_BYTES: Final = 2048
+"""The estimated size of a plan without its SQL."""
 
 
 @dataclass(slots=True, eq=False)
-class Basis:
-    """What plans were made on: they hold for as long as this does."""
+class PlanInputs:
+    """The routes and the quota from which plans were made. The plans are valid while these are."""
 
     routing: RoutingTable
-    """The latest that is the same for them."""
+    """The latest routing table that is known to contain `routes`."""
     quota: Quota
     routes: tuple[DatasetRoute, ...]
-    """What they read; none: they may run on any executor of that very table."""
+    """The datasets that the plans read. If empty, the plans depend on the whole routing table."""
 
-    def holds(self, context: PlanContext) -> bool:
-        """Whether a new plan would be the same."""
+    def are_current(self, context: PlanContext) -> bool:
+        """Return whether planning in `context` would give the same plans."""
         if self.routing is not context.routing:
             now = context.routing
             if not self.routes or self.routing.alike != now.alike:
@@ -62,58 +57,47 @@ class Basis:
         return self.quota is context.quota or self.quota == context.quota
 
 
-class KeptPlan(NamedTuple):
-    """A plan, and for how long it holds."""
+class CachedPlan(NamedTuple):
+    """A plan and the inputs that decide whether it is still valid."""
 
     plan: QueryPlan
-    basis: Basis
+    inputs: PlanInputs
 
 
-class _Text(NamedTuple):
-    """SQL without its values."""
-
-    pieces: tuple[str, ...]
-    """Pieces of text and, between them, values."""
-    holes: tuple[tuple[int, int], ...]
-    """Index into `pieces` of each value, and its number."""
-
-    def filled(self, values: Values) -> str:
-        pieces = list(self.pieces)
-        for at, number in self.holes:
-            pieces[at] = values[number]
-        return "".join(pieces)
+def estimated_bytes(plan: QueryPlan) -> int:
+    """Estimate the memory that a cached plan retains."""
+    return _PLAN_BYTES + 2 * (len(plan.sql) + sum(map(len, _physical_sql(plan))))
 
 
-class _Pattern(NamedTuple):
-    """A plan without its values."""
+class _PlanTemplate(NamedTuple):
+    """A plan with slots in place of its values."""
 
     plan: QueryPlan
-    """For some values."""
+    """The plan from which the template was made."""
     fragment: Fragment
-    """Its own, of marks in place of values."""
-    text: _Text
-    """Of the fragment."""
-    parts: tuple[tuple[_Text, ...], ...]
-    """Of the parts of each of its inputs."""
+    """The fragment of that plan, with markers in place of the values."""
+    sql: SqlTemplate
+    parts: tuple[tuple[SqlTemplate, ...], ...]
+    """The SQL of each part of each input of the fragment."""
     hot: tuple[ExecutorRoute, ...]
-    """Candidates, as `cold`, which come after them."""
+    """The candidate executors that are tried before the `cold` ones."""
     cold: tuple[ExecutorRoute, ...]
 
-    def filled(self, sql: str, values: Values, seed: str) -> QueryPlan:
-        """The plan of `sql`, which has `values`."""
+    def fill(self, sql: str, values: Values, seed: str) -> QueryPlan:
+        """Return the plan of the statement `sql`, which contains `values`."""
         plan, fragment = self.plan, self.fragment
         candidates = fragment.candidates
         if len(candidates) > 1:
             candidates = (*in_order(self.hot, seed), *in_order(self.cold, seed))
-        inputs = tuple(
+        inputs = fragment.inputs and tuple(
             replace(
                 source,
                 parts=tuple(
-                    replace(part, sql=text.filled(values))
-                    for part, text in zip(source.parts, texts, strict=True)
+                    replace(part, sql=template.fill(values))
+                    for part, template in zip(source.parts, templates, strict=True)
                 ),
             )
-            for source, texts in zip(fragment.inputs, self.parts, strict=True)
+            for source, templates in zip(fragment.inputs, self.parts, strict=True)
         )
         return QueryPlan(
             tenant=plan.tenant,
@@ -122,7 +106,7 @@ class _Pattern(NamedTuple):
             fragments=(
                 Fragment(
                     kind=fragment.kind,
-                    sql=self.text.filled(values),
+                    sql=self.sql.fill(values),
                     tokens=fragment.tokens,
                     candidates=candidates,
                     inputs=inputs,
@@ -133,51 +117,58 @@ class _Pattern(NamedTuple):
             verdict=plan.verdict,
             reasons=plan.reasons,
             routes=plan.routes,
+            parameters=plan.parameters,
         )
 
 
-_Case = tuple[tuple[str, ...], tuple[int, ...]]
-"""Where no executor has everything: the order of executors, which decides who reads what, and of
-each value the first one that equals it, for inputs that are equal are one."""
-_Key = tuple["FormPlans", Kept, _Case | None]
-PatternCache = RecentlyUsed[_Key, _Pattern | None]
-"""None: seen once. How a query is cut into parts is only learned where it comes again."""
+class _Distributed(NamedTuple):
+    """The entry for shards that no single executor has. Their templates have a longer key."""
+
+    executors: tuple[ExecutorRoute, ...]
+    """All executors of the tenant."""
+
+
+_Distribution = tuple[tuple[str, ...], tuple[int, ...]]
+"""The order of the executors, which decides where each shard is read, and for each value the
+position of the first equal value, because equal inputs are merged."""
+_Key = tuple[object, ShardMasks, _Distribution | None]
+TemplateCache = BoundedCache[_Key, _PlanTemplate | _Distributed]
+"""The templates of all forms, which share one budget."""
 
 
 class FormPlans:
-    """Plans without their values, all on one basis."""
+    """The plan templates of one statement form, for one set of inputs."""
 
-    def __init__(self, basis: Basis, patterns: PatternCache) -> None:
-        """`patterns`: those of all forms, so that together they have a limit."""
-        self.basis: Final = basis
-        self._patterns: Final = patterns
-        self._spread: RecentlyUsed[Kept, tuple[ExecutorRoute, ...]] = RecentlyUsed(_MAX_SPREAD)
-        """All executors of the tenant, for shards that none of them has together."""
-        self._is_new = True
-        self._filters: ValueFilters | None = None
-        """None: values decide more than is read of them."""
+    def __init__(self, inputs: PlanInputs, templates: TemplateCache) -> None:
+        self.inputs: Final = inputs
+        self._templates: Final = templates
+        self._id: Final = object()
+        """Identifies this form in `templates` without keeping its syntax tree in memory."""
+        self._is_analyzed = False
+        self._pruning: FormPruning | None = None
+        """None if the values may affect more than the pruning."""
 
-    def filled(
+    def find(
         self, sql: str, values: Values, context: PlanContext, *, has_tree: bool = False
-    ) -> KeptPlan | None:
-        """The plan of `sql`, which has `values`; None: none is known that fits them. Some values
-        are only understood with the form's tree in hand."""
+    ) -> CachedPlan | None:
+        """Return the plan of `sql`, which contains `values`, or None if no template applies.
+
+        `has_tree` states that the caller has exclusive use of the form's syntax tree.
+        """
         try:
-            if has_tree and not (self._filters and self._filters.look_at(values)):
-                return None
-            kept = None if self._filters is None else self._filters.kept(values)
-            if kept is None:
+            masks = self._pruning.masks(values, has_tree=has_tree) if self._pruning else None
+            if masks is None:
                 return None
             seed = context.seed or sql
-            key = self._key(kept, values, seed)
-            pattern = self._patterns.get(key)
-            if pattern is None:
+            entry = self._templates.get((self._id, masks, None))
+            if isinstance(entry, _Distributed):
+                entry = self._templates.get((self._id, masks, _distribution(entry, values, seed)))
+            if not isinstance(entry, _PlanTemplate):
                 return None
-            self._patterns.keep(key, pattern)
-            return KeptPlan(pattern.filled(sql, values, seed), self.basis)
-        except Exception as error:  # the passes plan it as well: this must not cost the answer
+            return CachedPlan(entry.fill(sql, values, seed), self.inputs)
+        except Exception as error:  # A bug here must not fail the query: it is planned normally.
             log.exception(
-                "a plan that is kept by its form is not used: %s",
+                "Failed to use a plan template for the statement: %s",
                 without_literals(sql),
                 exc_info=without_text(error),
             )
@@ -186,12 +177,12 @@ class FormPlans:
     def learn(
         self, draft: QueryDraft, plan: QueryPlan, values: Values, context: PlanContext
     ) -> None:
-        """Keep `plan`, which `draft` has become and nobody else fills meanwhile."""
+        """Store a template of `plan`, which was made from `draft`. Requires the syntax tree."""
         try:
             self._learn(draft, plan, values, context)
-        except Exception as error:  # as above
+        except Exception as error:  # A bug here must not fail the query, which has its plan.
             log.exception(
-                "a plan is not kept by its form: %s",
+                "Failed to create a plan template for the statement: %s",
                 without_literals(plan.sql),
                 exc_info=without_text(error),
             )
@@ -199,43 +190,37 @@ class FormPlans:
     def _learn(
         self, draft: QueryDraft, plan: QueryPlan, values: Values, context: PlanContext
     ) -> None:
-        assert draft.parsed is not None
-        if self._is_new:
-            self._is_new, self._filters = False, _filters(draft, plan)
-        if self._filters is None:
+        if not self._is_analyzed:
+            self._is_analyzed, self._pruning = True, _form_pruning(draft, plan)
+        masks = self._pruning.masks(values, has_tree=True) if self._pruning else None
+        if masks is None or draft.is_rewritten or sum(map(len, _physical_sql(plan))) > _MAX_SQL:
             return
-        self._filters.look_at(values)
-        kept = self._filters.kept(values)
-        if kept is None or sum(map(len, _texts(plan.fragments[0]))) > _MAX_SQL:
-            return
+        key: _Key = (self._id, masks, None)
         if draft.spread is not None:
-            self._spread.keep(kept, executors_of(context))
-        key = self._key(kept, values, context.seed or plan.sql)
-        if draft.spread is not None and key not in self._patterns:
-            self._patterns.keep(key, None)
-            return
-        pattern = _pattern(draft, plan, values, context)
-        if pattern is not None:
-            self._patterns.keep(key, pattern)
-
-    def _key(self, kept: Kept, values: Values, seed: str) -> _Key:
-        """What decides the plan."""
-        executors = self._spread.get(kept)
-        if executors is None:
-            return self, kept, None
-        order = tuple(executor.address for executor in in_order(executors, seed))
-        return self, kept, (order, tuple(map(values.index, values)))
+            entry = _Distributed(executors_of(context))
+            self._templates.put(key, entry)
+            key = (self._id, masks, _distribution(entry, values, context.seed or plan.sql))
+            # Splitting is expensive, so it is only repeated for a distribution that recurs.
+            if self._templates.get(key) is None:
+                self._templates.put(key, entry)
+                return
+        if template := _template(draft, plan, values, context):
+            self._templates.put(key, template, 3 * estimated_bytes(plan))
 
 
-def _filters(draft: QueryDraft, plan: QueryPlan) -> ValueFilters | None:
-    """What values decide of the shards that are read; None: they may decide more."""
+def _distribution(entry: _Distributed, values: Values, seed: str) -> _Distribution:
+    order = tuple(executor.address for executor in in_order(entry.executors, seed))
+    return order, tuple(map(values.index, values))
+
+
+def _form_pruning(draft: QueryDraft, plan: QueryPlan) -> FormPruning | None:
+    """Return the pruning of the form, or None if its values may affect more than the pruning."""
     assert draft.parsed is not None
     if (
         draft.is_rewritten
         or not draft.scans
         or any(scan.route.rollups for scan in draft.scans)
-        or plan.parameters
-        or not 0 < len(draft.parsed.places) <= _MAX_MARKS
+        or not draft.parsed.places
         or len(plan.fragments) != 1
     ):
         return None
@@ -243,65 +228,53 @@ def _filters(draft: QueryDraft, plan: QueryPlan) -> ValueFilters | None:
     if not names.bindings.is_complete:
         return None
     routes = {node: scan.route for node, scan in names.scans.items()}
-    return ValueFilters(names.bindings, routes, draft.parsed.places)
+    return FormPruning(names.bindings, routes, draft.parsed.places)
 
 
-def _texts(fragment: Fragment) -> Iterator[str]:
-    yield fragment.sql
-    for source in fragment.inputs:
-        yield from (part.sql for part in source.parts)
+def _physical_sql(plan: QueryPlan) -> Iterator[str]:
+    for fragment in plan.fragments:
+        yield fragment.sql
+        for source in fragment.inputs:
+            yield from (part.sql for part in source.parts)
 
 
-def _pattern(
+def _template(
     draft: QueryDraft, plan: QueryPlan, values: Values, context: PlanContext
-) -> _Pattern | None:
-    """None: `plan` is not what comes of it."""
-    # Where parts are spread, inputs that are equal are one: there equal values have equal marks.
-    numbers = range(len(values)) if draft.spread is None else map(values.index, values)
-    marks = [
-        chr(_FIRST_MARK + number) * len(value)
-        for number, value in zip(numbers, values, strict=True)
-    ]
-    marked = _cut_with(marks, draft, context, values)
+) -> _PlanTemplate | None:
+    """Return the template of `plan`, or None if filling it would not reproduce `plan`."""
+    # A distributed plan merges equal inputs, so equal values must have equal markers there.
+    slots = range(len(values)) if draft.spread is None else map(values.index, values)
+    marked = _split_with([marker(slot) for slot in slots], draft, context, values)
     (fragment,) = marked.fragments
     candidates = plan.fragments[0].candidates
-    pattern = _Pattern(
+    template = _PlanTemplate(
         plan=plan,
         fragment=fragment,
-        text=_text(fragment.sql),
-        parts=tuple(tuple(_text(part.sql) for part in source.parts) for source in fragment.inputs),
+        sql=SqlTemplate.parse(fragment.sql),
+        parts=tuple(
+            tuple(SqlTemplate.parse(part.sql) for part in source.parts)
+            for source in fragment.inputs
+        ),
         hot=tuple(executor for executor in candidates if not executor.is_cold),
         cold=tuple(executor for executor in candidates if executor.is_cold),
     )
-    texts = (pattern.text, *(text for texts in pattern.parts for text in texts))
-    has_values = all(number < len(values) for text in texts for _, number in text.holes)
-    has_reasons = plan.reasons[len(plan.reasons) - len(marked.reasons) :] == marked.reasons
-    if not (has_values and has_reasons):
+    if plan.reasons[len(plan.reasons) - len(marked.reasons) :] != marked.reasons:
         return None
-    return pattern if pattern.filled(plan.sql, values, context.seed or plan.sql) == plan else None
+    return template if template.fill(plan.sql, values, context.seed or plan.sql) == plan else None
 
 
-def _text(sql: str) -> _Text:
-    """`sql`, which has marks."""
-    pieces: list[str] = []
-    holes: list[tuple[int, int]] = []
-    at = 0
-    for mark in _MARKED.finditer(sql):
-        pieces += (sql[at : mark.start()], "")
-        holes.append((len(pieces) - 1, ord(mark[1]) - _FIRST_MARK))
-        at = mark.end()
-    return _Text((*pieces, sql[at:]), tuple(holes))
-
-
-def _cut_with(
-    marks: list[str], draft: QueryDraft, context: PlanContext, values: Values
+def _split_with(
+    markers: list[str], draft: QueryDraft, context: PlanContext, values: Values
 ) -> QueryDraft:
-    """`draft`, which is routed, with fragments of `marks` in place of `values`: nothing in how they
-    are cut can come of a value."""
+    """Split the routed `draft` again with `markers`, so that `values` cannot affect the split."""
     assert draft.parsed is not None
     try:
-        parsed = with_values(draft.parsed, marks)
-        marked = replace(draft, parsed=parsed, reasons=(), fragments=())
+        parsed = with_values(draft.parsed, markers)
+        scans = tuple(
+            replace(scan, reference=reference)
+            for scan, reference in zip(draft.scans, parsed.tables, strict=True)
+        )
+        marked = replace(draft, parsed=parsed, scans=scans, reasons=(), fragments=())
         return optimize_date_trunc(split(marked, context), context)
     finally:
         with_values(draft.parsed, values)

@@ -1,63 +1,92 @@
-"""Everything that is known of a tenant's statements that differ in values only."""
+"""The cached state of the statements that differ only in the values of their conditions."""
 
 from __future__ import annotations
 
+import threading
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import Final
 
-from accel_dask.query_planner.cache.form_plans import Basis, FormPlans, KeptPlan, PatternCache
+from accel_dask.query_planner.cache.form_plans import (
+    CachedPlan,
+    FormPlans,
+    PlanInputs,
+    TemplateCache,
+)
+from accel_dask.query_planner.cache.pruning import Values
+from accel_dask.query_planner.gate.copies import copy_parsed
 from accel_dask.query_planner.gate.places import values_of, with_values
 from accel_dask.query_planner.pipeline import drafted, plan_of, plan_query
 from accel_dask.query_planner.plan import ParsedQuery, PlanContext, QueryDraft
-from accel_dask.query_planner.prune.values import Values
-from accel_dask.sql_text.literals import Form
+from accel_dask.sql_text.cache import MAX_INLINE_LENGTH
+from accel_dask.sql_text.forms import Form
 
 
 class KnownForm:
-    """Owns the parsed tree, with the facts that passes found out of it, and the plans made of it.
+    """The syntax tree of a statement form, and the plan templates made from it.
 
-    Safe to use from several threads: the tree is in the hands of one query at a time, and another
-    one is planned as if nothing was known.
+    Thread-safe. One statement uses the tree at a time, and a concurrent one is parsed separately.
     """
 
-    def __init__(self, parsed: ParsedQuery, patterns: PatternCache) -> None:
+    def __init__(self, parsed: ParsedQuery, templates: TemplateCache) -> None:
         self.parsed: Final = parsed
-        """One of the statements."""
-        self._free = [True]
-        """Empty while a query has the tree."""
-        self._patterns = patterns
+        """The first statement of the form."""
+        self._tree_lock: Final = threading.Lock()
+        self._templates: Final = templates
         self._plans: FormPlans | None = None
 
-    def plan(self, sql: str, form: Form, context: PlanContext) -> KeptPlan:
-        """As `plan_query`, of a statement that `parsed` fits."""
-        values = values_of(self.parsed, sql, form)
-        plans = self._plans
-        if plans is not None and not plans.basis.holds(context):
-            plans = None
-        kept = None if plans is None else plans.filled(sql, values, context)
-        if kept is not None:
-            return kept
-        try:
-            self._free.pop()
-        except IndexError:
-            plan = plan_query(sql, context)
-            return KeptPlan(plan, Basis(context.routing, context.quota, plan.routes))
-        try:
-            kept = None if plans is None else plans.filled(sql, values, context, has_tree=True)
-            return kept or self._made(sql, values, plans, context)
-        finally:
-            self._free.append(True)
+    def find(self, form: Form, context: PlanContext) -> CachedPlan | None:
+        """Return the plan of a statement that fits `parsed`, or None if that is expensive."""
+        plans = self._current_plans(context)
+        if plans is None:
+            return None
+        values = values_of(self.parsed, form)
+        found = plans.find(form.text, values, context)
+        if found is not None or sum(map(len, values)) > MAX_INLINE_LENGTH:
+            return found
+        with self._tree() as has_tree:
+            return plans.find(form.text, values, context, has_tree=True) if has_tree else None
 
-    def _made(
+    def plan(self, form: Form, context: PlanContext) -> CachedPlan:
+        """Plan a statement that fits `parsed`. Raises the same errors as `plan_query`."""
+        with self._tree() as has_tree:
+            if not has_tree:
+                plan = plan_query(form.text, context)
+                return CachedPlan(plan, PlanInputs(context.routing, context.quota, plan.routes))
+            plans, values = self._current_plans(context), values_of(self.parsed, form)
+            found = plans and plans.find(form.text, values, context, has_tree=True)
+            return found or self._run_passes(form.text, values, plans, context)
+
+    def private_copy(self, form: Form) -> ParsedQuery | None:
+        """Return a statement that fits `parsed` with its own tree, or None if the tree is busy."""
+        with self._tree() as has_tree:
+            if not has_tree:
+                return None
+            return with_values(copy_parsed(self.parsed), values_of(self.parsed, form))
+
+    def _current_plans(self, context: PlanContext) -> FormPlans | None:
+        plans = self._plans
+        return plans if plans is not None and plans.inputs.are_current(context) else None
+
+    @contextmanager
+    def _tree(self) -> Iterator[bool]:
+        """Try to reserve the syntax tree without waiting, and yield whether that succeeded."""
+        is_acquired = self._tree_lock.acquire(blocking=False)
+        try:
+            yield is_acquired
+        finally:
+            if is_acquired:
+                self._tree_lock.release()
+
+    def _run_passes(
         self, sql: str, values: Values, plans: FormPlans | None, context: PlanContext
-    ) -> KeptPlan:
-        """What the passes make, learned into `plans`, or into new ones."""
-        parsed = with_values(self.parsed, values)
-        draft = drafted(QueryDraft(sql=sql, parsed=parsed), context)
+    ) -> CachedPlan:
+        draft = drafted(QueryDraft(sql=sql, parsed=with_values(self.parsed, values)), context)
         plan = plan_of(draft, context)
         is_first = self._plans is None
         if plans is None:
-            basis = Basis(context.routing, context.quota, plan.routes)
-            plans = self._plans = FormPlans(basis, self._patterns)
-        if not is_first:  # much comes once and never again
+            inputs = PlanInputs(context.routing, context.quota, plan.routes)
+            plans = self._plans = FormPlans(inputs, self._templates)
+        if not is_first:  # Many forms occur only once, and are not worth a template.
             plans.learn(draft, plan, values, context)
-        return KeptPlan(plan, plans.basis)
+        return CachedPlan(plan, plans.inputs)

@@ -1,99 +1,141 @@
-"""Plans by statement: the way to a plan for whoever answers queries.
+"""The plan cache, through which the gateway plans statements.
 
-A plan is for the very values of its statement, which decide what is pruned. What does not depend on
-them is owned by a `KnownForm`, and shared by all statements that differ in values only.
+A plan is specific to the values in its statement, because they decide which shards are pruned. The
+work that does not depend on them is stored in a `KnownForm` and shared by all statements of a form.
 """
 
 from __future__ import annotations
 
 from collections.abc import Hashable
+from contextlib import nullcontext
+from dataclasses import replace
 from typing import Final
 
-from accel_dask.model.ids import TenantId
+from accel_dask.errors import QueryError
 from accel_dask.query_planner.bind.resolve import resolve
-from accel_dask.query_planner.cache.form_plans import KeptPlan, PatternCache
+from accel_dask.query_planner.cache.form_plans import CachedPlan, TemplateCache, estimated_bytes
 from accel_dask.query_planner.cache.known_form import KnownForm
-from accel_dask.query_planner.gate.copies import copy_parsed
-from accel_dask.query_planner.gate.places import (
-    fits,
-    parse_with_places,
-    plain_form,
-    values_of,
-    with_values,
-)
+from accel_dask.query_planner.gate.parse import parse
+from accel_dask.query_planner.gate.places import parse_with_places
 from accel_dask.query_planner.gate.statement import check_complexity
 from accel_dask.query_planner.plan import ParsedQuery, PlanContext, QueryDraft, QueryPlan
-from accel_dask.query_planner.recently_used import RecentlyUsed
-from accel_dask.sql_text.literals import Form
-
-_MAX_FORMS: Final = 300
-"""Their trees cost memory."""
-_MAX_VARIANTS: Final = 4
-"""Of one form, for other literals that are no values."""
-
-_Limits = tuple[tuple[str, int], ...]
+from accel_dask.sql_text.cache import (
+    DEFAULT_BUDGET,
+    TREE_BYTES_PER_CHARACTER,
+    BoundedCache,
+    CacheBudget,
+    Turn,
+)
+from accel_dask.sql_text.forms import DUCKDB, Form
 
 
 class PlanCache:
-    """Plans used last. Safe to use from several threads: a plan that is made twice is only wasted
-    work."""
+    """An LRU cache of plans, by statement and by statement form. Thread-safe.
 
-    def __init__(self, capacity: int = 1000) -> None:
-        self._plans: RecentlyUsed[tuple[TenantId, _Limits, str], KeptPlan] = RecentlyUsed(capacity)
-        self._forms: RecentlyUsed[tuple[TenantId, _Limits, str], tuple[KnownForm, ...]] = (
-            RecentlyUsed(min(capacity, _MAX_FORMS))
-        )
-        self._patterns: PatternCache = RecentlyUsed(capacity)
+    The methods enter `turn` around parsing and planning, but not for a cache hit.
+    """
+
+    def __init__(self, budget: CacheBudget = DEFAULT_BUDGET) -> None:
+        self._plans: Final = BoundedCache[Hashable, CachedPlan](budget.split(4))
+        self._templates: Final[TemplateCache] = BoundedCache(budget.split(8))
+        self._fixed: Final = BoundedCache[Hashable, tuple[int, ...]](budget.split(8))
+        """The positions of the fixed literals of each form, whose values select a `KnownForm`."""
+        self._forms: Final = BoundedCache[Hashable, KnownForm](budget.split(2))
 
     def __len__(self) -> int:
         return len(self._plans)
 
-    def plan(self, sql: str, context: PlanContext) -> QueryPlan:
-        """As `plan_query`, of a `context` that rules out no executor or shard."""
-        key = context.tenant, context.asked, sql
-        kept = self._plans.get(key)
-        if kept is None or not kept.basis.holds(context):
-            form = plain_form(sql)
-            kept = self._known(sql, form, context).plan(sql, form, context)
-        self._plans.keep(key, kept)
-        return kept.plan
+    def plan(self, sql: str, context: PlanContext, turn: Turn = nullcontext) -> QueryPlan:
+        """Return the plan that `plan_query` would make. `context` must not exclude anything.
 
-    def check(self, sql: str, context: PlanContext) -> None:
-        """The gate, and whether all tables are known and served; nothing about executors.
+        Statements that differ only in comments get the same plan, except for `QueryPlan.sql`.
 
         Raises:
-            QueryError, NotResident: as `plan_query`.
+            QueryError: If the gate rejects the statement, or it names an unknown table.
+            NotResident: If no executor can run the statement now.
         """
-        known = self._known(sql, plain_form(sql), context)
+        if plan := self._cached_plan(sql, context):
+            return plan
+        form = DUCKDB.form(sql)
+        if form.text == sql:
+            return self._plan(sql, form, context, turn)
+        plan = self._cached_plan(form.text, context) or self._plan(sql, form, context, turn)
+        return replace(plan, sql=sql)
+
+    def check(self, sql: str, context: PlanContext, turn: Turn = nullcontext) -> None:
+        """Check that the gate accepts `sql` and that its datasets are served, ignoring executors.
+
+        Raises:
+            QueryError: If the gate rejects the statement, or it names an unknown table.
+            NotResident: If one of its datasets has no epoch that is ready.
+        """
+        if self._cached_plan(sql, context):
+            return
+        known = self._known(sql, DUCKDB.form(sql), context, turn)
         resolve(QueryDraft(sql=sql, parsed=known.parsed), context)
 
-    def statement(self, sql: str, context: PlanContext) -> ParsedQuery:
+    def statement(self, sql: str, context: PlanContext, turn: Turn = nullcontext) -> ParsedQuery:
         """Return `sql` as it passed the gate, with a syntax tree that belongs to the caller.
 
-        The statement is parsed only if its statement form is not cached.
+        The statement is parsed only if its statement form is not cached or is in use.
 
         Raises:
             QueryError: If the gate rejects the statement.
         """
-        form = plain_form(sql)
-        parsed = self._known(sql, form, context).parsed
+        form = DUCKDB.form(sql)
+        parsed = self._known(sql, form, context, turn).private_copy(form)
+        if parsed is None:
+            with turn():
+                parsed = parse_with_places(form, context)
         check_complexity(parsed.joins, parsed.set_operations, context.quota)
-        return with_values(copy_parsed(parsed), values_of(parsed, sql, form))
+        return parsed
 
-    def form_key(self, sql: str, context: PlanContext) -> Hashable:
-        """Equal for statements that differ only in values of conditions. Raises as `check`."""
-        parsed = self._known(sql, plain_form(sql), context).parsed
+    def form_key(self, sql: str, context: PlanContext, turn: Turn = nullcontext) -> Hashable:
+        """Return a key that is equal for statements that differ only in the values of conditions.
+
+        Raises:
+            QueryError: If the gate rejects the statement.
+        """
+        parsed = self._known(sql, DUCKDB.form(sql), context, turn).parsed
         return parsed.form, parsed.fixed
 
-    def _known(self, sql: str, form: Form, context: PlanContext) -> KnownForm:
+    def _known(self, sql: str, form: Form, context: PlanContext, turn: Turn) -> KnownForm:
+        if known := self._find(form, context):
+            return known
+        with turn():
+            return self._parse(sql, form, context)
+
+    def _cached_plan(self, sql: str, context: PlanContext) -> QueryPlan | None:
+        cached = self._plans.get((context.tenant, context.asked, sql))
+        return cached.plan if cached is not None and cached.inputs.are_current(context) else None
+
+    def _plan(self, sql: str, form: Form, context: PlanContext, turn: Turn) -> QueryPlan:
+        known = self._find(form, context)
+        cached = known.find(form, context) if known else None
+        if cached is None:
+            with turn():
+                # Another statement of this form may have been parsed while this one waited.
+                known = known or self._find(form, context) or self._parse(sql, form, context)
+                cached = known.plan(form, context)
         key = context.tenant, context.asked, form.text
-        variants = self._forms.get(key) or ()
-        for known in variants:
-            if fits(known.parsed, sql, form):
-                break
-        else:
-            known = KnownForm(parse_with_places(sql, form, context), self._patterns)
-        if not variants or variants[0] is not known:
-            variants = (known, *(other for other in variants if other is not known))[:_MAX_VARIANTS]
-        self._forms.keep(key, variants)
+        self._plans.put(key, cached, estimated_bytes(cached.plan))
+        return cached.plan
+
+    def _find(self, form: Form, context: PlanContext) -> KnownForm | None:
+        key = context.tenant, context.asked, form.key
+        positions = self._fixed.get(key)
+        if positions is None:
+            return None
+        return self._forms.get((key, *[(n, form.literals[n]) for n in positions]))
+
+    def _parse(self, sql: str, form: Form, context: PlanContext) -> KnownForm:
+        try:
+            parsed = parse_with_places(form, context)
+        except QueryError:
+            if form.text != sql:  # Report the line and column in the text with its comments.
+                parse(QueryDraft(sql=sql), context)
+            raise
+        known, key = KnownForm(parsed, self._templates), (context.tenant, context.asked, form.key)
+        self._fixed.put(key, tuple(number for number, _ in parsed.fixed), 2 * len(sql))
+        self._forms.put((key, *parsed.fixed), known, TREE_BYTES_PER_CHARACTER * len(form.text))
         return known

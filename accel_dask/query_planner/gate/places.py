@@ -1,113 +1,170 @@
-"""Statements that differ in the values of their conditions are parsed once.
+"""Reuses one parse for all statements that differ only in the values of their conditions.
 
-Such a value is a literal in a WHERE where neither the gate nor the parser looks at its digits.
-Another statement of the same form is the parsed one with its own digits put in; every later pass
-sees it as if it had been parsed itself. All other literals must be the same.
+A *place* is a literal or an IN list in a WHERE or ON condition, whose value neither the parser nor
+the gate examines. Substituting other values in the places is equivalent to parsing the other
+statement. All remaining literals are *fixed*: they must be equal.
 """
 
 from __future__ import annotations
 
-from bisect import bisect_left
-from collections.abc import Sequence
+import re
+from bisect import bisect_left, bisect_right
+from collections.abc import Iterator, Sequence
 from dataclasses import replace
+from itertools import accumulate
 from typing import Final
 
 from sqlglot import exp
 
 from accel_dask.query_planner.gate.parse import parse
 from accel_dask.query_planner.plan import ParsedQuery, PlanContext, QueryDraft, ValuePlace
-from accel_dask.sql_text.literals import Form, form_of
-
-_MAX_TEXT: Final = 8 * 1024
+from accel_dask.sql_text.forms import DUCKDB, Form, LiteralType
 
 _CONDITIONS: Final = (
     exp.And, exp.Or, exp.Not, exp.Paren, exp.EQ, exp.NEQ, exp.GT, exp.GTE, exp.LT, exp.LTE,
-    exp.Between, exp.In, exp.Add, exp.Sub, exp.Where,
+    exp.Between, exp.In, exp.Like, exp.ILike, exp.Add, exp.Sub, exp.Neg, exp.Where,
 )  # fmt: skip
 _AROUND_SELECTS: Final = (exp.Subquery, exp.From, exp.Join, exp.CTE, exp.With)
 _CLAUSES: Final = frozenset(["where", "from_", "joins", "with_"])
-"""Of a SELECT. What stands elsewhere may name a column, or be read by the gate."""
-_DATES: Final = frozenset([exp.DType.DATE, exp.DType.TIMESTAMP, exp.DType.TIMESTAMPNTZ])
+"""The clauses of a SELECT that can have places. Other literals may name a column or be checked."""
+_CAST_TYPES: Final = frozenset([
+    exp.DType.BIGINT, exp.DType.DATE, exp.DType.DOUBLE, exp.DType.TIMESTAMP,
+    exp.DType.TIMESTAMPNTZ, exp.DType.TIMESTAMPTZ, exp.DType.UUID,
+])  # fmt: skip
+_WIDE_SPACE: Final = re.compile(r"[\t\r\n\f]|  ")
+_STRING_OR_SPACE: Final = re.compile(r"('[^']*')|\s+")
 
 
-def plain_form(sql: str) -> Form:
-    """The form of `sql`; of one that is large or not plain to see, `sql` itself."""
-    return (form_of(sql) if len(sql) <= _MAX_TEXT else None) or Form(sql, ())
-
-
-def parse_with_places(sql: str, form: Form, context: PlanContext) -> ParsedQuery:
-    """`sql` behind the gate, with the places of its values.
+def parse_with_places(form: Form, context: PlanContext) -> ParsedQuery:
+    """Parse and gate the statement of `form`, and find its places.
 
     Raises:
-        QueryError: as `parse`.
+        QueryError: If the gate rejects the statement.
     """
-    parsed = parse(QueryDraft(sql=sql), context).parsed
+    parsed = parse(QueryDraft(sql=form.text), context).parsed
     assert parsed is not None
-    nodes = {
-        node.meta["start"]: node
-        for node in parsed.tree.find_all(exp.Literal)
-        if "start" in node.meta and _is_value(node)
-    }
-    places: list[ValuePlace] = []
-    fixed: list[tuple[int, str]] = []
-    for number, (start, end) in enumerate(form.literals):
-        place = _place(sql, number, (start, end), nodes.get(start), parsed)
-        if place is not None:
+    nodes = _value_nodes(parsed)
+    places, fixed = [], []
+    for number, offset in enumerate(form.offsets):
+        if offset in nodes and (place := _place(parsed, form, number, nodes[offset])):
             places.append(place)
         else:
-            fixed.append((number, sql[start:end]))
-    return replace(parsed, form=form.text, places=tuple(places), fixed=tuple(fixed))
+            fixed.append((number, form.literals[number]))
+    return replace(parsed, form=form.key, places=tuple(places), fixed=tuple(fixed))
 
 
-def fits(parsed: ParsedQuery, sql: str, form: Form) -> bool:
-    """Whether `sql` differs in values alone."""
-    for number, text in parsed.fixed:
-        start, end = form.literals[number]
-        if sql[start:end] != text:
-            return False
-    return parsed.form == form.text
+def fits(parsed: ParsedQuery, form: Form) -> bool:
+    """Return whether the statement of `form` differs from `parsed` only in its places."""
+    return parsed.form == form.key and all(form.literals[n] == text for n, text in parsed.fixed)
 
 
-def values_of(parsed: ParsedQuery, sql: str, form: Form) -> list[str]:
-    """What `sql`, which `parsed` fits, has in its places, without quotes."""
+def values_of(parsed: ParsedQuery, form: Form) -> list[str]:
+    """Return the SQL text in each place of a statement that `fits`."""
     literals = form.literals
     return [
-        sql[literals[place.number][0] + place.quote : literals[place.number][1] - place.quote]
+        _single_spaced(literals[place.number])
+        if type(place.node) is exp.In
+        else literals[place.number]
         for place in parsed.places
     ]
 
 
 def with_values(parsed: ParsedQuery, values: Sequence[str]) -> ParsedQuery:
-    """The statement that has `values` in the places, each as long as the one before it. Shares the
-    tree of `parsed`: one statement at a time."""
-    text, at = parsed.text, 0
+    """Return the statement that has the SQL text `values` in its places.
+
+    This modifies the tree, which the result shares with `parsed`. The caller must ensure that only
+    one statement uses the tree at a time.
+    """
+    for place, value in zip(parsed.places, values, strict=True):
+        set_value(place, value)
+    text, end = parsed.text, 0
     pieces: list[str] = []
     for place, value in zip(parsed.places, values, strict=True):
-        pieces += (text[at : place.start], value)
-        at = place.end
-        place.node.set("this", value)
-    return replace(parsed, text="".join((*pieces, text[at:])))
+        pieces += (text[end : place.start], value)
+        end = place.end
+    return _relocated(replace(parsed, text="".join((*pieces, text[end:]))), values)
 
 
-def _place(
-    sql: str, number: int, span: tuple[int, int], node: exp.Literal | None, parsed: ParsedQuery
-) -> ValuePlace | None:
-    start, end = span
-    written = sql[start:end]
-    if node is None or node.name != (written[1:-1] if node.is_string else written):
+def set_value(place: ValuePlace, value: str) -> None:
+    """Put the SQL text `value` into the tree at `place`."""
+    node = place.node
+    if isinstance(node, exp.In):
+        is_string = node.expressions[0].is_string
+        items = [exp.Literal(this=item, is_string=is_string) for item in DUCKDB.items(value)]
+        node.set("expressions", items)
+    else:
+        node.set("this", DUCKDB.value(value))
+
+
+def value_spans(parsed: ParsedQuery) -> Iterator[tuple[int, int]]:
+    """Yield the spans in `parsed.text` of the values in conditions. They may overlap."""
+    yield from ((place.start, place.end) for place in parsed.places)
+    for offset in _value_nodes(parsed):
+        if span := _token_span(parsed, offset):
+            yield span
+
+
+def _relocated(parsed: ParsedQuery, values: Sequence[str]) -> ParsedQuery:
+    """Adjust all offsets of `parsed` to its text, which already contains `values`."""
+    growth = [len(v) - (p.end - p.start) for p, v in zip(parsed.places, values, strict=True)]
+    if not any(growth):
+        return parsed
+    ends, shifts = [place.end for place in parsed.places], [0, *accumulate(growth)]
+
+    def moved(offset: int) -> int:
+        return offset + shifts[bisect_right(ends, offset)]
+
+    return replace(
+        parsed,
+        tables=tuple(replace(x, start=moved(x.start), end=moved(x.end)) for x in parsed.tables),
+        edits=tuple(replace(x, start=moved(x.start), end=moved(x.end)) for x in parsed.edits),
+        marks=tuple(replace(x, start=moved(x.start), end=moved(x.end)) for x in parsed.marks),
+        places=tuple(replace(x, start=moved(x.start), end=moved(x.end)) for x in parsed.places),
+        token_spans=tuple((moved(start), moved(end)) for start, end in parsed.token_spans),
+    )
+
+
+def _place(parsed: ParsedQuery, form: Form, number: int, first: exp.Literal) -> ValuePlace | None:
+    """Return the place of a literal of `form`, or None if the parser read it differently."""
+    written = form.literals[number]
+    node: exp.Literal | exp.In = first
+    nodes, values = [first], (DUCKDB.value(written),)
+    if form.types[number] in (LiteralType.NUMBER_LIST, LiteralType.STRING_LIST):
+        if not isinstance(first.parent, exp.In) or first.arg_key != "expressions":
+            return None
+        node, nodes = first.parent, first.parent.expressions
+        written = _single_spaced(written)
+    span = _token_span(parsed, form.offsets[number])
+    names = tuple(item.name for item in nodes)
+    if span is None or names != (values if node is first else DUCKDB.items(written)):
         return None
-    token = bisect_left(parsed.token_starts, start)
-    if token >= len(parsed.token_spans) or parsed.token_starts[token] != start:
+    if not parsed.text.startswith(written, span[0]):
         return None
-    first, last = parsed.token_spans[token]
-    if parsed.text[first:last] != written:
-        return None
-    quote = int(node.is_string)
-    return ValuePlace(number=number, quote=quote, start=first + quote, end=last - quote, node=node)
+    return ValuePlace(number=number, start=span[0], end=span[0] + len(written), node=node)
+
+
+def _token_span(parsed: ParsedQuery, offset: int) -> tuple[int, int] | None:
+    """Return the span in `parsed.text` of the token that was parsed at `offset`."""
+    token = bisect_left(parsed.token_starts, offset)
+    is_found = token < len(parsed.token_spans) and parsed.token_starts[token] == offset
+    return parsed.token_spans[token] if is_found else None
+
+
+def _single_spaced(items: str) -> str:
+    """Return a list of literals with its whitespace reduced as in `ParsedQuery.text`."""
+    if not _WIDE_SPACE.search(items):
+        return items
+    return _STRING_OR_SPACE.sub(lambda match: match[1] or " ", items)
+
+
+def _value_nodes(parsed: ParsedQuery) -> dict[int, exp.Literal]:
+    """Return the literals that are values in conditions, by the offset of their tokens."""
+    literals = parsed.tree.find_all(exp.Literal)
+    return {n.meta["start"]: n for n in literals if "start" in n.meta and _is_value(n)}
 
 
 def _is_value(literal: exp.Literal) -> bool:
-    """Whether `literal` is a value in conditions of a WHERE, and nothing above it reads it."""
+    """Return whether `literal` is an operand in a condition, and no enclosing node examines it."""
     node: exp.Expr = literal
     has_condition = False
     while (parent := node.parent) is not None:
@@ -115,7 +172,7 @@ def _is_value(literal: exp.Literal) -> bool:
             if node.arg_key not in _CLAUSES:
                 return False
         elif isinstance(parent, exp.Cast):
-            if node is not literal or parent.to.this not in _DATES:
+            if node is not literal or parent.to.this not in _CAST_TYPES:
                 return False
         elif isinstance(parent, _CONDITIONS):
             has_condition = True

@@ -16,7 +16,7 @@ from accel_dask.model.type_names import field_type
 from accel_dask.query_planner.bind.sources import FIELD, Operand, Step, kind_of
 from accel_dask.query_planner.prune.constants import calendar_day, instant, microseconds_of
 from accel_dask.query_planner.prune.predicates import HIGHEST, LOWEST, NULL, Bound, Bounds, Value
-from accel_dask.query_planner.recently_used import RecentlyUsed
+from accel_dask.sql_text.cache import BoundedCache, CacheBudget
 
 _Parse = Callable[[str], tuple[Value, Value] | None]
 """Parses a bound into a lower and an upper value, which differ if precision is lost."""
@@ -38,7 +38,7 @@ class BoundsCache:
     """
 
     def __init__(self, capacity: int = _MAX_DATASETS) -> None:
-        self._entries: RecentlyUsed[DatasetId, _Entry] = RecentlyUsed(capacity)
+        self._entries: BoundedCache[DatasetId, _Entry] = BoundedCache(CacheBudget(capacity))
 
     def __len__(self) -> int:
         return len(self._entries)
@@ -62,7 +62,7 @@ class BoundsCache:
         if entry is not None and entry.shards is route.shards:
             return entry.bounds
         entry = _Entry(route.shards, {})
-        self._entries.keep(route.dataset_id, entry)
+        self._entries.put(route.dataset_id, entry)
         return entry.bounds
 
 

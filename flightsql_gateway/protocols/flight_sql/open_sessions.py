@@ -7,7 +7,7 @@ from typing import Final
 from accel_dask.errors import InvalidQuery
 from accel_dask.model.ids import TenantId
 from accel_dask.model.principal import Principal
-from accel_dask.query_planner.recently_used import RecentlyUsed
+from accel_dask.sql_text.cache import BoundedCache, CacheBudget
 from flightsql_gateway.pipeline.service import QueryService
 from flightsql_gateway.protocols.sessions.commands import Command
 from flightsql_gateway.protocols.sessions.session import Session
@@ -21,14 +21,13 @@ class OpenSessions:
 
     def __init__(self, service: QueryService) -> None:
         self._service = service
-        self._kept: dict[Principal, RecentlyUsed[str, Session]] = {}
+        self._kept: dict[Principal, BoundedCache[str, Session]] = {}
 
     def find(self, principal: Principal, session_id: str) -> Session:
         """The session; a new one, which is not kept, if it never began a transaction."""
         kept = self._kept.get(principal)
         if kept is None or (session := kept.get(session_id)) is None:
             return Session(self._service, principal)
-        kept.keep(session_id, session)
         return session
 
     def forget(self, tenant: TenantId) -> None:
@@ -46,7 +45,9 @@ class OpenSessions:
         session = self.find(principal, session_id)
         if command is Command.BEGIN:
             session.begin()
-            self._kept.setdefault(principal, RecentlyUsed(MAX_PER_USER)).keep(session_id, session)
+            self._kept.setdefault(principal, BoundedCache(CacheBudget(MAX_PER_USER))).put(
+                session_id, session
+            )
         elif command is Command.COMMIT and not session.in_transaction:
             # gRPC connects anew without a word, so that only this can tell the client.
             raise InvalidQuery(

@@ -1,0 +1,205 @@
+"""Shard pruning for new values of a statement form, without running the planner."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, Final, NamedTuple
+
+from sqlglot import exp
+
+from accel_dask.model.routing import DatasetRoute
+from accel_dask.query_planner.bind.binder import Bindings, Filter
+from accel_dask.query_planner.bind.sources import Operand
+from accel_dask.query_planner.gate.places import set_value
+from accel_dask.query_planner.plan import ValuePlace
+from accel_dask.query_planner.prune.bounds import TableShards
+from accel_dask.query_planner.prune.conditions import predicate_of
+from accel_dask.query_planner.prune.constants import cast_constant, literal_constant, ranges_for
+from accel_dask.query_planner.prune.filters import filtered_by
+from accel_dask.query_planner.prune.predicates import (
+    HIGHEST,
+    LOWEST,
+    And,
+    Comparison,
+    Predicate,
+    Range,
+    operands,
+)
+from accel_dask.query_planner.prune.shards import BOUNDS
+from accel_dask.sql_text.forms import DUCKDB
+
+Values = Sequence[str]
+"""The SQL text in each place of a statement."""
+ShardMasks = tuple[int, ...]
+"""For each table that a statement reads, an integer with one byte per shard. The lowest bit of a
+byte is set if the shard may contain a matching row."""
+
+_Masks = Sequence[tuple[int, int]]
+"""The tables that one condition filters, each with its mask."""
+_Bounds = Sequence[tuple[Any, Any]]
+"""The lower and upper bound of a column in each shard."""
+
+_MAY_MATCH: Final[dict[str, Callable[[_Bounds, Any, Any], Sequence[int]]]] = {
+    "=": lambda bounds, low, high: [lower <= high and upper >= low for lower, upper in bounds],
+    "<": lambda bounds, _, high: [lower < high for lower, _ in bounds],
+    "<=": lambda bounds, _, high: [lower <= high for lower, _ in bounds],
+    ">": lambda bounds, low, _: [upper > low for _, upper in bounds],
+    ">=": lambda bounds, low, _: [upper >= low for _, upper in bounds],
+}
+"""The shards for which `Comparison.truths` includes TRUE."""
+
+_MAX_MEMO_ENTRIES: Final = 100
+_MAX_MEMO_LENGTH: Final = 200
+"""Results are remembered only for values of up to this many characters."""
+
+
+class FormPruning:
+    """The conditions of one statement form, on routes that do not change."""
+
+    def __init__(
+        self, bindings: Bindings, routes: Mapping[int, DatasetRoute], places: Sequence[ValuePlace]
+    ) -> None:
+        """Analyze the conditions in `bindings`. `routes` is keyed by the ID of each table node."""
+        tables = [
+            TableShards(number, routes[id(node)], BOUNDS)
+            for number, node in enumerate(bindings.nodes)
+        ]
+        self._constant_masks = [
+            _mask([shard.rows != 0 for shard in table.route.shards]) for table in tables
+        ]
+        self._conditions: list[_Condition] = []
+        numbers = {id(place.node): number for number, place in enumerate(places)}
+        for found in bindings.filters:
+            own = sorted(numbers[id(n)] for n in found.expression.walk() if id(n) in numbers)
+            condition = _Condition(found, {number: places[number] for number in own}, tables)
+            if own:
+                self._conditions.append(condition)
+            else:
+                for table, mask in condition.masks((), has_tree=True) or ():
+                    self._constant_masks[table] &= mask
+
+    def masks(self, values: Values, *, has_tree: bool) -> ShardMasks | None:
+        """Return the shards that may match `values`, or None if they cannot be determined.
+
+        Some conditions are evaluated by modifying the syntax tree, which `has_tree` permits.
+        """
+        masks = self._constant_masks.copy()
+        for condition in self._conditions:
+            found = condition.masks(values, has_tree=has_tree)
+            if found is None:
+                return None
+            for table, mask in found:
+                masks[table] &= mask
+        return tuple(masks)
+
+
+class _ShardTest(NamedTuple):
+    """The comparison of one column's bounds with one constant."""
+
+    table: int
+    position: int
+    """The position of the constant among the values of the condition."""
+    may_match: Callable[[_Bounds, Any, Any], Sequence[int]]
+    bounds: _Bounds
+    common: _Bounds
+    """The intersection of all `bounds`. A constant that matches it matches every shard."""
+
+
+class _Condition:
+    """One condition and the places in it."""
+
+    def __init__(
+        self, condition: Filter, places: Mapping[int, ValuePlace], tables: Sequence[TableShards]
+    ) -> None:
+        """Analyze `condition`. `places` is keyed by position in `Values`, in text order."""
+        self._condition = condition
+        self._numbers = tuple(places)
+        self._places = tuple(places.values())
+        self._tables = tables
+        self._memo: dict[tuple[str, ...], _Masks] = {}
+        predicate = predicate_of(condition.expression, condition.resolver.operand)
+        self._operands = tuple(operands(predicate))
+        parents = (place.node.parent for place in self._places)
+        self._casts = [node.to if isinstance(node, exp.Cast) else None for node in parents]
+        self._tests = self._simple_tests(predicate)
+
+    def masks(self, values: Values, *, has_tree: bool) -> _Masks | None:
+        own = tuple([values[number] for number in self._numbers])
+        masks = self._memo.get(own)
+        if masks is not None:
+            return masks
+        if self._tests is not None:
+            masks = self._from_tests(self._tests, own)
+        if masks is None and has_tree:
+            masks = self._from_tree(own)
+        if masks is not None and sum(map(len, own)) <= _MAX_MEMO_LENGTH:
+            if len(self._memo) >= _MAX_MEMO_ENTRIES:
+                self._memo.clear()
+            self._memo[own] = masks
+        return masks
+
+    def _from_tree(self, own: Values) -> _Masks | None:
+        for place, value in zip(self._places, own, strict=True):
+            set_value(place, value)
+        predicate = predicate_of(self._condition.expression, self._condition.resolver.operand)
+        if tuple(operands(predicate)) != self._operands:
+            return None  # The plan would name other columns as the reason for its pruning.
+        return [
+            (table, _mask(predicate.truths(self._tables[table])))
+            for table in filtered_by(self._condition, predicate)
+        ]
+
+    def _from_tests(self, tests: Sequence[_ShardTest], own: Values) -> _Masks | None:
+        ranges = self._ranges(self._operands[0], own)
+        if ranges is None:
+            return None
+        return [
+            (table, _mask(may_match(bounds, *ranges[position])))
+            for table, position, may_match, bounds, common in tests
+            if not may_match(common, *ranges[position])[0]
+        ]
+
+    def _ranges(self, operand: Operand, own: Values) -> list[Range] | None:
+        """Return the values as they compare with `operand`, or None if that is not certain."""
+        constants = []
+        try:
+            for value, cast in zip(own, self._casts, strict=True):
+                constant = literal_constant(DUCKDB.value(value), is_string=value[0] == "'")
+                if constant is not None and cast is not None:
+                    constant = cast_constant(constant, cast)
+                if constant is None:
+                    return None
+                constants.append(constant)
+        except (ValueError, OverflowError):
+            return None
+        return ranges_for(operand.kind, operand.scale, constants)
+
+    def _simple_tests(self, predicate: Predicate) -> list[_ShardTest] | None:
+        """Return tests that need no tree, or None unless a column is compared with each place."""
+        expression = self._condition.expression.unnest()
+        parts = predicate.parts if isinstance(predicate, And) else (predicate,)
+        comparisons = [part for part in parts if isinstance(part, Comparison)]
+        if not len(parts) == len(comparisons) == len(self._places) or len(set(self._operands)) != 1:
+            return None
+        if not isinstance(expression, exp.EQ | exp.LT | exp.LTE | exp.GT | exp.GTE | exp.Between):
+            return None
+        for place in self._places:
+            parent = place.node.parent
+            if (parent.parent if isinstance(parent, exp.Cast) else parent) is not expression:
+                return None
+        return [
+            self._test(table, position, comparison)
+            for table in filtered_by(self._condition, predicate)
+            for position, comparison in enumerate(comparisons)
+        ]
+
+    def _test(self, table: int, position: int, comparison: Comparison) -> _ShardTest:
+        found = self._tables[table].bounds(comparison.operand)
+        assert found is not None
+        bounds = tuple(zip(found.lowers, found.uppers, strict=True))
+        common = max(found.lowers, default=LOWEST), min(found.uppers, default=HIGHEST)
+        return _ShardTest(table, position, _MAY_MATCH[comparison.operator], bounds, (common,))
+
+
+def _mask(truths: Sequence[int]) -> int:
+    return int.from_bytes(bytes(truths))

@@ -1,0 +1,179 @@
+"""Statement forms: statements without comments, and with placeholders for their literals.
+
+A form is found with regular expressions, so that a cache can be searched without parsing. A cache
+must still confirm with its parser that each placeholder is a literal, and must add every literal
+that it cannot replace to its key.
+
+Literals with an unusual spelling (`1e5`, `E'\\n'`, `$$a$$`) remain part of the form. A statement
+that is too long, or that the dialect's tokenizer might read differently, has no placeholders.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from enum import StrEnum
+from typing import Final, NamedTuple
+
+from accel_dask.sql_text.tokens import comment_end
+
+MAX_LENGTH: Final = 8 * 1024
+"""The length in characters of the longest statement that is scanned."""
+
+_WHITESPACE: Final = " \t\r\n\f"
+_WORD: Final = r"[\w$\x80-\U0010ffff]"
+_NUMBER: Final = r"[0-9]++(?:\.[0-9]++)?+(?![\w$.])"
+_STANDARD_STRING: Final = r"'(?:[^']++|'')*+'"
+_STANDARD_NAME: Final = r'"[^"]*+"'
+_PARAMETER: Final = rf"(?<!{_WORD})\$[0-9]++(?!{_WORD})"
+_COMMENT: Final = r"--[^\r\n]*+|/\*"
+_ESCAPE: Final = re.compile(r"\\(.)|'(')")
+
+
+class LiteralType(StrEnum):
+    """The type of a placeholder."""
+
+    NUMBER = "number"
+    """An integer or a decimal without sign or exponent."""
+    STRING = "string"
+    NUMBER_LIST = "number_list"
+    """All items of an IN list that consists of numbers."""
+    STRING_LIST = "string_list"
+
+
+_TYPES: Final = {kind.value: kind for kind in LiteralType}
+_LISTS: Final = frozenset([LiteralType.NUMBER_LIST, LiteralType.STRING_LIST])
+
+LiteralValue = str | tuple[str, ...]
+"""The digits of a number, the contents of a string, or a tuple of either for a list."""
+
+
+class Form(NamedTuple):
+    """A statement, divided into its form and its literals."""
+
+    text: str
+    """The statement without comments."""
+    key: tuple[str, ...]
+    """The text between the literals, alternating with their types. Equal keys mean equal forms."""
+    literals: Sequence[str]
+    """The literals as they are written, including quotes."""
+    offsets: Sequence[int]
+    """The offset of each literal in `text`."""
+
+    @property
+    def types(self) -> Sequence[str]:
+        """The `LiteralType` of each literal."""
+        return self.key[1::2]
+
+
+class Lexicon:
+    """The lexical rules of one dialect."""
+
+    def __init__(self, *, string: str, verbatim: str, comment: str, ambiguous: str) -> None:
+        """Compile the rules, each of which is a regular expression.
+
+        Args:
+            string: A string literal that gets a placeholder.
+            verbatim: A token that remains part of the form, whatever it contains.
+            comment: A line comment, or the `/*` of a comment that can nest.
+            ambiguous: Anything else that could start a string or a comment.
+        """
+        gap = f"[{_WHITESPACE}]*+"
+        self._has_backslash_escapes: Final = "\\\\" in string
+        self._item: Final = re.compile(f"{string}|{_NUMBER}")
+        # The first lookahead lets the search skip most characters without trying the alternatives.
+        self._token: Final = re.compile(
+            rf"""(?=[-0-9'"`$#/(])(?:
+                (?P<number>(?<![\w$.]){_NUMBER})
+              | (?P<string>(?<!{_WORD}){string})
+              | \((?:(?<=\b[iI][nN]\()|(?<=\b[iI][nN]\ \()){gap}
+                (?: (?P<number_list>{_NUMBER}(?:{gap},{gap}{_NUMBER})*+)
+                  | (?P<string_list>{string}(?:{gap},{gap}{string})*+)) (?={gap}\))
+              | (?P<verbatim>{verbatim}) | (?P<comment>{comment}) | (?P<ambiguous>{ambiguous}))""",
+            re.VERBOSE | re.DOTALL,
+        )
+
+    def form(self, sql: str) -> Form:
+        """Return the form of `sql`."""
+        if len(sql) > MAX_LENGTH or "\0" in sql:
+            return Form(sql, (sql,), (), ())
+        text = self._without_comments(sql) if "--" in sql or "/*" in sql else sql
+        key: list[str] = []
+        literals, offsets, end = [], [], 0
+        for token in self._token.finditer(text):
+            group = token.lastgroup
+            if group in _TYPES:
+                start = token.start(group)
+                key += text[end:start], group
+                literals.append(token[group])
+                offsets.append(start)
+                end = token.end()
+            elif group != "verbatim":
+                return Form(sql, (sql,), (), ())
+        return Form(text, (*key, text[end:]), literals, offsets)
+
+    def values(self, form: Form) -> list[LiteralValue]:
+        """Return the value of each literal of `form`."""
+        return [
+            self.items(literal) if kind in _LISTS else self.value(literal)
+            for kind, literal in zip(form.key[1::2], form.literals, strict=True)
+        ]
+
+    def value(self, literal: str) -> str:
+        """Return the digits of a number, or the contents of a string."""
+        if literal[0] != "'":
+            return literal
+        if self._has_backslash_escapes and "\\" in literal:
+            return _ESCAPE.sub(r"\1\2", literal[1:-1])
+        return literal[1:-1].replace("''", "'")
+
+    def items(self, literal: str) -> tuple[str, ...]:
+        """Return the `value` of each item of a list."""
+        return tuple(map(self.value, self._item.findall(literal)))
+
+    def _without_comments(self, sql: str) -> str:
+        """Replace each comment and the whitespace around it by one space, or by none at the ends.
+
+        A comment that is not terminated remains.
+        """
+        pieces, start, position = [], 0, 0
+        while token := self._token.search(sql, position):
+            position = token.end()
+            if token.lastgroup == "ambiguous":
+                return sql
+            if token.lastgroup == "comment":
+                end = comment_end(sql, token.start()) if token[0] == "/*" else position
+                if end is None:
+                    return sql
+                pieces.append(sql[start : token.start()].strip(_WHITESPACE))
+                start = position = end
+        pieces.append(sql[start:].strip(_WHITESPACE))
+        return " ".join(filter(None, pieces)) if start else sql
+
+
+DUCKDB: Final = Lexicon(
+    string=_STANDARD_STRING,
+    verbatim=f"{_STANDARD_NAME}|{_PARAMETER}",
+    comment=rf"(?!/\*\+)(?:{_COMMENT})",
+    ambiguous=r"""['"`$\#]|/\*""",
+)
+"""DuckDB's SQL as the gate accepts it, which excludes escape strings, dollar quotes and hints."""
+
+POSTGRES: Final = Lexicon(
+    string=_STANDARD_STRING,
+    verbatim=(
+        rf"{_STANDARD_NAME}|{_PARAMETER}"
+        rf"|(?<=[eE])(?<!{_WORD}.)'(?:[^'\\]++|\\.|'')*+'"
+        rf"|(?<!{_WORD})(?P<tag>\$(?![0-9])[A-Za-z0-9_]*+\$).*?(?P=tag)"
+    ),
+    comment=_COMMENT,
+    ambiguous=r"""['"$]""",
+)
+
+MYSQL: Final = Lexicon(
+    string=r"'(?:[^'\\]++|''|\\['\\])*+'",
+    verbatim=rf"""`[^`\\]*+`|"(?:[^"\\]++|\\.)*+"|(?<!{_WORD})'(?:[^'\\]++|''|\\.)*+'""",
+    comment="(?!)",
+    ambiguous=r"""['"`\#]|--|/\*""",
+)
+"""MySQL's SQL after statement splitting, which removes comments and expands executable ones."""

@@ -1,0 +1,39 @@
+"""Generated SQL with slots, which caches fill with the values of each statement."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping, Sequence
+from typing import Final, NamedTuple
+
+_MARKER: Final = re.compile("'\0#([0-9]{1,9})\"''\0'")
+
+
+def marker(slot: int) -> str:
+    """Return the SQL that stands for `slot` while a template is generated.
+
+    It is a string literal that no valid statement contains, because the gate rejects NUL. It
+    includes both kinds of quotes, so it is no longer recognized once it is escaped into another
+    string or a quoted name, where a value must not be inserted unescaped.
+    """
+    return f"'\0#{slot}\"''\0'"
+
+
+class SqlTemplate(NamedTuple):
+    """SQL text with numbered slots."""
+
+    pieces: tuple[str, ...]
+    """The text around the slots at the even indexes, and room for the values at the odd ones."""
+    slots: tuple[int, ...]
+
+    @classmethod
+    def parse(cls, sql: str) -> SqlTemplate:
+        """Return the template that has a slot for each `marker` in `sql`."""
+        pieces = _MARKER.split(sql)
+        return cls(tuple(pieces), tuple(map(int, pieces[1::2])))
+
+    def fill(self, values: Sequence[str] | Mapping[int, str]) -> str:
+        """Return the SQL with `values[slot]` in each slot."""
+        pieces = list(self.pieces)
+        pieces[1::2] = [values[slot] for slot in self.slots]
+        return "".join(pieces)

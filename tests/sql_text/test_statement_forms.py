@@ -1,0 +1,54 @@
+"""Statement forms follow the lexical rules of each dialect."""
+
+from __future__ import annotations
+
+import pytest
+
+from accel_dask.sql_text.forms import DUCKDB, MAX_LENGTH, MYSQL, POSTGRES, Lexicon
+from accel_dask.sql_text.templates import SqlTemplate, marker
+
+
+@pytest.mark.parametrize(
+    ("lexicon", "sql", "values"),
+    [
+        (DUCKDB, "a1, \"b 2\", 1e5, t.c3, 'x4', 0.5, d=6, '7''8'", ["x4", "0.5", "6", "7'8"]),
+        (DUCKDB, r"$1, ?, '\1', 'é1', '--', '/*' -- 2", ["\\1", "é1", "--", "/*"]),
+        (DUCKDB, "a IN (1,2) AND b in( 'x', ',' ) AND min(3)", [("1", "2"), ("x", ","), "3"]),
+        (POSTGRES, r"E'\'1', $a$ '2 $$ $a$, /* /* 3 */ '4 */ 5", ["5"]),
+        (MYSQL, r"""`'1`, "\"2", 'a\n3', 'b\'\\''', ?""", ["b'\\'"]),
+    ],
+)
+def test_literals_are_found(lexicon: Lexicon, sql: str, values: list[object]) -> None:
+    assert lexicon.values(lexicon.form(sql)) == values
+
+
+@pytest.mark.parametrize(
+    ("lexicon", "sql"),
+    [
+        (DUCKDB, "1, 'a"),
+        (DUCKDB, "1 /* /* */"),
+        (DUCKDB, "1, $$'$$, '2'"),
+        (DUCKDB, "1, e'a' -- b"),
+        (DUCKDB, "1 /*+ hint */"),
+        (DUCKDB, "1, '\0'"),
+        (DUCKDB, "1" + " " * MAX_LENGTH),
+        (POSTGRES, r"1, €e'\', '2'"),
+        (MYSQL, "1 /*!50000 , 2 */"),
+        (MYSQL, "1 # 2"),
+    ],
+    ids=lambda value: repr(value[:20]) if isinstance(value, str) else "",
+)
+def test_ambiguous_statement_is_its_own_form(lexicon: Lexicon, sql: str) -> None:
+    assert lexicon.form(sql) == (sql, (sql,), (), ())
+
+
+def test_key_ignores_comments_and_values_but_not_types() -> None:
+    key = DUCKDB.form("a = 1 AND b IN ('x')").key
+    assert DUCKDB.form("/* c */ a = 22 -- d\n AND b IN ('y', '') --").key == key
+    assert DUCKDB.form("a = '1' AND b IN ('x')").key != key
+
+
+def test_escaped_marker_is_not_a_slot() -> None:
+    assert SqlTemplate.parse(f"a = {marker(0)}").fill(["5"]) == "a = 5"
+    for quote in "'\"":
+        assert not SqlTemplate.parse(quote + marker(0).replace(quote, quote * 2) + quote).slots
