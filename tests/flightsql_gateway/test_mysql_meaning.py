@@ -1,4 +1,4 @@
-"""MySQL's SQL gives what a real server gives, or a refusal that says what to write."""
+"""MySQL queries return the same results as on a real server, or are rejected with a remedy."""
 
 from __future__ import annotations
 
@@ -27,19 +27,19 @@ def mariadb():
 
 
 @pytest.mark.parametrize("subject", list(cases())[:-1])
-def test_names_types_values_and_order_are_those_of_mariadb(client, mariadb, subject):
+def test_results_match_mariadb(client, mariadb, subject):
     assert "\n".join(differences(client, mariadb, cases()[subject])) == ""
 
 
 @pytest.mark.parametrize(
-    ("expression", "told"),
+    ("expression", "named"),
     [
-        ("s = 0", "put the number in quotes"),
+        ("s = 0", "CAST(x AS DOUBLE)"),
         ("i = '1 apple'", "CAST"),
-        ("s || 'x'", "CONCAT joins texts"),
+        ("s || 'x'", "CONCAT"),
         ("ts - d", "TIMESTAMPDIFF"),
-        ("d = 20200101", "write '2026-01-31"),
-        ("d = '2020-02-30'", "write '2026-01-31"),
+        ("d = 20200101", "'2026-01-31"),
+        ("d = '2020-02-30'", "'2020-02-30'"),
         ("d = s", "malformed"),
         ("s + INTERVAL 1 DAY", "AS DATETIME"),
         ("DATE_FORMAT(ts, '%Y-%m-%d %T.%f') + INTERVAL 1 DAY", "AS DATETIME"),
@@ -49,19 +49,19 @@ def test_names_types_values_and_order_are_those_of_mariadb(client, mariadb, subj
         ("CONCAT(x)", "AS DECIMAL"),
         ("s COLLATE utf8mb4_general_ci = 'a'", "LOWER"),
         ("CONVERT(s USING latin1)", "cast to"),
-        (r"s REGEXP '\\w'", "list characters"),
+        (r"s REGEXP '\\w'", r"\w"),
         ("TRIM('ab' FROM s)", "REPLACE"),
         ("i = k < 2", "parentheses"),
         ("k BETWEEN 0 AND 3 IN (3)", "parentheses"),
         ("k NOT BETWEEN 0 AND 3 IN (3)", "parentheses"),
         ("d + INTERVAL '1 month' DAY", "INTERVAL 1 DAY"),
-        ("s REGEXP '[:alpha:]'", "list characters"),
-        ("FIELD('1.0', '1', 5)", "all in quotes"),
+        ("s REGEXP '[:alpha:]'", "[:"),
+        ("FIELD('1.0', '1', 5)", "both strings and numbers"),
         ("(SELECT 1 FROM (u a, u b RIGHT JOIN t ON 1))", "CROSS JOIN"),
         ("x DIV 2", "FLOOR"),
-        ("ts + INTERVAL 1.5 SECOND", "whole number"),
+        ("ts + INTERVAL 1.5 SECOND", "an integer"),
         ("ts + INTERVAL '1:2' HOUR_MINUTE", "MINUTE, HOUR"),
-        ("DATE_FORMAT(d, '%D')", "write %a"),
+        ("DATE_FORMAT(d, '%D')", "%D"),
         ("CAST(CONCAT(id, '.7') AS SIGNED)", "malformed: 0.7"),
         ("STR_TO_DATE('20-01-02', '%Y-%m-%d')", "malformed"),
         ("d + INTERVAL 9000 YEAR", "years 1 to 9999"),
@@ -81,10 +81,10 @@ def test_names_types_values_and_order_are_those_of_mariadb(client, mariadb, subj
         ("GREATEST(1, " * 22 + "k" + ")" * 22, "TEXT_LIMIT"),
     ],
 )
-def test_what_would_mean_something_else_is_refused(client, expression, told):
+def test_unsupported_expression_is_rejected(client, expression, named):
     with pytest.raises(pymysql.Error) as refusal:
         ask(client, f"SELECT {expression} FROM t")
-    assert told in refusal.value.args[1]
+    assert named in refusal.value.args[1]
 
 
 @pytest.mark.parametrize(
@@ -94,7 +94,7 @@ def test_what_would_mean_something_else_is_refused(client, expression, told):
         "NAMES utf8mb4 COLLATE utf8mb4_general_ci", "default_week_format = 3", "@x = 1",
     ],
 )  # fmt: skip
-def test_a_setting_that_would_be_ignored_is_refused_with_those_beside_it(client, setting):
+def test_unsupported_setting_rejects_the_whole_set_statement(client, setting):
     with pytest.raises(pymysql.NotSupportedError):
         ask(client, f"SET sql_select_limit = 1, {setting}")
     assert len(ask(client, "SELECT id FROM u")) == 12
@@ -113,21 +113,21 @@ def test_a_setting_that_would_be_ignored_is_refused_with_those_beside_it(client,
         ),
     ],
 )
-def test_result_is_that_of_mysql_8_where_mariadb_differs(client, sql, expected):
+def test_results_match_mysql_8_where_mariadb_differs(client, sql, expected):
     """The expected values come from MySQL 8.4.2."""
     assert [str(value) for (value,) in ask(client, sql)] == [expected]
 
 
-def test_any_value_is_one_of_its_group(client):
+def test_any_value_returns_a_value_from_its_group(client):
     assert ask(client, "SELECT ANY_VALUE(id) % 3 FROM t WHERE NOT b GROUP BY b") == [(1,)]
 
 
-def test_the_first_of_a_month_leaves_out_shards_as_a_constant(client):
+def test_date_format_of_a_constant_is_folded_for_pruning(client):
     plan = ask(client, "EXPLAIN SELECT id FROM t WHERE d >= DATE_FORMAT('2024-03-09', '%Y-%m-01')")
     assert ">= DATE '2024-03-01'" in plan[-1][0]
 
 
-def test_the_sessions_row_limit_holds_where_a_query_has_none(client):
+def test_sql_select_limit_applies_to_queries_without_limit(client):
     ask(client, "SET SQL_SELECT_LIMIT = 2")
     assert len(ask(client, "SELECT id FROM u UNION SELECT id FROM t")) == 2
     assert len(ask(client, "SELECT id FROM u LIMIT 5")) == 5
@@ -138,7 +138,7 @@ def test_the_sessions_row_limit_holds_where_a_query_has_none(client):
 @pytest.mark.parametrize(
     "selected", ["k, COUNT(*), MAX(d), SUM(n)", "k, SUM(id), AVG(x)", "k, AVG(id * 1e0)"]
 )
-def test_a_fallback_engine_answers_the_translation(gateway, mariadb, selected):
+def test_fallback_engine_runs_translated_query(gateway, mariadb, selected):
     options = {
         "dialect": "mariadb",
         "table": "accel.t",

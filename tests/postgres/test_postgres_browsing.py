@@ -1,4 +1,4 @@
-"""SQL of the kind by which Grafana, Metabase and DBeaver browse. The tools do not run here."""
+"""Catalog queries modeled on those of Grafana, Metabase and DBeaver. The tools are not run."""
 
 from __future__ import annotations
 
@@ -74,7 +74,7 @@ def connection() -> Iterator[psycopg.Connection]:
 
 
 @pytest.mark.parametrize("sql", FIRST_COLUMNS, ids=range(len(FIRST_COLUMNS)))
-def test_the_catalog_answers_what_tools_ask(connection: psycopg.Connection, sql: str) -> None:
+def test_catalog_queries_of_tools_succeed(connection: psycopg.Connection, sql: str) -> None:
     assert [row[0] for row in connection.execute(sql)] == FIRST_COLUMNS[sql]
 
 
@@ -87,7 +87,7 @@ def test_the_catalog_answers_what_tools_ask(connection: psycopg.Connection, sql:
         "has_schema_privilege('other', 'usage')",
     ],
 )
-def test_nobody_has_a_privilege_on_what_the_tenant_lacks(
+def test_privilege_check_fails_for_unknown_object(
     connection: psycopg.Connection, call: str
 ) -> None:
     with pytest.raises(psycopg.Error, match=r"no such (relation|schema) exists"):

@@ -1,4 +1,4 @@
-"""Real clients of PostgreSQL connect, browse and ask."""
+"""Real PostgreSQL clients connect, browse the catalog and run queries."""
 
 from __future__ import annotations
 
@@ -79,7 +79,7 @@ def test_sqlalchemy_reflects_and_pandas_reads(world: World, driver: str) -> None
 
 
 @pytest.mark.parametrize("driver", [psycopg2, psycopg])
-def test_a_named_cursor_reads_in_parts_beside_other_queries(world: World, driver: Any) -> None:
+def test_named_cursor_fetches_between_other_queries(world: World, driver: Any) -> None:
     with closing(driver.connect(url_of(world))) as connection, connection.cursor("c") as cursor:
         cursor.execute("SELECT id FROM flights WHERE id >= %s ORDER BY id", [10])
         assert cursor.fetchmany(2) == [(10,), (11,)]
@@ -88,10 +88,10 @@ def test_a_named_cursor_reads_in_parts_beside_other_queries(world: World, driver
         assert [row[0] for row in cursor] == list(range(20, 2500))
 
 
-def test_a_cursor_with_hold_outlives_its_transaction_unless_that_is_rolled_back(
+def test_cursor_with_hold_survives_commit_but_not_rollback(
     world: World,
 ) -> None:
-    """PostgreSQL's ODBC driver reads so."""
+    """PostgreSQL's ODBC driver reads results through such cursors."""
     held = "CURSOR WITH HOLD FOR SELECT id FROM flights ORDER BY id"
     with connect(world) as connection:
         connection.execute(f"DECLARE alone {held}; BEGIN; DECLARE undone {held}; ROLLBACK")
@@ -123,14 +123,14 @@ def test_asyncpg_pools_prepares_and_reads_portals(world: World) -> None:
     asyncio.run(ask())
 
 
-def test_a_tenant_without_data_connects_and_computes(world: World) -> None:
+def test_tenant_without_datasets_can_run_queries(world: World) -> None:
     world.tenant("fresh", QUOTA)
     world.wait_applied()
     with connect(world, "fresh") as connection:
         assert connection.execute("SELECT 7 / 2, current_schema").fetchall() == [(3, "fresh")]
 
 
-def test_asyncpg_prepares_again_by_itself_when_a_refresh_adds_a_column(world: World) -> None:
+def test_asyncpg_reprepares_when_a_refresh_adds_a_column(world: World) -> None:
     async def read_each_epoch() -> None:
         connection = await asyncpg.connect(url_of(world, "growing"))
         for epoch, row in enumerate([{"a": 1}, {"a": 2, "b": 3}], 1):

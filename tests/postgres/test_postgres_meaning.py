@@ -1,4 +1,4 @@
-"""The same text to the gateway and to a real PostgreSQL: the same answer, or a refusal."""
+"""The gateway returns the same results as a real PostgreSQL server, or rejects the query."""
 
 from __future__ import annotations
 
@@ -30,13 +30,13 @@ OPERANDS = {
 
 @pytest.fixture(scope="module")
 def pair() -> Iterator[Pair]:
-    """Connections to the gateway and to PostgreSQL."""
+    """Connect to the gateway and to PostgreSQL."""
     with real_postgres() as real, postgres_world() as world, connect(world) as ours:
         yield ours, real
 
 
 @pytest.mark.parametrize("case", cases("same"))
-def test_a_query_has_the_answer_of_postgresql_in_both_formats(pair: Pair, case: str) -> None:
+def test_results_match_postgresql_in_text_and_binary_format(pair: Pair, case: str) -> None:
     assert_same(pair, query(case))
     assert_same(pair, query(case), binary=True)
 
@@ -73,9 +73,7 @@ def test_infinite_date_without_representable_result_fails(
 
 
 @pytest.mark.parametrize("case", cases("in every zone"))
-def test_the_time_zone_of_the_session_means_what_it_does_in_postgresql(
-    pair: Pair, case: str
-) -> None:
+def test_results_match_postgresql_in_each_session_time_zone(pair: Pair, case: str) -> None:
     for zone in "UTC", "Europe/Berlin", "America/St_Johns", "Pacific/Kiritimati":
         with pair[0].transaction(), pair[1].transaction():
             for connection in pair:
@@ -94,13 +92,16 @@ def test_an_error_has_the_sqlstate_of_postgresql(pair: Pair, case: str) -> None:
 
 
 @pytest.mark.parametrize("case", cases("refused"))
-def test_what_would_mean_something_else_is_refused(pair: Pair, case: str) -> None:
+def test_unsupported_query_is_rejected(pair: Pair, case: str) -> None:
     pair[1].execute(query(case))
-    with pytest.raises(psycopg.Error, match=r"not served|write|cast it|not ISO"):
+    with pytest.raises(psycopg.Error) as raised:
         pair[0].execute(query(case))
+    # A value that is only rejected at run time is reported as a failed conversion.
+    is_rejected_value = raised.value.sqlstate == "22P02"
+    assert raised.value.sqlstate in ("0A000", "42601") or is_rejected_value
 
 
-def test_every_signature_gives_what_postgresql_gives_or_refuses(pair: Pair) -> None:
+def test_every_signature_matches_postgresql_or_is_rejected(pair: Pair) -> None:
     compared, different = 0, []
     for name in sorted(SIGNATURES.keys() - {"random", "[]", "generate_series"}):
         for signature in SIGNATURES[name]:
@@ -115,7 +116,7 @@ def test_every_signature_gives_what_postgresql_gives_or_refuses(pair: Pair) -> N
             )
             if name in OVER_ROWS:
                 call += " OVER (ORDER BY id)"
-            elif not given:  # the clock
+            elif not given:  # the current time differs between the servers
                 continue
             try:
                 assert_same(pair, query(call))
@@ -129,7 +130,7 @@ def test_every_signature_gives_what_postgresql_gives_or_refuses(pair: Pair) -> N
 
 
 @pytest.mark.parametrize("form", ["%t", "%b"])
-def test_parameters_of_every_type_come_back_as_from_postgresql(pair: Pair, form: str) -> None:
+def test_parameters_of_every_type_round_trip(pair: Pair, form: str) -> None:
     others = [uuid.UUID(int=5), Decimal("-1E+20"), Decimal("0.00001"), math.inf, "'; --\\", b"\0'"]
     for row in [*pair[1].execute("SELECT * FROM kinds"), others]:
         values = [value for value in row if value != []]

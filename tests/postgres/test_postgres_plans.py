@@ -1,4 +1,4 @@
-"""A translated query still leaves out shards, reads rollups, and can go to the fallback engine."""
+"""Pruning, distribution, rollups and fallback engines work for translated queries."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ def translated(world: SpreadWorld, sql: str) -> str:
         "SELECT count(*) FROM flights WHERE at >= to_timestamp('2013-01-02', 'YYYY-MM-DD')",
     ],
 )
-def test_a_rollup_answers(world: SpreadWorld, sql: str) -> None:
+def test_query_uses_rollup(world: SpreadWorld, sql: str) -> None:
     assert plan_query(translated(world, sql), world.context).datasets[0].rollup == "daily"
 
 
@@ -69,7 +69,7 @@ def test_a_rollup_answers(world: SpreadWorld, sql: str) -> None:
         "SELECT sum(x) / nullif(count(*), 0) FROM flights",
     ],
 )
-def test_the_fallback_engine_can_be_asked(world: SpreadWorld, sql: str) -> None:
+def test_query_compiles_for_fallback_engine(world: SpreadWorld, sql: str) -> None:
     tables = {
         key.name: Table(dataset=key, columns=route.columns)
         for key, route in world.context.routing.datasets.items()
@@ -90,7 +90,7 @@ def test_the_fallback_engine_can_be_asked(world: SpreadWorld, sql: str) -> None:
         "x > 999999",
     ],
 )
-def test_shards_are_left_out(world: SpreadWorld, condition: str) -> None:
+def test_condition_prunes_shards(world: SpreadWorld, condition: str) -> None:
     (scan,) = shards_to_read(
         translated(world, f"SELECT 1 FROM flights WHERE {condition}"), world.context
     )

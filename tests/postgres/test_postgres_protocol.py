@@ -1,4 +1,4 @@
-"""Logins, limits, transactions, portals and cancels of PostgreSQL's protocol."""
+"""Logins, limits, transactions, portals and cancellation in PostgreSQL's protocol."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ def put(world: World, user: User) -> None:
 
 @contextmanager
 def held_query(world: World, client: RawClient) -> Iterator[Callable[[], bool]]:
-    """`client`'s query waits in the executor; whether the gateway has given it up there."""
+    """Block `client`'s query in the executor, and yield a check for its cancellation."""
     executor, release = world.executors[0], threading.Event()
     executor.before = lambda _: release.wait(100)
     client.socket.sendall(message(b"Q", COUNT))
@@ -71,7 +71,7 @@ def cancel(world: World, key: bytes) -> None:
         assert other.ask(message(b"", (80877102).to_bytes(4), key)) == []
 
 
-def test_every_refused_login_reads_the_same(world: World) -> None:
+def test_all_rejected_logins_get_the_same_error(world: World) -> None:
     put(world, User(name="old", tenant="acme", token_sha256=hash_token("token")))
     told = set()
     for user in "acme", "nobody", "old":
@@ -88,7 +88,9 @@ def test_a_user_that_an_operator_creates_logs_in(world: World) -> None:
         assert one(connection, "SELECT current_user || '@' || current_schema") == "ann@acme"
 
 
-def test_tokens_overlap_and_connections_end_with_theirs(world: World, client: RawClient) -> None:
+def test_rotated_tokens_overlap_and_expiry_closes_connections(
+    world: World, client: RawClient
+) -> None:
     rotated = User.with_token("acme", "acme", TOKEN).rotated("new", int(time.time() * 1000), 10**7)
     put(world, rotated)
     with connect(world) as old, connect(world, password="new") as new:
@@ -100,7 +102,7 @@ def test_tokens_overlap_and_connections_end_with_theirs(world: World, client: Ra
         assert one(new, COUNT) == 2500
 
 
-def test_a_gateway_with_a_certificate_takes_tls_only(tmp_path: Path) -> None:
+def test_gateway_with_certificate_requires_tls(tmp_path: Path) -> None:
     Certificates(tmp_path)
     with postgres_world(
         tls_cert_file=str(tmp_path / "server.pem"), tls_key_file=str(tmp_path / "server.key")
@@ -122,12 +124,12 @@ def test_connections_are_bounded_for_each_tenant() -> None:
         connect(world)
 
 
-def test_who_does_not_log_in_is_hung_up_on() -> None:
+def test_connection_without_login_is_closed() -> None:
     with postgres_world(login_seconds=0.01) as world, closing(RawClient(world.port)) as silent:
         assert silent.ask() == []
 
 
-def test_silent_connections_keep_nobody_out(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_silent_connections_do_not_block_logins(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("flightsql_gateway.protocols.tcp.connection_limiter.MAX_PENDING", 1)
     with (
         postgres_world(login_seconds=1000) as world,
@@ -137,7 +139,7 @@ def test_silent_connections_keep_nobody_out(monkeypatch: pytest.MonkeyPatch) -> 
         assert silent.ask() == []
 
 
-def test_before_the_login_nothing_large_and_no_query_is_taken(world: World) -> None:
+def test_large_messages_and_queries_are_rejected_before_login(world: World) -> None:
     for sent, kinds in (
         ((20_000).to_bytes(4), b"E"),
         (startup() + message(b"Q", COUNT), b"RE"),
@@ -156,13 +158,13 @@ def test_a_portal_is_suspended_and_ends_with_its_transaction(client: RawClient) 
         assert client.kinds(*opening, execute, SYNC) == b"12TDDsZ"
 
 
-def test_an_error_skips_all_up_to_sync(client: RawClient) -> None:
+def test_error_skips_messages_until_sync(client: RawClient) -> None:
     assert client.kinds(*extended("SELECT x"), *extended("SELECT 1"), SYNC) == b"EZ"
     assert client.kinds(*extended(""), SYNC) == b"12nIZ"
     assert client.kinds(message(b"Q", "SELECT 1; SELECT x; SELECT 2")) == b"TDCEZ"
 
 
-def test_an_answer_that_breaks_off_is_never_complete(world: World) -> None:
+def test_interrupted_result_is_not_reported_as_complete(world: World) -> None:
     executor = world.executors[0]
     executor.between = lambda index: index == 2 and executor.break_off()
     with connect(world) as connection:
@@ -173,11 +175,11 @@ def test_an_answer_that_breaks_off_is_never_complete(world: World) -> None:
             connection.execute("ROLLBACK TO s; FETCH ALL c")
 
 
-def test_a_failed_transaction_takes_its_settings_back(world: World) -> None:
+def test_failed_transaction_reverts_its_settings(world: World) -> None:
     with connect(world, options="-c TimeZone=Asia/Tokyo") as connection:
         connection.execute("BEGIN; SELECT set_config('TimeZone', 'europe/berlin', false)")
         assert connection.info.parameter_status("TimeZone") == "Europe/Berlin"
-        with pytest.raises(errors.InvalidParameterValue, match="it can be ISO"):
+        with pytest.raises(errors.InvalidParameterValue, match="datestyle.*ISO"):
             connection.execute("SET DateStyle = German")
         with pytest.raises(errors.InFailedSqlTransaction):
             connection.execute("SELECT 1")
@@ -231,7 +233,7 @@ def test_a_cancel_reaches_the_executor(world: World, client: RawClient, way: str
         assert client.kinds(message(b"Q", COUNT)) == b"TDCZ"
 
 
-def test_a_wrong_an_early_and_a_strangers_cancel_do_nothing(
+def test_invalid_early_and_foreign_cancel_requests_are_ignored(
     world: World, client: RawClient
 ) -> None:
     cancel(world, client.key)
@@ -259,7 +261,7 @@ def test_a_gateway_that_drains_ends_idle_connections_and_finishes_queries(
         assert client.kinds(until=b"") == b"TDCZ"
 
 
-def test_a_client_that_does_not_read_stalls_nobody(world: World, client: RawClient) -> None:
+def test_stalled_client_does_not_block_other_clients(world: World, client: RawClient) -> None:
     client.ask(message(b"Q", f"SELECT '{'x' * 10_000}' FROM flights"), until=b"T")
     with connect(world) as other:
         assert one(other, COUNT) == 2500
@@ -296,7 +298,7 @@ def test_stalled_client_does_not_delay_shutdown(
     assert b"C" not in client.kinds()
 
 
-def test_what_a_session_may_send_and_keep_is_bounded(client: RawClient) -> None:
+def test_session_input_and_state_are_limited(client: RawClient) -> None:
     for sent in (
         message(b"Q", "SELECT " + "(" * 5000 + "1" + ")" * 5000),
         message(b"Q", "SELECT " + "sqrt(" * 40 + "2" + ")" * 40),
@@ -306,7 +308,7 @@ def test_what_a_session_may_send_and_keep_is_bounded(client: RawClient) -> None:
         assert b"C54000" in dict(client.ask(sent))[b"E"]
 
 
-def test_damaged_messages_are_answered_or_hung_up_on(
+def test_corrupted_messages_get_a_response_or_disconnect(
     world: World, caplog: pytest.LogCaptureFixture
 ) -> None:
     send_mutations(world.port, TOKEN, 400)

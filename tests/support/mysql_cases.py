@@ -1,4 +1,4 @@
-"""Tables with awkward values, and MySQL's SQL about them, for comparing with real servers."""
+"""Tables of edge-case values and MySQL queries over them, for comparisons with real servers."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ TABLES = {"t": T, "u": T.select(["s", "id", "k"]).slice(3, 12)}
 
 
 def connect(port: int, user: str = "acme", **options: Any) -> pymysql.Connection:
-    """To the gateway of a `World`."""
+    """Connect to the gateway of a `World`."""
     options = {"password": f"secret-of-{user}", "autocommit": True, **options}
     return pymysql.connect(host="127.0.0.1", port=port, user=user, **options)
 
@@ -62,7 +62,7 @@ def ask(connection: pymysql.Connection, sql: str, *values: Any) -> list[tuple[An
 
 
 def load(server: pymysql.Connection, collation: str) -> None:
-    """Give a real server the tables, and the session that the gateway says it has."""
+    """Create the tables on a real server, and apply the gateway's session settings."""
     ask(server, f"SET NAMES utf8mb4 COLLATE {collation}, time_zone = '+00:00'")
     ask(server, "SET group_concat_max_len = 1000000")
     for name, table in TABLES.items():
@@ -73,7 +73,7 @@ def load(server: pymysql.Connection, collation: str) -> None:
 
 
 def cases() -> dict[str, list[str]]:
-    """The queries of `mysql_cases.txt`, by their headings."""
+    """Return the queries of `mysql_cases.txt` by section heading."""
     found: dict[str, list[str]] = {}
     for section in Path(__file__).with_suffix(".txt").read_text().split("\n## ")[1:]:
         heading, *lines = section.strip().splitlines()
@@ -89,7 +89,7 @@ def cases() -> dict[str, list[str]]:
 def _is_same(ours: Any, theirs: Any) -> bool:
     if isinstance(ours, float) and isinstance(theirs, float):
         return math.isclose(ours, theirs, rel_tol=1e-12)
-    if isinstance(ours, Decimal) and isinstance(theirs, Decimal):  # servers have a -0.00
+    if isinstance(ours, Decimal) and isinstance(theirs, Decimal):  # real servers can return -0.00
         return ours == theirs and ours.same_quantum(theirs)
     return type(ours) is type(theirs) and ours == theirs
 
@@ -97,7 +97,7 @@ def _is_same(ours: Any, theirs: Any) -> bool:
 def differences(
     gateway: pymysql.Connection, server: pymysql.Connection, queries: Iterable[str]
 ) -> Iterator[str]:
-    """Where names, types, places, values or order differ: the first row of each such column."""
+    """Yield the differences in names, types, scale, values or order, at most one per column."""
     for sql in queries:
         with gateway.cursor() as ours, server.cursor() as theirs:
             try:

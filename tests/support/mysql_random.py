@@ -1,4 +1,4 @@
-"""Random expressions of MySQL over the table `t` of `mysql_cases`."""
+"""Random MySQL expressions over the table `t` of `mysql_cases`."""
 
 from __future__ import annotations
 
@@ -30,7 +30,10 @@ _FORMS = {
 
 
 def expression(rng: random.Random, kind: str, depth: int = 3) -> str:
-    """`kind`: I for a small integer, N a number, S a text, D a date, B a condition."""
+    """Return a random expression of the given kind.
+
+    The kinds are I (small integer), N (number), S (string), D (date) and B (condition).
+    """
     forms = _FORMS if depth and rng.random() < 0.4 + depth / 5 else _LEAVES
     form = rng.choice(forms[kind].split(";"))
     return re.sub(r"\$(\w)", lambda hole: expression(rng, hole[1], depth - 1), form)

@@ -1,4 +1,4 @@
-"""Fixtures: a gateway of MySQL's protocol for each module, and a connection for each test."""
+"""Fixtures that provide a MySQL gateway per module and a connection per test."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ HIDDEN = "only_rival_knows"
 
 @pytest.fixture(scope="module")
 def gateway() -> Iterator[World]:
-    """`acme` has `t`, `u` and `flights` on the first executor, `rival` has `secrets`."""
+    """Start a gateway at which `acme` has `t`, `u` and `flights`, and `rival` has `secrets`."""
     world = World(protocol=WireProtocol.MYSQL)
     for tenant, tables in (
         ("acme", {**TABLES, "flights": flights(rows=3000)}),

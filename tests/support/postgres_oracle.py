@@ -1,4 +1,4 @@
-"""A real PostgreSQL, the cases that it is asked, and what counts as the same answer."""
+"""A real PostgreSQL server, the test cases to run on it, and the comparison of results."""
 
 from __future__ import annotations
 
@@ -28,7 +28,10 @@ def query(case: str) -> str:
 
 
 def assert_same(pair: Pair, sql: str, values: Any = None, *, binary: bool = False) -> None:
-    """Names, types and bytes. Numbers may differ in zeros at the end, floats in the last digits."""
+    """Assert that both servers return the same column names, types and bytes.
+
+    Numerics may differ in trailing zeros, and floats in their last digits.
+    """
     ours, real = (one.execute(sql, values, binary=binary) for one in pair)
     assert [one.name for one in ours.description] == [one.name for one in real.description], sql
     for at in range(len(real.description)):
@@ -53,7 +56,7 @@ def numbers(cursor: psycopg.Cursor, at: int, kind: int) -> list[Any]:
 
 @contextmanager
 def real_postgres() -> Iterator[psycopg.Connection]:
-    """It has `kinds`, and orders texts as the gateway says that it does."""
+    """Connect to a new PostgreSQL server that has the table `kinds` and the gateway's collation."""
     server = PostgresServer()
     with closing(server):
         server.execute("CREATE DATABASE accel TEMPLATE template0 LOCALE_PROVIDER libc")

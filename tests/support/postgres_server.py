@@ -1,4 +1,6 @@
-"""PostgreSQL (Debian `postgresql`): texts compared by an ICU locale, as many real ones do."""
+"""A PostgreSQL server (Debian package `postgresql`) with an ICU collation, as is common in
+practice.
+"""
 
 from __future__ import annotations
 
@@ -15,16 +17,17 @@ _HOW = "apt-get install --no-install-recommends postgresql"
 
 
 class PostgresServer:
-    """A running PostgreSQL whose user `accel` needs no password."""
+    """A running PostgreSQL server whose user `accel` needs no password."""
 
     kind = "postgresql"
     dialect = "postgres"
 
     def __init__(self) -> None:
-        """
+        """Start the server.
+
         Raises:
-            NotInstalled: it is not.
-            EngineUnavailable: it does not start.
+            NotInstalled: If PostgreSQL is not installed.
+            EngineUnavailable: If the server does not start.
         """
         versions = sorted(Path("/usr/lib/postgresql").glob("*/bin"), reverse=True)
         server = program("postgres", *map(str, versions), how=_HOW)
@@ -84,7 +87,7 @@ class PostgresServer:
 
 
 def _owner() -> int | None:
-    """PostgreSQL does not run as root."""
+    """Return the user ID to run the server as, because PostgreSQL refuses to run as root."""
     if os.geteuid() != 0:
         return None
     try:

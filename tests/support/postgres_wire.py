@@ -1,4 +1,4 @@
-"""A client of PostgreSQL's protocol that sends whatever it is given."""
+"""A low-level client of PostgreSQL's protocol that can send arbitrary messages."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def startup(user: str = "acme", version: int = 3 << 16) -> bytes:
 
 
 def extended(sql: str, *values: tuple[int, bytes], rows: int = 0) -> list[bytes]:
-    """Parse, Bind, Describe, Execute. `values`: OIDs and bytes in the binary format."""
+    """Return Parse, Bind, Describe and Execute messages. `values` are OIDs with binary values."""
     count, binary = len(values).to_bytes(2), b"\0\1\0\1"
     cells = (len(data).to_bytes(4) + data for _, data in values)
     return [
@@ -44,7 +44,7 @@ class RawClient:
     FIRST = message(b"p", "SCRAM-SHA-256", b"\0\0\0\x0bn,,n=,r=abc")
 
     def __init__(self, port: int, token: str = "") -> None:
-        """Logs in as `acme` if it has a `token`."""
+        """Connect, and log in as `acme` if `token` is given."""
         self.socket = socket.create_connection(("127.0.0.1", port), timeout=100)
         self._file = self.socket.makefile("rb")
         self.key = dict(self._log_in(token))[b"K"] if token else b""
@@ -60,7 +60,9 @@ class RawClient:
         return self.ask(message(b"p", final, b",p=", base64.b64encode(proof)))
 
     def ask(self, *sent: bytes, until: bytes = b"Z") -> list[Reply]:
-        """The replies up to one of the kind `until`, or to the connection's end."""
+        """Send messages and return the replies, up to one of type `until` or the end of the
+        connection.
+        """
         replies: list[Reply] = []
         with suppress(ConnectionError):
             if sent:
@@ -103,8 +105,11 @@ _EXCHANGES = [
 
 
 def send_mutations(port: int, token: str, count: int, seed: int = 0) -> None:
-    """Each damaged message, among the valid ones around it, gets an answer or a hang-up; never a
-    fault of the gateway, or anything `classified`."""
+    """Send corrupted messages among valid ones, and check that each gets a response or a
+    disconnect.
+
+    No response may contain an internal error or the other tenant's `classified` data.
+    """
     places = [(exchange, at) for exchange in _EXCHANGES for at in range(len(exchange))]
     valid = [exchange[at] for exchange, at in places]
     with closing(RawClient(port, token)) as kept:
@@ -118,7 +123,7 @@ def send_mutations(port: int, token: str, count: int, seed: int = 0) -> None:
                         )
                         client.socket.shutdown(socket.SHUT_WR)
                     replies = client.ask(until=b"")
-            else:  # with a true kind and length it gets further
+            else:  # a valid type and length let the message reach deeper code
                 kind = exchange[at][:1]
                 replies = kept.ask(
                     *exchange[:at],

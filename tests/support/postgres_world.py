@@ -1,4 +1,4 @@
-"""A gateway of PostgreSQL's protocol with two tenants, and a table of awkward values."""
+"""A PostgreSQL gateway with two tenants and a table of edge-case values."""
 
 from __future__ import annotations
 
@@ -35,15 +35,16 @@ INSERT INTO kinds VALUES
  '01:00:00', '2000-01-31 00:00:00', '1960-01-01 00:00:00+00', '-1 months', 'z', ARRAY[3, 3], NULL);
 INSERT INTO kinds (id) VALUES (5);
 """
-"""The same to PostgreSQL and to DuckDB."""
+"""These statements mean the same in PostgreSQL and DuckDB."""
 
 
 @contextmanager
 def postgres_world(**settings: Any) -> Iterator[World]:
-    """`acme` has `kinds`, `flights` and `nested` in its first executor; `other` has `hidden`.
+    """Start a gateway at which `acme` has `kinds`, `flights` and `nested`, and `other` has
+    `hidden`.
 
-    The gateway is in this process: a call of libpq that keeps the interpreter's lock while it
-    waits, as `pgconn.prepare` does, waits for ever.
+    The gateway runs in this process, so a libpq call that holds the GIL while it waits, such as
+    `pgconn.prepare`, deadlocks.
     """
     with duckdb.connect() as engine:
         kinds = engine.execute(KINDS).sql("FROM kinds").to_arrow_table()

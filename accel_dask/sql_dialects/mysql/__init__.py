@@ -1,5 +1,5 @@
-"""MySQL 8's SQL as the engine's, with the same meaning or not at all. Begin at `queries`.
+"""Translates MySQL 8 queries to DuckDB SQL with the same meaning. Start reading at `queries`.
 
-What MySQL means depends on types, so each expression is translated together with its type. Only
-what is named here is translated, and nothing of the client's text is passed on as it came.
+MySQL's semantics depend on types, so each expression is translated together with its type. A
+construct without a translation rule is rejected, and no client text is passed through unchanged.
 """

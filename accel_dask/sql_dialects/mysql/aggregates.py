@@ -32,15 +32,15 @@ _ONE: Final = literal(1)
 
 @dataclass(frozen=True, slots=True)
 class Rows:
-    """Which rows a call reads."""
+    """The rows that an aggregate or window function reads."""
 
     is_distinct: bool
     over: str
-    """` OVER (...)`; empty: those of the group."""
+    """The OVER clause, or the empty string for an aggregate over a group."""
     anchor: str = ""
     """A FILTER clause that is always true and assigns the aggregate to a query level."""
     accumulates: bool = False
-    """Whether MySQL keeps the running value in a temporary table."""
+    """Whether MySQL stores the running value in a temporary table."""
 
     def call(self, name: str, kind: Type, *arguments: object) -> Value:
         distinct = "DISTINCT " if self.is_distinct else ""
@@ -53,8 +53,8 @@ def _count(rows: Rows, first: Value, *others: Value) -> Value:
     if not others:
         return rows.call("count", INTEGER, as_shown(first))
     values = [as_shown(value).sql for value in (first, *others)]
-    whole = " AND ".join(f"{value} IS NOT NULL" for value in values)
-    return rows.call("count", INTEGER, f"CASE WHEN {whole} THEN row({', '.join(values)}) END")
+    not_null = " AND ".join(f"{value} IS NOT NULL" for value in values)
+    return rows.call("count", INTEGER, f"CASE WHEN {not_null} THEN row({', '.join(values)}) END")
 
 
 def _sum(rows: Rows, value: Value) -> Value:
@@ -89,11 +89,13 @@ def _pick(name: str, rows: Rows, value: Value) -> Value:
     return rows.call(name, value.type, value)
 
 
-def _spread(name: str, rows: Rows, value: Value) -> Value:
+def _dispersion(name: str, rows: Rows, value: Value) -> Value:
     return rows.call(name, DOUBLE, as_double(value))
 
 
-def _neighbour(name: str, rows: Rows, value: Value, by: Value = _ONE, other: Value = NULL) -> Value:
+def _offset_value(
+    name: str, rows: Rows, value: Value, by: Value = _ONE, other: Value = NULL
+) -> Value:
     (value, other), kind = unified([value, other])
     return rows.call(name, kind, value, constant_integer(by, "an offset"), other)
 
@@ -103,31 +105,33 @@ def _rank(name: str, kind: Type, rows: Rows) -> Value:
 
 
 FUNCTIONS: Final[dict[str, Callable[..., Value]]] = {
-    **dict.fromkeys(["STD", "STDDEV", "STDDEV_POP"], partial(_spread, "stddev_pop")),
-    **dict.fromkeys(["VARIANCE", "VAR_POP"], partial(_spread, "var_pop")),
+    **dict.fromkeys(["STD", "STDDEV", "STDDEV_POP"], partial(_dispersion, "stddev_pop")),
+    **dict.fromkeys(["VARIANCE", "VAR_POP"], partial(_dispersion, "var_pop")),
     "AVG": _average,
     "COUNT": _count,
     "CUME_DIST": partial(_rank, "cume_dist", DOUBLE),
     "DENSE_RANK": partial(_rank, "dense_rank", INTEGER),
     "FIRST_VALUE": partial(_pick, "first_value"),
     "GROUPING": lambda _, x: Value(f"grouping({as_shown(x)})", INTEGER),
-    "LAG": partial(_neighbour, "lag"),
+    "LAG": partial(_offset_value, "lag"),
     "LAST_VALUE": partial(_pick, "last_value"),
-    "LEAD": partial(_neighbour, "lead"),
+    "LEAD": partial(_offset_value, "lead"),
     "MAX": partial(_extreme, "max"),
     "MIN": partial(_extreme, "min"),
     "NTH_VALUE": lambda rows, x, n: rows.call(
-        "nth_value", x.type, x, constant_integer(n, "a place")
+        "nth_value", x.type, x, constant_integer(n, "a row number")
     ),
-    "NTILE": lambda rows, n: rows.call("ntile", INTEGER, constant_integer(n, "a count")),
+    "NTILE": lambda rows, n: rows.call(
+        "ntile", INTEGER, constant_integer(n, "a number of buckets")
+    ),
     "PERCENT_RANK": partial(_rank, "percent_rank", DOUBLE),
     "RANK": partial(_rank, "rank", INTEGER),
     "ROW_NUMBER": partial(_rank, "row_number", INTEGER),
-    "STDDEV_SAMP": partial(_spread, "stddev_samp"),
+    "STDDEV_SAMP": partial(_dispersion, "stddev_samp"),
     "SUM": _sum,
-    "VAR_SAMP": partial(_spread, "var_samp"),
+    "VAR_SAMP": partial(_dispersion, "var_samp"),
 }
-"""Each takes `Rows` before its arguments."""
+"""The translation rules by function name. Each takes a `Rows` followed by the arguments."""
 SPREADS: Final = frozenset(
     ["STD", "STDDEV", "STDDEV_POP", "STDDEV_SAMP", "VARIANCE", "VAR_POP", "VAR_SAMP"]
 )

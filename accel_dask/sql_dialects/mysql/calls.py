@@ -1,4 +1,4 @@
-"""Calls of functions: the allow-list, and those with a syntax of their own."""
+"""Translates function calls, including functions with special syntax."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ from accel_dask.sql_dialects.mysql.values import (
 
 
 def choice(conditions: list[Value], results: list[Value]) -> Value:
-    """CASE. The last of `results` is that of ELSE."""
+    """Return a CASE expression. The last of `results` is the ELSE branch."""
     (*branches, otherwise), kind = unified(results)
     pairs = zip(map(as_condition, conditions), branches, strict=True)
     whens = " ".join(f"WHEN {condition} THEN {result}" for condition, result in pairs)
@@ -59,10 +59,12 @@ def _coalesce(first: Value, *others: Value) -> Value:
 
 
 def _extreme(name: str, first: Value, second: Value, *others: Value) -> Value:
-    """NULL if one of them is, which the engine would skip."""
+    """Translate GREATEST or LEAST, which in MySQL return NULL if any argument is NULL."""
     given = [first, second, *others]
     if len({value.kind is Kind.TEXT for value in given}) > 1:
-        raise refused(f"{name.upper()} of texts and other values", "CAST them to one type")
+        raise refused(
+            f"{name.upper()} with both strings and other types", "CAST the values to a common type"
+        )
     comparable(*given)
     values, kind = unified(given)
     known = " AND ".join(f"{value} IS NOT NULL" for value in values)
@@ -76,13 +78,14 @@ def _concat_with(separator: Value, first: Value, *others: Value) -> Value:
 
 def _field(value: Value, first: Value, *others: Value) -> Value:
     if len(value.sql) * len(others) > MAX_TEXT_BYTES:
-        raise TextLimit("FIELD has too many values; join a table of them")
-    if {one.kind for one in (value, first, *others)} <= {Kind.TEXT, *MOMENTS}:  # all are texts here
-        return _place(*map(as_text, (value, first, *others)))
-    return _place(value, first, *others)
+        raise TextLimit("FIELD has too many arguments. Join a table of the values instead.")
+    # FIELD compares dates as strings
+    if {one.kind for one in (value, first, *others)} <= {Kind.TEXT, *MOMENTS}:
+        return _field_position(*map(as_text, (value, first, *others)))
+    return _field_position(value, first, *others)
 
 
-def _place(value: Value, *others: Value) -> Value:
+def _field_position(value: Value, *others: Value) -> Value:
     comparable(value, *others)
     tests = [compare("=", value, other) for other in others]
     return choice(tests, [literal(place) for place in (*range(1, len(tests) + 1), 0)])
@@ -96,7 +99,7 @@ _STRICT: Final[dict[str, Callable[..., Value]]] = {
     "GREATEST": partial(_extreme, "greatest"),
     "LEAST": partial(_extreme, "least"),
 }
-"""These give NULL for NULL."""
+"""The functions that return NULL if any argument is NULL."""
 SCALARS: Final[dict[str, Callable[..., Value]]] = {
     **_STRICT,
     "COALESCE": _coalesce,
@@ -110,7 +113,7 @@ SCALARS: Final[dict[str, Callable[..., Value]]] = {
 _NOW: Final = frozenset(
     ["NOW", "CURRENT_TIMESTAMP", "LOCALTIME", "LOCALTIMESTAMP", "SYSDATE", "UTC_TIMESTAMP"]
 )
-_OF_NOW: Final = {
+_DERIVED_FROM_NOW: Final = {
     **dict.fromkeys(["CURDATE", "CURRENT_DATE", "UTC_DATE"], "DATE"),
     **dict.fromkeys(["CURTIME", "CURRENT_TIME", "UTC_TIME"], "TIME"),
     "UNIX_TIMESTAMP": "UNIX_TIMESTAMP",
@@ -128,7 +131,7 @@ def _apply(name: str, function: Callable[..., Value], *arguments: object) -> Val
 
 
 def call(name: str, nodes: list[exp.Expr], scope: Scope) -> Value:
-    """`name` is in upper case."""
+    """Translate a call of the function `name`, which must be in uppercase."""
     context = scope.translator.context
     if name in aggregates.FUNCTIONS:
         return _aggregate(name, nodes, scope, "")
@@ -138,8 +141,8 @@ def call(name: str, nodes: list[exp.Expr], scope: Scope) -> Value:
         return literal(context.facts[name])
     if name in _NOW:
         return _apply(name, times.clock, context.now, *map(scope.value, nodes))
-    if name in _OF_NOW and not nodes:
-        return SCALARS[_OF_NOW[name]](times.clock(context.now))
+    if name in _DERIVED_FROM_NOW and not nodes:
+        return SCALARS[_DERIVED_FROM_NOW[name]](times.clock(context.now))
     if name in _SHIFTS and len(nodes) == 2:
         return shift(scope.value(nodes[0]), _SHIFTS[name], nodes[1], scope)
     if name in {"TIMESTAMPADD", "TIMESTAMPDIFF"} and len(nodes) == 3:
@@ -176,7 +179,9 @@ def _owner(scope: Scope, counts: list[int]) -> tuple[Scope, str]:
         if owner.columns:
             anchor = f" FILTER (WHERE {owner.columns[0].value} IS NULL OR TRUE)"
         elif owner is not scope:
-            raise refused("an aggregate of a subquery without FROM", "move it to the outer query")
+            raise refused(
+                "an aggregate of a subquery without FROM", "move the aggregate to the outer query"
+            )
     owner.usage.has_aggregates = True
     return owner, anchor
 
@@ -186,7 +191,7 @@ def _any_value(node: exp.Expr, scope: Scope) -> Value:
     counts = scope.reference_counts()
     value = _argument_scope(scope).value(node)
     if not scope.rounding.is_grouped:
-        raise refused("ANY_VALUE without GROUP BY", "write MIN")
+        raise refused("ANY_VALUE without GROUP BY", "use MIN")
     own, *outer = scope.referenced_since(counts)
     if any(outer) and not own:
         return value
@@ -223,7 +228,7 @@ def group_concat(node: exp.Expr, scope: Scope) -> Value:
         inner, keys = inner.this, _sort_keys(inner, scope)
     is_distinct = isinstance(inner, exp.Distinct)
     if is_distinct and isinstance(inner.expressions[0], exp.Concat):
-        raise refused("GROUP_CONCAT(DISTINCT a, b)", "write DISTINCT CONCAT(a, b)")
+        raise refused("GROUP_CONCAT(DISTINCT a, b)", "use DISTINCT CONCAT(a, b)")
     value = as_shown(scope.value(inner.expressions[0] if is_distinct else inner))
     text = as_text(value)
     separator = as_text(scope.value(node.args.get("separator") or exp.Literal.string(",")))
@@ -242,7 +247,7 @@ def group_concat(node: exp.Expr, scope: Scope) -> Value:
 
 
 def direction(ordered: exp.Expr) -> str:
-    """NULL is the least value in MySQL."""
+    """Return the sort direction of an ORDER BY item. MySQL sorts NULL as the smallest value."""
     only(ordered, "this", "desc", "nulls_first")
     nulls = "FIRST" if ordered.args.get("nulls_first") else "LAST"
     return f"{'DESC' if ordered.args.get('desc') else 'ASC'} NULLS {nulls}"
@@ -253,7 +258,9 @@ def _sort_keys(order: exp.Expr, scope: Scope) -> list[tuple[Value, str]]:
     for ordered in order.expressions:
         (key,) = comparable(as_shown(scope.value(ordered.this)))
         if key.is_constant:
-            raise refused("ORDER BY a constant inside of a call", "write the expression")
+            raise refused(
+                "ORDER BY a constant inside a function call", "order by an expression instead"
+            )
         keys.append((key.sort_key, direction(ordered)))
     return keys
 
@@ -270,7 +277,7 @@ def window(node: exp.Expr, scope: Scope) -> Value:
     parts = {key: part for key, part in node.args.items() if part}
     if node.alias:
         if node.alias.lower() not in scope.windows:
-            raise InvalidQuery(f"unknown window {node.alias[:64]!r}")
+            raise InvalidQuery(f"Unknown window {node.alias[:64]!r}.")
         named = scope.windows[node.alias.lower()]
         only(named, "this", "partition_by", "order", "spec")
         parts = named.args | parts
@@ -283,7 +290,7 @@ def window(node: exp.Expr, scope: Scope) -> Value:
         only(frame, "kind", "start", "start_side", "end", "end_side")
         unit = "ROWS" if frame.text("kind").upper() == "ROWS" else "RANGE"
         if unit != frame.text("kind").upper():
-            raise refused("this frame", "write ROWS or RANGE")
+            raise refused("this window frame unit", "use ROWS or RANGE")
         over += f" {unit} BETWEEN {_bound(frame, 'start', inner)} AND {_bound(frame, 'end', inner)}"
     return _aggregate(name, node.this.expressions, inner, f" OVER ({over.strip()})")
 

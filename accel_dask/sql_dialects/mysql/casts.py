@@ -1,4 +1,8 @@
-"""CAST and CONVERT. A value that does not fit fails the query, where MySQL cuts it and warns."""
+"""Translates CAST and CONVERT.
+
+A value that does not fit the target type fails the query, whereas MySQL truncates it with a
+warning.
+"""
 
 from __future__ import annotations
 
@@ -34,7 +38,7 @@ from accel_dask.sql_dialects.mysql.values import (
 def cast(value: Value, to: exp.Expr) -> Value:
     name = to.this.name if isinstance(to.this, exp.DType) else ""
     if not all(size.name.isdecimal() and len(size.name) < 10 for size in to.expressions):
-        raise refused(f"this size of {name}", "write numbers")
+        raise refused(f"this length or precision for {name}", "use integer constants")
     sizes = [int(size.name) for size in to.expressions]
     if name == "CHAR" or (name == "CHARACTER_SET" and to.text("kind").lower() in CHARACTER_SETS):
         if value.kind is Kind.TEXT and (value.enum or value.type.engine != TEXT.engine):
@@ -46,7 +50,7 @@ def cast(value: Value, to: exp.Expr) -> Value:
         return date_of(value)
     if name == "DATETIME":
         return _to_datetime(value, sizes[0] if sizes else 0)
-    if name == "TIMESTAMPTZ" and value.is_constant:  # TIMESTAMP '...'
+    if name == "TIMESTAMPTZ" and value.is_constant:  # a TIMESTAMP '...' literal
         return as_datetime(value)
     if name == "TIME" and time_of(value).type.places == sum(sizes):
         return time_of(value)
@@ -63,7 +67,7 @@ def _number_type(name: str, sizes: list[int]) -> Type:
         return replace(decimal(places), engine=f"DECIMAL({min(digits, MAX_DIGITS)},{places})")
     raise refused(
         f"this CAST to {name}",
-        "cast to SIGNED, DECIMAL, DOUBLE, CHAR, DATE or DATETIME, or write TIME(x)",
+        "cast to SIGNED, DECIMAL, DOUBLE, CHAR, DATE or DATETIME, or use TIME(x)",
     )
 
 
@@ -72,7 +76,7 @@ def _to_number(value: Value, to: Type) -> Value:
         return checked(value, "[-+]?[0-9]+" if to.kind is Kind.INTEGER else NUMBER).cast(to)
     number = as_number(value)
     if number.kind is Kind.DOUBLE and to.kind is Kind.DECIMAL:
-        number = number.cast(TEXT)  # MySQL rounds the digits that it would print: 1.005 to 1.01
+        number = number.cast(TEXT)  # MySQL rounds the printed digits, so 1.005 becomes 1.01
     return number.cast(to)
 
 

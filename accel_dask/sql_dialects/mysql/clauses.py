@@ -1,4 +1,4 @@
-"""The clauses of one SELECT behind FROM, each with MySQL's own rule for what a name means."""
+"""Translates the clauses of a SELECT other than FROM, each with MySQL's name resolution rules."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ _ALL_ROWS: Final = 2**60
 
 
 def selected(node: exp.Expr, scope: Scope) -> list[Named]:
-    """The columns of a SELECT, by the names that MySQL gives them."""
+    """Translate the select list, and name its columns as MySQL does."""
     found: list[Named] = []
     for item in node.expressions:
         if isinstance(item, exp.Star):
@@ -35,14 +35,14 @@ def selected(node: exp.Expr, scope: Scope) -> list[Named]:
         else:
             more = [_computed(item, scope)]
         if not more:
-            raise InvalidQuery("* names no table of FROM")
+            raise InvalidQuery("The * in the select list does not match any table in FROM.")
         if scope.rounding.is_grouped and not has_aggregate(item):
             more = [column._replace(value=as_shown(column.value)) for column in more]
         found.extend(more)
         if len(found) > MAX_COLUMNS:
-            raise TextLimit(f"a SELECT has more than {MAX_COLUMNS:,} columns")
+            raise TextLimit(f"The SELECT exceeds the limit of {MAX_COLUMNS:,} columns.")
     if not found:
-        raise InvalidQuery("syntax error: nothing is selected")
+        raise InvalidQuery("Syntax error: the select list is empty.")
     return found
 
 
@@ -68,7 +68,10 @@ def _name(item: exp.Expr) -> str:
 
 
 def conditions(condition: exp.Expr, scope: Scope) -> list[str]:
-    """Translate WHERE or ON. A term on one derived table sees its aggregates before rounding."""
+    """Translate a WHERE or ON condition to a list of conjuncts.
+
+    A conjunct that references a single derived table sees that table's aggregates before rounding.
+    """
     unrounded = {column.value.sql: column.unrounded for column in scope.columns if column.unrounded}
     if not unrounded:
         return [as_condition(scope.value(condition)).sql]
@@ -91,12 +94,17 @@ def _key(node: exp.Expr, scope: Scope) -> Value:
     if not (isinstance(node, exp.Literal) and isinstance(value.constant, int)):
         return value
     if not 1 <= value.constant <= len(scope.aliases):
-        raise InvalidQuery(f"unknown column {value}: {len(scope.aliases)} are selected")
+        raise InvalidQuery(
+            f"Unknown column position {value}. The select list has {len(scope.aliases)} columns."
+        )
     return scope.aliases[value.constant - 1].value
 
 
 def _reference(key: Value, outputs: Sequence[Named]) -> str:
-    """Its position if it is selected. A constant must not be taken for one."""
+    """Return the position of `key` in the select list, or its SQL if it is not selected.
+
+    A constant is replaced, so that DuckDB does not interpret it as a position.
+    """
     for position, output in enumerate(outputs, 1):
         if output.value.sql == key.sql:
             return str(position)
@@ -104,7 +112,7 @@ def _reference(key: Value, outputs: Sequence[Named]) -> str:
 
 
 def group_keys(node: exp.Expr, scope: Scope) -> list[Value]:
-    """Return the distinct keys of GROUP BY, where columns hide aliases."""
+    """Return the distinct keys of GROUP BY, in which columns take precedence over aliases."""
     group = node.args.get("group") or exp.Group()
     only(group, "expressions", "rollup")
     return list(dict.fromkeys(_key(key, scope) for key in group.expressions))
@@ -127,9 +135,9 @@ def unrounded_keys(node: exp.Expr, scope: Scope, keys: Sequence[Value]) -> dict[
 
 
 def grouping(node: exp.Expr, scope: Scope, keys: Sequence[Value], exact: Sequence[Named]) -> str:
-    """Translate GROUP BY and HAVING, where only grouped columns hide aliases.
+    """Translate GROUP BY and HAVING, in which only grouped columns take precedence over aliases.
 
-    `exact`: the selected expressions before they are rounded to be shown.
+    `exact` holds the selected expressions before they are rounded for display.
     """
     group = node.args.get("group") or exp.Group()
     # GROUPING() must name a key literally, and DuckDB matches a subquery by position only.
@@ -144,10 +152,10 @@ def grouping(node: exp.Expr, scope: Scope, keys: Sequence[Value], exact: Sequenc
     if rollup := group.args.get("rollup"):
         only(rollup[0])
         if len(keys) < len(group.expressions) or any(key.is_constant for key in keys):
-            raise refused("a constant or repeated key WITH ROLLUP", "leave it out of GROUP BY")
+            raise refused("a constant or repeated key WITH ROLLUP", "remove the key from GROUP BY")
         sql = f"ROLLUP ({', '.join(map(str, keys))})"
-        tests.append("count(*) > 0")  # MySQL has no total of no rows
-        if not node.args.get("order"):  # and puts each total behind its group
+        tests.append("count(*) > 0")  # MySQL returns no total row for empty input
+        if not node.args.get("order"):  # MySQL returns each total after its group
             order = " ORDER BY " + ", ".join(
                 f"grouping({key}), {key.sort_key} NULLS FIRST" for key in keys
             )
@@ -176,7 +184,7 @@ def count_calls(node: exp.Expr, name: str) -> int:
 
 
 def ordering(node: exp.Expr, scope: Scope) -> str:
-    """ORDER BY, where an alias hides a column if it stands alone."""
+    """Translate ORDER BY, in which a bare alias takes precedence over a column of the same name."""
     keys = []
     for ordered in (node.args.get("order") or exp.Order()).expressions:
         bare = ordered.this.unnest()
@@ -197,10 +205,13 @@ def limit(node: exp.Expr, scope: Scope) -> str:
             count = scope.value(clause.expression)
             if count == NULL and scope.translator.context.parameters is None:
                 continue
-            if count.kind is Kind.DECIMAL and count.constant == 2**64 - 1:  # MySQL's idiom for all
+            # MySQL's idiom for no limit
+            if count.kind is Kind.DECIMAL and count.constant == 2**64 - 1:
                 rows = _ALL_ROWS
             else:
-                rows = min(constant_integer(as_integer(count), f"a {word.upper()}"), _ALL_ROWS)
+                rows = min(
+                    constant_integer(as_integer(count), f"a value for {word.upper()}"), _ALL_ROWS
+                )
             if rows < _ALL_ROWS or word == "offset":
                 sql += f" {word.upper()} {rows}"
     return sql

@@ -1,4 +1,4 @@
-"""The conversions that MySQL makes unasked. Those that guess, as of 'abc' to 0, are refused."""
+"""MySQL's implicit conversions. Lossy conversions, such as 'abc' to 0, are rejected."""
 
 from __future__ import annotations
 
@@ -35,28 +35,28 @@ _CLOCK: Final = r"(?:[01][0-9]|2[0-3]):[0-9]{2}(?::[0-9]{2}(?:\.[0-9]{1,6})?)?"
 MOMENT: Final = rf"[0-9]{{4}}-[0-9][0-9]?-[0-9][0-9]?(?:[ T]{_CLOCK})?"
 
 
-def _mismatch(value: Value, wanted: str, instead: str) -> UnsupportedQuery:
+def _mismatch(value: Value, expected: str, instead: str) -> UnsupportedQuery:
     what = repr(value.constant[:40]) if isinstance(value.constant, str) else value.kind
-    return refused(f"{what} in the place of {wanted}", instead)
+    return refused(f"{what} where {expected} is expected", instead)
 
 
 def parse_number(text: str) -> int | Decimal | float:
-    """A number, of the type that its spelling gives it."""
+    """Parse a numeric literal as an integer, decimal or float, depending on its notation."""
     if not re.fullmatch(NUMBER, text):
-        raise InvalidQuery(f"{text[:40]!r} is no number")
+        raise InvalidQuery(f"{text[:40]!r} is not a valid number.")
     if "e" in text.lower():
         return float(text)
     return Decimal(text) if "." in text else int(text)
 
 
-def _spelled_number(value: Value) -> Value:
+def _parsed_if_numeric(value: Value) -> Value:
     if isinstance(value.constant, str) and re.fullmatch(NUMBER, value.constant):
         return literal(parse_number(value.constant))
     return value
 
 
 def as_number(value: Value) -> Value:
-    """An integer, a decimal or a DOUBLE."""
+    """Convert `value` to an integer, a decimal or a DOUBLE."""
     if value.kind in {Kind.BOOLEAN, Kind.NULL}:
         return value.cast(INTEGER)
     if value.kind in NUMBERS:
@@ -65,13 +65,15 @@ def as_number(value: Value) -> Value:
         return literal(float(value.constant))
     if value.enum:  # MySQL uses the position of the label, even if the label is a number
         raise refused(
-            "an ENUM in the place of a number",
-            "compare it with a label in quotes, or write FIELD(x, 'first', 'second') for its "
-            "position, or CAST(CAST(x AS CHAR) AS DOUBLE) for a numeric label",
+            "an ENUM where a number is expected",
+            "compare the column with a quoted label, use FIELD(x, 'first', 'second') for its "
+            "position, or use CAST(CAST(x AS CHAR) AS DOUBLE) for a numeric label",
         )
     if value.kind in MOMENTS:
-        raise _mismatch(value, "a number", "write DATEDIFF, TIMESTAMPDIFF or + INTERVAL 1 DAY")
-    raise _mismatch(value, "a number", "put the number in quotes, or write CAST(x AS DOUBLE)")
+        raise _mismatch(value, "a number", "use DATEDIFF, TIMESTAMPDIFF or + INTERVAL 1 DAY")
+    raise _mismatch(
+        value, "a number", "put the number in quotes to compare strings, or use CAST(x AS DOUBLE)"
+    )
 
 
 def as_double(value: Value) -> Value:
@@ -84,10 +86,13 @@ def as_double(value: Value) -> Value:
 
 
 def as_integer(value: Value) -> Value:
-    """Both engines round decimals half away from zero here, and doubles to the even."""
-    number = as_number(_spelled_number(value))
+    """Convert `value` to an integer.
+
+    Both MySQL and DuckDB round decimals half away from zero and doubles half to even.
+    """
+    number = as_number(_parsed_if_numeric(value))
     if value.kind is Kind.TEXT and number.kind is not Kind.INTEGER:
-        raise _mismatch(value, "an integer", "write a whole number")
+        raise _mismatch(value, "an integer", "use an integer")
     return number if number.type == INTEGER else number.cast(INTEGER)
 
 
@@ -95,12 +100,16 @@ def as_condition(value: Value) -> Value:
     if value.kind is Kind.BOOLEAN:
         return value
     if value.kind is Kind.TEXT:
-        raise _mismatch(value, "a condition", "compare it; || means OR, and CONCAT joins texts")
+        raise _mismatch(
+            value,
+            "a condition",
+            "use a comparison. Note that || means OR; use CONCAT to join strings",
+        )
     return Value(f"({as_number(value)} <> 0)", BOOLEAN)
 
 
 def as_shown(value: Value) -> Value:
-    """Without the places that MySQL carries but does not show."""
+    """Round a decimal to the places that MySQL displays, dropping those it only computes with."""
     if value.kind is Kind.DECIMAL and value.type.carried != value.type.places:
         kind = decimal(value.type.places)
         return Value(value.shown, kind) if value.shown else value.cast(kind)
@@ -117,9 +126,11 @@ def as_text(value: Value) -> Value:
             return Value(f"left({written}, {8 + fraction})", TEXT)
         return Value(f"left(strftime({value}, '%Y-%m-%d %H:%M:%S.%f'), {19 + fraction})", TEXT)
     if value.kind is Kind.DOUBLE:
-        raise _mismatch(value, "a text", "say how many places it has: CAST(x AS DECIMAL(18, 2))")
+        raise _mismatch(
+            value, "a string", "specify the decimal places, as in CAST(x AS DECIMAL(18, 2))"
+        )
     if value.kind in {Kind.BYTES, Kind.NESTED}:
-        raise _mismatch(value, "a text", "select it as it is")
+        raise _mismatch(value, "a string", "select the value without converting it")
     if value.kind is Kind.DECIMAL:
         rounded = as_shown(value)
         return (value.cast(decimal(value.type.places)) if rounded is value else rounded).cast(TEXT)
@@ -131,7 +142,7 @@ def as_bytes(value: Value) -> Value:
 
 
 def as_moment(value: Value) -> Value:
-    """A date or a datetime."""
+    """Convert `value` to a date or a datetime."""
     if value.kind in MOMENTS:
         return value
     if value.kind is Kind.NULL:
@@ -146,18 +157,21 @@ def as_moment(value: Value) -> Value:
             date = dt.date(*map(int, day.split("-")))
             moment = dt.datetime.combine(date, dt.time.fromisoformat(clock)) if clock else date
             return replace(literal(moment), type=kind)
-    raise _mismatch(value, "a date", "write '2026-01-31 12:00:00', or CAST(x AS DATETIME)")
+    raise _mismatch(value, "a date", "use '2026-01-31 12:00:00', or CAST(x AS DATETIME)")
 
 
 def read_moment(value: Value) -> Value:
-    """As `as_moment`, where the form of the result does not depend on that of a text."""
+    """Convert `value` as `as_moment` does, but parse any non-constant string as DATETIME(6).
+
+    Use this function when the result type does not depend on the format of the string.
+    """
     if value.kind is Kind.TEXT and not value.is_constant:
         return checked(value, MOMENT).cast(datetime(6))
     return as_moment(value)
 
 
 def as_datetime(value: Value) -> Value:
-    """The engine's TIMESTAMP: microseconds, no zone."""
+    """Convert `value` to DuckDB's TIMESTAMP, which has microseconds and no time zone."""
     moment = as_moment(value)
     if moment.type.engine == "TIMESTAMP":
         return moment
@@ -173,11 +187,11 @@ def as_time(value: Value) -> Value:
         with contextlib.suppress(ValueError):
             kind = Type(Kind.TIME, "TIME", len(value.constant.partition(".")[2]))
             return replace(literal(dt.time.fromisoformat(value.constant)), type=kind)
-    raise _mismatch(value, "a time of day", "write '12:00:00', or TIME(x)")
+    raise _mismatch(value, "a time of day", "use '12:00:00', or TIME(x)")
 
 
 def checked(text: Value, pattern: str) -> Value:
-    """`text` where it has the form `pattern`; elsewhere one that the engine fails to convert."""
+    """Return `text` if it matches `pattern`, or else a string that DuckDB cannot convert."""
     return Value(
         f"CASE WHEN regexp_full_match({text}, {quoted_text(pattern)}) THEN {text} "
         f"ELSE 'malformed: ' || {text} END",
@@ -186,15 +200,17 @@ def checked(text: Value, pattern: str) -> Value:
 
 
 def comparable(*values: Value) -> list[Value]:
-    """`values` so that the engine compares them as MySQL does. Columns stay bare where they can:
-    shards are pruned by those."""
+    """Convert `values` so that DuckDB compares them as MySQL does.
+
+    Columns are left uncast where possible, so that the planner can prune shards.
+    """
     kinds = {value.kind for value in values} - {Kind.NULL}
     if Kind.NESTED in kinds:
         raise refused("comparing or sorting JSON values")
     if kinds & MOMENTS:
-        texts = [value for value in values if value.kind is Kind.TEXT]
-        if values[0] in texts and texts[1:] and not all(text.is_constant for text in texts):
-            raise refused("comparing a text with both texts and dates", "CAST it AS DATETIME")
+        strings = [value for value in values if value.kind is Kind.TEXT]
+        if values[0] in strings and strings[1:] and not all(text.is_constant for text in strings):
+            raise refused("comparing a string with both strings and dates", "CAST it AS DATETIME")
         return [read_moment(value) for value in values]
     if Kind.TIME in kinds:
         return [as_time(value) for value in values]
@@ -202,8 +218,10 @@ def comparable(*values: Value) -> list[Value]:
         return list(values)
     if kinds & NUMBERS:
         if sum(value.kind is Kind.TEXT for value in values) > 1 and values[0].kind is Kind.TEXT:
-            raise refused("comparing a text with both texts and numbers", "put all in quotes")
-        numbers = [as_number(_spelled_number(value)) for value in values]
+            raise refused(
+                "comparing a string with both strings and numbers", "put all values in quotes"
+            )
+        numbers = [as_number(_parsed_if_numeric(value)) for value in values]
         return [as_double(n) for n in numbers] if Kind.DOUBLE in kinds else numbers
     if Kind.BYTES in kinds:
         return [as_bytes(value) for value in values]
@@ -213,7 +231,7 @@ def comparable(*values: Value) -> list[Value]:
 
 
 def unified(values: Sequence[Value]) -> tuple[list[Value], Type]:
-    """The branches of a CASE or UNION in the one type that MySQL gives them, and that type."""
+    """Convert the branches of a CASE or UNION to their common type, and also return that type."""
     types = {value.type for value in values if value.kind is not Kind.NULL}
     kinds = {kind.kind for kind in types}
     if len(types) <= 1:
@@ -233,5 +251,5 @@ def unified(values: Sequence[Value]) -> tuple[list[Value], Type]:
         enums = {value.type for value in values if value.type.engine.startswith("ENUM(")}
         return [as_text(value) for value in values], enums.pop() if len(enums) == 1 else TEXT
     else:
-        raise refused(f"mixing {' and '.join(sorted(kinds))}", "CAST them to one type")
+        raise refused(f"mixing {' and '.join(sorted(kinds))}", "CAST the values to a common type")
     return [value if value.type == common else value.cast(common) for value in values], common

@@ -1,4 +1,4 @@
-"""The allow-list of expressions: a rule for each kind of node."""
+"""The translation rule for each supported kind of expression node."""
 
 from __future__ import annotations
 
@@ -38,27 +38,29 @@ _COMPARISONS: Final[dict[type[exp.Expr], str]] = {
     exp.EQ: "=", exp.NEQ: "<>", exp.LT: "<", exp.LTE: "<=", exp.GT: ">", exp.GTE: ">=",
     exp.NullSafeEQ: "IS NOT DISTINCT FROM",
 }  # fmt: skip
-_WORDS: Final = frozenset(["UTC_DATE", "UTC_TIME", "UTC_TIMESTAMP"])
-"""Functions without parentheses that the parser takes for columns."""
-_TESTS: Final = (exp.Between, exp.In, exp.Like, exp.RegexpLike)
-"""Behind BETWEEN, MySQL applies these to the upper bound, and sqlglot to the whole."""
-_NAMES: Final = {"parameter": "a user variable", "tuple": "a row of values"}
+_BARE_FUNCTIONS: Final = frozenset(["UTC_DATE", "UTC_TIME", "UTC_TIMESTAMP"])
+"""The functions without parentheses that sqlglot parses as columns."""
+_PREDICATES: Final = (exp.Between, exp.In, exp.Like, exp.RegexpLike)
+"""After BETWEEN, MySQL applies these predicates to the upper bound, but sqlglot applies them to the
+whole expression.
+"""
+_NAMES: Final = {"parameter": "a user variable", "tuple": "a row constructor in this position"}
 
 
 def translate_expression(node: exp.Expr, scope: Scope) -> Value:
     rule = _RULES.get(type(node))
     if rule is None:
-        if not isinstance(node, exp.Expr):  # the parser leaves holes in some texts that are no SQL
-            raise InvalidQuery("syntax error: an expression is missing")
+        if not isinstance(node, exp.Expr):  # sqlglot omits operands in some invalid statements
+            raise InvalidQuery("Syntax error: an expression is missing.")
         raise refused(_NAMES.get(node.key, f"the expression {type(node).__name__}"))
-    if isinstance(node, _TESTS) and _is_between(node.this):
-        raise refused("a test right behind BETWEEN", "write >= and <= in parentheses")
+    if isinstance(node, _PREDICATES) and _is_between(node.this):
+        raise refused("a predicate directly after BETWEEN", "use >= and <= in parentheses")
     value = rule(node, scope)
     return _negated(value) if node.args.get("negate") else value
 
 
 def _is_between(node: exp.Expr) -> bool:
-    """The parser puts NOT BETWEEN into parentheses of its own."""
+    """Return whether `node` is BETWEEN, or NOT BETWEEN, which sqlglot wraps in parentheses."""
     inner = node.unnest()
     return isinstance(inner.this if isinstance(inner, exp.Not) else node, exp.Between)
 
@@ -69,7 +71,11 @@ def _negated(value: Value) -> Value:
 
 def _column(node: exp.Expr, scope: Scope) -> Value:
     only(node, "this", "table", "db")
-    if node.name.upper() in _WORDS and not node.this.args.get("quoted") and not node.text("table"):
+    if (
+        node.name.upper() in _BARE_FUNCTIONS
+        and not node.this.args.get("quoted")
+        and not node.text("table")
+    ):
         return calls.call(node.name.upper(), [], scope)
     return scope.lookup(node.text("table"), node.name)
 
@@ -79,7 +85,7 @@ def _parameter(node: exp.Expr, scope: Scope) -> Value:
     if given is None:
         return NULL
     if node.meta[OFFSET] not in given:
-        raise InvalidQuery("syntax error: ? stands in prepared statements only")
+        raise InvalidQuery("Syntax error: ? is only allowed in prepared statements.")
     return literal(given[node.meta[OFFSET]])
 
 
@@ -92,7 +98,7 @@ def _hexadecimal(node: exp.Expr, _: Scope) -> Value:
     try:
         return literal(bytes.fromhex("0" * (len(node.name) % 2) + node.name))
     except ValueError as error:
-        raise InvalidQuery("syntax error in a hexadecimal string") from error
+        raise InvalidQuery("Syntax error in a hexadecimal literal.") from error
 
 
 def _introduced(node: exp.Expr, scope: Scope) -> Value:
@@ -100,7 +106,7 @@ def _introduced(node: exp.Expr, scope: Scope) -> Value:
     if name == "binary":
         return literal(value.constant.encode()) if isinstance(value.constant, str) else value
     if name not in strings.CHARACTER_SETS:
-        raise refused(f"the character set {name}", "all texts are in utf8mb4")
+        raise refused(f"the character set {name}", "all strings use utf8mb4")
     return as_text(value)
 
 
@@ -111,16 +117,17 @@ def _collated(node: exp.Expr, scope: Scope) -> Value:
     if name == strings.COLLATION or (name.endswith("_bin") and value.type.ignores_case):
         return replace(value, type=TEXT)
     raise refused(
-        f"COLLATE {name[:64]}", f"texts are compared as by {strings.COLLATION}: write LOWER(x)"
+        f"COLLATE {name[:64]}",
+        f"strings are always compared with {strings.COLLATION}. Use LOWER(x) to ignore case",
     )
 
 
-def _connected(word: str, node: exp.Expr, scope: Scope) -> Value:
+def _connective(word: str, node: exp.Expr, scope: Scope) -> Value:
     operands = (as_condition(scope.value(operand)).sql for operand in node.flatten(unnest=False))
     return Value(f"({f' {word} '.join(operands)})", BOOLEAN)
 
 
-def _either(left: Value, right: Value) -> Value:
+def _xor(left: Value, right: Value) -> Value:
     return Value(f"({as_condition(left)} <> {as_condition(right)})", BOOLEAN)
 
 
@@ -136,17 +143,17 @@ def _sum(sign: str, node: exp.Expr, scope: Scope) -> Value:
 
 def _comparison(node: exp.Expr, scope: Scope) -> Value:
     operator, left, right = _COMPARISONS[type(node)], scope.value(node.this), node.expression
-    if type(right) in _COMPARISONS:  # MySQL reads them from the left, sqlglot does not
-        raise refused("a chain of comparisons", "write parentheses")
+    if type(right) in _COMPARISONS:  # left-associative in MySQL, but not in sqlglot
+        raise refused("a chain of comparisons", "add parentheses")
     if isinstance(right, exp.Any | exp.All):
-        return _against_rows(left, f"{operator} {right.key.upper()}", right.this, scope)
+        return _compare_with_subquery(left, f"{operator} {right.key.upper()}", right.this, scope)
     return calls.compare(operator, left, scope.value(right))
 
 
 def _one_column(node: exp.Expr, scope: Scope) -> Relation:
     rows = scope.translator.query(node, scope, Use.VALUES)
     if len(rows.columns) != 1:
-        raise InvalidQuery(f"the subquery must have one column, not {len(rows.columns)}")
+        raise InvalidQuery(f"The subquery must return one column, not {len(rows.columns)}.")
     return rows
 
 
@@ -155,7 +162,7 @@ def _scalar(node: exp.Expr, scope: Scope) -> Value:
     return Value(f"({rows.sql})", rows.columns[0].type)
 
 
-def _against_rows(left: Value, operator: str, query: exp.Expr, scope: Scope) -> Value:
+def _compare_with_subquery(left: Value, operator: str, query: exp.Expr, scope: Scope) -> Value:
     rows = _one_column(query, scope)
     column = Value(f"s.{rows.columns[0].engine_name}", rows.columns[0].type)
     test = _quantified(left, operator, column, rows)
@@ -176,7 +183,7 @@ def _against_rows(left: Value, operator: str, query: exp.Expr, scope: Scope) -> 
 
 def _quantified(left: Value, operator: str, column: Value, rows: Relation) -> Value:
     left, right = comparable(left, column)
-    if left.type.carried != right.type.carried:  # here the engine would round to the fewer places
+    if left.type.carried != right.type.carried:  # DuckDB would round to the smaller scale
         (left, right), _ = unified([left, right])
     is_bare = right.sql == f"s.{rows.columns[0].engine_name}"
     sql = rows.sql if is_bare else f"SELECT {right} FROM ({rows.sql}) AS s"
@@ -188,7 +195,7 @@ def _in(node: exp.Expr, scope: Scope) -> Value:
     if isinstance(node.this, exp.Tuple) and node.expressions:
         return _row_in(node.this, node.expressions, scope)
     if query := node.args.get("query"):
-        return _against_rows(scope.value(node.this), "IN", query, scope)
+        return _compare_with_subquery(scope.value(node.this), "IN", query, scope)
     left, *others = comparable(*map(scope.value, [node.this, *node.expressions]))
     return Value(f"({left} IN ({', '.join(map(str, others))}))", BOOLEAN)
 
@@ -197,7 +204,7 @@ def _row_in(row: exp.Expr, others: list[exp.Expr], scope: Scope) -> Value:
     alternatives = []
     for other in others:
         if not isinstance(other, exp.Tuple) or len(other.expressions) != len(row.expressions):
-            raise InvalidQuery(f"each row behind IN must have {len(row.expressions)} values")
+            raise InvalidQuery(f"Each row in the IN list must have {len(row.expressions)} values.")
         pairs = zip(row.expressions, other.expressions, strict=True)
         tests = (calls.compare("=", scope.value(a), scope.value(b)).sql for a, b in pairs)
         alternatives.append(" AND ".join(tests))
@@ -215,14 +222,14 @@ def _is(node: exp.Expr, scope: Scope) -> Value:
     if isinstance(wanted, exp.Boolean):
         return Value(f"({as_condition(value)} IS {'TRUE' if wanted.this else 'FALSE'})", BOOLEAN)
     if not isinstance(wanted, exp.Null):
-        raise InvalidQuery("syntax error: NULL, TRUE or FALSE follows IS")
+        raise InvalidQuery("Syntax error: IS must be followed by NULL, TRUE or FALSE.")
     return Value(f"({value} IS NULL)", BOOLEAN)
 
 
 def _escaped(node: exp.Expr, scope: Scope) -> Value:
     test, escape = node.this, constant_text(scope.value(node.expression), "an ESCAPE")
     if not isinstance(test, exp.Like) or len(escape) != 1 or escape in "%_":
-        raise refused("this ESCAPE", "give LIKE one character other than % and _")
+        raise refused("this ESCAPE", "use LIKE with a single escape character other than % and _")
     value = strings.like(scope.value(test.this), scope.value(test.expression), escape)
     return _negated(value) if test.args.get("negate") else value
 
@@ -259,8 +266,8 @@ def _trim(node: exp.Expr, scope: Scope) -> Value:
     )
 
 
-def _called(name: str, *keys: str) -> Callable[[exp.Expr, Scope], Value]:
-    """The rule for a node that is a call of `name`, with its arguments under `keys`."""
+def _call_rule(name: str, *keys: str) -> Callable[[exp.Expr, Scope], Value]:
+    """Return a rule that translates a node as a call of `name` with the arguments under `keys`."""
 
     def rule(node: exp.Expr, scope: Scope) -> Value:
         only(node, *keys)
@@ -272,7 +279,7 @@ def _called(name: str, *keys: str) -> Callable[[exp.Expr, Scope], Value]:
 _RULES: Final[dict[type[exp.Expr], Callable[[exp.Expr, Scope], Value]]] = {
     **dict.fromkeys(_COMPARISONS, _comparison),
     exp.Add: partial(_sum, "+"),
-    exp.And: partial(_connected, "AND"),
+    exp.And: partial(_connective, "AND"),
     exp.Anonymous: lambda node, scope: calls.call(node.name.upper(), node.expressions, scope),
     exp.Between: _between,
     exp.Boolean: lambda node, _: literal(int(node.this)),
@@ -281,11 +288,11 @@ _RULES: Final[dict[type[exp.Expr], Callable[[exp.Expr, Scope], Value]]] = {
     exp.Collate: _collated,
     exp.Column: _column,
     exp.Concat: lambda node, scope: calls.call("CONCAT", node.expressions, scope),
-    exp.CurrentDate: _called("CURRENT_DATE"),
-    exp.CurrentTime: _called("CURRENT_TIME"),
-    exp.CurrentTimestamp: _called("NOW"),
-    exp.CurrentUser: _called("CURRENT_USER"),
-    exp.Date: _called("DATE", "this"),
+    exp.CurrentDate: _call_rule("CURRENT_DATE"),
+    exp.CurrentTime: _call_rule("CURRENT_TIME"),
+    exp.CurrentTimestamp: _call_rule("NOW"),
+    exp.CurrentUser: _call_rule("CURRENT_USER"),
+    exp.Date: _call_rule("DATE", "this"),
     exp.Div: partial(_binary, numbers.divide),
     exp.Escape: _escaped,
     exp.Exists: lambda node, scope: Value(
@@ -294,33 +301,33 @@ _RULES: Final[dict[type[exp.Expr], Callable[[exp.Expr, Scope], Value]]] = {
     exp.Extract: _extract,
     exp.GroupConcat: calls.group_concat,
     exp.HexString: _hexadecimal,
-    exp.If: _called("IF", "this", "true", "false"),
+    exp.If: _call_rule("IF", "this", "true", "false"),
     exp.In: _in,
     exp.IntDiv: partial(_binary, numbers.divide_whole),
     exp.Introducer: _introduced,
     exp.Is: _is,
     exp.Like: partial(_binary, strings.like),
     exp.Literal: lambda node, _: literal(node.name if node.is_string else parse_number(node.name)),
-    exp.Localtime: _called("NOW"),
-    exp.Localtimestamp: _called("NOW"),
+    exp.Localtime: _call_rule("NOW"),
+    exp.Localtimestamp: _call_rule("NOW"),
     exp.Mod: partial(_binary, partial(numbers.arithmetic, "%")),
     exp.Mul: partial(_binary, partial(numbers.arithmetic, "*")),
     exp.National: lambda node, _: literal(node.name),
     exp.Neg: lambda node, scope: numbers.negative(scope.value(node.this)),
     exp.Not: lambda node, scope: _negated(scope.value(node.this)),
     exp.Null: lambda *_: NULL,
-    exp.Or: partial(_connected, "OR"),
+    exp.Or: partial(_connective, "OR"),
     exp.Paren: lambda node, scope: scope.value(node.this),
     exp.Placeholder: _parameter,
-    exp.RegexpLike: _called("REGEXP_LIKE", "this", "expression"),
+    exp.RegexpLike: _call_rule("REGEXP_LIKE", "this", "expression"),
     exp.SessionParameter: _variable,
-    exp.StrPosition: _called("INSTR", "this", "substr"),
+    exp.StrPosition: _call_rule("INSTR", "this", "substr"),
     exp.Sub: partial(_sum, "-"),
     exp.Subquery: _scalar,
-    exp.Substring: _called("SUBSTRING", "this", "start", "length"),
-    exp.Time: _called("TIME", "this"),
-    exp.Timestamp: _called("TIMESTAMP", "this"),
+    exp.Substring: _call_rule("SUBSTRING", "this", "start", "length"),
+    exp.Time: _call_rule("TIME", "this"),
+    exp.Timestamp: _call_rule("TIMESTAMP", "this"),
     exp.Trim: _trim,
     exp.Window: calls.window,
-    exp.Xor: partial(_binary, _either),
+    exp.Xor: partial(_binary, _xor),
 }

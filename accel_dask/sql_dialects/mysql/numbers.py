@@ -1,4 +1,7 @@
-"""Arithmetic: integers have 64 bits, quotients are decimals, and division by zero gives NULL."""
+"""Arithmetic and mathematical functions.
+
+In MySQL, integers have 64 bits, quotients are decimals, and division by zero returns NULL.
+"""
 
 from __future__ import annotations
 
@@ -33,7 +36,7 @@ _MAX_REPEATED: Final = 400
 
 
 def arithmetic(operator: str, left: Value, right: Value) -> Value:
-    """`+`, `-`, `*` or `%`."""
+    """Apply `+`, `-`, `*` or `%` to two numbers."""
     a, b = as_number(left), as_number(right)
     if Kind.DOUBLE in {a.kind, b.kind}:
         a, b, kind = as_double(a), as_double(b), DOUBLE
@@ -41,11 +44,11 @@ def arithmetic(operator: str, left: Value, right: Value) -> Value:
         a, kind = _wide(a), INTEGER
     elif operator == "*":
         kind = decimal(a.type.places + b.type.places, a.type.carried + b.type.carried)
-        if kind.carried > 4:  # the engine keeps products of short decimals to 18 digits
+        if kind.carried > 4:  # DuckDB limits products of narrow decimals to 18 digits
             a = a.cast(decimal(a.type.places, a.type.carried))
     else:
         kind = decimal(max(a.type.places, b.type.places), max(a.type.carried, b.type.carried))
-        if operator == "%":  # the engine takes doubles for operands that do not fit each other
+        if operator == "%":  # DuckDB would use doubles for decimals without a common type
             common = kind
             if max(map(_whole_digits, (a, b))) + kind.carried <= _BIGINT_DIGITS:
                 common = replace(kind, engine=f"DECIMAL({_BIGINT_DIGITS},{kind.carried})")
@@ -57,8 +60,10 @@ def arithmetic(operator: str, left: Value, right: Value) -> Value:
 
 
 def _wide(number: Value) -> Value:
-    """The engine computes integers in the width of the operands. Results of arithmetic, which
-    stand in parentheses, have all 64 bits."""
+    """Cast an integer to 64 bits, because DuckDB computes in the width of the operands.
+
+    Results of arithmetic, which are recognized by their parentheses, already have 64 bits.
+    """
     is_computed = number.sql.startswith("(") and not number.sql.startswith("(SELECT")
     return number.cast(INTEGER) if number.kind is Kind.INTEGER and not is_computed else number
 
@@ -74,19 +79,20 @@ def negative(value: Value) -> Value:
 
 
 def divide(left: Value, right: Value) -> Value:
-    """`/`. The engine divides in doubles, so decimals are divided as integers."""
+    """Translate `/`. Decimals are divided as integers, because DuckDB would use doubles."""
     a, b = as_number(left), as_number(right)
     if Kind.DOUBLE in {a.kind, b.kind}:
         return Value(f"({as_double(a)} / nullif({as_double(b)}, 0))", DOUBLE)
     upper, lower = a.type.carried, b.type.carried
     carried = max(_words(upper) + _words(lower), _words(upper + lower + DIV_PRECISION_INCREMENT))
     places = a.type.places + DIV_PRECISION_INCREMENT
-    carried = min(carried, max(2 * _WORD, upper, places + 2))  # more leave no room for whole digits
+    carried = min(carried, max(2 * _WORD, upper, places + 2))  # leaves room for the integer part
     kind = decimal(places, carried)
     shift = 10 ** (carried - upper + lower)
     digits = f"CAST({_unscaled(a)} AS HUGEINT) * {shift} // nullif({_unscaled(b)}, 0)"
     sql = scaled(digits, carried)
-    shown = f"CAST({sql[1:-1]} AS {decimal(places).engine})"  # the gate limits nested parentheses
+    # the planner limits nested parentheses
+    shown = f"CAST({sql[1:-1]} AS {decimal(places).engine})"
     if places < min(carried, _WORD) and upper <= places and _is_column_like(a, b):
         shown = _narrow_quotient(a, b, places, shown)
     ratio = None
@@ -149,11 +155,13 @@ def _rounded_ratio(function: str, dividend: str, divisor: Fraction) -> str:
 
 
 def divide_whole(left: Value, right: Value) -> Value:
-    """`DIV`."""
+    """Translate `DIV`."""
     a, b = as_number(left), as_number(right)
     if Kind.DOUBLE in {a.kind, b.kind}:
-        raise refused("DIV of a floating-point number", "write FLOOR(x / y)")
+        raise refused("DIV with a floating-point operand", "use FLOOR(x / y)")
     upper = _unscaled(a)
+    if isinstance(b.constant, int) and 0 < (divisor := b.constant * 10**a.type.carried) < 2**63:
+        return Value(f"CAST({upper} // {divisor} AS BIGINT)", INTEGER)
     if b.type.carried:
         upper = f"CAST({upper} AS HUGEINT) * {10**b.type.carried}"
     whole = f" // {10**a.type.carried}" if a.type.carried else ""
@@ -161,7 +169,7 @@ def divide_whole(left: Value, right: Value) -> Value:
 
 
 def scaled(digits: str, places: int) -> str:
-    """The decimal that has the integer `digits` with so many of them behind the point."""
+    """Return SQL for the decimal that equals the integer `digits` divided by 10 ** `places`."""
     return f"(CAST({digits} AS DECIMAL(38,0)) * 0.{1:0{places}})"
 
 
@@ -169,7 +177,7 @@ def _unscaled(number: Value) -> str:
     if number.kind is Kind.INTEGER or number.unscaled:
         return number.unscaled or number.sql
     wide = number.cast(decimal(0, number.type.carried))
-    if number.type.carried > _WORD:  # the product would have its places twice
+    if number.type.carried > _WORD:  # multiplying would need twice as many digits
         return f"CAST(replace({wide.cast(TEXT)}, '.', '') AS HUGEINT)"
     scale = number.type.carried
     if not _is_narrow(number):
@@ -206,18 +214,18 @@ def _words(digits: int) -> int:
 
 
 def _rounded(name: str, value: Value, digits: Value = _ZERO) -> Value:
-    number, places = as_number(value), constant_integer(digits, "a number of places")
+    number, places = as_number(value), constant_integer(digits, "a number of decimal places")
     if abs(places) > 18:
-        raise refused(f"rounding to {places} places", "ask for 18 at most")
+        raise refused(f"rounding to {places} decimal places", "use at most 18 places")
     if number.kind is Kind.DOUBLE:
-        there, back = "*/" if places >= 0 else "/*"
-        shifted = f"{number} {there} 1e{abs(places)}"
+        scale_operator, unscale_operator = "*/" if places >= 0 else "/*"
+        shifted = f"{number} {scale_operator} 1e{abs(places)}"
         whole = f"round_even({shifted}, 0)" if name == "round" else f"trunc({shifted})"
         if name == "round" and not places and _is_repeatable(number):
             # round() is much faster than round_even(), and differs only for ties.
             is_tie = f"{number} - floor({number}) = 0.5"
             return Value(f"CASE WHEN {is_tie} THEN {whole} ELSE round({number}) END", DOUBLE)
-        return Value(f"({whole} {back} 1e{abs(places)})", DOUBLE)
+        return Value(f"({whole} {unscale_operator} 1e{abs(places)})", DOUBLE)
     if number.kind is Kind.INTEGER and places >= 0:
         return number.cast(INTEGER)
     wide = number.cast(decimal(0, number.type.carried))
@@ -234,7 +242,7 @@ def _rounded(name: str, value: Value, digits: Value = _ZERO) -> Value:
     return Value(f"{name}({wide}, {places})", kind).cast(kind)
 
 
-def _whole(name: str, value: Value) -> Value:
+def _to_integral(name: str, value: Value) -> Value:
     number = as_number(value)
     if number.kind is Kind.INTEGER:
         return number
@@ -249,18 +257,18 @@ def _absolute(value: Value) -> Value:
     return Value(f"abs({number})", number.type)
 
 
-def _real(name: str, domain: str, value: Value) -> Value:
-    """Outside of its `domain` MySQL gives NULL, where the engine fails."""
+def _unary_function(name: str, domain: str, value: Value) -> Value:
+    """Translate a function of a double. Outside `domain`, the result is NULL, as in MySQL."""
     x = as_double(value)
     return Value(f"{name}({f'CASE WHEN {x} {domain} THEN {x} END' if domain else x})", DOUBLE)
 
 
 def _logarithm(first: Value, second: Value | None = None) -> Value:
-    natural = _real("ln", "> 0", first)
-    return natural if second is None else divide(_real("ln", "> 0", second), natural)
+    natural = _unary_function("ln", "> 0", first)
+    return natural if second is None else divide(_unary_function("ln", "> 0", second), natural)
 
 
-def _of_two(name: str, x: Value, y: Value) -> Value:
+def _binary_function(name: str, x: Value, y: Value) -> Value:
     return Value(f"{name}({as_double(x)}, {as_double(y)})", DOUBLE)
 
 
@@ -271,17 +279,17 @@ _DOMAINS: Final = {
     "sqrt": ">= 0",
 }
 FUNCTIONS: Final[dict[str, Callable[..., Value]]] = {
-    **{name.upper(): partial(_real, name, domain) for name, domain in _DOMAINS.items()},
+    **{name.upper(): partial(_unary_function, name, domain) for name, domain in _DOMAINS.items()},
     "ABS": _absolute,
-    "ATAN2": partial(_of_two, "atan2"),
-    "CEIL": partial(_whole, "ceil"),
-    "CEILING": partial(_whole, "ceil"),
-    "FLOOR": partial(_whole, "floor"),
+    "ATAN2": partial(_binary_function, "atan2"),
+    "CEIL": partial(_to_integral, "ceil"),
+    "CEILING": partial(_to_integral, "ceil"),
+    "FLOOR": partial(_to_integral, "floor"),
     "LOG": _logarithm,
     "MOD": partial(arithmetic, "%"),
     "PI": lambda: Value("pi()", DOUBLE),
-    "POW": partial(_of_two, "pow"),
-    "POWER": partial(_of_two, "pow"),
+    "POW": partial(_binary_function, "pow"),
+    "POWER": partial(_binary_function, "pow"),
     "RAND": lambda: Value("random()", DOUBLE),
     "ROUND": partial(_rounded, "round"),
     "SIGN": lambda x: Value(f"sign({as_number(x)})", INTEGER),

@@ -1,4 +1,4 @@
-"""A client's text as statements, and a statement as a tree."""
+"""Splits SQL text into statements and parses them."""
 
 from __future__ import annotations
 
@@ -15,15 +15,15 @@ from sqlglot.tokenizer_core import TokenType
 from accel_dask.errors import InvalidQuery, TextLimit, UnsupportedQuery
 
 VERSION: Final = 80036
-"""Of the MySQL whose SQL this is, as `/*!80036 ... */` writes it."""
+"""The emulated MySQL version, in the notation of `/*!80036 ... */` comments."""
 WRITTEN: Final = "written"
-"""Key in the `meta` of a selected expression: its text, by which MySQL names the column."""
+"""The `meta` key for the source text of a selected expression, which MySQL uses as its name."""
 OFFSET: Final = "offset"
-"""Key in the `meta` of a `?`: where it stands in the text."""
+"""The `meta` key for the offset of a `?` in the SQL text."""
 
 _DIALECT: Final = MySQL()
 _MAX_RETREAT: Final = 50_000
-"""Tokens that the parser may read again, which bounds its time."""
+"""The maximum number of tokens that the parser may backtrack over, which bounds its run time."""
 _MAX_CACHED: Final = 2000
 _PIECES: Final = re.compile(
     r"""'(?:[^'\\]|\\.)*+'?|"(?:[^"\\]|\\.)*+"?|`[^`]*`?"""
@@ -37,7 +37,7 @@ _OWN_SYNTAX: Final = (
 
 
 class _Parser(MySQLParser):
-    """Leaves calls as they are written: sqlglot's own nodes for them drop or reword arguments."""
+    """A parser that keeps calls as written, because sqlglot's nodes can alter their arguments."""
 
     FUNCTIONS: ClassVar[dict[str, Any]] = {}
     FUNCTION_PARSERS: ClassVar = {name: MySQLParser.FUNCTION_PARSERS[name] for name in _OWN_SYNTAX}
@@ -45,7 +45,8 @@ class _Parser(MySQLParser):
         TokenType.PLACEHOLDER: lambda self: self._mark(),
         TokenType.PARAMETER: MySQLParser.PLACEHOLDER_PARSERS[TokenType.PARAMETER],
     }
-    ID_VAR_TOKENS: ClassVar = {*MySQLParser.ID_VAR_TOKENS, TokenType.CHARACTER_SET}  # `charset`
+    # allows `charset` as a name
+    ID_VAR_TOKENS: ClassVar = {*MySQLParser.ID_VAR_TOKENS, TokenType.CHARACTER_SET}
     ODBC_DATETIME_LITERALS: ClassVar = {"d": exp.Date, "t": exp.Time, "ts": exp.Timestamp}
     _retreated = 0
 
@@ -62,30 +63,30 @@ class _Parser(MySQLParser):
         return node
 
     def _parse_interval_span(self, this: exp.Expr, *args: Any, **kwargs: Any) -> exp.Interval:
-        if this.is_string and any(map(str.isalpha, this.name)):  # MySQL reads no unit in there
-            raise refused("a unit inside of quotes", "write INTERVAL 1 DAY")
+        if this.is_string and any(map(str.isalpha, this.name)):  # MySQL ignores a quoted unit
+            raise refused("an interval unit inside quotes", "use INTERVAL 1 DAY")
         return super()._parse_interval_span(this, *args, **kwargs)
 
     def _retreat(self, index: int) -> None:
         self._retreated += self._index - index
         if self._retreated > _MAX_RETREAT:
-            raise TextLimit("the SQL text is nested too deep")
+            raise TextLimit("The SQL text is nested too deeply.")
         super()._retreat(index)
 
     def _warn_unsupported(self) -> None:
-        raise UnsupportedQuery("this form of the statement is not served here")
+        raise UnsupportedQuery("This form of the statement is not supported.")
 
 
 def statements(text: str) -> list[str]:
-    """The statements of `text`, without comments but with the code in `/*! ... */`.
+    """Return the statements of `text`, without comments but with the code in `/*! ... */`.
 
     Raises:
-        InvalidQuery: a comment has no end.
+        InvalidQuery: If a comment is not terminated.
     """
     found: list[list[str]] = [[]]
     for piece in _PIECES.finditer(text):
         if piece["open"]:
-            raise InvalidQuery("syntax error: a comment has no end")
+            raise InvalidQuery("Syntax error: unterminated comment.")
         if piece[0].startswith(";"):
             found.append([piece[0][1:]])
         elif piece["code"] is not None:
@@ -96,10 +97,11 @@ def statements(text: str) -> list[str]:
 
 
 def parse(statement: str) -> exp.Expr:
-    """The tree of one of `statements`. It is shared: nobody changes it.
+    """Return the syntax tree of one statement. The tree may be cached, so callers must not modify
+    it.
 
     Raises:
-        QueryError: it does not parse.
+        QueryError: If the statement cannot be parsed.
     """
     return _cached(statement) if len(statement) <= _MAX_CACHED else _parse(statement)
 
@@ -109,13 +111,13 @@ def _parse(statement: str) -> exp.Expr:
         (tree,) = _Parser(dialect=_DIALECT).parse(_DIALECT.tokenize(statement), statement)
     except ParseError as error:
         near = str(error.errors[0]["highlight"]) if error.errors else statement
-        raise InvalidQuery(f"syntax error near {near[:60]!r}") from error
+        raise InvalidQuery(f"Syntax error near {near[:60]!r}.") from error
     except RecursionError as error:
-        raise TextLimit("the SQL text is nested too deep") from error
+        raise TextLimit("The SQL text is nested too deeply.") from error
     except (TokenError, AttributeError, TypeError, ValueError, LookupError) as error:
-        raise InvalidQuery("the SQL text does not parse") from error
+        raise InvalidQuery("The SQL text cannot be parsed.") from error
     if tree is None:
-        raise InvalidQuery("the SQL text holds no statement")
+        raise InvalidQuery("The SQL text contains no statement.")
     return tree
 
 
@@ -123,18 +125,23 @@ _cached: Final = lru_cache(maxsize=256)(_parse)
 
 
 def marks(tree: exp.Expr) -> list[int]:
-    """The offset of each `?`, in order."""
+    """Return the offsets of the `?` parameters, in ascending order."""
     return sorted(mark.meta[OFFSET] for mark in tree.find_all(exp.Placeholder))
 
 
 def refused(what: str, instead: str = "") -> UnsupportedQuery:
-    """The error for something that has no translation."""
-    instead = instead or "Flight SQL and PostgreSQL's protocol serve more of the engine's SQL"
-    return UnsupportedQuery(f"{what} is not served over MySQL's protocol; {instead}")
+    """Return the error for an unsupported MySQL feature.
+
+    `what` is a noun phrase, and `instead` is the remedy as a sentence without its full stop.
+    """
+    instead = instead or "Flight SQL and the PostgreSQL protocol support more SQL features"
+    return UnsupportedQuery(
+        f"The MySQL dialect does not support {what}. {instead[0].upper()}{instead[1:]}."
+    )
 
 
 def only(node: exp.Expr, *known: str) -> None:
-    """Refuse `node` if it has a part that is not `known`, so that none is dropped in silence."""
+    """Reject `node` if it has a part outside `known`, so that no part is silently ignored."""
     for name, part in node.args.items():
         if part and name not in known:
             raise refused(f"{node.key.upper()} with {name.strip('_').upper()}")

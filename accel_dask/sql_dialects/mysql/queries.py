@@ -1,4 +1,4 @@
-"""Translates a query. Every name is resolved here, and the engine gets unambiguous ones."""
+"""Translates queries. All names are resolved here, so DuckDB receives only unambiguous names."""
 
 from __future__ import annotations
 
@@ -27,8 +27,9 @@ from accel_dask.sql_dialects.mysql.scope import Context, Named, Output, Relation
 from accel_dask.sql_dialects.mysql.values import TEXT, Kind, Type, Value, decimal
 
 _BUDGET: Final = 4 << 20
-"""Characters that a translation may write and names that it may compare, on all of its levels.
-Rules repeat their operands, so a short text could grow without it."""
+"""The maximum number of characters generated plus names compared in one translation. Rules repeat
+their operands, so a short query could otherwise grow exponentially.
+"""
 _MAX_EXPRESSION: Final = 128 << 10
 _MODIFIERS: Final = ("with_", "order", "limit", "offset")
 _CLAUSES: Final = (
@@ -44,22 +45,22 @@ _CLAUSES: Final = (
 
 
 def translate(tree: exp.Expr, context: Context) -> Relation:
-    """The query `tree` in the engine's SQL.
+    """Translate the query `tree` to DuckDB's SQL.
 
     Raises:
-        UnsupportedQuery: a part has no translation with the same meaning.
-        InvalidQuery, UnknownTable: it is wrong in MySQL, too.
-        TextLimit: it is too deep or too large.
+        UnsupportedQuery: If a construct has no translation with the same meaning.
+        InvalidQuery, UnknownTable: If the query is also invalid in MySQL.
+        TextLimit: If the query is too large or nested too deeply.
     """
     translator = _Translator(context)
     try:
         return translator.query(tree, Scope(translator=translator), Use.STORED)
     except RecursionError as error:
-        raise TextLimit("the SQL text is nested too deep") from error
+        raise TextLimit("The SQL text is nested too deeply.") from error
 
 
 class _From(NamedTuple):
-    """What stands behind FROM, with `Scope`'s fields of these names."""
+    """A translated FROM clause. `columns` and `visible` have the same meaning as in `Scope`."""
 
     sql: str
     columns: Sequence[Named]
@@ -76,7 +77,7 @@ class _Translator:
         self.context.check()
         self._spent += amount
         if self._spent > _BUDGET:
-            raise TextLimit("the query is too large to translate; nest fewer expressions")
+            raise TextLimit("The query is too large to translate. Use fewer nested expressions.")
 
     def value(self, node: exp.Expr, scope: Scope) -> Value:
         counts = scope.reference_counts() if scope.rounding.stores_operands else None
@@ -89,7 +90,7 @@ class _Translator:
         self.spend(len(value.sql) if len(value.sql) <= _MAX_EXPRESSION else _BUDGET + 1)
         random_calls = value.sql.count("random()")
         if random_calls > 1 and random_calls > clauses.count_calls(node, "RAND"):
-            raise refused("RAND() in this place", "select it in a subquery")
+            raise refused("RAND() in this position", "compute the random value in a subquery")
         return value
 
     def query(self, node: exp.Expr, outer: Scope, use: Use) -> Relation:
@@ -103,7 +104,7 @@ class _Translator:
             use = Use.STORED if use is Use.TABLE and node.args.get("limit") else use
             rows = self._modified(self.query(node.this, scope, use), node, scope)
         else:
-            raise refused(f"{node.key.upper()} in the place of a query", "write a SELECT")
+            raise refused(f"{node.key.upper()} where a query is expected", "use a SELECT")
         self.spend(len(rows.sql))
         return replace(rows, sql=prefix + rows.sql)
 
@@ -116,7 +117,9 @@ class _Translator:
         for cte in clause.expressions:
             only(cte, "this", "alias")
             if folded(cte.alias) in names:
-                raise InvalidQuery(f"the name {cte.alias[:64]!r} is used twice in WITH")
+                raise InvalidQuery(
+                    f"The name {cte.alias[:64]!r} is specified more than once in WITH."
+                )
             names.add(folded(cte.alias))
             rows = _renamed(self.query(cte.this, scope, Use.TABLE), cte)
             name = f"w{next(self._numbers)}"
@@ -127,7 +130,8 @@ class _Translator:
         return f"WITH {', '.join(parts)} ", scope
 
     def _select(self, node: exp.Expr, scope: Scope, use: Use) -> Relation:
-        only(node, *_CLAUSES, *_MODIFIERS, "operation_modifiers")  # the last are hints
+        # operation modifiers are only hints
+        only(node, *_CLAUSES, *_MODIFIERS, "operation_modifiers")
         source = self._from(node, scope)
         windows = {window.name.lower(): window for window in node.args.get("windows") or ()}
         scope = replace(scope, columns=source.columns, visible=source.visible, windows=windows)
@@ -146,7 +150,8 @@ class _Translator:
         scope = replace(scope, aliases=_rounded(exact))
         grouping = clauses.grouping(node, scope, keys, exact)
         ordering = clauses.ordering(node, scope)
-        if grouping.startswith(" HAVING ") and not scope.usage.has_aggregates:  # it filters rows
+        # HAVING acts as WHERE
+        if grouping.startswith(" HAVING ") and not scope.usage.has_aggregates:
             tests, grouping = [*tests, grouping.removeprefix(" HAVING ")], ""
         rest = source.sql and f" FROM {source.sql}"
         rest += f" WHERE {' AND '.join(tests)}" if tests else ""
@@ -160,10 +165,12 @@ class _Translator:
         return rows
 
     def _set_operation(self, node: exp.Expr, scope: Scope) -> Relation:
-        """All operands are converted directly to the types of the whole operation."""
+        """Translate a set operation, converting each operand directly to the final column types."""
         operands = [self.query(operand, scope, Use.VALUES) for operand in _operands(node)]
         if len({len(rows.columns) for rows in operands}) > 1:
-            raise InvalidQuery(f"the sides of {node.key.upper()} differ in their number of columns")
+            raise InvalidQuery(
+                f"The operands of {node.key.upper()} have different numbers of columns."
+            )
         sources = [self._aliased(f"({rows.sql})", rows, "") for rows in operands]
         common = [
             _stored([column.value for column in columns])
@@ -184,7 +191,7 @@ class _Translator:
         return Relation(_combined(node, iter(parts)), tuple(columns))
 
     def _modified(self, rows: Relation, node: exp.Expr, scope: Scope) -> Relation:
-        """With the ORDER BY and LIMIT behind a set operation or parentheses."""
+        """Apply the ORDER BY and LIMIT that follow a set operation or a parenthesized query."""
         if not any(node.args.get(name) for name in _MODIFIERS):
             return rows
         source = self._aliased(f"({rows.sql})", rows, "")
@@ -196,9 +203,9 @@ class _Translator:
         clause, joins = node.args.get("from_"), node.args.get("joins") or ()
         if clause is None or _is_dual(clause.this):
             if joins:
-                raise InvalidQuery("syntax error: a join needs a table before it")
+                raise InvalidQuery("Syntax error: JOIN must follow a table.")
             return _From("", (), ())
-        groups = [self._table(clause.this, scope)]  # commas bind less than JOIN
+        groups = [self._table(clause.this, scope)]  # a comma has lower precedence than JOIN
         for join in joins:
             if not _is_comma(join):
                 groups[-1] = self._join(groups[-1], join, scope)
@@ -224,10 +231,12 @@ class _Translator:
             else:
                 source = self._table(node.this, scope)
         else:
-            raise refused(f"this {node.key.upper()} in FROM", "write a table, or (SELECT ...) AS t")
+            raise refused(
+                f"this {node.key.upper()} in FROM", "use a table name or (SELECT ...) AS t"
+            )
         joins = node.args.get("joins") or ()
         if any(map(_is_comma, joins)) and not all(map(_is_comma, joins)):
-            raise refused("a comma beside JOIN in parentheses", "write CROSS JOIN")
+            raise refused("mixing commas and JOIN inside parentheses", "use CROSS JOIN")
         for join in joins:
             source = self._join(source, join, scope)
         return source._replace(sql=f"({source.sql})") if joins else source
@@ -239,7 +248,7 @@ class _Translator:
             value = Value(f"{alias}.{column.engine_name}", column.type)
             is_ordered = value.type.engine.startswith(("ENUM(", "INTERVAL")) and not column.enum
             if value.kind is Kind.TEXT and value.type.engine != TEXT.engine and not is_ordered:
-                value = value.cast(TEXT)  # such as a UUID
+                value = value.cast(TEXT)  # for example, a UUID
             value = replace(value, enum=column.enum)
             hidden = column.unrounded
             unrounded = hidden and Value(f"{alias}.{hidden.engine_name}", hidden.type)
@@ -307,12 +316,12 @@ def _operands(node: exp.Expr) -> Iterator[exp.Expr]:
 
 
 def _combined(node: exp.Expr, parts: Iterator[str]) -> str:
-    """Return the SQL of a tree of set operations, given that of its `_operands`."""
+    """Return the SQL of a tree of set operations, given the SQL of its `_operands`."""
     sides = []
     for side in node.this, node.expression:
         nested = _nested_operation(side)
         sql = _combined(nested, parts) if nested else next(parts)
-        is_chain = side is node.this and type(side) is type(node)  # a chain does not nest
+        is_chain = side is node.this and type(side) is type(node)  # a chain needs no parentheses
         sides.append(f"({sql})" if nested and not is_chain else sql)
     return f" {node.key.upper()}{'' if node.args.get('distinct') else ' ALL'} ".join(sides)
 
@@ -329,12 +338,12 @@ def _stored(values: Sequence[Value]) -> tuple[list[Value], Type]:
 
 
 def _using(first: _From, second: _From, names: set[str], scope: Scope) -> tuple[str, list[Named]]:
-    """The condition, and the columns of `*`: MySQL puts the common ones first."""
+    """Return the condition of a USING join and the columns of `*`, shared columns first."""
     pairs = {}
     for name in sorted(names):
         a, b = scope.find(first.visible, "", name), scope.find(second.visible, "", name)
         if a is None or b is None:
-            raise InvalidQuery(f"unknown column {name[:64]!r} in USING")
+            raise InvalidQuery(f"Unknown column {name[:64]!r} in USING.")
         pairs[a] = b
     test = " AND ".join(compare("=", a.value, b.value).sql for a, b in pairs.items())
     merged = set(pairs.values())
@@ -357,7 +366,10 @@ def _renamed(rows: Relation, node: exp.Expr) -> Relation:
     if not names:
         return rows
     if len(names) != len(rows.columns):
-        raise InvalidQuery(f"{len(names)} names are given to {len(rows.columns)} columns")
+        raise InvalidQuery(
+            f"{len(names)} column aliases are specified, but the table has {len(rows.columns)} "
+            "columns."
+        )
     pairs = zip(rows.columns, names, strict=True)
     return Relation(rows.sql, tuple(column._replace(name=name) for column, name in pairs))
 

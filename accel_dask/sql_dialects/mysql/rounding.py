@@ -1,4 +1,4 @@
-"""Where MySQL rounds a quotient to the places that it displays.
+"""Predicts where MySQL rounds a quotient to its displayed decimal places.
 
 MySQL computes `1 / 7` as 0.142857142 and displays 0.1429. The additional places are lost wherever
 its plan stores the value in a temporary table. These functions predict those points from the text
@@ -21,7 +21,7 @@ _IGNORE_DISTINCT: Final = ("MIN", "MAX")
 
 
 class Use(Enum):
-    """What consumes the rows of a query."""
+    """The consumer of a query's rows."""
 
     STORED = auto()
     """The client or a temporary table; all columns are rounded."""
@@ -38,7 +38,7 @@ class Rounding:
     is_grouped: bool = False
     has_windows: bool = False
     accumulates: bool = False
-    """Whether the running values of aggregates are kept in a temporary table."""
+    """Whether the running values of aggregates are stored in a temporary table."""
     stores_arguments: bool = False
     """Whether the arguments of aggregates are rounded."""
     stores_results: bool = False
@@ -69,7 +69,9 @@ def rounding_of(select: exp.Expr) -> Rounding:
     if not is_rollup and set(keys) <= set(_fixed_columns(select)):
         return Rounding(is_grouped=True)  # MySQL removes such a GROUP BY
     hints = {hint.name.upper() for hint in select.args.get("operation_modifiers") or ()}
-    sorts = is_rollup or "SQL_BIG_RESULT" in hints or any(map(_needs_sorted_groups, _own(select)))
+    sorts = (
+        is_rollup or "SQL_BIG_RESULT" in hints or any(map(_needs_sorted_groups, _own_nodes(select)))
+    )
     ordered = (select.args.get("order") or exp.Order()).expressions
     order = [_resolved(key.this, select) for key in ordered]
     sorts_again = bool(select.args.get("distinct")) or order != (
@@ -119,14 +121,16 @@ def is_pushed_down(term: exp.Expr) -> bool:
 
 def has_aggregate(node: exp.Expr) -> bool:
     """Return whether `node` has an aggregate outside of its subqueries."""
-    return any(map(_is_aggregate, _own(node)))
+    return any(map(_is_aggregate, _own_nodes(node)))
 
 
 def _has_window(node: exp.Expr) -> bool:
-    return any(isinstance(part, exp.Window) and part.arg_key != "windows" for part in _own(node))
+    return any(
+        isinstance(part, exp.Window) and part.arg_key != "windows" for part in _own_nodes(node)
+    )
 
 
-def _own(node: exp.Expr) -> Iterator[exp.Expr]:
+def _own_nodes(node: exp.Expr) -> Iterator[exp.Expr]:
     return node.walk(prune=lambda part: part is not node and isinstance(part, exp.Query))
 
 

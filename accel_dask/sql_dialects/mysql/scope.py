@@ -1,4 +1,4 @@
-"""What the names in an expression stand for."""
+"""Name resolution for expressions."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ class Output(NamedTuple):
     """A column of a table or of a query."""
 
     name: str
-    """For the client."""
+    """The name that the client sees."""
     engine_name: str
     type: Type
     enum: str = ""
@@ -40,32 +40,33 @@ class Output(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Relation:
-    """A table's name or a query, in the engine's SQL."""
+    """A table name or a query in DuckDB's SQL, with its columns."""
 
     sql: str
     columns: tuple[Output, ...]
     constants: tuple[Constant, ...] | None = None
-    """Its one row, if that is known without an engine."""
+    """The only row of the result, if it is known without running the query."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Context:
-    """What a statement may know of its session."""
+    """The session state that a statement can read."""
 
     table: Callable[[str, str], Relation]
-    """By database, which may be empty, and name."""
+    """Returns a table, given its database (empty for the current database) and its name."""
     variable: Callable[[str], Constant]
     facts: Mapping[str, Constant]
-    """What functions such as DATABASE() give, by their names."""
+    """The results of session functions such as DATABASE(), by function name."""
     now: dt.datetime
     parameters: Mapping[int, Constant] | None = None
-    """By the offset of their marks. None: it is only being prepared."""
+    """The parameter values by the offset of their `?`, or None if the statement is being prepared.
+    """
     check: Callable[[], None] = lambda: None
-    """Raises AccelError if the translation is to stop."""
+    """Raises AccelError if the translation must stop."""
 
 
 class Translator(Protocol):
-    """The translation of one statement, as its parts call back into it."""
+    """The interface through which translation rules call back into the statement's translator."""
 
     @property
     def context(self) -> Context: ...
@@ -75,7 +76,9 @@ class Translator(Protocol):
     def query(self, node: exp.Expr, outer: Scope, use: Use) -> Relation: ...
 
     def spend(self, amount: int) -> None:
-        """Count characters written or names compared. Raises `TextLimit` for too many."""
+        """Count generated characters or compared names, and raise `TextLimit` if they exceed the
+        limit.
+        """
 
 
 class Named(NamedTuple):
@@ -88,10 +91,10 @@ class Named(NamedTuple):
 
 @dataclass(slots=True)
 class Usage:
-    """What the expressions translated so far use of one query level."""
+    """The uses of one query level by the expressions translated so far."""
 
     references: list[Named] = field(default_factory=list)
-    """Its columns that were referenced, also from subqueries, in order."""
+    """The referenced columns of this level in order, including references from subqueries."""
     has_aggregates: bool = False
 
 
@@ -102,13 +105,13 @@ class Scope:
     ctes: Mapping[str, Relation] = field(default_factory=dict)
     windows: Mapping[str, exp.Expr] = field(default_factory=dict)
     columns: Sequence[Named] = ()
-    """Of the tables in FROM."""
+    """The columns of all tables in FROM."""
     visible: Sequence[Named] = ()
-    """What `*` gives: those that USING joins are there once."""
+    """The columns to which `*` expands. A column shared through USING appears once."""
     preferred: Sequence[Named] = ()
-    """Selected expressions that hide columns of their name, as in HAVING."""
+    """The selected expressions that take precedence over columns of the same name, as in HAVING."""
     aliases: Sequence[Named] = ()
-    """Selected expressions that count where no column has the name."""
+    """The selected expressions that a name refers to if no column has that name."""
     keys: Mapping[str, Value] = field(default_factory=dict)
     """Replacements for quotient columns that are rounded differently here, by the column's SQL."""
     parses_formatted_dates: bool = False
@@ -123,7 +126,9 @@ class Scope:
         return self.translator.value(node, self)
 
     def lookup(self, table: str, name: str) -> Value:
-        """Raises `InvalidQuery` if there is no such column, or more than one."""
+        """Return the column with the given name. Raise `InvalidQuery` if it is unknown or
+        ambiguous.
+        """
         for scope in self.levels():
             unqualified = (scope.preferred, scope.visible, scope.aliases)
             for candidates in (scope.columns,) if table else unqualified:
@@ -154,5 +159,5 @@ class Scope:
         table, wanted = folded(table), folded(name)
         found = [c for c in candidates if folded(c.name) == wanted and table in {"", c.table}]
         if len({candidate.value.sql for candidate in found}) > 1:
-            raise InvalidQuery(f"the column {name[:64]!r} is ambiguous; write its table before it")
+            raise InvalidQuery(f"Column {name[:64]!r} is ambiguous. Qualify it with a table name.")
         return found[0] if found else None

@@ -1,4 +1,7 @@
-"""Functions of texts. Their collation is `utf8mb4_0900_bin`: case, accents and spaces count."""
+"""String functions.
+
+The collation is `utf8mb4_0900_bin`, so case, accents and trailing spaces are significant.
+"""
 
 from __future__ import annotations
 
@@ -36,23 +39,26 @@ _AS_RE2: Final = {".": f"[^{_LINE_ENDS}]", "$": rf"(?:\r\n|[{_LINE_ENDS}])?$"}
 def like(value: Value, pattern: Value, escape: str = "\\") -> Value:
     text, wanted = comparable(as_text(value), as_text(pattern))
     if isinstance(pattern.constant, str) and escape not in pattern.constant:
-        return Value(f"({text} LIKE {wanted})", BOOLEAN)  # the form that the engine is fast with
+        return Value(f"({text} LIKE {wanted})", BOOLEAN)  # faster in DuckDB without ESCAPE
     return Value(f"({text} LIKE {wanted} ESCAPE {literal(escape)})", BOOLEAN)
 
 
 def regexp(value: Value, pattern: Value) -> Value:
-    """For the patterns that ICU, which MySQL uses, and RE2 read alike."""
+    """Translate REGEXP for patterns that mean the same in MySQL's ICU and DuckDB's RE2."""
     written = constant_text(pattern, "a regular expression")
     if unlike := _UNLIKE_RE2.search(written):
-        raise refused(f"{unlike[0][:20]} in a regular expression", "list characters, as in [0-9]")
+        raise refused(
+            f"{unlike[0][:20]} in a regular expression",
+            "use an explicit character class such as [0-9]",
+        )
     wanted = _REGEXP_PIECE.sub(lambda piece: _AS_RE2.get(piece[0], piece[0]), written)
     flags = "(?i)" if value.type.ignores_case else ""
     return Value(f"regexp_matches({as_text(value)}, {literal(flags + wanted)})", BOOLEAN)
 
 
 def trim(side: str, value: Value, removed: Value = _SPACE) -> Value:
-    if len(constant_text(removed, "trimming something")) != 1:
-        raise refused("TRIM of several characters", "write REPLACE or SUBSTRING")
+    if len(constant_text(removed, "a TRIM character")) != 1:
+        raise refused("TRIM with more than one character", "use REPLACE or SUBSTRING")
     name = {"LEADING": "ltrim", "TRAILING": "rtrim"}.get(side, "trim")
     return Value(f"{name}({as_text(value)}, {removed})", TEXT)
 
@@ -62,7 +68,7 @@ def _concat(first: Value, *others: Value) -> Value:
     if all(isinstance(part.constant, str) for part in parts):
         return literal("".join(str(part.constant) for part in parts))
     example = "".join(map(_example, (first, *others)))
-    # The engine's concat skips NULL.
+    # The || operator is used because DuckDB's concat() skips NULL.
     sql = f"({' || '.join(map(str, parts))})"
     return Value(sql, TEXT, example=example[:100], formatted=_with_suffix(*parts))
 
@@ -83,7 +89,7 @@ def _example(part: Value) -> str:
 
 
 def _count(value: Value) -> str:
-    """A number of characters; the engine would count a negative one from the other end."""
+    """Return a character count of at least 0. DuckDB would count backward if negative."""
     count = as_integer(value)
     if isinstance(count.constant, int):
         return str(max(count.constant, 0))
@@ -100,9 +106,11 @@ def _substring(value: Value, position: Value, length: Value | None = None) -> Va
 
 
 def _substring_index(value: Value, delimiter: Value, count: Value) -> Value:
-    number = constant_integer(count, "a count of delimiters")
+    number = constant_integer(count, "a delimiter count")
     if len(constant_text(delimiter, "a delimiter")) != 1 or not number:
-        raise refused("this SUBSTRING_INDEX", "give one character, and a count other than 0")
+        raise refused(
+            "this SUBSTRING_INDEX", "use a single-character delimiter and a count other than 0"
+        )
     bounds = f"1, {number}" if number > 0 else f"{number}, -1"
     parts = f"list_slice(string_split({as_text(value)}, {delimiter}), {bounds})"
     return Value(f"array_to_string({parts}, {delimiter})", TEXT)
@@ -114,9 +122,12 @@ def _position(value: Value, part: Value) -> Value:
 
 
 def _pad(form: str, value: Value, length: Value, filler: Value) -> Value:
-    width, piece = constant_integer(length, "a length"), constant_text(filler, "a padding")
+    width, piece = constant_integer(length, "a length"), constant_text(filler, "a padding string")
     if width > _MAX_PADDING or not piece:
-        raise refused("this padding", f"give a text, and a length of {_MAX_PADDING} at most")
+        raise refused(
+            "these arguments of LPAD or RPAD",
+            f"use a non-empty padding string and a length of at most {_MAX_PADDING}",
+        )
     if width < 0:
         return null_of(value)
     text, full = as_text(value), literal((piece[:width] * width)[:width])
@@ -131,7 +142,7 @@ def _hexadecimal(value: Value) -> Value:
     )
 
 
-def _of_text(form: str, value: Value) -> Value:
+def _string_function(form: str, value: Value) -> Value:
     text = as_text(value)
     return Value(form.format(text), text.type)
 
@@ -143,8 +154,8 @@ FUNCTIONS: Final[dict[str, Callable[..., Value]]] = {
     **dict.fromkeys(
         ["LENGTH", "OCTET_LENGTH"], lambda x: Value(f"octet_length({as_bytes(x)})", INTEGER)
     ),
-    **dict.fromkeys(["LOWER", "LCASE"], partial(_of_text, "lower({})")),
-    **dict.fromkeys(["UPPER", "UCASE"], partial(_of_text, "replace(upper({}), 'ẞ', 'ß')")),
+    **dict.fromkeys(["LOWER", "LCASE"], partial(_string_function, "lower({})")),
+    **dict.fromkeys(["UPPER", "UCASE"], partial(_string_function, "replace(upper({}), 'ẞ', 'ß')")),
     **dict.fromkeys(["SUBSTRING", "MID"], _substring),
     "CONCAT": _concat,
     "HEX": _hexadecimal,
@@ -153,12 +164,12 @@ FUNCTIONS: Final[dict[str, Callable[..., Value]]] = {
     "LOCATE": lambda part, x: _position(x, part),
     "LPAD": partial(_pad, "{padding} || {text}"),
     "LTRIM": lambda x: trim("LEADING", x),
-    "MD5": partial(_of_text, "md5({})"),
+    "MD5": partial(_string_function, "md5({})"),
     "REGEXP_LIKE": regexp,
     "REPLACE": lambda x, a, b: Value(f"replace({as_text(x)}, {as_text(a)}, {as_text(b)})", TEXT),
     "RIGHT": lambda x, n: Value(f"right({as_text(x)}, {_count(n)})", TEXT),
     "RPAD": partial(_pad, "{text} || {padding}"),
     "RTRIM": lambda x: trim("TRAILING", x),
-    "SHA1": partial(_of_text, "sha1({})"),
+    "SHA1": partial(_string_function, "sha1({})"),
     "SUBSTRING_INDEX": _substring_index,
 }

@@ -1,4 +1,4 @@
-"""DATE_FORMAT and STR_TO_DATE, whose letters are not those of strftime."""
+"""Translates DATE_FORMAT and STR_TO_DATE, whose format specifiers differ from those of strftime."""
 
 from __future__ import annotations
 
@@ -31,8 +31,8 @@ _STRFTIME: Final = {
     "%W": "%A", "%w": "%w", "%Y": "%Y", "%y": "%y", "%%": "%%",
 }  # fmt: skip
 _WEEK_MODES: Final = {"%U": 0, "%u": 1, "%V": 2, "%v": 3, "%X": 2, "%x": 3}
-_OF_CLOCK: Final = frozenset(["%H", "%i", "%s", "%S", "%T", "%f"])
-_READ: Final = {
+_TIME_SPECIFIERS: Final = frozenset(["%H", "%i", "%s", "%S", "%T", "%f"])
+_PARSE_PATTERNS: Final = {
     **dict.fromkeys(["%m", "%d", "%H", "%i", "%s", "%S"], "[0-9]{1,2}"),
     "%Y": "[0-9]{4}",
     "%T": "[0-9]{2}:[0-9]{2}:[0-9]{2}",
@@ -48,13 +48,18 @@ _TRUNCATIONS: Final = {
 }
 """The formats of DATE_FORMAT and STR_TO_DATE with which Metabase truncates to each unit."""
 _WEEK_STARTS: Final = {"%X%V %W": ("Sunday", 7), "%x%v %W": ("Monday", 4)}
-"""How Metabase asks for a week's first day; that day, and a day of January in the first week."""
+"""The formats with which Metabase computes the start of a week. Each maps to the first weekday and
+to a day of January that always lies in week 1.
+"""
 
 
-def _format_of(value: Value) -> str:
-    written = constant_text(value, "a format")
+def _format_string(value: Value) -> str:
+    written = constant_text(value, "a format string")
     if len(written) > _MAX_FORMAT:
-        raise refused(f"a format of more than {_MAX_FORMAT} characters", "CONCAT shorter ones")
+        raise refused(
+            f"a format string of more than {_MAX_FORMAT} characters",
+            "CONCAT the results of shorter formats",
+        )
     return written
 
 
@@ -62,15 +67,18 @@ def _strftime(written: str) -> str:
     pieces = _PIECE.findall(written)
     for piece in pieces:
         if piece.startswith("%") and piece not in _STRFTIME:
-            raise refused(f"{piece} in a format", f"write {' '.join([*_STRFTIME, *_WEEK_MODES])}")
+            raise refused(
+                f"{piece} in a format string", f"use one of {' '.join([*_STRFTIME, *_WEEK_MODES])}"
+            )
     return "".join(_STRFTIME.get(piece, piece) for piece in pieces)
 
 
 def _date_format(value: Value, form: Value) -> Value:
-    moment, written, parts = read_moment(value), _format_of(form), []
-    is_plain = bool(written) and set(re.findall("%.?", written)) <= _READ.keys()
+    moment, written, parts = read_moment(value), _format_string(form), []
+    is_plain = bool(written) and set(re.findall("%.?", written)) <= _PARSE_PATTERNS.keys()
     if is_plain and isinstance(moment.constant, dt.date) and moment.constant.year >= 1000:
-        return literal(moment.constant.strftime(_strftime(written)))  # shards are pruned by it
+        # a constant lets the planner prune shards
+        return literal(moment.constant.strftime(_strftime(written)))
     for run in re.findall(r"%[UuVvXx]|(?:[^%]|%[^UuVvXx]|%\Z)+", written):
         if run not in _WEEK_MODES:
             parts.append(f"strftime({moment}, {literal(_strftime(run))})")
@@ -87,33 +95,36 @@ def _date_format(value: Value, form: Value) -> Value:
 
 
 def _time_format(value: Value, form: Value) -> Value:
-    if set(re.findall("%.", _format_of(form))) - _OF_CLOCK:
-        raise refused("this TIME_FORMAT", "write %H, %i, %s and %f, or DATE_FORMAT")
+    if set(re.findall("%.", _format_string(form))) - _TIME_SPECIFIERS:
+        raise refused("this TIME_FORMAT", "use only %H, %i, %s and %f, or use DATE_FORMAT")
     return _date_format(Value(f"(DATE '2000-01-01' + {time_of(value)})", datetime(6)), form)
 
 
 def _str_to_date(value: Value, form: Value) -> Value:
-    """A text that does not fit the format fails the query, where MySQL reads what it can."""
-    text, written = as_text(value), _format_of(form)
+    """Translate STR_TO_DATE.
+
+    A string that does not match the format fails the query, whereas MySQL parses as much as it can.
+    """
+    text, written = as_text(value), _format_string(form)
     if written in _WEEK_STARTS:
         return _week_start(text, *_WEEK_STARTS[written])
     pieces = _PIECE.findall(written)
-    if not {"%Y", "%m", "%d"} <= set(pieces) <= _READ.keys():
+    if not {"%Y", "%m", "%d"} <= set(pieces) <= _PARSE_PATTERNS.keys():
         raise refused(
-            f"STR_TO_DATE with {written!r}", "write %Y, %m, %d, and %H, %i, %s, %f at will"
+            f"STR_TO_DATE with {written!r}", "use %Y, %m and %d, and optionally %H, %i, %s and %f"
         )
-    kind = datetime(6 if "%f" in pieces else 0) if _OF_CLOCK.intersection(pieces) else DATE
+    kind = datetime(6 if "%f" in pieces else 0) if _TIME_SPECIFIERS.intersection(pieces) else DATE
     if text.formatted and (unit := _TRUNCATIONS.get((text.formatted[1], written))):
         source = text.formatted[0]
         if source.type.engine != "TIMESTAMP_NS":  # date_trunc would round it to microseconds first
             start = f"date_trunc('{unit}', {source})"
             return Value(f"CAST({start} AS {kind.engine})", kind, group_key=start)
-    pattern, engine_form = "".join(_READ[piece] for piece in pieces), _strftime(written)
+    pattern, duckdb_format = "".join(_PARSE_PATTERNS[piece] for piece in pieces), _strftime(written)
     if isinstance(text.constant, str) and len(pieces) < 16 and re.fullmatch(pattern, text.constant):
-        with contextlib.suppress(ValueError, re.error):  # shards are pruned by constants
-            moment = dt.datetime.strptime(text.constant, engine_form)  # noqa: DTZ007
+        with contextlib.suppress(ValueError, re.error):  # a constant lets the planner prune shards
+            moment = dt.datetime.strptime(text.constant, duckdb_format)  # noqa: DTZ007
             return replace(literal(moment.date() if kind == DATE else moment), type=kind)
-    return Value(f"strptime({checked(text, pattern)}, {literal(engine_form)})", kind).cast(kind)
+    return Value(f"strptime({checked(text, pattern)}, {literal(duckdb_format)})", kind).cast(kind)
 
 
 def _week_start(text: Value, weekday: str, january: int) -> Value:

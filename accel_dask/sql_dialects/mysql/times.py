@@ -1,4 +1,4 @@
-"""Functions of dates and times. The session's time zone is UTC."""
+"""Date and time functions. The session time zone is always UTC."""
 
 from __future__ import annotations
 
@@ -45,34 +45,38 @@ _MICROSECONDS: Final = {
 _MONTHS: Final = {"MONTH": 1, "QUARTER": 3, "YEAR": 12}
 UNITS: Final = (*_MICROSECONDS, *_MONTHS)
 _LAST_SECOND: Final = 32_536_771_199
-"""Of UNIX_TIMESTAMP and FROM_UNIXTIME, in the year 3001."""
+"""The largest value of UNIX_TIMESTAMP and FROM_UNIXTIME, which lies in the year 3001."""
 _ZERO: Final = literal(0)
 _OFFSET: Final = re.compile(r"([-+])(0?\d|1[0-3]):([0-5]\d)", re.ASCII)
 
 
 def unit_of(word: str) -> str:
     if word.upper() not in UNITS:
-        raise refused(f"the unit {word[:30]!r}", f"write one of {', '.join(UNITS)}")
+        raise refused(f"the unit {word[:30]!r}", f"use one of {', '.join(UNITS)}")
     return word.upper()
 
 
 def shifted(value: Value, sign: str, amount: Value, unit: str) -> Value:
-    """`value + INTERVAL amount unit`, or `-`. A date stays one under whole days."""
+    """Translate `value + INTERVAL amount unit`, or the subtraction if `sign` is `-`.
+
+    The result is a date if `value` is a date and the unit is a day or longer.
+    """
     moment, count = as_moment(value), as_integer(amount)
     if amount.kind is Kind.DOUBLE or amount.type.places:
-        raise refused("an INTERVAL with a fraction", "write CAST(x AS SIGNED) of a smaller unit")
+        raise refused("a fractional INTERVAL", "use a smaller unit with CAST(x AS SIGNED)")
     is_date = moment.kind is Kind.DATE and unit in {"DAY", "WEEK", *_MONTHS}
     kind = DATE if is_date else datetime(6 if unit == "MICROSECOND" else moment.type.places)
     start = moment if is_date else as_datetime(moment)
     if isinstance(start.constant, dt.date) and isinstance(count.constant, int):
-        with contextlib.suppress(ValueError, OverflowError):  # shards are pruned by constants
+        # a constant lets the planner prune shards
+        with contextlib.suppress(ValueError, OverflowError):
             steps = count.constant if sign == "+" else -count.constant
-            return replace(literal(_later(start.constant, steps, unit)), type=kind)
+            return replace(literal(_add_units(start.constant, steps, unit)), type=kind)
     interval = f"to_{unit.lower()}s({count})"
     return Value(f"({start} {sign} {interval})", kind).cast(kind)
 
 
-def _later(start: dt.date, count: int, unit: str) -> dt.date:
+def _add_units(start: dt.date, count: int, unit: str) -> dt.date:
     if unit in _MICROSECONDS:
         return start + dt.timedelta(microseconds=count * _MICROSECONDS[unit])
     year, month = divmod(start.year * 12 + start.month - 1 + count * _MONTHS[unit], 12)
@@ -80,11 +84,11 @@ def _later(start: dt.date, count: int, unit: str) -> dt.date:
 
 
 def difference(unit: str, first: Value, last: Value) -> Value:
-    """TIMESTAMPDIFF: whole units that have passed."""
+    """Translate TIMESTAMPDIFF, which counts the complete units between two datetimes."""
     a, b = as_datetime(read_moment(first)), as_datetime(read_moment(last))
     if unit in _MICROSECONDS:
         return Value(f"((epoch_us({b}) - epoch_us({a})) // {_MICROSECONDS[unit]})", INTEGER)
-    month = 32 * _MICROSECONDS["DAY"]  # on this scale all months are alike
+    month = 32 * _MICROSECONDS["DAY"]  # a scale on which all months have the same length
 
     def place(x: Value) -> str:
         within = f"epoch_us({x}) - epoch_us(date_trunc('month', {x}))"
@@ -114,11 +118,11 @@ def clock(now: dt.datetime, digits: Value = _ZERO) -> Value:
 
 
 def _week_mode(mode: Value) -> int:
-    return constant_integer(mode, "a mode of weeks") % 8
+    return constant_integer(mode, "a week mode") % 8
 
 
 def _deciding_day(day: Value, mode: int) -> str:
-    """The day of `day`'s week that says which year the week belongs to: its fourth or its first."""
+    """Return the day that determines the year of `day`'s week: its first or fourth, by `mode`."""
     passed = f"isodow({day}) - 1" if mode % 2 else f"dayofweek({day})"
     return f"({day} - CAST({passed} AS INTEGER) + {3 if mode in {1, 3, 4, 6} else 0})"
 
@@ -126,7 +130,7 @@ def _deciding_day(day: Value, mode: int) -> str:
 def week(value: Value, mode: Value = _ZERO) -> Value:
     day, number = date_of(value), _week_mode(mode)
     deciding = _deciding_day(day, number)
-    if number & 2:  # from 1 to 53, in the week's own year
+    if number & 2:  # weeks 1 to 53 of the year to which the week belongs
         return Value(f"((dayofyear({deciding}) + 6) // 7)", INTEGER)
     return Value(f"(({deciding} - make_date(year({day}), 1, 1) + 7) // 7)", INTEGER)
 
@@ -171,7 +175,7 @@ def _make_date(year: Value, day: Value) -> Value:
 
 
 def _from_days(value: Value) -> Value:
-    days = f"CAST({as_integer(value)} - 366 AS UINTEGER)"  # fails where MySQL has 0000-00-00
+    days = f"CAST({as_integer(value)} - 366 AS UINTEGER)"  # fails where MySQL returns 0000-00-00
     return Value(f"(DATE '0001-01-01' + CAST({days} AS INTEGER))", DATE)
 
 
@@ -188,8 +192,8 @@ def _minutes_east(zone: str) -> int | None:
 def _convert_zone(value: Value, source: Value, target: Value) -> Value:
     moment = as_datetime(value)
     before, after = (_minutes_east(constant_text(zone, "a time zone")) for zone in (source, target))
-    if before is None:  # the engines differ on the hour that occurs twice
-        raise refused("CONVERT_TZ from a named zone", "convert from 'UTC', or from an offset")
+    if before is None:  # MySQL and DuckDB resolve a repeated hour differently
+        raise refused("CONVERT_TZ from a named time zone", "convert from 'UTC', or from an offset")
     if before == after:
         return moment
     utc = shifted(moment, "-", literal(before), "MINUTE")
@@ -202,40 +206,43 @@ def _convert_zone(value: Value, source: Value, target: Value) -> Value:
 
 
 def _time_difference(left: Value, right: Value) -> Value:
-    """Drivers learn the session's zone from TIMEDIFF(NOW(), UTC_TIMESTAMP())."""
+    """Translate TIMEDIFF(NOW(), UTC_TIMESTAMP()), with which drivers detect the time zone."""
     if left.is_constant and as_datetime(left) == as_datetime(right):
         return literal(dt.time())
-    raise refused("TIMEDIFF", "write TIMESTAMPDIFF(SECOND, a, b)")
+    raise refused("TIMEDIFF", "use TIMESTAMPDIFF(SECOND, a, b)")
 
 
-def _of_date(form: str, kind: Type, value: Value) -> Value:
+def _date_function(form: str, kind: Type, value: Value) -> Value:
     return Value(form.format(read_moment(value)), kind)
 
 
 def _year(value: Value) -> Value:
-    return replace(_of_date("year({})", INTEGER, value), example="2001")
+    return replace(_date_function("year({})", INTEGER, value), example="2001")
 
 
-def _of_time(form: str, value: Value) -> Value:
+def _time_function(form: str, value: Value) -> Value:
     return Value(form.format(value if value.kind is Kind.DATETIME else time_of(value)), INTEGER)
 
 
 FUNCTIONS: Final[dict[str, Callable[..., Value]]] = {
     **{
-        name.upper(): partial(_of_date, name + "({})", INTEGER)
+        name.upper(): partial(_date_function, name + "({})", INTEGER)
         for name in ("quarter", "month", "day", "dayofmonth", "dayofyear")
     },
-    **{name.upper(): partial(_of_time, name + "({})") for name in ("hour", "minute", "second")},
+    **{
+        name.upper(): partial(_time_function, name + "({})")
+        for name in ("hour", "minute", "second")
+    },
     "CONVERT_TZ": _convert_zone,
     "DATE": date_of,
     "DATEDIFF": lambda a, b: Value(f"({date_of(a)} - {date_of(b)})", INTEGER),
-    "DAYNAME": partial(_of_date, "dayname({})", TEXT),
-    "DAYOFWEEK": partial(_of_date, "(dayofweek({}) + 1)", INTEGER),
+    "DAYNAME": partial(_date_function, "dayname({})", TEXT),
+    "DAYOFWEEK": partial(_date_function, "(dayofweek({}) + 1)", INTEGER),
     "FROM_DAYS": _from_days,
-    "LAST_DAY": partial(_of_date, "last_day({})", DATE),
+    "LAST_DAY": partial(_date_function, "last_day({})", DATE),
     "MAKEDATE": _make_date,
-    "MICROSECOND": partial(_of_time, "(microsecond({}) % 1000000)"),
-    "MONTHNAME": partial(_of_date, "monthname({})", TEXT),
+    "MICROSECOND": partial(_time_function, "(microsecond({}) % 1000000)"),
+    "MONTHNAME": partial(_date_function, "monthname({})", TEXT),
     "TIME": time_of,
     "TIME_TO_SEC": _seconds_of_day,
     "TIMEDIFF": _time_difference,
@@ -243,7 +250,7 @@ FUNCTIONS: Final[dict[str, Callable[..., Value]]] = {
     "TO_DAYS": lambda x: Value(f"({date_of(x)} - DATE '0001-01-01' + 366)", INTEGER),
     "UNIX_TIMESTAMP": _unix_timestamp,
     "WEEK": week,
-    "WEEKDAY": partial(_of_date, "(isodow({}) - 1)", INTEGER),
+    "WEEKDAY": partial(_date_function, "(isodow({}) - 1)", INTEGER),
     "WEEKOFYEAR": lambda x: week(x, literal(3)),
     "YEAR": _year,
     "YEARWEEK": year_week,

@@ -19,14 +19,14 @@ MAX_DIGITS: Final = 38
 
 
 class Kind(StrEnum):
-    """Types that MySQL treats alike, by their name in errors."""
+    """The categories of types that MySQL treats alike. The values are used in error messages."""
 
     NULL = "NULL"
     BOOLEAN = "a condition"
     INTEGER = "an integer"
     DECIMAL = "a decimal"
     DOUBLE = "a floating-point number"
-    TEXT = "a text"
+    TEXT = "a string"
     BYTES = "a binary string"
     DATE = "a date"
     DATETIME = "a datetime"
@@ -42,13 +42,13 @@ MOMENTS: Final = frozenset([Kind.DATE, Kind.DATETIME])
 class Type:
     kind: Kind
     engine: str
-    """The engine's name for a type that holds it."""
+    """The name of the DuckDB type that represents this type."""
     places: int = 0
-    """Digits behind the point that MySQL shows of a decimal, or of seconds."""
+    """The number of decimal places that MySQL displays for a decimal or for fractional seconds."""
     carried: int = 0
-    """Those that it computes with: more than it shows of a quotient."""
+    """The number of decimal places that MySQL computes with. For a quotient it exceeds `places`."""
     ignores_case: bool = False
-    """As the texts of information_schema do."""
+    """Whether comparisons ignore case, as they do for the strings of information_schema."""
 
 
 BOOLEAN: Final = Type(Kind.BOOLEAN, "BOOLEAN")
@@ -62,34 +62,42 @@ DATE: Final = Type(Kind.DATE, "DATE")
 def decimal(places: int, carried: int | None = None) -> Type:
     carried = places if carried is None else carried
     if places > 30 or carried >= MAX_DIGITS:
-        raise refused(f"a decimal of {carried} places", "ROUND the operands, or multiply by 1e0")
+        raise refused(
+            f"a decimal with {carried} decimal places",
+            "ROUND the operands, or multiply by 1e0 to compute with doubles",
+        )
     return Type(Kind.DECIMAL, f"DECIMAL({MAX_DIGITS},{carried})", places, carried)
 
 
 def datetime(places: int) -> Type:
     if not 0 <= places <= 6:
-        raise InvalidQuery(f"seconds have at most 6 places, not {places}")
+        raise InvalidQuery(
+            f"The fractional seconds precision must be between 0 and 6, not {places}."
+        )
     return Type(Kind.DATETIME, "TIMESTAMP", places)
 
 
 @dataclass(frozen=True, slots=True)
 class Value:
-    """An expression in the engine's SQL, which needs no parentheses around it."""
+    """An expression in DuckDB's SQL and its MySQL type. The SQL never needs parentheses."""
 
     sql: str
     type: Type
     constant: Constant = None
     unscaled: str = ""
-    """A decimal's digits as an integer, where there is a cheap way to them."""
+    """The digits of a decimal as an integer expression, if they are cheap to compute."""
     example: str = ""
-    """How it may be written, where all of its values are written alike."""
+    """A sample of the value as a string, if all rows have the same format."""
     enum: str = ""
-    """For a column that is an ENUM in MySQL: DuckDB's type for it. MySQL sorts such a column in the
-    order of its labels, and treats it as a string everywhere else."""
+    """The DuckDB type of a column that is an ENUM in MySQL. MySQL sorts such a column in the order
+    of its labels, and treats it as a string everywhere else.
+    """
     shown: str = ""
-    """A decimal rounded to its displayed places, in place of a cast of `sql`."""
+    """SQL for the decimal rounded to its displayed places, to use instead of casting `sql`."""
     double: str = ""
-    """A decimal as a double, where MySQL does not convert the decimal itself."""
+    """SQL for the decimal as a double, if MySQL computes that double without converting the
+    decimal.
+    """
     ratio: tuple[str, Fraction] | None = None
     """For a quotient with a constant divisor: an integer expression, and the positive number to
     divide it by. The quotient can then be rounded without 128-bit decimal arithmetic."""
@@ -122,7 +130,7 @@ NULL: Final = Value("NULL", Type(Kind.NULL, '"NULL"'))
 
 
 def literal(value: Constant) -> Value:
-    """The one way by which a client's values get into the engine's SQL."""
+    """Return a constant as a literal. This is the only way in which client values enter the SQL."""
     match value:
         case None:
             return NULL
@@ -144,30 +152,35 @@ def literal(value: Constant) -> Value:
 def _number(value: int | Decimal | float) -> Value:
     if isinstance(value, float):
         if not math.isfinite(value):
-            raise InvalidQuery(f"{value} is no number in MySQL")
+            raise InvalidQuery(f"{value} is not a valid number in MySQL.")
         return Value(repr(value) if "e" in repr(value) else f"{value!r}e0", DOUBLE, value)
     if isinstance(value, int) and abs(value) < 2**63:
         return Value(str(value), INTEGER, value)
     text = f"{Decimal(value):f}"
     if sum(map(str.isdigit, text)) > MAX_DIGITS:
-        raise refused(f"a number of more than {MAX_DIGITS} digits", "write it as in 1.5e40")
+        raise refused(
+            f"a number of more than {MAX_DIGITS} digits", "use scientific notation, as in 1.5e40"
+        )
     kind = decimal(len(text.partition(".")[2]))
     return Value(text if kind.places else f"CAST({text} AS {kind.engine})", kind, Decimal(value))
 
 
 def null_of(*operands: object) -> Value:
-    """NULL that keeps its operands: an aggregate among them decides how many rows there are."""
-    kept = [f"{x} IS NULL" for x in operands if isinstance(x, Value) and not x.is_constant]
-    return Value(f"CASE WHEN {' AND '.join(kept)} THEN NULL END", NULL.type) if kept else NULL
+    """Return a NULL whose SQL still contains `operands`.
+
+    An aggregate among the operands determines the number of result rows, so it must not be dropped.
+    """
+    tests = [f"{x} IS NULL" for x in operands if isinstance(x, Value) and not x.is_constant]
+    return Value(f"CASE WHEN {' AND '.join(tests)} THEN NULL END", NULL.type) if tests else NULL
 
 
 def constant_integer(value: Value, what: str) -> int:
     if not isinstance(value.constant, int):
-        raise refused(f"{what} that is no constant integer", "write a number")
+        raise refused(f"{what} that is not an integer constant", "use an integer literal")
     return value.constant
 
 
 def constant_text(value: Value, what: str) -> str:
     if not isinstance(value.constant, str):
-        raise refused(f"{what} that is no constant text", "write it in quotes")
+        raise refused(f"{what} that is not a string constant", "use a string literal")
     return value.constant

@@ -1,4 +1,4 @@
-"""System variables. One can be set to a value only if the gateway then does what that means."""
+"""System variables. A value is accepted only if the gateway behaves as that value requires."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ _MODES: Final = (
 _HARMLESS_MODES: Final = frozenset(
     [*_MODES, "", "STRICT_ALL_TABLES", "TRADITIONAL", "NO_AUTO_VALUE_ON_ZERO", "IGNORE_SPACE"]
 )
-"""None of them changes an answer."""
+"""The SQL modes that do not affect query results."""
 _ISOLATIONS: Final = ("READ-UNCOMMITTED", "READ-COMMITTED", "REPEATABLE-READ", "SERIALIZABLE")
 _OLD_NAMES: Final = {
     "tx_isolation": "transaction_isolation",
@@ -77,52 +77,54 @@ DEFAULTS: Final[dict[str, Constant]] = {
 def _switch(value: Constant) -> Constant:
     found = {"0": 0, "OFF": 0, "FALSE": 0, "1": 1, "ON": 1, "TRUE": 1}.get(str(value).upper())
     if found is None:
-        raise ValueError("write 0 or 1")
+        raise ValueError("use 0 or 1")
     return found
 
 
-def _number(least: int, most: int, value: Constant) -> Constant:
-    """As MySQL does, it takes the nearest that is allowed."""
+def _number(minimum: int, maximum: int, value: Constant) -> Constant:
+    """Parse an integer and clamp it to the allowed range, as MySQL does."""
     if not str(value).isdecimal():
-        raise ValueError("write a whole number")
-    return max(least, min(int(str(value)), most))
+        raise ValueError("use a non-negative integer")
+    return max(minimum, min(int(str(value)), maximum))
 
 
 def _character_set(value: Constant) -> Constant:
     if value is not None and str(value).lower() not in CHARACTER_SETS:
-        raise ValueError("all texts are in utf8mb4")
+        raise ValueError("all strings use utf8mb4")
     return "utf8mb4"
 
 
 def _time_zone(value: Constant) -> Constant:
     if str(value).upper() not in UTC_NAMES:
-        raise ValueError("sessions are in UTC: write CONVERT_TZ(x, 'UTC', 'Europe/Berlin')")
+        raise ValueError(
+            "sessions always use UTC. Convert values with CONVERT_TZ(x, 'UTC', 'Europe/Berlin')"
+        )
     return "+00:00"
 
 
 def _isolation(value: Constant) -> Constant:
     if str(value).upper() not in _ISOLATIONS:
-        raise ValueError(f"write one of {', '.join(_ISOLATIONS)}")
+        raise ValueError(f"use one of {', '.join(_ISOLATIONS)}")
     return str(value).upper()
 
 
 def _modes(value: Constant) -> Constant:
     modes = dict.fromkeys([_MODES[0], *str(value).upper().split(",")])
     if others := modes.keys() - _HARMLESS_MODES:
-        raise ValueError(f"leave out {min(others)[:40]}")
+        raise ValueError(f"remove the mode {min(others)[:40]}")
     return ",".join(filter(None, modes))
 
 
 _SETTABLE: Final[dict[str, Callable[[Constant], Constant]]] = {
     **dict.fromkeys(_CHARACTER_SETS, _character_set),
-    # These are about writing, which is refused whatever they say.
+    # These variables only affect writes, which are always rejected.
     **dict.fromkeys(["foreign_key_checks", "sql_safe_updates", "transaction_read_only"], _switch),
     **dict.fromkeys(["interactive_timeout", "wait_timeout"], partial(_number, 1, _YEAR_SECONDS)),
     "autocommit": _switch,
     "group_concat_max_len": partial(_number, NO_LIMIT, NO_LIMIT),
     "max_execution_time": partial(_number, 0, 2**32),
     "net_write_timeout": partial(_number, 1, 60),
-    # No connection has CLIENT_SESSION_TRACK, without which MySQL tracks nothing either.
+    # No connection negotiates CLIENT_SESSION_TRACK, without which MySQL also tracks nothing.
     "session_track_schema": _switch,
     "session_track_system_variables": lambda value: str(value)[:1000],
     "sql_mode": _modes,
@@ -132,26 +134,28 @@ _SETTABLE: Final[dict[str, Callable[[Constant], Constant]]] = {
 }
 
 
-def _known(name: str) -> str:
+def _canonical_name(name: str) -> str:
     name = _OLD_NAMES.get(name, name)
     if name not in DEFAULTS:
-        raise InvalidQuery(f"unknown system variable {name[:64]!r}; SHOW VARIABLES lists them")
+        raise InvalidQuery(
+            f"Unknown system variable {name[:64]!r}. SHOW VARIABLES lists the supported variables."
+        )
     return name
 
 
 class Variables:
-    """Those of one session, by their names in lower case."""
+    """The system variables of one session, by lowercase name."""
 
     def __init__(self) -> None:
         self._changed: dict[str, Constant] = {}
 
     def get(self, name: str) -> Constant:
-        """With `global.` before the name: its default."""
-        known = _known(name.removeprefix("global."))
+        """Return the value of a variable, or its default if `name` starts with `global.`."""
+        known = _canonical_name(name.removeprefix("global."))
         return DEFAULTS[known] if "." in name else self._changed.get(known, DEFAULTS[known])
 
     def shown(self, name: str) -> str:
-        """As SHOW VARIABLES writes it."""
+        """Return the value of a variable as SHOW VARIABLES displays it."""
         value = self.get(name)
         is_switch = _SETTABLE.get(name.removeprefix("global.")) is _switch
         return ("ON" if value else "OFF") if is_switch else str(value)
@@ -160,16 +164,16 @@ class Variables:
         return int(str(self.get(name)))
 
     def update(self, values: dict[str, Constant]) -> None:
-        """Set all of them, or raise a `QueryError` and set none."""
+        """Set all variables in `values`, or raise `QueryError` and set none of them."""
         checked = {}
         for given, value in values.items():
-            name = _known(given)
+            name = _canonical_name(given)
             if str(value).lower() == str(DEFAULTS[name]).lower():
                 checked[name] = DEFAULTS[name]
                 continue
             what = f"SET {name} = {str(value)[:60]}"
             if name not in _SETTABLE:
-                raise refused(what, f"it is always {DEFAULTS[name]!s}")
+                raise refused(what, f"the value is always {DEFAULTS[name]!s}")
             try:
                 checked[name] = _SETTABLE[name](value)
             except ValueError as error:

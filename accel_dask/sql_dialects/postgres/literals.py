@@ -1,7 +1,7 @@
-"""Reads values in PostgreSQL's text format, as constants and parameters have them.
+"""Parses constants and parameters in PostgreSQL's text format.
 
-The engine reads more, less or otherwise, so it is given one spelling of each value. Every function
-raises ValueError or ArithmeticError if its text is no such value.
+DuckDB accepts different input formats, so each value is passed to it in one canonical form. Every
+function raises ValueError or ArithmeticError if its input is invalid.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from functools import cache
 from typing import Final, NamedTuple
 
 _DAY: Final = 86_400_000_000
-_MOMENT: Final = re.compile(
+_TIMESTAMP: Final = re.compile(
     r"(\d{4})-(\d\d?)-(\d\d?)(?:[ T]+(\d\d?):(\d\d)(?::(\d\d(?:\.\d{1,9})?))?)?"
     r" ?(Z|UTC|GMT|([-+])(\d\d?)(?::?(\d\d))?(?::(\d\d))?)?",
     re.IGNORECASE,
@@ -24,10 +24,10 @@ _MOMENT: Final = re.compile(
 _NUMBER: Final = re.compile(
     r"[-+]?(?:\d{1,400}(?:\.\d{0,400})?|\.\d{1,400})(?:[eE][-+]?\d{1,3})?", re.ASCII
 )
-_SPAN: Final = re.compile(
+_INTERVAL_PART: Final = re.compile(
     r" *([-+]?) ?(?:(\d+):(\d+)(?::(\d+(?:\.\d+)?))?|(\d+(?:\.\d+)?|\.\d+) *([a-z]+|$))"
 )
-_ISO_SPAN: Final = re.compile(
+_ISO_INTERVAL: Final = re.compile(
     "p{0}y)?{0}m)?{0}w)?{0}d)?(?:t{0}h)?{0}m)?{0}s)?)?".format(r"(?:(-?[\d.]+)")
 )
 _ITEM: Final = re.compile(r'\s*+(?:"((?:[^"\\]++|\\.)*+)"\s*|([^",{}\\]++)),', re.DOTALL)
@@ -66,25 +66,25 @@ _UNITS: Final = {
 def read_boolean(text: str) -> bool:
     word = text.strip().lower()
     if word not in ("t", "true", "y", "yes", "on", "1", "f", "false", "n", "no", "off", "0"):
-        raise ValueError("write true or false")
+        raise ValueError("expected true or false")
     return word[0] in "ty1" or word == "on"
 
 
 def read_number(text: str) -> Decimal:
     if not _NUMBER.fullmatch(text.strip()):
-        raise ValueError("write a finite number")
+        raise ValueError("expected a finite number")
     return Decimal(text)
 
 
 def read_moment(text: str) -> dt.datetime:
-    """With a zone only if the text has an offset."""
-    found = _MOMENT.fullmatch(text.strip())
+    """Parse a date or timestamp. The result has a time zone only if `text` has an offset."""
+    found = _TIMESTAMP.fullmatch(text.strip())
     if found is None:
-        raise ValueError("write it as 2026-01-31 12:00:00+00")
+        raise ValueError("expected the format 2026-01-31 12:00:00+00")
     year, month, day, hours, minutes = (int(part or 0) for part in found.groups()[:5])
     seconds = Fraction(found[6] or 0)
     if minutes > 59 or seconds > 60 or (hours, minutes, seconds) > (24, 0, 0):
-        raise ValueError("there is no such time of day")
+        raise ValueError("the time of day is invalid")
     east = dt.timedelta(
         hours=int(found[9] or 0), minutes=int(found[10] or 0), seconds=int(found[11] or 0)
     )
@@ -96,14 +96,15 @@ def read_moment(text: str) -> dt.datetime:
 def read_interval(text: str) -> Interval:
     text = text.lower().strip("@ ")
     if not 0 < len(text) <= 200:
-        raise ValueError("write it as '1 day 2 hours'")
-    if iso := _ISO_SPAN.fullmatch(text):
+        raise ValueError("expected a format such as '1 day 2 hours'")
+    if iso := _ISO_INTERVAL.fullmatch(text):
         pairs = zip(iso.groups("0"), ("y", "mon", "w", "d", "h", "m", "s"), strict=True)
         text = " ".join(map("".join, pairs))
     direction = -1 if text.endswith(" ago") else 1
     months = days = microseconds = 0
     for count, unit in _quantities(text.removesuffix(" ago")):
-        # What is left of a month goes to the days, and of a day to the time; not so of a year.
+        # Fractional months carry over to days and fractional days to the time. Fractional years are
+        # rounded to whole months.
         whole = round(count * unit.months) if unit.months > 1 else int(count * unit.months)
         in_days = (count - whole) * 30 if unit.months == 1 else count * unit.days
         months += whole
@@ -115,9 +116,9 @@ def read_interval(text: str) -> Interval:
 def _quantities(text: str) -> Iterator[tuple[Fraction, Interval]]:
     at = 0
     while at < len(text):
-        found = _SPAN.match(text, at)
+        found = _INTERVAL_PART.match(text, at)
         if found is None or (found[6] or "s") not in _UNITS:
-            raise ValueError("write it as '1 day 2 hours'")
+            raise ValueError("expected a format such as '1 day 2 hours'")
         sign, hours, minutes, seconds, number, _ = found.groups("0")
         count = int(hours) * 3600 + int(minutes) * 60 + Fraction(seconds) + Fraction(number)
         yield -count if sign == "-" else count, _UNITS[found[6] or "s"]
@@ -128,12 +129,12 @@ def read_bytes(text: str) -> bytes:
     if text.startswith("\\x"):
         return bytes.fromhex(text[2:])
     if "\\" in text:
-        raise ValueError("write it as \\x and hexadecimal digits")
+        raise ValueError("expected \\x followed by hexadecimal digits")
     return text.encode()
 
 
 def read_array(text: str) -> Iterator[str | None]:
-    """The items of an array of one dimension."""
+    """Yield the elements of a one-dimensional array."""
     text = text.strip()
     inner, at = text[1:-1] + ",", 0
     while text != "{}" and at < len(inner):
@@ -148,18 +149,21 @@ def read_array(text: str) -> Iterator[str | None]:
 
 
 def zone_name(text: str) -> str:
-    """The IANA name of a time zone; `UTC` for all names of that one."""
+    """Return the IANA name of a time zone. All aliases of UTC yield `UTC`."""
     name = text.lower()
     if re.fullmatch(r"(etc/)?(utc|gmt|uct|zulu|z)([-+]00?(:00)?)?|[-+]?00?(:00)?", name):
         return "UTC"
-    # West is positive in both spellings.
+    # In both notations, offsets west of Greenwich are positive.
     name = re.sub(r"^(?:utc|gmt)?([-+])0?(\d+):00$", r"etc/gmt\1\2", name)
     if name not in _zones():
-        raise ValueError("write UTC, or a name such as Europe/Berlin")
+        raise ValueError("use UTC or a name such as Europe/Berlin")
     return _zones()[name]
 
 
 @cache
 def _zones() -> dict[str, str]:
-    """Without names such as CET, which PostgreSQL also reads as fixed offsets."""
+    """Return the IANA zones by lowercase name.
+
+    Names such as CET are omitted, because PostgreSQL also reads them as fixed offsets.
+    """
     return {name.lower(): name for name in zoneinfo.available_timezones() if "/" in name}

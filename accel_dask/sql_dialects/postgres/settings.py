@@ -1,4 +1,4 @@
-"""A session's settings. One is accepted only with a value whose meaning is kept."""
+"""Session settings. A value is accepted only if the gateway behaves as that value requires."""
 
 from __future__ import annotations
 
@@ -12,20 +12,20 @@ from accel_dask.sql_dialects.postgres.sqlstate import State
 from accel_dask.sql_dialects.postgres.syntax.statements import ISOLATIONS
 
 SERVER_VERSION: Final = "15.0"
-"""Of the PostgreSQL whose SQL and catalog are served."""
+"""The PostgreSQL version whose SQL and catalog are emulated."""
 Settings = Mapping[str, str]
-"""By names in lower case."""
+"""Setting values by lowercase name."""
 
 REPORTED: Final = (
     "application_name", "client_encoding", "DateStyle", "integer_datetimes", "IntervalStyle",
     "is_superuser", "server_encoding", "server_version", "session_authorization",
     "standard_conforming_strings", "TimeZone",
 )  # fmt: skip
-"""Clients are told of these when they change."""
+"""The settings whose changes are reported to the client."""
 _DURATION: Final = r"(\d{1,10}) *(ms|s|min|h|d|)"
 _MILLISECONDS: Final = {"": 1, "ms": 1, "s": 1000, "min": 60_000, "h": 3_600_000, "d": 86_400_000}
 _SWITCH: Final = "on|off|true|false|1|0"
-_FREE: Final = {
+_CHANGEABLE: Final = {
     "application_name": ("", ".*"),
     "client_encoding": ("UTF8", "SQL_ASCII"),
     "client_min_messages": ("notice", r"debug\d?|log|notice|warning|error"),
@@ -37,13 +37,13 @@ _FREE: Final = {
     "statement_timeout": ("0", _DURATION),
     "transaction_isolation": ("repeatable read", "|".join(ISOLATIONS)),
 }
-"""The value at the start, and a pattern of those that it may be given."""
+"""For each changeable setting, its default and a pattern of the accepted values."""
 _FIXED: Final = {
     "bytea_output": ("hex", "hex"),
     "client_encoding": ("UTF8", "'?utf-?8'?|unicode"),
-    "datestyle": ("ISO, MDY", "iso(, *(mdy|dmy|ymd))?"),  # only ISO dates are read
+    "datestyle": ("ISO, MDY", "iso(, *(mdy|dmy|ymd))?"),  # only ISO dates are parsed
     "default_table_access_method": ("heap", "heap"),
-    "default_transaction_read_only": ("on", _SWITCH),  # a write is refused aloud in any case
+    "default_transaction_read_only": ("on", _SWITCH),  # writes are rejected regardless
     "idle_in_transaction_session_timeout": ("0", "0"),
     "integer_datetimes": ("on", "on"),
     "intervalstyle": ("postgres", "postgres"),
@@ -59,13 +59,13 @@ _FIXED: Final = {
     "standard_conforming_strings": ("on", "on|true"),
     "transaction_read_only": ("on", _SWITCH),
 }
-"""The value, and a pattern of what leaves it so."""
+"""For each fixed setting, its value and a pattern of the values that are accepted and ignored."""
 _MAX_VALUE: Final = 256
 
 
 def initial_settings(principal: Principal) -> Settings:
-    usual = {name: value for name, (value, _) in (_FREE | _FIXED).items()}
-    return usual | {
+    defaults = {name: value for name, (value, _) in (_CHANGEABLE | _FIXED).items()}
+    return defaults | {
         "timezone": "UTC",
         "session_authorization": principal.user,
         "search_path": principal.tenant,
@@ -73,21 +73,24 @@ def initial_settings(principal: Principal) -> Settings:
 
 
 def setting(settings: Settings, name: str) -> str:
-    """
+    """Return the value of a setting.
+
     Raises:
-        InvalidQuery: there is no such setting.
+        InvalidQuery: If the setting does not exist.
     """
     if name.lower() not in settings:
         raise State.UNDEFINED_OBJECT.error(
-            f'unrecognized configuration parameter "{name}"; SHOW ALL lists those that are served'
+            f'Unrecognized configuration parameter "{name}". SHOW ALL lists the supported '
+            "parameters."
         )
     return settings[name.lower()]
 
 
 def with_setting(settings: Settings, name: str, value: str) -> Settings:
-    """
+    """Return a copy of `settings` in which `name` is set to `value`.
+
     Raises:
-        InvalidQuery: there is no such setting, or `value` would not be honoured.
+        InvalidQuery: If the setting does not exist, or `value` is not supported.
     """
     name = name.lower()
     if value == setting(settings, name):
@@ -96,14 +99,14 @@ def with_setting(settings: Settings, name: str, value: str) -> Settings:
         return {**settings, name: _accepted(name, value[:_MAX_VALUE])}
     except ValueError as error:
         raise State.INVALID_PARAMETER_VALUE.error(
-            f'parameter "{name}" cannot be "{value[:60]}" here; {error}'
+            f'Parameter "{name}" cannot be set to "{value[:60]}": {error}.'
         ) from error
 
 
 def _accepted(name: str, value: str) -> str:
     if name == "timezone":
         return zone_name(value)
-    if name in _FREE and re.fullmatch(_FREE[name][1], value, re.IGNORECASE):
+    if name in _CHANGEABLE and re.fullmatch(_CHANGEABLE[name][1], value, re.IGNORECASE):
         return (
             value
             if name in ("application_name", "search_path", "client_encoding")
@@ -111,18 +114,20 @@ def _accepted(name: str, value: str) -> str:
         )
     if name in _FIXED and re.fullmatch(_FIXED[name][1], value, re.IGNORECASE):
         return _FIXED[name][0]
-    known = _FIXED.get(name) or _FREE.get(name)
-    raise ValueError(f"it can be {known[0]}" if known else "log in as that user")
+    known = _FIXED.get(name) or _CHANGEABLE.get(name)
+    raise ValueError(
+        f"use a supported value, such as {known[0]}" if known else "log in as that user instead"
+    )
 
 
 def timeout_ms(settings: Settings) -> int:
-    """`statement_timeout`; 0: none."""
+    """Return `statement_timeout` in milliseconds, or 0 if there is no timeout."""
     found = re.fullmatch(_DURATION, settings["statement_timeout"])
     assert found is not None
     return int(found[1]) * _MILLISECONDS[found[2]]
 
 
 def searches(settings: Settings, tenant: str) -> bool:
-    """Whether the tenant's schema, which also answers to `public`, is on the search path."""
+    """Return whether the tenant's schema, or its alias `public`, is on the search path."""
     names = {name.strip(' "') for name in settings["search_path"].split(",")}
     return bool(names & {tenant, "public", "$user"})

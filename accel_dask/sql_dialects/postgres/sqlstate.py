@@ -1,4 +1,4 @@
-"""The SQLSTATE of each error, by which drivers choose an exception and whether to try again."""
+"""Maps errors to SQLSTATE codes, from which drivers choose an exception and whether to retry."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from accel_dask import errors
 
 
 class State(StrEnum):
-    """Conditions that the class of an error does not tell, by PostgreSQL's names."""
+    """Error conditions that are more specific than an error class, named as in PostgreSQL."""
 
     PROTOCOL_VIOLATION = "08P01"
     INVALID_PARAMETER_VALUE = "22023"
@@ -36,7 +36,7 @@ class State(StrEnum):
     INVALID_RECURSION = "42P19"
 
     def error(self, message: str) -> errors.InvalidQuery:
-        """An error that is sent with this state."""
+        """Return an error that is reported with this SQLSTATE."""
         error = errors.InvalidQuery(message)
         error.add_note(self)
         return error
@@ -61,7 +61,7 @@ _BY_CLASS: Final[dict[type, str]] = {
     errors.FallbackError: "58000",
     errors.StoreError: "57P03",
 }
-_BY_ENGINE_WORDS: Final = {
+_BY_DUCKDB_MESSAGE: Final = {
     "by zero": "22012",
     "out of range": "22003",
     "could not convert": "22P02",
@@ -72,18 +72,23 @@ _BY_ENGINE_WORDS: Final = {
 
 
 def sqlstate_of(error: errors.AccelError) -> str:
-    """Five characters; `XX000` for a fault of ours."""
+    """Return the five-character SQLSTATE of `error`, or `XX000` for an internal error."""
     for note in getattr(error, "__notes__", ()):
         if isinstance(note, State):
             return note
     if isinstance(error, errors.InvalidQuery):
-        for words, state in _BY_ENGINE_WORDS.items():
+        for words, state in _BY_DUCKDB_MESSAGE.items():
             if words in str(error).lower():
                 return state
     return next((_BY_CLASS[kind] for kind in type(error).__mro__ if kind in _BY_CLASS), "XX000")
 
 
 def not_served(what: str, instead: str = "") -> errors.UnsupportedQuery:
-    """The refusal of something that PostgreSQL has."""
-    way_out = instead or "Flight SQL takes DuckDB's own SQL"
-    return errors.UnsupportedQuery(f"{what} is not served over PostgreSQL's protocol; {way_out}")
+    """Return the error for an unsupported PostgreSQL feature.
+
+    `what` is a noun phrase, and `instead` is the remedy as a sentence without its full stop.
+    """
+    remedy = instead or "for DuckDB's own SQL, connect over Flight SQL"
+    return errors.UnsupportedQuery(
+        f"The PostgreSQL dialect does not support {what}. {remedy[0].upper()}{remedy[1:]}."
+    )

@@ -1,4 +1,4 @@
-"""PostgreSQL's types, each with the engine's type that holds it."""
+"""PostgreSQL's types and the DuckDB types that represent them."""
 
 from __future__ import annotations
 
@@ -14,20 +14,20 @@ MAX_DIGITS: Final = 38
 
 @dataclass(frozen=True, slots=True)
 class PgType:
-    """Two are equal if they are one type to PostgreSQL, however the engine holds them."""
+    """A PostgreSQL type. Equality ignores modifiers and the DuckDB representation (`engine`)."""
 
     name: str
     oid: int = field(compare=False)
     array_oid: int = field(compare=False)
     size: int = field(compare=False)
-    """Bytes; -1: it varies."""
+    """The size in bytes, or -1 for a variable-length type."""
     category: str = field(compare=False)
-    """As `pg_type.typcategory`."""
+    """The category code, as in `pg_type.typcategory`."""
     engine: str = field(compare=False)
     long_name: str = field(default="", compare=False)
     scale: int = field(default=0, compare=False)
     precision: int = field(default=0, compare=False)
-    """Of a numeric; 0: none was declared."""
+    """The declared precision of a numeric, or 0 if none was declared."""
     element: PgType | None = field(default=None, compare=False)
 
     def __str__(self) -> str:
@@ -35,14 +35,15 @@ class PgType:
 
     @property
     def modifier(self) -> int:
-        """As `pg_attribute.atttypmod`."""
+        """The type modifier, as in `pg_attribute.atttypmod`."""
         return (self.precision << 16 | self.scale) + 4 if self.precision else -1
 
 
 def array_of(element: PgType) -> PgType:
-    """
+    """Return the array type for `element`.
+
     Raises:
-        UnsupportedQuery: `element` is an array.
+        UnsupportedQuery: If `element` is itself an array type.
     """
     if element.element:
         raise not_served("an array of arrays")
@@ -59,9 +60,10 @@ def array_of(element: PgType) -> PgType:
 
 
 def numeric(scale: int, precision: int = 0) -> PgType:
-    """
+    """Return the numeric type with the given scale and precision.
+
     Raises:
-        UnsupportedQuery: the engine has no such decimal.
+        UnsupportedQuery: If DuckDB has no such decimal type.
     """
     if not scale <= (precision or MAX_DIGITS) <= MAX_DIGITS:
         raise not_served(f"a numeric of more than {MAX_DIGITS} digits", "cast to double precision")
@@ -100,12 +102,13 @@ REGTYPE: Final = PgType("regtype", 2206, 2211, 4, "N", "BIGINT")
 UUID: Final = PgType("uuid", 2950, 2951, 16, "U", "UUID")
 REGNAMESPACE: Final = PgType("regnamespace", 4089, 4090, 4, "N", "BIGINT")
 INEXACT: Final = replace(FLOAT8, name="inexact", long_name="numeric")
-"""A numeric whose places depend on its value, such as a quotient or an average. The engine has a
-double for it, and clients are told so."""
+"""A numeric whose scale depends on its value, such as a quotient or an average. DuckDB computes it
+as a double, and clients receive it as double precision.
+"""
 
 INTEGERS: Final = (INT2, INT4, INT8)
 FLOATS: Final = (FLOAT4, FLOAT8, INEXACT)
-"""The types of numbers that can be NaN or infinite."""
+"""The numeric types that can be NaN or infinite."""
 OIDS: Final = (OID, REGPROC, REGCLASS, REGTYPE, REGNAMESPACE)
 _SCALARS: Final = (
     BOOL, BYTEA, CHAR, NAME, *INTEGERS, *OIDS, TEXT, JSON, FLOAT4, FLOAT8, BPCHAR, VARCHAR, DATE,
@@ -144,8 +147,10 @@ _NEAREST: Final = {
 
 @lru_cache(maxsize=1024)
 def of_engine(name: str) -> PgType:
-    """The type of a column of the engine's type `name`. Structs, maps, and lists of those or of
-    lists are json."""
+    """Return the PostgreSQL type for a column of the DuckDB type `name`.
+
+    Structs, maps and lists of nested types are mapped to json.
+    """
     if name in _BY_ENGINE:
         return _BY_ENGINE[name]
     if found := re.fullmatch(r"DECIMAL\((\d+), ?(\d+)\)", name):
@@ -159,14 +164,14 @@ def of_engine(name: str) -> PgType:
 
 
 def widened(kind: PgType) -> PgType:
-    """`kind` as the engine holds it when it has PostgreSQL's whole range."""
+    """Return `kind` with a DuckDB representation that covers PostgreSQL's full range."""
     if kind.element:
         return array_of(widened(kind.element))
     return numeric(kind.scale) if kind == NUMERIC else BY_NAME.get(kind.name, kind)
 
 
 class Field(NamedTuple):
-    """A column of a result."""
+    """A column of a query result."""
 
     name: str
     type: PgType

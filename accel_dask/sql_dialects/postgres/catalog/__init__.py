@@ -1,1 +1,1 @@
-"""pg_catalog and information_schema: `relations` has their columns, `contents` their rows."""
+"""The pg_catalog and information_schema tables: columns in `relations`, rows in `contents`."""

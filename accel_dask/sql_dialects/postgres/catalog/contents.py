@@ -1,4 +1,4 @@
-"""The rows of one tenant's catalog, as statements for its catalog process."""
+"""Generates the statements that fill a tenant's system catalog in its catalog process."""
 
 from __future__ import annotations
 
@@ -22,12 +22,13 @@ from accel_dask.sql_dialects.postgres.types import PgType
 Row = Mapping[str, object]
 
 DATABASE: Final = '"PostgreSQL catalog"'
-"""Where the engine has these tables. No tenant can have that name."""
+"""The DuckDB database that contains the catalog tables. It is not a valid tenant name."""
 _OWNER, _PG_CATALOG, _FIRST_SYSTEM_TABLE = 10, 11, 5000
 INFORMATION_SCHEMA: Final = 13_000
 TENANT_SCHEMA: Final = 16_384
-"""OIDs of schemas. Those of a schema's tables are above its own, and below the next one's."""
-_OF_ROUTINES: Final = {
+"""Schema OIDs. The OIDs of a schema's tables lie between its own OID and that of the next schema.
+"""
+_IO_FUNCTION_SUFFIXES: Final = {
     "typinput": "in",
     "typoutput": "out",
     "typreceive": "recv",
@@ -45,7 +46,7 @@ class _Table(NamedTuple):
 
 
 def catalog_setup(tenant: TenantId, routes: Sequence[DatasetRoute]) -> Iterator[str]:
-    """See `CatalogFlavor.setup`."""
+    """Yield the statements that create and fill the catalog. See `CatalogFlavor.setup`."""
     rows: dict[str, list[Row]] = {}
     for relation, row in _rows(tenant, routes):
         rows.setdefault(relation, []).append(row)
@@ -61,12 +62,16 @@ def catalog_setup(tenant: TenantId, routes: Sequence[DatasetRoute]) -> Iterator[
         declared = ", ".join(f"{quoted(name)} {kind.engine}" for name, kind in columns.items())
         yield f"CREATE TABLE {table} ({declared})"
         if found := rows.get(relation.removeprefix("pg_catalog.")):
-            usual = _zeros(columns) if relation.startswith("pg_") else {}
-            yield f"INSERT INTO {table} {rows_query(columns, [{**usual, **row} for row in found])}"
+            defaults = _zeros(columns) if relation.startswith("pg_") else {}
+            query = rows_query(columns, [{**defaults, **row} for row in found])
+            yield f"INSERT INTO {table} {query}"
 
 
 def rows_query(columns: Mapping[str, PgType], rows: Sequence[Row]) -> str:
-    """A SELECT of `rows`; the engine reads JSON far faster than VALUES. What they lack is NULL."""
+    """Return a SELECT that produces `rows`, with NULL for missing columns.
+
+    The rows are passed as JSON, which DuckDB parses much faster than VALUES.
+    """
     shape = json.dumps([{name: kind.engine for name, kind in columns.items()}])
     return f"SELECT unnest(from_json({quoted_text(json.dumps(rows))}, '{shape}'), max_depth := 2)"
 
@@ -110,13 +115,13 @@ def _rows(tenant: str, routes: Sequence[DatasetRoute]) -> Iterator[tuple[str, Ro
         yield "information_schema.schemata", {
             "catalog_name": CATALOG, "schema_name": name, "schema_owner": tenant,
         }
-        yield _named("regnamespace", oid, name)
-    yield from _of_types()
+        yield _lookup_row("regnamespace", oid, name)
+    yield from _type_rows()
     for table in _tables(tenant, routes):
-        yield from _of_table(table, tenant, schemas[table.schema])
+        yield from _table_rows(table, tenant, schemas[table.schema])
 
 
-def _of_types() -> Iterator[tuple[str, Row]]:
+def _type_rows() -> Iterator[tuple[str, Row]]:
     routines: dict[str, int] = {}
     for kind in types.BY_OID.values():
         is_spaced = kind.category in "DT" or kind in (types.NUMERIC, types.UUID, types.JSON)
@@ -129,22 +134,22 @@ def _of_types() -> Iterator[tuple[str, Row]]:
             "typarray": kind.array_oid, "typtypmod": -1, "typalign": "i", "typstorage": "p",
             **{
                 column: routines.setdefault(stem + verb, len(routines) + 1)
-                for column, verb in _OF_ROUTINES.items()
+                for column, verb in _IO_FUNCTION_SUFFIXES.items()
             },
         }
-        _, row = _named("regtype", kind.oid, kind.name, ["pg_catalog"], [str(kind)])
+        _, row = _lookup_row("regtype", kind.oid, kind.name, ["pg_catalog"], [str(kind)])
         yield "names", {**row, "name": str(kind)}
     for name, oid in routines.items():
         yield "pg_proc", {"oid": oid, "proname": name, "pronamespace": _PG_CATALOG, "prokind": "f"}
-        yield _named("regproc", oid, name, ["pg_catalog"])
+        yield _lookup_row("regproc", oid, name, ["pg_catalog"])
 
 
-def _of_table(table: _Table, tenant: str, schema_oid: int) -> Iterator[tuple[str, Row]]:
+def _table_rows(table: _Table, tenant: str, schema_oid: int) -> Iterator[tuple[str, Row]]:
     is_view = schema_oid == INFORMATION_SCHEMA
     place = {"table_catalog": CATALOG, "table_schema": table.schema, "table_name": table.name}
     if not is_view:
         schemas = [tenant, "public"] if table.schema == tenant else [table.schema]
-        yield _named("regclass", table.oid, table.name, schemas)
+        yield _lookup_row("regclass", table.oid, table.name, schemas)
         yield "pg_tables", {
             "schemaname": table.schema, "tablename": table.name, "tableowner": tenant,
         }
@@ -197,24 +202,25 @@ def _tables(tenant: str, routes: Sequence[DatasetRoute]) -> Iterator[_Table]:
         )
     taken = set()
     for route in routes:
-        # By its name, so that it stays while other datasets come and go: tools keep it.
+        # The OID is derived from the name. Tools cache OIDs, so they must not change when other
+        # datasets are added or removed.
         name = route.dataset_id.name
         oid = TENANT_SCHEMA + 1 + zlib.crc32(name.encode()) % 2**30
         while oid in taken:
             oid += 1
         taken.add(oid)
         columns = {column.name: types.of_engine(column.type) for column in route.columns}
-        # NaN is loaded as NULL.
+        # Float columns are always nullable, because NaN is loaded as NULL.
         required = (
             one.name for one in route.columns if not one.nullable and one.type not in FLOATS
         )
         yield _Table(oid, tenant, name, columns, frozenset(required))
 
 
-def _named(
+def _lookup_row(
     kind: str, oid: int, name: str, schemas: Sequence[str] = (), others: Sequence[str] = ()
 ) -> tuple[str, Row]:
-    """A row of the table by which `'flights'::regclass` and its like are looked up."""
+    """Return a row of the lookup table for casts such as `'flights'::regclass`."""
     prefixes = ["", *(f"{spelled}." for schema in schemas for spelled in _spellings(schema))]
     spellings = [prefix + spelled for prefix in prefixes for spelled in _spellings(name)]
     return "names", {

@@ -1,6 +1,6 @@
-"""The relations of the catalog that tools read, with the columns of PostgreSQL 15.
+"""The catalog relations that tools read, with the columns that they have in PostgreSQL 15.
 
-Types that are not served, such as aclitem and int2vector, are their nearest ones.
+Unsupported types, such as aclitem and int2vector, are replaced by the closest supported type.
 """
 
 from __future__ import annotations
@@ -167,4 +167,4 @@ def _relations() -> Iterator[tuple[str, dict[str, PgType]]]:
 
 
 RELATIONS: Final = dict(_relations())
-"""By `schema.name`, the types of its columns."""
+"""The column types of each relation, by `schema.name`."""

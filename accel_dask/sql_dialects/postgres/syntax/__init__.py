@@ -1,6 +1,6 @@
-"""Reads PostgreSQL's SQL into trees. Begin at `statements`.
+"""Parses PostgreSQL's SQL into syntax trees. Start reading at `statements`.
 
-sqlglot reads all dialects into one vocabulary, which loses the spellings that PostgreSQL types and
-names its columns by. PostgreSQL's own parser would be C code on clients' input in the process that
-has the cluster's key.
+sqlglot is not used because it normalizes all dialects to one vocabulary, which loses the spellings
+from which PostgreSQL derives types and column names. PostgreSQL's own parser is not used because it
+would run C code on untrusted input in the process that has the cluster key.
 """

@@ -1,4 +1,4 @@
-"""Reads expressions, with PostgreSQL's precedence of operators."""
+"""Parses expressions with PostgreSQL's operator precedence."""
 
 from __future__ import annotations
 
@@ -51,10 +51,13 @@ QUERY_WORDS: Final = ("select", "with", "values", "table")
 
 
 class ExpressionParser:
-    """Each method reads what it is named for, or raises QueryError."""
+    """A parser for expressions. Each method parses one construct or raises QueryError."""
 
     def __init__(self, tokens: Tokens, query: Callable[[QueryTree | None], QueryTree]) -> None:
-        """`query` reads a query, or the rest of one whose first operand has been read."""
+        """Create a parser that reads from `tokens`.
+
+        `query` parses a query, or the remainder of a query whose first operand is already parsed.
+        """
         self._tokens = tokens
         self._query = query
 
@@ -81,7 +84,7 @@ class ExpressionParser:
         return Window(base, partition, order, tuple(frame))
 
     def call(self, parts: tuple[str, ...]) -> Call:
-        """What follows the name of a function."""
+        """Parse the part of a function call that follows the name `parts`."""
         tokens, name = self._tokens, _unqualified(parts)
         tokens.expect("(")
         if len(parts) == 1 and (special := self._keyword_call(name)):
@@ -125,7 +128,7 @@ class ExpressionParser:
             return Call("timezone", (self.expression(level), left))
         if tokens.take("collate"):
             if tokens.dotted()[-1] not in ("default", "C", "POSIX", "ucs_basic"):
-                raise not_served("this collation", 'texts are ordered as by COLLATE "C"')
+                raise not_served("this collation", 'strings are always ordered as with COLLATE "C"')
             return left
         if tokens.take("operator ( pg_catalog .", "operator ("):
             return self._binary(tokens.closed(tokens.next(Kind.OPERATOR)), left, level)
@@ -164,7 +167,7 @@ class ExpressionParser:
                 else:
                     found = Operation("in", (left, *items))
             case "similar to":
-                raise not_served("SIMILAR TO", "write LIKE, or ~ '^(...)$'")
+                raise not_served("SIMILAR TO", "use LIKE, or ~ '^(...)$'")
             case word:
                 return self._binary(negation + ("~~" if word == "like" else "~~*"), left, _RANGE)
         return Operation("not", (found,)) if negation else found
@@ -231,17 +234,17 @@ class ExpressionParser:
                 return None
 
     def _typed_constant(self) -> Expression | None:
-        """`DATE '2026-01-31'`."""
+        """Parse a constant such as `DATE '2026-01-31'`, or return None if none follows."""
         tokens = self._tokens
-        goes_on = tokens.key(1) in ("with", "without", "precision", "varying")
-        if not tokens.has_name or not (goes_on or tokens.peek(1).kind is Kind.STRING):
+        has_multiword_type = tokens.key(1) in ("with", "without", "precision", "varying")
+        if not tokens.has_name or not (has_multiword_type or tokens.peek(1).kind is Kind.STRING):
             return None
         to, text = self._type_name(), tokens.next(Kind.STRING)
         if to.name == "interval" and (
             unit := tokens.take("year", "month", "day", "hour", "minute", "second")
         ):
             if not text.lstrip("+-").isdecimal():
-                raise not_served("this form of INTERVAL", "write INTERVAL '1 day 2 hours'")
+                raise not_served("this form of INTERVAL", "use INTERVAL '1 day 2 hours'")
             text = f"{text} {unit}"
         return Cast(Constant(text), to)
 
@@ -261,7 +264,7 @@ class ExpressionParser:
         return items[0] if len(items) == 1 else Operation("row", items)
 
     def _items(self) -> tuple[Expression, ...]:
-        """A query or a list, and the closing parenthesis."""
+        """Parse a subquery or an expression list, including the closing parenthesis."""
         tokens = self._tokens
         if tokens.key() in QUERY_WORDS:
             return tokens.closed((Subquery(self._query(None)),))
@@ -281,7 +284,9 @@ class ExpressionParser:
         return tokens.closed(Case(subject, tuple(branches), otherwise), "end")
 
     def _keyword_call(self, name: str) -> Call | None:
-        """The functions that have keywords between their arguments."""
+        """Parse the arguments of a function with special syntax, or return None for other
+        functions.
+        """
         tokens = self._tokens
         match name:
             case "extract":
@@ -309,7 +314,7 @@ class ExpressionParser:
                 return None
 
     def _interval_parts(self) -> tuple[Expression, ...]:
-        """All arguments of `make_interval`, of which some are given by place or by name."""
+        """Parse the positional and named arguments of `make_interval`, and fill in the defaults."""
         tokens = self._tokens
         given: dict[str, Expression] = {}
         for part in _INTERVAL_PARTS:

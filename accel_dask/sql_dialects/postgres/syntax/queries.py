@@ -1,4 +1,4 @@
-"""Reads SELECT, VALUES and WITH."""
+"""Parses SELECT, VALUES and WITH."""
 
 from __future__ import annotations
 
@@ -27,11 +27,11 @@ from accel_dask.sql_dialects.postgres.syntax.tree import (
 )
 
 _NOT_ALIASES: Final = ("year", "month", "day", "hour", "minute", "second")
-"""Without AS they would be the rest of an interval's type."""
+"""Words that need AS to be aliases, because they could continue an interval type."""
 
 
 class QueryParser:
-    """Each method reads what it is named for, or raises QueryError."""
+    """A parser for queries. Each method parses one construct or raises QueryError."""
 
     def __init__(self, tokens: Tokens) -> None:
         self._tokens = tokens
@@ -39,23 +39,25 @@ class QueryParser:
         self._expression = self._expressions.expression
 
     def query(self, first: QueryTree | None = None) -> QueryTree:
-        """`first`: its first operand, if that has been read."""
+        """Parse a query. `first` is its first operand, if the caller has already parsed that."""
         tokens = self._tokens
         keyword = "" if first else tokens.take("with recursive", "with")
         ctes = tokens.listed(self._cte) if keyword else ()
         query = self._intersection(first)
         while operator := self._set_operator("union", "except"):
             query = QueryTree(SetOperation(operator, query, self._intersection()))
-        query = self._with_tail(query)
+        query = self._with_order_and_limit(query)
         if tokens.key() in ("for", "into"):
-            raise ReadOnly("SELECT ... INTO and FOR UPDATE would write; datasets are read-only")
+            raise ReadOnly(
+                "SELECT INTO and FOR UPDATE are not allowed, because datasets are read-only."
+            )
         if not ctes:
             return query
         if query.ctes:
             raise State.SYNTAX_ERROR.error("multiple WITH clauses not allowed")
         return replace(query, ctes=ctes, is_recursive=keyword == "with recursive")
 
-    def _with_tail(self, query: QueryTree) -> QueryTree:
+    def _with_order_and_limit(self, query: QueryTree) -> QueryTree:
         tokens = self._tokens
         if not query.order and (order := self._expressions.order_by()):
             query = replace(query, order=order)
@@ -128,8 +130,8 @@ class QueryParser:
 
     def _alias(self) -> str:
         tokens = self._tokens
-        is_there = tokens.take("as") or (tokens.has_name and tokens.key() not in _NOT_ALIASES)
-        return tokens.name() if is_there else ""
+        has_alias = tokens.take("as") or (tokens.has_name and tokens.key() not in _NOT_ALIASES)
+        return tokens.name() if has_alias else ""
 
     def _group(self) -> Expression:
         tokens = self._tokens

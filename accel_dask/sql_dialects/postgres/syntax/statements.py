@@ -1,4 +1,4 @@
-"""Reads the statements of a text: queries, and the commands that a session answers itself."""
+"""Parses SQL text into queries and the commands that a session executes itself."""
 
 from __future__ import annotations
 
@@ -23,20 +23,20 @@ from accel_dask.sql_dialects.postgres.syntax.tree import (
 )
 
 MAX_TEXT: Final = 64 * 1024
-"""Characters, as many as the gate takes."""
+"""The maximum length of SQL text in characters, which matches the planner's limit."""
 ISOLATIONS: Final = ("serializable", "repeatable read", "read committed", "read uncommitted")
 WHITESPACE: Final = " \t\r\n\f"
 _WRITING: Final = frozenset([
     "insert", "update", "delete", "merge", "create", "drop", "alter", "truncate", "grant", "revoke",
     "comment", "vacuum", "analyze", "reindex", "cluster", "refresh", "lock",
 ])  # fmt: skip
-_INSTEAD: Final = {
-    "copy": "send the SELECT itself (psql: --csv)",
-    "prepare": "let the driver prepare it",
-    "execute": "let the driver prepare it",
-    "listen": "nothing is ever notified",
-    "do": "send a SELECT",
-    "call": "send a SELECT",
+_REMEDIES: Final = {
+    "copy": "run the SELECT directly; in psql, use --csv for CSV output",
+    "prepare": "use the driver's prepared statements",
+    "execute": "use the driver's prepared statements",
+    "listen": "the server never sends notifications",
+    "do": "use a SELECT",
+    "call": "use a SELECT",
 }
 _SETTING_PHRASES: Final = {
     "time zone": "timezone",
@@ -66,7 +66,9 @@ def parse(sql: str) -> Script:
         RecursionError: If a statement is nested too deeply.
     """
     if len(sql) > MAX_TEXT:
-        raise TextLimit(f"the text has {len(sql):,} characters; the limit is {MAX_TEXT:,}")
+        raise TextLimit(
+            f"The SQL text has {len(sql):,} characters, which exceeds the limit of {MAX_TEXT:,}."
+        )
     tokens, statements, trees, start = Tokens(sql), [], {}, 0
 
     def query(offset: int) -> QueryText:
@@ -87,12 +89,15 @@ def parse(sql: str) -> Script:
 def _command(tokens: Tokens, query: _QueryReader) -> Statement | None:
     word = tokens.key()
     if word in _WRITING:
-        raise ReadOnly(f"cannot execute {word.upper()}: datasets are read-only; change the source")
-    if word in _INSTEAD:
-        raise not_served(word.upper(), _INSTEAD[word])
+        raise ReadOnly(
+            f"Cannot execute {word.upper()} because datasets are read-only. Change the data at "
+            "its source."
+        )
+    if word in _REMEDIES:
+        raise not_served(word.upper(), _REMEDIES[word])
     if tokens.take("explain"):
         if tokens.key() in ("analyze", "verbose", "("):
-            raise not_served("an option of EXPLAIN", "write EXPLAIN SELECT ...")
+            raise not_served("EXPLAIN options", "use EXPLAIN SELECT ...")
         return Explain(query(tokens.offset))
     return _transaction(tokens) or _setting(tokens) or _cursor(tokens, query)
 
@@ -113,7 +118,10 @@ def _transaction(tokens: Tokens) -> TransactionControl | None:
 
 
 def _isolation(tokens: Tokens) -> str:
-    """The level among a transaction's modes. The others change nothing where none can write."""
+    """Parse the transaction modes and return the isolation level, if any.
+
+    The other modes have no effect, because no transaction can write.
+    """
     level = ""
     while mode := tokens.take(
         "isolation level", "read only", "read write", "deferrable", "not deferrable", ","
@@ -154,7 +162,7 @@ def _cursor(tokens: Tokens, query: _QueryReader) -> Declare | Fetch | Release | 
         tokens.take("no scroll")
         kind = tokens.take("cursor for", "cursor without hold for", "cursor with hold for")
         if not kind:
-            raise not_served("this kind of cursor", "write DECLARE name CURSOR FOR")
+            raise not_served("this kind of cursor", "use DECLARE name CURSOR FOR")
         return Declare(name, query(tokens.offset), kind == "cursor with hold for")
     if word := tokens.take("fetch", "move"):
         tokens.take("forward", "next")

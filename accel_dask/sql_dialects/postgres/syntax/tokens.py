@@ -1,4 +1,4 @@
-"""The tokens of a text, and a cursor over them."""
+"""The tokenizer for PostgreSQL's SQL, and a cursor over the tokens."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ class Kind(Enum):
 class Token(NamedTuple):
     kind: Kind
     text: str
-    """Without quotes and escapes; a word in lower case."""
+    """The text without quotes and escapes. Unquoted words are in lowercase."""
 
 
 _RESERVED: Final = """
@@ -39,7 +39,7 @@ similar some symmetric table tablesample then to trailing true union user using 
 with
 """
 RESERVED: Final = frozenset(_RESERVED.split())
-"""Words that are names only in quotes."""
+"""The words that must be quoted to be used as names."""
 
 _TOKEN: Final = re.compile(
     r"""(?P<space>[ \t\r\n\f]+|--[^\r\n]*) | (?P<comment>/\*)
@@ -81,7 +81,7 @@ def _tokenize(sql: str) -> Iterator[tuple[int, Token]]:
                 yield found.start(), Token(Kind.STRING, sql[at:end])
                 at = end + len(text)
             case "operator":
-                if set(text).isdisjoint("~!@#%^&|?"):  # `a<-1` has two
+                if set(text).isdisjoint("~!@#%^&|?"):  # `a<-1` contains two operators
                     text = text.rstrip("+-") or text[0]
                 at = found.start() + len(text)
                 yield found.start(), Token(Kind.OPERATOR, "<>" if text == "!=" else text)
@@ -115,14 +115,14 @@ def _unescaped(found: re.Match[str]) -> str:
     if not octal and not hexadecimal:
         return _CONTROLS.get(other, other) if other else "'"
     code = int(octal, 8) if octal else int(hexadecimal[1:], 16)
-    most = 0x7F if octal or hexadecimal[0] == "x" else 0x10FFFF
-    if not 0 < code <= most or 0xD800 <= code <= 0xDFFF:
-        raise not_served(f"the escape {found[0]}", "write the character itself")
+    max_code = 0x7F if octal or hexadecimal[0] == "x" else 0x10FFFF
+    if not 0 < code <= max_code or 0xD800 <= code <= 0xDFFF:
+        raise not_served(f"the escape sequence {found[0]}", "write the character itself")
     return chr(code)
 
 
 class Tokens:
-    """Whatever finds another token than it needs raises InvalidQuery."""
+    """A cursor over the tokens of SQL text. An unexpected token raises InvalidQuery."""
 
     def __init__(self, sql: str) -> None:
         located = list(_tokenize(sql))
@@ -140,12 +140,12 @@ class Tokens:
         return self._tokens[at] if at < len(self._tokens) else _END
 
     def key(self, ahead: int = 0) -> str:
-        """The token as a keyword or a sign; empty if it is in quotes."""
+        """Return the token's text as a keyword or symbol, or "" if the token is quoted."""
         kind, text = self.peek(ahead)
         return "" if kind is Kind.STRING or kind is Kind.QUOTED else text
 
     def next(self, *kinds: Kind) -> str:
-        """Take a token, which must be of one of `kinds` if any are given."""
+        """Consume a token and return its text. If `kinds` are given, it must have one of them."""
         kind, text = self.peek()
         if kind is Kind.END or (kinds and kind not in kinds):
             raise self.unexpected()
@@ -153,7 +153,9 @@ class Tokens:
         return text
 
     def take(self, *phrases: str) -> str:
-        """Take the first of `phrases` that comes next, such as `group by`; empty: none does."""
+        """Consume and return the first matching phrase, such as `group by`, or return "" if none
+        matches.
+        """
         first = self.key()
         for phrase in phrases:
             if phrase.startswith(first):
@@ -170,7 +172,7 @@ class Tokens:
 
     @property
     def has_name(self) -> bool:
-        """Whether a name comes next that is no reserved word."""
+        """Whether the next token is a name other than a reserved word."""
         kind, text = self.peek()
         return kind is Kind.QUOTED or (kind is Kind.WORD and text not in RESERVED)
 
@@ -178,7 +180,7 @@ class Tokens:
         return self.next(Kind.WORD, Kind.QUOTED)
 
     def dotted(self) -> tuple[str, ...]:
-        """`a.b.c`, up to a `.*`."""
+        """Parse a qualified name such as `a.b.c`, stopping before `.*`."""
         parts = [self.name()]
         while self.key(1) != "*" and self.take("."):
             parts.append(self.name())
@@ -190,23 +192,23 @@ class Tokens:
         return int(self.next(Kind.NUMBER))
 
     def listed(self, item: Callable[[], T]) -> tuple[T, ...]:
-        """One `item` or more, with commas between them."""
+        """Parse a comma-separated list of at least one `item`."""
         items = [item()]
         while self.take(","):
             items.append(item())
         return tuple(items)
 
     def enclosed(self, item: Callable[[], T]) -> tuple[T, ...]:
-        """`listed`, in parentheses."""
+        """Parse a comma-separated list in parentheses."""
         self.expect("(")
         return self.closed(self.listed(item))
 
     def closed(self, inside: T, by: str = ")") -> T:
-        """`inside`, behind which the closing sign is taken."""
+        """Consume the closing token `by` and return `inside`."""
         self.expect(by)
         return inside
 
     def unexpected(self) -> InvalidQuery:
         kind, text = self.peek()
         where = "end of input" if kind is Kind.END else f'or near "{text[:40]}"'
-        return State.SYNTAX_ERROR.error(f"syntax error, or syntax that is not served, at {where}")
+        return State.SYNTAX_ERROR.error(f"Syntax error or unsupported syntax at {where}.")

@@ -1,4 +1,4 @@
-"""Statements as they were written. No name is resolved yet."""
+"""The syntax trees of statements, before name resolution."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from accel_dask.sql_dialects.postgres.types import Field
 class Constant:
     text: str | None
     kind: str = "string"
-    """`string`, which has no type yet, as NULL has none; `number`; `boolean`."""
+    """One of `string`, `number` and `boolean`. Untyped constants, including NULL, are `string`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,7 +44,7 @@ class Cast:
 
 @dataclass(frozen=True, slots=True)
 class Operation:
-    """An operator, or syntax with operands: `and`, `is null`, `in`, `array`, `row`, `[]`."""
+    """An operator, or similar syntax such as `and`, `is null`, `in`, `array`, `row` or `[]`."""
 
     operator: str
     operands: tuple[Expression, ...]
@@ -52,7 +52,7 @@ class Operation:
 
 @dataclass(frozen=True, slots=True)
 class Quantified:
-    """`left = ANY (right)`, of an array or a subquery."""
+    """A comparison such as `left = ANY (right)`, where `right` is an array or a subquery."""
 
     operator: str
     quantifier: str
@@ -73,7 +73,7 @@ class Window:
     partition: tuple[Expression, ...] = ()
     order: tuple[SortKey, ...] = ()
     frame: tuple[str | Expression, ...] = ()
-    """Keywords and offsets."""
+    """The keywords and offset expressions of the frame clause, in order."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -98,7 +98,7 @@ class Case:
 class Subquery:
     query: QueryTree
     kind: str = ""
-    """`exists` or `array`; empty: its one value."""
+    """`exists`, `array`, or the empty string for a scalar subquery."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -109,7 +109,7 @@ class Target:
 
 @dataclass(frozen=True, slots=True)
 class Table:
-    """An item of FROM or of WITH."""
+    """An item of a FROM or WITH clause."""
 
     source: Name | Call | QueryTree
     alias: str = ""
@@ -133,7 +133,7 @@ class Select:
     targets: tuple[Target, ...]
     tables: tuple[Table | Join, ...] = ()
     distinct: tuple[Expression, ...] | None = None
-    """What it is DISTINCT ON; empty: all columns."""
+    """The DISTINCT ON expressions. The tuple is empty for plain DISTINCT."""
     where: Expression | None = None
     groups: tuple[Expression, ...] = ()
     having: Expression | None = None
@@ -191,9 +191,9 @@ class Show:
 class Set:
     tag: str
     setting: str
-    """`all`: every one. Empty: none, as in `SET TRANSACTION READ ONLY`."""
+    """The setting's name, `all` for all settings, or empty as for `SET TRANSACTION READ ONLY`."""
     value: str | None = None
-    """None: as at the login."""
+    """The new value, or None to restore the value at login."""
     is_local: bool = False
 
 
@@ -209,7 +209,7 @@ class Declare:
     cursor: str
     query: QueryText | SessionCall
     is_held: bool
-    """WITH HOLD: it outlives its transaction."""
+    """Whether the cursor is declared WITH HOLD and outlives its transaction."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -217,16 +217,16 @@ class Fetch:
     tag: str
     cursor: str
     count: int | None
-    """None: all."""
+    """None stands for ALL."""
 
 
 @dataclass(frozen=True, slots=True)
 class Release:
-    """CLOSE, DEALLOCATE, DISCARD or UNLISTEN."""
+    """A CLOSE, DEALLOCATE, DISCARD or UNLISTEN statement."""
 
     tag: str
     name: str | None = None
-    """None: all."""
+    """None stands for ALL."""
 
 
 Expression = (

@@ -1,5 +1,5 @@
-"""Writes PostgreSQL's queries for the engine, so that they mean the same. Begin at `queries`.
+"""Translates PostgreSQL queries to DuckDB SQL with the same meaning. Start reading at `queries`.
 
-Every name is resolved and every expression typed by PostgreSQL's rules. Nothing is passed through:
-what has no rule here is refused.
+Every name is resolved and every expression is typed by PostgreSQL's rules. No text is passed
+through: a construct without a translation rule is rejected.
 """

@@ -1,4 +1,4 @@
-"""Calls and operators whose arguments are translated already."""
+"""Translates function calls and operators whose arguments are already translated."""
 
 from __future__ import annotations
 
@@ -47,13 +47,14 @@ _INTERVAL_SUM: Final = (
     " + to_days(CAST(sum(day({0})){tail} AS INTEGER))"
     " + to_microseconds(CAST(sum(epoch_us({0} - date_trunc('day', {0}))){tail} AS BIGINT)))"
 )
-"""The engine's own average of intervals is not PostgreSQL's."""
+"""Sums intervals field by field, because DuckDB averages them differently from PostgreSQL."""
 
 
 def operate(context: Context, operator: str, operands: Sequence[Value]) -> Value:
-    """
+    """Apply an operator to its operands.
+
     Raises:
-        QueryError: there is no such operator for these types.
+        QueryError: If the operator does not exist for the operand types.
     """
     words = operator.upper()
     if operator in COMPARISONS and len(operands) == 2:
@@ -61,7 +62,8 @@ def operate(context: Context, operator: str, operands: Sequence[Value]) -> Value
     if operator == "between":
         return composed("({0} BETWEEN {1} AND {2})", types.BOOL, *comparable(context, operands))
     if operator == "in":
-        if operands[0].type == types.FLOAT4 and len(operands) > 2:  # a list takes a common type
+        # an IN list is converted to a common type
+        if operands[0].type == types.FLOAT4 and len(operands) > 2:
             operands = unified(context, operands)
         left, *items = comparable(context, operands)
         return Value(f"({left.sql} IN ({listed(items)}))", types.BOOL)
@@ -86,10 +88,13 @@ def invoke(
     arguments: Sequence[Value],
     clauses: tuple[str, str, str] = ("", "", ""),
 ) -> Value:
-    """`clauses`: what stands before the arguments, behind them, and behind the parenthesis.
+    """Translate a call of the function `name`.
+
+    `clauses` holds the SQL before the arguments (DISTINCT), after the arguments (ORDER BY) and
+    after the closing parenthesis (FILTER and OVER).
 
     Raises:
-        QueryError: there is no such function for these types.
+        QueryError: If the function does not exist for the argument types.
     """
     if any(clauses) and name not in OVER_ROWS:
         raise not_served(f"{name} as an aggregate or window function")
@@ -112,9 +117,9 @@ def invoke(
     signature = choose(name, SIGNATURES.get(name, ()), arguments)
     has_floats = any(argument.type in types.FLOATS for argument in arguments)
     given, arguments = arguments, signature.converted(context, arguments)
-    before, behind, tail = clauses
+    before, after, tail = clauses
     inside = listed(arguments) or ("*" if name == "count" else "")
-    result = signature.write(context, arguments, f"{name}({before}{inside}{behind}){tail}")
+    result = signature.write(context, arguments, f"{name}({before}{inside}{after}){tail}")
     if name == "to_timestamp" and given[0].type == types.NUMERIC and not given[0].type.scale:
         return replace(result, group_key=given[0].group_key)  # whole seconds convert exactly
     return corrected(name, result, arguments, tail) if has_floats else result
@@ -142,17 +147,17 @@ def _variadic(context: Context, name: str, arguments: Sequence[Value]) -> Value 
             )
         case "concat" | "concat_ws", [_, *_]:
             return Value(
-                f"{name}({listed(_output(context, value) for value in arguments)})", types.TEXT
+                f"{name}({listed(_output_text(context, value) for value in arguments)})", types.TEXT
             )
         case "format", [pattern, *rest]:
-            return _format(context, pattern.known("a format"), rest)
+            return _format(context, pattern.known("a format string"), rest)
         case "date" | "text" | "int4" | "int8" | "float8", [value]:
             return convert(context, without_enum(context, value), types.BY_NAME[name])
         case _:
             return None
 
 
-def _output(context: Context, value: Value) -> Value:
+def _output_text(context: Context, value: Value) -> Value:
     text = convert(context, value, types.TEXT)
     return composed("left({0}, 1)", types.TEXT, text) if value.type == types.BOOL else text
 
@@ -163,10 +168,12 @@ def _format(context: Context, pattern: str | None, arguments: list[Value]) -> Va
     pieces = []
     for piece in re.split(r"(%.?)", pattern):
         if piece in ("%s", "%I") and arguments:
-            text = _output(context, arguments.pop(0))
+            text = _output_text(context, arguments.pop(0))
             pieces.append(text if piece == "%s" else invoke(context, "quote_ident", [text]))
         elif piece == "%%" or "%" not in piece:
             pieces.append(constant(piece.removeprefix("%"), types.TEXT))
         else:
-            raise not_served(f"{piece} in this format", "write %s or %I, with an argument for each")
+            raise not_served(
+                f"{piece} in this format string", "use %s or %I, with one argument for each"
+            )
     return Value(f"concat({listed(pieces)})", types.TEXT)

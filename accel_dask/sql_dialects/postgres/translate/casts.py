@@ -1,4 +1,4 @@
-"""Conversions: those that are written, and those that PostgreSQL makes by itself."""
+"""Explicit casts and PostgreSQL's implicit type conversions."""
 
 from __future__ import annotations
 
@@ -24,11 +24,11 @@ from accel_dask.sql_dialects.postgres.translate.values import (
 )
 from accel_dask.sql_dialects.postgres.types import PgType
 
-_LADDERS: Final = (
+_PROMOTIONS: Final = (
     (*types.INTEGERS, types.NUMERIC, types.INEXACT, types.FLOAT4, types.FLOAT8),
     (types.DATE, types.TIMESTAMP, types.TIMESTAMPTZ),
 )
-"""Each type becomes a later one by itself."""
+"""In each sequence, a type is implicitly convertible to all later types."""
 _EXACT: Final = (*types.INTEGERS, types.NUMERIC)
 _DOUBLE_DIGITS: Final = 15
 _MAX_FAST_SCALE: Final = 9
@@ -36,7 +36,7 @@ _FLOAT_TEXT: Final = (
     "regexp_replace(replace(regexp_replace(CAST("
     + raising(
         "abs({0}) >= {least} AND abs({0}) < 1e16",
-        "a float so large is not served as text, so cast it to bigint first",
+        "a float of this magnitude cannot be cast to text, so cast it to bigint first",
         "{0}",
     )
     + " AS VARCHAR), '[.]0$', ''), 'inf', 'Infinity'), '-?nan', 'NaN')"
@@ -44,21 +44,23 @@ _FLOAT_TEXT: Final = (
 
 
 def is_implicit(source: PgType, to: PgType) -> bool:
-    """Whether PostgreSQL converts without being asked."""
+    """Return whether PostgreSQL implicitly converts `source` to `to`."""
     if source in (to, types.UNKNOWN) or source.category == to.category == "S":
         return True
     if source.element and to.element:
         return is_implicit(source.element, to.element)
     if to in types.OIDS:
         return source in (*types.INTEGERS, *types.OIDS)
-    return any(to in ladder[ladder.index(source) :] for ladder in _LADDERS if source in ladder)
+    return any(
+        to in sequence[sequence.index(source) :] for sequence in _PROMOTIONS if source in sequence
+    )
 
 
 def common_type(kinds: Iterable[PgType]) -> PgType:
-    """The type of a CASE or a UNION of these.
+    """Return the result type of a CASE or UNION whose branches have the types `kinds`.
 
     Raises:
-        InvalidQuery: there is none.
+        InvalidQuery: If the types have no common type.
     """
     known = [kind for kind in kinds if kind != types.UNKNOWN] or [types.TEXT]
     if all(kind.element for kind in known):
@@ -71,7 +73,7 @@ def common_type(kinds: Iterable[PgType]) -> PgType:
             common = kind
         else:
             raise State.DATATYPE_MISMATCH.error(
-                f"types {common} and {kind} cannot be matched; add a cast"
+                f"Types {common} and {kind} cannot be matched. Add an explicit cast."
             )
     return (
         types.numeric(max(kind.scale for kind in known))
@@ -81,33 +83,43 @@ def common_type(kinds: Iterable[PgType]) -> PgType:
 
 
 def unified(context: Context, values: Sequence[Value]) -> list[Value]:
-    """`values` in their common type. The engine would cut places off decimals to find one."""
+    """Convert `values` to their common type.
+
+    The conversion is explicit because DuckDB would drop decimal places to find a common type.
+    """
     kind = common_type(value.type for value in values)
     values = [convert(context, value, kind) for value in values]
-    kind = common_type(value.type for value in values)  # constants have got their places
+    kind = common_type(value.type for value in values)  # string constants now have a scale
     return [
         replace(value, type=kind)
         if types.widened(value.type).engine == kind.engine
-        else _engine_cast(value, kind)
+        else _duckdb_cast(value, kind)
         for value in values
     ]
 
 
 def comparable(context: Context, values: Sequence[Value]) -> list[Value]:
-    """`values`, ready to be compared. Columns stay bare where they can, for pruning."""
+    """Convert `values` so that DuckDB compares them as PostgreSQL does.
+
+    Columns are left uncast where possible, so that the planner can prune shards.
+    """
     kind = common_type(value.type for value in values)
     if kind == types.JSON:
-        raise State.UNDEFINED_FUNCTION.error("json cannot be compared; take a text from it by ->>")
+        raise State.UNDEFINED_FUNCTION.error(
+            "Values of type json cannot be compared. Extract a string with the ->> operator."
+        )
     if kind == types.FLOAT4 and any(value.type not in (kind, types.UNKNOWN) for value in values):
         kind = types.FLOAT8
-    alike: Sequence[PgType] = (
+    compatible: Sequence[PgType] = (
         _EXACT if kind in _EXACT else (types.DATE, kind) if kind == types.TIMESTAMP else (kind,)
     )
     if kind == types.TIMESTAMPTZ and context.zone == "UTC":
-        alike = _LADDERS[1]
+        compatible = _PROMOTIONS[1]
         values = [value.day or value for value in values]
-    values = [value if value.type in alike else convert(context, value, kind) for value in values]
-    # The engine runs in UTC, and the planner knows constants without a zone only.
+    values = [
+        value if value.type in compatible else convert(context, value, kind) for value in values
+    ]
+    # DuckDB runs in UTC, and the planner only evaluates constants without a time zone.
     return [
         replace(value, sql=constant(value.text, types.TIMESTAMP).sql)
         if value.is_constant and value.type == types.TIMESTAMPTZ
@@ -117,14 +129,14 @@ def comparable(context: Context, values: Sequence[Value]) -> list[Value]:
 
 
 def coerce(context: Context, value: Value, to: PgType) -> Value:
-    """`convert`, if PostgreSQL does so by itself."""
+    """Apply an implicit conversion, or raise InvalidQuery if PostgreSQL has none."""
     if not is_implicit(value.type, to):
-        raise State.DATATYPE_MISMATCH.error(f"an argument must be of type {to}, not {value.type}")
+        raise State.DATATYPE_MISMATCH.error(f"The argument must be of type {to}, not {value.type}.")
     return convert(context, value, to)
 
 
 def resolved(context: Context, value: Value) -> Value:
-    """`value`, as a text if nothing has given it a type."""
+    """Return `value`, converted to text if its type is still unknown."""
     return convert(context, value, types.TEXT) if value.type == types.UNKNOWN else value
 
 
@@ -134,16 +146,16 @@ def without_enum(context: Context, value: Value) -> Value:
     columns = (column for found in context.datasets.values() for column in found)
     if value.is_constant or (kind.element or kind) != types.TEXT:
         return value
-    return _engine_cast(value, kind) if any("ENUM(" in c.type for c in columns) else value
+    return _duckdb_cast(value, kind) if any("ENUM(" in c.type for c in columns) else value
 
 
 def written_cast(context: Context, value: Value, to: TypeName) -> Value:
-    """`value::to`."""
+    """Translate the explicit cast `value::to`."""
     kind = types.BY_NAME.get(to.name)
     if kind is None or kind == types.BPCHAR:
         instead = {"jsonb": "cast to json", "bpchar": "cast to text", "character": "cast to text"}
         raise not_served(
-            f"the type {to.name}", instead.get(to.name, "pg_type lists those that are")
+            f"the type {to.name}", instead.get(to.name, "query pg_type for the supported types")
         )
     if kind.category == "S":
         value = without_enum(context, value)
@@ -163,44 +175,51 @@ def written_cast(context: Context, value: Value, to: TypeName) -> Value:
             return convert(context, value, kind)
         case _:
             pass
-    raise not_served(f"{to.name} with this modifier", "leave it out")
+    raise not_served(f"this type modifier for {to.name}", "omit the modifier")
 
 
 def convert(context: Context, value: Value, to: PgType) -> Value:
-    """`value` as a `to`. A numeric keeps its own places, and a float becomes an inexact one.
+    """Convert `value` to the type `to`.
+
+    In a conversion to numeric, a numeric keeps its scale and a float becomes `types.INEXACT`.
 
     Raises:
-        QueryError: there is no such cast, or a constant is no such value.
+        QueryError: If the cast is not supported, or a constant is invalid for the type.
     """
     source, to = value.type, types.widened(to)
     if value.parameter:
         context.parameters.kinds[value.parameter - 1] = to
     if to.name in NAMED_BY and source.category in "SX" and not (value.text or "").isdecimal():
         return oid_of_name(context, value, to)
-    if source == types.UNKNOWN or (value.is_constant and _reads_the_same(context, source, to)):
+    if source == types.UNKNOWN or (
+        value.is_constant and _has_same_text_format(context, source, to)
+    ):
         return constant(value.text, to, context.zone)
     if to.element:
         return _to_array(context, value, to.element)
     if source == to:
-        # An ENUM is a text that keeps its order until `written_cast` converts it.
+        # An ENUM counts as text, but keeps its sort order until `written_cast` converts it.
         is_native = source.engine == to.engine or source.engine.startswith(("DECIMAL", "ENUM("))
-        return value if is_native else _engine_cast(value, to)
-    by_category = {"S": _to_text, "N": _to_number, "D": _to_moment}
+        return value if is_native else _duckdb_cast(value, to)
+    by_category = {"S": _to_text, "N": _to_number, "D": _to_datetime}
     found = by_category.get(to.category, _to_other)(context, value, to)
     if found is None:
         raise not_served(
-            f"the cast of this {source} to {to}",
-            "write n * INTERVAL '1 day'"
+            f"a cast of this {source} to {to}",
+            "multiply instead, as in n * INTERVAL '1 day'"
             if to == types.INTERVAL
-            else "let the client convert it, or use round(), to_char() or to_timestamp()",
+            else "convert the value in the client, or use round(), to_char() or to_timestamp()",
         )
     return found
 
 
 def to_decimal(value: Value, to: PgType) -> Value:
-    """A numeric, rounded half away from zero. No digit is made up for an inexact one."""
+    """Convert a number to the numeric type `to`, rounding half away from zero.
+
+    For an inexact numeric, the query fails if the result needs more digits than a double has.
+    """
     if value.type != types.INEXACT:
-        return _engine_cast(value, to)
+        return _duckdb_cast(value, to)
     return rounded("round", value, to)
 
 
@@ -247,15 +266,15 @@ def _range_checked(value: Value, scale: int, magnitude: float) -> Value:
         return value
     checked = raising(
         f"abs({{0}}) >= 1e{_DOUBLE_DIGITS - scale}",
-        f"a quotient, an average or a float must be finite and has {_DOUBLE_DIGITS} digits here, "
-        f"so use fewer places or cast it to double precision",
+        f"a quotient, average or float must be finite and is limited to {_DOUBLE_DIGITS} "
+        "significant digits, so use fewer decimal places or cast it to double precision",
         "{0}",
     )
     return composed(checked, value.type, value)
 
 
 def snapped(value: Value, digits: int = _DOUBLE_DIGITS) -> Value:
-    """The nearest decimal of so many digits: 0.29 * 100 is 29 again."""
+    """Round a double to `digits` significant decimal digits, so that 0.29 * 100 is exactly 29."""
     template = f"CAST(printf('%.{digits}g', {{0}}) AS DOUBLE)"
     if digits != _DOUBLE_DIGITS:
         return composed(template, types.INEXACT, value)
@@ -267,20 +286,20 @@ def snapped(value: Value, digits: int = _DOUBLE_DIGITS) -> Value:
 
 
 def in_zone(value: Value, zone: str) -> Value:
-    """An instant as the clocks of `zone` show it, or the other way round."""
+    """Convert a timestamptz to the local time in `zone`, or a local time to a timestamptz."""
     to = types.TIMESTAMP if value.type == types.TIMESTAMPTZ else types.TIMESTAMPTZ
     if zone == "UTC":
-        return _engine_cast(value, to)
+        return _duckdb_cast(value, to)
     return composed("timezone({zone}, {0})", to, value, zone=quoted_text(zone))
 
 
-def _engine_cast(value: Value, to: PgType) -> Value:
+def _duckdb_cast(value: Value, to: PgType) -> Value:
     is_nested = to == types.JSON and value.type == to
     return composed("to_json({0})" if is_nested else f"CAST({{0}} AS {to.engine})", to, value)
 
 
-def _reads_the_same(context: Context, source: PgType, to: PgType) -> bool:
-    if source in _LADDERS[1] and to in _LADDERS[1]:
+def _has_same_text_format(context: Context, source: PgType, to: PgType) -> bool:
+    if source in _PROMOTIONS[1] and to in _PROMOTIONS[1]:
         return source != types.TIMESTAMPTZ or context.zone == "UTC"
     is_wider = source in _EXACT and is_implicit(source, to)
     return source.category == "S" or is_wider or (source in types.INTEGERS and to in types.INTEGERS)
@@ -297,8 +316,10 @@ def _to_array(context: Context, value: Value, element: PgType) -> Value:
     if source and (
         (source in plain and element.category == "N") or source.category == element.category == "S"
     ):
-        return _engine_cast(value, types.array_of(element))
-    raise not_served(f"the cast of {value.type} to {element}[]", "unnest it and cast its items")
+        return _duckdb_cast(value, types.array_of(element))
+    raise not_served(
+        f"a cast of {value.type} to {element}[]", "unnest the array and cast its elements"
+    )
 
 
 def _to_text(context: Context, value: Value, to: PgType) -> Value | None:
@@ -316,7 +337,7 @@ def _to_text(context: Context, value: Value, to: PgType) -> Value | None:
     is_local = source == types.TIMESTAMPTZ and context.zone != "UTC"
     if is_local or source.element or source in (types.INEXACT, types.INTERVAL):
         return None
-    return _engine_cast(convert(context, value, source), to)
+    return _duckdb_cast(convert(context, value, source), to)
 
 
 def _to_number(_: Context, value: Value, to: PgType) -> Value | None:
@@ -327,14 +348,14 @@ def _to_number(_: Context, value: Value, to: PgType) -> Value | None:
         return _to_numeric(value)
     if to in types.INTEGERS and source == types.INEXACT:
         value = to_decimal(value, types.NUMERIC)
-    if to in types.INTEGERS and source.category == "S":  # the engine would round '1.5'
+    if to in types.INTEGERS and source.category == "S":  # DuckDB would round '1.5'
         is_wrong = "regexp_matches({0}, '[^-+0-9[:space:]]')"
         return composed(
             raising(is_wrong, f"invalid input syntax for type {to}", f"CAST({{0}} AS {to.engine})"),
             to,
             value,
         )
-    return Value(value.sql, to) if source.engine == to.engine else _engine_cast(value, to)
+    return Value(value.sql, to) if source.engine == to.engine else _duckdb_cast(value, to)
 
 
 def _to_numeric(value: Value) -> Value:
@@ -351,26 +372,27 @@ def _to_numeric(value: Value) -> Value:
         return value
     checked = raising(
         f"length(trim(regexp_replace({{0}}, '[^0-9]', '', 'g'), '0')) > {_DOUBLE_DIGITS}",
-        "a text of so many digits needs its places named, so cast it to numeric(38, 2) or the like",
+        "a string with this many digits needs an explicit scale, so cast it to a type such as "
+        "numeric(38, 2)",
         "CAST({0} AS DOUBLE)",
     )
     return composed(checked, types.INEXACT, value)
 
 
-def _to_moment(context: Context, value: Value, to: PgType) -> Value | None:
+def _to_datetime(context: Context, value: Value, to: PgType) -> Value | None:
     source = value.type
     if source.category == "S":
         if to == types.TIMESTAMPTZ and context.zone != "UTC":
             return None
-        # The engine reads 01-02-03 as the year 1, and counts an offset that PostgreSQL drops.
+        # DuckDB reads 01-02-03 as the year 1, and applies a UTC offset that PostgreSQL ignores.
         if to != types.TIME:
             value = composed(r"regexp_replace({0}, '^\s*(\d\d?\D)', 'not ISO: \1')", source, value)
         if to == types.TIMESTAMP:
             value = composed(
                 r"regexp_replace({0}, '(:[\d.]+) ?[-+][\d:]+\s*$', '\1')", source, value
             )
-        return _engine_cast(value, to)
-    if source not in _LADDERS[1]:
+        return _duckdb_cast(value, to)
+    if source not in _PROMOTIONS[1]:
         return None
     if to == types.TIMESTAMPTZ:
         instant = in_zone(convert(context, value, types.TIMESTAMP), context.zone)
@@ -381,7 +403,7 @@ def _to_moment(context: Context, value: Value, to: PgType) -> Value | None:
         return replace(convert(context, value.day, to), group_key=value.group_key)
     if source == types.TIMESTAMPTZ and (context.zone != "UTC" or to == types.TIME):
         return convert(context, in_zone(value, context.zone), to)
-    return _engine_cast(value, to)
+    return _duckdb_cast(value, to)
 
 
 @lru_cache(maxsize=1024)
@@ -398,5 +420,5 @@ def _skips_a_day(zone: str) -> bool:
 def _to_other(_: Context, value: Value, to: PgType) -> Value | None:
     is_text = value.type.category == "S" and to in (types.BOOL, types.UUID, types.JSON)
     return (
-        _engine_cast(value, to) if is_text or (value.type, to) == (types.INT4, types.BOOL) else None
+        _duckdb_cast(value, to) if is_text or (value.type, to) == (types.INT4, types.BOOL) else None
     )

@@ -1,4 +1,4 @@
-"""What one translation is told, and what it finds out on its way."""
+"""The inputs of one translation, and the state that it accumulates."""
 
 from __future__ import annotations
 
@@ -13,33 +13,34 @@ from accel_dask.sql_dialects.postgres.settings import Settings
 from accel_dask.sql_dialects.postgres.types import PgType
 
 _MAX_WORK: Final = 8_000_000
-"""Characters of all pieces that are written, each counted again in those around it."""
+"""The maximum number of characters generated. A subexpression counts again in each enclosing one.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class Parameters:
-    """`$1`, `$2`, ..."""
+    """The parameters of a statement (`$1`, `$2`, ...)."""
 
     kinds: list[PgType]
-    """Those that are unknown or missing are filled in from where they are used."""
+    """The parameter types. The translation infers unknown and missing types from their usage."""
     texts: Sequence[str | None] | None = None
-    """None: the statement is only described."""
+    """The values in text format, or None if the statement is only being described."""
 
 
 @dataclass(slots=True, kw_only=True)
 class Context:
-    """Used for one statement."""
+    """The session and state for translating a single statement."""
 
     principal: Principal
     settings: Settings
     process_id: int
     columns_of: Callable[[str], Sequence[Column]]
-    """Of the tenant's dataset with that name; raises AccelError if there is none."""
+    """Returns the columns of a dataset of the tenant. Raises AccelError for an unknown name."""
     parameters: Parameters
     check: Callable[[], None] = lambda: None
-    """Raises AccelError if the translation is to stop."""
+    """Raises AccelError if the translation must stop."""
     datasets: dict[str, Sequence[Column]] = field(default_factory=dict)
-    """Those that the statement reads."""
+    """The columns of each dataset that the statement reads, by dataset name."""
     reads_catalog: bool = False
     _aliases: int = 0
     _work: int = 0
@@ -49,19 +50,24 @@ class Context:
         return self.settings["timezone"]
 
     def new_alias(self) -> str:
-        """The engine takes `a` and `"A"` for one name, so it gets none of the client's."""
+        """Return a new table alias.
+
+        The client's aliases are never passed on, because DuckDB treats `a` and `"A"` as one name.
+        """
         self._aliases += 1
         return f"_t{self._aliases}"
 
     def spend(self, characters: int) -> None:
-        """
+        """Count `characters` against the size limit of the translation.
+
         Raises:
-            TextLimit: the translation has grown too large.
-            AccelError: as `check`.
+            TextLimit: If the translation exceeds the limit.
+            AccelError: If `check` stops the translation.
         """
         self.check()
         self._work += characters
         if self._work > _MAX_WORK:
             raise TextLimit(
-                "the statement grows too large in the engine's SQL; name its parts in WITH"
+                "The statement is too large to translate. Move repeated or deeply nested "
+                "expressions into a WITH clause."
             )

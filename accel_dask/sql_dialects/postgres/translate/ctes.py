@@ -1,4 +1,4 @@
-"""Translates a WITH clause, and decides which of its queries each of them can see."""
+"""Translates a WITH clause and determines which of its queries are visible to each other."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ class WithClause:
         """Return the clause in DuckDB's SQL, and the scope of the query's body.
 
         Raises:
-            QueryError: a name is repeated, or a CTE is invalid or not supported.
+            QueryError: If a name is repeated, or a CTE is invalid or not supported.
         """
         scope = outer
         for cte in query.ctes:
@@ -81,7 +81,8 @@ class WithClause:
             )
         if query.ctes:
             raise not_served(
-                f'WITH inside the recursive query "{name}"', "move it to the outer WITH"
+                f'WITH inside the recursive query "{name}"',
+                "move the inner WITH queries to the outer WITH clause",
             )
         self._has_recursion = True
         self._unfinished.append(name)

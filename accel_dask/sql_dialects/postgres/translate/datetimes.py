@@ -1,4 +1,4 @@
-"""Functions of dates and times. The engine runs in UTC, so the session's zone is written out."""
+"""Date and time functions. DuckDB runs in UTC, so the SQL names the session's time zone."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ from accel_dask.sql_dialects.postgres.types import PgType
 
 _WITHIN_DAY: Final = ("microsecond", "millisecond", "second", "minute", "hour")
 _TRUNCATED: Final = (*_WITHIN_DAY, "day", "week", "month", "quarter", "year", "decade")
-_OF_CALENDAR: Final = (
+_CALENDAR_FIELDS: Final = (
     "week",
     "quarter",
     "dow",
@@ -43,8 +43,8 @@ _OF_CALENDAR: Final = (
 )
 _PLACES: Final = {"second": 6, "millisecond": 3, "epoch": 6}
 _MONOTONIC: Final = ("epoch", "year", "isoyear", "decade", "century", "millennium")
-"""The fields that are infinite for an infinite date or timestamp. The others are NULL."""
-_READ_CODES: Final = {
+"""The fields that are infinite for an infinite date or timestamp. All other fields are NULL."""
+_PARSE_CODES: Final = {
     "YYYY": "%Y",
     "MM": "%m",
     "DD": "%d",
@@ -53,7 +53,7 @@ _READ_CODES: Final = {
     "SS": "%S",
     "US": "%f",
 }
-_DIGIT_CODES: Final = _READ_CODES | {
+_DIGIT_CODES: Final = _PARSE_CODES | {
     "YY": "%y",
     "HH12": "%I",
     "HH": "%I",
@@ -64,25 +64,25 @@ _DIGIT_CODES: Final = _READ_CODES | {
     "ID": "%u",
 }
 _WORD_CODES: Final = {"MONTH": "%B", "MON": "%b", "DAY": "%A", "DY": "%a", "AM": "%p", "PM": "%p"}
-_COUNTED_CODES: Final = {
+_COMPUTED_CODES: Final = {
     "Q": "quarter({0})",
     "D": "(dayofweek({0}) + 1)",
     "W": "((day({0}) + 6) // 7)",
     "WW": "((dayofyear({0}) + 6) // 7)",
 }
 _CODES: Final = sorted(
-    [*_DIGIT_CODES, *_WORD_CODES, *_COUNTED_CODES, "SSSS", "IDDD"], key=len, reverse=True
+    [*_DIGIT_CODES, *_WORD_CODES, *_COMPUTED_CODES, "SSSS", "IDDD"], key=len, reverse=True
 )
 _FORMAT: Final = re.compile(
     rf'(FM)?({"|".join(_CODES)})|"([^"\\]*)"|([^a-z"\\])|.', re.IGNORECASE | re.DOTALL
 )
 
 
-def _unit(unit: Value, served: Sequence[str]) -> str | None:
-    text = unit.known("a unit")
+def _unit(unit: Value, supported: Sequence[str]) -> str | None:
+    text = unit.known("a date or time unit")
     name = text and text.lower().removesuffix("s")
-    if name is not None and name not in served:
-        raise not_served(f"the unit {text} of this type", f"served are {', '.join(served)}")
+    if name is not None and name not in supported:
+        raise not_served(f"the unit {text} for this type", f"use one of {', '.join(supported)}")
     return name
 
 
@@ -105,27 +105,27 @@ def _at_time_zone(_: Context, zone: Value, value: Value) -> Value:
 
 
 def _truncated(context: Context, unit: Value, value: Value, zone: Value | None = None) -> Value:
-    name, place = _unit(unit, _TRUNCATED), _zone(zone) if zone else context.zone
-    if name is None or place is None:
+    name, time_zone = _unit(unit, _TRUNCATED), _zone(zone) if zone else context.zone
+    if name is None or time_zone is None:
         return null(value.type)
     template = f"date_trunc('{name}', {{0}})"
-    if value.day and place == context.zone and name not in _WITHIN_DAY:
+    if value.day and time_zone == context.zone and name not in _WITHIN_DAY:
         start = composed(template, types.TIMESTAMP, value.day)
-        return replace(in_zone(start, place), day=start, group_key=start.sql)
-    if value.type == types.TIMESTAMP or place == "UTC":
+        return replace(in_zone(start, time_zone), day=start, group_key=start.sql)
+    if value.type == types.TIMESTAMP or time_zone == "UTC":
         return composed(template, value.type, value)
-    local = in_zone(value, place)
+    local = in_zone(value, time_zone)
     start = composed(template, local.type, local)
-    if name in _WITHIN_DAY:  # an hour that clocks show twice stays two hours
+    if name in _WITHIN_DAY:  # an hour that repeats when clocks go back remains two hours
         template = "CASE WHEN isinf({0}) THEN {0} ELSE {0} - ({1} - {2}) END"
         return composed(template, value.type, value, local, start)
-    return in_zone(start, place)
+    return in_zone(start, time_zone)
 
 
 def _extracted(context: Context, unit: Value, value: Value) -> Value:
     has_calendar = value.type not in (types.TIME, types.INTERVAL)
     name = _unit(
-        unit, (*_WITHIN_DAY, "epoch", "day", "month", "year", *_OF_CALENDAR * has_calendar)
+        unit, (*_WITHIN_DAY, "epoch", "day", "month", "year", *_CALENDAR_FIELDS * has_calendar)
     )
     if name is None:
         return null(types.NUMERIC)
@@ -138,14 +138,14 @@ def _extracted(context: Context, unit: Value, value: Value) -> Value:
             f"date_part('{'microsecond' if places else name}', {{0}})",
             _local(context, value),
         )
-    elif value.type == types.INTERVAL:  # a year has 365.25 days, not twelve months of 30
+    elif value.type == types.INTERVAL:  # a year has 365.25 days, not 12 months of 30 days
         count = "(epoch_us({0}) + date_part('year', {0}) * 453600000000)"
     else:
         count = "epoch_us({0})" if places else "epoch({0})"
     if not is_checked:
         return _scaled(count, places, value)
-    # Truncated, so that a rollup can supply them, and to different units, because DuckDB would
-    # compute a repeated expression for every row.
+    # The operands of the infinity check are truncated so that a rollup can supply them. The two
+    # units differ because DuckDB would compute a repeated expression for every row.
     source, infinite = (
         "{0}" if name == "epoch" else f"date_trunc('{span}', {{0}})"
         for span in ("decade", "century")
@@ -178,8 +178,8 @@ def _is_finite(value: Value) -> bool:
     """Return whether a date or timestamp needs no check for infinity."""
     if value.is_constant:
         return "infinity" not in (value.text or "")
-    is_of_clock = "now()" in value.sql and not re.search(r"_t\d|infinity", value.sql)
-    return is_of_clock or "random()" in value.sql
+    is_current_time = "now()" in value.sql and not re.search(r"_t\d|infinity", value.sql)
+    return is_current_time or "random()" in value.sql
 
 
 def _failure(message: str, kind: str, *operands: str) -> str:
@@ -211,7 +211,10 @@ def _date_part(context: Context, unit: Value, value: Value) -> Value:
 
 
 def _has_one_unit(span: Value) -> bool:
-    """Else the engine may add the time to an instant before the months, and PostgreSQL after."""
+    """Return whether an interval is a constant with a single unit.
+
+    With several units, DuckDB may add the time before the months, while PostgreSQL adds it last.
+    """
     return span.is_constant and (span.text or "").count(" ") <= 1
 
 
@@ -225,7 +228,7 @@ def _shifted(sign: str, context: Context, value: Value, span: Value) -> Value:
         )
     if context.zone == "UTC":
         return in_zone(composed(template, types.TIMESTAMP, in_zone(value, "UTC"), span), "UTC")
-    # Months and days are those of the calendar; hours are those that pass.
+    # Months and days follow the local calendar, while hours are elapsed time.
     days = composed("date_trunc('day', {0})", span.type, span)
     moved = in_zone(composed(template, types.TIMESTAMP, _local(context, value), days), context.zone)
     return composed(
@@ -250,7 +253,7 @@ def _age(context: Context, *moments: Value) -> Value:
 
 
 def _binned(_: Context, stride: Value, value: Value, origin: Value) -> Value:
-    if "month" in (stride.known("the stride of date_bin") or ""):
+    if "month" in (stride.known("a date_bin stride") or ""):
         raise InvalidQuery("timestamps cannot be binned into intervals containing months or years")
     rest = "(epoch_us({1}) - epoch_us({2})) % epoch_us({0})"  # negative before the origin
     template = "({1} - to_microseconds((" + rest + " + epoch_us({0})) % epoch_us({0})))"
@@ -262,7 +265,7 @@ def _binned(_: Context, stride: Value, value: Value, origin: Value) -> Value:
 
 
 def _to_char(context: Context, value: Value, pattern: Value) -> Value:
-    text = pattern.known("a format")
+    text = pattern.known("a format string")
     if not text:
         return null(types.TEXT)
     local = convert(context, value, types.TIMESTAMP)
@@ -277,24 +280,24 @@ def _to_char(context: Context, value: Value, pattern: Value) -> Value:
 
 
 def _formatted(found: re.Match[str], moment: str) -> str:
-    is_bare, written = found[1], found[2] or ""
+    is_unpadded, written = found[1], found[2] or ""
     code = written.upper()
     if found[3] is not None or found[4]:
         return quoted_text(found[4] or found[3])
-    if code in _COUNTED_CODES and written in (code, code.lower()):
-        number = _COUNTED_CODES[code].format(moment)
-        return f"right('0' || {number}, 2)" if code == "WW" and not is_bare else number
+    if code in _COMPUTED_CODES and written in (code, code.lower()):
+        number = _COMPUTED_CODES[code].format(moment)
+        return f"right('0' || {number}, 2)" if code == "WW" and not is_unpadded else number
     if code in _DIGIT_CODES and written in (code, code.lower()):
         digits = f"strftime({moment}, '{_DIGIT_CODES[code]}')"
-        return f"CAST({digits} AS INTEGER)" if is_bare and code not in ("MS", "US") else digits
+        return f"CAST({digits} AS INTEGER)" if is_unpadded and code not in ("MS", "US") else digits
     if code not in _WORD_CODES:
         raise not_served(
-            f"{found[0]} in a format",
-            f"served are {', '.join([*_DIGIT_CODES, *_WORD_CODES, *_COUNTED_CODES])} and text in "
-            "double quotes",
+            f"{found[0]} in a format string",
+            f"use {', '.join([*_DIGIT_CODES, *_WORD_CODES, *_COMPUTED_CODES])}, or literal text "
+            "in double quotes",
         )
     word = f"strftime({moment}, '{_WORD_CODES[code]}')"
-    if code in ("MONTH", "DAY") and not is_bare:
+    if code in ("MONTH", "DAY") and not is_unpadded:
         word = f"left({word} || '      ', 9)"
     return (
         f"upper({word})" if written.isupper() else f"lower({word})" if written.islower() else word
@@ -302,20 +305,21 @@ def _formatted(found: re.Match[str], moment: str) -> str:
 
 
 def _parsed(kind: PgType, context: Context, text: Value, pattern: Value) -> Value:
-    known = pattern.known("a format")
+    known = pattern.known("a format string")
     if known is None:
         return null(kind)
     pieces = [
-        _READ_CODES.get(found[0].upper()) or found[4] or found[3]
+        _PARSE_CODES.get(found[0].upper()) or found[4] or found[3]
         for found in _FORMAT.finditer(known[:100])
     ]
     if not all(pieces) or "%" in known or "%Y" not in pieces:
         raise not_served(
-            f"reading by the format {known}", f"write YYYY, with any of {', '.join(_READ_CODES)}"
+            f"parsing with the format {known}",
+            f"use a format with YYYY and any of {', '.join(_PARSE_CODES)}",
         )
     layout = "".join(pieces)
     moment = composed("strptime({0}, {layout})", types.TIMESTAMP, text, layout=quoted_text(layout))
-    if text.text is not None:  # as a constant it leaves out shards
+    if text.text is not None:  # a constant lets the planner prune shards
         with suppress(ValueError, re.error):
             moment = constant(str(dt.datetime.strptime(text.text, layout)), types.TIMESTAMP)  # noqa: DTZ007
     return convert(context, moment, kind)
@@ -326,22 +330,22 @@ def _series(context: Context, start: Value, stop: Value, step: Value | None = No
         is_local = context.zone != "UTC" and re.search("month|day", step.text or "")
         if is_local or not _has_one_unit(step):
             raise not_served(
-                f"a series of instants with this step in {context.zone}",
-                "cast its bounds to timestamp",
+                f"a timestamptz series with this step in the time zone {context.zone}",
+                "cast the bounds to timestamp",
             )
     bounds = (start, stop, step) if step else (start, stop)
     return Value(f"unnest(generate_series({listed(bound.bare for bound in bounds)}))", start.type)
 
 
-_STAMPS: Final = "timestamp timestamptz"
+_TIMESTAMPS: Final = "timestamp timestamptz"
 MOMENTS: Final = (
-    *declare("+", "T interval; interval T", partial(_shifted, "+"), f"date time {_STAMPS}"),
-    *declare("-", "T interval", partial(_shifted, "-"), f"date time {_STAMPS}"),
+    *declare("+", "T interval; interval T", partial(_shifted, "+"), f"date time {_TIMESTAMPS}"),
+    *declare("-", "T interval", partial(_shifted, "-"), f"date time {_TIMESTAMPS}"),
     *declare("+ -", "date int4 > date", "({0} {name} CAST({1} AS INTEGER))"),
     *declare("+", "int4 date > date", "(CAST({0} AS INTEGER) + {1})"),
     *declare("+", "interval interval > interval; date time > timestamp", "({0} + {1})"),
     *declare("-", "date date", _days_between),
-    *declare("-", "T T > interval", "({0} - {1})", f"interval {_STAMPS}"),
+    *declare("-", "T T > interval", "({0} - {1})", f"interval {_TIMESTAMPS}"),
     *declare("-", "time time > interval", "to_microseconds(epoch_us({0}) - epoch_us({1}))"),
     *declare("*", "interval float8 > interval; float8 interval > interval", "({0} * {1})"),
     *declare(
@@ -357,13 +361,13 @@ MOMENTS: Final = (
     *declare("localtimestamp", "", partial(_now, types.TIMESTAMP)),
     *declare("localtime", "", partial(_now, types.TIME)),
     *declare("current_date", "", partial(_now, types.DATE)),
-    *declare("timezone", "text T", _at_time_zone, _STAMPS),
+    *declare("timezone", "text T", _at_time_zone, _TIMESTAMPS),
     *declare("date_trunc", "text timestamp; text timestamptz; text timestamptz text", _truncated),
-    *declare("extract", "text T", _extracted, f"date time interval {_STAMPS}"),
-    *declare("date_part", "text T", _date_part, f"date time interval {_STAMPS}"),
-    *declare("date_bin", "interval T T", _binned, _STAMPS),
-    *declare("age", "T; T T", _age, _STAMPS),
-    *declare("isfinite", "T > bool", each=f"date {_STAMPS}"),
+    *declare("extract", "text T", _extracted, f"date time interval {_TIMESTAMPS}"),
+    *declare("date_part", "text T", _date_part, f"date time interval {_TIMESTAMPS}"),
+    *declare("date_bin", "interval T T", _binned, _TIMESTAMPS),
+    *declare("age", "T; T T", _age, _TIMESTAMPS),
+    *declare("isfinite", "T > bool", each=f"date {_TIMESTAMPS}"),
     *declare("make_date", "int4 int4 int4 > date"),
     *declare(
         "make_interval",
@@ -375,7 +379,7 @@ MOMENTS: Final = (
     *declare("to_timestamp", "float8 > timestamptz"),
     *declare("to_timestamp", "text text", partial(_parsed, types.TIMESTAMPTZ)),
     *declare("to_date", "text text", partial(_parsed, types.DATE)),
-    *declare("to_char", "T text", _to_char, _STAMPS),
+    *declare("to_char", "T text", _to_char, _TIMESTAMPS),
     *declare("generate_series", "T T; T T T", _series, "int4 int8"),
-    *declare("generate_series", "T T interval", _series, _STAMPS),
+    *declare("generate_series", "T T interval", _series, _TIMESTAMPS),
 )

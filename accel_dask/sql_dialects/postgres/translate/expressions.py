@@ -53,12 +53,15 @@ from accel_dask.sql_dialects.postgres.translate.values import (
 Subqueries = Callable[[QueryTree, Scope], Relation]
 _TESTS: Final = (*COMPARISONS, "between", "in", "is null", "is not null")
 _DOUBLE_PLACES: Final = 6
-"""The places to which a double distinguishes the results of `extract`."""
+"""The number of decimal places to which a double represents the results of `extract` exactly."""
 _CONCATENATING: Final = ("array_agg", "string_agg")
 
 
 def sort_key(sql: str, key: SortKey) -> str:
-    """PostgreSQL takes NULL for the largest value; the engine puts it last either way."""
+    """Return an ORDER BY item.
+
+    PostgreSQL sorts NULL as the largest value, while DuckDB sorts it last in both directions.
+    """
     return (
         sql + (" DESC" if key.is_descending else "") + (" NULLS FIRST" if key.nulls_first else "")
     )
@@ -71,14 +74,14 @@ def is_aggregate(call: Call) -> bool:
 
 
 def _cannot_fail(node: Expression) -> bool:
-    """Overflows aside."""
+    """Return whether evaluating `node` cannot fail, except by overflow."""
     if isinstance(node, Operation) and node.operator in ("+", "-", "*"):
         return all(map(_cannot_fail, node.operands))
     return isinstance(node, Name | Constant)
 
 
 class Expressions:
-    """Its methods raise QueryError for what is wrong or not served."""
+    """Translates expressions. Its methods raise QueryError for invalid or unsupported input."""
 
     def __init__(
         self,
@@ -113,12 +116,16 @@ class Expressions:
         return Expressions(self._context, self.scope, self._subquery)
 
     def selected(self, node: Expression) -> Value:
-        """Translate an output column. Set-returning functions decide the number of rows, so they
-        must remain in it."""
+        """Translate an output column.
+
+        Set-returning functions determine the number of rows, so their calls must remain in the SQL.
+        """
         self._unnested.clear()
         value = self.value(node)
         if any(one.sql not in value.sql for one in self._unnested):
-            raise not_served("a function of a set that ignores its values", "write the set in FROM")
+            raise not_served(
+                "a set-returning function whose values are not used", "call the function in FROM"
+            )
         return value
 
     def value(self, node: Expression) -> Value:
@@ -143,9 +150,9 @@ class Expressions:
             case Case():
                 value = self._case(node)
             case Subquery():
-                value = self._of_subquery(node)
+                value = self._subquery_value(node)
             case _:
-                raise not_served("a whole row as a value", "name its columns")
+                raise not_served("a whole row as a value", "list the columns of the row")
         context.spend(len(value.sql) + 50)
         return value.opaque if self._is_opaque else value
 
@@ -190,17 +197,21 @@ class Expressions:
             case Operation("||", (count, Constant(str(unit)))), TypeName("interval", (), False) if (
                 re.fullmatch(r" *[a-zA-Z]+", unit)
             ):
-                return self._span(self.value(count), unit)
+                return self._interval(self.value(count), unit)
             case _:
                 return written_cast(self._context, self.value(node), to)
 
-    def _span(self, count: Value, unit: str) -> Value:
-        """`(7 || ' days')::interval`, which is how Looker and many people write one."""
+    def _interval(self, count: Value, unit: str) -> Value:
+        """Translate `(7 || ' days')::interval`, the form in which Looker and many users write
+        intervals.
+        """
         count = resolved(self._context, count)
         if count.is_constant:
             return constant(None if count.text is None else count.text + unit, types.INTERVAL)
         if count.type not in (*types.INTEGERS, types.NUMERIC) or count.type.scale:
-            raise not_served("an interval from this text", "write n * INTERVAL '1 day'")
+            raise not_served(
+                "a cast of this string to interval", "multiply instead, as in n * INTERVAL '1 day'"
+            )
         return operate(self._context, "*", (count, constant(f"1{unit}", types.INTERVAL)))
 
     def _parameter(self, index: int) -> Value:
@@ -235,7 +246,7 @@ class Expressions:
             case "row" | ".", _:
                 raise not_served(
                     "a row as a value",
-                    "compare its columns one by one; a field of a struct is written "
+                    "compare the columns individually, or access a struct field as "
                     "address->>'city'",
                 )
             case operator, operands if operator in _TESTS and not self._is_grouped:
@@ -249,14 +260,16 @@ class Expressions:
     def _quantified(self, node: Quantified) -> Value:
         context, left = self._context, self.value(node.left)
         if isinstance(node.right, Subquery) and not node.right.kind:
-            return self._against_rows(node, left, self._one_column(node.right.query))
+            return self._compare_with_subquery(node, left, self._one_column(node.right.query))
         unmovable = self._unmovable
         right = self.value(node.right)
         if right.type == types.UNKNOWN:
             right = convert(context, right, types.array_of(common_type([left.type])))
         if right.type.element is None:
-            raise State.DATATYPE_MISMATCH.error("ANY and ALL need an array or a subquery")
-        if right.is_constant:  # NULL
+            raise State.DATATYPE_MISMATCH.error(
+                "ANY and ALL require an array or a subquery on the right side."
+            )
+        if right.is_constant:  # the only constant array is NULL
             operate(context, node.operator, (left, null(right.type.element)))
             return null(types.BOOL)
         if right.items is None:
@@ -271,7 +284,7 @@ class Expressions:
                 "CASE WHEN {0} IS NOT NULL THEN {1} END",
                 types.BOOL,
                 right,
-                self._against_rows(node, left, rows),
+                self._compare_with_subquery(node, left, rows),
             )
         if not right.items:
             return constant(str(node.quantifier == "ALL"), types.BOOL)
@@ -283,9 +296,9 @@ class Expressions:
         each = [operate(context, node.operator, (left, item)) for item in right.items]
         return operate(context, "or" if node.quantifier == "ANY" else "and", each)
 
-    def _against_rows(self, node: Quantified, left: Value, rows: Relation) -> Value:
+    def _compare_with_subquery(self, node: Quantified, left: Value, rows: Relation) -> Value:
         if node.operator not in COMPARISONS:
-            raise not_served(f"{node.operator} {node.quantifier} over rows", "write EXISTS")
+            raise not_served(f"{node.operator} {node.quantifier} with a subquery", "use EXISTS")
         alias = self._context.new_alias()
         column = rows.seen_as(alias)[0].value
         left, right = comparable(self._context, (left, column))
@@ -303,7 +316,7 @@ class Expressions:
             raise State.SYNTAX_ERROR.error("subquery must return only one column")
         return rows
 
-    def _of_subquery(self, node: Subquery) -> Value:
+    def _subquery_value(self, node: Subquery) -> Value:
         if node.kind == "exists":
             return Value(f"(EXISTS ({self._subquery(node.query, self.scope).sql}))", types.BOOL)
         rows = self._one_column(node.query)
@@ -327,7 +340,7 @@ class Expressions:
 
     def call(self, node: Call, anchor: str = "", position: str = "") -> Value:
         """Translate a call, with `anchor` added to its FILTER and `position` as its ORDER BY."""
-        tail = self._tail(node, anchor)
+        tail = self._filter_and_over(node, anchor)
         if node.within_group:
             return self._ordered_set(node, tail)
         order = node.order
@@ -338,7 +351,7 @@ class Expressions:
             case _:
                 pass
         if node.is_distinct and node.name in _CONCATENATING and not order:
-            # PostgreSQL sorts to find duplicates, and queries rely on that.
+            # PostgreSQL removes duplicates by sorting, and queries rely on the resulting order.
             order = tuple(SortKey(first, False, False) for first in node.arguments[:1])
         order_by = f" ORDER BY {position}" if position else self._order(order)
         clauses = "DISTINCT " if node.is_distinct else "", order_by, tail
@@ -347,7 +360,11 @@ class Expressions:
         return invoke(self._context, name, arguments, clauses)
 
     def _argument(self, call: Call, node: Expression) -> Value:
-        """The engine computes it also for the rows that FILTER leaves out, and may fail there."""
+        """Translate an argument of a call.
+
+        DuckDB also evaluates the argument for rows that FILTER excludes, so an argument that can
+        fail is guarded by the filter condition.
+        """
         value = self.value(node)
         if call.name == "grouping":
             return replace(value, sql=value.group_key or value.sql)
@@ -364,7 +381,7 @@ class Expressions:
             len(node.within_group),
         ) != (1, 1):
             raise not_served(
-                f"{node.name} WITHIN GROUP", "write GROUP BY with ORDER BY count(*) DESC"
+                f"{node.name} WITHIN GROUP", "use GROUP BY with ORDER BY count(*) DESC"
             )
         key = node.within_group[0]
         fraction = coerce(self._context, self.value(node.arguments[0]), types.FLOAT8)
@@ -380,7 +397,7 @@ class Expressions:
             return result
         return interpolated(result, value, fraction, tail, is_descending=key.is_descending)
 
-    def _tail(self, node: Call, anchor: str) -> str:
+    def _filter_and_over(self, node: Call, anchor: str) -> str:
         written = self.condition(node.filter) if node.filter else ""
         tests = " AND ".join(filter(None, (written, anchor)))
         condition = tests and f" FILTER (WHERE {tests})"
@@ -416,7 +433,8 @@ class Expressions:
             kind = self.value(window.order[0].value).type
             if kind == types.TIMESTAMPTZ and self._context.zone != "UTC":
                 raise not_served(
-                    f"a RANGE of instants in {self._context.zone}", "order by a timestamp"
+                    f"a RANGE frame over timestamptz in the time zone {self._context.zone}",
+                    "order the window by a timestamp without time zone",
                 )
         kind = (
             types.INTERVAL

@@ -10,7 +10,7 @@ from typing import Final
 from accel_dask.sql_dialects.postgres.translate.values import Value
 
 _NAN: Final = "CAST('nan' AS DOUBLE)"
-# For a single row DuckDB returns 0 whatever its value. Zero times a non-finite value is NaN.
+# For a single row, DuckDB returns 0 regardless of the value. Zero times a non-finite value is NaN.
 _SXX: Final = "(regr_sxx({0}, {1}){tail} + 0 * regr_avgx({0}, {1}){tail})"
 _SYY: Final = "(regr_syy({0}, {1}){tail} + 0 * regr_avgy({0}, {1}){tail})"
 _OTHERWISE: Final = f"WHEN isnan(covar_pop({{0}}, {{1}}){{tail}}) THEN {_NAN} ELSE {{call}} END"

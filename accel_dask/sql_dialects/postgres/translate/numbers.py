@@ -1,5 +1,8 @@
-"""Arithmetic. The engine divides integers to doubles, and goes on with infinity or NaN where
-PostgreSQL stops."""
+"""Arithmetic, mathematical functions, aggregates and window functions.
+
+DuckDB's `/` returns a double for integers, and DuckDB returns infinity or NaN in many cases where
+PostgreSQL raises an error.
+"""
 
 from __future__ import annotations
 
@@ -23,7 +26,7 @@ from accel_dask.sql_dialects.postgres.types import PgType
 
 _NARROW_DIGITS: Final = 18
 """DuckDB stores decimals of up to this precision in 64 bits."""
-_WHOLE: Final = "int2 int4 int8"
+_INTEGERS: Final = "int2 int4 int8"
 _DOUBLES: Final = "inexact float8"
 _INVALID_POWER: Final = (
     "{0} < 0 AND {1} <> floor({1}) OR {0} = 0 AND {1} < 0"
@@ -32,7 +35,7 @@ _INVALID_POWER: Final = (
 
 
 def arithmetic(context: Context, operator: str, left: Value, right: Value) -> Value:
-    """`+ - * / %` of two numbers."""
+    """Apply `+`, `-`, `*`, `/` or `%` to two numbers."""
     kind = common_type((left.type, right.type))
     if kind == types.FLOAT4 and {left.type, right.type} - {kind, types.UNKNOWN}:
         kind = types.FLOAT8
@@ -43,7 +46,8 @@ def arithmetic(context: Context, operator: str, left: Value, right: Value) -> Va
         and right.type in types.INTEGERS
         and kind not in types.INTEGERS
     ):
-        right = Value(right.sql, types.NUMERIC if kind == types.NUMERIC else kind)  # stays portable
+        # a cast would prevent fallback
+        right = Value(right.sql, types.NUMERIC if kind == types.NUMERIC else kind)
     left, right = convert(context, left, kind), convert(context, right, kind)
     kind = common_type((left.type, right.type))
     template = f"({{0}} {operator} {{1}})"
@@ -55,7 +59,7 @@ def arithmetic(context: Context, operator: str, left: Value, right: Value) -> Va
         return _remainder(left, right, kind)
     if kind == types.NUMERIC and operator != "/":
         scale = left.type.scale + right.type.scale if operator == "*" else kind.scale
-        if operator == "*" and scale > 4:  # the engine keeps products of short ones to 18 digits
+        if operator == "*" and scale > 4:  # DuckDB limits products of narrow decimals to 18 digits
             left = to_decimal(left, types.numeric(left.type.scale))
         value = composed(template, types.numeric(scale), left, right)
         return replace(value, group_key=_shared_group_key(operator, left, right))
@@ -64,9 +68,9 @@ def arithmetic(context: Context, operator: str, left: Value, right: Value) -> Va
         is_zero = "{1} = 0" if "random()" in left.sql else "{1} = 0 AND " + fails
         right = composed(raising(is_zero, "division by zero", "{1}"), right.type, left, right)
     if kind == types.NUMERIC:
-        # Whole numbers are exact as doubles, so that 0.3 / 0.1 is 3.
+        # Both operands are scaled to integers, which doubles represent exactly, so 0.3 / 0.1 is 3.
         value = composed(
-            template, types.INEXACT, *(_whole(one, kind.scale) for one in (left, right))
+            template, types.INEXACT, *(_scaled_to_integer(one, kind.scale) for one in (left, right))
         )
         if right.text and float(right.text):
             return replace(value, magnitude=_magnitude(left) / abs(float(right.text)))
@@ -82,7 +86,9 @@ def arithmetic(context: Context, operator: str, left: Value, right: Value) -> Va
 
 def _remainder(left: Value, right: Value, kind: PgType) -> Value:
     if kind != types.NUMERIC:
-        raise not_served("the remainder of a float or a quotient", "cast it to numeric(38, 6)")
+        raise not_served(
+            "the % operator for a float or a quotient", "cast the operands to numeric(38, 6)"
+        )
     # DuckDB would use doubles for decimals that do not fit a common type.
     is_narrow = max(map(_magnitude, (left, right))) < 10 ** (_NARROW_DIGITS - kind.scale)
     common = types.numeric(kind.scale, _NARROW_DIGITS) if is_narrow else kind
@@ -105,7 +111,7 @@ def _magnitude(value: Value) -> float:
     return 10.0 ** (kind.precision - kind.scale) if kind.precision else value.magnitude
 
 
-def _whole(value: Value, scale: int) -> Value:
+def _scaled_to_integer(value: Value, scale: int) -> Value:
     if value.unscaled and scale:
         shift = scale - value.type.scale
         double = f"CAST({value.unscaled} AS DOUBLE)"
@@ -117,8 +123,8 @@ def _whole(value: Value, scale: int) -> Value:
     )
 
 
-def _to_places(name: str, _: Context, value: Value, places: Value | None = None) -> Value:
-    text = places.known("a number of places") if places else "0"
+def _round_to_places(name: str, _: Context, value: Value, places: Value | None = None) -> Value:
+    text = places.known("a number of decimal places") if places else "0"
     if text is None:
         return null(types.NUMERIC)
     count = int(text)
@@ -148,19 +154,22 @@ def _round_to_even(_: Context, value: Value) -> Value:
     return composed(template, types.FLOAT8, value)
 
 
-def _unless(condition: str, message: str, template: str, value: Value) -> str:
-    """Return `template` with a check. A random() must not be evaluated twice, and is finite."""
+def _checked(condition: str, message: str, template: str, value: Value) -> str:
+    """Return `template` with a check that fails with `message` if `condition` holds.
+
+    The check is omitted for random(), which is finite and must not be evaluated twice.
+    """
     return template if "random()" in value.sql else raising(condition, message, template)
 
 
 def _periodic(name: str, _: Context, angle: Value) -> Value:
-    template = _unless("isinf({0})", "input is out of range", f"{name}({{0}})", angle)
+    template = _checked("isinf({0})", "input is out of range", f"{name}({{0}})", angle)
     return composed(template, types.FLOAT8, angle)
 
 
 def _sign(_: Context, value: Value) -> Value:
     message = "the sign of a numeric NaN is not supported, so cast it to double precision"
-    template = _unless("isnan({0})", message, "sign({0})", value)
+    template = _checked("isnan({0})", message, "sign({0})", value)
     return composed(f"CAST({template} AS DECIMAL(1,0))", types.NUMERIC, value)
 
 
@@ -169,24 +178,26 @@ def _modulo(context: Context, left: Value, right: Value) -> Value:
 
 
 NUMBERS: Final = (
-    *declare("-", "T > same", "(- {0})", f"{_WHOLE} numeric float4 {_DOUBLES} interval"),
-    *declare("+", "T > same", "{0}", f"{_WHOLE} numeric float4 {_DOUBLES}"),
-    *declare("abs @", "T > same", "abs({0})", f"{_WHOLE} numeric float4 {_DOUBLES}"),
-    *declare("& |", "T T > T", "({0} {name} {1})", _WHOLE),
-    *declare("#", "T T > T", "xor({0}, {1})", _WHOLE),
-    *declare("~", "T > T", "(~ {0})", _WHOLE),
+    *declare("-", "T > same", "(- {0})", f"{_INTEGERS} numeric float4 {_DOUBLES} interval"),
+    *declare("+", "T > same", "{0}", f"{_INTEGERS} numeric float4 {_DOUBLES}"),
+    *declare("abs @", "T > same", "abs({0})", f"{_INTEGERS} numeric float4 {_DOUBLES}"),
+    *declare("& |", "T T > T", "({0} {name} {1})", _INTEGERS),
+    *declare("#", "T T > T", "xor({0}, {1})", _INTEGERS),
+    *declare("~", "T > T", "(~ {0})", _INTEGERS),
     *declare(
         "<< >>",
         "T int4 > T",
-        raising("{1} NOT BETWEEN 0 AND 31", "shifts by 0 to 31 are served", "{0} {name} {1}"),
+        raising(
+            "{1} NOT BETWEEN 0 AND 31", "the shift count must be between 0 and 31", "{0} {name} {1}"
+        ),
         "int4 int8",
     ),
     *declare("gcd lcm", "T T > T", each="int4 int8"),
-    *declare("mod", "T T", _modulo, f"{_WHOLE} numeric"),
-    *declare("round", "T; T int4", partial(_to_places, "round"), "numeric inexact"),
-    *declare("trunc", "T; T int4", partial(_to_places, "trunc"), "numeric inexact"),
-    *declare("floor", "T", partial(_to_places, "floor"), "numeric inexact"),
-    *declare("ceil ceiling", "T", partial(_to_places, "ceil"), "numeric inexact"),
+    *declare("mod", "T T", _modulo, f"{_INTEGERS} numeric"),
+    *declare("round", "T; T int4", partial(_round_to_places, "round"), "numeric inexact"),
+    *declare("trunc", "T; T int4", partial(_round_to_places, "trunc"), "numeric inexact"),
+    *declare("floor", "T", partial(_round_to_places, "floor"), "numeric inexact"),
+    *declare("ceil ceiling", "T", partial(_round_to_places, "ceil"), "numeric inexact"),
     *declare("round", "float8", _round_to_even),
     *declare("sign", "numeric > numeric", "CAST({call} AS DECIMAL(1,0))"),
     *declare("sign", "inexact", _sign),
@@ -224,7 +235,7 @@ NUMBERS: Final = (
         "T T > T",
         raising(
             "least({0}, {1}) <= 0 OR {0} = 1 OR {0} < 1 AND isinf({1})",
-            "cannot take this logarithm",
+            "the logarithm is undefined for these arguments",
             "log({0}, {1})",
         ),
         "inexact",
@@ -245,12 +256,12 @@ AGGREGATES: Final = (
     *declare(
         "avg stddev stddev_pop stddev_samp variance var_pop var_samp",
         "T > inexact",
-        each=f"{_WHOLE} numeric inexact",
+        each=f"{_INTEGERS} numeric inexact",
     ),
     *declare("avg stddev stddev_pop stddev_samp variance var_pop var_samp", "float8 > float8"),
     *declare("min max any_value", "any > same"),
     *declare("bool_and bool_or", "bool > bool"),
-    *declare("bit_and bit_or bit_xor", "T > T", each=_WHOLE),
+    *declare("bit_and bit_or bit_xor", "T > T", each=_INTEGERS),
     *declare("array_agg", "any > array"),
     *declare("string_agg", "text text > text"),
     *declare(

@@ -1,4 +1,4 @@
-"""Translates whole queries: WITH, set operations, VALUES, LIMIT."""
+"""Translates complete queries, including WITH, set operations, VALUES and LIMIT."""
 
 from __future__ import annotations
 
@@ -48,25 +48,27 @@ _SESSION_FUNCTIONS: Final = {
     "pg_cancel_backend": (types.BOOL, (types.INT4,)),
     "pg_terminate_backend": (types.BOOL, (types.INT4,)),
 }
-"""Functions that do something, with their result and their parameters."""
+"""The functions with side effects on sessions, with their result and parameter types."""
 
 
 @dataclass(frozen=True, slots=True)
 class Translation:
-    """A query for the engine, and its columns as PostgreSQL names and types them."""
+    """A query in DuckDB's SQL, and the names and types that PostgreSQL gives its columns."""
 
     sql: str
     columns: tuple[Field, ...]
     reads_catalog: bool
     row: tuple[str | None, ...] | None
-    """The whole answer, if it is one row of plain constants, as those that test a connection."""
+    """The complete result if it is one row of simple constants, as for a connection test."""
 
 
 def translate(query: QueryTree, context: Context) -> Translation:
-    """
+    """Translate a query to DuckDB's SQL.
+
     Raises:
-        AccelError: it is wrong, names what is not there, or would mean something else.
-        RecursionError: it is nested too deeply.
+        AccelError: If the query is invalid, names an unknown object, or has no translation with the
+            same meaning.
+        RecursionError: If the query is nested too deeply.
     """
     rows = _Queries(context).relation(query, Scope())
     sql, values = rows.sql, [value for _, value in rows.outputs]
@@ -79,7 +81,10 @@ def translate(query: QueryTree, context: Context) -> Translation:
         numbered = f"SELECT *, row_number() OVER () AS _0 FROM ({sql})"
         sql = f"SELECT {select_list(values)} FROM ({numbered}) AS {alias} ORDER BY _0"
     if context.reads_catalog and context.datasets:
-        raise not_served("a query of both the catalog and a dataset", "ask in two statements")
+        raise not_served(
+            "a query that reads both the system catalog and a dataset",
+            "use two separate statements",
+        )
     is_row = sql == f"SELECT {select_list(values)}" and all(
         value.is_constant and (value.type.category in "SB" or value.type in types.INTEGERS)
         for value in values
@@ -96,7 +101,7 @@ def translate(query: QueryTree, context: Context) -> Translation:
 
 
 def session_function(query: QueryTree) -> tuple[Call, Field] | None:
-    """The call and the column of a query that is nothing but a function that does something."""
+    """Return the call and its column if the query only calls a function with side effects."""
     match query.body:
         case Select((Target(Call(name) as call, alias),) as targets, tables, where=where) if (
             name in _SESSION_FUNCTIONS and query == QueryTree(Select(targets, tables, where=where))
@@ -110,17 +115,18 @@ def session_function(query: QueryTree) -> tuple[Call, Field] | None:
         case (Name(("pid",)),), (Table(Name(("pg_stat_activity",))),), Operation(
             "=", (Name(("pid",)), process)
         ):
-            return Call(name, (process,)), column  # as Superset stops a query
+            return Call(name, (process,)), column  # the form in which Superset cancels a query
         case _:
             return None
 
 
 def constant_arguments(call: Call, context: Context) -> tuple[str | None, ...]:
-    """Of what `session_function` found, in the text format."""
+    """Return the arguments of a call found by `session_function`, in text format."""
     expressions = Expressions(context, Scope(), _Queries(context).relation)
     pairs = zip(call.arguments, _SESSION_FUNCTIONS[call.name][1], strict=False)
     return tuple(
-        convert(context, expressions.value(node), kind).known("an argument") for node, kind in pairs
+        convert(context, expressions.value(node), kind).known("an argument of this function")
+        for node, kind in pairs
     )
 
 
@@ -138,7 +144,7 @@ class _Queries:
             case SetOperation(operator, left, right):
                 sides = [self.relation(side, scope, keeps_unknown=True) for side in (left, right)]
                 rows = self._ordered(
-                    self._combined(operator, sides, _goes_on(left, operator)), query.order
+                    self._combined(operator, sides, _continues_chain(left, operator)), query.order
                 )
             case other:
                 assert_never(other)
@@ -191,12 +197,12 @@ class _Queries:
     def _aligned(self, rows: Sequence[Sequence[Value]]) -> list[tuple[Value, ...]]:
         if len(set(map(len, rows))) > 1 or len(rows[0]) > MAX_COLUMNS:
             raise State.SYNTAX_ERROR.error(
-                f"all rows must have the same number of columns, at most {MAX_COLUMNS}"
+                f"All rows must have the same number of columns, and at most {MAX_COLUMNS}."
             )
         columns = [unified(self._context, column) for column in zip(*rows, strict=True)]
         return list(zip(*columns, strict=True))
 
-    def _combined(self, operator: str, sides: Sequence[Relation], goes_on: bool) -> Relation:
+    def _combined(self, operator: str, sides: Sequence[Relation], is_chain: bool) -> Relation:
         alias = self._context.new_alias()
         given = [
             [
@@ -205,19 +211,19 @@ class _Queries:
             ]
             for side in sides
         ]
-        wanted = self._aligned(given)
+        converted = self._aligned(given)
         left, right = (
             side.sql
             if listed(before) == listed(after)
             else f"SELECT {select_list(after)} FROM ({side.sql}) AS {alias}"
-            for side, before, after in zip(sides, given, wanted, strict=True)
+            for side, before, after in zip(sides, given, converted, strict=True)
         )
         outputs = tuple(
-            Output(name, Value(f"_{at + 1}", wanted[0][at].type))
+            Output(name, Value(f"_{at + 1}", converted[0][at].type))
             for at, (name, _) in enumerate(sides[0].outputs)
         )
         return Relation(
-            f"{left if goes_on else f'({left})'} {operator} ({right})",
+            f"{left if is_chain else f'({left})'} {operator} ({right})",
             outputs,
             all(side.is_empty for side in sides),
         )
@@ -227,14 +233,18 @@ class _Queries:
         positions = [output_position(key.value, rows.outputs) for key in order]
         if not all(positions):
             raise InvalidQuery(
-                "ORDER BY of a set operation or of VALUES takes names and numbers of columns only"
+                "ORDER BY on a set operation or VALUES accepts only output column names and "
+                "positions."
             )
         keys = ", ".join(map(sort_key, map(str, positions), order))
         return replace(rows, sql=f"{rows.sql} ORDER BY {keys}") if order else rows
 
 
-def _goes_on(left: QueryTree, operator: str) -> bool:
-    """Whether `left` needs no parentheses, whose depth the gate bounds."""
+def _continues_chain(left: QueryTree, operator: str) -> bool:
+    """Return whether `left` continues a chain of the same set operator.
+
+    A chain needs no parentheses, whose depth the planner limits.
+    """
     return (
         isinstance(left.body, SetOperation)
         and left.body.operator == operator

@@ -1,4 +1,4 @@
-"""The names that an expression can see, and the names that columns get."""
+"""Name resolution for expressions, and the names of output columns."""
 
 from __future__ import annotations
 
@@ -35,12 +35,12 @@ class Output(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Relation:
-    """A translated query. To the engine its columns are `_1`, `_2`, ..."""
+    """A translated query. In DuckDB's SQL, its columns are named `_1`, `_2` and so on."""
 
     sql: str
     outputs: tuple[Output, ...]
     is_empty: bool = False
-    """Whether it cannot have rows, as it joins a part of the catalog that has none."""
+    """Whether the query is known to return no rows because it joins an empty catalog table."""
     is_sorted: bool = False
 
     def seen_as(self, alias: str) -> tuple[Output, ...]:
@@ -59,11 +59,11 @@ class NumberedRows(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Source:
-    """A translated FROM, or a part of one."""
+    """A translated FROM clause, or a part of a FROM clause."""
 
     sql: str = ""
     columns: tuple[Output, ...] = ()
-    """What `*` stands for."""
+    """The columns to which `*` expands."""
     tables: Mapping[str, tuple[Output, ...]] = field(default_factory=dict)
     is_empty: bool = False
     qualifiable: frozenset[str] = frozenset()
@@ -74,7 +74,7 @@ class Source:
 
 @dataclass(slots=True)
 class Usage:
-    """What the expressions translated so far use of one query level."""
+    """The uses of one query level by the expressions translated so far."""
 
     references: int = 0
     """The number of references to its columns, including those from subqueries."""
@@ -86,12 +86,12 @@ class Usage:
 
 @dataclass(frozen=True, slots=True)
 class Scope:
-    """One SELECT's names, inside those of the queries around it."""
+    """The names that are visible in one SELECT, linked to those of the enclosing queries."""
 
     source: Source = field(default_factory=Source)
     outer: Scope | None = None
     ctes: Mapping[str, Callable[[], Relation]] = field(default_factory=dict)
-    """Each returns a relation whose `sql` is its name in DuckDB."""
+    """For each CTE name, a function that returns a relation whose `sql` is its name in DuckDB."""
     windows: Mapping[str, Window] = field(default_factory=dict)
     usage: Usage = field(default_factory=Usage)
 
@@ -106,14 +106,15 @@ class Scope:
                 level.usage.references += 1
                 return level.source.tables[name]
         raise UnknownTable(
-            f'missing FROM-clause entry for table "{".".join(parts)}"; a field of a struct is '
-            f"written {name}->>'field'"
+            f'Missing FROM-clause entry for table "{".".join(parts)}". To access a struct '
+            f"field, write {name}->>'field'."
         )
 
     def column(self, parts: Sequence[str]) -> Value:
-        """
+        """Return the column with the possibly qualified name `parts`.
+
         Raises:
-            QueryError: there is none, or more than one.
+            QueryError: If the column does not exist or is ambiguous.
         """
         name = parts[-1]
         columns = self.table(parts[:-1]) if parts[:-1] else self._columns_with(name)
@@ -152,13 +153,21 @@ class Scope:
 
 def case_hint(name: str, known: Iterable[str]) -> str:
     return next(
-        (f"; write {quoted(one)}, in quotes" for one in known if one.lower() == name.lower()), ""
+        (
+            f". Did you mean {quoted(one)}? Names with uppercase letters need double quotes."
+            for one in known
+            if one.lower() == name.lower()
+        ),
+        "",
     )
 
 
 def renamed(columns: Sequence[Output], names: Sequence[str]) -> tuple[Output, ...]:
     if len(names) > len(columns):
-        raise InvalidQuery(f"{len(names)} names are given for {len(columns)} columns")
+        raise InvalidQuery(
+            f"{len(names)} column aliases are specified, but the table has only {len(columns)} "
+            "columns."
+        )
     return (*map(Output, names, (value for _, value in columns)), *columns[len(names) :])
 
 
@@ -167,7 +176,7 @@ def select_list(values: Iterable[Value]) -> str:
 
 
 def column_name(node: Expression) -> str:
-    """What PostgreSQL calls a column that has no alias."""
+    """Return the name that PostgreSQL gives an output column without an alias."""
     if name := _own_name(node):
         return name
     if isinstance(node, Cast):

@@ -48,15 +48,15 @@ _GROUPINGS: Final = {
 
 
 class SelectWriter:
-    """Its methods raise QueryError for what is wrong or not served."""
+    """Translates a SELECT. Its methods raise QueryError for invalid or unsupported input."""
 
     def __init__(self, context: Context, node: Select, expressions: Expressions) -> None:
         self._context = context
         self._node = node
         self._expressions = expressions
         self._source = expressions.scope.source
-        # Tools ask the catalog about indexes and triggers with much that is not served. Where no
-        # row can come, none of that is ever computed.
+        # Tools query the catalog for indexes and triggers with many unsupported constructs. If FROM
+        # has no rows, these constructs are never evaluated, so their errors are ignored.
         self._is_empty = self._source.is_empty and not _has_total(node)
         self._outputs: list[Output] = []
         self._positions: dict[Expression, int] = {}
@@ -67,11 +67,15 @@ class SelectWriter:
             self._add(target)
         if self._is_empty and expressions.scope.usage.aggregates and not node.groups:
             raise not_served(
-                "an aggregate of this catalog table in a subquery", "move it to the outer query"
+                "an aggregate of this catalog table in a subquery",
+                "move the aggregate to the outer query",
             )
 
     def relation(self, order: Sequence[SortKey], *, keeps_unknown: bool) -> Relation:
-        """`keeps_unknown`: a set operation gives constants their types."""
+        """Return the translated SELECT, sorted by `order`.
+
+        With `keeps_unknown`, untyped constants stay untyped, so that a set operation can type them.
+        """
         clauses = distinct = ""
         with suppress(*(QueryError,) * self._is_empty):
             clauses, distinct = self._clauses(order), self._distinct()
@@ -85,14 +89,18 @@ class SelectWriter:
                 outputs,
                 True,
             )
+        items = select_list(_checked_for_arrow(value) for _, value in outputs)
         return Relation(
-            f"SELECT {distinct}{select_list(_sendable(value) for _, value in outputs)}{clauses}",
+            f"SELECT {distinct}{items}{clauses}",
             outputs,
             is_sorted=bool(self._source.numbered) and not (self._node.groups or distinct),
         )
 
     def _typed(self, value: Value) -> Value:
-        """A parameter may have got its type elsewhere meanwhile."""
+        """Resolve the type of an output column.
+
+        The type of a parameter may have been inferred since the column was translated.
+        """
         again = self._expressions.value(Parameter(value.parameter)) if value.parameter else value
         return resolved(self._context, again)
 
@@ -115,7 +123,7 @@ class SelectWriter:
 
     def _clauses(self, order: Sequence[SortKey]) -> str:
         node, condition = self._node, self._expressions.condition
-        self._refuse_twin_keys()
+        self._reject_duplicate_keys()
         clauses = {
             "FROM": self._source.sql,
             "WHERE": self._expressions.before_grouping().condition(node.where)
@@ -140,15 +148,19 @@ class SelectWriter:
         sql = " ".join((*(value.sql for _, value in self._outputs), *clauses))
         return bool(aggregates) and not any(one.sql in sql for one in aggregates)
 
-    def _refuse_twin_keys(self) -> None:
-        """In `SELECT a, a ... GROUP BY ROLLUP (1, 2)` PostgreSQL has two keys, the engine one."""
+    def _reject_duplicate_keys(self) -> None:
+        """Reject grouping sets in which two keys are the same expression.
+
+        In `SELECT a, a ... GROUP BY ROLLUP (1, 2)`, PostgreSQL sees two keys and DuckDB only one.
+        """
         if not has_grouping_sets(self._node):
             return
         first: dict[str, int] = {}
         for key in _keys(self._node.groups):
             if (at := self._position(key)) and first.setdefault(self._group(key), at) != at:
                 raise not_served(
-                    "one expression as two keys of grouping sets", "write both in a subquery"
+                    "the same expression as two keys of grouping sets",
+                    "compute both keys in a subquery",
                 )
 
     def _distinct(self) -> str:
@@ -161,7 +173,7 @@ class SelectWriter:
             case Operation(operator, operands) if operator in _GROUPINGS:
                 return f"{_GROUPINGS[operator]}({', '.join(map(self._group, operands))})"
             case Name((name,)) if any(name == column.name for column in self._source.columns):
-                return self._expressions.value(node).sql  # here a column goes before an alias
+                return self._expressions.value(node).sql  # a column takes precedence over an alias
             case _:
                 at = self._position(node)
                 value = self._outputs[at - 1].value if at else self._expressions.value(node)
@@ -181,7 +193,7 @@ class SelectWriter:
             return str(at)
         value = self._expressions.value(node)
         same = (at for at, output in enumerate(self._outputs, 1) if output.value.sql == value.sql)
-        # The engine would take a constant for a position.
+        # DuckDB would interpret a bare constant as a column position.
         return str(next(same, f"coalesce({value.sql})" if value.is_constant else value.sql))
 
     def _position(self, node: Expression) -> int:
@@ -190,27 +202,32 @@ class SelectWriter:
 
 
 def output_position(node: Expression, outputs: Sequence[Output]) -> int:
-    """Of the output that a number or a bare name stands for, from 1; 0: `node` is neither."""
+    """Return the 1-based position of the output that `node` names or numbers, or 0 if there is
+    none.
+    """
     match node:
         case Constant(text, kind):
             if kind != "number" or str(text) not in map(str, range(1, len(outputs) + 1)):
-                raise InvalidQuery(f"position {text} is not in select list")
+                raise InvalidQuery(f"Position {text} is not in the select list.")
             return int(text or 0)
         case Name((name,)):
             found = {value.sql: at for at, (own, value) in enumerate(outputs, 1) if own == name}
             if len(found) > 1:
-                raise State.AMBIGUOUS_COLUMN.error(f'"{name}" is ambiguous')
+                raise State.AMBIGUOUS_COLUMN.error(f'Output column name "{name}" is ambiguous.')
             return sum(found.values())
         case _:
             return 0
 
 
-def _sendable(value: Value) -> Value:
-    """Arrow has an interval's time in 64 bits of nanoseconds, and the engine lets them overflow."""
+def _checked_for_arrow(value: Value) -> Value:
+    """Add a range check to an interval that is returned to the client.
+
+    Arrow stores the time part of an interval as 64-bit nanoseconds, and DuckDB lets it overflow.
+    """
     if value.type != types.INTERVAL:
         return value
     message = (
-        "an interval of 2,562,047 hours or more is not served, so write extract(epoch FROM it)"
+        "an interval of 2,562,047 hours or more is not supported, so use extract(epoch FROM ...)"
     )
     return composed(
         f"({{0}} + to_days({raising('abs(hour({0})) >= 2562047', message, '0')}))",
@@ -237,15 +254,15 @@ def _keys(groups: Sequence[Expression]) -> Iterator[Expression]:
 
 
 def _has_total(node: Select) -> bool:
-    """Whether it may have a row when its FROM has none."""
+    """Return whether the SELECT can return a row even if its FROM clause has none."""
     if node.groups:
         return has_grouping_sets(node)
-    return node.having is not None or _aggregates(node.targets)
+    return node.having is not None or _has_aggregate(node.targets)
 
 
-def _aggregates(node: object) -> bool:
+def _has_aggregate(node: object) -> bool:
     if isinstance(node, Call) and is_aggregate(node):
         return True
     if is_dataclass(node) and not isinstance(node, Subquery):
-        return any(_aggregates(getattr(node, part.name)) for part in fields(node))
-    return isinstance(node, tuple) and any(map(_aggregates, node))
+        return any(_has_aggregate(getattr(node, part.name)) for part in fields(node))
+    return isinstance(node, tuple) and any(map(_has_aggregate, node))

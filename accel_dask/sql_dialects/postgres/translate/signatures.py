@@ -1,4 +1,4 @@
-"""A function's or an operator's signatures, and PostgreSQL's way to choose among them."""
+"""Function and operator signatures, and PostgreSQL's overload resolution."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from accel_dask.sql_dialects.postgres.translate.values import Value, composed
 from accel_dask.sql_dialects.postgres.types import PgType
 
 Writer = Callable[..., Value]
-"""Is given the context and each argument."""
+"""A translation rule. It is called with the context, followed by the arguments."""
 _PREFERRED: Final = (types.FLOAT8, types.TEXT, types.TIMESTAMPTZ)
 
 
@@ -23,11 +23,11 @@ _PREFERRED: Final = (types.FLOAT8, types.TEXT, types.TIMESTAMPTZ)
 class Signature:
     name: str
     parameters: tuple[str, ...]
-    """Names of types; `any`; `array`."""
+    """The type name of each parameter, or one of the pseudo-types `any` and `array`."""
     result: str
-    """A type's name. Or, of the first argument: `same`, `array`, `element`."""
+    """A type name, or a type derived from the first argument: `same`, `array` or `element`."""
     writer: str | Writer
-    """A template of `composed`, in which `{call}` is the call under its own name."""
+    """A function, or a template for `composed` in which `{call}` stands for the unchanged call."""
 
     def converted(self, context: Context, arguments: Sequence[Value]) -> list[Value]:
         return [
@@ -38,7 +38,7 @@ class Signature:
         ]
 
     def write(self, context: Context, arguments: Sequence[Value], call: str = "") -> Value:
-        """`arguments` are `converted`."""
+        """Translate a call whose `arguments` were returned by `converted`."""
         if callable(self.writer):
             return self.writer(context, *arguments)
         value = composed(self.writer, self._result(arguments), *arguments, call=call)
@@ -58,8 +58,15 @@ class Signature:
 def declare(
     names: str, shapes: str, writer: str | Writer = "{call}", each: str = "T"
 ) -> list[Signature]:
-    """Signatures of all `names` in all `shapes`, such as `T int4 > T; text > text`, with `T` as
-    `each` type. A `writer` that is a function knows its result itself."""
+    """Return a signature for each combination of `names`, `shapes` and `each`.
+
+    Args:
+        names: Function or operator names, separated by spaces.
+        shapes: Parameter and result types, such as `T int4 > T; text > text`. The result type is
+            omitted if `writer` is a function.
+        writer: See `Signature.writer`.
+        each: The types to substitute for `T`, separated by spaces.
+    """
     found = []
     for name, kind, shape in product(names.split(), each.split(), shapes.split(";")):
         parameters, _, result = shape.replace("T", kind).partition(">")
@@ -69,29 +76,33 @@ def declare(
 
 
 def choose(name: str, candidates: Sequence[Signature], arguments: Sequence[Value]) -> Signature:
-    """The one with the most exact matches, then with the most preferred types, then the first.
+    """Return the best overload for `arguments`.
+
+    Candidates are ranked by their number of exact matches, then by their number of preferred types,
+    and then by their order.
 
     Raises:
-        InvalidQuery: none takes `arguments`.
+        InvalidQuery: If no candidate accepts the arguments.
     """
     kinds = [value.type for value in arguments]
     known = [kind for kind in kinds if kind != types.UNKNOWN]
     fitting = [
         signature
         for signature in candidates
-        if len(signature.parameters) == len(kinds) and all(map(_takes, signature.parameters, kinds))
+        if len(signature.parameters) == len(kinds)
+        and all(map(_accepts, signature.parameters, kinds))
     ]
     if not fitting:
         raise State.UNDEFINED_FUNCTION.error(
-            f"{'function' if name[0].isalpha() else 'operator'} "
-            f"{name}({', '.join(map(str, kinds))}) "
-            "does not exist or is not served; add casts, or write DuckDB's SQL over Flight SQL"
+            f"{'Function' if name[0].isalpha() else 'Operator'} "
+            f"{name}({', '.join(map(str, kinds))}) does not exist or is not supported. Add "
+            "explicit casts, or use DuckDB's SQL over Flight SQL."
         )
 
     def rank(signature: Signature) -> tuple[bool, int, int]:
         pairs = list(zip(signature.parameters, kinds, strict=True))
-        # An operator's untyped operand is first taken to be as the other one.
-        is_alike = (
+        # An untyped operand of an operator is first assumed to have the type of the other operand.
+        matches_other_operand = (
             not name[0].isalpha()
             and len(known) == 1
             and set(signature.parameters) == {known[0].name}
@@ -100,7 +111,7 @@ def choose(name: str, candidates: Sequence[Signature], arguments: Sequence[Value
             to == kind.name or (to, kind) == ("inexact", types.NUMERIC) for to, kind in pairs
         )
         return (
-            is_alike,
+            matches_other_operand,
             exact,
             sum(to != kind.name and types.BY_NAME.get(to) in _PREFERRED for to, kind in pairs),
         )
@@ -112,7 +123,7 @@ def _type(name: str) -> PgType:
     return types.INEXACT if name == "inexact" else types.BY_NAME[name]
 
 
-def _takes(parameter: str, kind: PgType) -> bool:
+def _accepts(parameter: str, kind: PgType) -> bool:
     if parameter == "array":
         return kind.element is not None
     return parameter == "any" or is_implicit(kind, _type(parameter))

@@ -1,4 +1,4 @@
-"""Functions of texts, patterns, arrays and JSON."""
+"""String, pattern matching, array and JSON functions."""
 
 from __future__ import annotations
 
@@ -31,16 +31,16 @@ _CLASSES: Final = {
 }  # fmt: skip
 
 
-def _regex(pattern: str, *, takes_match: bool = False) -> str:
-    """A regular expression as a constant for RE2, whose classes know ASCII only.
+def _regex(pattern: str, *, uses_match: bool = False) -> str:
+    """Translate a regular expression to a string constant for RE2, whose classes are ASCII-only.
 
-    Of alternatives PostgreSQL takes the longest and RE2 the first, which matters to who
-    `takes_match`.
+    Among alternatives, PostgreSQL prefers the longest match and RE2 the first. Such patterns are
+    rejected if the caller uses the matched text, which it indicates with `uses_match`.
     """
-    if takes_match and re.search(r"\||[*+?}]\?", re.sub(r"\\.|\[[^]]{1,99}\]", "x", pattern)):
+    if uses_match and re.search(r"\||[*+?}]\?", re.sub(r"\\.|\[[^]]{1,99}\]", "x", pattern)):
         raise not_served(
-            "a pattern with | or *? whose match is used",
-            "write one call for each alternative, and [^x]* for .*?",
+            "extracting or replacing the match of a pattern that contains | or *?",
+            "use one call for each alternative, and [^x]* instead of .*?",
         )
     pieces, in_class = [], False
     for piece in _PIECE.findall(pattern):
@@ -51,7 +51,9 @@ def _regex(pattern: str, *, takes_match: bool = False) -> str:
         elif re.fullmatch(r"\\[^\Wnrtf_]|\[:\w+:\]|\(\?[^:i]", piece) or (
             in_class and piece[0] == "["
         ):
-            raise not_served(f"{piece} in a regular expression", "write a class such as [^a-z]")
+            raise not_served(
+                f"{piece} in a regular expression", "use an explicit character class such as [^a-z]"
+            )
         else:
             pieces.append(piece)
             in_class = piece[0] == "[" or (in_class and piece != "]")
@@ -94,13 +96,17 @@ def _replace_matches(_: Context, text: Value, *rest: Value) -> Value:
     groups = re.sub(r"\\.|\(\?|\[[^]]{1,99}\]", "", pattern).count("(")
     escapes = set(re.findall(r"(?s)\\(.?)", new)) - {"\\", *map(str, range(1, groups + 1))}
     if set(flags) - set("gi") or escapes:
-        raise not_served("this regexp_replace", r"it takes the flags g and i, and \1 for a group")
-    # Behind a match PostgreSQL finds an empty one, and RE2 does not.
-    regex = _regex(pattern, takes_match=True)
+        raise not_served(
+            "these flags or escapes in regexp_replace",
+            r"it takes the flags g and i, and \1 for a group",
+        )
+    # PostgreSQL finds an empty match directly after another match, but RE2 does not.
+    regex = _regex(pattern, uses_match=True)
     if "g" in flags and new:
         check = raising(
             "regexp_matches('', {regex})",
-            "a pattern that matches the empty text is not served with the flag g, so write + for *",
+            "a pattern that matches the empty string is not supported with the flag g, so use "
+            "+ instead of *",
             "1",
         )
         text = composed(f"substr({{0}}, {check})", types.TEXT, text, regex=regex)
@@ -123,12 +129,15 @@ def _first_match(_: Context, text: Value, pattern: Value) -> Value:
         f"regexp_extract_all({{0}}, {{regex}}, {int('(' in plain)})[1]",
         types.TEXT,
         text,
-        regex=_regex(known, takes_match=True),
+        regex=_regex(known, uses_match=True),
     )
 
 
 def _substring(_: Context, text: Value, start: Value, length: Value | None = None) -> Value:
-    """The engine counts a start below 1 from the end, and a negative length backwards."""
+    """Translate `substring` with numeric positions.
+
+    DuckDB counts a start below 1 from the end of the string, and a negative length backward.
+    """
     numbers = (start, length) if length else (start,)
     if all(value.text and int(value.text) > 0 for value in numbers):
         return Value(f"substr({listed((text, *numbers))})", types.TEXT)
@@ -158,15 +167,15 @@ def _joined_arrays(context: Context, left: Value, right: Value) -> Value:
     )
 
 
-def _place_in_array(context: Context, items: Value, item: Value) -> Value:
+def _array_position(context: Context, items: Value, item: Value) -> Value:
     items, wanted = unified(context, (items, array([item], item.type)))
     return composed("list_position({0}, {1}[1])", types.INT4, items, wanted)
 
 
-def _array_text(_: Context, items: Value, separator: Value) -> Value:
+def _array_to_string(_: Context, items: Value, separator: Value) -> Value:
     element = items.type.element
     if element is None or (element.category != "S" and element not in (*types.INTEGERS, types.OID)):
-        raise not_served(f"array_to_string of {items.type}", "write string_agg over unnest")
+        raise not_served(f"array_to_string of {items.type}", "use string_agg with unnest")
     return composed(
         "CASE WHEN {0} IS NOT NULL AND {1} IS NOT NULL THEN coalesce(array_to_string({0}, {1}), "
         "'') END",
@@ -176,14 +185,14 @@ def _array_text(_: Context, items: Value, separator: Value) -> Value:
     )
 
 
-def _member(kind: PgType, _: Context, document: Value, key: Value) -> Value:
-    known = key.known("a key of JSON")
+def _json_member(kind: PgType, _: Context, document: Value, key: Value) -> Value:
+    known = key.known("a JSON key")
     if known is None:
         return null(kind)
     if key.type == types.INT4:
         path = f"$[{known.replace('-', '#-')}]"
     elif re.search(r'["\\]|^\*?$', known):
-        raise not_served("this key of JSON")
+        raise not_served("a JSON key that is empty, is * or contains a double quote or backslash")
     else:
         path = f'$."{known}"'
     name = "json_extract" if kind == types.JSON else "json_extract_string"
@@ -200,7 +209,7 @@ def _quote_ident(_: Context, name: Value) -> Value:
 
 
 def _parse_ident(_: Context, name: Value) -> Value:
-    known = name.known("the argument of parse_ident")
+    known = name.known("an argument of parse_ident")
     if known is None:
         return null(types.array_of(types.TEXT))
     tokens = Tokens(known[:1000])
@@ -259,8 +268,8 @@ TEXTS: Final = (
         "CASE WHEN {0} = '' THEN [] WHEN {1} = '' AND {0} <> '' THEN [{0}] ELSE string_split({0}, "
         "coalesce({1}, '')) END",
     ),
-    *declare("array_to_string", "array text", _array_text),
-    *declare("array_position", "array any", _place_in_array),
+    *declare("array_to_string", "array text", _array_to_string),
+    *declare("array_position", "array any", _array_position),
     *declare("cardinality", "array > int4", "len({0})"),
     *declare(
         "array_length array_upper",
@@ -276,6 +285,6 @@ TEXTS: Final = (
         "list_slice({0}, CASE WHEN {1} < 1 THEN 1 ELSE {1} END, CASE WHEN {2} < 0 THEN 0 ELSE {2} "
         "END)",
     ),
-    *declare("->", "json text; json int4", partial(_member, types.JSON)),
-    *declare("->>", "json text; json int4", partial(_member, types.TEXT)),
+    *declare("->", "json text; json int4", partial(_json_member, types.JSON)),
+    *declare("->>", "json text; json int4", partial(_json_member, types.TEXT)),
 )

@@ -1,4 +1,4 @@
-"""Translates FROM: datasets, the catalog, subqueries, functions and joins."""
+"""Translates the FROM clause: datasets, catalog tables, subqueries, functions and joins."""
 
 from __future__ import annotations
 
@@ -36,7 +36,9 @@ from accel_dask.sql_dialects.postgres.types import PgType
 
 
 class Tables:
-    """Its methods raise AccelError for what is wrong, unknown or not served."""
+    """Translates FROM items. Its methods raise AccelError for invalid, unknown or unsupported
+    input.
+    """
 
     def __init__(self, context: Context, subquery: Subqueries) -> None:
         self._context = context
@@ -46,12 +48,12 @@ class Tables:
         found = Source()
         for item in items:
             right = self._item(item, outer, outer.within(found))
-            found = self._beside(found, right, f"{found.sql}, {right.sql}") if found.sql else right
+            found = self._combine(found, right, f"{found.sql}, {right.sql}") if found.sql else right
         return found
 
-    def _beside(self, left: Source, right: Source, sql: str) -> Source:
-        if twice := left.tables.keys() & right.tables.keys():
-            raise InvalidQuery(f'table name "{min(twice)}" specified more than once')
+    def _combine(self, left: Source, right: Source, sql: str) -> Source:
+        if duplicates := left.tables.keys() & right.tables.keys():
+            raise InvalidQuery(f'table name "{min(duplicates)}" specified more than once')
         self._context.spend(len(sql) + len(left.columns))
         return Source(
             sql,
@@ -62,7 +64,7 @@ class Tables:
         )
 
     def _item(self, node: Table | Join, outer: Scope, lateral: Scope) -> Source:
-        """`lateral` also has what stands before `node`."""
+        """Translate one FROM item. `lateral` extends `outer` with the items before `node`."""
         if isinstance(node, Join):
             return self._join(node, outer, lateral)
         alias = self._context.new_alias()
@@ -90,17 +92,17 @@ class Tables:
             rows = scope.ctes[name]()
             return _derived(rows.sql, alias, rows)
         if (key := f"{schema or 'pg_catalog'}.{name}") in RELATIONS:
-            return replace(self._of_catalog(key, alias), qualifiable=frozenset([name]))
+            return replace(self._catalog_table(key, alias), qualifiable=frozenset([name]))
         if schema not in (tenant, "public") and (schema or not searches(context.settings, tenant)):
             raise UnknownTable(
-                f'relation "{".".join(parts)}" does not exist; datasets are in the schema {tenant}'
+                f'Relation "{".".join(parts)}" does not exist. Datasets are in the schema {tenant}.'
             )
         columns = context.datasets[name] = context.datasets.get(name) or context.columns_of(name)
         kinds = {column.name: types.of_engine(column.type) for column in columns}
         table = _table(f"{quoted(tenant)}.{quoted(name)}", alias, kinds)
         return replace(table, qualifiable=frozenset([name]))
 
-    def _of_catalog(self, key: str, alias: str) -> Source:
+    def _catalog_table(self, key: str, alias: str) -> Source:
         self._context.reads_catalog = True
         sql = f"{DATABASE}.{quoted(key)}"
         if key == "pg_catalog.pg_settings":
@@ -109,7 +111,7 @@ class Tables:
 
     def _function(self, call: Call, node: Table, alias: str, scope: Scope) -> Source:
         if call.name == "pg_get_keywords":
-            return self._of_catalog("pg_catalog.pg_get_keywords", alias)
+            return self._catalog_table("pg_catalog.pg_get_keywords", alias)
         value = Expressions(self._context, scope, self._subquery).value(call)
         sql = value.sql if call.name == "unnest" else f"(SELECT {value.sql})"
         if call.name == "generate_series":
@@ -124,10 +126,10 @@ class Tables:
         left = self._item(node.left, outer, lateral)
         right = self._item(node.right, outer, lateral.within(left))
         other = f"({right.sql})" if isinstance(node.right, Join) else right.sql
-        both = self._beside(left, right, f"{left.sql} {node.kind} JOIN {other}")
+        both = self._combine(left, right, f"{left.sql} {node.kind} JOIN {other}")
         if node.kind == "CROSS":
             return both
-        kept = {"LEFT": [left], "RIGHT": [right], "FULL": [left, right]}.get(node.kind, [both])
+        preserved = {"LEFT": [left], "RIGHT": [right], "FULL": [left, right]}.get(node.kind, [both])
         columns, condition = both.columns, "false"
         if node.on is None:
             columns, condition = self._using(node, left, right)
@@ -137,11 +139,14 @@ class Tables:
                     node.on
                 )
                 condition = "false" if both.is_empty else written
-        is_empty = all(side.is_empty for side in kept)
+        is_empty = all(side.is_empty for side in preserved)
         return replace(both, sql=f"{both.sql} ON {condition}", columns=columns, is_empty=is_empty)
 
     def _using(self, node: Join, left: Source, right: Source) -> tuple[tuple[Output, ...], str]:
-        """The shared columns come first, which they do not in the engine."""
+        """Return the columns and the condition of a USING or NATURAL join.
+
+        The shared columns come first in PostgreSQL, but not in DuckDB.
+        """
         on_right = {name for name, _ in right.columns}
         names = node.using or tuple(name for name, _ in left.columns if name in on_right)
         shared, conditions = [], []

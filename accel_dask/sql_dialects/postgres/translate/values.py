@@ -1,4 +1,4 @@
-"""A translated expression, and the constants among them."""
+"""Translated expressions and constants."""
 
 from __future__ import annotations
 
@@ -34,21 +34,23 @@ _NOT_PER_ROW: Final = re.compile(r"SELECT|OVER \(|\b(?:random|unnest|count|sum|a
 
 @dataclass(frozen=True, slots=True)
 class Value:
-    """An expression of the engine that needs no parentheses around it, and its type."""
+    """An expression in DuckDB's SQL and its PostgreSQL type. The SQL never needs parentheses."""
 
     sql: str
     type: PgType
     is_constant: bool = False
     text: str | None = None
-    """A constant in PostgreSQL's text format; None: NULL, or a parameter that has no value yet."""
+    """The value of a constant in PostgreSQL's text format, or None for NULL or an unbound
+    parameter.
+    """
     parameter: int = 0
-    """Its number, if it is a parameter whose type is still open."""
+    """The number of the parameter, if the value is a parameter whose type is not yet known."""
     items: tuple[Value, ...] | None = None
-    """Of an array that is written out."""
+    """The elements, if the value is an array constructor or an array constant."""
     is_never_zero: bool = False
-    """As `nullif(x, 0)`."""
+    """Whether the value cannot be zero, as for `nullif(x, 0)`."""
     template: str = ""
-    """What `composed` made it from."""
+    """The template from which `composed` built the value."""
     as_double: str = ""
     """The same number as a double, if `sql` is a decimal that fails where it would be infinite."""
     group_key: str = ""
@@ -77,41 +79,47 @@ class Value:
         return len(self.sql) <= max_length and not _NOT_PER_ROW.search(self.sql)
 
     def known(self, what: str) -> str | None:
-        """Its `text`.
+        """Return the `text` of a constant. `what` describes the value in the error message.
 
         Raises:
-            UnsupportedQuery: it is no constant.
+            UnsupportedQuery: If the value is not a constant.
         """
         if not self.is_constant:
-            raise not_served(f"{what} that is computed", "write a constant or a parameter")
+            raise not_served(f"{what} that is not a constant", "use a constant or a parameter")
         return self.text
 
     @property
     def bare(self) -> Value:
-        """An exact number without its cast, for where its width does not matter."""
+        """The value without its cast if it is an exact numeric constant, for use where width is
+        irrelevant.
+        """
         is_exact = self.type in types.INTEGERS or self.type == types.NUMERIC
         return replace(self, sql=_signed(self.text)) if self.text and is_exact else self
 
 
 def composed(template: str, kind: PgType, *operands: Value, **pieces: str) -> Value:
-    """`template` with `operands` for `{0}`, `{1}`. No client's text may be part of a template.
+    """Fill `template` with the SQL of `operands` for `{0}`, `{1}` and so on.
+
+    A template must never contain text from the client.
 
     Raises:
-        QueryError: an operand cannot be repeated, or the result is too long.
+        QueryError: If the template repeats a volatile operand, or the result is too long.
     """
-    texts = [operand.sql for operand in operands]
-    if sum(map(len, texts)) > _MAX_SQL:
-        raise TextLimit("an expression grows too large in the engine's SQL; name its parts in WITH")
-    for at, text in enumerate(texts):
+    fragments = [operand.sql for operand in operands]
+    if sum(map(len, fragments)) > _MAX_SQL:
+        raise TextLimit(
+            "An expression is too large to translate. Move its subexpressions into a WITH clause."
+        )
+    for at, text in enumerate(fragments):
         if "random()" in text and template.count(f"{{{at}}}") > 1:
-            raise not_served("random() at this place", "compute it in a subquery")
+            raise not_served("random() in this position", "compute the random value in a subquery")
     if (
         operands
         and operands[0].template == template
         and template in ("({0} + {1})", "({0} || {1})")
     ):
-        texts[0] = texts[0][1:-1]  # the gate bounds the depth of parentheses
-    return Value(template.format(*texts, **pieces), kind, template=template)
+        fragments[0] = fragments[0][1:-1]  # the planner limits the depth of parentheses
+    return Value(template.format(*fragments, **pieces), kind, template=template)
 
 
 def listed(values: Iterable[Value]) -> str:
@@ -119,7 +127,9 @@ def listed(values: Iterable[Value]) -> str:
 
 
 def raising(condition: str, message: str, otherwise: str) -> str:
-    """A number that is an error under `condition`, where the engine would go on with something."""
+    """Return SQL that fails with `message` if `condition` holds, and is the number `otherwise` if
+    not.
+    """
     return f"CASE WHEN {condition} THEN CAST('error: {message}' AS SMALLINT) ELSE {otherwise} END"
 
 
@@ -129,7 +139,7 @@ def null(kind: PgType) -> Value:
 
 
 def number(text: str) -> Value:
-    """A number as it stands in a statement, with the type that PostgreSQL gives it."""
+    """Return a numeric literal with the type that PostgreSQL gives it."""
     if re.fullmatch(r"-?\d{1,19}", text):
         for kind in types.INT4, types.INT8:
             if _fits(int(text), kind):
@@ -139,7 +149,7 @@ def number(text: str) -> Value:
 
 def array(items: Sequence[Value], element: PgType) -> Value:
     if len(items) > MAX_ITEMS:
-        raise TextLimit(f"an array has more than {MAX_ITEMS:,} items, the limit")
+        raise TextLimit(f"An array exceeds the limit of {MAX_ITEMS:,} elements.")
     if element == types.NUMERIC:
         element = types.numeric(max((item.type.scale for item in items), default=0))
     kind = types.array_of(types.widened(element))
@@ -149,10 +159,10 @@ def array(items: Sequence[Value], element: PgType) -> Value:
 
 
 def constant(text: str | None, kind: PgType, zone: str = "UTC") -> Value:
-    """`text`, read as PostgreSQL reads a `kind` in the time zone `zone`.
+    """Parse `text` as PostgreSQL parses a value of type `kind` in the time zone `zone`.
 
     Raises:
-        InvalidQuery: it is none, or is spelled in a way that is not served.
+        InvalidQuery: If `text` is invalid for the type, or its format is not supported.
     """
     if text is None:
         return null(kind)
@@ -166,14 +176,14 @@ def constant(text: str | None, kind: PgType, zone: str = "UTC") -> Value:
         text = _canonical(text, kind, zone)
     except (ValueError, ArithmeticError) as error:
         raise State.INVALID_TEXT_REPRESENTATION.error(
-            f'invalid input syntax for type {kind}: "{text[:60]}"; {error}'
+            f'Invalid input syntax for type {kind}: "{text[:60]}" ({error}).'
         ) from error
     sql = quoted_text(text)
     if kind == types.BOOL:
         sql = text
     elif kind == types.BYTEA:
         sql = f"unhex('{text[2:]}')"
-    elif kind == types.INTERVAL and text.count(" ") == 1:  # the form that the planner computes with
+    elif kind == types.INTERVAL and text.count(" ") == 1:  # the form that the planner can evaluate
         sql = f"INTERVAL {sql}"
     elif kind.engine != "VARCHAR":
         sql = f"CAST({sql} AS {kind.engine})"
@@ -188,7 +198,7 @@ def _canonical(text: str, kind: PgType, zone: str) -> str:
             return (
                 text.lower()
                 if text.lower() in ("infinity", "-infinity")
-                else _moment(text, kind, zone)
+                else _canonical_datetime(text, kind, zone)
             )
         case "time":
             moment = read_moment(f"2000-01-01 {text}")
@@ -203,13 +213,13 @@ def _canonical(text: str, kind: PgType, zone: str) -> str:
             return text[:1] if kind == types.CHAR else text
 
 
-def _moment(text: str, kind: PgType, zone: str) -> str:
+def _canonical_datetime(text: str, kind: PgType, zone: str) -> str:
     moment = read_moment("1970-01-01Z" if text == "epoch" else text)
     if kind == types.DATE:
         return str(moment.date())
     if kind == types.TIMESTAMP:
         return str(moment.replace(tzinfo=None))
-    # Where clocks change, PostgreSQL takes the later of two readings.
+    # For a local time that is ambiguous or skipped, PostgreSQL chooses the later instant.
     place = moment.tzinfo or zoneinfo.ZoneInfo(zone)
     return str(max(moment.replace(tzinfo=place, fold=fold).astimezone(dt.UTC) for fold in (0, 1)))
 
@@ -228,7 +238,7 @@ def _number(text: str, kind: PgType) -> Value:
             f"CAST({text if is_short else quoted_text(text)} AS {kind.engine})", kind, True, text
         )
     if not re.fullmatch(r"[-+]?[0-9]{1,30}", text) or not _fits(int(text), kind):
-        raise ValueError("write a whole number within its range")
+        raise ValueError("expected an integer within the range of the type")
     text = str(int(text))
     is_plain = kind == types.INT4 and int(text) != -(2**31)
     return Value(_signed(text) if is_plain else f"CAST({text} AS {kind.engine})", kind, True, text)
@@ -239,7 +249,7 @@ def _decimal(value: Decimal) -> Value:
     whole, _, places = text.lstrip("-").partition(".")
     if len(whole + places) > types.MAX_DIGITS:
         if Decimal(repr(float(value))) != value:
-            raise ValueError(f"write at most {types.MAX_DIGITS} digits")
+            raise ValueError(f"expected at most {types.MAX_DIGITS} digits")
         return _number(text, types.INEXACT)
     sql = _signed(text) if places else f"CAST({text} AS DECIMAL({len(whole)},0))"
     return Value(sql, types.numeric(len(places)), True, text)
