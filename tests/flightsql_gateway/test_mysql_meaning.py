@@ -48,7 +48,7 @@ def test_results_match_mariadb(client, mariadb, subject):
         ("ANY_VALUE(k)", "without GROUP BY"),
         ("CONCAT(x)", "AS DECIMAL"),
         ("s COLLATE utf8mb4_general_ci = 'a'", "LOWER"),
-        ("CONVERT(s USING latin1)", "cast to"),
+        ("CONVERT(s USING latin1)", "CHARACTER_SET"),
         (r"s REGEXP '\\w'", r"\w"),
         ("TRIM('ab' FROM s)", "REPLACE"),
         ("i = k < 2", "parentheses"),

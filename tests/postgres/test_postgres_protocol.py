@@ -179,7 +179,7 @@ def test_failed_transaction_reverts_its_settings(world: World) -> None:
     with connect(world, options="-c TimeZone=Asia/Tokyo") as connection:
         connection.execute("BEGIN; SELECT set_config('TimeZone', 'europe/berlin', false)")
         assert connection.info.parameter_status("TimeZone") == "Europe/Berlin"
-        with pytest.raises(errors.InvalidParameterValue, match="datestyle.*ISO"):
+        with pytest.raises(errors.InvalidParameterValue, match=r"datestyle.*ISO"):
             connection.execute("SET DateStyle = German")
         with pytest.raises(errors.InFailedSqlTransaction):
             connection.execute("SELECT 1")

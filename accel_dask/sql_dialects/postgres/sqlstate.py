@@ -83,7 +83,7 @@ def sqlstate_of(error: errors.AccelError) -> str:
     return next((_BY_CLASS[kind] for kind in type(error).__mro__ if kind in _BY_CLASS), "XX000")
 
 
-def not_served(what: str, instead: str = "") -> errors.UnsupportedQuery:
+def not_supported(what: str, instead: str = "") -> errors.UnsupportedQuery:
     """Return the error for an unsupported PostgreSQL feature.
 
     `what` is a noun phrase, and `instead` is the remedy as a sentence without its full stop.

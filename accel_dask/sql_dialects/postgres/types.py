@@ -7,7 +7,7 @@ from dataclasses import dataclass, field, replace
 from functools import lru_cache
 from typing import Final, NamedTuple
 
-from accel_dask.sql_dialects.postgres.sqlstate import not_served
+from accel_dask.sql_dialects.postgres.sqlstate import not_supported
 
 MAX_DIGITS: Final = 38
 
@@ -46,7 +46,7 @@ def array_of(element: PgType) -> PgType:
         UnsupportedQuery: If `element` is itself an array type.
     """
     if element.element:
-        raise not_served("an array of arrays")
+        raise not_supported("an array of arrays")
     return PgType(
         f"_{element.name}",
         element.array_oid,
@@ -66,7 +66,9 @@ def numeric(scale: int, precision: int = 0) -> PgType:
         UnsupportedQuery: If DuckDB has no such decimal type.
     """
     if not scale <= (precision or MAX_DIGITS) <= MAX_DIGITS:
-        raise not_served(f"a numeric of more than {MAX_DIGITS} digits", "cast to double precision")
+        raise not_supported(
+            f"a numeric of more than {MAX_DIGITS} digits", "cast to double precision"
+        )
     engine = f"DECIMAL({precision or MAX_DIGITS},{scale})"
     return PgType("numeric", 1700, 1231, -1, "N", engine, scale=scale, precision=precision)
 

@@ -17,7 +17,7 @@ from accel_dask.errors import (
 )
 from accel_dask.sql_dialects.postgres import types
 from accel_dask.sql_dialects.postgres.settings import REPORTED, Settings
-from accel_dask.sql_dialects.postgres.sqlstate import State, not_served
+from accel_dask.sql_dialects.postgres.sqlstate import State, not_supported
 from accel_dask.sql_dialects.postgres.translate.context import Parameters
 from accel_dask.sql_dialects.postgres.types import PgType
 from flightsql_gateway.protocols.postgres import messages
@@ -127,7 +127,9 @@ class Backend:
         if not name:
             self._runner.statements.discard(name)
         if unknown := set(oids) - {0, *types.BY_OID}:
-            raise not_served(f"a parameter of the type with OID {min(unknown)}", "send it as text")
+            raise not_supported(
+                f"a parameter of the type with OID {min(unknown)}", "send it as text"
+            )
         parameters = Parameters([types.BY_OID.get(oid, types.UNKNOWN) for oid in oids])
         portal = self._portal(sql, parameters)
         kinds = tuple(types.TEXT if kind == types.UNKNOWN else kind for kind in parameters.kinds)

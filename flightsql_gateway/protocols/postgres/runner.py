@@ -17,7 +17,7 @@ from accel_dask.model.principal import Principal
 from accel_dask.sql_dialects.postgres import types
 from accel_dask.sql_dialects.postgres.catalog.contents import catalog_setup
 from accel_dask.sql_dialects.postgres.settings import REPORTED, Settings, setting, timeout_ms
-from accel_dask.sql_dialects.postgres.sqlstate import State, not_served
+from accel_dask.sql_dialects.postgres.sqlstate import State, not_supported
 from accel_dask.sql_dialects.postgres.syntax.tree import (
     Declare,
     Explain,
@@ -245,7 +245,9 @@ class Runner:
     def _fetch(self, command: Fetch) -> Batches:
         cursor = self.portals[command.cursor]
         if command.count == 0 or cursor.rows is None or cursor.command is not None:
-            raise not_served("this FETCH", "a cursor of a query moves forward by one row or more")
+            raise not_supported(
+                "this FETCH", "a cursor of a query moves forward by one row or more"
+            )
         yield from cursor.rows.take(command.count)
 
     def _shown(self, name: str) -> dict[str, list[str]]:

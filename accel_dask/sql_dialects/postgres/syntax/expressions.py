@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from accel_dask.sql_dialects.postgres.sqlstate import not_served
+from accel_dask.sql_dialects.postgres.sqlstate import not_supported
 from accel_dask.sql_dialects.postgres.syntax.tokens import Kind, Tokens
 from accel_dask.sql_dialects.postgres.syntax.tree import (
     Call,
@@ -128,7 +128,9 @@ class ExpressionParser:
             return Call("timezone", (self.expression(level), left))
         if tokens.take("collate"):
             if tokens.dotted()[-1] not in ("default", "C", "POSIX", "ucs_basic"):
-                raise not_served("this collation", 'strings are always ordered as with COLLATE "C"')
+                raise not_supported(
+                    "this collation", 'strings are always ordered as with COLLATE "C"'
+                )
             return left
         if tokens.take("operator ( pg_catalog .", "operator ("):
             return self._binary(tokens.closed(tokens.next(Kind.OPERATOR)), left, level)
@@ -167,7 +169,7 @@ class ExpressionParser:
                 else:
                     found = Operation("in", (left, *items))
             case "similar to":
-                raise not_served("SIMILAR TO", "use LIKE, or ~ '^(...)$'")
+                raise not_supported("SIMILAR TO", "use LIKE, or ~ '^(...)$'")
             case word:
                 return self._binary(negation + ("~~" if word == "like" else "~~*"), left, _RANGE)
         return Operation("not", (found,)) if negation else found
@@ -244,7 +246,7 @@ class ExpressionParser:
             unit := tokens.take("year", "month", "day", "hour", "minute", "second")
         ):
             if not text.lstrip("+-").isdecimal():
-                raise not_served("this form of INTERVAL", "use INTERVAL '1 day 2 hours'")
+                raise not_supported("this form of INTERVAL", "use INTERVAL '1 day 2 hours'")
             text = f"{text} {unit}"
         return Cast(Constant(text), to)
 

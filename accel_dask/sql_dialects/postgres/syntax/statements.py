@@ -6,7 +6,7 @@ from collections.abc import Callable, Mapping
 from typing import Final, NamedTuple
 
 from accel_dask.errors import ReadOnly, TextLimit
-from accel_dask.sql_dialects.postgres.sqlstate import not_served
+from accel_dask.sql_dialects.postgres.sqlstate import not_supported
 from accel_dask.sql_dialects.postgres.syntax.queries import QueryParser
 from accel_dask.sql_dialects.postgres.syntax.tokens import Kind, Tokens
 from accel_dask.sql_dialects.postgres.syntax.tree import (
@@ -94,10 +94,10 @@ def _command(tokens: Tokens, query: _QueryReader) -> Statement | None:
             "its source."
         )
     if word in _REMEDIES:
-        raise not_served(word.upper(), _REMEDIES[word])
+        raise not_supported(word.upper(), _REMEDIES[word])
     if tokens.take("explain"):
         if tokens.key() in ("analyze", "verbose", "("):
-            raise not_served("EXPLAIN options", "use EXPLAIN SELECT ...")
+            raise not_supported("EXPLAIN options", "use EXPLAIN SELECT ...")
         return Explain(query(tokens.offset))
     return _transaction(tokens) or _setting(tokens) or _cursor(tokens, query)
 
@@ -162,7 +162,7 @@ def _cursor(tokens: Tokens, query: _QueryReader) -> Declare | Fetch | Release | 
         tokens.take("no scroll")
         kind = tokens.take("cursor for", "cursor without hold for", "cursor with hold for")
         if not kind:
-            raise not_served("this kind of cursor", "use DECLARE name CURSOR FOR")
+            raise not_supported("this kind of cursor", "use DECLARE name CURSOR FOR")
         return Declare(name, query(tokens.offset), kind == "cursor with hold for")
     if word := tokens.take("fetch", "move"):
         tokens.take("forward", "next")

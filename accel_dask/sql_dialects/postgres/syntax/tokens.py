@@ -9,7 +9,7 @@ from enum import Enum
 from typing import Final, NamedTuple, TypeVar
 
 from accel_dask.errors import InvalidQuery
-from accel_dask.sql_dialects.postgres.sqlstate import State, not_served
+from accel_dask.sql_dialects.postgres.sqlstate import State, not_supported
 
 T = TypeVar("T")
 
@@ -117,7 +117,7 @@ def _unescaped(found: re.Match[str]) -> str:
     code = int(octal, 8) if octal else int(hexadecimal[1:], 16)
     max_code = 0x7F if octal or hexadecimal[0] == "x" else 0x10FFFF
     if not 0 < code <= max_code or 0xD800 <= code <= 0xDFFF:
-        raise not_served(f"the escape sequence {found[0]}", "write the character itself")
+        raise not_supported(f"the escape sequence {found[0]}", "write the character itself")
     return chr(code)
 
 

@@ -8,7 +8,7 @@ from dataclasses import replace
 from typing import Final
 
 from accel_dask.sql_dialects.postgres import types
-from accel_dask.sql_dialects.postgres.sqlstate import not_served
+from accel_dask.sql_dialects.postgres.sqlstate import not_supported
 from accel_dask.sql_dialects.postgres.translate.casts import (
     coerce,
     common_type,
@@ -18,16 +18,16 @@ from accel_dask.sql_dialects.postgres.translate.casts import (
     without_enum,
 )
 from accel_dask.sql_dialects.postgres.translate.context import Context
-from accel_dask.sql_dialects.postgres.translate.datetimes import MOMENTS
+from accel_dask.sql_dialects.postgres.translate.datetimes import DATETIME_FUNCTIONS
 from accel_dask.sql_dialects.postgres.translate.non_finite import corrected
 from accel_dask.sql_dialects.postgres.translate.numbers import (
     AGGREGATES,
-    NUMBERS,
+    NUMERIC_FUNCTIONS,
     WINDOWS,
     arithmetic,
 )
 from accel_dask.sql_dialects.postgres.translate.signatures import Signature, choose
-from accel_dask.sql_dialects.postgres.translate.strings import TEXTS
+from accel_dask.sql_dialects.postgres.translate.strings import STRING_FUNCTIONS
 from accel_dask.sql_dialects.postgres.translate.system import system_call
 from accel_dask.sql_dialects.postgres.translate.values import (
     Value,
@@ -38,7 +38,13 @@ from accel_dask.sql_dialects.postgres.translate.values import (
 )
 
 SIGNATURES: Final[dict[str, list[Signature]]] = {}
-for _signature in (*NUMBERS, *AGGREGATES, *WINDOWS, *TEXTS, *MOMENTS):
+for _signature in (
+    *NUMERIC_FUNCTIONS,
+    *AGGREGATES,
+    *WINDOWS,
+    *STRING_FUNCTIONS,
+    *DATETIME_FUNCTIONS,
+):
     SIGNATURES.setdefault(_signature.name, []).append(_signature)
 OVER_ROWS: Final = frozenset(signature.name for signature in (*AGGREGATES, *WINDOWS))
 COMPARISONS: Final = ("=", "<>", "<", "<=", ">", ">=", "is distinct from", "is not distinct from")
@@ -97,7 +103,7 @@ def invoke(
         QueryError: If the function does not exist for the argument types.
     """
     if any(clauses) and name not in OVER_ROWS:
-        raise not_served(f"{name} as an aggregate or window function")
+        raise not_supported(f"{name} as an aggregate or window function")
     if found := system_call(context, name, arguments) or _variadic(context, name, arguments):
         return found
     if (
@@ -173,7 +179,7 @@ def _format(context: Context, pattern: str | None, arguments: list[Value]) -> Va
         elif piece == "%%" or "%" not in piece:
             pieces.append(constant(piece.removeprefix("%"), types.TEXT))
         else:
-            raise not_served(
+            raise not_supported(
                 f"{piece} in this format string", "use %s or %I, with one argument for each"
             )
     return Value(f"concat({listed(pieces)})", types.TEXT)

@@ -11,7 +11,7 @@ from typing import Final
 
 from accel_dask.model.names import quoted_text
 from accel_dask.sql_dialects.postgres import types
-from accel_dask.sql_dialects.postgres.sqlstate import State, not_served
+from accel_dask.sql_dialects.postgres.sqlstate import State, not_supported
 from accel_dask.sql_dialects.postgres.syntax.tree import TypeName
 from accel_dask.sql_dialects.postgres.translate.context import Context
 from accel_dask.sql_dialects.postgres.translate.system import NAMED_BY, name_of_oid, oid_of_name
@@ -154,7 +154,7 @@ def written_cast(context: Context, value: Value, to: TypeName) -> Value:
     kind = types.BY_NAME.get(to.name)
     if kind is None or kind == types.BPCHAR:
         instead = {"jsonb": "cast to json", "bpchar": "cast to text", "character": "cast to text"}
-        raise not_served(
+        raise not_supported(
             f"the type {to.name}", instead.get(to.name, "query pg_type for the supported types")
         )
     if kind.category == "S":
@@ -175,7 +175,7 @@ def written_cast(context: Context, value: Value, to: TypeName) -> Value:
             return convert(context, value, kind)
         case _:
             pass
-    raise not_served(f"this type modifier for {to.name}", "omit the modifier")
+    raise not_supported(f"this type modifier for {to.name}", "omit the modifier")
 
 
 def convert(context: Context, value: Value, to: PgType) -> Value:
@@ -204,7 +204,7 @@ def convert(context: Context, value: Value, to: PgType) -> Value:
     by_category = {"S": _to_text, "N": _to_number, "D": _to_datetime}
     found = by_category.get(to.category, _to_other)(context, value, to)
     if found is None:
-        raise not_served(
+        raise not_supported(
             f"a cast of this {source} to {to}",
             "multiply instead, as in n * INTERVAL '1 day'"
             if to == types.INTERVAL
@@ -317,7 +317,7 @@ def _to_array(context: Context, value: Value, element: PgType) -> Value:
         (source in plain and element.category == "N") or source.category == element.category == "S"
     ):
         return _duckdb_cast(value, types.array_of(element))
-    raise not_served(
+    raise not_supported(
         f"a cast of {value.type} to {element}[]", "unnest the array and cast its elements"
     )
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from functools import partial
 
-from accel_dask.sql_dialects.postgres.sqlstate import State, not_served
+from accel_dask.sql_dialects.postgres.sqlstate import State, not_supported
 from accel_dask.sql_dialects.postgres.syntax.tree import QueryTree, SetOperation, Table
 from accel_dask.sql_dialects.postgres.translate.context import Context
 from accel_dask.sql_dialects.postgres.translate.expressions import Subqueries
@@ -69,7 +69,7 @@ class WithClause:
         """Return the working table of a recursive CTE, typed by its non-recursive term."""
         name, body = cte.alias, query.body
         if self._unfinished[-1] != name:
-            raise not_served(
+            raise not_supported(
                 f'mutual recursion between "{name}" and "{self._unfinished[-1]}"',
                 "rename the WITH query that hides a table",
             )
@@ -80,7 +80,7 @@ class WithClause:
                 "recursive-term"
             )
         if query.ctes:
-            raise not_served(
+            raise not_supported(
                 f'WITH inside the recursive query "{name}"',
                 "move the inner WITH queries to the outer WITH clause",
             )

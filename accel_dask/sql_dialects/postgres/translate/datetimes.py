@@ -14,7 +14,7 @@ from accel_dask.errors import InvalidQuery
 from accel_dask.model.names import quoted_text
 from accel_dask.sql_dialects.postgres import types
 from accel_dask.sql_dialects.postgres.literals import zone_name
-from accel_dask.sql_dialects.postgres.sqlstate import not_served
+from accel_dask.sql_dialects.postgres.sqlstate import not_supported
 from accel_dask.sql_dialects.postgres.translate.casts import convert, in_zone
 from accel_dask.sql_dialects.postgres.translate.context import Context
 from accel_dask.sql_dialects.postgres.translate.signatures import declare
@@ -82,7 +82,7 @@ def _unit(unit: Value, supported: Sequence[str]) -> str | None:
     text = unit.known("a date or time unit")
     name = text and text.lower().removesuffix("s")
     if name is not None and name not in supported:
-        raise not_served(f"the unit {text} for this type", f"use one of {', '.join(supported)}")
+        raise not_supported(f"the unit {text} for this type", f"use one of {', '.join(supported)}")
     return name
 
 
@@ -96,7 +96,7 @@ def _zone(zone: Value) -> str | None:
     try:
         return None if text is None else zone_name(text)
     except ValueError as error:
-        raise not_served(f"the time zone {text}", str(error)) from error
+        raise not_supported(f"the time zone {text}", str(error)) from error
 
 
 def _at_time_zone(_: Context, zone: Value, value: Value) -> Value:
@@ -291,7 +291,7 @@ def _formatted(found: re.Match[str], moment: str) -> str:
         digits = f"strftime({moment}, '{_DIGIT_CODES[code]}')"
         return f"CAST({digits} AS INTEGER)" if is_unpadded and code not in ("MS", "US") else digits
     if code not in _WORD_CODES:
-        raise not_served(
+        raise not_supported(
             f"{found[0]} in a format string",
             f"use {', '.join([*_DIGIT_CODES, *_WORD_CODES, *_COMPUTED_CODES])}, or literal text "
             "in double quotes",
@@ -313,7 +313,7 @@ def _parsed(kind: PgType, context: Context, text: Value, pattern: Value) -> Valu
         for found in _FORMAT.finditer(known[:100])
     ]
     if not all(pieces) or "%" in known or "%Y" not in pieces:
-        raise not_served(
+        raise not_supported(
             f"parsing with the format {known}",
             f"use a format with YYYY and any of {', '.join(_PARSE_CODES)}",
         )
@@ -329,7 +329,7 @@ def _series(context: Context, start: Value, stop: Value, step: Value | None = No
     if step and start.type == types.TIMESTAMPTZ:
         is_local = context.zone != "UTC" and re.search("month|day", step.text or "")
         if is_local or not _has_one_unit(step):
-            raise not_served(
+            raise not_supported(
                 f"a timestamptz series with this step in the time zone {context.zone}",
                 "cast the bounds to timestamp",
             )
@@ -338,7 +338,7 @@ def _series(context: Context, start: Value, stop: Value, step: Value | None = No
 
 
 _TIMESTAMPS: Final = "timestamp timestamptz"
-MOMENTS: Final = (
+DATETIME_FUNCTIONS: Final = (
     *declare("+", "T interval; interval T", partial(_shifted, "+"), f"date time {_TIMESTAMPS}"),
     *declare("-", "T interval", partial(_shifted, "-"), f"date time {_TIMESTAMPS}"),
     *declare("+ -", "date int4 > date", "({0} {name} CAST({1} AS INTEGER))"),

@@ -8,7 +8,7 @@ from dataclasses import replace
 from typing import Final
 
 from accel_dask.sql_dialects.postgres import types
-from accel_dask.sql_dialects.postgres.sqlstate import State, not_served
+from accel_dask.sql_dialects.postgres.sqlstate import State, not_supported
 from accel_dask.sql_dialects.postgres.syntax.tree import (
     Call,
     Case,
@@ -123,7 +123,7 @@ class Expressions:
         self._unnested.clear()
         value = self.value(node)
         if any(one.sql not in value.sql for one in self._unnested):
-            raise not_served(
+            raise not_supported(
                 "a set-returning function whose values are not used", "call the function in FROM"
             )
         return value
@@ -152,7 +152,7 @@ class Expressions:
             case Subquery():
                 value = self._subquery_value(node)
             case _:
-                raise not_served("a whole row as a value", "list the columns of the row")
+                raise not_supported("a whole row as a value", "list the columns of the row")
         context.spend(len(value.sql) + 50)
         return value.opaque if self._is_opaque else value
 
@@ -209,7 +209,7 @@ class Expressions:
         if count.is_constant:
             return constant(None if count.text is None else count.text + unit, types.INTERVAL)
         if count.type not in (*types.INTEGERS, types.NUMERIC) or count.type.scale:
-            raise not_served(
+            raise not_supported(
                 "a cast of this string to interval", "multiply instead, as in n * INTERVAL '1 day'"
             )
         return operate(self._context, "*", (count, constant(f"1{unit}", types.INTERVAL)))
@@ -244,7 +244,7 @@ class Expressions:
                 )
                 return self.value(Operation("and" if node.operator == "=" else "or", pairs))
             case "row" | ".", _:
-                raise not_served(
+                raise not_supported(
                     "a row as a value",
                     "compare the columns individually, or access a struct field as "
                     "address->>'city'",
@@ -274,7 +274,7 @@ class Expressions:
             return null(types.BOOL)
         if right.items is None:
             if self._unmovable > unmovable:
-                raise not_served(
+                raise not_supported(
                     f"{node.quantifier} over an array computed from a window function or count(*)",
                     "compute the array in a subquery",
                 )
@@ -298,7 +298,7 @@ class Expressions:
 
     def _compare_with_subquery(self, node: Quantified, left: Value, rows: Relation) -> Value:
         if node.operator not in COMPARISONS:
-            raise not_served(f"{node.operator} {node.quantifier} with a subquery", "use EXISTS")
+            raise not_supported(f"{node.operator} {node.quantifier} with a subquery", "use EXISTS")
         alias = self._context.new_alias()
         column = rows.seen_as(alias)[0].value
         left, right = comparable(self._context, (left, column))
@@ -380,7 +380,7 @@ class Expressions:
             len(node.arguments),
             len(node.within_group),
         ) != (1, 1):
-            raise not_served(
+            raise not_supported(
                 f"{node.name} WITHIN GROUP", "use GROUP BY with ORDER BY count(*) DESC"
             )
         key = node.within_group[0]
@@ -432,7 +432,7 @@ class Expressions:
         if window.frame[0] == "range" and window.order:
             kind = self.value(window.order[0].value).type
             if kind == types.TIMESTAMPTZ and self._context.zone != "UTC":
-                raise not_served(
+                raise not_supported(
                     f"a RANGE frame over timestamptz in the time zone {self._context.zone}",
                     "order the window by a timestamp without time zone",
                 )

@@ -11,7 +11,7 @@ from functools import partial
 from typing import Final
 
 from accel_dask.sql_dialects.postgres import types
-from accel_dask.sql_dialects.postgres.sqlstate import not_served
+from accel_dask.sql_dialects.postgres.sqlstate import not_supported
 from accel_dask.sql_dialects.postgres.translate.casts import (
     common_type,
     convert,
@@ -86,7 +86,7 @@ def arithmetic(context: Context, operator: str, left: Value, right: Value) -> Va
 
 def _remainder(left: Value, right: Value, kind: PgType) -> Value:
     if kind != types.NUMERIC:
-        raise not_served(
+        raise not_supported(
             "the % operator for a float or a quotient", "cast the operands to numeric(38, 6)"
         )
     # DuckDB would use doubles for decimals that do not fit a common type.
@@ -177,7 +177,7 @@ def _modulo(context: Context, left: Value, right: Value) -> Value:
     return arithmetic(context, "%", left, right)
 
 
-NUMBERS: Final = (
+NUMERIC_FUNCTIONS: Final = (
     *declare("-", "T > same", "(- {0})", f"{_INTEGERS} numeric float4 {_DOUBLES} interval"),
     *declare("+", "T > same", "{0}", f"{_INTEGERS} numeric float4 {_DOUBLES}"),
     *declare("abs @", "T > same", "abs({0})", f"{_INTEGERS} numeric float4 {_DOUBLES}"),

@@ -8,7 +8,7 @@ from typing import Final, assert_never
 
 from accel_dask.errors import InvalidQuery
 from accel_dask.sql_dialects.postgres import types
-from accel_dask.sql_dialects.postgres.sqlstate import State, not_served
+from accel_dask.sql_dialects.postgres.sqlstate import State, not_supported
 from accel_dask.sql_dialects.postgres.syntax.tree import (
     Call,
     Expression,
@@ -81,7 +81,7 @@ def translate(query: QueryTree, context: Context) -> Translation:
         numbered = f"SELECT *, row_number() OVER () AS _0 FROM ({sql})"
         sql = f"SELECT {select_list(values)} FROM ({numbered}) AS {alias} ORDER BY _0"
     if context.reads_catalog and context.datasets:
-        raise not_served(
+        raise not_supported(
             "a query that reads both the system catalog and a dataset",
             "use two separate statements",
         )

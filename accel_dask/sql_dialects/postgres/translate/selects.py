@@ -9,7 +9,7 @@ from typing import Final
 
 from accel_dask.errors import InvalidQuery, QueryError, TextLimit
 from accel_dask.sql_dialects.postgres import types
-from accel_dask.sql_dialects.postgres.sqlstate import State, not_served
+from accel_dask.sql_dialects.postgres.sqlstate import State, not_supported
 from accel_dask.sql_dialects.postgres.syntax.tree import (
     Call,
     Constant,
@@ -66,7 +66,7 @@ class SelectWriter:
         for target in node.targets:
             self._add(target)
         if self._is_empty and expressions.scope.usage.aggregates and not node.groups:
-            raise not_served(
+            raise not_supported(
                 "an aggregate of this catalog table in a subquery",
                 "move the aggregate to the outer query",
             )
@@ -158,7 +158,7 @@ class SelectWriter:
         first: dict[str, int] = {}
         for key in _keys(self._node.groups):
             if (at := self._position(key)) and first.setdefault(self._group(key), at) != at:
-                raise not_served(
+                raise not_supported(
                     "the same expression as two keys of grouping sets",
                     "compute both keys in a subquery",
                 )

@@ -8,7 +8,7 @@ from typing import Final
 
 from accel_dask.model.names import quoted_text
 from accel_dask.sql_dialects.postgres import types
-from accel_dask.sql_dialects.postgres.sqlstate import not_served
+from accel_dask.sql_dialects.postgres.sqlstate import not_supported
 from accel_dask.sql_dialects.postgres.syntax.tokens import RESERVED, Kind, Tokens
 from accel_dask.sql_dialects.postgres.translate.casts import convert, unified
 from accel_dask.sql_dialects.postgres.translate.context import Context
@@ -38,7 +38,7 @@ def _regex(pattern: str, *, uses_match: bool = False) -> str:
     rejected if the caller uses the matched text, which it indicates with `uses_match`.
     """
     if uses_match and re.search(r"\||[*+?}]\?", re.sub(r"\\.|\[[^]]{1,99}\]", "x", pattern)):
-        raise not_served(
+        raise not_supported(
             "extracting or replacing the match of a pattern that contains | or *?",
             "use one call for each alternative, and [^x]* instead of .*?",
         )
@@ -51,7 +51,7 @@ def _regex(pattern: str, *, uses_match: bool = False) -> str:
         elif re.fullmatch(r"\\[^\Wnrtf_]|\[:\w+:\]|\(\?[^:i]", piece) or (
             in_class and piece[0] == "["
         ):
-            raise not_served(
+            raise not_supported(
                 f"{piece} in a regular expression", "use an explicit character class such as [^a-z]"
             )
         else:
@@ -96,7 +96,7 @@ def _replace_matches(_: Context, text: Value, *rest: Value) -> Value:
     groups = re.sub(r"\\.|\(\?|\[[^]]{1,99}\]", "", pattern).count("(")
     escapes = set(re.findall(r"(?s)\\(.?)", new)) - {"\\", *map(str, range(1, groups + 1))}
     if set(flags) - set("gi") or escapes:
-        raise not_served(
+        raise not_supported(
             "these flags or escapes in regexp_replace",
             r"it takes the flags g and i, and \1 for a group",
         )
@@ -175,7 +175,7 @@ def _array_position(context: Context, items: Value, item: Value) -> Value:
 def _array_to_string(_: Context, items: Value, separator: Value) -> Value:
     element = items.type.element
     if element is None or (element.category != "S" and element not in (*types.INTEGERS, types.OID)):
-        raise not_served(f"array_to_string of {items.type}", "use string_agg with unnest")
+        raise not_supported(f"array_to_string of {items.type}", "use string_agg with unnest")
     return composed(
         "CASE WHEN {0} IS NOT NULL AND {1} IS NOT NULL THEN coalesce(array_to_string({0}, {1}), "
         "'') END",
@@ -192,7 +192,9 @@ def _json_member(kind: PgType, _: Context, document: Value, key: Value) -> Value
     if key.type == types.INT4:
         path = f"$[{known.replace('-', '#-')}]"
     elif re.search(r'["\\]|^\*?$', known):
-        raise not_served("a JSON key that is empty, is * or contains a double quote or backslash")
+        raise not_supported(
+            "a JSON key that is empty, is * or contains a double quote or backslash"
+        )
     else:
         path = f'$."{known}"'
     name = "json_extract" if kind == types.JSON else "json_extract_string"
@@ -219,7 +221,7 @@ def _parse_ident(_: Context, name: Value) -> Value:
     return array([constant(part, types.TEXT) for part in parts], types.TEXT)
 
 
-TEXTS: Final = (
+STRING_FUNCTIONS: Final = (
     *(
         one
         for sign in ("~", "~*", "!~", "!~*")

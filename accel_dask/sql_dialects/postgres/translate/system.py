@@ -14,7 +14,7 @@ from accel_dask.sql_dialects.postgres.catalog.contents import (
     TENANT_SCHEMA,
 )
 from accel_dask.sql_dialects.postgres.settings import SERVER_VERSION, searches, setting
-from accel_dask.sql_dialects.postgres.sqlstate import not_served
+from accel_dask.sql_dialects.postgres.sqlstate import not_supported
 from accel_dask.sql_dialects.postgres.translate.context import Context
 from accel_dask.sql_dialects.postgres.translate.values import (
     Value,
@@ -152,7 +152,7 @@ def _session_function(context: Context, name: str, arguments: Sequence[Value]) -
             return constant(setting(settings, text), types.TEXT)
         case "set_config", [key, value, _]:
             if not key.text or setting(settings, key.text) != value.text:
-                raise not_served("set_config() as part of a larger query", "use SET")
+                raise not_supported("set_config() as part of a larger query", "use SET")
             return constant(value.text, types.TEXT)
         case _:
             return None

@@ -24,7 +24,7 @@ from accel_dask.sql_dialects.postgres.literals import (
     read_moment,
     read_number,
 )
-from accel_dask.sql_dialects.postgres.sqlstate import State, not_served
+from accel_dask.sql_dialects.postgres.sqlstate import State, not_supported
 from accel_dask.sql_dialects.postgres.types import PgType
 
 MAX_ITEMS: Final = 10_000
@@ -85,7 +85,7 @@ class Value:
             UnsupportedQuery: If the value is not a constant.
         """
         if not self.is_constant:
-            raise not_served(f"{what} that is not a constant", "use a constant or a parameter")
+            raise not_supported(f"{what} that is not a constant", "use a constant or a parameter")
         return self.text
 
     @property
@@ -112,7 +112,9 @@ def composed(template: str, kind: PgType, *operands: Value, **pieces: str) -> Va
         )
     for at, text in enumerate(fragments):
         if "random()" in text and template.count(f"{{{at}}}") > 1:
-            raise not_served("random() in this position", "compute the random value in a subquery")
+            raise not_supported(
+                "random() in this position", "compute the random value in a subquery"
+            )
     if (
         operands
         and operands[0].template == template

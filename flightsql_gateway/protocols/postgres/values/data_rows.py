@@ -10,7 +10,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from accel_dask.sql_dialects.postgres import types
-from accel_dask.sql_dialects.postgres.sqlstate import not_served
+from accel_dask.sql_dialects.postgres.sqlstate import not_supported
 from accel_dask.sql_dialects.postgres.types import PgType
 from flightsql_gateway.protocols.postgres.values.binary_format import binary_cells
 from flightsql_gateway.protocols.postgres.values.text_format import text_cells
@@ -47,7 +47,7 @@ def data_rows(batch: pa.RecordBatch, columns: Sequence[types.Field], zone: str) 
         try:
             column = _conformed(values, kind)
         except (pa.ArrowInvalid, pa.ArrowNotImplementedError) as error:
-            raise not_served(
+            raise not_supported(
                 f"column {name}, which has {values.type} that is no {kind},", f"cast it: ::{kind}"
             ) from error
         cells.append(binary_cells(column, kind) if is_binary else text_cells(column, kind, zone))

@@ -11,7 +11,7 @@ import pyarrow.compute as pc
 from numpy.typing import NDArray
 
 from accel_dask.sql_dialects.postgres import types
-from accel_dask.sql_dialects.postgres.sqlstate import not_served
+from accel_dask.sql_dialects.postgres.sqlstate import not_supported
 from accel_dask.sql_dialects.postgres.types import PgType
 from flightsql_gateway.protocols.rows.text import as_text, concat, interval_parts, joined_items
 
@@ -65,7 +65,7 @@ def _moments(column: pa.Array, kind: PgType, zone: str) -> pa.Array:
     if (pc.min(ticks).as_py() or 0) < first and pc.any(
         pc.match_substring_regex(text, r"^(-\d|0000)")
     ).as_py():
-        raise not_served("a date before the year 1 in the text format")
+        raise not_supported("a date before the year 1 in the text format")
     if kind == types.DATE:
         return text
     if kind == types.TIMESTAMP:
