@@ -1,11 +1,11 @@
-"""What planning costs: cold, from the cache, with other values, and over executors that have a
-part each.
+"""Measures planning and translation: uncached, cached, with new literals, and distributed.
 
 `python benchmarks/planner.py` prints medians in milliseconds and fails above the limits.
 """
 
 from __future__ import annotations
 
+import datetime as dt
 import statistics
 import sys
 import time
@@ -20,11 +20,20 @@ from routes import executor_route
 from accel_dask.model.datasets.epoch import ShardSummary
 from accel_dask.model.datasets.snapshot import Column, ColumnStats
 from accel_dask.model.ids import DatasetId, EpochNumber, ShardId, TenantId
+from accel_dask.model.principal import Principal
 from accel_dask.model.routing import DatasetRoute, RoutingTable
 from accel_dask.model.serving.executor import Attachment
 from accel_dask.query_planner.cache.plans import PlanCache
 from accel_dask.query_planner.pipeline import plan_query, warm_up
 from accel_dask.query_planner.plan import PlanContext
+from accel_dask.sql_dialects.mysql.scope import Context as MySqlContext
+from accel_dask.sql_dialects.mysql.scope import Output, Relation
+from accel_dask.sql_dialects.mysql.translator import MySqlTranslator
+from accel_dask.sql_dialects.postgres.settings import initial_settings
+from accel_dask.sql_dialects.postgres.translate.context import Context as PostgresContext
+from accel_dask.sql_dialects.postgres.translate.context import Parameters
+from accel_dask.sql_dialects.postgres.translator import PostgresTranslator
+from flightsql_gateway.protocols.mysql.columns import sql_type
 
 TENANT, EPOCH = TenantId("acme"), EpochNumber(1)
 AGGREGATE: Final = (
@@ -42,7 +51,7 @@ CACHED_LIMIT_MS: Final = 0.15
 
 
 def context(shards: int, hosts: int) -> PlanContext:
-    """`flights` in so many shards, spread over so many executors; `airlines` on each of them."""
+    """Return a context with `flights` distributed over `hosts`, and `airlines` on every host."""
     flights = [ShardId(f"{index:032x}") for index in range(shards)]
     airlines = ShardId("f" * 32)
     executors = tuple(
@@ -98,13 +107,68 @@ def median_ms(work: Callable[[int], object], runs: int) -> float:
     return statistics.median(times)
 
 
+def lookup(number: int) -> str:
+    return f"SELECT day, delay FROM flights WHERE delay = {number * 7} AND carrier = 'c{number}'"
+
+
+def in_list(number: int) -> str:
+    items = ", ".join(f"'c{number + item}'" for item in range(1 + number % 10))
+    return f"SELECT day, delay FROM flights WHERE carrier IN ({items})"
+
+
+def date_range(number: int) -> str:
+    return AGGREGATE.replace("03-01", f"03-{1 + number % 28:02}").replace("= 0", f"= {number}")
+
+
+def new_literal_timings(plan_context: PlanContext) -> dict[str, float]:
+    """Time statements of a known form with new literals, natively and in each dialect."""
+    cache, postgres, mysql = PlanCache(), PostgresTranslator(), MySqlTranslator()
+    columns = plan_context.routing.datasets[DatasetId(TENANT, "flights")].columns
+    principal = Principal("ann", TENANT)
+    settings = initial_settings(principal)
+    relation = Relation("flights", tuple(Output(c.name, c.name, sql_type(c.type)) for c in columns))
+    mysql_context = MySqlContext(
+        table=lambda *_: relation, variable=lambda _: None, facts={}, now=dt.datetime.now(dt.UTC)
+    )
+
+    def from_postgres(sql: str) -> str:
+        session = PostgresContext(
+            principal=principal,
+            settings=settings,
+            process_id=1,
+            columns_of=lambda _: columns,
+            parameters=Parameters([], ()),
+        )
+        return postgres.translate(postgres.split(sql)[0].text, session).sql
+
+    def from_mysql(sql: str) -> str:
+        return mysql.translate(mysql.split(sql)[0], mysql_context).sql
+
+    def timing(translate: Callable[[str], str], statement: Callable[[int], str]) -> float:
+        statements = [statement(number) for number in range(2_000)]
+        return median_ms(lambda n: cache.plan(translate(statements[n]), plan_context), 2_000)
+
+    dialects = {"native": str, "PostgreSQL": from_postgres, "MySQL": from_mysql}
+    cases = {
+        "new number and string": lookup,
+        "also a new comment": lambda n: f"/* request {n} */ {lookup(n + 2_000)}",
+        "new IN list": in_list,
+        "new date": date_range,
+    }
+    return {
+        f"cached, {dialect}, {case}": timing(translate, statement)
+        for dialect, translate in dialects.items()
+        for case, statement in cases.items()
+    }
+
+
 def main() -> int:
     warm_up()
     small, spread, many = context(12, 1), context(12, 3), context(500, 4)
     cache = PlanCache()
     cold = median_ms(lambda n: plan_query(f"{AGGREGATE} OFFSET {n}", small), 300)
     cached = median_ms(lambda _: cache.plan(AGGREGATE, small), 2_000)
-    figures = {
+    timings = {
         "cold, one table, one executor": cold,
         "cached, one table, one executor": cached,
         "cached, other values, one executor": median_ms(
@@ -123,12 +187,13 @@ def main() -> int:
         "cold, CTE and join, 3 executors": median_ms(
             lambda n: plan_query(f"{JOIN} LIMIT {n}", spread), 300
         ),
+        **new_literal_timings(small),
     }
-    for name, value in figures.items():
+    for name, value in timings.items():
         print(f"{name:<45} {value:8.3f} ms")
     is_good = cold <= COLD_LIMIT_MS and cached <= CACHED_LIMIT_MS
-    kept = "kept" if is_good else "BROKEN"
-    print(f"limits: cold {COLD_LIMIT_MS} ms, cached {CACHED_LIMIT_MS} ms: {kept}")
+    outcome = "met" if is_good else "EXCEEDED"
+    print(f"limits: cold {COLD_LIMIT_MS} ms, cached {CACHED_LIMIT_MS} ms: {outcome}")
     return 0 if is_good else 1
 
 

@@ -287,3 +287,17 @@ def test_rollup_choice_depends_on_current_literals(
             expected, found = world.expected(asked), world.run(plan)
             assert (found.names, found.types) == (expected.names, expected.types)
             assert _rounded(found.rows) == _rounded(expected.rows)
+
+
+def test_cached_form_with_lists_and_strings_of_other_lengths(
+    worlds: tuple[SpreadWorld, ...],
+) -> None:
+    sql = (
+        "with n as (select carrier, count(*) as c from flights where carrier in ({}) group by 1) "
+        "select sum(c) from n join airlines using (carrier) where label <> '{}'"
+    )
+    for world in worlds[:2]:
+        cache = PlanCache()
+        for items, label in ("1", "a"), ("1, 2, 30", ""), ("2,3", 'it""s long'), ("100", "b"):
+            statement = sql.format(items, label)
+            assert cache.plan(statement, world.context) == plan_query(statement, world.context)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final
@@ -31,7 +30,8 @@ class KnownForm:
     def __init__(self, parsed: ParsedQuery, templates: TemplateCache) -> None:
         self.parsed: Final = parsed
         """The first statement of the form."""
-        self._tree_lock: Final = threading.Lock()
+        self._tree_token: Final = [True]
+        """Empty while a statement uses the tree. `pop` and `append` are atomic."""
         self._templates: Final = templates
         self._plans: FormPlans | None = None
 
@@ -71,12 +71,15 @@ class KnownForm:
     @contextmanager
     def _tree(self) -> Iterator[bool]:
         """Try to reserve the syntax tree without waiting, and yield whether that succeeded."""
-        is_acquired = self._tree_lock.acquire(blocking=False)
         try:
-            yield is_acquired
+            is_reserved = self._tree_token.pop()
+        except IndexError:
+            is_reserved = False
+        try:
+            yield is_reserved
         finally:
-            if is_acquired:
-                self._tree_lock.release()
+            if is_reserved:
+                self._tree_token.append(True)
 
     def _run_passes(
         self, sql: str, values: Values, plans: FormPlans | None, context: PlanContext

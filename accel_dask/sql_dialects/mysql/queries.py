@@ -52,7 +52,7 @@ def translate(tree: exp.Expr, context: Context) -> Relation:
         InvalidQuery, UnknownTable: If the query is also invalid in MySQL.
         TextLimit: If the query is too large or nested too deeply.
     """
-    translator = _Translator(context)
+    translator = QueryTranslator(context)
     try:
         return translator.query(tree, Scope(translator=translator), Use.STORED)
     except RecursionError as error:
@@ -67,7 +67,7 @@ class _From(NamedTuple):
     visible: Sequence[Named]
 
 
-class _Translator:
+class QueryTranslator:
     def __init__(self, context: Context) -> None:
         self.context = context
         self._numbers = itertools.count(1)

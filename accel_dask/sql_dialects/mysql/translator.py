@@ -5,16 +5,20 @@ from __future__ import annotations
 from collections.abc import Sequence
 from contextlib import nullcontext
 from dataclasses import replace
+from functools import partial
 from typing import NamedTuple
 
 from sqlglot import exp
 
+from accel_dask.sql_dialects.cache.translations import TranslationCache
 from accel_dask.sql_dialects.mysql.parse import marks, parse, statements
 from accel_dask.sql_dialects.mysql.queries import translate
 from accel_dask.sql_dialects.mysql.scope import Context, Output, Relation
+from accel_dask.sql_dialects.mysql.templates import NOT_INPUTS, translate_template
 from accel_dask.sql_dialects.mysql.values import Constant
 from accel_dask.sql_dialects.mysql.variables import NO_LIMIT
 from accel_dask.sql_text.cache import DEFAULT_BUDGET, CacheBudget, Turn
+from accel_dask.sql_text.forms import MYSQL
 
 
 class Description(NamedTuple):
@@ -27,11 +31,12 @@ class Description(NamedTuple):
 class MySqlTranslator:
     """Translates the statements of one tenant. Thread-safe.
 
-    The methods ignore `context.parameters`.
+    The results are cached by statement form. The methods ignore `context.parameters`, and enter
+    `turn` around parsing and translating, but not for a cache hit. `describe` is not cached.
     """
 
     def __init__(self, budget: CacheBudget = DEFAULT_BUDGET) -> None:
-        self._budget = budget
+        self._translations = TranslationCache[Context, Relation](budget, NOT_INPUTS, ["now"])
 
     def split(self, text: str) -> list[str]:
         """Return the statements of `text`, without comments but with the code in `/*! ... */`.
@@ -72,10 +77,24 @@ class MySqlTranslator:
         Raises:
             AccelError: If the query is invalid or not supported.
         """
+        form = MYSQL.form(text)
+        key, all_values = (form.key, row_limit, len(values)), [*MYSQL.values(form), *values]
+        if found := self._translations.find(key, all_values, context, turn):
+            return replace(found[1], sql=found[0])
         with turn():
             tree = parse(text)
             parameters = dict(zip(marks(tree), values, strict=True)) if values else {}
             if row_limit != NO_LIMIT and not tree.args.get("limit"):
                 tree = tree.copy()
                 tree.set("limit", exp.Limit(expression=exp.Literal.number(row_limit)))
-            return translate(tree, replace(context, parameters=parameters))
+            context = replace(context, parameters=parameters)
+            rows = translate(tree, context)
+            self._translations.learn(
+                key,
+                all_values,
+                context,
+                (rows.sql, replace(rows, sql="")),
+                partial(translate_template, tree, form, context),
+                len(text),
+            )
+            return rows

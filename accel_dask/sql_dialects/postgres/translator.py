@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Hashable, Mapping
 from contextlib import nullcontext
 from dataclasses import replace
+from functools import partial
 
 from accel_dask.errors import InvalidQuery
-from accel_dask.sql_dialects.postgres.syntax.statements import parse
+from accel_dask.sql_dialects.cache.translations import TranslationCache
+from accel_dask.sql_dialects.postgres.syntax.statements import MAX_TEXT, WHITESPACE, parse
 from accel_dask.sql_dialects.postgres.syntax.tree import (
     Declare,
     QueryText,
@@ -15,34 +17,70 @@ from accel_dask.sql_dialects.postgres.syntax.tree import (
     SessionCall,
     Statement,
 )
+from accel_dask.sql_dialects.postgres.templates import (
+    NOT_INPUTS,
+    Metadata,
+    translate_template,
+    with_metadata,
+)
 from accel_dask.sql_dialects.postgres.translate.context import Context
 from accel_dask.sql_dialects.postgres.translate.queries import (
     Translation,
     session_function,
     translate,
 )
-from accel_dask.sql_text.cache import DEFAULT_BUDGET, BoundedCache, CacheBudget, Turn
+from accel_dask.sql_text.cache import (
+    DEFAULT_BUDGET,
+    TREE_BYTES_PER_CHARACTER,
+    BoundedCache,
+    CacheBudget,
+    Turn,
+)
+from accel_dask.sql_text.forms import MAX_LENGTH, POSTGRES, Form
 
 
 class PostgresTranslator:
-    """Translates the statements of one tenant. Thread-safe."""
+    """Translates the statements of one tenant, and caches the results by form. Thread-safe.
+
+    The methods enter `turn` around parsing and translating, but not for a cache hit.
+    """
 
     def __init__(self, budget: CacheBudget = DEFAULT_BUDGET) -> None:
-        self._trees: BoundedCache[str, QueryTree] = BoundedCache(budget)
+        self._translations = TranslationCache[Context, Metadata](budget.split(2), NOT_INPUTS)
+        self._scripts = BoundedCache[str, tuple[Statement, ...]](budget.split(8))
+        """The texts that are not just one query."""
+        self._query_forms = BoundedCache[Hashable, bool](budget.split(8))
+        """The keys of the forms that are just one query."""
+        self._trees = BoundedCache[str, QueryTree](budget.split(4))
+        """Saves `translate` from parsing a query again after `split`."""
+        self._last_form = "", POSTGRES.form("")
 
     def split(self, text: str, turn: Turn = nullcontext) -> tuple[Statement, ...]:
         """Return the statements of `text`, after checking the syntax of all of them.
+
+        For a single query of a known form, an invalid literal is only reported by `translate`.
 
         Raises:
             QueryError: If a statement is invalid, writes or is not supported, or `text` is too
                 long.
             RecursionError: If a statement is nested too deeply.
         """
+        query = text.lstrip(WHITESPACE).rstrip(WHITESPACE + ";")
+        key = self._form(query).key
+        if len(text) <= MAX_TEXT and self._query_forms.get(key):
+            return (QueryText(query),)
+        if (statements := self._scripts.get(text)) is not None:
+            return statements
         with turn():
             statements, trees = parse(text)
-            for query, tree in trees.items():
-                self._trees.put(query, tree, 100 * len(query))
-            return tuple(_with_session_calls(statement, trees) for statement in statements)
+            statements = tuple(_with_session_calls(statement, trees) for statement in statements)
+        if statements != (QueryText(query),):
+            self._scripts.put(text, statements, TREE_BYTES_PER_CHARACTER * len(text))
+            return statements
+        self._query_forms.put(key, value=True, size=2 * len(query))
+        if text.startswith(query):  # Otherwise the offsets in the tree do not apply to `query`.
+            self._trees.put(query, trees[query], TREE_BYTES_PER_CHARACTER * len(query))
+        return statements
 
     def translate(self, text: str, context: Context, turn: Turn = nullcontext) -> Translation:
         """Translate the query `text` to DuckDB's SQL.
@@ -54,8 +92,36 @@ class PostgresTranslator:
             AccelError: If `text` is not exactly one valid and supported query.
             RecursionError: If the query is nested too deeply.
         """
+        form, parameters = self._form(text), context.parameters
+        kinds, texts = tuple(parameters.kinds), parameters.texts
+        values = [*POSTGRES.values(form), *(texts or ())]
+        key = form.key, texts is None, len(values), *[(kind.name, kind.engine) for kind in kinds]
+        if found := self._translations.find(key, values, context, turn):
+            sql, (translation, datasets, inferred) = found
+            context.datasets.update(datasets)
+            context.reads_catalog, parameters.kinds[:] = translation.reads_catalog, inferred
+            return replace(translation, sql=sql)
         with turn():
-            return translate(self._trees.get(text) or _parse_query(text), context)
+            tree = self._trees.get(form.text) or _parse_query(form.text)
+            translation = translate(tree, context)
+            self._translations.learn(
+                key,
+                values,
+                context,
+                with_metadata(translation, context),
+                partial(translate_template, tree, form, context, kinds),
+                len(text),
+            )
+            return translation
+
+    def _form(self, text: str) -> Form:
+        """Return the form of `text`. `translate` usually needs the form that `split` just found."""
+        last_text, form = self._last_form
+        if text != last_text:
+            form = POSTGRES.form(text)
+            if len(text) <= MAX_LENGTH:
+                self._last_form = text, form
+        return form
 
 
 def _parse_query(text: str) -> QueryTree:

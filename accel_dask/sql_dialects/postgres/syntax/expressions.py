@@ -182,8 +182,8 @@ class ExpressionParser:
             return self._suffixed(self._primary())
         operator = tokens.next()
         match self.expression(_SIGN if operator in ("+", "-") else _OTHER):
-            case Constant(str(text), "number") if operator == "-":
-                return Constant(f"-{text}".removeprefix("--"), "number")
+            case Constant(str(text), "number", offset) if operator == "-":
+                return Constant(f"-{text}".removeprefix("--"), "number", offset)
             case operand:
                 return Operation(operator, (operand,))
 
@@ -204,7 +204,8 @@ class ExpressionParser:
         tokens = self._tokens
         match tokens.peek().kind:
             case Kind.STRING | Kind.NUMBER as kind:
-                return Constant(tokens.next(), kind.value)
+                offset = tokens.offset
+                return Constant(tokens.next(), kind.value, offset)
             case Kind.PARAMETER:
                 return Parameter(int(tokens.next()))
             case _ if tokens.take("("):
@@ -241,14 +242,14 @@ class ExpressionParser:
         has_multiword_type = tokens.key(1) in ("with", "without", "precision", "varying")
         if not tokens.has_name or not (has_multiword_type or tokens.peek(1).kind is Kind.STRING):
             return None
-        to, text = self._type_name(), tokens.next(Kind.STRING)
+        to, offset, text = self._type_name(), tokens.offset, tokens.next(Kind.STRING)
         if to.name == "interval" and (
             unit := tokens.take("year", "month", "day", "hour", "minute", "second")
         ):
             if not text.lstrip("+-").isdecimal():
                 raise not_supported("this form of INTERVAL", "use INTERVAL '1 day 2 hours'")
-            text = f"{text} {unit}"
-        return Cast(Constant(text), to)
+            return Cast(Constant(f"{text} {unit}"), to)
+        return Cast(Constant(text, offset=offset), to)
 
     def _named(self) -> Expression:
         tokens = self._tokens

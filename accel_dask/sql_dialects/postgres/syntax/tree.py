@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from typing import Any
 
 from accel_dask.sql_dialects.postgres.types import Field
 
@@ -12,6 +14,16 @@ class Constant:
     text: str | None
     kind: str = "string"
     """One of `string`, `number` and `boolean`. Untyped constants, including NULL, are `string`."""
+    offset: int = field(default=-1, compare=False)
+    """The offset of its token in the SQL text, or -1 if the parser derived the constant."""
+
+
+@dataclass(frozen=True, slots=True)
+class Deferred:
+    """A predicate that the translation cache has taken over. The parser never produces one."""
+
+    translate: Callable[[Any], Any]
+    """Takes the `Expressions` of the clause and returns a `Value`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -230,7 +242,17 @@ class Release:
 
 
 Expression = (
-    Constant | Parameter | Name | Star | Cast | Operation | Quantified | Call | Case | Subquery
+    Constant
+    | Parameter
+    | Name
+    | Star
+    | Cast
+    | Operation
+    | Quantified
+    | Call
+    | Case
+    | Subquery
+    | Deferred
 )
 Statement = (
     QueryText | SessionCall | Explain | Show | Set | TransactionControl | Declare | Fetch | Release

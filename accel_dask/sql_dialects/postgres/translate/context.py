@@ -49,6 +49,10 @@ class Context:
     def zone(self) -> str:
         return self.settings["timezone"]
 
+    @property
+    def has_aliases(self) -> bool:
+        return self._aliases > 0
+
     def new_alias(self) -> str:
         """Return a new table alias.
 

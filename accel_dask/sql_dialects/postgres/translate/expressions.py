@@ -14,6 +14,7 @@ from accel_dask.sql_dialects.postgres.syntax.tree import (
     Case,
     Cast,
     Constant,
+    Deferred,
     Expression,
     Name,
     Operation,
@@ -137,6 +138,8 @@ class Expressions:
                 value = constant(text, types.BOOL if kind == "boolean" else types.UNKNOWN)
             case Parameter(index):
                 value = self._parameter(index)
+            case Deferred():
+                value = node.translate(self)
             case Name(parts):
                 value = self.scope.column(parts)
             case Cast(inner, to):

@@ -1,0 +1,1 @@
+"""The translation cache that both dialects use. The entry point is `translations`."""

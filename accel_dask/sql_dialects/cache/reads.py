@@ -1,0 +1,116 @@
+"""Records what a translation reads from its context, so that a cache can check it again.
+
+Every attribute is recorded unless it is excluded by name. A translation rule that starts to depend
+on another part of the context therefore cannot make a cached translation wrong.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping, Sequence, Set
+from dataclasses import is_dataclass
+from operator import attrgetter
+from typing import Any, Final, TypeVar, cast
+
+from accel_dask.errors import AccelError
+
+_C = TypeVar("_C")
+_MISSING: Final = object()
+
+Reads = Sequence[tuple[Callable[[Any], object], object]]
+"""Functions that read from a context, each with the result that it must have."""
+
+
+def are_unchanged(reads: Reads, context: object) -> bool:
+    """Return whether `context` gives the recorded result for each of `reads`."""
+    try:
+        for read, expected in reads:
+            found = read(context)
+            if found is not expected and (type(found) is not type(expected) or found != expected):
+                return False
+    except AccelError:  # The translation raises it again, unless it finds another error first.
+        return False
+    return True
+
+
+class ReadLog:
+    """The reads of one translation, in order and without repetitions."""
+
+    def __init__(self, excluded: Set[str]) -> None:
+        """Create a log that ignores the attributes in `excluded`, which are not inputs."""
+        self.excluded: Final = excluded
+        self._reads: dict[tuple[object, ...], tuple[Callable[[Any], object], object]] = {}
+        self.is_repeatable = True
+        """False if a read failed or gave different results."""
+
+    @property
+    def reads(self) -> Reads:
+        return tuple(self._reads.values())
+
+    def has_read(self, path: str) -> bool:
+        return (path,) in self._reads
+
+    def observe(self, context: _C) -> _C:
+        """Return a proxy for `context` that records its use in this log."""
+        return cast("_C", _Observed(context, "", self))
+
+    def add(self, key: tuple[object, ...], read: Callable[[Any], object], result: object) -> None:
+        self.is_repeatable &= self._reads.setdefault(key, (read, result))[1] == result
+
+
+class _Observed:
+    """A proxy for a context, or for a record in it."""
+
+    def __init__(self, target: object, prefix: str, log: ReadLog) -> None:
+        self.__dict__["_observed"] = target, prefix, log
+
+    def __setattr__(self, name: str, value: object) -> None:
+        setattr(self._observed[0], name, value)
+
+    def __getattr__(self, name: str) -> Any:
+        target, prefix, log = self.__dict__["_observed"]
+        value, path = getattr(target, name), prefix + name
+        if path in log.excluded:
+            return value
+        if isinstance(value, Mapping):
+            return _ObservedMapping(value, path, log)
+        if callable(value):
+            return _observed_function(value, path, log)
+        if is_dataclass(value):
+            return _Observed(value, f"{path}.", log)
+        log.add((path,), attrgetter(path), value)
+        return value
+
+
+class _ObservedMapping(Mapping[object, object]):
+    def __init__(self, target: Mapping[object, object], path: str, log: ReadLog) -> None:
+        self._target, self._path, self._log = target, path, log
+
+    def __getitem__(self, key: object) -> object:
+        get, value = attrgetter(self._path), self._target.get(key, _MISSING)
+        self._log.add((self._path, key), lambda context: get(context).get(key, _MISSING), value)
+        return self._target[key]
+
+    def __iter__(self) -> Iterator[object]:
+        get = attrgetter(self._path)
+        self._log.add((self._path,), lambda context: list(get(context)), list(self._target))
+        return iter(self._target)
+
+    def __len__(self) -> int:
+        return sum(1 for _ in self)
+
+
+def _observed_function(
+    function: Callable[..., object], path: str, log: ReadLog
+) -> Callable[..., object]:
+    get = attrgetter(path)
+
+    def call(*arguments: object) -> object:
+        try:
+            result = function(*arguments)
+        except BaseException:
+            log.is_repeatable = False
+            raise
+        log.add((path, *arguments), lambda context: get(context)(*arguments), result)
+        return result
+
+    return call

@@ -1,0 +1,218 @@
+"""Caches translations by statement form, without knowledge of the translation rules.
+
+A translation can depend on any literal in any way, so literals are never substituted in translated
+SQL. Instead, a query is translated a second time with each predicate of its WHERE clauses replaced
+by an opaque Boolean marker. The resulting template cannot depend on the values in those predicates,
+and is stored only if it reproduces the ordinary translation. A cache hit translates the predicates
+whose values changed, with the ordinary rules. All other literals and parameters are part of the
+key, and everything that was read from the context is checked again.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections import Counter
+from collections.abc import Callable, Hashable, Iterable, Sequence, Set
+from contextlib import nullcontext, suppress
+from typing import Final, Generic, NamedTuple, TypeVar
+
+from accel_dask.errors import AccelError, QueryCancelled, QueryError
+from accel_dask.query_planner.log_privacy import without_text
+from accel_dask.sql_dialects.cache.conditions import (
+    Condition,
+    Term,
+    Values,
+    condition_of,
+    identity,
+)
+from accel_dask.sql_dialects.cache.reads import ReadLog, Reads, are_unchanged
+from accel_dask.sql_text.cache import (
+    MAX_INLINE_LENGTH,
+    TREE_BYTES_PER_CHARACTER,
+    BoundedCache,
+    CacheBudget,
+    Turn,
+)
+from accel_dask.sql_text.forms import MAX_LENGTH
+from accel_dask.sql_text.templates import SqlTemplate, marker
+
+log = logging.getLogger(__name__)
+
+_C = TypeVar("_C")
+_R = TypeVar("_R")
+
+_MAX_VARIANTS: Final = 4
+"""The number of templates with the same key, for different contexts."""
+_TEMPLATE_BYTES: Final = 4096
+"""The estimated size of a template without its SQL and its conditions."""
+
+
+class TemplateBuilder(Generic[_C]):
+    """Collects the reads and the conditions while a dialect translates a query into a template."""
+
+    def __init__(self, context: _C, values: Values, excluded: Set[str], *, defers: bool) -> None:
+        self.defers: Final = defers
+        """Whether predicates are to be passed to `defer`."""
+        self.log: Final = ReadLog(excluded)
+        self.conditions: Final[list[Condition[_C]]] = []
+        self.uses: Final = Counter[int]()
+        """How often each slot occurs in the whole query. The dialect must fill this in."""
+        self._context, self._values = context, values
+        self._deferred: dict[Hashable, Sequence[int]] = {}
+        self._rejected: set[int] = set()
+
+    def defer(
+        self, key: Hashable, slots: Sequence[int], resolve: Callable[[], Term[_C]]
+    ) -> str | None:
+        """Return the SQL that stands for a predicate, or None if it must be translated in place.
+
+        Args:
+            key: Identifies the predicate, which the rules may translate more than once.
+            slots: The slot of each literal and parameter in the predicate.
+            resolve: Resolves the columns of the predicate.
+        """
+        condition, distinct = None, tuple(dict.fromkeys(slots))
+        with suppress(QueryError):
+            reads = ReadLog(self.log.excluded)
+            condition = condition_of(resolve(), distinct, self._context, self._values, reads)
+        if condition is None:
+            self._rejected.update(slots)
+            return None
+        self._deferred[key] = slots
+        self.conditions.append(condition)
+        return marker(len(self.conditions) - 1)
+
+    def fixed_slots(self) -> tuple[int, ...]:
+        """Return the slots that are used anywhere but in deferred predicates."""
+        deferred = Counter(slot for slots in self._deferred.values() for slot in slots)
+        free = {slot for slot, count in deferred.items() if count == self.uses[slot]}
+        free -= self._rejected
+        return tuple(slot for slot in range(len(self._values)) if slot not in free)
+
+
+class _Template(NamedTuple, Generic[_C, _R]):
+    sql: SqlTemplate
+    conditions: Sequence[Condition[_C]]
+    """The condition for each slot of `sql`."""
+    reads: Reads
+    metadata: _R
+    size: int
+
+
+class TranslationCache(Generic[_C, _R]):
+    """The translations of one dialect, whose context has the type `_C`. Thread-safe.
+
+    A translation is a pair of SQL and metadata of type `_R`, such as the result columns.
+    """
+
+    def __init__(
+        self, budget: CacheBudget, excluded: Set[str], volatile: Iterable[str] = ()
+    ) -> None:
+        """Create an empty cache.
+
+        Args:
+            budget: The capacity.
+            excluded: The attributes of a context that are not inputs, or are covered by the key.
+            volatile: The attributes of a context that differ for every statement.
+        """
+        self._excluded, self._volatile = excluded, tuple(volatile)
+        self._fixed = BoundedCache[Hashable, tuple[int, ...] | bool](budget.split(4))
+        """The slots whose values complete each key, or False if the form cannot be cached."""
+        self._templates = BoundedCache[Hashable, tuple[_Template[_C, _R], ...]](
+            CacheBudget(budget.entries, budget.bytes * 3 // 4)
+        )
+
+    def find(self, key: Hashable, values: Values, context: _C, turn: Turn) -> tuple[str, _R] | None:
+        """Return the translation for `values`, or None if the query must be translated.
+
+        `turn` is entered only if unusually long conditions must be translated.
+        """
+        fixed = self._fixed.get(key)
+        if not isinstance(fixed, tuple):
+            return None
+        for template in self._templates.get((key, fixed, identity(values, fixed))) or ():
+            if are_unchanged(template.reads, context):
+                sql = _filled(template, values, context, turn)
+                return None if sql is None else (sql, template.metadata)
+        return None
+
+    def learn(
+        self,
+        key: Hashable,
+        values: Values,
+        context: _C,
+        expected: tuple[str, _R],
+        translate: Callable[[TemplateBuilder[_C]], tuple[str, _R]],
+        length: int,
+    ) -> None:
+        """Store a template of a query, if one reproduces its ordinary translation.
+
+        Args:
+            key: The statement form, and any other input that `translate` does not record.
+            values: The values of the literals and parameters.
+            context: The context of the query.
+            expected: The ordinary translation.
+            translate: Translates the query again, reporting to the given builder.
+            length: The length of the query in characters.
+        """
+        if not self._is_worthwhile(key, values, length):
+            return
+        for defers in (True, False) if length <= MAX_LENGTH else (False,):
+            builder = TemplateBuilder(context, values, self._excluded, defers=defers)
+            try:
+                sql, metadata = translate(builder)
+            except QueryCancelled:
+                raise
+            except (AccelError, RecursionError):
+                continue
+            except Exception as error:  # A bug here must not fail the query, which is translated.
+                log.exception(
+                    "Failed to create a translation template.", exc_info=without_text(error)
+                )
+                continue
+            template, firsts = SqlTemplate.parse(sql), [c.first_sql for c in builder.conditions]
+            is_valid = builder.log.is_repeatable and all(n < len(firsts) for n in template.slots)
+            if is_valid and (template.fill(firsts), metadata) == expected:
+                if any(map(builder.log.has_read, self._volatile)):
+                    self._fixed.put(key, value=False, size=2 * length)
+                    return
+                fixed = builder.fixed_slots()
+                full_key = key, fixed, identity(values, fixed)
+                size = _TEMPLATE_BYTES + 2 * (length + len(sql) + len(full_key[2]))
+                size += TREE_BYTES_PER_CHARACTER * sum(map(len, firsts))
+                new = _Template(template, builder.conditions, builder.log.reads, metadata, size)
+                variants = (new, *(self._templates.get(full_key) or ()))[:_MAX_VARIANTS]
+                self._fixed.put(key, fixed, 2 * length)
+                self._templates.put(full_key, variants, sum(one.size for one in variants))
+                return
+
+    def _is_worthwhile(self, key: Hashable, values: Values, length: int) -> bool:
+        """Return whether to build a template, which costs more than a translation.
+
+        If a known form has new fixed values, as when a client pages with OFFSET, they must recur.
+        """
+        fixed = self._fixed.get(key)
+        if not isinstance(fixed, tuple):
+            return fixed is None
+        full_key = key, fixed, identity(values, fixed)
+        if self._templates.get(full_key) is not None:
+            return True
+        self._templates.put(full_key, (), 2 * (length + len(full_key[2])))
+        return False
+
+
+def _filled(template: _Template[_C, _R], values: Values, context: _C, turn: Turn) -> str | None:
+    conditions = template.conditions
+    texts = [condition.known_sql(context, values) or "" for condition in conditions]
+    if not all(texts):
+        changed = [(n, conditions[n]) for n, text in enumerate(texts) if not text]
+        work = sum(len(c.first_sql) + len(identity(values, c.slots)) for _, c in changed)
+        with turn() if work > MAX_INLINE_LENGTH else nullcontext():
+            try:
+                for number, condition in changed:
+                    texts[number] = condition.term.translate(context, values, None) or ""
+            except (AccelError, RecursionError):  # The ordinary translation decides the error.
+                return None
+        if not all(texts):
+            return None
+    return template.sql.fill(texts)

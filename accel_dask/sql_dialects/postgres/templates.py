@@ -1,0 +1,259 @@
+"""Translates a PostgreSQL query into a template for the translation cache."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field, is_dataclass, replace
+from typing import Any, Final, NamedTuple
+
+from accel_dask.errors import InvariantViolated
+from accel_dask.model.datasets.snapshot import Column
+from accel_dask.sql_dialects.cache.conditions import (
+    INTEGER_LITERALS,
+    STRING_LITERALS,
+    STRINGS,
+    Values,
+    Verbatim,
+    integers,
+)
+from accel_dask.sql_dialects.cache.translations import TemplateBuilder
+from accel_dask.sql_dialects.postgres import types
+from accel_dask.sql_dialects.postgres.syntax.tree import (
+    Constant,
+    Deferred,
+    Expression,
+    Name,
+    Operation,
+    Parameter,
+    QueryTree,
+    Select,
+    Subquery,
+)
+from accel_dask.sql_dialects.postgres.translate.context import Context, Parameters
+from accel_dask.sql_dialects.postgres.translate.expressions import Expressions
+from accel_dask.sql_dialects.postgres.translate.queries import Translation, translate
+from accel_dask.sql_dialects.postgres.translate.scope import Relation, Scope
+from accel_dask.sql_dialects.postgres.translate.values import Value
+from accel_dask.sql_dialects.postgres.types import PgType
+from accel_dask.sql_text.forms import Form
+
+NOT_INPUTS: Final = frozenset(
+    ["parameters", "datasets", "reads_catalog", "new_alias", "spend", "check"]
+)
+"""The attributes of `Context` that are outputs of a translation, or are part of the cache key."""
+
+_SIMPLE_OPERATORS: Final = frozenset(["=", "<>", "<", "<=", ">", ">=", "in", "between"])
+_INTEGER_PARAMETERS: Final = {
+    types.INT2: integers(4),
+    types.INT4: integers(9),
+    types.INT8: integers(18),
+}
+_STRING_TYPES: Final = (types.TEXT, types.VARCHAR)
+
+
+class Metadata(NamedTuple):
+    """The results of a translation other than its SQL."""
+
+    translation: Translation
+    """The translation, with empty SQL."""
+    datasets: Mapping[str, Sequence[Column]]
+    parameter_types: tuple[PgType, ...]
+
+
+def with_metadata(translation: Translation, context: Context) -> tuple[str, Metadata]:
+    """Return a finished translation as the cache stores it."""
+    kinds = tuple(context.parameters.kinds)
+    return translation.sql, Metadata(replace(translation, sql=""), dict(context.datasets), kinds)
+
+
+def translate_template(
+    tree: QueryTree,
+    form: Form,
+    context: Context,
+    kinds: Sequence[PgType],
+    builder: TemplateBuilder[Context],
+) -> tuple[str, Metadata]:
+    """Translate `tree` again. `kinds` are the parameter types before the first translation."""
+    fresh = _new_context(context, Parameters(list(kinds), context.parameters.texts), {})
+    fresh.check = context.check
+    # Type inference depends on the order of evaluation, and catalog queries suppress errors.
+    is_typed = types.UNKNOWN not in kinds and len(kinds) == len(context.parameters.kinds)
+    has_values = len(context.parameters.texts or ()) == len(kinds)
+    if builder.defers and is_typed and has_values and not context.reads_catalog:
+        slots = _Slots(form)
+        builder.uses.update(slots.used_in(tree))
+        tree = _Deferrer(slots, fresh, builder).query(tree)
+    return with_metadata(translate(tree, builder.log.observe(fresh)), fresh)
+
+
+def _new_context(
+    context: Context, parameters: Parameters, datasets: Mapping[str, Sequence[Column]]
+) -> Context:
+    return Context(
+        principal=context.principal,
+        settings=context.settings,
+        process_id=context.process_id,
+        columns_of=context.columns_of,
+        parameters=parameters,
+        datasets=dict(datasets),
+    )
+
+
+def _children(node: Any) -> Sequence[Any]:
+    if isinstance(node, tuple):
+        return node
+    names: Sequence[str] = getattr(node, "__match_args__", ())
+    return [getattr(node, name) for name in names]
+
+
+def _walk(node: Any) -> Iterator[Any]:
+    yield node
+    for child in _children(node):
+        yield from _walk(child)
+
+
+def _rewritten(node: Any, rule: Callable[[Any], Any]) -> Any:
+    """Return a copy of a syntax tree, with `rule(node)` for each node where that is not None."""
+    if not isinstance(node, tuple) and not is_dataclass(node):
+        return node
+    if (new := rule(node)) is not None:
+        return new
+    children = [_rewritten(child, rule) for child in _children(node)]
+    return tuple(children) if isinstance(node, tuple) else node.__class__(*children)
+
+
+class _Slots:
+    """Maps the nodes of a syntax tree to the slots of its statement."""
+
+    def __init__(self, form: Form) -> None:
+        self.types: Final = form.types
+        self._literals: dict[int, int] = {}
+        self._lists: dict[int, int] = {}
+        for slot, (offset, kind) in enumerate(zip(form.offsets, form.types, strict=True)):
+            (self._lists if kind.endswith("list") else self._literals)[offset] = slot
+
+    def of(self, node: object) -> int | None:
+        """Return the slot of a literal, a parameter or an IN with a list of literals."""
+        match node:
+            case Constant(offset=offset):
+                return self._literals.get(offset)
+            case Parameter(number):
+                return len(self.types) + number - 1
+            case Operation("in", (_, Constant(offset=offset), *_)):
+                return self._lists.get(offset)
+            case _:
+                return None
+
+    def used_in(self, node: object) -> list[int]:
+        return [slot for part in _walk(node) if (slot := self.of(part)) is not None]
+
+    def substituted(self, node: Any, values: Values) -> Any:
+        """Return `node` with `values` in its literals."""
+
+        def rule(part: object) -> Expression | None:
+            slot = self.of(part)
+            match part:
+                case Constant(str(text), kind) if slot is not None:
+                    # The parser includes a minus sign in the number that follows it.
+                    sign = "-" if kind == "number" and text[0] == "-" else ""
+                    return Constant(sign + values[slot], kind)
+                case Operation(operator, (left, Constant(_, kind), *_)) if slot is not None:
+                    items = (Constant(item, kind) for item in values[slot])
+                    return Operation(operator, (_rewritten(left, rule), *items))
+                case Name():
+                    return part
+                case _:
+                    return None
+
+        return _rewritten(node, rule)
+
+
+class _Deferrer:
+    """Replaces the predicates of WHERE clauses by `Deferred` nodes.
+
+    Subqueries in other clauses are left alone, because the rules compare the SQL of expressions.
+    """
+
+    def __init__(self, slots: _Slots, context: Context, builder: TemplateBuilder[Context]) -> None:
+        self._slots, self._context, self._builder = slots, context, builder
+
+    def query(self, node: Any) -> Any:
+        return _rewritten(node, self._in_query)
+
+    def _in_query(self, node: object) -> object:
+        if isinstance(node, Select):
+            where = node.where and self._condition(node.where)
+            return replace(node, tables=self.query(node.tables), where=where)
+        return node if isinstance(node, Expression) else None
+
+    def _in_predicate(self, node: object) -> object:
+        return replace(node, query=self.query(node.query)) if isinstance(node, Subquery) else None
+
+    def _condition(self, node: Expression) -> Any:
+        if isinstance(node, Operation) and node.operator in ("and", "or", "not"):
+            return Operation(node.operator, tuple(map(self._condition, node.operands)))
+        if any(isinstance(part, Subquery) for part in _walk(node)):
+            return _rewritten(node, self._in_predicate)
+        return Deferred(lambda expressions: self._translate(node, expressions))
+
+    def _translate(self, node: Expression, expressions: Expressions) -> Value:
+        def resolve() -> _Term:
+            names = (part.parts for part in _walk(node) if isinstance(part, Name))
+            columns = {parts: expressions.scope.column(parts) for parts in names}
+            kinds, datasets = self._context.parameters.kinds, self._context.datasets
+            return _Term(node, self._slots, columns, tuple(kinds), dict(datasets))
+
+        sql = self._builder.defer(id(node), self._slots.used_in(node), resolve)
+        return expressions.value(node) if sql is None else Value(sql, types.BOOL)
+
+
+@dataclass(frozen=True, slots=True)
+class _ResolvedScope(Scope):
+    resolved: Mapping[tuple[str, ...], Value] = field(default_factory=dict)
+
+    def column(self, parts: Sequence[str]) -> Value:
+        return self.resolved[tuple(parts)]
+
+
+def _no_subquery(_: QueryTree, __: Scope) -> Relation:
+    raise InvariantViolated("A cached predicate contains a subquery.")
+
+
+@dataclass(frozen=True, slots=True)
+class _Term:
+    """The implementation of `conditions.Term` for PostgreSQL."""
+
+    node: Expression
+    slots: _Slots
+    columns: Mapping[tuple[str, ...], Value]
+    kinds: tuple[PgType, ...]
+    datasets: Mapping[str, Sequence[Column]]
+
+    def translate(
+        self, context: Context, values: Values, observe: Callable[[Any], Any] | None
+    ) -> str | None:
+        parameters = Parameters(list(self.kinds), values[len(self.slots.types) :])
+        own = _new_context(context, parameters, self.datasets)
+        scope = _ResolvedScope(resolved=self.columns)
+        expressions = Expressions(observe(own) if observe else own, scope, _no_subquery)
+        value = expressions.value(self.slots.substituted(self.node, values))
+        has_effects = own.reads_catalog or own.has_aliases or scope.usage.aggregates
+        return value.sql if value.type == types.BOOL and not has_effects else None
+
+    def verbatim(self, slot: int) -> Verbatim | None:
+        match self.node:
+            case Operation(operator, (Name(parts), *others)) if (
+                operator in _SIMPLE_OPERATORS
+                and all(isinstance(other, Constant | Parameter) for other in others)
+            ):
+                column = self.columns[parts].type
+            case _:
+                return None
+        is_integer, is_string = column in types.INTEGERS, column in _STRING_TYPES
+        if slot < len(self.slots.types):
+            classes = INTEGER_LITERALS if is_integer else STRING_LITERALS if is_string else {}
+            return classes.get(self.slots.types[slot])
+        kind = self.kinds[slot - len(self.slots.types)]
+        if is_integer:
+            return _INTEGER_PARAMETERS.get(kind)
+        return STRINGS if is_string and kind in _STRING_TYPES else None
