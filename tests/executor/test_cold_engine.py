@@ -1,4 +1,4 @@
-"""A cold executor's engine: what it may read, and what it does when files change under it."""
+"""Tests of the files that a cold executor may read, and of files that change while it runs."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ ROWS = 100_000
 
 @pytest.fixture(scope="module")
 def files(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """Files with names that patterns and SQL could trip over."""
+    """Create files whose names contain glob and SQL special characters."""
     root = tmp_path_factory.mktemp("files")
     for number, name in enumerate(["p=a/w*.parquet", "p=it's [b]/x?.parquet", "w1.parquet"]):
         file = root / name
@@ -51,14 +51,14 @@ def files(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.fixture
 def lake(files: Path, tmp_path: Path) -> Path:
-    """A test's own copy of them, and one that is nobody's."""
+    """Copy the files for one test, and add a file that belongs to no shard."""
     root = shutil.copytree(files, tmp_path / "lake")
     (tmp_path / "other.parquet").write_bytes((root / "w1.parquet").read_bytes())
     return root
 
 
 def tasks_of(lake: Path) -> tuple[LoadTask, ...]:
-    """A shard for each file; one column and the even rows of it."""
+    """Return one shard per file, each with one column and only the even rows."""
     dataset = Dataset(
         tenant=TenantId("acme"),
         name="sales",
@@ -92,10 +92,10 @@ def count(engine: ColdEngine, *tasks: LoadTask) -> int:
     return found
 
 
-def test_files_with_any_name_are_read_and_each_alone(
+def test_reads_files_with_special_names(
     engine: ColdEngine, tasks: tuple[LoadTask, ...], lake: Path
 ) -> None:
-    sibling = lake / "p=a" / "w-.parquet"  # matches the pattern that its neighbour's name is
+    sibling = lake / "p=a" / "w-.parquet"  # Matches its sibling's name as a glob.
     sibling.write_bytes((lake / "w1.parquet").read_bytes())
     assert [count(engine, task) for task in tasks] == [ROWS // 2] * 3
     assert count(engine, *tasks) == 3 * ROWS // 2
@@ -134,7 +134,7 @@ def attacks(lake: Path) -> dict[str, str]:
 
 
 @pytest.mark.parametrize("attack", attacks(Path("x")))
-def test_nothing_but_the_shards_can_be_read_or_written(
+def test_only_shard_files_are_accessible(
     engine: ColdEngine, tasks: tuple[LoadTask, ...], lake: Path, attack: str
 ) -> None:
     before = (lake / "w1.parquet").read_bytes()
@@ -144,10 +144,8 @@ def test_nothing_but_the_shards_can_be_read_or_written(
     assert count(engine, *tasks) == 3 * ROWS // 2
 
 
-def test_the_engine_itself_refuses_what_is_not_of_the_shards(
-    engine: ColdEngine, lake: Path
-) -> None:
-    """Without any look at the text."""
+def test_duckdb_itself_denies_other_files(engine: ColdEngine, lake: Path) -> None:
+    """DuckDB must deny access even without the executor's check of the SQL text."""
     (lake / "p=a" / "w0.parquet").write_bytes((lake / "w1.parquet").read_bytes())
     for sql in (
         f"FROM '{lake.parent}/other.parquet'",
@@ -164,7 +162,7 @@ def test_the_engine_itself_refuses_what_is_not_of_the_shards(
             cursor.execute(sql).fetchall()
 
 
-def test_a_file_that_was_replaced_is_an_error_before_and_after_its_first_use(
+def test_replaced_file_fails_before_and_after_first_use(
     engine: ColdEngine, tasks: tuple[LoadTask, ...]
 ) -> None:
     assert count(engine, *tasks) == 3 * ROWS // 2
@@ -177,7 +175,7 @@ def test_a_file_that_was_replaced_is_an_error_before_and_after_its_first_use(
         count(fresh, tasks[0])
 
 
-def test_a_file_that_is_gone_is_an_error_that_falls_back(
+def test_missing_file_raises_error_that_falls_back(
     engine: ColdEngine, tasks: tuple[LoadTask, ...]
 ) -> None:
     file_of(tasks[0]).unlink()
@@ -189,7 +187,7 @@ def test_a_file_that_is_gone_is_an_error_that_falls_back(
 
 
 @pytest.mark.parametrize("is_replaced", [False, True])
-def test_broken_file_is_reported_until_it_is_back_whatever_other_queries_do(
+def test_broken_file_is_reported_until_restored(
     engine: ColdEngine, tasks: tuple[LoadTask, ...], tmp_path: Path, is_replaced: bool
 ) -> None:
     failures, file = engine.read_failures, file_of(tasks[0])
@@ -238,7 +236,7 @@ def test_failure_that_no_probe_confirms_ends_with_its_query_or_after_a_quiet_min
     assert failures.reasons() == {}
 
 
-def test_a_file_that_changes_while_it_is_read_never_gives_a_whole_answer(
+def test_file_changed_during_read_fails_the_query(
     engine: ColdEngine, tasks: tuple[LoadTask, ...]
 ) -> None:
     sql = f"SELECT id FROM {table_of(tasks[0])} ORDER BY id"
@@ -251,10 +249,8 @@ def test_a_file_that_changes_while_it_is_read_never_gives_a_whole_answer(
     assert len(engine.threads.free) == engine.spec.quota.concurrency
 
 
-def test_a_file_of_which_only_the_content_is_damaged_is_an_error(
-    engine: ColdEngine, tasks: tuple[LoadTask, ...]
-) -> None:
-    """Same size, same modification time: nothing but the format can tell."""
+def test_corrupt_file_content_is_an_error(engine: ColdEngine, tasks: tuple[LoadTask, ...]) -> None:
+    """The size and modification time are unchanged, so only decoding reveals the damage."""
     file = file_of(tasks[0])
     found = file.stat()
     with file.open("r+b") as opened:
@@ -267,14 +263,14 @@ def test_a_file_of_which_only_the_content_is_damaged_is_an_error(
         count(engine, tasks[0])
 
 
-def test_a_page_that_is_damaged_is_no_fault_of_the_query(
+def test_corrupt_page_is_not_blamed_on_the_query(
     engine: ColdEngine, tasks: tuple[LoadTask, ...]
 ) -> None:
     assert count(engine, tasks[0]) == ROWS // 2
     file = file_of(tasks[0])
     found = file.stat()
     with file.open("r+b") as opened:
-        opened.seek(4)  # behind the magic number is the first page's header
+        opened.seek(4)  # The first page header follows the magic number.
         opened.write(b"\x0f" * 40)
     os.utime(file, ns=(found.st_atime_ns, found.st_mtime_ns))
     with pytest.raises(ColdReadFailed):
@@ -284,15 +280,15 @@ def test_a_page_that_is_damaged_is_no_fault_of_the_query(
 @pytest.mark.parametrize(
     "select", ["CAST('x.parquet' AS INTEGER)", "parquet", "strptime('parquet', '%Y')", "parquet("]
 )
-def test_a_mistake_that_mentions_parquet_is_a_mistake_and_no_fault_of_a_file(
+def test_query_error_mentioning_parquet_is_not_a_file_error(
     engine: ColdEngine, tasks: tuple[LoadTask, ...], select: str
 ) -> None:
-    """The other would be asked of other executors, and of the engine behind."""
+    """A file error would be retried on other executors and on the fallback engine."""
     with pytest.raises(InvalidQuery):
         ask_engine(engine, f"SELECT {select} FROM {table_of(tasks[0])}", tasks[0])
 
 
-def test_a_needed_shard_that_cannot_be_read_keeps_the_executor_from_starting(
+def test_unreadable_required_shard_fails_startup(
     tasks: tuple[LoadTask, ...],
 ) -> None:
     file_of(tasks[1]).unlink()
@@ -302,7 +298,7 @@ def test_a_needed_shard_that_cannot_be_read_keeps_the_executor_from_starting(
         assert engine.rehearse() == 0
 
 
-def test_a_query_that_is_stopped_while_a_view_is_made_leaves_it_to_the_next(
+def test_interrupted_view_creation_is_retried(
     engine: ColdEngine, tasks: tuple[LoadTask, ...]
 ) -> None:
     gone = threading.Event()
@@ -314,7 +310,7 @@ def test_a_query_that_is_stopped_while_a_view_is_made_leaves_it_to_the_next(
     assert count(engine, tasks[0]) == ROWS // 2
 
 
-def test_many_queries_that_need_the_same_views_at_once_make_each_once(
+def test_concurrent_queries_create_each_view_once(
     engine: ColdEngine, tasks: tuple[LoadTask, ...]
 ) -> None:
     counts: list[int] = []
@@ -335,7 +331,7 @@ def test_many_queries_that_need_the_same_views_at_once_make_each_once(
     assert counts == [3 * ROWS // 2] * 4
 
 
-def test_too_little_memory_is_named_as_the_cold_budget(
+def test_memory_error_names_the_cold_budget(
     engine: ColdEngine, tasks: tuple[LoadTask, ...]
 ) -> None:
     sql = f"SELECT list(id || repeat('x', 9000)) AS l FROM {table_of(tasks[0])}"
@@ -353,14 +349,14 @@ def test_a_shard_without_files_has_its_columns_and_no_rows(tasks: tuple[LoadTask
 
 
 def rewrite(file: Path) -> None:
-    """Another file of the same size in its place."""
+    """Replace the file with another of the same size."""
     data = file.read_bytes()
     fresh = file.with_suffix(".new")
     fresh.write_bytes(data)
     fresh.replace(file)
 
 
-def test_files_that_are_there_anew_are_read_by_the_next_executor(
+def test_remounted_files_require_a_new_executor(
     tasks: tuple[LoadTask, ...],
 ) -> None:
     ended: list[str] = []

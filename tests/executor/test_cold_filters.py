@@ -1,7 +1,7 @@
-"""Random conditions on cold shards: what the engine skips in files must never be a row it wants.
+"""Random filters on cold shards: DuckDB must never skip a matching row.
 
-Types are widened, columns and values come from elsewhere than the file, rows are deleted, and files
-have many row groups with bounds of their own.
+The files have widened types, constant and default columns, deleted rows, and many row groups with
+their own bounds.
 """
 
 from __future__ import annotations
@@ -63,7 +63,7 @@ class World:
 
 @pytest.fixture(scope="module")
 def world(tmp_path_factory: pytest.TempPathFactory) -> Iterator[World]:
-    """Two shards of two files each; every file has deleted rows."""
+    """Create two shards of two files each. Every file has deleted rows."""
     directory = tmp_path_factory.mktemp("filters")
     columns = tuple(Column(name=name, type=kind) for name, kind in COLUMNS.items())
     tasks = []
@@ -147,7 +147,7 @@ def condition(draw: random.Random, depth: int = 2) -> str:
 
 
 @pytest.mark.parametrize("seed", range(6))
-def test_random_conditions_keep_the_rows_that_they_keep_in_a_table(world: World, seed: int) -> None:
+def test_random_filters_match_an_in_memory_table(world: World, seed: int) -> None:
     draw = random.Random(seed)
     union = " UNION ALL ".join(f"SELECT * FROM {table_of(task)}" for task in world.tasks)
     kept = 0

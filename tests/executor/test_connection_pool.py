@@ -1,4 +1,4 @@
-"""Connections stay for the next query with inputs of the same form, and nothing else of them."""
+"""Tests that DuckDB connections are reused, and that no query state is reused with them."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ def rows(cursor: duckdb.DuckDBPyConnection, sql: str = ALL) -> list[tuple[object
     return cursor.sql(sql).fetchall()
 
 
-def test_the_next_query_of_the_same_form_has_the_connection_and_its_own_rows(
+def test_connection_is_reused_with_new_input_rows(
     world: PeerWorld,
 ) -> None:
     for number in range(5):
@@ -59,7 +59,7 @@ def test_the_next_query_of_the_same_form_has_the_connection_and_its_own_rows(
         world.engine.run(make_ticket(ALL))
 
 
-def test_inputs_of_another_form_have_another_connection(views: ConnectionPool) -> None:
+def test_different_input_schemas_use_different_connections(views: ConnectionPool) -> None:
     number, text = pa.table({"x": [1]}), pa.table({"x": ["a"]})
     huge = pa.table(
         [pa.array([1], pa.decimal128(38, 0))],
@@ -85,7 +85,7 @@ def test_inputs_of_another_form_have_another_connection(views: ConnectionPool) -
     assert len(cursors) == 5
 
 
-def test_queries_at_once_have_connections_of_their_own(views: ConnectionPool) -> None:
+def test_concurrent_queries_use_separate_connections(views: ConnectionPool) -> None:
     shown = [views.acquire({"input_0": pa.table({"x": [n]})}) for n in range(4)]
     assert [rows(each.cursor) for each in shown] == [[(0,)], [(1,)], [(2,)], [(3,)]]
     for each in shown:
@@ -95,7 +95,7 @@ def test_queries_at_once_have_connections_of_their_own(views: ConnectionPool) ->
     assert sorted(rows(each.cursor)[0] for each in again) == [(-3,), (-2,), (-1,), (0,)]
 
 
-def test_nothing_of_a_query_stays(views: ConnectionPool) -> None:
+def test_released_connection_drops_its_inputs(views: ConnectionPool) -> None:
     table = pa.table({"x": pa.array(range(100))})
     memory = weakref.ref(table)
     shown = views.acquire({"input_0": table})
@@ -104,11 +104,11 @@ def test_nothing_of_a_query_stays(views: ConnectionPool) -> None:
     del table
     gc.collect()
     assert memory() is None
-    with pytest.raises((duckdb.Error, InvariantViolated)):  # and never an empty answer
+    with pytest.raises((duckdb.Error, InvariantViolated)):  # Never an empty result.
         rows(shown.cursor)
 
 
-def test_many_rows_are_read_as_a_table_of_known_size_and_nothing_is_kept(
+def test_connection_with_large_inputs_is_not_reused(
     views: ConnectionPool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(connections, "SMALL_ROWS", 5)
@@ -122,7 +122,7 @@ def test_many_rows_are_read_as_a_table_of_known_size_and_nothing_is_kept(
         shown.cursor.execute("SELECT 1")
 
 
-def test_no_more_are_kept_than_a_few(
+def test_idle_connections_are_bounded(
     views: ConnectionPool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(connections, "_MAX_IDLE", 3)
@@ -139,7 +139,7 @@ def test_no_more_are_kept_than_a_few(
     assert views._count == 0
 
 
-def test_after_a_query_that_failed_or_was_stopped_its_connection_is_closed(
+def test_failed_or_stopped_query_closes_its_connection(
     world: PeerWorld,
 ) -> None:
     with pytest.raises(InvalidQuery):
@@ -156,8 +156,8 @@ def test_after_a_query_that_failed_or_was_stopped_its_connection_is_closed(
     assert kept(world) == 0
 
 
-def test_an_interruption_that_comes_too_late_meets_no_other_query(world: PeerWorld) -> None:
-    """Whoever stops a query may hold its cursor while the query ends well."""
+def test_late_interrupt_cannot_reach_the_next_query(world: PeerWorld) -> None:
+    """The watchdog can still hold a query's cursor when the query completes successfully."""
     ticket = make_ticket(ALL, inputs=(make_input(world.peer(batch(2)).source()),))
     engine = world.engine
     verify = engine.verify
@@ -175,7 +175,7 @@ def test_an_interruption_that_comes_too_late_meets_no_other_query(world: PeerWor
     assert kept(world) == 0
 
 
-def test_what_counts_its_cost_or_tells_its_form_keeps_nothing(world: PeerWorld) -> None:
+def test_profiled_and_described_queries_close_their_connection(world: PeerWorld) -> None:
     assert world.rows(world.peer(batch(1)).source(), measure=True) == [{"x": 1}]
     assert world.rows(world.peer(batch(1)).source(), describe_only=True) == []
     assert kept(world) == 0

@@ -1,4 +1,4 @@
-"""Deletion vectors are decoded as pyroaring, which pyiceberg uses, has them."""
+"""Tests that deletion vectors decode as they do in pyroaring, which pyiceberg uses."""
 
 from __future__ import annotations
 
@@ -26,11 +26,11 @@ def positions_in(bits: bytes) -> set[int]:
 
 
 @pytest.mark.parametrize("seed", range(12))
-def test_every_kind_of_container_gives_its_positions(seed: int) -> None:
+def test_decodes_every_container_type(seed: int) -> None:
     draw = random.Random(seed)
     rows = draw.choice([1, 7, 8, 65536, 65537, 300_000])
     positions: set[int] = set()
-    for start in range(0, rows, 65536):  # few, many, runs, all or none
+    for start in range(0, rows, 65536):  # Sparse, dense, runs, full or empty.
         end = min(rows, start + 65536)
         share = draw.choice([0, 0.001, 0.04, 0.5, 1])
         positions |= set(draw.sample(range(start, end), int(share * (end - start))))
@@ -41,13 +41,13 @@ def test_every_kind_of_container_gives_its_positions(seed: int) -> None:
     assert positions_in(bits) == positions
 
 
-def test_rows_behind_the_files_end_and_other_numbers_of_rows_are_no_vector_of_it() -> None:
+def test_rejects_out_of_range_positions_and_wrong_counts() -> None:
     for positions, rows, told in (({3, 9}, 9, 2), ({3, 2**33}, 9, 2), ({3, 4}, 9, 1), ({3}, 9, 2)):
         with pytest.raises(ValidationFailed, match=r"vector of /a\.parquet"):
             deleted_bits(bitmap_of(positions), file_with(rows, told))
 
 
-def test_a_damaged_bitmap_never_passes_for_another_one() -> None:
+def test_corrupt_bitmap_is_never_misread() -> None:
     draw = random.Random(5)
     positions = set(draw.sample(range(200_000), 9000)) | set(range(70_000, 90_000))
     good, file = bitmap_of(positions), file_with(200_000, len(positions))
@@ -56,14 +56,14 @@ def test_a_damaged_bitmap_never_passes_for_another_one() -> None:
             deleted_bits(good[:cut], file)
     with pytest.raises(ValidationFailed, match=r"a\.parquet.*bytes"):
         deleted_bits(good + b"\0", file)
-    for at in range(24):  # counts, kinds and keys
+    for at in range(24):  # The counts, container types and keys.
         wrong = bytearray(good)
         wrong[at] ^= 0xFF
         with pytest.raises(ValidationFailed):
             deleted_bits(bytes(wrong), file)
 
 
-def test_vectors_come_out_of_files_that_hold_several_and_are_checked(tmp_path: Path) -> None:
+def test_reads_and_verifies_vectors_in_a_shared_file(tmp_path: Path) -> None:
     place = tmp_path / "v.bin"
     vectors = [append_vector(place, positions) for positions in ({0, 2}, {1})]
     vectors.append(DeletionVector(record_count=1, inline=bitmap_of({2})))

@@ -1,4 +1,4 @@
-"""The engine in this process: answers, bounds, stops, and the second line of defence."""
+"""In-process tests of `Engine`: results, limits, cancellation and the statement check."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ EPOCH_1 = EpochNumber(1)
 
 
 class World:
-    """A shard directory with one shard, and an engine on it."""
+    """A shard directory with one shard, and an `Engine` that has it attached."""
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
@@ -68,7 +68,7 @@ class World:
         return pa.Table.from_batches(list(query), query.schema).to_pylist()
 
     def assert_idle(self) -> None:
-        """Every thread of the engine is free and nothing is watched."""
+        """Assert that every query thread is free and the watchdog has no queries."""
         assert self.engine.watchdog._watched == set()
         assert len(self.engine.threads.free) == 2
 
@@ -99,27 +99,25 @@ def test_new_cursor_shares_no_state_with_others(world: World) -> None:
                 second.execute("SELECT one()")
 
 
-def test_an_answer_has_the_rows_and_types_of_the_shard(world: World) -> None:
+def test_result_has_the_rows_and_types_of_the_shard(world: World) -> None:
     rows = world.rows(f"SELECT count(*) AS n, min(day) AS d, sum(id) AS s FROM {world.table}")
     assert rows == [{"n": ROWS, "d": dt.date(2024, 1, 1), "s": Decimal(ROWS * (ROWS - 1) // 2)}]
 
 
-def test_an_answer_without_rows_still_has_its_schema(world: World) -> None:
+def test_empty_result_has_a_schema(world: World) -> None:
     query = world.engine.run(make_ticket(f"SELECT id, code FROM {world.table} WHERE id < 0"))
     assert query.schema.names == ["id", "code"]
     assert list(query) == []
 
 
-def test_a_small_answer_lets_go_of_the_engine_before_it_is_read(world: World) -> None:
+def test_small_result_releases_its_thread_before_being_read(world: World) -> None:
     query = world.engine.run(make_ticket("SELECT 1 AS one"))
     assert query.is_complete
     world.assert_idle()
     assert [batch.to_pylist() for batch in query] == [[{"one": 1}]]
 
 
-def test_lists_that_are_repeated_for_each_element_are_read_a_few_at_a_time(
-    world: World, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_unnest_queries_use_small_batches(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
     sizes: list[int] = []
 
     def noting(*args: Any) -> Any:
@@ -134,7 +132,7 @@ def test_lists_that_are_repeated_for_each_element_are_read_a_few_at_a_time(
     assert max(sizes) < sum(sizes) * 0.6
 
 
-def test_a_large_answer_streams_in_bounded_batches_and_in_order(world: World) -> None:
+def test_large_result_streams_in_bounded_ordered_batches(world: World) -> None:
     query = world.engine.run(
         make_ticket(f"SELECT id, code FROM {world.table} ORDER BY id", max_batch_bytes=64 * 1024)
     )
@@ -225,7 +223,7 @@ def test_bad_parameters_are_an_invalid_query(world: World, ipc: bytes) -> None:
         world.rows("SELECT ?::INTEGER", parameters=ipc)
 
 
-def test_describing_gives_the_schema_of_the_answer_without_running(world: World) -> None:
+def test_describe_returns_the_schema_without_running(world: World) -> None:
     sql = f"SELECT 1 AS a, 'x' AS a, sum(id) AS s, ?::DATE AS d FROM {world.table} WHERE id > ?"
     described = world.engine.run(make_ticket(sql, describe_only=True))
     bound = parameters(d=pa.array(["2024-01-01"]), i=pa.array([5]))
@@ -245,23 +243,23 @@ def test_enums_are_sent_as_plain_values(world: World) -> None:
     assert [batch.to_pylist() for batch in query] == [[{"e": "a", "l": ["b"], "s": {"k": 1}}]]
 
 
-def test_more_rows_than_the_limit_are_an_error_before_any_row(world: World) -> None:
+def test_row_limit_fails_before_the_first_batch(world: World) -> None:
     with pytest.raises(RowLimit, match=r" 10 rows.*acme.*max_result_rows"):
         world.engine.run(make_ticket(f"SELECT id FROM {world.table}", max_result_rows=10))
     assert len(world.rows(f"SELECT id FROM {world.table} LIMIT 10", max_result_rows=10)) == 10
 
 
-def test_more_rows_than_the_limit_in_a_later_batch_end_the_stream_with_an_error(
+def test_row_limit_fails_a_stream_in_a_later_batch(
     world: World,
 ) -> None:
     query = world.engine.run(make_ticket(f"SELECT * FROM {world.table}", max_result_rows=90_000))
     with pytest.raises(RowLimit):
         list(query)
-    with pytest.raises(AccelError):  # asking again never looks like an end
+    with pytest.raises(AccelError):  # Reading again must not look like the end.
         next(query)
 
 
-def test_the_quota_bounds_a_ticket_that_asks_for_more(world: World, tmp_path: Path) -> None:
+def test_quota_caps_the_ticket_row_limit(world: World, tmp_path: Path) -> None:
     spec = world.engine.spec
     engine = Engine(
         make_spec(
@@ -285,7 +283,7 @@ def test_the_quota_bounds_a_ticket_that_asks_for_more(world: World, tmp_path: Pa
     ],
     ids=["cross join", "recursion", "functions over text"],
 )
-def test_the_deadline_is_kept(world: World, sql: str) -> None:
+def test_deadline_is_enforced(world: World, sql: str) -> None:
     started = time.monotonic()
     with pytest.raises(DeadlineExceeded, match=r" 200 ms.*deadline_ms"):
         world.engine.run(make_ticket(sql, timeout_ms=200))
@@ -293,7 +291,7 @@ def test_the_deadline_is_kept(world: World, sql: str) -> None:
 
 
 def begun(world: World, **overrides: object) -> RunningQuery:
-    """A query whose first rows are here, while a thread of the engine computes its last."""
+    """Start a query whose first rows are ready while DuckDB is still computing the rest."""
     sql = f"SELECT range AS n FROM range(300000) UNION ALL {SLOW}"
     return world.engine.run(make_ticket(sql, timeout_ms=300, **overrides))
 
@@ -315,18 +313,18 @@ def beyond_its_rows(world: World) -> None:
 
 
 @pytest.mark.parametrize("end", [left_by_its_client, read_no_more, beyond_its_rows])
-def test_a_query_that_ends_early_does_not_wait_for_the_rest_of_its_rows(
+def test_stopped_query_does_not_wait_for_remaining_rows(
     world: World, end: Callable[[World], None]
 ) -> None:
     for _ in range(8):
         before = time.process_time()
-        with contextlib.suppress(DeadlineExceeded):  # by chance, the slow half came first
+        with contextlib.suppress(DeadlineExceeded):  # The slow half may come first.
             end(world)
         assert time.process_time() - before < 5, "the slow half takes minutes"
 
 
 class SlowToClose:
-    """A stream whose engine computes on, whatever it is told, until it is `done`."""
+    """A stream whose `close` keeps computing until `done` is set."""
 
     def __init__(self, reader: pa.RecordBatchReader) -> None:
         self.schema, self.read_next_batch = reader.schema, reader.read_next_batch
@@ -341,7 +339,7 @@ class SlowToClose:
 
 
 @pytest.mark.parametrize("is_closed", [False, True], ids=["read no more", "closed"])
-def test_a_stream_that_does_not_close_is_found_stuck_and_holds_up_no_other_deadline(
+def test_stuck_close_is_detected_without_blocking_the_watchdog(
     world: World, monkeypatch: pytest.MonkeyPatch, is_closed: bool
 ) -> None:
     def slow_to_close(*args: Any) -> Any:
@@ -350,7 +348,7 @@ def test_a_stream_that_does_not_close_is_found_stuck_and_holds_up_no_other_deadl
 
     stuck: list[str] = []
     engine = Engine(make_spec(world.directory, world.shard, stuck_seconds=0.2), stuck.append)
-    monkeypatch.setattr(watchdog, "STARVED_TIMES", math.inf)  # only its CPU time can tell
+    monkeypatch.setattr(watchdog, "STARVED_TIMES", math.inf)  # Detect it by CPU time only.
     with monkeypatch.context() as patch:
         patch.setattr(running, "open_stream", slow_to_close)
         query = engine.run(make_ticket("FROM range(900000)", timeout_ms=60_000))
@@ -371,14 +369,14 @@ def test_a_stream_that_does_not_close_is_found_stuck_and_holds_up_no_other_deadl
         engine.close()
 
 
-def test_a_query_may_use_so_much_cpu_time(world: World) -> None:
+def test_cpu_limit_is_enforced(world: World) -> None:
     before = time.process_time()
     with pytest.raises(CpuLimit, match=r" 150 ms.*max_cpu_ms"):
         world.engine.run(make_ticket(SLOW, max_cpu_ms=150))
     assert 0.14 < time.process_time() - before < 1
 
 
-def test_the_quota_bounds_the_cpu_time_of_a_ticket_that_asks_for_more(world: World) -> None:
+def test_quota_caps_the_ticket_cpu_limit(world: World) -> None:
     quota = Quota(max_cpu_ms=100, threads=1)
     engine = Engine(make_spec(world.directory, world.shard, quota=quota), world.stuck.append)
     try:
@@ -388,7 +386,7 @@ def test_the_quota_bounds_the_cpu_time_of_a_ticket_that_asks_for_more(world: Wor
         engine.close()
 
 
-def test_more_bytes_than_the_limit_are_an_error(world: World) -> None:
+def test_byte_limit_is_enforced(world: World) -> None:
     with pytest.raises(ByteLimit, match=r" 10,000 bytes.*max_result_bytes"):
         list(world.engine.run(make_ticket(f"FROM {world.table}", max_result_bytes=10_000)))
 
@@ -405,17 +403,17 @@ def test_the_cost_of_a_query_is_measured(world: World) -> None:
     assert measured.scanned_rows == ROWS
     assert measured.peak_memory_bytes
     assert measured.engine_ms > 1
-    # The only query gets all that the process used.
+    # The only running query is charged for all CPU time of the process.
     assert 0.5 * used_ms < measured.cpu_ms < 1.1 * used_ms
 
 
-def test_a_cost_that_nobody_asked_for_is_not_counted(world: World) -> None:
+def test_profiling_is_off_unless_requested(world: World) -> None:
     query = world.engine.run(make_ticket("SELECT 1 AS x"))
     assert query.measured().scanned_rows is None
     assert query.measured().rows == 1
 
 
-def test_queries_at_once_share_what_the_engine_uses(world: World) -> None:
+def test_concurrent_queries_split_shared_cpu_time(world: World) -> None:
     def run() -> None:
         with pytest.raises(DeadlineExceeded):
             world.engine.run(make_ticket(SLOW, timeout_ms=400, query_id="both"))
@@ -441,7 +439,7 @@ def test_queries_at_once_share_what_the_engine_uses(world: World) -> None:
     assert min(costs) > 0.1 * max(costs)
 
 
-def test_a_client_that_goes_away_cancels_its_query(world: World) -> None:
+def test_client_disconnect_cancels_the_query(world: World) -> None:
     gone = threading.Event()
     timer = threading.Timer(0.1, gone.set)
     timer.start()
@@ -452,7 +450,7 @@ def test_a_client_that_goes_away_cancels_its_query(world: World) -> None:
     timer.join()
 
 
-def test_an_answer_that_nobody_reads_gives_its_place_back_at_the_deadline(world: World) -> None:
+def test_unread_result_releases_its_thread_at_the_deadline(world: World) -> None:
     query = world.engine.run(make_ticket(f"SELECT * FROM {world.table}", timeout_ms=300))
     deadline = time.monotonic() + 3
     while query._thread is not None:
@@ -462,7 +460,7 @@ def test_an_answer_that_nobody_reads_gives_its_place_back_at_the_deadline(world:
         list(query)
 
 
-def test_while_an_answer_is_read_the_querys_own_time_stands_still(
+def test_timeout_is_paused_while_the_client_reads(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     ahead = [0.0]
@@ -472,7 +470,7 @@ def test_while_an_answer_is_read_the_querys_own_time_stands_still(
     ticket = make_ticket(sql, timeout_ms=30_000, client_idle_ms=90_000, max_batch_bytes=100_000)
     query = world.engine.run(ticket)
     rows = batches = 0
-    for batch in query:  # the reader takes 80 s for each
+    for batch in query:  # The reader takes 80 s per batch.
         rows += batch.num_rows
         batches += 1
         ahead[0] += 80
@@ -481,7 +479,7 @@ def test_while_an_answer_is_read_the_querys_own_time_stands_still(
     assert rows == 3 * ROWS
 
 
-def test_an_answer_that_is_read_no_more_gives_its_place_back(world: World) -> None:
+def test_abandoned_result_releases_its_thread(world: World) -> None:
     sql = f"SELECT a.* FROM {world.table} a, range(3)"
     query = world.engine.run(make_ticket(sql, client_idle_ms=200, max_batch_bytes=100_000))
     next(query)
@@ -493,7 +491,7 @@ def test_an_answer_that_is_read_no_more_gives_its_place_back(world: World) -> No
         list(query)
 
 
-def test_sums_of_integers_are_integers_that_people_can_divide(world: World) -> None:
+def test_integer_sums_are_returned_as_int64(world: World) -> None:
     for describe_only in (False, True):
         ticket = make_ticket(
             "SELECT sum(n) AS total, 5::DECIMAL(38, 0) AS d, [1::HUGEINT] AS l "
@@ -512,7 +510,7 @@ def test_sums_of_integers_are_integers_that_people_can_divide(world: World) -> N
     assert world.rows(f"SELECT sum(n)::DECIMAL(38, 0) AS s {too_large}") == [{"s": Decimal(2**63)}]
 
 
-def test_a_query_that_finds_no_place_is_refused_when_its_time_is_over(world: World) -> None:
+def test_queued_query_is_rejected_at_its_deadline(world: World) -> None:
     holders = [world.engine.run(make_ticket(f"SELECT * FROM {world.table}")) for _ in range(2)]
     started = time.monotonic()
     with pytest.raises(ResourceExhausted, match=r"acme.* 2 concurrent queries"):
@@ -523,7 +521,7 @@ def test_a_query_that_finds_no_place_is_refused_when_its_time_is_over(world: Wor
     assert world.rows("SELECT 1 AS x") == [{"x": 1}]
 
 
-def test_a_query_waits_for_a_place_and_then_runs(world: World) -> None:
+def test_queued_query_runs_when_a_thread_is_free(world: World) -> None:
     holders = [world.engine.run(make_ticket(f"SELECT * FROM {world.table}")) for _ in range(2)]
     timer = threading.Timer(0.1, holders[0].close)
     timer.start()
@@ -542,7 +540,7 @@ def test_closing_twice_and_from_another_thread_is_harmless(world: World) -> None
         list(query)
 
 
-def test_more_memory_than_the_limit_is_an_error_and_the_engine_goes_on(world: World) -> None:
+def test_executor_survives_a_memory_limit_error(world: World) -> None:
     with pytest.raises(MemoryLimit, match="192 MiB"):
         world.rows(
             "SELECT list(a.range || '-' || b.range) FROM range(10000) a, range(2000) b",
@@ -609,7 +607,7 @@ REFUSED = {
 
 
 @pytest.mark.parametrize("sql", REFUSED, ids=[sql[:40] for sql in REFUSED])
-def test_what_is_not_a_harmless_select_is_refused(world: World, sql: str) -> None:
+def test_rejects_everything_but_safe_selects(world: World, sql: str) -> None:
     file = world.directory / f"{world.shard}.duckdb"
     before = file.read_bytes()
     with pytest.raises(REFUSED[sql]) as caught:
@@ -633,7 +631,7 @@ def test_what_is_not_a_harmless_select_is_refused(world: World, sql: str) -> Non
         "FROM {t} LIMIT 1",
     ],
 )
-def test_harmless_selects_are_not_refused_for_their_words(world: World, sql: str) -> None:
+def test_accepts_selects_that_merely_contain_forbidden_words(world: World, sql: str) -> None:
     world.rows(sql.format(t=world.table))
 
 

@@ -1,4 +1,4 @@
-"""Faults on order are a test's to have, and nobody else's."""
+"""Tests that fault injection works only when its hook is enabled."""
 
 from __future__ import annotations
 
@@ -13,11 +13,11 @@ from accel_dask.errors import InvalidQuery, MemoryLimit
 from accel_dask.executor.engine.engine import Engine
 
 
-def test_a_spec_allows_none_unless_it_says_so(tmp_path: Path) -> None:
+def test_spec_has_no_hook_by_default(tmp_path: Path) -> None:
     assert make_spec(tmp_path).statement_hook == ""
 
 
-def test_an_executor_obeys_only_if_its_spec_allows_it(tmp_path: Path) -> None:
+def test_faults_are_injected_only_with_the_hook(tmp_path: Path) -> None:
     sql = f"SELECT {fault('memory', 500_000)} AS x"
     shard = make_shard(tmp_path)
     for allowed in (False, True):
@@ -34,13 +34,13 @@ def test_an_executor_obeys_only_if_its_spec_allows_it(tmp_path: Path) -> None:
             engine.close()
 
 
-def test_a_deaf_one_takes_the_time_that_was_ordered() -> None:
+def test_deaf_fault_lasts_the_requested_time() -> None:
     started = time.monotonic()
     cause_fault(f"SELECT 1, {fault('deaf', 50)}")
     assert time.monotonic() - started >= 0.05
 
 
-def test_what_orders_none_does_nothing_and_an_unknown_one_is_an_error() -> None:
+def test_ignores_plain_sql_and_rejects_unknown_faults() -> None:
     cause_fault("SELECT 'accel-fault', 1")
     with pytest.raises(InvalidQuery, match="flood"):
         cause_fault(f"SELECT {fault('flood', 1)}")

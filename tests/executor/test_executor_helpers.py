@@ -1,4 +1,4 @@
-"""The executor's small parts: error texts, batches, the watchdog, limits, process records."""
+"""Unit tests of error messages, batching, the watchdog, limits and process records."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ from accel_dask.worker_plugin.executors.process_record import ProcessRecords
 SHARD = ShardId("0123456789abcdef" * 2)
 
 
-def test_a_spec_survives_the_way_to_its_executor(tmp_path: Path) -> None:
+def test_spec_round_trips(tmp_path: Path) -> None:
     spec = make_spec(tmp_path, SHARD, attachments=(Attachment("a", EpochNumber(1), SHARD),))
     assert decode(encode(spec), ExecutorSpec) == spec
 
@@ -89,7 +89,7 @@ def test_many_threads_may_decode_a_type_for_the_first_time() -> None:
         ("x" * 1000, "x" * 397 + "..."),
     ],
 )
-def test_nothing_of_the_inside_is_in_a_text(text: str, clean: str) -> None:
+def test_clean_text_removes_internal_details(text: str, clean: str) -> None:
     assert clean_text(text) == clean
 
 
@@ -113,7 +113,7 @@ def test_nothing_of_the_inside_is_in_a_text(text: str, clean: str) -> None:
     ],
 )
 @pytest.mark.parametrize("raised", [duckdb.Error, OSError, pa.ArrowInvalid])
-def test_the_kind_of_an_engine_error_decides_its_class(
+def test_duckdb_error_kind_determines_the_class(
     text: str, expected: type[AccelError], raised: type[Exception]
 ) -> None:
     assert type(translate(raised(text), "acme", Quota())) is expected
@@ -134,7 +134,7 @@ _MOST = "'9e37'::DECIMAL(38, 0)"
         ("SELECT i * i FROM range(9999999999, 10000000000) t(i)", r"DECIMAL\(38, 0\)"),
     ],
 )
-def test_a_number_that_does_not_fit_is_told_with_what_helps(sql: str, message: str) -> None:
+def test_overflow_error_suggests_a_remedy(sql: str, message: str) -> None:
     with pytest.raises(duckdb.OutOfRangeException) as raised:
         duckdb.sql(sql).fetchall()
     told = translate(raised.value, "acme", Quota())
@@ -152,7 +152,7 @@ def test_slices_are_bounded_whole_and_in_order() -> None:
     assert list(slices(batch.slice(0, 0), 10)) == []
 
 
-def test_what_the_engine_gives_in_small_pieces_is_sent_in_large_ones_and_bounded() -> None:
+def test_small_batches_are_combined_up_to_the_limit() -> None:
     schema = pa.schema({"n": pa.int64(), "code": pa.string()})
     raw = pa.schema({"n": pa.int64(), "code": pa.dictionary(pa.int8(), pa.string())})
     pieces = [
@@ -173,17 +173,17 @@ def test_what_the_engine_gives_in_small_pieces_is_sent_in_large_ones_and_bounded
     assert pa.Table.from_batches(taken)["n"].to_pylist() == list(range(10_000))
 
 
-def test_an_answer_without_rows_is_known_to_be_whole() -> None:
+def test_empty_result_is_reported_complete() -> None:
     schema = pa.schema({"n": pa.int64()})
     reader = pa.RecordBatchReader.from_batches(schema, [])
     assert read_some(reader, SentSchemas().of(schema), 100) == (None, 0, True)
 
 
-def test_a_stream_without_the_engines_own_way_to_it_has_the_same_rows_and_types() -> None:
+def test_public_api_fallback_returns_the_same_stream() -> None:
     sql = "SELECT $1::HUGEINT AS a, 'x' AS a, $2 AS b"
 
     class Public:
-        """As a client of the engine that has nothing but what is documented."""
+        """A DuckDB connection that exposes only the documented API."""
 
         def __init__(self, cursor: duckdb.DuckDBPyConnection) -> None:
             self.sql = cursor.sql
@@ -205,7 +205,7 @@ def test_a_schema_without_dictionaries_is_left_alone() -> None:
     assert plain_schema(nested).field("m").type == pa.map_(pa.string(), pa.string())
 
 
-def test_messages_come_whole_however_they_are_cut() -> None:
+def test_line_buffer_reassembles_split_messages() -> None:
     messages = [{"lease": 1.5}, {"drain": 3}, {"text": "a\nb"}]
     stream = b"".join(to_line(message) for message in messages)
     buffer = LineBuffer()
@@ -213,7 +213,7 @@ def test_messages_come_whole_however_they_are_cut() -> None:
 
 
 class _Query:
-    """A query that does not stop until it is told to."""
+    """A fake query that runs until it is stopped."""
 
     def __init__(self, deadline: float, *, computing: bool = True) -> None:
         self.deadline = deadline
@@ -273,15 +273,13 @@ def test_a_query_that_runs_on_after_its_interruption_is_reported_stuck() -> None
 @pytest.mark.parametrize(
     ("seconds", "cpu_seconds", "expected"),
     [
-        (0.9, 1.8, False),  # on two cores: it still has time
+        (0.9, 1.8, False),  # On two cores, still within the grace period.
         (1.1, 1.1, True),
-        (9.0, 0.2, False),  # the machine is busy: it had no turn to stop
-        (10.1, 0.0, True),  # it waits for something that does not come
+        (9.0, 0.2, False),  # The machine is busy and the query was not scheduled.
+        (10.1, 0.0, True),  # The query is blocked indefinitely.
     ],
 )
-def test_a_stopped_query_is_stuck_by_the_cpu_time_it_had(
-    seconds: float, cpu_seconds: float, expected: bool
-) -> None:
+def test_stuck_detection_uses_cpu_time(seconds: float, cpu_seconds: float, expected: bool) -> None:
     assert is_stuck(1.0, seconds, cpu_seconds) is expected
 
 
@@ -298,14 +296,14 @@ def test_a_removed_query_is_never_touched_again() -> None:
     watchdog.close()
 
 
-def test_a_process_that_gives_its_watchdog_no_turn_is_ended_by_the_kernel() -> None:
+def test_kernel_kills_a_process_whose_watchdog_is_frozen() -> None:
     code = (
         "import ctypes, sys; sys.path.insert(0, sys.argv[1]); "
         "from accel_dask.executor.engine import watchdog; "
         "from test_executor_helpers import _Query; "
         "watchdog.FROZEN_SECONDS = 0.3; "
         "watchdog.Watchdog(60.0, print, die_frozen=True).add(_Query(1e12)); "
-        "ctypes.PyDLL(None).sleep(60)"  # holds the interpreter lock
+        "ctypes.PyDLL(None).sleep(60)"  # Holds the GIL.
     )
     support = Path(__file__).parents[1] / "support"
     process = subprocess.Popen(
@@ -319,7 +317,7 @@ def test_a_process_that_gives_its_watchdog_no_turn_is_ended_by_the_kernel() -> N
         process.wait()
 
 
-def test_a_process_left_from_an_earlier_life_is_ended_and_another_is_not(tmp_path: Path) -> None:
+def test_kills_only_leftover_processes(tmp_path: Path) -> None:
     left, other = (
         subprocess.Popen([sys.executable, "-c", "import time; time.sleep(60)"]) for _ in range(2)
     )

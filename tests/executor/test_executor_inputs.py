@@ -1,4 +1,4 @@
-"""Inputs of a query: fetched whole from peers or not at all. Peers are doubles in this process."""
+"""Tests that a query's inputs are fetched completely or not at all, using in-process fake peers."""
 
 from __future__ import annotations
 
@@ -47,10 +47,10 @@ def world(tmp_path: Path) -> Iterator[World]:
     built.close()
 
 
-# What arrives.
+# Input contents
 
 
-def test_an_input_is_its_pieces_one_after_the_other(world: World) -> None:
+def test_input_concatenates_its_pieces(world: World) -> None:
     slow = world.peer(WAIT, batch(1), batch(2, 3))
     empty = world.peer()
     quick = world.peer(batch(4), batch(), slow.go_on.set, batch(5))
@@ -74,7 +74,7 @@ def test_a_query_may_have_several_inputs(world: World) -> None:
     assert world.table(make_ticket(sql, inputs=inputs)).to_pylist() == [{"x": 3}, {"x": 4}]
 
 
-def test_what_was_fetched_is_counted(world: World) -> None:
+def test_fetched_rows_are_counted(world: World) -> None:
     one, two = world.peer(batch(1, 2)), world.peer(batch(3))
     query = world.engine.run(make_ticket(ALL, inputs=(make_input(one.source(), two.source()),)))
     assert list(query)
@@ -98,7 +98,7 @@ def test_a_statement_with_inputs_is_checked_like_any_other(world: World, sql: st
         world.rows(world.peer(batch(1)).source(), sql=sql)
 
 
-def test_describing_needs_the_form_of_the_first_piece_only(world: World) -> None:
+def test_describe_fetches_only_the_first_schema(world: World) -> None:
     first, second = world.peer(batch(1), batch(2)), world.peer()
     sql = "SELECT sum(x) AS s, 'a' AS t FROM \"input_0\""
     ticket = make_ticket(
@@ -140,7 +140,7 @@ def test_failed_piece_never_makes_the_result_short(world: World) -> None:
         enough(world, 2, broken, world.peer(batch(1)))
 
 
-# Who is asked when something fails.
+# Failover
 
 AWAY = [
     ExecutorUnavailable("gone"),
@@ -151,22 +151,20 @@ AWAY = [
 
 
 @pytest.mark.parametrize("failure", AWAY, ids=lambda e: type(e).__name__)
-def test_another_executor_gives_the_whole_piece_when_one_fails(
-    world: World, failure: Exception
-) -> None:
+def test_failed_piece_is_refetched_from_another_executor(world: World, failure: Exception) -> None:
     broken = world.peer(batch(1), batch(2), failure)
     whole = world.peer(batch(1), batch(2), batch(3))
     assert world.rows((broken.source(), whole.source())) == [{"x": n} for n in (1, 2, 3)]
     assert (broken.asked, whole.asked) == (1, 1)
 
 
-def test_nobody_listens_where_the_first_was(world: World) -> None:
+def test_fails_over_after_connection_refused(world: World) -> None:
     dead = world.peer()
     dead.shutdown()
     assert world.rows((dead.source(), world.peer(batch(7)).source())) == [{"x": 7}]
 
 
-def test_an_address_that_is_none_is_an_executor_that_is_not_there(world: World) -> None:
+def test_invalid_address_counts_as_unavailable(world: World) -> None:
     odd = make_source("nonsense", "SELECT 1")
     assert world.rows((odd, world.peer(batch(7)).source())) == [{"x": 7}]
     with pytest.raises(ExecutorUnavailable):
@@ -185,7 +183,7 @@ def test_an_address_that_is_none_is_an_executor_that_is_not_there(world: World) 
     ],
     ids=lambda e: e.__name__ if isinstance(e, type) else type(e).__name__,
 )
-def test_when_nobody_can_give_a_piece_the_query_fails_as_one_to_plan_again(
+def test_query_is_retryable_when_no_peer_has_a_piece(
     world: World, failure: Exception, expected: type[AccelError]
 ) -> None:
     with pytest.raises(expected) as caught:
@@ -203,9 +201,7 @@ def test_when_nobody_can_give_a_piece_the_query_fails_as_one_to_plan_again(
     [InvalidQuery("not a number"), UnsupportedQuery("no"), RowLimit("rows"), MemoryLimit("memory")],
     ids=lambda e: type(e).__name__,
 )
-def test_a_fault_of_the_query_is_told_at_once_and_asked_of_nobody_else(
-    world: World, failure: AccelError
-) -> None:
+def test_query_error_is_not_retried_on_other_peers(world: World, failure: AccelError) -> None:
     other = world.peer(batch(1))
     endless = world.peer(WAIT)
     with pytest.raises(type(failure), match=str(failure)):
@@ -215,7 +211,7 @@ def test_a_fault_of_the_query_is_told_at_once_and_asked_of_nobody_else(
 
 
 @pytest.mark.parametrize("after", [0, 1], ids=["before the first batch", "in the middle"])
-def test_a_peer_that_answers_nothing_any_more_is_given_up_for_another(
+def test_fails_over_from_an_unresponsive_peer(
     world: World, monkeypatch: pytest.MonkeyPatch, after: int
 ) -> None:
     monkeypatch.setattr(ticket_calls, "PATIENCE_SECONDS", 0.1)
@@ -244,7 +240,7 @@ def test_a_slow_peer_that_answers_pings_is_waited_for(
 # Stopping.
 
 
-def test_the_deadline_ends_the_fetch_and_cancels_what_was_asked(world: World) -> None:
+def test_deadline_cancels_the_fetch_and_its_parts(world: World) -> None:
     peer = world.peer()
     peer.first = peer.wait
     started = time.monotonic()
@@ -279,7 +275,7 @@ def test_a_stopped_query_cancels_its_parts_at_once(world: World) -> None:
     assert waiting.is_cancelled.wait(2)
 
 
-def test_a_query_that_waits_for_its_parts_holds_a_place_of_queries_only(world: World) -> None:
+def test_waiting_for_parts_uses_no_part_thread(world: World) -> None:
     gone = threading.Event()
 
     def run() -> None:
@@ -308,14 +304,14 @@ def test_a_query_that_waits_for_its_parts_holds_a_place_of_queries_only(world: W
 # Limits.
 
 
-def test_more_rows_than_an_input_may_have_are_an_error(world: World) -> None:
+def test_input_row_limit_is_enforced(world: World) -> None:
     endless = world.peer(*[batch(*range(100))] * 1000)
     with pytest.raises(RowLimit, match=r"acme.* 5000 rows"):
         world.rows(world.peer(batch(1)).source(), endless.source(), max_rows=5_000)
     assert len(world.rows(world.peer(batch(1, 2)).source(), max_rows=2)) == 2
 
 
-def test_more_bytes_than_an_input_may_have_are_an_error(world: World) -> None:
+def test_input_byte_limit_is_enforced(world: World) -> None:
     with pytest.raises(MemoryLimit, match=r"acme.* 50000 bytes"):
         world.rows(*[world.peer(*[batch(*range(1000))] * 4).source()] * 2, max_bytes=50_000)
     assert len(world.rows(world.peer(batch(1, 2)).source(), max_bytes=16)) == 2
@@ -352,7 +348,7 @@ def test_the_inputs_of_all_queries_share_one_bound(world: World) -> None:
     held.close()
 
 
-def test_an_answer_that_streams_keeps_its_inputs_until_it_ends(world: World) -> None:
+def test_streaming_result_retains_its_inputs(world: World) -> None:
     sql = 'SELECT a.x FROM "input_0" a, "input_0" b'
     source = world.peer(batch(*range(2000))).source()
     query = world.engine.run(
@@ -364,7 +360,7 @@ def test_an_answer_that_streams_keeps_its_inputs_until_it_ends(world: World) -> 
     assert world.engine.peers.memory.used_bytes == 0
 
 
-def test_no_room_for_what_a_peer_sends_is_a_limit_and_not_a_peer_that_is_gone(
+def test_allocation_failure_is_a_memory_limit_error(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def full(size: int) -> None:
@@ -377,10 +373,10 @@ def test_no_room_for_what_a_peer_sends_is_a_limit_and_not_a_peer_that_is_gone(
     assert other.asked == 0
 
 
-# What is refused.
+# Invalid inputs
 
 
-def test_pieces_of_different_forms_are_never_cast(world: World) -> None:
+def test_pieces_with_different_schemas_are_rejected(world: World) -> None:
     other = pa.schema({"x": pa.int32()})
     for peers in (
         [world.peer(batch(1)), world.peer(schema=other)],
@@ -393,7 +389,7 @@ def test_pieces_of_different_forms_are_never_cast(world: World) -> None:
         world.rows(world.peer().source(), renamed.source())
 
 
-def test_types_that_only_the_engine_tells_apart_are_different_forms(world: World) -> None:
+def test_schemas_differ_by_duckdb_type_metadata(world: World) -> None:
     schema = pa.schema({"x": pa.decimal128(38, 0)})
     plain, huge = (with_types(schema, [kind]) for kind in ("DECIMAL(38,0)", "HUGEINT"))
     with pytest.raises(InvariantViolated, match="schemas"):
@@ -418,9 +414,7 @@ def test_types_that_only_the_engine_tells_apart_are_different_forms(world: World
     ],
     ids=["another tenant's", "no part", "another key", "empty", "a part with inputs"],
 )
-def test_a_source_that_is_not_a_part_of_the_tenant_is_never_asked(
-    world: World, source: Source
-) -> None:
+def test_invalid_part_ticket_is_never_sent(world: World, source: Source) -> None:
     with pytest.raises(InvariantViolated, match="valid part"):
         world.rows(source)
     assert world.engine.peers.connections._open == 0
@@ -442,7 +436,7 @@ def _input(**overrides: Any) -> Input:
     ],
     ids=["part with inputs", "twice", "odd name", "quote", "no piece", "no alternative"],
 )
-def test_inputs_of_a_wrong_form_are_refused(fields: dict[str, Any]) -> None:
+def test_malformed_inputs_are_rejected(fields: dict[str, Any]) -> None:
     with pytest.raises(InvariantViolated):
         check_inputs(make_ticket("SELECT 1", **fields))
 
@@ -482,9 +476,7 @@ TYPES = {
 
 
 @pytest.mark.parametrize("kind", TYPES)
-def test_a_value_of_a_part_has_the_type_and_text_that_it_has_at_home(
-    world: World, kind: str
-) -> None:
+def test_part_values_keep_their_duckdb_types(world: World, kind: str) -> None:
     home = f"SELECT typeof(v) AS t, v::VARCHAR AS text FROM (SELECT {TYPES[kind]} AS v)"
     part = world.engine.run(make_ticket(f"SELECT {TYPES[kind]} AS v", is_part=True))
     peer = world.peer(*part, schema=part.schema)
@@ -499,21 +491,21 @@ def test_a_value_of_a_part_has_the_type_and_text_that_it_has_at_home(
 @pytest.mark.parametrize(
     "value", ["1::UHUGEINT", "'0101'::BIT", "['12:00:00+02'::TIMETZ]"], ids=lambda v: v
 )
-def test_a_type_that_would_arrive_wrong_is_refused(world: World, value: str) -> None:
+def test_lossy_part_type_is_rejected(world: World, value: str) -> None:
     with pytest.raises(UnsupportedQuery, match=r"olumn v of type"):
         world.engine.run(make_ticket(f"SELECT {value} AS v", is_part=True))
 
 
-def test_a_name_of_a_type_in_a_name_is_no_type() -> None:
+def test_type_name_inside_an_identifier_is_ignored() -> None:
     schema = pa.schema({"v": pa.struct({"BIT": pa.int32()})})
     assert with_types(schema, ['STRUCT("BIT" INTEGER, "UUID" INTEGER)']) is schema
     assert types_to_cast(schema) is None
 
 
-# Small parts.
+# Thread pool and memory budget
 
 
-def test_places_are_given_in_the_order_of_arrival() -> None:
+def test_threads_are_assigned_in_arrival_order() -> None:
     class Query:
         deadline = time.monotonic() + 20
 
@@ -543,7 +535,7 @@ def test_places_are_given_in_the_order_of_arrival() -> None:
     threads.close()
 
 
-def test_who_leaves_the_line_passes_his_place_on() -> None:
+def test_leaving_the_queue_passes_the_thread_on() -> None:
     class Query:
         def __init__(self, seconds: float) -> None:
             self.deadline = time.monotonic() + seconds
@@ -562,7 +554,7 @@ def test_who_leaves_the_line_passes_his_place_on() -> None:
     threads.close()
 
 
-def test_memory_given_back_can_be_had_again() -> None:
+def test_released_input_memory_is_reusable() -> None:
     memory = InputMemory("acme", 2 * MIB)
     memory.reserve(2 * MIB)
     with pytest.raises(MemoryLimit, match="2 MiB"):

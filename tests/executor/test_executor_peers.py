@@ -1,4 +1,4 @@
-"""Executors of one tenant that answer one query together: real processes, killed, stopped, full."""
+"""Tests of distributed queries on real executors that are killed, stopped or overloaded."""
 
 from __future__ import annotations
 
@@ -81,7 +81,7 @@ SLOW = "SELECT count(*) AS n FROM range(1000000) a, range(100000) b WHERE a.rang
 
 
 class Site:
-    """A host with the executors of one tenant, each with another third of the rows."""
+    """A host with three executors of one tenant, each with a different third of the rows."""
 
     def __init__(self, directory: Path) -> None:
         self.shard_dir = directory / "shards"
@@ -95,14 +95,14 @@ class Site:
         self._generation = 0
 
     def launch(self, *shards: int, **overrides: Any) -> RunningExecutor:
-        """One more executor, with these shards."""
+        """Launch another executor with the given shards."""
         self._generation += 1
         fields = {"generation": self._generation, "quota": Quota()} | overrides
         ids = [self.shards[number] for number in shards]
         return self.host.launch(make_spec(self.shard_dir, *ids, **fields))
 
     def executor(self, number: int) -> RunningExecutor:
-        """The one that has shard `number`; a new one if it was killed."""
+        """Return the executor of shard `number`, restarting it if it was killed."""
         while len(self.executors) < SHARDS:
             self.executors.append(self.launch(len(self.executors)))
         if self.executors[number].has_ended:
@@ -126,7 +126,7 @@ class Site:
     def ticket(
         self, partial: str, merge: str, *, pieces: Any = None, own: int = 0, **overrides: Any
     ) -> bytes:
-        """A query for the executor of shard `own`; its inputs are all others by default."""
+        """Return a ticket for the executor of shard `own`, by default with all others as inputs."""
         if pieces is None:
             pieces = [self.source(n, partial) for n in range(SHARDS) if n != own]
         limits = {k: overrides.pop(k) for k in ("max_rows", "max_bytes") if k in overrides}
@@ -174,7 +174,7 @@ def _nothing_is_left_under_way(site: Site) -> Iterator[None]:
 
 @pytest.fixture(scope="module")
 def plain() -> Iterator[Callable[[str], list[Any]]]:
-    """All rows in one plain DuckDB."""
+    """Provide a plain DuckDB database with all rows, as the oracle."""
     with duckdb.connect(":memory:") as database:
         database.execute("SET TimeZone = 'UTC'")
         database.execute(f"CREATE TABLE t AS {ALL_ROWS}")
@@ -183,7 +183,7 @@ def plain() -> Iterator[Callable[[str], list[Any]]]:
 
 Plain = Callable[[str], list[Any]]
 
-# Answers.
+# Results
 
 
 @pytest.mark.parametrize("own", range(SHARDS))
@@ -213,7 +213,7 @@ def test_rows_come_in_the_order_of_the_pieces(site: Site) -> None:
     assert found["id"].to_pylist() == [*by_shard[0], *by_shard[1], *by_shard[2]]
 
 
-def test_an_executor_may_ask_itself(site: Site) -> None:
+def test_executor_can_be_its_own_peer(site: Site) -> None:
     pieces = [site.source(n, COUNT) for n in range(SHARDS)]
     found = site.ask(COUNT, 'SELECT sum(n)::BIGINT AS n FROM "input_0"', pieces=pieces)
     assert found.to_pylist() == [{"n": ROWS}]
@@ -230,7 +230,7 @@ def test_an_executor_checks_a_part_that_comes_in_a_frame_like_any_ticket(site: S
         (site.source(1, COUNT, expires_at_ms=1).ticket, StaleEpoch),
         (site.source(1, COUNT, tenant=TenantId("rival")).ticket, StaleEpoch),
     ):
-        call = connections.connect(peer.address)  # one that brought no signed ticket is ended
+        call = connections.connect(peer.address)  # An invalid ticket closes it.
         assert call.send_now(FrameKind.PART, ticket)
         with pytest.raises(expected):
             raise read_error(call.read().payload)
@@ -245,14 +245,14 @@ def test_many_pieces_are_fetched_at_once(site: Site) -> None:
     assert found.to_pylist() == [{"n": 24}]
 
 
-def test_describing_gives_the_schema_of_the_answer(site: Site) -> None:
+def test_describe_returns_the_result_schema(site: Site) -> None:
     pieces = [site.source(n, PARTIAL, describe_only=True) for n in (1, 2)]
     described = site.ask(PARTIAL, MERGE, pieces=pieces, describe_only=True)
     assert described.num_rows == 0
     assert described.schema == site.ask(PARTIAL, MERGE).schema
 
 
-def test_the_answer_tells_what_was_fetched_for_it(site: Site) -> None:
+def test_measurements_include_fetched_parts(site: Site) -> None:
     with Reading(site.executor(0).address, site.ticket(COUNT, SUM_COUNT)) as reader:
         assert reader.count_rest() == 1
     measured = json.loads(reader.measured)
@@ -269,7 +269,7 @@ def test_the_answer_tells_what_was_fetched_for_it(site: Site) -> None:
     assert 0 < measured["cpu_ms"] < 1000
 
 
-# Peers that die, hang, or are of another time.
+# Dead, hung and stale peers
 
 
 def test_a_dead_peer_is_replaced_by_the_next_that_has_its_part(site: Site) -> None:
@@ -282,7 +282,7 @@ def test_a_dead_peer_is_replaced_by_the_next_that_has_its_part(site: Site) -> No
     spare.kill()
 
 
-def test_without_another_a_dead_peer_is_an_error_that_names_no_address(site: Site) -> None:
+def test_dead_peer_error_hides_the_address(site: Site) -> None:
     dead = site.launch(1)
     os.kill(dead.pid, signal.SIGKILL)
     assert dead.wait_ended(5)
@@ -294,9 +294,7 @@ def test_without_another_a_dead_peer_is_an_error_that_names_no_address(site: Sit
 
 
 @pytest.mark.parametrize("spares", [0, 1])
-def test_a_peer_killed_at_any_moment_gives_a_whole_answer_or_an_error(
-    site: Site, spares: int
-) -> None:
+def test_killed_peer_never_truncates_a_result(site: Site, spares: int) -> None:
     turn = random.Random(spares)
     merge = 'SELECT count(*) AS n, sum(id)::BIGINT AS s FROM "input_0"'
     spare = site.launch(1)
@@ -364,7 +362,7 @@ def test_a_stopped_peer_without_another_is_an_error_in_time(site: Site, is_conne
     stopped.kill()
 
 
-def test_a_peer_with_another_epoch_is_stale_and_the_next_is_asked(site: Site) -> None:
+def test_fails_over_from_a_peer_with_a_stale_epoch(site: Site) -> None:
     newer = site.launch(attachments=(Attachment("sales", type(EPOCH)(EPOCH + 1), site.shards[1]),))
     old = site.source(1, COUNT, newer)
     with pytest.raises(StaleEpoch, match=r"epoch 3 of acme\.sales"):
@@ -376,7 +374,7 @@ def test_a_peer_with_another_epoch_is_stale_and_the_next_is_asked(site: Site) ->
 
 def test_a_peer_that_drains_ends_its_parts_and_takes_no_more(site: Site) -> None:
     peer = site.launch(1)
-    # Something under way keeps it
+    # A running query keeps the executor from exiting.
     with Reading(peer.address, site.source(1, ROWS_OF, peer).ticket) as reader:
         assert reader.next() is not None
         peer.drain(20)
@@ -396,7 +394,7 @@ def test_a_peer_that_drains_ends_its_parts_and_takes_no_more(site: Site) -> None
 # Errors and limits.
 
 
-def test_a_fault_of_the_query_at_a_peer_keeps_its_class(site: Site) -> None:
+def test_query_error_on_a_peer_keeps_its_class(site: Site) -> None:
     with pytest.raises(InvalidQuery, match="INT32"):
         site.ask("SELECT code::INTEGER AS n FROM {t}", SUM_COUNT)
     bad = site.source(1, "SELECT code::INTEGER AS n FROM {t}")
@@ -407,7 +405,7 @@ def test_a_fault_of_the_query_at_a_peer_keeps_its_class(site: Site) -> None:
         site.ask(COUNT, SUM_COUNT, pieces=[many])
 
 
-def test_more_than_may_be_gathered_is_an_error_before_any_row(site: Site) -> None:
+def test_gather_limits_fail_before_the_first_row(site: Site) -> None:
     with pytest.raises(RowLimit, match=" 60000 rows"):
         site.ask("SELECT id AS n FROM {t}", SUM_COUNT, max_rows=60_000)
     with pytest.raises(MemoryLimit, match=" 500000 bytes"):
@@ -420,13 +418,13 @@ def test_more_than_may_be_gathered_is_an_error_before_any_row(site: Site) -> Non
     small.kill()
 
 
-def test_parts_of_different_forms_are_refused(site: Site) -> None:
+def test_parts_with_different_schemas_are_rejected(site: Site) -> None:
     pieces = [site.source(1, COUNT), site.source(2, "SELECT count(*)::HUGEINT AS n FROM {t}")]
     with pytest.raises(InvariantViolated, match="schemas"):
         site.ask(COUNT, SUM_COUNT, pieces=pieces)
 
 
-def test_a_part_of_another_tenant_is_refused_by_who_asks_and_by_who_is_asked(site: Site) -> None:
+def test_both_sides_reject_a_part_of_another_tenant(site: Site) -> None:
     rival = TenantId("rival")
     theirs = site.launch(1, tenant=rival)
     with pytest.raises(InvariantViolated, match="valid part"):
@@ -489,7 +487,7 @@ def test_a_cancelled_query_frees_every_executor_within_a_tenth_of_a_second(site:
             wait_until(lambda: busy(site) == [1, 1, 1], 5)
             reader.cancel()
             taken.append(wait_until(lambda: busy(site) == [0, 0, 0]))
-    assert min(taken) < 0.1, taken  # others use this machine as well
+    assert min(taken) < 0.1, taken  # The machine may be busy with other work.
     assert max(taken) < 3, taken
 
 
@@ -532,7 +530,7 @@ def test_a_killed_client_frees_every_executor(site: Site) -> None:
     wait_until(lambda: busy(site) == [0, 0, 0], 5)
 
 
-def test_an_end_of_one_part_leaves_another_of_the_same_query_alone(site: Site) -> None:
+def test_closing_one_part_does_not_affect_another(site: Site) -> None:
     peer = site.executor(1)
     with Reading(peer.address, site.source(1, SLOW, timeout_ms=20_000).ticket):
         with Reading(peer.address, site.source(1, SLOW, timeout_ms=20_000).ticket):
@@ -543,10 +541,10 @@ def test_an_end_of_one_part_leaves_another_of_the_same_query_alone(site: Site) -
     wait_until(lambda: in_flight(peer) == 0, 5)
 
 
-# Many at once.
+# Concurrency
 
 
-def test_executors_that_coordinate_for_each_other_never_wait_for_each_other(site: Site) -> None:
+def test_mutual_coordinators_do_not_deadlock(site: Site) -> None:
     quota = Quota(concurrency=1, queue_length=30)
     pair = [site.launch(n, quota=quota) for n in range(2)]
     answers: list[Any] = []

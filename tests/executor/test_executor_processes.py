@@ -1,4 +1,4 @@
-"""Executors as processes: started through the zygote, asked, attacked, killed."""
+"""Tests of executor processes: startup through the zygote, queries, attacks and crashes."""
 
 from __future__ import annotations
 
@@ -77,7 +77,7 @@ SLOW = "SELECT count(*) FROM range(1000000) a, range(100000) b WHERE a.range + b
 
 
 class Site:
-    """A host of executors with one shard, and what its executors' ends were."""
+    """An executor pool with one shard, which records why its executors exited."""
 
     def __init__(self, directory: Path) -> None:
         self.shard_dir = directory / "shards"
@@ -101,7 +101,7 @@ class Site:
 
 
 def ask(executor: RunningExecutor, sql: str, *shards: ShardId, **overrides: Any) -> list[Any]:
-    """The rows; errors as ours, checked for what they must not contain."""
+    """Run a query and return its rows, checking that errors reveal no internal details."""
     ticket = signed(make_ticket(sql, *shards, **overrides))
     try:
         rows: list[Any] = ask_executor(executor.address, ticket).to_pylist()
@@ -117,7 +117,7 @@ def _check_clean(text: str, *more: str) -> None:
 
 
 def is_running(pid: int, ticks: int | None) -> bool:
-    """Whether that very process runs; a zombie has ended."""
+    """Return whether this exact process is running. A zombie is not."""
     if start_ticks(pid) != ticks:
         return False
     try:
@@ -136,7 +136,7 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
 
 @pytest.fixture(scope="module")
 def shared(site: Site) -> Iterator[Callable[[], RunningExecutor]]:
-    """An executor for tests that leave it as it was, or kill it."""
+    """Provide a shared executor for tests that either leave it unchanged or kill it."""
     kept: list[RunningExecutor] = []
 
     def get() -> RunningExecutor:
@@ -153,7 +153,7 @@ Shared = Callable[[], RunningExecutor]
 # Tickets.
 
 
-def test_a_signed_ticket_is_answered(site: Site, shared: Shared) -> None:
+def test_signed_ticket_runs(site: Site, shared: Shared) -> None:
     assert site.count(shared()) == ROWS
     rows = ask(
         shared(),
@@ -164,7 +164,7 @@ def test_a_signed_ticket_is_answered(site: Site, shared: Shared) -> None:
     assert rows == [{"id": 1}, {"id": 4}]
 
 
-def test_a_large_answer_arrives_whole_and_in_order(site: Site, shared: Shared) -> None:
+def test_large_result_arrives_complete_and_ordered(site: Site, shared: Shared) -> None:
     rows = ask(
         shared(),
         f"SELECT id FROM {site.table} ORDER BY id",
@@ -212,12 +212,12 @@ def test_an_epoch_that_is_not_attached_is_stale(site: Site, shared: Shared) -> N
     ],
     ids=["empty", "short", "cut", "another key", "another form"],
 )
-def test_what_is_not_signed_by_the_cluster_is_refused(shared: Shared, ticket: bytes) -> None:
+def test_unsigned_ticket_is_rejected(shared: Shared, ticket: bytes) -> None:
     with pytest.raises(Unauthenticated):
         ask_executor(shared().address, ticket)
 
 
-def test_an_executor_listens_on_one_port_and_tells_strangers_nothing(shared: Shared) -> None:
+def test_single_port_reveals_nothing_without_authentication(shared: Shared) -> None:
     executor = shared()
     listening = [
         f"{connection.laddr.ip}:{connection.laddr.port}"
@@ -231,7 +231,7 @@ def test_an_executor_listens_on_one_port_and_tells_strangers_nothing(shared: Sha
             assert stranger.recv(100) == b""
 
 
-def test_no_user_of_the_machine_reads_a_tenants_name_off_its_processes(site: Site) -> None:
+def test_process_list_does_not_reveal_tenant_names(site: Site) -> None:
     executor = site.launch(tenant=TenantId("very_secret"))
     try:
         about = Path(f"/proc/{executor.pid}")
@@ -245,7 +245,7 @@ def test_no_user_of_the_machine_reads_a_tenants_name_off_its_processes(site: Sit
         executor.kill()
 
 
-# Faults of the engine, which the executor's own hook stands in for.
+# DuckDB failures, simulated with fault injection
 
 
 @pytest.mark.parametrize(
@@ -253,7 +253,7 @@ def test_no_user_of_the_machine_reads_a_tenants_name_off_its_processes(site: Sit
     [(100, None), (2_000, MemoryLimit), (60_000, MemoryLimit)],
     ids=["what fits", "more than the executor has", "more than the machine has"],
 )
-def test_memory_that_the_engine_does_not_count_harms_at_most_its_own_executor(
+def test_untracked_memory_harms_only_its_own_executor(
     site: Site, mib: int, expected: type[AccelError] | None
 ) -> None:
     executor, bystander = site.launch(statement_hook=FAULT_HOOK), site.launch(generation=2)
@@ -271,7 +271,7 @@ def test_memory_that_the_engine_does_not_count_harms_at_most_its_own_executor(
         bystander.kill()
 
 
-def test_a_crash_ends_one_executor_and_its_host_hears_of_what(site: Site) -> None:
+def test_crash_is_isolated_and_reported_to_the_host(site: Site) -> None:
     executor, bystander = site.launch(statement_hook=FAULT_HOOK), site.launch(generation=2)
     with pytest.raises(ExecutorUnavailable):
         ask(executor, f"SELECT {fault('signal', signal.SIGSEGV)}")
@@ -282,7 +282,7 @@ def test_a_crash_ends_one_executor_and_its_host_hears_of_what(site: Site) -> Non
 
 
 @pytest.mark.skipif(not landlock_version(), reason="this kernel has no Landlock")
-def test_even_a_broken_engine_sees_no_file_that_is_not_its_own(site: Site) -> None:
+def test_compromised_executor_cannot_list_other_files(site: Site) -> None:
     executor = site.launch(statement_hook=FAULT_HOOK)
     with pytest.raises(InvalidQuery, match="Permission denied"):
         ask(executor, f"SELECT {fault('look', 1)}")
@@ -334,12 +334,12 @@ def test_a_cold_executor_reads_the_deletes_of_its_snapshot(site: Site, tmp_path:
         executor.kill()
 
 
-def test_faults_are_text_like_any_other_where_they_are_not_allowed(shared: Shared) -> None:
+def test_fault_requests_are_ignored_without_the_hook(shared: Shared) -> None:
     text = fault("signal", signal.SIGKILL)
     assert ask(shared(), f"SELECT {text} AS x") == [{"x": text.strip("'")}]
 
 
-# What else than an answer each must give; None: whatever, but the executor is well after it.
+# The expected error of each statement. None allows any outcome that leaves the executor healthy.
 REFUSED: dict[str, type[AccelError] | None] = {
     "SELECT * FROM read_csv('/etc/passwd')": UnsupportedQuery,
     "COPY (SELECT 1) TO '/tmp/accel-dask-attack'": None,
@@ -349,7 +349,7 @@ REFUSED: dict[str, type[AccelError] | None] = {
     "INSTALL httpfs": UnsupportedQuery,
     "CREATE MACRO sum(x) AS 0": None,
     "SELECT 1; SELECT 2": InvalidQuery,
-    # The largest texts that a gateway lets through
+    # The longest statements that a gateway accepts
     "SELECT " + "(" * MAX_NESTING + "1" + ")" * MAX_NESTING: None,
     "SELECT 1 WHERE " + " AND ".join(["1 = 1"] * 500): None,
     "SELECT 1 WHERE 1 IN (" + ", ".join(map(str, range(MAX_IN_LIST))) + ")": None,
@@ -357,7 +357,7 @@ REFUSED: dict[str, type[AccelError] | None] = {
 
 
 @pytest.mark.parametrize("sql", REFUSED, ids=[sql[:40] for sql in REFUSED])
-def test_an_attack_by_text_is_survived(site: Site, shared: Shared, sql: str) -> None:
+def test_survives_hostile_sql(site: Site, shared: Shared, sql: str) -> None:
     if REFUSED[sql] is None:
         with contextlib.suppress(AccelError):
             ask(shared(), sql, timeout_ms=3_000)
@@ -367,14 +367,14 @@ def test_an_attack_by_text_is_survived(site: Site, shared: Shared, sql: str) -> 
     executor = shared()
     try:
         assert site.count(executor) == ROWS
-    except ExecutorUnavailable:  # planning cannot be interrupted: it may have had to end
+    except ExecutorUnavailable:  # Planning cannot be interrupted, so it may exit.
         assert executor.wait_ended(5)
         assert "interrupted" in executor.exit_reason
         assert site.count(shared()) == ROWS
     assert not Path("/tmp/accel-dask-attack").exists()
 
 
-def test_an_error_never_tells_a_path_or_a_shard(site: Site, shared: Shared) -> None:
+def test_errors_reveal_no_path_or_shard(site: Site, shared: Shared) -> None:
     for sql in (
         f"SELECT nope FROM {site.table}",
         f"SELECT x.nope FROM {site.table} x",
@@ -406,7 +406,7 @@ def test_a_query_that_cannot_be_interrupted_ends_its_executor_only(site: Site) -
 # Limits of a request.
 
 
-def test_the_deadline_of_a_ticket_is_kept(shared: Shared) -> None:
+def test_ticket_deadline_is_enforced(shared: Shared) -> None:
     started = time.monotonic()
     with pytest.raises(DeadlineExceeded):
         ask(shared(), SLOW, timeout_ms=300)
@@ -462,7 +462,7 @@ def test_a_killed_client_stops_its_query(site: Site, shared: Shared) -> None:
     wait_until(lambda: in_flight(shared()) == 0, 5)
 
 
-def test_a_reader_that_stalls_does_not_hold_others_up(site: Site, shared: Shared) -> None:
+def test_stalled_reader_does_not_block_other_queries(site: Site, shared: Shared) -> None:
     executor = shared()
     wide = f"SELECT a.*, repeat('x', 200) AS t FROM {site.table} a, range(10)"
 
@@ -475,16 +475,14 @@ def test_a_reader_that_stalls_does_not_hold_others_up(site: Site, shared: Shared
         with pytest.raises(ResourceExhausted):
             ask(executor, "SELECT 1", timeout_ms=100)
         assert ask(executor, "SELECT 1 AS x", timeout_ms=10_000) == [{"x": 1}]
-        with reading():  # it has the place of one: who is answered now has the other's
+        with reading():  # This occupies one thread, so the next query uses the other.
             assert ask(executor, "SELECT 2 AS x", timeout_ms=10_000) == [{"x": 2}]
         for reader in (one, two):
             with pytest.raises(DeadlineExceeded):
                 reader.count_rest()
 
 
-def test_many_clients_at_once_get_right_answers_or_a_clear_refusal(
-    site: Site, shared: Shared
-) -> None:
+def test_concurrent_clients_get_correct_results_or_rejections(site: Site, shared: Shared) -> None:
     answers: list[object] = []
 
     def work(number: int) -> None:
@@ -512,10 +510,10 @@ def test_many_clients_at_once_get_right_answers_or_a_clear_refusal(
     assert in_flight(shared()) == 0
 
 
-# Life and death.
+# Life cycle
 
 
-def test_an_executor_tells_what_it_uses(site: Site, shared: Shared) -> None:
+def test_executor_reports_its_resource_use(site: Site, shared: Shared) -> None:
     assert 0 < private_bytes(shared()) < shared().resident_bytes() < 400 * MIB
     assert "address space" in shared().limits
     fresh = site.launch(attachments=())
@@ -523,7 +521,7 @@ def test_an_executor_tells_what_it_uses(site: Site, shared: Shared) -> None:
     fresh.kill()
 
 
-def test_a_shard_that_is_not_there_fails_the_launch_and_says_which(site: Site) -> None:
+def test_missing_shard_fails_the_launch_by_name(site: Site) -> None:
     missing = ShardId("e" * 32)
     with pytest.raises(ShardDamaged, match=missing):
         site.host.launch(make_spec(site.shard_dir, missing))
@@ -573,10 +571,10 @@ def test_a_drain_ends_at_its_deadline_whatever_runs(site: Site) -> None:
         assert executor.wait_ended(5)
 
 
-def test_a_killed_executor_is_noticed_at_once_and_another_answers_soon(site: Site) -> None:
+def test_killed_executor_is_detected_and_replaced_quickly(site: Site) -> None:
     executor = site.launch()
     noticed, answered = [], []
-    for _ in range(3):  # others use this machine as well
+    for _ in range(3):  # The machine may be busy with other work.
         assert site.count(executor) == ROWS
         killed_at = time.monotonic()
         os.kill(executor.pid, signal.SIGKILL)
@@ -651,7 +649,7 @@ def test_launches_from_many_threads_do_not_disturb_each_other(site: Site) -> Non
         assert executor.wait_ended(5)
 
 
-def test_nothing_of_the_host_is_in_an_executor(
+def test_executor_inherits_no_secrets_or_descriptors(
     site: Site, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     monkeypatch.setenv("ACCEL_STORE_PASSWORD", "secret")
@@ -777,7 +775,7 @@ def test_no_executor_outlives_its_host_even_when_stopped(
     assert list((tmp_path / "run" / "processes").iterdir()) == []
 
 
-def test_closing_the_host_while_launching_hangs_nobody(site: Site, tmp_path: Path) -> None:
+def test_closing_the_host_during_launches_does_not_hang(site: Site, tmp_path: Path) -> None:
     host = ExecutorHost(tmp_path / "run")
     host.start()
     failed: list[AccelError] = []

@@ -1,4 +1,4 @@
-"""What an executor says of a statement does not depend on what it was asked before."""
+"""Tests that the executor's statement check does not depend on the state of its caches."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ def verdict(sql: str, check: object) -> object:
 
 
 @pytest.mark.parametrize("sql", STATEMENTS)
-def test_the_verdict_is_that_of_the_statement_itself_whatever_came_before(sql: str) -> None:
+def test_cached_check_matches_the_uncached_check(sql: str) -> None:
     chance = random.Random(sql)
     for _ in range(30):
         other = re.sub(r"\d", lambda _: chance.choice("0123456789"), sql)

@@ -1,4 +1,4 @@
-"""What the kernel keeps an executor from, and what is said where it cannot."""
+"""Tests of Landlock confinement, and of kernels that lack it."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ needs_landlock = pytest.mark.skipif(not landlock_version(), reason="this kernel 
 
 
 @needs_landlock
-def test_a_process_sees_its_own_files_and_changes_nothing(tmp_path: Path) -> None:
+def test_confined_process_can_only_read_its_own_files(tmp_path: Path) -> None:
     found = attempts(tmp_path)
     no = "PermissionError"
     assert found.pop("signal") == (no if landlock_version() >= 6 else "yes")
@@ -74,7 +74,7 @@ def test_a_process_sees_its_own_files_and_changes_nothing(tmp_path: Path) -> Non
 
 @needs_landlock
 @pytest.mark.parametrize("version", [1, 2, 3, 4, 5, 6])
-def test_older_versions_are_asked_for_what_they_know(tmp_path: Path, version: int) -> None:
+def test_supports_older_landlock_versions(tmp_path: Path, version: int) -> None:
     if version > landlock_version():
         pytest.skip("this kernel has an older one")
     found = attempts(tmp_path, str(version))
@@ -85,7 +85,7 @@ def failing_call(*_: object) -> int:
     raise OSError(errno.ENOSYS, "Function not implemented")
 
 
-def test_without_landlock_nothing_changes_and_the_host_says_so(
+def test_missing_landlock_is_a_reported_no_op(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(landlock, "system_call", failing_call)  # ENOSYS, or EOPNOTSUPP if it is off
@@ -95,7 +95,7 @@ def test_without_landlock_nothing_changes_and_the_host_says_so(
     assert "no Landlock" in describe_isolation(landlock_version())
 
 
-def test_a_kernel_that_has_it_and_refuses_lets_no_executor_start(
+def test_rejected_ruleset_fails_executor_startup(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(landlock, "system_call", failing_call)
@@ -104,7 +104,7 @@ def test_a_kernel_that_has_it_and_refuses_lets_no_executor_start(
 
 
 @pytest.mark.parametrize(("version", "told"), [(1, ""), (4, "port"), (7, "signals")])
-def test_what_is_told_is_what_the_version_has(version: int, told: str) -> None:
+def test_description_matches_the_landlock_version(version: int, told: str) -> None:
     text = describe_isolation(version)
     assert text.startswith(f"Landlock {version}: ")
     assert told in text
@@ -112,7 +112,7 @@ def test_what_is_told_is_what_the_version_has(version: int, told: str) -> None:
 
 
 @needs_landlock
-def test_modules_are_found_late_wherever_packages_were_installed(tmp_path: Path) -> None:
+def test_lazy_imports_work_in_any_install_location(tmp_path: Path) -> None:
     (tmp_path / "pyarrow").mkdir()
     (tmp_path / "come_late.py").write_text("")
     code = f"""

@@ -1,4 +1,4 @@
-"""Every engine's answers through its dialect are our own: values, types, names, order."""
+"""Tests that every fallback engine returns the same values, types, names and order as DuckDB."""
 
 from __future__ import annotations
 
@@ -21,22 +21,22 @@ def check_same(expected: Answer, found: Answer, sql: str) -> None:
     assert not told, f"{sql}\n{told}"
 
 
-def test_an_engine_has_the_tables_that_memory_holds(
-    engine_world: EngineWorld, worlds: Worlds
-) -> None:
+def test_fallback_engine_has_the_same_tables(engine_world: EngineWorld, worlds: Worlds) -> None:
     for table in worlds.tables:
         engine_world.check(compile_sql(f"select * from {table}", worlds.tables))
 
 
 @pytest.mark.parametrize("sql", [*QUERIES, *EDGE_QUERIES])
-def test_an_engine_answers_as_our_own(sql: str, engine_world: EngineWorld, worlds: Worlds) -> None:
+def test_fallback_engine_returns_the_same_results(
+    sql: str, engine_world: EngineWorld, worlds: Worlds
+) -> None:
     expected = plain_answer(worlds.duckdb, sql)
     query = compile_sql(sql, worlds.tables)
     check_same(expected, engine_world.ask(query), sql)
 
 
 @pytest.mark.parametrize("sql", WIDE_QUERIES)
-def test_an_engine_refuses_an_integer_that_is_too_wide_in_the_words_of_memory(
+def test_fallback_engine_rejects_wide_integers_like_duckdb(
     sql: str, engine_world: EngineWorld, worlds: Worlds
 ) -> None:
     [batch] = worlds.duckdb.sql(sql).to_arrow_table().to_batches()

@@ -1,4 +1,4 @@
-"""Schemas of answers are kept for the next, and only the very same are taken for them."""
+"""Tests of the result schema cache and of batch conversion."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from accel_dask.executor.engine.batches import SentSchemas, read_some, slices
 DICTIONARY = pa.dictionary(pa.int8(), pa.string())
 
 
-def test_what_is_kept_is_for_the_very_same_schema_alone() -> None:
+def test_schema_cache_matches_only_identical_schemas() -> None:
     known = SentSchemas()
     alike = [
         pa.schema([("a", kind)])
@@ -43,7 +43,7 @@ def test_what_is_kept_is_for_the_very_same_schema_alone() -> None:
             assert pa.ipc.read_schema(sent.message).equals(expected, check_metadata=True)
 
 
-def test_few_and_small_schemas_are_kept(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_schema_cache_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(batches, "_MAX_CACHED", 3)
     known = SentSchemas()
     wide = known.of(pa.schema([(f"column_{n}", pa.int64()) for n in range(200)]))
@@ -55,7 +55,7 @@ def test_few_and_small_schemas_are_kept(monkeypatch: pytest.MonkeyPatch) -> None
     assert [sent.schema for sent in known._cache.values()] == schemas[-3:]
 
 
-def test_what_cannot_be_sent_is_refused_every_time() -> None:
+def test_unsupported_schema_is_rejected_every_time() -> None:
     known = SentSchemas()
     kind = DICTIONARY
     for _ in range(40):
@@ -66,7 +66,7 @@ def test_what_cannot_be_sent_is_refused_every_time() -> None:
 
 
 @pytest.mark.parametrize("kind", [DICTIONARY, pa.string()])
-def test_batches_are_read_in_the_form_that_is_sent_with_their_bytes(kind: pa.DataType) -> None:
+def test_batches_are_converted_and_sized(kind: pa.DataType) -> None:
     given = [
         pa.record_batch({"a": pa.array(["x", None, "yy"] * n, pa.string()).cast(kind)})
         for n in (3, 5)

@@ -1,4 +1,4 @@
-"""Tickets answered on the engine's own threads, which stay with a connection until needed."""
+"""Tests of serving tickets on query threads that stay parked on a connection."""
 
 from __future__ import annotations
 
@@ -32,11 +32,11 @@ LARGE = pa.record_batch({"n": pa.array(range(4_000_000), pa.int64())})
 
 
 def anybody(begun: memoryview, size: int) -> None:
-    """Every ticket counts as signed."""
+    """Accept every ticket as signed."""
 
 
 class Query:
-    """Takes a thread as `RunningQuery` does."""
+    """A fake query that acquires a thread as `RunningQuery` does."""
 
     def __init__(self, threads: EngineThreads) -> None:
         self.deadline = time.monotonic() + DEADLINE
@@ -60,7 +60,7 @@ class Query:
 
 
 class Small:
-    """An answer that is here in full: one number, the ticket's."""
+    """A complete result that contains only the ticket's number."""
 
     is_complete = True
 
@@ -77,14 +77,14 @@ class Small:
 
 
 class Site:
-    """Conversations over a few threads, each on a thread of its own as the server has it."""
+    """A fake server with a few query threads and one thread per connection."""
 
     def __init__(self, count: int) -> None:
         self.threads = EngineThreads("acme", "queries", count, None)
         self.part_threads = EngineThreads("acme", "query parts", count, None)
         self.by_kind = {FrameKind.TICKET: self.threads, FrameKind.PART: self.part_threads}
         self.work: Callable[[bytes], None] = lambda signed: None
-        """What the engine does for a ticket; may raise or block."""
+        """The work that is done for a ticket. It may raise or block."""
         self.batch: Callable[[bytes], pa.RecordBatch] = lambda signed: pa.record_batch(
             {"n": pa.array([int(signed)])}
         )
@@ -148,12 +148,12 @@ class Gateway:
         self._reader = FrameReader(sock)
 
     def send(self, ticket: bytes) -> None:
-        """A number; one below zero is a part."""
+        """Send a number as a ticket. A negative number is sent as a part."""
         kind = FrameKind.PART if ticket.startswith(b"-") else FrameKind.TICKET
         send(self.socket, frame(kind, ticket))
 
     def read(self) -> pa.RecordBatch:
-        """The one batch of an answer; raises the error that is told."""
+        """Return the response's only batch, or raise its error."""
         found = self._reader.read()
         if found.kind is FrameKind.ERROR:
             raise read_error(found.payload)
@@ -169,7 +169,7 @@ class Gateway:
 
 @pytest.fixture
 def one() -> Iterator[Site]:
-    """One engine thread."""
+    """Provide a server with one query thread."""
     site = Site(1)
     yield site
     site.close()
@@ -179,13 +179,13 @@ def lingers(site: Site) -> bool:
     return any(thread.is_parked for thread in site.threads._all)
 
 
-def test_one_thread_of_the_engine_answers_ticket_after_ticket(one: Site) -> None:
+def test_one_query_thread_serves_consecutive_tickets(one: Site) -> None:
     gateway = one.connect()
     assert [gateway.ask(number) for number in range(20)] == list(range(20))
     assert set(one.served_on) == {one.threads._all[0].ident}
 
 
-def test_a_large_ticket_may_take_its_time_once_its_first_bytes_are_signed(one: Site) -> None:
+def test_large_ticket_is_authenticated_by_its_header(one: Site) -> None:
     gateway = one.connect()
     sent = b"".join(bytes(part) for part in frame(FrameKind.TICKET, b"7".rjust(200_000)))
     gateway.socket.sendall(sent[:100_000])
@@ -194,7 +194,7 @@ def test_a_large_ticket_may_take_its_time_once_its_first_bytes_are_signed(one: S
     assert gateway.read().column(0)[0].as_py() == 7
 
 
-def test_parts_have_threads_of_their_own_also_on_a_connection_of_queries(one: Site) -> None:
+def test_parts_use_their_own_pool_on_any_connection(one: Site) -> None:
     asker = one.connect()
     numbers = [1, 2, -1, -2, 3, -3, -4, 4, 5]
     assert [asker.ask(number) for number in numbers] == numbers
@@ -208,7 +208,7 @@ def test_parts_have_threads_of_their_own_also_on_a_connection_of_queries(one: Si
     assert (len(one.threads.free), len(one.part_threads.free)) == (1, 1)
 
 
-def test_a_thread_that_lingers_is_free_for_whoever_asks(one: Site) -> None:
+def test_parked_thread_is_available_to_other_queries(one: Site) -> None:
     first, second = one.connect(), one.connect()
     for number in range(10):
         assert first.ask(number) == number
@@ -223,7 +223,7 @@ def test_a_thread_that_lingers_is_free_for_whoever_asks(one: Site) -> None:
     assert first.read().column(0)[0].as_py() == 7
 
 
-def test_while_the_engine_is_at_work_tickets_wait_on_the_connections_own_thread(one: Site) -> None:
+def test_tickets_wait_on_the_connection_thread_when_busy(one: Site) -> None:
     began, may_end = threading.Event(), threading.Event()
 
     def work(signed: bytes) -> None:
@@ -244,10 +244,10 @@ def test_while_the_engine_is_at_work_tickets_wait_on_the_connections_own_thread(
     assert second.ask(3) == 3
 
 
-def test_an_answer_that_is_not_taken_at_once_leaves_the_engine_to_others(one: Site) -> None:
+def test_slow_reader_does_not_block_a_query_thread(one: Site) -> None:
     one.batch = lambda signed: LARGE if signed == b"1" else pa.record_batch({"n": pa.array([2])})
     slow, other = one.connect(), one.connect()
-    slow.send(b"1")  # and nobody reads it
+    slow.send(b"1")  # The response is never read.
     assert [other.ask(2) for _ in range(5)] == [2] * 5
     assert slow.read().equals(LARGE)
     assert slow.ask(2) == 2
@@ -263,7 +263,7 @@ def test_refused_tickets_keep_no_thread(one: Site) -> None:
     eventually(lambda: len(one.threads.free) == 1)
 
 
-def test_an_error_of_the_engine_is_told_and_the_thread_goes_on(one: Site) -> None:
+def test_thread_survives_a_query_error(one: Site) -> None:
     def work(signed: bytes) -> None:
         if signed == b"1":
             raise RuntimeError("with something of the inside")
@@ -277,7 +277,7 @@ def test_an_error_of_the_engine_is_told_and_the_thread_goes_on(one: Site) -> Non
     assert len(one.threads.free) == 1
 
 
-def test_a_connection_that_ends_frees_the_thread_that_stayed_with_it(one: Site) -> None:
+def test_closed_connection_frees_its_parked_thread(one: Site) -> None:
     gateway = one.connect()
     assert gateway.ask(1) == 1
     eventually(lambda: lingers(one))
@@ -288,7 +288,7 @@ def test_a_connection_that_ends_frees_the_thread_that_stayed_with_it(one: Site) 
     assert one.connect().ask(2) == 2
 
 
-def test_half_a_ticket_keeps_no_thread(one: Site) -> None:
+def test_partial_ticket_holds_no_thread(one: Site) -> None:
     first, second = one.connect(), one.connect()
     assert first.ask(1) == 1
     whole = b"".join(bytes(part) for part in frame(FrameKind.TICKET, b"12345"))
@@ -298,7 +298,7 @@ def test_half_a_ticket_keeps_no_thread(one: Site) -> None:
     assert first.read().column(0)[0].as_py() == 12345
 
 
-def test_what_is_no_ticket_ends_a_connection_that_a_thread_stays_with(one: Site) -> None:
+def test_invalid_frame_closes_a_parked_connection(one: Site) -> None:
     gateway = one.connect()
     assert gateway.ask(1) == 1
     send(gateway.socket, frame(FrameKind.BATCH, b"x"))
@@ -307,7 +307,7 @@ def test_what_is_no_ticket_ends_a_connection_that_a_thread_stays_with(one: Site)
     assert len(one.threads.free) == 1
 
 
-def test_closing_wakes_threads_that_linger() -> None:
+def test_closing_wakes_parked_threads() -> None:
     site = Site(3)
     gateways = [site.connect() for _ in range(3)]
     for gateway in gateways:
@@ -318,7 +318,7 @@ def test_closing_wakes_threads_that_linger() -> None:
     assert not ending.is_alive()
 
 
-def test_every_ticket_has_its_own_answer_however_threads_change_hands() -> None:
+def test_responses_match_tickets_under_thread_contention() -> None:
     site = Site(3)
     gateways = [site.connect() for _ in range(7)]
     wrong: list[tuple[int, int]] = []

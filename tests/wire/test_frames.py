@@ -1,4 +1,4 @@
-"""Tickets and answers on real sockets: whole, cut off, garbled, given up, and reused."""
+"""Tests of the frame protocol on real sockets, with complete, truncated and corrupt responses."""
 
 from __future__ import annotations
 
@@ -85,13 +85,13 @@ class Answering:
 
 @dataclass
 class Site:
-    """A server that answers with whatever a test wants."""
+    """A server whose responses the test defines."""
 
     answer: Callable[[bytes], Answering]
     is_gone: list[Callable[[], bool]] = field(default_factory=list)
     asked: threading.Event = field(default_factory=threading.Event)
     closed: threading.Event = field(default_factory=threading.Event)
-    """What an answer holds was given back."""
+    """Signals that a response's resources were released."""
     threads: set[int] = field(default_factory=set)
 
     engine: EngineThreads = field(default_factory=lambda: EngineThreads("t", "queries", 2, None))
@@ -148,7 +148,7 @@ def rows_of(found: list[Frame]) -> pa.Table:
     return pa.Table.from_batches([read_batch(one.payload, schema) for one in found[1:-1]], schema)
 
 
-def test_an_answer_arrives_as_it_was_sent_on_one_connection_after_the_other() -> None:
+def test_responses_arrive_intact_on_a_reused_connection() -> None:
     with site(lambda signed: Answering([ROWS] * len(signed))) as here:
         for count in (1, 3, 1, 7):
             call = here.send(b"x" * count)
@@ -159,7 +159,7 @@ def test_an_answer_arrives_as_it_was_sent_on_one_connection_after_the_other() ->
         assert len(here.threads) == 1
 
 
-def test_an_answer_larger_than_any_buffer_arrives_whole() -> None:
+def test_response_larger_than_the_buffers_arrives_intact() -> None:
     large = pa.record_batch({"n": pa.array(range(1_000_000), pa.int64())})
     with site(lambda _: Answering([large, large.slice(0, 5), large], is_complete=False)) as here:
         found = rows_of(frames(here.send()))
@@ -172,7 +172,7 @@ def test_sliced_batches_and_batches_without_rows_arrive_as_they_are() -> None:
         assert rows_of(frames(here.send())).equals(pa.Table.from_batches(sent))
 
 
-def test_an_error_has_its_class_and_its_text_and_leaves_the_connection_in_use() -> None:
+def test_error_frame_keeps_its_class_and_the_connection() -> None:
     def answer(signed: bytes) -> Answering:
         if signed == b"bad":
             raise RowLimit("die Grenze ist 5 Zeilen für »flights«")
@@ -189,7 +189,7 @@ def test_an_error_has_its_class_and_its_text_and_leaves_the_connection_in_use() 
         assert len(here.threads) == 1
 
 
-def test_an_unexpected_failure_says_nothing_of_the_inside() -> None:
+def test_unexpected_failure_reveals_no_internals() -> None:
     def answer(_: bytes) -> Answering:
         raise ZeroDivisionError("/secret/path")
 
@@ -245,7 +245,7 @@ def test_a_cancellation_that_comes_late_does_not_touch_the_next_query_on_the_con
         assert len(here.threads) == 1
 
 
-def test_a_call_closed_before_its_end_does_not_leave_its_rest_to_the_next() -> None:
+def test_unread_response_does_not_leak_into_the_next_call() -> None:
     with site(lambda signed: Answering([ROWS] * len(signed))) as here:
         call = here.send(b"xxxxx")
         call.read()
@@ -253,14 +253,14 @@ def test_a_call_closed_before_its_end_does_not_leave_its_rest_to_the_next() -> N
         assert rows_of(frames(here.send(b"x"))).num_rows == 3
 
 
-def test_an_executor_that_is_gone_and_back_gets_a_new_connection() -> None:
+def test_restarted_executor_gets_a_new_connection() -> None:
     with site(lambda _: Answering([ROWS])) as here:
         call = here.send()
         frames(call)
         call.close()
         here.server.end_all()
         deadline = time.monotonic() + DEADLINE
-        while True:  # the end is on its way
+        while True:  # Wait for the disconnect to arrive.
             with suppress(ExecutorUnavailable):
                 assert rows_of(frames(here.send())).num_rows == 3
                 break
@@ -272,7 +272,7 @@ def test_an_executor_that_is_gone_and_back_gets_a_new_connection() -> None:
 
 
 @pytest.mark.parametrize("cut", [1, 7, 9, 40, 200, 400, 1000])
-def test_an_answer_that_is_cut_off_is_lost_and_never_short(cut: int) -> None:
+def test_truncated_response_is_an_error(cut: int) -> None:
     whole = b"".join(
         bytes(part) for part in [*schema_frame(ROWS.schema), *batch_frame(ROWS), *batch_frame(ROWS)]
     )
@@ -293,7 +293,7 @@ def test_an_answer_that_is_cut_off_is_lost_and_never_short(cut: int) -> None:
     buffer_bytes=st.sampled_from([0, 1, 50, 8192]),
 )
 @settings(max_examples=100, deadline=None)
-def test_frames_are_the_same_however_they_are_torn(
+def test_frames_are_reassembled_from_any_split(
     sizes: list[int], pieces: list[int], buffer_bytes: int
 ) -> None:
     sent = [bytes([n % 251]) * size for n, size in enumerate(sizes)]
@@ -321,7 +321,7 @@ def test_frames_are_the_same_however_they_are_torn(
 
 
 @pytest.mark.parametrize("head", [(9, 4), (0, 4), (3, 2**32 - 1)])
-def test_what_is_no_frame_is_refused_before_memory_is_taken(head: tuple[int, int]) -> None:
+def test_invalid_header_is_rejected_before_allocation(head: tuple[int, int]) -> None:
     ours, theirs = socket.socketpair()
     with ours, theirs:
         theirs.sendall(struct.pack("<II", *head))
@@ -329,7 +329,7 @@ def test_what_is_no_frame_is_refused_before_memory_is_taken(head: tuple[int, int
             FrameReader(ours, 2**31 - 1).read()
 
 
-def test_an_executor_closes_on_garbage_and_goes_on_for_others() -> None:
+def test_garbage_closes_only_its_own_connection() -> None:
     with site(lambda _: Answering([ROWS])) as here:
         for garbage in (b"GET / HTTP/1.1\r\n\r\n", struct.pack("<II", 1, 2**31 - 1) + b"x" * 99):
             with socket.create_connection(("127.0.0.1", here.server.port), DEADLINE) as stranger:
@@ -339,11 +339,11 @@ def test_an_executor_closes_on_garbage_and_goes_on_for_others() -> None:
         assert len(here.is_gone) == 1
 
 
-def test_a_large_ticket_of_a_stranger_gets_no_memory() -> None:
+def test_unsigned_large_ticket_allocates_nothing() -> None:
     with site(lambda _: Answering([ROWS])) as here:
         for size in (MAX_SMALL_BYTES + 1, MAX_TICKET_BYTES):
             with socket.create_connection(("127.0.0.1", here.server.port), DEADLINE) as stranger:
-                # All that comes is the beginning: who made room for the rest would wait for it.
+                # Only the header is sent. A server that allocated a buffer would wait for the rest.
                 stranger.sendall(struct.pack("<II", 1, size) + b"unsigned".ljust(HEAD_BYTES))
                 assert stranger.recv(100) == b""
         assert here.is_gone == []
@@ -351,7 +351,7 @@ def test_a_large_ticket_of_a_stranger_gets_no_memory() -> None:
         assert rows_of(frames(here.send(large))).num_rows == 3
 
 
-def test_a_stranger_is_told_why_and_sent_away() -> None:
+def test_unsigned_ticket_gets_an_error_and_a_disconnect() -> None:
     with site(lambda _: Answering([ROWS])) as here:
         call = here.send(b"unsigned, small")
         assert type(read_error(call.read().payload)) is Unauthenticated
@@ -361,7 +361,7 @@ def test_a_stranger_is_told_why_and_sent_away() -> None:
         assert here.is_gone == []
 
 
-def test_a_connection_without_a_signed_ticket_does_not_last(
+def test_unauthenticated_connection_times_out(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(tickets_server, "AUTHENTICATION_SECONDS", 0.2)
@@ -379,7 +379,7 @@ def test_a_connection_without_a_signed_ticket_does_not_last(
         assert rows_of(frames(again)).num_rows == 3
 
 
-def test_a_ping_is_answered_with_nothing_whoever_asks() -> None:
+def test_ping_needs_no_authentication() -> None:
     with site(lambda _: Answering([ROWS])) as here:
         with socket.create_connection(("127.0.0.1", here.server.port), DEADLINE) as stranger:
             for sent in (b"", b"what are you doing?"):
@@ -391,7 +391,7 @@ def test_a_ping_is_answered_with_nothing_whoever_asks() -> None:
         assert here.pool._open == 2
 
 
-def test_a_stranger_who_only_pings_does_not_last(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_pings_do_not_extend_the_authentication_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(tickets_server, "AUTHENTICATION_SECONDS", 0.2)
     with (
         site(lambda _: Answering([ROWS])) as here,
@@ -406,7 +406,7 @@ def test_a_stranger_who_only_pings_does_not_last(monkeypatch: pytest.MonkeyPatch
         assert time.monotonic() < until
 
 
-def test_an_address_may_be_of_version_six() -> None:
+def test_supports_ipv6_addresses() -> None:
     engine = EngineThreads("t", "queries", 1, None)
     try:
         server = TicketServer(
@@ -420,7 +420,7 @@ def test_an_address_may_be_of_version_six() -> None:
     engine.close()
 
 
-def test_who_is_there_answers_while_all_connections_are_in_use(
+def test_full_executor_counts_as_alive(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(tickets_server, "MAX_CONNECTIONS", 1)
@@ -434,12 +434,12 @@ def test_who_is_there_answers_while_all_connections_are_in_use(
         assert rows_of(frames(call)).num_rows == 3
 
 
-def test_who_accepts_and_says_nothing_is_asked_last_for_a_while(
+def test_silent_executor_is_temporarily_tried_last(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(ticket_calls, "PING_SECONDS", 0.05)
     connections = Connections()
-    with socket.create_server(("127.0.0.1", 0)) as hung:  # the system accepts for it
+    with socket.create_server(("127.0.0.1", 0)) as hung:  # The kernel accepts connections.
         address = f"127.0.0.1:{hung.getsockname()[1]}"
         assert not connections.is_answering(address)
         assert connections.was_silent(address)
@@ -456,7 +456,7 @@ def test_a_process_has_a_bounded_number_of_connections_to_executors(
     monkeypatch.setattr(ticket_calls, "MAX_OPEN", 2)
     with site(lambda _: Answering([ROWS])) as one, site(lambda _: Answering([ROWS])) as two:
         connections = Connections()
-        for number in range(3):  # what is idle makes room
+        for number in range(3):  # Idle connections are closed to make room.
             for here in (one, two):
                 call = connections.send(here.address, b"ticket")
                 assert rows_of(frames(call)).num_rows == 3, number
@@ -471,7 +471,7 @@ def test_a_process_has_a_bounded_number_of_connections_to_executors(
         assert connections._open == 0
 
 
-def test_a_connection_that_nobody_uses_is_closed_in_time(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_idle_connection_expires(monkeypatch: pytest.MonkeyPatch) -> None:
     with site(lambda _: Answering([ROWS])) as one, site(lambda _: Answering([ROWS])) as two:
         call = one.send()
         frames(call)
@@ -483,7 +483,7 @@ def test_a_connection_that_nobody_uses_is_closed_in_time(monkeypatch: pytest.Mon
         assert one.pool._open == 0
 
 
-def test_an_answer_is_read_whole_or_not_at_all() -> None:
+def test_read_all_never_returns_a_partial_result() -> None:
     def answer(signed: bytes) -> Answering:
         if signed == b"bad":
             raise StaleEpoch("no more")
@@ -504,7 +504,7 @@ def test_an_answer_is_read_whole_or_not_at_all() -> None:
         ask_executor(f"127.0.0.1:{hung.getsockname()[1]}", b"12", 0.05)
 
 
-def test_strangers_are_few_and_in_the_way_of_nobody_who_is_known(
+def test_unauthenticated_connections_are_bounded(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(tickets_server, "MAX_UNAUTHENTICATED", 2)
@@ -523,7 +523,7 @@ def test_strangers_are_few_and_in_the_way_of_nobody_who_is_known(
             stranger.close()
 
 
-def test_connections_beyond_their_number_are_refused_while_all_are_in_use(
+def test_rejects_connections_when_all_are_busy(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(tickets_server, "MAX_CONNECTIONS", 2)
@@ -547,7 +547,7 @@ def test_connections_beyond_their_number_are_refused_while_all_are_in_use(
 
 
 def test_connections_to_executors_that_ended_are_closed() -> None:
-    """Every refresh of a dataset ends one."""
+    """Every refresh of a dataset replaces an executor."""
     connections = Connections()
     for _ in range(5):
         with site(lambda _: Answering([ROWS])) as here:
@@ -558,7 +558,7 @@ def test_connections_to_executors_that_ended_are_closed() -> None:
     connections.close()
 
 
-def test_idle_connections_of_others_are_in_nobodys_way(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_idle_connections_are_evicted_for_new_ones(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(tickets_server, "MAX_CONNECTIONS", 2)
     with site(lambda _: Answering([ROWS])) as here:
         strangers = [socket.create_connection(("127.0.0.1", here.server.port)) for _ in range(9)]
@@ -571,7 +571,7 @@ def test_idle_connections_of_others_are_in_nobodys_way(monkeypatch: pytest.Monke
             stranger.close()
 
 
-def test_a_gateway_that_reads_nothing_holds_its_thread_no_longer_than_the_query_has(
+def test_stalled_gateway_is_disconnected_at_the_deadline(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(connection, "_SPARE_SECONDS", 0.05)

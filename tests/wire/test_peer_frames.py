@@ -1,4 +1,4 @@
-"""Parts asked for by frames: whatever a peer sends, an input is whole or its query fails."""
+"""Tests that an input is complete or its query fails, whatever bytes a peer sends."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ def world(tmp_path: Path) -> Iterator[PeerWorld]:
 
 
 class RawPeer:
-    """Sends the same bytes for every part, and no more; then it closes or stays."""
+    """A peer that responds to every part with fixed bytes, and then optionally disconnects."""
 
     def __init__(self, data: bytes, *, closes: bool = False) -> None:
         self._data = data
@@ -103,7 +103,7 @@ LATER = {
 
 
 @pytest.mark.parametrize("data", [*NONSENSE.values(), *LATER.values()], ids=[*NONSENSE, *LATER])
-def test_nonsense_is_never_used_and_another_executor_is_asked(
+def test_malformed_response_fails_over_to_another_peer(
     world: PeerWorld, raw_peers: list[RawPeer], data: bytes
 ) -> None:
     odd = RawPeer(data)
@@ -116,7 +116,7 @@ def test_nonsense_is_never_used_and_another_executor_is_asked(
 
 
 @pytest.mark.parametrize("cut", [*range(0, len(WHOLE), 41), len(WHOLE) - 1])
-def test_an_answer_that_is_cut_off_is_never_short(
+def test_truncated_response_is_an_error(
     world: PeerWorld, raw_peers: list[RawPeer], cut: int
 ) -> None:
     odd = RawPeer(WHOLE[:cut], closes=True)
@@ -126,7 +126,7 @@ def test_an_answer_that_is_cut_off_is_never_short(
         world.rows(odd.source(), world.peer(batch(5)).source())
 
 
-def test_half_an_answer_holds_a_query_to_its_deadline_and_no_longer(
+def test_incomplete_response_ends_at_the_deadline(
     world: PeerWorld, raw_peers: list[RawPeer]
 ) -> None:
     raw_peers += [RawPeer(WHOLE[:cut]) for cut in (4, 30, len(WHOLE) - 20)]
@@ -138,8 +138,8 @@ def test_half_an_answer_holds_a_query_to_its_deadline_and_no_longer(
         assert time.monotonic() - started < 1
 
 
-def test_who_hangs_up_without_a_word_is_asked_once_more(world: PeerWorld) -> None:
-    """It needed the room of a connection that nobody used."""
+def test_peer_that_closes_silently_is_retried_once(world: PeerWorld) -> None:
+    """The peer evicted the idle connection to make room for another."""
     peer, hang_ups = world.peer(batch(1), batch(2)), [1]
 
     def answer(connection: socket.socket) -> None:
@@ -159,7 +159,7 @@ def test_who_hangs_up_without_a_word_is_asked_once_more(world: PeerWorld) -> Non
     assert peer.asked == 1
 
 
-def test_one_connection_serves_part_after_part_and_told_errors_leave_it_in_use(
+def test_connection_is_reused_after_parts_and_errors(
     world: PeerWorld,
 ) -> None:
     peer = world.peer(batch(1))
@@ -173,7 +173,7 @@ def test_one_connection_serves_part_after_part_and_told_errors_leave_it_in_use(
 
 
 @pytest.mark.parametrize("late", [False, True], ids=["with the end", "later"])
-def test_what_follows_an_answer_is_not_the_answer_of_the_next(
+def test_trailing_bytes_do_not_leak_into_the_next_response(
     world: PeerWorld, raw_peers: list[RawPeer], late: bool
 ) -> None:
     extra = raw(schema_frame(SCHEMA), batch_frame(batch(666)), end_frame(b""))
@@ -186,7 +186,7 @@ def test_what_follows_an_answer_is_not_the_answer_of_the_next(
             odd.frames.open[-1].sendall(extra)
 
 
-def test_a_frame_larger_than_may_be_gathered_is_refused_before_there_is_room_made_for_it(
+def test_oversized_frame_is_rejected_before_allocation(
     world: PeerWorld, raw_peers: list[RawPeer]
 ) -> None:
     head = raw(schema_frame(SCHEMA)) + struct.pack("<II", FrameKind.BATCH, 2**31 - 8)
@@ -200,13 +200,13 @@ def test_a_frame_larger_than_may_be_gathered_is_refused_before_there_is_room_mad
     assert other.asked == 0
 
 
-def test_what_fits_exactly_is_gathered_though_its_frame_is_larger(world: PeerWorld) -> None:
+def test_framing_overhead_does_not_count_against_the_limit(world: PeerWorld) -> None:
     many = batch(*range(200_000))
     found = world.rows(world.peer(many).source(), max_bytes=many.nbytes)
     assert len(found) == 200_000
 
 
-def test_an_endless_answer_of_nothing_ends_at_the_deadline(world: PeerWorld) -> None:
+def test_endless_empty_batches_end_at_the_deadline(world: PeerWorld) -> None:
     endless = world.peer(*[batch()] * 1_000_000)
     started = time.monotonic()
     with pytest.raises(DeadlineExceeded):
@@ -214,7 +214,7 @@ def test_an_endless_answer_of_nothing_ends_at_the_deadline(world: PeerWorld) -> 
     assert time.monotonic() - started < 1
 
 
-# Asking.
+# Connecting and sending
 
 
 def test_a_query_ends_while_it_connects_and_leaves_no_connection(
@@ -257,7 +257,7 @@ def test_an_executor_that_cannot_be_reached_is_replaced(
 
 
 class _Deaf:
-    """Accepts, and reads nothing."""
+    """A server that accepts connections but never reads."""
 
     def __init__(self) -> None:
         self._listener = socket.create_server(("127.0.0.1", 0))
@@ -267,7 +267,7 @@ class _Deaf:
         self._listener.close()
 
 
-def test_an_executor_that_takes_nothing_of_a_ticket_holds_nobody_up(world: PeerWorld) -> None:
+def test_peer_that_does_not_read_blocks_nothing(world: PeerWorld) -> None:
     deaf = _Deaf()
     large = "SELECT 1" + " " * (32 * MIB)
     source = make_source(deaf.address, large)
@@ -280,7 +280,7 @@ def test_an_executor_that_takes_nothing_of_a_ticket_holds_nobody_up(world: PeerW
     deaf.close()
 
 
-def test_a_query_that_is_stopped_in_the_middle_ends_at_once_and_its_peers_hear_of_it(
+def test_stopped_query_ends_immediately_and_cancels_its_parts(
     world: PeerWorld,
 ) -> None:
     waiting, streaming = world.peer(), world.peer(batch(1), WAIT, batch(2))
@@ -308,7 +308,7 @@ def test_a_query_that_is_stopped_in_the_middle_ends_at_once_and_its_peers_hear_o
         assert peer.is_cancelled.wait(2), "the end of the connection says it"
 
 
-def test_figures_and_told_errors_that_cannot_be_read_are_none(
+def test_malformed_measurements_and_errors_are_handled(
     world: PeerWorld, raw_peers: list[RawPeer]
 ) -> None:
     whole = raw(schema_frame(SCHEMA), batch_frame(batch(1)), end_frame(b"\xff{nonsense"))

@@ -1,4 +1,4 @@
-"""Whether an executor is there is asked once for all queries that wait for it."""
+"""Tests that all queries waiting for an executor share its liveness pings."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ LONG = 4 * PATIENCE_SECONDS
 
 
 class Pinged(Connections):
-    """Counts pings, which executors answer or not."""
+    """A connection pool that counts pings and fakes their outcome."""
 
     def __init__(self, *, are_answered: bool) -> None:
         super().__init__()
@@ -27,11 +27,11 @@ class Pinged(Connections):
 
 @pytest.fixture(autouse=True)
 def at_once(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A ping is over when the thread for it would begin."""
+    """Run pings synchronously instead of on a thread."""
     monkeypatch.setattr(ticket_calls.threading.Thread, "start", ticket_calls.threading.Thread.run)
 
 
-def test_eight_queries_that_wait_for_one_executor_ask_it_once() -> None:
+def test_concurrent_queries_share_one_ping() -> None:
     connections = Pinged(are_answered=True)
     long_ago = time.monotonic() - LONG
     for address in ["a:1"] * 8 + ["b:1"]:
@@ -39,13 +39,13 @@ def test_eight_queries_that_wait_for_one_executor_ask_it_once() -> None:
     assert connections.pings == ["a:1", "b:1"]
 
 
-def test_an_executor_that_was_heard_of_is_left_alone() -> None:
+def test_recently_active_executor_is_not_pinged() -> None:
     connections = Pinged(are_answered=False)
     assert connections.silence("a:1", time.monotonic()) == 0
     assert connections.pings == []
 
 
-def test_an_executor_that_leaves_a_ping_unanswered_is_silent_since_it_was_last_heard_of() -> None:
+def test_silence_is_measured_from_the_last_activity() -> None:
     connections = Pinged(are_answered=False)
     long_ago = time.monotonic() - LONG
     assert connections.silence("a:1", long_ago) == 0, "it has only been asked"
@@ -54,7 +54,7 @@ def test_an_executor_that_leaves_a_ping_unanswered_is_silent_since_it_was_last_h
     assert connections.silence("a:1", time.monotonic()) == 0, "to who has heard of it since"
 
 
-def test_a_silent_executor_is_asked_again_as_long_as_somebody_waits(
+def test_silent_executor_is_pinged_again_while_awaited(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(ticket_calls, "_AGAIN_SECONDS", 0.0)

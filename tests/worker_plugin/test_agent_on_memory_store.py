@@ -1,4 +1,4 @@
-"""The host agent on a memory store, with executors that are played by the test."""
+"""Tests of the host agent with an in-memory metastore and fake executors."""
 
 from __future__ import annotations
 
@@ -59,7 +59,7 @@ TENANT = TenantId("acme")
 
 
 class PlayedExecutor:
-    """Looks like a running executor."""
+    """A fake `RunningExecutor`."""
 
     def __init__(self, spec: ExecutorSpec, pid: int) -> None:
         self.spec = spec
@@ -105,7 +105,7 @@ class PlayedExecutor:
 
 
 class PlayedExecutors:
-    """Looks like `ExecutorHost`."""
+    """A fake `ExecutorHost`."""
 
     def __init__(self) -> None:
         self.launched: list[PlayedExecutor] = []
@@ -133,14 +133,14 @@ class PlayedExecutors:
 
 
 class AwayStore(MemoryStore):
-    """Can be unreachable: everything fails, and its watches are silent."""
+    """A metastore that can become unreachable: requests then fail and watches deliver nothing."""
 
     def __init__(self) -> None:
         super().__init__()
         self.is_away = False
 
     def come_back(self) -> None:
-        """After so long that all leases have ended."""
+        """Become reachable again, with all leases expired."""
         for lease in tuple(self._leases.values()):
             self.end_lease(lease)
             lease.report_loss()
@@ -162,7 +162,7 @@ def wait_for(what: str, predicate: Callable[[], Any], seconds: float = 10.0) -> 
 
 
 def let_it_come_round(agent: HostAgent) -> None:
-    """Wait until the agent has acted on all that it has seen by now."""
+    """Wait until the agent has acted on everything that it has observed so far."""
     for _ in range(2):
         before = agent._last_round_at
         agent._wake.set()
@@ -182,7 +182,7 @@ class Site:
         self.executors = PlayedExecutors()
 
     def agent(self, host: str = "127.0.0.1", shard_dir: ShardDir | None = None) -> HostAgent:
-        """A new life of the host."""
+        """Create a new agent, as after a restart of the host."""
         self.executors = PlayedExecutors()
         shards = shard_dir or self.shard_dir
         record = Worker(
@@ -220,7 +220,7 @@ class Site:
         return found.create_revision if found else 0
 
     def shard(self, content: bytes = b"rows") -> ShardId:
-        """A shard file with its manifest, as a loader leaves it."""
+        """Create a shard file and its manifest, as a loader would."""
         shard_id = ShardId(uuid.uuid4().hex)
         self.write(shard_id, content)
         return shard_id
@@ -309,7 +309,7 @@ def test_files_found_at_start_are_adopted_removed_or_reported(site: Site) -> Non
     assert site.replica(unwanted) is None
 
 
-def test_a_damaged_file_of_a_ready_replica_is_a_failed_one(site: Site) -> None:
+def test_damaged_file_fails_a_ready_replica(site: Site) -> None:
     shard_id = site.shard()
     site.place(shard_id)
     site.started()
@@ -338,7 +338,7 @@ def test_a_file_that_vanishes_fails_its_replica(site: Site) -> None:
     wait_for("FAILED", lambda: site.replica(shard_id).state is ReplicaState.FAILED)  # type: ignore[union-attr]
 
 
-def test_an_executor_runs_for_its_plan_until_the_plan_goes(site: Site) -> None:
+def test_executor_runs_until_its_plan_is_removed(site: Site) -> None:
     shard_id = site.shard()
     site.place(shard_id)
     site.started()
@@ -409,9 +409,7 @@ def test_a_dead_executor_is_started_again_at_once(
     assert first.drained_with is None
 
 
-def test_an_executor_that_keeps_dying_has_to_wait(
-    site: Site, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_crash_looping_executor_is_delayed(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(keeper_module, "_IMMEDIATE_STARTS", 3)
     monkeypatch.setattr(keeper_module, "_CRASH_LOOP_DELAY_SECONDS", 2.0)
     shard_id = site.shard()
@@ -446,9 +444,7 @@ def test_store_outage_during_a_start_is_not_recorded_as_a_failed_executor(
     assert wait_for("the executor", site.executor).state is ExecutorState.READY
 
 
-def test_an_executor_that_cannot_start_says_why_and_is_tried_again(
-    site: Site, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_failed_start_is_reported_and_retried(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(keeper_module, "_BACKOFF", Backoff(0.2, 15))
     shard_id = site.shard()
     site.place(shard_id)
@@ -498,7 +494,7 @@ def test_executors_of_several_tenants_start_side_by_side(site: Site) -> None:
     wait_for("both", lambda: tenants() >= {"one", "two"})
 
 
-def test_a_lost_registration_is_made_anew_with_everything_on_it(site: Site) -> None:
+def test_lost_registration_is_restored_with_its_records(site: Site) -> None:
     shard_id = site.shard()
     site.place(shard_id)
     site.started()
@@ -515,7 +511,7 @@ def test_a_lost_registration_is_made_anew_with_everything_on_it(site: Site) -> N
     assert len(site.executors.launched) == 1
 
 
-def test_the_store_comes_back_and_the_host_is_reconciled(site: Site) -> None:
+def test_host_reconciles_after_a_metastore_outage(site: Site) -> None:
     shard_id, retired = site.shard(), site.shard()
     site.place(shard_id)
     site.place(retired, epoch=2)
@@ -538,7 +534,7 @@ def test_the_store_comes_back_and_the_host_is_reconciled(site: Site) -> None:
     wait_for("the executor", lambda: (e := site.executor()) and e.incarnation == second)
 
 
-def test_the_inventory_tells_what_is_there(site: Site) -> None:
+def test_inventory_lists_shards_and_executors(site: Site) -> None:
     shard_id = site.shard()
     site.place(shard_id)
     agent = site.started()
@@ -551,9 +547,9 @@ def test_the_inventory_tells_what_is_there(site: Site) -> None:
     assert encode(inventory)
 
 
-def test_a_host_in_its_next_life_takes_its_name_over_at_once(site: Site) -> None:
+def test_restarted_host_takes_over_its_registration(site: Site) -> None:
     agent = site.agent()
-    before = site.store.lease(60)  # of the process that was killed
+    before = site.store.lease(60)  # The lease of the killed process.
     create_record(site.store, agent._registration._record, before.lease_id)
     dead = Executor(
         worker=US, tenant=TENANT, generation=1, incarnation="x", state=ExecutorState.READY
@@ -587,7 +583,7 @@ def test_a_second_agent_on_the_same_directory_is_refused(site: Site) -> None:
         site.agent().start()
 
 
-def test_stop_takes_everything_off_the_cluster_and_keeps_the_files(site: Site) -> None:
+def test_stop_deregisters_and_keeps_the_files(site: Site) -> None:
     shard_id = site.shard()
     site.place(shard_id)
     agent = site.started()
@@ -605,7 +601,7 @@ def test_stop_takes_everything_off_the_cluster_and_keeps_the_files(site: Site) -
 
 
 class PlayedLoader:
-    """Looks like `run_loader`: the test says how it ends."""
+    """A fake `run_loader` whose outcome the test controls."""
 
     def __init__(self, site: Site) -> None:
         self._site = site
@@ -634,7 +630,7 @@ class PlayedLoader:
         return outcome
 
     def begin(self, agent: HostAgent, order: LoadOrder) -> None:
-        """Have the agent load; returns once the loader runs."""
+        """Start a load and wait until the loader is running."""
 
         def load() -> None:
             try:
@@ -648,7 +644,7 @@ class PlayedLoader:
         wait_for("the loader", lambda: len(self.orders) > count)
 
     def end(self, error: LoadError | None = None) -> ShardManifest | Exception:
-        """End it, with its file if there is no `error`; what the load came to."""
+        """Finish the loader with `error` or a valid file, and return the load's outcome."""
         if error is None:
             self._site.write(self.orders[-1].task.shard_id)
             self._outcome = self._site.shard_dir.manifest(self.orders[-1].task.shard_id)
@@ -691,7 +687,7 @@ def test_a_load_is_recorded_from_start_to_end(site: Site, loader: PlayedLoader) 
     assert agent.inventory()["loads"] == []
 
 
-def test_a_long_load_is_recorded_as_it_goes_on_but_not_all_the_time(
+def test_load_progress_is_reported_at_intervals(
     site: Site, loader: PlayedLoader, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     shard_id = ShardId(uuid.uuid4().hex)
@@ -730,7 +726,7 @@ def test_a_failed_load_is_recorded_with_its_reason(site: Site, loader: PlayedLoa
     wait_for("the record to go", lambda: site.replica(shard_id) is None)
 
 
-def test_a_file_decides_although_its_load_failed(site: Site, loader: PlayedLoader) -> None:
+def test_valid_file_overrides_a_failed_load(site: Site, loader: PlayedLoader) -> None:
     shard_id, damaged = ShardId(uuid.uuid4().hex), ShardId(uuid.uuid4().hex)
     agent = site.started()
     site.place(shard_id, damaged)
@@ -745,7 +741,7 @@ def test_a_file_decides_although_its_load_failed(site: Site, loader: PlayedLoade
     wait_for("FAILED", lambda: is_failed(site, damaged))
 
 
-def test_a_load_that_nothing_wants_is_refused(site: Site) -> None:
+def test_unneeded_load_is_rejected(site: Site) -> None:
     shard_id = ShardId(uuid.uuid4().hex)
     agent = site.started()
     with pytest.raises(LoadError, match="placement"):
@@ -754,9 +750,7 @@ def test_a_load_that_nothing_wants_is_refused(site: Site) -> None:
     assert agent.inventory()["loads"] == []
 
 
-def test_a_load_goes_on_as_long_as_any_placement_wants_its_shard(
-    site: Site, loader: PlayedLoader
-) -> None:
+def test_load_continues_while_any_placement_needs_it(site: Site, loader: PlayedLoader) -> None:
     shard_id = ShardId(uuid.uuid4().hex)
     agent = site.started()
     site.place(shard_id)
@@ -778,7 +772,7 @@ def test_a_load_goes_on_as_long_as_any_placement_wants_its_shard(
 def test_a_second_load_of_a_shard_waits_for_the_first_and_takes_its_file(
     site: Site, loader: PlayedLoader
 ) -> None:
-    """As when the Dask worker was started anew meanwhile, or another epoch has the same shard."""
+    """This happens when the Dask worker restarts, or when two epochs share a shard."""
     shard_id = ShardId(uuid.uuid4().hex)
     agent = site.started()
     site.place(shard_id)
@@ -791,7 +785,7 @@ def test_a_second_load_of_a_shard_waits_for_the_first_and_takes_its_file(
     assert len(loader.orders) == 1
 
 
-def test_a_load_that_ends_while_the_store_is_away_is_registered_later(
+def test_load_finished_during_an_outage_is_registered_later(
     site: Site, loader: PlayedLoader
 ) -> None:
     shard_id = ShardId(uuid.uuid4().hex)
@@ -837,8 +831,8 @@ class Clock:
         return self.now
 
 
-def test_a_loader_that_neither_computes_nor_writes_is_ended(tmp_path: Path) -> None:
-    """Threads that only look around now and then do not make it one that gets on."""
+def test_stalled_loader_is_aborted(tmp_path: Path) -> None:
+    """Occasional wake-ups of idle threads do not count as progress."""
     clock, file = Clock(), tmp_path / "shard.duckdb"
     code = "import time\nprint(flush=True)\nwhile True: time.sleep(0.01)"
     with subprocess.Popen([sys.executable, "-c", code], stdout=subprocess.PIPE) as process:

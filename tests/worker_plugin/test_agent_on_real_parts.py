@@ -1,5 +1,7 @@
-"""A worker host on real parts: etcd, a Dask scheduler, `dask worker` with its nanny, loaders and
-executors. The test plays the master: it writes placements and plans and submits load tasks."""
+"""Tests of a host with real etcd, Dask, loaders and executors.
+
+The tests act as the master: they write placements and plans, and submit load tasks.
+"""
 
 from __future__ import annotations
 
@@ -70,7 +72,7 @@ def wait_for(what: str, predicate: Callable[[], Any], seconds: float = 20.0) -> 
 
 @dataclass
 class Site:
-    """Everything that a host needs, and the host."""
+    """A host and the services that it depends on."""
 
     directory: Path
     shard_dir: Path
@@ -120,7 +122,7 @@ class Site:
         )
 
     def inventory(self) -> Any:
-        """What the host agent says is there, asked of the nanny."""
+        """Fetch the host agent's inventory from the nanny."""
 
         async def ask() -> Any:
             async with rpc(self.nanny_address) as nanny:
@@ -132,16 +134,16 @@ class Site:
         return (self.directory / f"{name}.log").read_text(errors="replace")
 
     def worker_pid(self) -> int:
-        """Of the Dask worker process, the nanny's child."""
+        """Return the process ID of the Dask worker, which is a child of the nanny."""
         assert self.nanny is not None
         for child in psutil.Process(self.nanny.pid).children():
-            with suppress(psutil.NoSuchProcess):  # it has just ended
+            with suppress(psutil.NoSuchProcess):  # It has just exited.
                 if any("multiprocessing.spawn" in part for part in child.cmdline()):
                     return child.pid
         return 0
 
     def family(self) -> list[psutil.Process]:
-        """The nanny and all below it, executors too, which are the zygote's children."""
+        """Return the nanny and all of its descendants, including the executors."""
         assert self.nanny is not None
         nanny = psutil.Process(self.nanny.pid)
         return [nanny, *nanny.children(recursive=True)]
@@ -154,7 +156,7 @@ class Site:
             self.nanny_address = worker["nanny"]
             yield client
 
-    # The master's part
+    # Actions of the master
 
     def stage(self, tenant: str, rows: int = ROWS) -> Staged:
         number = next(self.numbers)
@@ -172,7 +174,7 @@ class Site:
 
 @dataclass
 class Staged:
-    """One dataset with one shard, at its epoch 1."""
+    """A dataset with one shard, at epoch 1."""
 
     site: Site
     tenant: TenantId
@@ -191,7 +193,7 @@ class Staged:
         return self.site.shard_dir / f"{self.shard_id}.duckdb"
 
     def order(self, record_count: int | None = None) -> bytes:
-        """As the master hands it to Dask."""
+        """Return the load order in the form that the master passes to Dask."""
         rows = self.rows if record_count is None else record_count
         size = self.source.stat().st_size if self.source.exists() else 1
         order = encode(
@@ -304,7 +306,7 @@ class Staged:
 
 
 class Pump:
-    """Queries one executor all the time, and counts."""
+    """A thread that queries one executor continuously and counts the outcomes."""
 
     def __init__(self, staged: Staged) -> None:
         self.staged = staged
@@ -375,7 +377,7 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
 
 @pytest.fixture(scope="module")
 def acme(site: Site) -> Staged:
-    """A tenant that is loaded and served for the whole module."""
+    """Provide a tenant that is loaded and served for the whole module."""
     staged = site.stage("acme")
     with site.client() as client:
         manifest = staged.load(client)
@@ -384,9 +386,7 @@ def acme(site: Site) -> Staged:
     return staged
 
 
-def test_a_loaded_shard_is_a_ready_replica_and_its_executor_answers(
-    site: Site, acme: Staged
-) -> None:
+def test_loaded_shard_becomes_a_queryable_replica(site: Site, acme: Staged) -> None:
     replica = acme.wait_replica(ReplicaState.READY)
     executor = acme.ready_executor()
     assert acme.query(executor.address) == {"n": ROWS, "s": CHECKSUM}
@@ -400,7 +400,7 @@ def test_a_loaded_shard_is_a_ready_replica_and_its_executor_answers(
     print(f"executor start: {executor.start_ms} ms")
 
 
-def test_a_killed_dask_worker_costs_no_query_and_loads_go_on(site: Site, acme: Staged) -> None:
+def test_queries_and_loads_survive_a_killed_dask_worker(site: Site, acme: Staged) -> None:
     with Pump(acme) as pump:
         before = site.worker_pid()
         os.kill(before, signal.SIGKILL)
@@ -412,7 +412,7 @@ def test_a_killed_dask_worker_costs_no_query_and_loads_go_on(site: Site, acme: S
 
 
 @pytest.mark.parametrize("how", [signal.SIGKILL, signal.SIGTERM])
-def test_a_lost_scheduler_costs_no_query_and_loads_go_on(
+def test_queries_and_loads_survive_a_lost_scheduler(
     site: Site, acme: Staged, how: signal.Signals
 ) -> None:
     assert site.scheduler is not None
@@ -435,7 +435,7 @@ def test_a_lost_scheduler_costs_no_query_and_loads_go_on(
     )
 
 
-def test_a_killed_executor_answers_again_within_half_a_second(site: Site, acme: Staged) -> None:
+def test_killed_executor_recovers_within_half_a_second(site: Site, acme: Staged) -> None:
     taken_ms = []
     for _ in range(4):
         before = acme.ready_executor()
@@ -453,8 +453,8 @@ def has_replaced(staged: Staged, before: Executor) -> bool:
     return found is not None and found.incarnation != before.incarnation
 
 
-def test_the_host_agent_lets_queries_go_first(site: Site, acme: Staged) -> None:
-    """Also after the zygote was started again: its executors inherit none of it."""
+def test_host_agent_has_a_lower_priority_than_executors(site: Site, acme: Staged) -> None:
+    """Executors must not inherit the low priority, even after the zygote restarts."""
     assert site.nanny is not None
     zygote = next(p for p in site.family() if any("executor.zygote" in a for a in p.cmdline()))
     zygote.kill()
@@ -462,7 +462,7 @@ def test_the_host_agent_lets_queries_go_first(site: Site, acme: Staged) -> None:
     os.kill(before.pid, signal.SIGKILL)
     wait_for("another executor", lambda: (e := acme.executor()) is not None and e.pid != before.pid)
     own = os.getpriority(os.PRIO_PROCESS, 0)
-    nanny = psutil.Process(site.nanny.pid)  # it competes while it is starved
+    nanny = psutil.Process(site.nanny.pid)  # Its priority rises while it is starved.
     wait_for("the agent's low weight", lambda: nanny.nice() == max(own, background_nice()))
     assert psutil.Process(acme.ready_executor().pid).nice() == own
 
@@ -475,7 +475,7 @@ def test_a_frozen_executor_is_replaced(site: Site, acme: Staged) -> None:
     wait_for("it to be reaped", lambda: not psutil.pid_exists(before.pid), 5)
 
 
-def test_a_host_that_was_frozen_registers_anew_with_its_executors(site: Site, acme: Staged) -> None:
+def test_thawed_host_registers_again_with_its_executors(site: Site, acme: Staged) -> None:
     assert site.nanny is not None
     before, host = acme.ready_executor(), site.view.workers[WORKER]
     with Pump(acme) as pump:
@@ -510,7 +510,7 @@ def test_a_load_without_its_source_is_a_failed_replica(site: Site) -> None:
     wait_for("the record to go", lambda: staged.replica() is None)
 
 
-def test_a_load_that_nothing_wants_is_refused(site: Site) -> None:
+def test_unneeded_load_is_rejected(site: Site) -> None:
     staged = site.stage("acme")
     with site.client() as client, pytest.raises(LoadError, match="placement"):
         staged.submit(client).result(timeout=40)
@@ -518,7 +518,7 @@ def test_a_load_that_nothing_wants_is_refused(site: Site) -> None:
 
 
 def suspended_loader(staged: Staged) -> psutil.Process:
-    """The loader of `staged`, stopped in the middle of its work."""
+    """Return the loader of `staged`, suspended in the middle of its work."""
 
     def begun() -> list[str]:
         files = staged.site.shard_dir.glob(f"{staged.shard_id}.*.tmp.duckdb")
@@ -530,7 +530,7 @@ def suspended_loader(staged: Staged) -> psutil.Process:
     return loader
 
 
-def test_a_loader_that_dies_is_told_and_may_be_tried_again(site: Site) -> None:
+def test_loader_crash_is_reported_as_retryable(site: Site) -> None:
     staged = site.stage("acme", rows=3_000_000)
     staged.place()
     with site.client() as client:
@@ -555,7 +555,7 @@ def test_a_load_outlives_its_dask_worker(site: Site) -> None:
         load = staged.submit(client)
         loader = suspended_loader(staged)
         worker = site.worker_pid()
-        load.cancel()  # or Dask would run it again by itself
+        load.cancel()  # Otherwise, Dask would rerun it.
         os.kill(worker, signal.SIGKILL)
         wait_for("another worker", lambda: site.worker_pid() not in (0, worker))
     with site.client() as client:
@@ -565,7 +565,7 @@ def test_a_load_outlives_its_dask_worker(site: Site) -> None:
     assert staged.wait_replica(ReplicaState.READY).attempt == 1
 
 
-def test_a_load_whose_placement_goes_is_stopped(site: Site) -> None:
+def test_load_stops_when_its_placement_is_removed(site: Site) -> None:
     staged = site.stage("acme", rows=3_000_000)
     staged.place()
     with site.client() as client:
@@ -588,7 +588,7 @@ def test_a_deleted_plan_drains_and_a_deleted_placement_unlinks(site: Site) -> No
     assert staged.file.exists()
     staged.displace()
     with site.client() as client:
-        site.stage("other").load(client)  # the agent has come round several times since
+        site.stage("other").load(client)  # This takes several rounds of the agent.
     assert staged.file.exists(), "an executor still has it attached"
     staged.unplan()
     wait_for("the executor to end", lambda: not psutil.pid_exists(executor.pid))
@@ -617,9 +617,7 @@ def test_a_new_generation_runs_beside_the_old_one(site: Site) -> None:
     wait_for("the file to go", lambda: not staged.file.exists())
 
 
-def test_executors_serve_on_and_start_again_while_the_store_is_away(
-    site: Site, acme: Staged
-) -> None:
+def test_executors_serve_and_restart_during_a_metastore_outage(site: Site, acme: Staged) -> None:
     other = site.stage("outage")
     with site.client() as client:
         other.load(client)
@@ -745,7 +743,7 @@ def test_a_retired_host_drains_and_leaves_the_cluster(site: Site, acme: Staged) 
     assert acme.file.exists(), "shard files stay for the next start"
 
 
-def test_a_host_ends_when_told_to_although_its_scheduler_is_gone(site: Site, acme: Staged) -> None:
+def test_host_stops_on_request_without_a_scheduler(site: Site, acme: Staged) -> None:
     assert site.scheduler is not None
     site.start_host()
     wait_for("the host", lambda: WORKER in site.view.workers)

@@ -1,4 +1,4 @@
-"""How a host's replica records change, and that only the registered host changes them."""
+"""Tests of replica record transitions, which only the registered host may make."""
 
 from __future__ import annotations
 
@@ -71,7 +71,7 @@ NEW = Replica(worker=US, shard_id=SHARD, worker_incarnation=Revision(9), state=R
 @pytest.mark.property
 @settings(deadline=None)
 @given(records, st.sampled_from([loading, ready, failed]))
-def test_a_change_is_a_legal_step_or_none_and_vouched_for_by_the_new_incarnation(
+def test_changes_are_legal_and_use_the_new_incarnation(
     now: Replica | None, step: Callable[[Replica], Callable[[Replica | None], Replica | None]]
 ) -> None:
     found = step(NEW)(now)
@@ -87,7 +87,7 @@ def test_a_change_is_a_legal_step_or_none_and_vouched_for_by_the_new_incarnation
     assert found.state in REPLICA_EDGES[now.state] or through_loading
 
 
-def test_each_load_counts_and_a_damaged_file_counts_from_the_start() -> None:
+def test_attempts_are_counted_and_reset_after_damage() -> None:
     first = loading(NEW)(None)
     assert first is not None
     assert first.attempt == 1
@@ -109,7 +109,7 @@ def test_each_load_counts_and_a_damaged_file_counts_from_the_start() -> None:
 
 
 class Host:
-    """A registered host on a memory store."""
+    """A host that is registered in an in-memory metastore."""
 
     def __init__(self) -> None:
         self.store = MemoryStore()
@@ -140,7 +140,7 @@ class Host:
         return read_view(self.store).find(Replica, replica_path(US, SHARD))
 
 
-def test_a_load_walks_from_loading_to_ready() -> None:
+def test_load_moves_from_loading_to_ready() -> None:
     host = Host()
     host.replicas.load_started(SHARD, host.placement(), "test")
     assert host.replica() == replace(NEW, worker_incarnation=host.incarnation)
@@ -163,7 +163,7 @@ def test_a_load_does_not_start_for_a_placement_that_has_changed() -> None:
     assert host.replica() is None
 
 
-def test_a_failure_is_told_with_its_code_and_whether_to_try_again() -> None:
+def test_failure_records_its_code_and_retryability() -> None:
     host = Host()
     host.replicas.load_started(SHARD, host.placement(), "test")
     host.replicas.fail(SHARD, LoaderCrashed("it crashed"))
@@ -180,7 +180,7 @@ def test_a_failure_is_told_with_its_code_and_whether_to_try_again() -> None:
     assert there.error_code == "SHARD_DAMAGED"
 
 
-def test_a_host_that_is_not_registered_any_more_writes_nothing() -> None:
+def test_unregistered_host_writes_nothing() -> None:
     host = Host()
     host.incarnation = Revision(0)
     with pytest.raises(StoreUnavailable):
@@ -193,7 +193,7 @@ def test_a_host_that_is_not_registered_any_more_writes_nothing() -> None:
     assert host.replica() is None
 
 
-def test_a_record_is_not_removed_once_something_newer_may_want_it() -> None:
+def test_removal_conflicts_with_a_newer_placement() -> None:
     host = Host()
     host.replicas.register(MANIFEST, "test")
     view = read_view(host.store)
@@ -206,7 +206,7 @@ def test_a_record_is_not_removed_once_something_newer_may_want_it() -> None:
 
 
 @pytest.mark.parametrize("applied", [True, False])
-def test_a_lost_answer_is_resolved_by_reading_and_counts_one_attempt(applied: bool) -> None:
+def test_lost_response_is_resolved_by_reading(applied: bool) -> None:
     host = Host()
     real, lost = host.store.commit, []
 

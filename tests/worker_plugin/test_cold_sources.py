@@ -1,4 +1,4 @@
-"""What a host tells a cold executor, and that it can tell it again while the store is away."""
+"""Tests of the shard sources that a host gives to cold executors, also during metastore outages."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ TASKS = [
 
 
 def world_with(store: MemoryStore) -> tuple[World, ExecutorPlan]:
-    """Epoch 1 in validation, shard c in memory, and the plan of a cold executor."""
+    """Return a world with epoch 1 validating and shard c in memory, and a cold executor's plan."""
     world = World().begin(cold_memory_bytes=1)
     world.declare(DATASET)
     world.request(DATASET)
@@ -49,7 +49,7 @@ def cold_plans(world: World) -> list[ExecutorPlan]:
     return [p for p in world.view.records(ExecutorPlan) if p.kind is ExecutorKind.COLD]
 
 
-def test_all_shards_are_told_of_and_those_needed_that_nobody_else_has() -> None:
+def test_lists_all_shards_and_requires_the_cold_ones() -> None:
     store = MemoryStore()
     world, plan = world_with(store)
     told = ColdSources(store).shards(world.view, plan)
@@ -62,7 +62,7 @@ def test_all_shards_are_told_of_and_those_needed_that_nobody_else_has() -> None:
     assert told[0].task.stats == told[0].task.files[0].stats == ()
 
 
-def test_a_served_epoch_needs_no_shard_so_that_one_bad_file_spoils_only_itself() -> None:
+def test_served_epoch_requires_no_shard() -> None:
     store = MemoryStore()
     world, plan = world_with(store)
     world.settle()
@@ -72,7 +72,7 @@ def test_a_served_epoch_needs_no_shard_so_that_one_bad_file_spoils_only_itself()
     assert not any(one.is_needed for one in ColdSources(store).shards(world.view, plan))
 
 
-def test_what_was_read_once_is_told_again_while_the_store_is_away() -> None:
+def test_cached_load_plan_survives_a_metastore_outage() -> None:
     store = MemoryStore()
     world, plan = world_with(store)
     sources = ColdSources(store)
@@ -83,8 +83,8 @@ def test_what_was_read_once_is_told_again_while_the_store_is_away() -> None:
         ColdSources(store).shards(world.view, plan)
 
 
-def test_another_plan_under_the_same_number_is_read_anew() -> None:
-    """As after the store was restored from a backup."""
+def test_replaced_load_plan_is_read_again() -> None:
+    """This happens after the metastore is restored from a backup."""
     store = MemoryStore()
     world, plan = world_with(store)
     sources = ColdSources(store)
@@ -97,8 +97,8 @@ def test_another_plan_under_the_same_number_is_read_anew() -> None:
     assert {one.task.source_bytes for one in sources.shards(world.view, plan)} == {7}
 
 
-def test_a_host_needs_no_secret_of_a_catalog_to_read_files_that_are_mounted() -> None:
-    """They are the master's: hosts had cold executors of such tables before object stores."""
+def test_mounted_files_need_no_catalog_secret() -> None:
+    """Only the master has the catalog's secrets, and local files must be readable without them."""
     store = MemoryStore()
     world, plan = world_with(store)
     secret = (("catalog.token_env", "ACCEL_SOURCE_ABSENT"), ("catalog_uri", "https://catalog"))

@@ -1,4 +1,4 @@
-"""Shards that are merged or trimmed on the host have the rows that their source files have."""
+"""Tests that shards merged or trimmed on the host have the same rows as their source files."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ class Host:
         return load_shard(load_order(self.declared, task, self.directory))
 
     def content(self, task: LoadTask) -> list[object]:
-        """Build the shard, read all of it in its order, and remove it."""
+        """Build the shard, return its rows in stored order, and remove it."""
         made = self.load(task)
         with duckdb.connect(self.shards.shard_file(task.shard_id), read_only=True) as shard:
             tables = [f'FROM "{name}"' for (name,) in shard.sql("SHOW TABLES").fetchall()]
@@ -101,7 +101,7 @@ def test_a_trimmed_shard_needs_no_source_and_leaves_its_original_alone(
     assert host.shards.verify(host.whole.shard_id).rows == 50 * DAYS
 
 
-def test_the_source_is_read_where_a_part_is_damaged_or_missing(host: Host) -> None:
+def test_falls_back_to_the_source_if_a_part_is_unusable(host: Host) -> None:
     task = host.merged()
     expected = host.from_source(task)
     shutil.copyfile(*map(host.shards.shard_file, task.made_of))
@@ -110,12 +110,12 @@ def test_the_source_is_read_where_a_part_is_damaged_or_missing(host: Host) -> No
     assert host.content(task) == expected
 
 
-def test_the_source_is_read_where_statistics_name_the_wrong_rows(host: Host) -> None:
+def test_falls_back_to_the_source_if_statistics_are_wrong(host: Host) -> None:
     task = replace(host.trimmed(4), without=(ValueRange(column="id", lower="200", upper="248"),))
     assert host.content(task) == host.from_source(task)
 
 
-def test_a_merged_shard_whose_checksum_is_not_that_of_its_parts_is_not_kept(host: Host) -> None:
+def test_merged_shard_with_a_wrong_checksum_is_discarded(host: Host) -> None:
     task = host.merged()
     other = replace(host.shards.manifest(task.made_of[0]), row_checksum="1" * 32)
     host.shards.manifest_file(other.shard_id).write_bytes(encode(other))

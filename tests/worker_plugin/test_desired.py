@@ -1,4 +1,4 @@
-"""What a host should do, decided from any view and any state of the host."""
+"""Tests of `decide` with arbitrary cluster views and host states."""
 
 from __future__ import annotations
 
@@ -132,7 +132,7 @@ def test_an_executor_starts_from_a_stale_view_too() -> None:
     assert decide(view, US, away) == (StartExecutor(plan(TENANTS[0], 1, SHARDS[:1])),)
 
 
-def test_a_plan_of_another_host_is_nothing_to_us() -> None:
+def test_plans_of_other_hosts_are_ignored() -> None:
     view = view_of(plan(TENANTS[0], 1, SHARDS[:1], OTHER))
     found = decide(view, US, facts({SHARDS[0]: VERIFIED}))
     assert found == (RemoveShard(SHARDS[0]),)
@@ -160,7 +160,7 @@ def test_an_executor_of_another_plan_with_its_number_is_drained() -> None:
     assert decide(view, US, facts(files, executors=[running])) == (DrainExecutor(TENANTS[0], 1),)
 
 
-def test_a_file_goes_only_when_nothing_wants_it() -> None:
+def test_only_unneeded_files_are_removed() -> None:
     file = {SHARDS[0]: VERIFIED}
     said = replica(SHARDS[0], ReplicaState.READY)
     removed = (RemoveShard(SHARDS[0]),)
@@ -174,7 +174,7 @@ def test_a_file_goes_only_when_nothing_wants_it() -> None:
     assert RemoveShard(SHARDS[0]) not in planned
 
 
-def test_an_unknown_file_is_removed_unread_and_kept_while_nobody_knows() -> None:
+def test_unknown_file_is_removed_only_with_a_fresh_view() -> None:
     file = {SHARDS[0]: UNCHECKED}
     assert decide(view_of(), US, facts(file)) == (RemoveShard(SHARDS[0]),)
     kept = (VerifyShard(SHARDS[0]),)
@@ -185,7 +185,7 @@ def test_an_unknown_file_is_removed_unread_and_kept_while_nobody_knows() -> None
     assert decide(ClusterView(0, {}), US, facts(file)) == kept
 
 
-def test_a_verified_file_is_registered_until_the_store_says_so() -> None:
+def test_verified_file_is_registered_until_recorded() -> None:
     wanted = placement(1, (SHARDS[0], (US,)))
     file = facts({SHARDS[0]: VERIFIED})
     register = (RegisterReplica(SHARDS[0]),)
@@ -198,7 +198,7 @@ def test_a_verified_file_is_registered_until_the_store_says_so() -> None:
     assert decide(view_of(wanted, said), US, file) == ()
 
 
-def test_a_record_without_its_file_fails_or_goes() -> None:
+def test_record_without_a_file_is_failed_or_removed() -> None:
     wanted = placement(1, (SHARDS[0], (US,)))
     ready = replica(SHARDS[0], ReplicaState.READY)
     (gone,) = decide(view_of(wanted, ready), US, facts())
@@ -216,7 +216,7 @@ def test_a_record_without_its_file_fails_or_goes() -> None:
     assert decide(view_of(foreign), US, facts()) == ()
 
 
-def test_a_load_under_way_is_left_alone() -> None:
+def test_running_load_is_left_alone() -> None:
     loading = replica(SHARDS[0], ReplicaState.LOADING)
     view = view_of(placement(1, (SHARDS[0], (US,))), loading)
     assert decide(view, US, facts(loads=SHARDS[:1])) == ()
@@ -224,7 +224,7 @@ def test_a_load_under_way_is_left_alone() -> None:
     assert decide(view, US, appeared) == ()
 
 
-# Any view, any host
+# Properties that hold for any view and any host
 
 shard_sets = st.frozensets(st.sampled_from(SHARDS), max_size=3)
 placements = st.builds(
@@ -283,7 +283,7 @@ hosts = st.builds(
 @pytest.mark.property
 @settings(deadline=None)
 @given(views, hosts)
-def test_nothing_is_removed_that_anything_wants(view: ClusterView, host: LocalFacts) -> None:
+def test_needed_shards_are_never_removed(view: ClusterView, host: LocalFacts) -> None:
     for instruction in decide(view, US, host):
         if isinstance(instruction, RemoveShard | RemoveReplica):
             shard_id = instruction.shard_id
@@ -298,9 +298,7 @@ def test_nothing_is_removed_that_anything_wants(view: ClusterView, host: LocalFa
 @pytest.mark.property
 @settings(deadline=None)
 @given(views, hosts)
-def test_without_a_fresh_view_of_this_registration_nothing_is_written_or_ended(
-    view: ClusterView, host: LocalFacts
-) -> None:
+def test_stale_view_causes_no_writes_or_drains(view: ClusterView, host: LocalFacts) -> None:
     registered = view.workers.get(US)
     is_known = (
         host.is_view_fresh
@@ -315,7 +313,7 @@ def test_without_a_fresh_view_of_this_registration_nothing_is_written_or_ended(
 @pytest.mark.property
 @settings(deadline=None)
 @given(views, hosts)
-def test_a_shard_gets_one_instruction_and_an_executor_one(
+def test_at_most_one_instruction_per_shard_and_executor(
     view: ClusterView, host: LocalFacts
 ) -> None:
     found = decide(view, US, host)
@@ -337,7 +335,7 @@ def test_a_shard_gets_one_instruction_and_an_executor_one(
 def obey(
     view: ClusterView, host: LocalFacts, found: tuple[Instruction, ...]
 ) -> tuple[ClusterView, LocalFacts]:
-    """The world after the instructions were carried out without a hitch."""
+    """Return the state after all instructions have been carried out successfully."""
     files, executors = dict(host.files), list(host.executors)
     entries = dict(view.entries)
     for instruction in found:
@@ -370,9 +368,7 @@ def obey(
 @pytest.mark.property
 @settings(deadline=None)
 @given(views, hosts)
-def test_a_host_that_obeys_comes_to_rest_with_what_is_wanted(
-    view: ClusterView, host: LocalFacts
-) -> None:
+def test_following_the_instructions_converges(view: ClusterView, host: LocalFacts) -> None:
     view = view_of(*(v.record for v in view.entries.values() if v.record.path != (Worker.KIND, US)))
     host = replace(
         host,

@@ -1,4 +1,4 @@
-"""Loaders and the Dask worker behind the queries of all tenants."""
+"""Tests that loaders and the Dask worker have a lower CPU priority than queries."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ TICK = 0.1
 
 
 class KernelTree(CgroupV1Tree):
-    """Remembers what it was told; process 1 is in every group."""
+    """A fake tree that records its settings. Process 1 is in every group."""
 
     def __init__(self) -> None:
         super().__init__({})
@@ -58,14 +58,14 @@ def loader(urgency: float, parent_group: str = LOADERS) -> Confinement:
 
 
 @pytest.mark.parametrize("yields_cpu", [True, False])
-def test_the_dask_worker_gives_way_while_it_gets_on_and_competes_when_it_starves(
+def test_dask_worker_yields_until_it_starves(
     yields_cpu: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     used, tree = {1: 5.0}, KernelTree()
     monkeypatch.setattr(background_groups, "cpu_seconds", used.get)
     groups = BackgroundGroups(tree, GroupCpu(tree), yields_cpu=yields_cpu)
     groups.begin_worker()
-    groups.update_worker(TICK)  # what it had used before is no sign of anything
+    groups.update_worker(TICK)  # Earlier CPU usage must not count.
     assert (tree.weights[DASK_WORKER], tree.is_idle[DASK_WORKER]) == (DEFAULT_WEIGHT, False)
     used[1] += TICK
     groups.update_worker(TICK)
@@ -75,7 +75,7 @@ def test_the_dask_worker_gives_way_while_it_gets_on_and_competes_when_it_starves
     assert not tree.is_idle[DASK_WORKER]
 
 
-def test_loaders_give_way_until_one_is_urgent_and_then_that_one_goes_first() -> None:
+def test_loaders_yield_until_one_is_urgent() -> None:
     tree, young, late = KernelTree(), loader(0.0), loader(1.0)
     groups = BackgroundGroups(tree, GroupCpu(tree), yields_cpu=True)
     groups.weigh_loaders([young])
@@ -87,7 +87,7 @@ def test_loaders_give_way_until_one_is_urgent_and_then_that_one_goes_first() -> 
     assert tree.is_idle[LOADERS]
 
 
-def test_under_a_hard_limit_an_urgent_load_takes_from_its_own_tenant_alone() -> None:
+def test_urgent_load_stays_within_its_tenants_hard_limit() -> None:
     tree, late = KernelTree(), loader(1.0, parent_group="")
     BackgroundGroups(tree, GroupCpu(tree), yields_cpu=True).weigh_loaders([late])
     assert tree.weights == {late.path: Role.HOT.weight}
@@ -102,12 +102,12 @@ def cores_beside_a_busy_tenant(urgency: float | None, cores: int) -> float:
     return total / 1000
 
 
-def test_a_load_gets_more_of_a_saturated_host_with_age_and_never_more_than_a_tenant() -> None:
+def test_load_share_grows_with_urgency_up_to_a_tenants() -> None:
     got = [cores_beside_a_busy_tenant(urgency, 2) for urgency in (None, 0.0, 0.5, 1.0)]
     assert got == pytest.approx([MIN_CORES, LOAD_CORES, 0.75, 1.0], rel=0.05)
 
 
-def test_neither_a_long_wait_nor_a_long_run_is_remembered_for_long() -> None:
+def test_lag_and_lead_are_capped() -> None:
     pace = Pace(0.0)
     pace.update(0.0, 3600.0)
     assert pace.is_far_behind
@@ -119,9 +119,7 @@ def test_neither_a_long_wait_nor_a_long_run_is_remembered_for_long() -> None:
 
 
 @pytest.mark.parametrize(("group", "weight"), [("accel-agent", "100"), ("of-others", "11")])
-def test_a_starved_agent_changes_the_weight_of_no_group_but_its_own(
-    group: str, weight: str, tmp_path: Path
-) -> None:
+def test_starved_agent_changes_only_its_own_weight(group: str, weight: str, tmp_path: Path) -> None:
     for directory in ("self", group):
         (tmp_path / directory).mkdir()
     (tmp_path / "self/cgroup").write_text(f"0::/{group}\n")

@@ -1,4 +1,4 @@
-"""Control group files as the kernel writes them, read from and written to a tree of ours."""
+"""Tests of reading and writing control group files in a fake directory tree."""
 
 from __future__ import annotations
 
@@ -67,7 +67,7 @@ def test_flat_files_and_pressure_are_read() -> None:
     assert parse_pressure_us("full avg10=0 total=1") is None
 
 
-def test_figures_of_this_process_and_host_are_plausible() -> None:
+def test_process_and_host_statistics_are_plausible() -> None:
     assert (cpu_seconds(os.getpid()) or 0) > 0
     assert (private_bytes(os.getpid()) or 0) > MIB
     assert cpu_seconds(2**22 + 1) is None
@@ -75,7 +75,7 @@ def test_figures_of_this_process_and_host_are_plausible() -> None:
     assert idle_seconds() > 0
 
 
-def test_a_kernel_without_pressure_files_says_nothing_of_waiting(tmp_path: Path) -> None:
+def test_missing_pressure_file_returns_none(tmp_path: Path) -> None:
     assert waited_us(tmp_path) is None
 
 
@@ -142,7 +142,7 @@ def test_groups_are_made_in_every_hierarchy_and_removed_depth_first(tmp_path: Pa
     assert tree.groups() == ()
 
 
-def test_the_groups_of_another_agent_are_not_ours(tmp_path: Path) -> None:
+def test_groups_of_other_agents_are_ignored(tmp_path: Path) -> None:
     bases = {"cpu": tmp_path / "cpu", "memory": tmp_path / "memory"}
     ours, theirs = CgroupV1Tree(bases, "accel-w-1."), CgroupV1Tree(bases, "accel-w-12.")
     ours.make("acme/hot-1")
@@ -152,13 +152,13 @@ def test_the_groups_of_another_agent_are_not_ours(tmp_path: Path) -> None:
     assert theirs.groups() == ("acme",)
 
 
-def test_a_group_that_cannot_be_removed_stays_and_says_so(tmp_path: Path) -> None:
-    tree = make_v1(tmp_path, "acme/hot-1")  # plain files keep the directories
+def test_failed_group_removal_is_reported(tmp_path: Path) -> None:
+    tree = make_v1(tmp_path, "acme/hot-1")  # Regular files prevent the removal.
     assert not tree.remove("acme")
     assert tree.groups("acme") == ("hot-1",)
 
 
-def test_the_own_group_is_found_below_a_mount_that_shows_a_part(tmp_path: Path) -> None:
+def test_finds_own_group_in_a_subtree_mount(tmp_path: Path) -> None:
     (mount,) = parse_cgroup_mounts("1 1 0:1 /docker/abc /m rw - cgroup c rw,memory")
     assert find_cgroups._own_directory(mount, "/docker/abc/child") == Path("/m/child")
     assert find_cgroups._own_directory(mount, "/docker/abc") == Path("/m")
@@ -171,13 +171,13 @@ def test_version_1_needs_both_cpu_and_memory(tmp_path: Path) -> None:
     assert "not both" in why
 
 
-def test_without_any_control_group_the_reason_is_told(tmp_path: Path) -> None:
+def test_missing_cgroups_are_explained(tmp_path: Path) -> None:
     tree, why = find_cgroups.find_tree("w-1", proc=FakeProc(tmp_path).path)
     assert tree is None
     assert why == "no control groups are mounted"
 
 
-def test_a_version_2_group_that_others_live_in_is_left_alone(tmp_path: Path) -> None:
+def test_v2_group_with_unrelated_processes_is_not_used(tmp_path: Path) -> None:
     proc = FakeProc(tmp_path, v2="cpu memory pids", processes=(1, 2))
     tree, why = find_cgroups.find_tree("w-1", proc=proc.path)
     assert tree is None
@@ -186,7 +186,7 @@ def test_a_version_2_group_that_others_live_in_is_left_alone(tmp_path: Path) -> 
     assert not (proc.group / "accel-agent").exists()
 
 
-def test_the_processes_of_a_version_2_group_of_our_own_move_into_a_leaf(tmp_path: Path) -> None:
+def test_own_v2_processes_move_into_a_leaf(tmp_path: Path) -> None:
     proc = FakeProc(tmp_path, v2="cpu memory pids", processes=(os.getpid(), 4711))
     child = proc.path / "4711"
     child.mkdir()
@@ -194,11 +194,11 @@ def test_the_processes_of_a_version_2_group_of_our_own_move_into_a_leaf(tmp_path
     tree, why = find_cgroups.find_tree("w-1", proc=proc.path)
     assert (proc.group / "accel-agent" / "cgroup.procs").read_text() == "4711"  # moved last
     assert (proc.group / "cgroup.subtree_control").read_text() == "+cpu +memory +pids"
-    assert (proc.group / "accel-agent" / "cpu.weight").read_text() == "11"  # queries go first
-    assert tree is None, why  # what the kernel would answer is not there
+    assert (proc.group / "accel-agent" / "cpu.weight").read_text() == "11"  # A low weight.
+    assert tree is None, why  # The fake tree lacks the kernel's files.
 
 
-def test_a_version_2_hierarchy_without_controllers_is_of_no_use(tmp_path: Path) -> None:
+def test_v2_hierarchy_without_controllers_is_rejected(tmp_path: Path) -> None:
     tree, why = find_cgroups.find_tree("w-1", proc=FakeProc(tmp_path, v2="").path)
     assert tree is None
     assert "controller" in why
@@ -217,12 +217,12 @@ def test_unknown_settings_are_refused() -> None:
         make_enforcer("w-1", 2, enforcement="nice", policy="unfair")
 
 
-def test_what_is_enforced_is_told_truly(tmp_path: Path) -> None:
+def test_description_matches_the_enforcement(tmp_path: Path) -> None:
     assert "no cgroups (disabled" in make_enforcer("w", 2, enforcement="none").describe()
     assert "memory watched" in make_enforcer("w", 2, enforcement="nice").describe()
 
 
-def test_an_executor_may_have_what_the_shard_files_leave_but_always_its_own_budget() -> None:
+def test_executor_limit_is_the_remaining_budget_with_a_floor() -> None:
     quota = Quota(memory_bytes_per_host=1024 * MIB, executor_memory_bytes=384 * MIB)
     assert executor_limit_bytes(quota, 0) == 1024 * MIB
     assert executor_limit_bytes(quota, 600 * MIB) == 424 * MIB

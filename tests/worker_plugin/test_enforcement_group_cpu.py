@@ -1,4 +1,4 @@
-"""What is written of a tenant's CPU, and when."""
+"""Tests of which CPU settings are written to a group, and when."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ IDLE = GroupShare(weight=12, limit_percent=0, yields_cpu=True)
 
 
 class KernelTree(CgroupV1Tree):
-    """Refuses what the kernel refuses, and keeps what it was told."""
+    """A fake tree that records its settings and rejects the same writes as the kernel."""
 
     def __init__(self, *, knows_idle: bool = True) -> None:
         super().__init__({})
@@ -45,7 +45,7 @@ class KernelTree(CgroupV1Tree):
         self.told.append(("limit", percent))
 
 
-def test_a_group_is_idle_and_has_its_weight_again_afterwards() -> None:
+def test_weight_is_restored_after_leaving_the_idle_class() -> None:
     tree = KernelTree()
     cpu = GroupCpu(tree)
     for share, weight in ((FULL, 200), (IDLE, 0), (LOW, 12), (IDLE, 0), (FULL, 200)):
@@ -66,7 +66,7 @@ def test_only_what_has_changed_is_written() -> None:
     assert tree.told[4:] == [("idle", False), ("weight", 12), ("limit", 0)]
 
 
-def test_a_kernel_without_idle_groups_has_the_weight(caplog: pytest.LogCaptureFixture) -> None:
+def test_weight_applies_without_an_idle_class(caplog: pytest.LogCaptureFixture) -> None:
     tree = KernelTree(knows_idle=False)
     cpu = GroupCpu(tree)
     for share, weight in ((FULL, 200), (IDLE, 12), (FULL, 200)):

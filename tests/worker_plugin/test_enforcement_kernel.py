@@ -1,5 +1,4 @@
-"""What this kernel really enforces on processes: control groups where they can be made, nice
-values and the watch over memory everywhere."""
+"""Tests of enforcement on the real kernel: control groups, nice values and memory polling."""
 
 from __future__ import annotations
 
@@ -31,7 +30,7 @@ pytestmark = pytest.mark.cluster
 
 CALM, NOISY = TenantId("calm"), TenantId("noisy")
 CORES = 0.25
-"""As far as the enforcer knows: so that others at work on the machine do not matter."""
+"""The core count given to the enforcer, chosen so that other load on the machine is irrelevant."""
 NUMBERS = itertools.count(1)
 NAME = f"test-{os.getpid()}"
 GONE = f"{NAME}-gone"
@@ -87,7 +86,7 @@ class Child:
         self.process.kill()
 
     def take(self, mib: int) -> bool:
-        """Whether it lives with so many MiB more."""
+        """Make the process allocate `mib` MiB, and return whether it survives."""
         assert self.process.stdin is not None
         assert self.process.stdout is not None
         self.process.stdin.write(f"{mib}\n")
@@ -137,7 +136,7 @@ def is_demoted(enforcer: Enforcer, tenant: TenantId) -> bool:
 
 
 def nice_of(child: Child) -> int:
-    """Of its session where sessions compete, else of its main thread."""
+    """Return the nice value of the child's autogroup if enabled, or else of its main thread."""
     proc = Path(f"/proc/{child.process.pid}")
     if has_autogroups():
         return int((proc / "autogroup").read_text().split()[-1])
@@ -145,7 +144,7 @@ def nice_of(child: Child) -> int:
 
 
 @pytest.mark.parametrize("enforcement", ["cgroup", "nice"])
-def test_a_process_over_its_memory_is_stopped_alone_and_soon(enforcement: str) -> None:
+def test_memory_limit_kills_only_the_offending_process(enforcement: str) -> None:
     with (
         an_enforcer(enforcement) as enforcer,
         a_child(enforcer, CALM, mib=100) as calm,
@@ -161,7 +160,7 @@ def test_a_process_over_its_memory_is_stopped_alone_and_soon(enforcement: str) -
 
 
 @pytest.mark.parametrize("enforcement", ["cgroup", "nice"])
-def test_a_lower_memory_limit_ends_what_is_above_it_and_a_higher_one_gives_room(
+def test_memory_limit_changes_apply_to_running_processes(
     enforcement: str,
 ) -> None:
     with an_enforcer(enforcement) as enforcer, a_child(enforcer, CALM, mib=100) as child:
@@ -172,13 +171,13 @@ def test_a_lower_memory_limit_ends_what_is_above_it_and_a_higher_one_gives_room(
 
 
 @pytest.mark.parametrize("enforcement", ["cgroup", "nice"])
-def test_who_takes_more_than_its_share_is_demoted_while_another_works(enforcement: str) -> None:
+def test_greedy_tenant_is_demoted_under_contention(enforcement: str) -> None:
     with (
         an_enforcer(enforcement) as enforcer,
-        a_child(enforcer, CALM),  # first: its start is work, too
+        a_child(enforcer, CALM),  # Start it first, as startup uses CPU too.
         a_child(enforcer, NOISY, threads=8) as noisy,
     ):
-        # Its own threads wait for each other, but nobody else works.
+        # Its threads compete with each other, but no other tenant is active.
         wait_for(
             "the noisy tenant is seen at work",
             lambda: enforcer.report()["tenants"].get(NOISY, {}).get("used_cores", 0) > 0.15,
@@ -204,10 +203,10 @@ def test_who_takes_more_than_its_share_is_demoted_while_another_works(enforcemen
             assert not enforcer._accounts[NOISY].yields_cpu
 
 
-def test_loaders_and_the_dask_worker_give_way_while_they_get_on_and_else_compete(
+def test_background_work_yields_until_it_falls_behind(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(pace, "MIN_CORES", 0.001)  # others at work here do not matter
+    monkeypatch.setattr(pace, "MIN_CORES", 0.001)  # Ignore other load on the machine.
     with an_enforcer("cgroup") as enforcer:
         loader = enforcer.confine(NOISY, Role.LOAD, f"{next(NUMBERS)}-test", 200 * MIB)
         worker = enforcer.confine(CALM, Role.HOT, f"{next(NUMBERS)}-test", 200 * MIB)
@@ -233,7 +232,7 @@ def test_an_urgent_load_has_the_weight_of_queries(
 ) -> None:
     if enforcement == "nice" and not (has_autogroups() or may_lower()):
         pytest.skip("no weight can be taken back here")
-    monkeypatch.setattr(pace, "LOAD_CORES", 0.001)  # others at work here do not matter
+    monkeypatch.setattr(pace, "LOAD_CORES", 0.001)  # Ignore other load on the machine.
     with an_enforcer(enforcement) as enforcer:
         loader = enforcer.confine(NOISY, Role.LOAD, f"{next(NUMBERS)}-test", 200 * MIB)
         child = Child(loader, threads=1)
@@ -257,7 +256,7 @@ def competes(confinement: Confinement) -> bool:
 
 
 def yields_cpu(confinement: Confinement) -> bool:
-    """Whether the group that its own is in, or that stands in for it, is idle to the kernel."""
+    """Return whether the process's parent group, or its equivalent, is in the idle class."""
     directories = [Path(file).parent for file in confinement.join_files]
     if not any((directory / "cpu.idle").exists() for directory in directories):
         pytest.skip("this kernel has no idle groups")
@@ -316,7 +315,7 @@ sys.stdin.read()
 
 @contextmanager
 def a_killed_agent(name: str) -> Iterator[int]:
-    """It has just been killed, its executor, of the id given, is still there."""
+    """Simulate a killed agent, and yield the process ID of its surviving executor."""
     with subprocess.Popen(
         [sys.executable, "-c", _AGENT, name],
         stdin=subprocess.PIPE,
@@ -334,14 +333,14 @@ def a_killed_agent(name: str) -> Iterator[int]:
                 os.kill(executor, signal.SIGKILL)
 
 
-def test_what_a_killed_host_left_is_removed_by_its_next_life_once_its_processes_end() -> None:
+def test_restarted_host_removes_leftover_groups() -> None:
     with a_killed_agent(NAME) as executor:
         second = make_enforcer(NAME, CORES, enforcement="cgroup")
         second.start()
         try:
             assert second._tree is not None
             (left,) = set(second._tree.groups()) - {LOCK_GROUP}
-            with a_child(second, NOISY) as child:  # who is here now is not in the way
+            with a_child(second, NOISY) as child:  # New processes do not block the cleanup.
                 os.kill(executor, signal.SIGKILL)
                 wait_for(
                     "the old executor's group is gone",
@@ -353,7 +352,7 @@ def test_what_a_killed_host_left_is_removed_by_its_next_life_once_its_processes_
             second.close()
 
 
-def test_what_a_host_left_that_never_came_back_is_removed_by_the_next_one_to_start() -> None:
+def test_another_host_removes_the_groups_of_a_dead_one() -> None:
     with a_killed_agent(GONE) as executor:
         os.kill(executor, signal.SIGKILL)
         gone, why = find_tree(GONE)
@@ -376,7 +375,7 @@ def an_agent(name: str) -> Iterator[None]:
         enforcer.close()
 
 
-def test_a_process_that_steps_back_has_a_high_nice_value() -> None:
+def test_lower_priority_raises_the_nice_value() -> None:
     code = (
         "import os; from accel_dask.worker_plugin.enforcement.lower_priority import lower_priority;"
         "lower_priority(()); print(os.getpriority(os.PRIO_PROCESS, 0));"
@@ -390,5 +389,5 @@ def test_a_process_that_steps_back_has_a_high_nice_value() -> None:
     assert set(told.stdout.split()) == {"10"}
 
 
-def test_a_group_that_cannot_be_joined_is_not_an_end_to_stepping_back() -> None:
+def test_lower_priority_tolerates_an_unjoinable_group() -> None:
     lower_priority(["/nonexistent/cgroup.procs"])

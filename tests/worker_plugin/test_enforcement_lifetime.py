@@ -1,4 +1,4 @@
-"""Control groups of host agents that were killed, and those of processes that just come and go."""
+"""Tests of the cleanup of control groups after killed agents and exited processes."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ ACME = TenantId("acme")
 
 
 class PlainTree(CgroupV1Tree):
-    """Version 1 over plain directories: what would be written to the kernel's files is not."""
+    """A cgroup v1 tree over plain directories that skips writes to the kernel's files."""
 
     def __init__(self, directory: Path, name: str = "w-1") -> None:
         super().__init__(
@@ -42,9 +42,7 @@ def version_1(directory: Path, name: str) -> Tree:
 
 
 @pytest.mark.parametrize("make", [version_1, version_2])
-def test_who_starts_removes_what_killed_agents_left_and_nothing_of_those_that_live(
-    make: type, tmp_path: Path
-) -> None:
+def test_startup_removes_only_the_groups_of_dead_agents(make: type, tmp_path: Path) -> None:
     alive, gone, starts = (make(tmp_path, name) for name in ("w-1", "w-2", "w-3"))
     life, killed = Lifetime(alive), Lifetime(gone)
     life.begin()
@@ -56,15 +54,15 @@ def test_who_starts_removes_what_killed_agents_left_and_nothing_of_those_that_li
     os.close(killed._lock)  # as the kernel does when a process is killed
     Lifetime(starts).begin()
     assert set(alive.groups()) == {ACME, PROBE, LOCK_GROUP}
-    assert gone.groups() == (PROBE,)  # its next life may be trying out what it may do
+    assert gone.groups() == (PROBE,)  # A restarting agent may be using the probe group.
     assert starts.groups() == (LOCK_GROUP,)
     assert life.end()
     assert alive.groups() == ()
 
 
-def test_groups_that_somebody_else_made_are_left_alone(tmp_path: Path) -> None:
+def test_foreign_groups_are_left_alone(tmp_path: Path) -> None:
     other = PlainTree(tmp_path, "old")
-    other.make(ACME)  # by an agent that knows nothing of locks
+    other.make(ACME)  # Created by an agent that takes no lock.
     for name in ("cpu", "memory", "pids"):
         (tmp_path / name / "systemd.slice").mkdir()
     Lifetime(PlainTree(tmp_path)).begin()
@@ -72,7 +70,7 @@ def test_groups_that_somebody_else_made_are_left_alone(tmp_path: Path) -> None:
     assert (tmp_path / "cpu" / "systemd.slice").is_dir()
 
 
-def test_an_agent_waits_until_its_earlier_life_has_been_cleaned_up(tmp_path: Path) -> None:
+def test_agent_waits_for_cleanup_of_its_previous_run(tmp_path: Path) -> None:
     tree = PlainTree(tmp_path)
     tree.make(LOCK_GROUP)
     cleaner = tree.lock(LOCK_GROUP)
@@ -85,11 +83,11 @@ def test_an_agent_waits_until_its_earlier_life_has_been_cleaned_up(tmp_path: Pat
     os.close(cleaner)
     began.join(5)
     assert life._lock is not None
-    assert tree.lock(LOCK_GROUP) is None  # of a group that is there again
+    assert tree.lock(LOCK_GROUP) is None  # The group exists again and is locked.
     assert life.end()
 
 
-def test_a_lock_on_a_group_that_was_removed_meanwhile_is_none(tmp_path: Path) -> None:
+def test_locking_a_removed_group_fails(tmp_path: Path) -> None:
     tree = PlainTree(tmp_path)
     assert tree.lock("acme") is None
     tree.make("acme")
@@ -101,14 +99,14 @@ def test_a_lock_on_a_group_that_was_removed_meanwhile_is_none(tmp_path: Path) ->
     os.close(again)
 
 
-def test_a_process_whose_bounds_the_kernel_refuses_leaves_no_group(tmp_path: Path) -> None:
+def test_rejected_limits_leave_no_group(tmp_path: Path) -> None:
     tree = CgroupV1Tree({"cpu": tmp_path / "cpu", "memory": tmp_path / "memory"}, "accel-w.")
     with pytest.raises(FileNotFoundError):
         Confinement(tree, ACME, Role.HOT, "1-x", 100 * MIB)
     assert tree.groups(ACME) == ()
 
 
-def test_a_tenants_last_group_is_not_removed_while_its_next_process_is_let_in(
+def test_tenant_group_is_not_removed_while_a_process_joins(
     tmp_path: Path,
 ) -> None:
     looked, made = threading.Event(), threading.Event()
@@ -137,9 +135,7 @@ def test_a_tenants_last_group_is_not_removed_while_its_next_process_is_let_in(
 
 
 @pytest.mark.parametrize("policy", CpuPolicy)
-def test_a_tenants_group_goes_with_its_last_process_whatever_the_policy(
-    policy: CpuPolicy, tmp_path: Path
-) -> None:
+def test_tenant_group_is_removed_with_its_last_process(policy: CpuPolicy, tmp_path: Path) -> None:
     tree = PlainTree(tmp_path)
     enforcer = Enforcer(tree, 2.0, policy=policy)
     enforcer.release(enforcer.confine(ACME, Role.HOT, "1-x", 100 * MIB))
@@ -148,7 +144,7 @@ def test_a_tenants_group_goes_with_its_last_process_whatever_the_policy(
     enforcer.close()
 
 
-def test_loaders_are_beside_the_tenants_but_for_one_with_a_hard_limit(tmp_path: Path) -> None:
+def test_loaders_share_a_group_unless_the_tenant_has_a_hard_limit(tmp_path: Path) -> None:
     weights: dict[str, int] = {}
 
     class WeighedTree(PlainTree):

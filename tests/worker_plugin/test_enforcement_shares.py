@@ -1,4 +1,4 @@
-"""Who is entitled to how much CPU, who runs into debt, and which weights follow."""
+"""Tests of CPU entitlements, debt and the resulting weights."""
 
 from __future__ import annotations
 
@@ -44,13 +44,13 @@ def after(
     return accounts
 
 
-def test_a_tenant_beyond_its_share_is_demoted_within_three_looks_while_another_works() -> None:
+def test_greedy_tenant_is_demoted_within_three_ticks() -> None:
     accounts = after(0.3, {CALM: 0.2, NOISY: 1.8})
     assert accounts[NOISY].is_demoted
     assert not accounts[CALM].is_demoted
 
 
-def test_loaders_of_a_low_weight_make_no_debt_but_their_tenant_is_one_to_share_with() -> None:
+def test_loaders_count_as_activity_but_incur_no_debt() -> None:
     accounts: dict[TenantId, CpuAccount] = {}
     for _ in range(10):
         accounts = settle(
@@ -67,21 +67,21 @@ def test_loaders_of_a_low_weight_make_no_debt_but_their_tenant_is_one_to_share_w
     assert accounts[NOISY].is_demoted
 
 
-def test_two_tenants_that_both_want_all_are_both_left_alone() -> None:
+def test_equally_busy_tenants_are_not_demoted() -> None:
     accounts = after(30, {CALM: 1.05, NOISY: 0.95})
     assert not any(account.is_demoted for account in accounts.values())
 
 
-def test_who_works_alone_makes_no_debt() -> None:
+def test_sole_active_tenant_incurs_no_debt() -> None:
     assert after(30, {NOISY: 2.0}) == {CALM: CpuAccount(), NOISY: CpuAccount(used_cores=2.0)}
 
 
-def test_nobody_makes_debt_while_no_one_waits() -> None:
+def test_no_debt_without_contention() -> None:
     accounts = after(30, {CALM: 0.2, NOISY: 1.7}, is_contended=False)
     assert accounts[NOISY].debt == 0
 
 
-def test_a_demoted_tenant_stays_so_while_it_takes_what_is_idle_and_pays_by_pausing() -> None:
+def test_debt_is_repaid_only_by_using_less() -> None:
     demoted = after(10, {CALM: 0.2, NOISY: 1.8})
     still = after(1.0, {CALM: 0.2, NOISY: 1.8}, before=demoted)
     assert still[NOISY].is_demoted
@@ -89,17 +89,17 @@ def test_a_demoted_tenant_stays_so_while_it_takes_what_is_idle_and_pays_by_pausi
     assert not paid[NOISY].is_demoted
 
 
-def test_a_small_burst_is_not_held_against_anybody() -> None:
+def test_small_burst_is_tolerated() -> None:
     assert not after(0.1, {CALM: 0.2, NOISY: 1.8})[NOISY].is_demoted
 
 
-def test_a_demoted_tenant_gives_way_while_it_is_at_work_and_never_stands_still() -> None:
+def test_demoted_tenant_yields_but_never_starves() -> None:
     at_work = after(1.0, {CALM: 0.2, NOISY: 1.8})
     assert at_work[NOISY].yields_cpu
     assert not at_work[CALM].yields_cpu
     stands_still = after(TICK, {CALM: 2.0, NOISY: 0.05}, before=at_work)
     assert stands_still[NOISY].is_demoted
-    assert not stands_still[NOISY].yields_cpu  # so that it has its low weight at least
+    assert not stands_still[NOISY].yields_cpu  # It keeps at least its low weight.
     got_some = after(TICK, {CALM: 1.8, NOISY: 0.12}, before=stands_still)
     assert got_some[NOISY].yields_cpu
     paid = after(MAX_DEBT_SECONDS + TICK, {CALM: 2.0, NOISY: 0.0}, before=got_some)
@@ -138,7 +138,7 @@ TENANTS = st.dictionaries(
 
 @pytest.mark.property
 @given(shares=TENANTS, cores=st.integers(1, 64))
-def test_entitlements_share_out_all_cores_and_keep_every_guarantee_that_can_be(
+def test_entitlements_cover_all_cores_and_honor_guarantees(
     shares: dict[TenantId, CpuShare], cores: int
 ) -> None:
     entitled = entitlements(shares, cores)
@@ -156,7 +156,7 @@ def test_entitlements_share_out_all_cores_and_keep_every_guarantee_that_can_be(
     shares=TENANTS,
     use=st.lists(st.tuples(st.floats(0, 3), st.booleans()), min_size=1, max_size=30),
 )
-def test_debts_stay_within_bounds_and_idleness_pays_every_one(
+def test_debt_is_bounded_and_repaid_by_idling(
     shares: dict[TenantId, CpuShare], use: list[tuple[float, bool]]
 ) -> None:
     accounts: dict[TenantId, CpuAccount] = {}

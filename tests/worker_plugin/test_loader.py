@@ -1,4 +1,4 @@
-"""The loader: what lands in a shard file, what is refused, and what is left behind (nothing)."""
+"""Tests of the loader: shard contents, rejected sources and cleanup."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ COLUMNS = (Column(name="n", type="BIGINT"), Column(name="s", type="VARCHAR"))
 
 @pytest.fixture
 def memory_dir() -> Iterator[Path]:
-    """A directory on the memory file system, as in production."""
+    """Provide a directory on the memory file system, as in production."""
     with tempfile.TemporaryDirectory(dir="/dev/shm") as found:
         yield Path(found)
 
@@ -96,7 +96,7 @@ def left_in(order: LoadOrder) -> list[str]:
 
 
 def big_order(tmp_path: Path, rows: int = 2_000_000) -> LoadOrder:
-    """A load that takes a while. Its file is written once for all tests."""
+    """Return an order for a slow load. Its source file is shared by all tests."""
     path = tmp_path.parent / f"{rows}.parquet"
     if not path.exists():
         select = f"SELECT range AS n, md5(range::VARCHAR) AS s FROM range({rows})"
@@ -109,7 +109,7 @@ def temporaries(order: LoadOrder) -> list[Path]:
     return list(Path(order.shard_dir).glob("*.tmp.duckdb"))
 
 
-# --- what lands ------------------------------------------------------------------------------
+# Shard contents
 
 
 def test_rows_are_sorted_compressed_and_described(tmp_path: Path) -> None:
@@ -126,7 +126,7 @@ def test_rows_are_sorted_compressed_and_described(tmp_path: Path) -> None:
     assert manifest == ShardDir(Path(order.shard_dir)).verify(SHARD)
     assert left_in(order) == [f"{SHARD}.duckdb", f"{SHARD}.json"]
     assert manifest.file_bytes < 100_000
-    # Here the loader is this very process, which may have taken any amount before.
+    # The loader runs in the test process here, whose earlier peak memory is arbitrary.
     assert 0 < manifest.peak_memory_bytes <= getrusage(RUSAGE_SELF).ru_maxrss * 1024
 
 
@@ -147,7 +147,7 @@ def test_fields_of_structs_are_described_as_columns_are(tmp_path: Path) -> None:
     )
 
 
-def test_the_row_checksum_tells_contents_apart_and_not_orders(tmp_path: Path) -> None:
+def test_row_checksum_depends_on_content_but_not_order(tmp_path: Path) -> None:
     def checksum(columns: dict[str, Any], **changes: Any) -> str:
         order = order_for(tmp_path, write(tmp_path / "1.parquet", columns), **changes)
         ShardDir(Path(order.shard_dir)).create()
@@ -190,7 +190,7 @@ def test_required_columns_are_declared_and_enforced(tmp_path: Path) -> None:
     assert left_in(order) == []
 
 
-def test_paths_are_no_patterns_and_directories_no_columns(tmp_path: Path) -> None:
+def test_paths_are_not_globs_or_hive_partitions(tmp_path: Path) -> None:
     odd = tmp_path / "n=9" / "we*ird [1]?"
     odd.mkdir(parents=True)
     files = [write(odd / f"it's {i}*.parquet", {"n": [i], "s": ["a"]}) for i in range(2)]
@@ -200,7 +200,7 @@ def test_paths_are_no_patterns_and_directories_no_columns(tmp_path: Path) -> Non
     assert loaded(order) == [(0, "a"), (1, "a")]
 
 
-def test_a_filter_keeps_what_it_is_true_for(tmp_path: Path) -> None:
+def test_row_filter_selects_matching_rows(tmp_path: Path) -> None:
     file = write(tmp_path / "1.parquet", {"n": [1, 2, None], "s": ["a", "b", "c"]})
     stats = (ColumnStats(name="n", null_count=1, lower="1", upper="2"),)
     order = order_for(tmp_path, file, row_filter="n > 1 OR s = 'a'", sort_by=("n",), stats=stats)
@@ -221,13 +221,13 @@ def test_a_filter_on_truncated_dates_is_not_left_to_the_optimiser(tmp_path: Path
     assert loaded(order, "SELECT n FROM data") == [(2,)]
 
 
-def test_an_empty_shard_is_a_shard(tmp_path: Path) -> None:
+def test_empty_shard_loads(tmp_path: Path) -> None:
     order = order_for(tmp_path, sort_by=("n",), rows=0)
     manifest = load_shard(order)
     assert (manifest.rows, loaded(order)) == (0, [])
 
 
-# --- position deletes ------------------------------------------------------------------------
+# Position deletes
 
 
 def delete_file(path: Path, rows: list[tuple[str, int]]) -> DeleteFile:
@@ -240,8 +240,8 @@ def test_position_deletes_reach_only_the_files_they_are_attached_to(tmp_path: Pa
     a = write(tmp_path / "a.parquet", {"n": [0, 1, 2, 3], "s": ["a"] * 4})
     b = write(tmp_path / "b.parquet", {"n": [10, 11], "s": ["b"] * 2})
     c = write(tmp_path / "c.parquet", {"n": [20], "s": ["c"]})
-    # Twice the same row, a position past the end, another spelling of the path, a foreign file,
-    # and a row of c, which is newer: the snapshot does not attach the deletes to it.
+    # The deletes include a duplicate, a position past the end, another spelling of the path, an
+    # unrelated file, and a row of the newer file c, to which the snapshot does not apply them.
     gone = delete_file(
         tmp_path / "d1.parquet",
         [(a.path, 1), (a.path, 1), (a.path, 99), (f"file://{b.path}", 0), ("/x", 0), (c.path, 0)],
@@ -254,7 +254,7 @@ def test_position_deletes_reach_only_the_files_they_are_attached_to(tmp_path: Pa
     assert loaded(order, "SELECT n FROM data") == [(0,), (2,), (11,), (20,)]
 
 
-def test_a_vanished_or_broken_delete_file_is_no_load(tmp_path: Path) -> None:
+def test_missing_or_corrupt_delete_file_fails_the_load(tmp_path: Path) -> None:
     a = write(tmp_path / "a.parquet", {"n": [0], "s": ["a"]})
     gone = delete_file(tmp_path / "d.parquet", [(a.path, 0)])
     order = order_for(tmp_path, replace(a, deletes=(gone,)))
@@ -267,7 +267,7 @@ def test_a_vanished_or_broken_delete_file_is_no_load(tmp_path: Path) -> None:
     assert left_in(order) == []
 
 
-# --- refusals --------------------------------------------------------------------------------
+# Rejected sources
 
 
 def test_a_file_without_field_ids_is_never_read_as_nulls(tmp_path: Path) -> None:
@@ -311,7 +311,7 @@ def test_a_lossy_cast_is_refused(tmp_path: Path, values: pa.Array, held: str) ->
 def test_files_that_are_replaced_while_they_are_read_are_not_served(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The other file has as many bytes and rows, and stands there once the footers were checked."""
+    """A file with the same size and row count replaces it after the footers were checked."""
     files = [write(tmp_path / f"{n}.parquet", {"n": [n], "s": ["a"]}) for n in (1, 2)]
     other = write(tmp_path / "other", {"n": [3], "s": ["a"]})
     assert other.size_bytes == files[1].size_bytes
@@ -361,7 +361,7 @@ def test_a_load_that_loses_rows_fails(tmp_path: Path, monkeypatch: pytest.Monkey
     assert left_in(order) == []
 
 
-def test_a_file_that_is_not_the_planned_one_is_snapshot_gone(tmp_path: Path) -> None:
+def test_replaced_file_raises_snapshot_gone(tmp_path: Path) -> None:
     file = write(tmp_path / "1.parquet", {"n": [1], "s": ["a"]})
     for wrong, way_out in (
         (replace(file, path=str(tmp_path / "2.parquet")), "newest snapshot"),
@@ -379,7 +379,7 @@ def test_a_shard_above_the_budget_is_not_kept(tmp_path: Path) -> None:
     assert left_in(order) == []
 
 
-def test_a_load_far_above_the_budget_is_stopped_on_its_way(tmp_path: Path) -> None:
+def test_load_far_over_budget_is_interrupted(tmp_path: Path) -> None:
     order = replace(big_order(tmp_path), max_file_bytes=1_000)
     order = replace(order, task=replace(order.task, sort_by=()))
     with pytest.raises(QuotaExceeded, match="budget"):
@@ -412,10 +412,10 @@ def test_rows_loaded_in_slices_are_all_there_and_in_order(
     assert loaded(order) == expected
 
 
-# --- what is there already -------------------------------------------------------------------
+# Existing shards
 
 
-def test_a_sound_shard_is_returned_without_its_source(tmp_path: Path) -> None:
+def test_valid_shard_is_reused_without_its_source(tmp_path: Path) -> None:
     file = write(tmp_path / "1.parquet", {"n": [1], "s": ["a"]})
     order = order_for(tmp_path, file)
     manifest = load_shard(order)
@@ -436,10 +436,10 @@ def test_a_damaged_shard_is_built_again(tmp_path: Path) -> None:
     assert loaded(order) == [(1, "a")]
 
 
-# --- the process -----------------------------------------------------------------------------
+# The loader process
 
 
-def test_the_process_hands_back_the_manifest_and_the_errors(tmp_path: Path) -> None:
+def test_loader_process_returns_manifests_and_errors(tmp_path: Path) -> None:
     file = write(tmp_path / "1.parquet", {"n": [1], "s": ["a"]})
     order = order_for(tmp_path, file)
     manifest = run_loader(order)
@@ -458,7 +458,7 @@ def test_a_long_order_reaches_a_loader_that_is_slow_to_start(
 ) -> None:
     monkeypatch.setattr("accel_dask.system.launch._POLL_SECONDS", 0.01)
     order = order_for(tmp_path, write(tmp_path / "1.parquet", {"n": [1], "s": ["a"]}))
-    long = replace(order, dataset="trips" * 60_000)  # no pipe holds that
+    long = replace(order, dataset="trips" * 60_000)  # Larger than a pipe buffer.
     gives_up_at = time.monotonic() + 30
     late = "it has not got its order"
     manifest = run_loader(long, abort_reason=lambda _: late * (time.monotonic() > gives_up_at))
@@ -479,7 +479,7 @@ def test_a_loader_killed_mid_way_leaves_nothing(tmp_path: Path, memory_dir: Path
     assert left_in(order) == []
 
 
-def test_a_loader_that_must_end_is_killed_and_leaves_nothing(tmp_path: Path) -> None:
+def test_aborted_loader_is_killed_and_cleaned_up(tmp_path: Path) -> None:
     order = big_order(tmp_path)
     pids = set()
 
@@ -494,7 +494,7 @@ def test_a_loader_that_must_end_is_killed_and_leaves_nothing(tmp_path: Path) -> 
     assert left_in(order) == []
 
 
-def test_a_loader_that_cannot_be_bounded_does_not_begin(tmp_path: Path) -> None:
+def test_loader_does_not_start_without_its_limits(tmp_path: Path) -> None:
     order = order_for(tmp_path, write(tmp_path / "1.parquet", {"n": [1], "s": ["a"]}))
     with pytest.raises(LoaderCrashed, match="/nonexistent"):
         run_loader(order, ("/nonexistent/cgroup.procs",))
@@ -564,7 +564,7 @@ def test_a_malformed_order_is_a_crash_with_its_reason() -> None:
     assert b"LoadOrder record" in process.stderr
 
 
-def test_the_answer_is_one_line_that_decodes(tmp_path: Path) -> None:
+def test_loader_output_is_one_decodable_line(tmp_path: Path) -> None:
     order = order_for(tmp_path, write(tmp_path / "1.parquet", {"n": [1], "s": ["é\n"]}))
     process = subprocess.run(
         [sys.executable, "-m", "accel_dask.worker_plugin.loader.main"],

@@ -1,4 +1,4 @@
-"""A host whose scheduler goes while its first Dask worker starts does not go with it."""
+"""Tests that a host survives losing its scheduler while its first Dask worker starts."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ IS_UP = {"status": "ok"}
 
 
 class Comm:
-    """A connection whose other end may have gone."""
+    """A fake connection whose peer can disconnect."""
 
     def __init__(self) -> None:
         self.is_gone = False
@@ -27,7 +27,7 @@ class Comm:
         return 1
 
 
-def test_only_the_word_that_its_worker_is_up_may_find_nobody() -> None:
+def test_only_the_startup_confirmation_tolerates_a_lost_scheduler() -> None:
     async def connect(_: str) -> Comm:
         return Comm()
 

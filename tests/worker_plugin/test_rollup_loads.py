@@ -1,4 +1,4 @@
-"""The loader's rollups: exact, sorted, counted; what cannot be built fails the load."""
+"""Tests that the loader builds exact, sorted rollups, and fails if it cannot."""
 
 from __future__ import annotations
 
@@ -169,7 +169,7 @@ def test_a_rollup_that_does_not_add_up_fails_the_load(
         ("r: s; min(tags)", "column tags .* VARCHAR\\[\\]"),
     ],
 )
-def test_what_columns_do_not_allow_is_said_by_name(text: str, why: str) -> None:
+def test_unusable_rollup_column_is_named(text: str, why: str) -> None:
     with pytest.raises(SchemaUnsupported, match=why) as failed:
         rollup_table(TRIPS, parse_rollup(text), COLUMNS)
     assert "acme.trips" in str(failed.value)
@@ -194,12 +194,12 @@ def test_what_columns_do_not_allow_is_said_by_name(text: str, why: str) -> None:
         ([f"r{i}: s; count(*)" for i in range(9)], "limit is 8"),
     ],
 )
-def test_what_cannot_be_declared_is_refused(texts: list[str], why: str) -> None:
+def test_invalid_rollup_definition_is_rejected(texts: list[str], why: str) -> None:
     with pytest.raises(ConfigError, match=why):
         check_rollups(TRIPS, [parse_rollup(text) for text in texts])
 
 
-def test_spelling_makes_no_other_rollup() -> None:
+def test_rollup_identity_ignores_spelling() -> None:
     one, other = (
         resolve_rollups(TRIPS, [parse_rollup(text)], COLUMNS)
         for text in (

@@ -1,4 +1,4 @@
-"""The shard directory: what counts as a shard, and what is cleaned away."""
+"""Tests of which files count as shards, and which are cleaned up."""
 
 from __future__ import annotations
 
@@ -59,7 +59,7 @@ def test_a_published_shard_is_listed_and_verified(shards: ShardDir) -> None:
     assert shards.path.stat().st_mode & 0o777 == 0o700
 
 
-def test_a_second_loader_of_one_shard_leaves_the_first_ones_file(shards: ShardDir) -> None:
+def test_first_published_file_wins(shards: ShardDir) -> None:
     first = publish(shards, A, b"first")
     assert publish(shards, A, b"the second, another layout") == first
     assert shards.shard_file(A).read_bytes() == b"first"
@@ -146,7 +146,7 @@ def test_the_files_of_a_running_loader_are_left_alone(shards: ShardDir) -> None:
     assert shards.clean_temporary() == (temporary.name,)
 
 
-def test_removing_what_is_not_there_is_no_error(shards: ShardDir) -> None:
+def test_removing_a_missing_shard_succeeds(shards: ShardDir) -> None:
     shards.remove(A)
     publish(shards, A)
     shards.remove(A)
@@ -173,7 +173,7 @@ def test_every_worker_has_a_default_directory_of_its_own() -> None:
     assert found[0].is_relative_to("/dev/shm")
 
 
-def test_without_a_memory_file_system_the_default_is_plain_and_warned_of(
+def test_default_directory_warns_without_a_memory_file_system(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setattr(module, "is_memory_fs", lambda path: False)
