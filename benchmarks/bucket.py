@@ -1,9 +1,10 @@
-"""Loads from an object store beside loads of the same files on disk, in turns.
+"""Compare loading from an object store with loading the same files from disk.
 
     python benchmarks/bucket.py --rows 6000000 --small 10000
 
-Starts SeaweedFS. From planning the snapshot to the last validated shard file; the shards one after
-the other, each by a loader process, as on a host. Exits with 1 when a limit is missed.
+The benchmark starts SeaweedFS and alternates between the two locations. Each run is timed from
+planning the snapshot until the last shard file is validated. Shards load sequentially, each in a
+loader process, as on a host. The exit status is 1 if a limit is missed.
 """
 
 from __future__ import annotations
@@ -34,7 +35,7 @@ from accel_dask.worker_plugin.loader.shard_dir import ShardDir
 sys.path.insert(0, str(Path(__file__).parents[1] / "tests" / "support"))
 from object_store import ObjectStore
 
-LARGE_AT_MOST = 1.25
+MAX_LARGE_RATIO = 1.25
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,18 +85,18 @@ def load(path: str, memory: Path, work: Path) -> Run:
 
 
 def small_files(directory: Path, count: int) -> None:
-    """Files of about 1 to 100 KiB."""
-    with duckdb.connect(config={"threads": 2}) as engine:
+    """Write `count` Parquet files of about 1 to 100 KiB."""
+    with duckdb.connect(config={"threads": 2}) as connection:
         for number in range(count):
-            engine.execute(
+            connection.execute(
                 f"COPY (SELECT i AS id, hash(i) AS h, 'text ' || i AS s "
                 f"FROM range({number * 5000}, {number * 5000 + 30 + number % 97 * 40}) r(i)) "
                 f"TO '{directory}/{number:05d}.parquet'"
             )
 
 
-def print_floor(name: str, files: Sequence[Path], store: ObjectStore, memory: Path) -> None:
-    """What any loader pays: each object is sent once, and DuckDB builds a table of the files."""
+def print_lower_bound(name: str, files: Sequence[Path], store: ObjectStore, memory: Path) -> None:
+    """Print the cost that any loader pays: one GET per object, and building a DuckDB table."""
     (server,) = (
         child for child in psutil.Process().children(recursive=True) if child.name() == "weed"
     )
@@ -103,19 +104,19 @@ def print_floor(name: str, files: Sequence[Path], store: ObjectStore, memory: Pa
     with ThreadPoolExecutor(16) as pool:
         sum(pool.map(lambda f: len(obstore.get(store.bucket, f"{name}/{f.name}").bytes()), files))
     seconds, cpu = time.perf_counter() - started, sum(server.cpu_times()[:2]) - before
-    print(f"  floor: one GET for each file {seconds:.2f} s, the server's CPU {cpu:.2f} s")
+    print(f"  lower bound: one GET per file {seconds:.2f} s, server CPU {cpu:.2f} s")
     before, started = time.process_time(), time.perf_counter()
-    with duckdb.connect(memory / "plain.duckdb", config={"threads": 2}) as engine:
-        engine.execute("SET enable_progress_bar = false")
-        engine.execute("CREATE TABLE data AS FROM read_parquet($1)", [list(map(str, files))])
+    with duckdb.connect(memory / "plain.duckdb", config={"threads": 2}) as connection:
+        connection.execute("SET enable_progress_bar = false")
+        connection.execute("CREATE TABLE data AS FROM read_parquet($1)", [list(map(str, files))])
     seconds, cpu = time.perf_counter() - started, time.process_time() - before
-    print(f"  floor: plain DuckDB from disk {seconds:.2f} s, CPU {cpu:.2f} s")
+    print(f"  lower bound: plain DuckDB from disk {seconds:.2f} s, CPU {cpu:.2f} s")
 
 
 def compare(
     name: str, make: Callable[[Path], None], store: ObjectStore, repeat: int
 ) -> tuple[float, float]:
-    """Print the runs; the ratio of the best times, and of the highest memory."""
+    """Print each run and return the object store / disk ratios of best time and peak memory."""
     with (
         tempfile.TemporaryDirectory() as plain_dir,
         tempfile.TemporaryDirectory(dir="/dev/shm") as memory_dir,
@@ -128,17 +129,17 @@ def compare(
             list(pool.map(lambda f: store.put_bytes(f"{name}/{f.name}", f.read_bytes()), files))
         size = sum(file.stat().st_size for file in files)
         print(f"{name}: {len(files)} files, {size / 1e6:.0f} MB")
-        places = {"disk": str(data), "store": f"s3://lake/{name}"}
-        runs: dict[str, list[Run]] = {where: [] for where in places}
+        locations = {"disk": str(data), "store": f"s3://lake/{name}"}
+        runs: dict[str, list[Run]] = {where: [] for where in locations}
         for _ in range(repeat):
-            for where, path in places.items():
+            for where, path in locations.items():
                 run = load(path, memory, Path(plain_dir))
                 runs[where].append(run)
                 print(
                     f"  {where:5} plan {run.plan_seconds:6.2f} s, load {run.load_seconds:6.2f} s, "
                     f"peak {run.peak_bytes / 1e6:4.0f} MB, {run.rows:,} rows"
                 )
-        print_floor(name, files, store, memory)
+        print_lower_bound(name, files, store, memory)
     best = {where: min(run.seconds for run in found) for where, found in runs.items()}
     peak = {where: max(run.peak_bytes for run in found) for where, found in runs.items()}
     return best["store"] / best["disk"], peak["store"] / peak["disk"]
@@ -148,24 +149,26 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0] if __doc__ else None)
     parser.add_argument("--rows", type=int, default=6_000_000)
     parser.add_argument("--files", type=int, default=24)
-    parser.add_argument("--small", type=int, default=10_000, help="how many small files; 0: none")
+    parser.add_argument(
+        "--small", type=int, default=10_000, help="number of small files (0 skips this part)"
+    )
     parser.add_argument("--repeat", type=int, default=3)
-    chosen = parser.parse_args()
+    args = parser.parse_args()
     store = ObjectStore()
     os.environ.update(store.environment)
     try:
         large, memory = compare(
-            "large", lambda d: generate(d, chosen.rows, chosen.files), store, chosen.repeat
+            "large", lambda d: generate(d, args.rows, args.files), store, args.repeat
         )
         small = None
-        if chosen.small:
-            small, _ = compare("small", lambda d: small_files(d, chosen.small), store, 1)
+        if args.small:
+            small, _ = compare("small", lambda d: small_files(d, args.small), store, 1)
     finally:
         store.close()
-    print(f"store / disk: {large:.2f} (at most {LARGE_AT_MOST}), peak memory {memory:.2f}")
+    print(f"object store / disk: {large:.2f} (limit {MAX_LARGE_RATIO}), peak memory {memory:.2f}")
     if small is not None:
-        print(f"store / disk, small files: {small:.2f}")
-    return 0 if large <= LARGE_AT_MOST else 1
+        print(f"object store / disk, small files: {small:.2f}")
+    return 0 if large <= MAX_LARGE_RATIO else 1
 
 
 if __name__ == "__main__":

@@ -1,10 +1,11 @@
-"""From a cancel in each tool until the executor's CPU time stands still.
+"""Measure the time from a cancellation in each client until the executor stops using CPU.
 
     python benchmarks/cancel.py
 
-Each tool is a process that asks a long query and cancels it in its own way at SIGINT. The figure
-includes 30 ms in which the executor is seen to rest. Drivers of Java and npm are measured after
-`make tools` has installed them. Exits with 1 when one takes more than 200 ms.
+Each client is a process that runs a long query and, on SIGINT, cancels it through its own API. The
+times include the 30 ms needed to detect that the executor is idle. The Java and npm drivers are
+measured if `make tools` has installed them. The exit status is 1 if a cancellation takes more than
+200 ms.
 """
 
 from __future__ import annotations
@@ -28,11 +29,11 @@ from accel_dask.model.datasets.dataset import Dataset, SourceSpec
 from accel_dask.model.ids import TenantId
 from accel_dask.model.serving.executor import Executor
 
-AT_MOST_MS: Final = 200
+LIMIT_MS: Final = 200
 SQL: Final = "SELECT count(*) FROM numbers a JOIN numbers b ON a.n * b.n = 7"
 TOOLS: Final = Path(sys.prefix) / "tools"
 
-# All of these stay connected afterwards: that a client has left would end its query, too.
+# The clients stay connected after canceling, because a disconnect would also stop the query.
 PYTHON: Final = """
 import os, signal, threading, time
 signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGINT])
@@ -90,28 +91,28 @@ def tools(urls: dict[str, str], directory: Path) -> Iterator[tuple[str, list[str
     yield "psql", ["psql", "-X", "-c", SQL]
     yield "mariadb", ["mariadb", "--no-defaults", "-h127.0.0.1", "-ubench", "-e", SQL]
     for module in TOOLS.glob("postgres/node_modules/pg"):
-        yield "pg of npm", ["node", "-e", NODE, module]
+        yield "node-postgres", ["node", "-e", NODE, module]
     (source := directory / "Cancel.java").write_text(JAVA)
     for protocol, name in (("postgres", "postgresql.jar"), ("mysql", "mariadb-java-client.jar")):
         for jar in TOOLS.glob(f"{protocol}/java/usr/share/java/{name}"):
             yield name, ["java", "-cp", jar, source, f"jdbc:{urls[protocol]}/bench"]
 
 
-def works(executor: psutil.Process) -> bool:
+def is_busy(executor: psutil.Process) -> bool:
     before = sum(executor.cpu_times()[:2])
     time.sleep(0.03)
     return sum(executor.cpu_times()[:2]) - before > 0.015
 
 
-def milliseconds(argv: list[str | Path], executor: psutil.Process) -> float:
+def cancel_latency_ms(argv: list[str | Path], executor: psutil.Process) -> float:
     with subprocess.Popen(argv, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as tool:
         try:
-            give_up_at = time.monotonic() + 30
-            while not all(works(executor) for _ in range(15)):
-                assert time.monotonic() < give_up_at, f"no query came of {argv}"
+            deadline = time.monotonic() + 30
+            while not all(is_busy(executor) for _ in range(15)):
+                assert time.monotonic() < deadline, f"{argv} did not start a query."
             started = time.perf_counter()
             tool.send_signal(signal.SIGINT)
-            while works(executor):
+            while is_busy(executor):
                 pass
             return (time.perf_counter() - started) * 1000
         finally:
@@ -119,7 +120,8 @@ def milliseconds(argv: list[str | Path], executor: psutil.Process) -> float:
 
 
 def main() -> int:
-    signal.signal(signal.SIGINT, signal.default_int_handler)  # tools inherit it if it is ignored
+    # Child processes would inherit an ignored SIGINT.
+    signal.signal(signal.SIGINT, signal.default_int_handler)
     with (
         tempfile.TemporaryDirectory() as directory,
         LocalAccelCluster(LocalOptions(workers=1, postgres=True, mysql=True)) as cluster,
@@ -137,9 +139,9 @@ def main() -> int:
         executor = psutil.Process(next(iter(cluster.view.records(Executor))).pid)
         worst = {}
         for name, argv in tools(urls, Path(directory)):
-            worst[name] = max(milliseconds(argv, executor) for _ in range(3))
-            print(f"{name:26}{worst[name]:6.0f} ms, the worst of 3", flush=True)
-    return 0 if max(worst.values()) <= AT_MOST_MS else 1
+            worst[name] = max(cancel_latency_ms(argv, executor) for _ in range(3))
+            print(f"{name:26}{worst[name]:6.0f} ms (worst of 3)", flush=True)
+    return 0 if max(worst.values()) <= LIMIT_MS else 1
 
 
 if __name__ == "__main__":

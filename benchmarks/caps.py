@@ -1,10 +1,11 @@
-"""Run-time caps in figures, through a gateway over three executors.
+"""Measure how precisely run-time limits are enforced, with one gateway and three executors.
 
     python benchmarks/caps.py [--repeat 20]
 
-How far queries overshoot their deadline and their CPU time, how soon the CPU is free after their
-end, and how long a query takes whose executor hangs while another has the same data. Prints
-median, 95th percentile and worst; exit code 1 if a bar is missed. Run it on a quiet machine.
+The benchmark measures how far queries overshoot their deadline and CPU limit, how soon the CPU is
+idle after a query ends, and how long a query takes if its executor hangs while another executor has
+the same data. It prints the median, 95th percentile and maximum. The exit status is 1 if a limit is
+missed. Run it on an idle machine.
 """
 
 from __future__ import annotations
@@ -45,7 +46,7 @@ SHORT = "select count(*) from sales where id >= 21000 and store >= {n}"
 
 
 def cpu_ns(pid: int) -> int:
-    """CPU time of another process (see clock_getcpuclockid(3))."""
+    """Return the CPU time of another process (see clock_getcpuclockid(3))."""
     return time.clock_gettime_ns((~pid << 3) | 2)
 
 
@@ -62,39 +63,44 @@ class Bench:
             for where, sql in SLOW.items():
                 self.deadline(where, sql)
                 self.cpu_time(where, sql)
-                self.freed(where, sql)
-                self.freed(where, sql, by_deadline=True)
-            self.overtaken()
+                self.cpu_release(where, sql)
+                self.cpu_release(where, sql, by_deadline=True)
+            self.hung_executor()
         finally:
             self.site.close()
         return 1 if self.missed else 0
 
-    def line(self, name: str, values: list[float], bar: float) -> None:
+    def line(self, name: str, values: list[float], limit_ms: float) -> None:
         ordered = sorted(values)
         p95 = ordered[min(int(0.95 * len(ordered)), len(ordered) - 1)]
-        kept = p95 <= bar
-        self.missed += not kept
+        passed = p95 <= limit_ms
+        self.missed += not passed
         print(
             f"{name:62} p50 {statistics.median(values):7.1f}  p95 {p95:7.1f}  worst "
-            f"{ordered[-1]:7.1f} ms  (<= {bar:g}{'' if kept else ' MISSED'})"
+            f"{ordered[-1]:7.1f} ms  (<= {limit_ms:g}{'' if passed else ' MISSED'})"
         )
 
     def deadline(self, where: str, sql: str) -> None:
-        taken = self._refused(sql, {"x-accel-deadline-ms": str(DEADLINE_MS)}, "DEADLINE_EXCEEDED")
+        taken = self._run_failing(
+            sql, {"x-accel-deadline-ms": str(DEADLINE_MS)}, "DEADLINE_EXCEEDED"
+        )
         over = [seconds * 1000 - DEADLINE_MS for seconds, _ in taken]
         self.line(f"deadline overshoot of an endless query, {where}", over, 50)
 
     def cpu_time(self, where: str, sql: str) -> None:
-        taken = self._refused(sql, {"x-accel-max-cpu-ms": str(CPU_MS)}, "CPU_LIMIT")
+        taken = self._run_failing(sql, {"x-accel-max-cpu-ms": str(CPU_MS)}, "CPU_LIMIT")
         over = [max(used) - CPU_MS for _, used in taken]
-        self.line(f"CPU time beyond its limit, {where}", over, 60)
+        self.line(f"CPU limit overshoot, {where}", over, 60)
 
-    def _refused(
+    def _run_failing(
         self, sql: str, headers: dict[str, str], code: str
     ) -> list[tuple[float, list[float]]]:
-        """Seconds, and CPU milliseconds of each executor."""
+        """Run a query that must fail with `code`, repeatedly.
+
+        Return the elapsed seconds and each executor's CPU milliseconds for every run.
+        """
         client, options = self.site.client(headers)
-        figures = []
+        samples = []
         for n in range(self.repeat):
             command = messages.new("CommandStatementQuery", query=sql.format(n=n))
             before = [cpu_ns(pid) for pid in self.pids]
@@ -102,20 +108,19 @@ class Bench:
             try:
                 client.do_get(flight.Ticket(messages.wrap(command)), options).read_all()
             except FLIGHT_FAILURES as error:
-                told = str(error)
+                message = str(error)
             else:
-                told = "it was answered"
-            assert code in told, told
+                message = "The query succeeded."
+            assert code in message, message
             taken = time.perf_counter() - started
             time.sleep(0.1)
             used = [(cpu_ns(pid) - was) / 1e6 for pid, was in zip(self.pids, before, strict=True)]
-            figures.append((taken, used))
+            samples.append((taken, used))
         client.close()
-        return figures
+        return samples
 
-    def freed(self, where: str, sql: str, *, by_deadline: bool = False) -> None:
-        """From a query's end, because its client goes away or its deadline passes, to the last
-        use of CPU."""
+    def cpu_release(self, where: str, sql: str, *, by_deadline: bool = False) -> None:
+        """Measure the time from a client disconnect or a deadline until CPU use stops."""
         client = flight.FlightClient(self.site.url)
         header = client.authenticate_basic_token("ann", TOKEN)
         if by_deadline:
@@ -129,14 +134,14 @@ class Bench:
             command = messages.new("CommandStatementQuery", query=sql.format(n=number))
             with contextlib.suppress(FLIGHT_FAILURES):
                 client.do_get(flight.Ticket(messages.wrap(command)), options).read_all()
-            gone = time.perf_counter()
-            after.append((self._idle_at(gone) - gone) * 1000)
-        why = "its deadline has passed" if by_deadline else "its client has gone"
-        self.line(f"CPU free after {why}, {where}", after, 100)
+            ended = time.perf_counter()
+            after.append((self._idle_at(ended) - ended) * 1000)
+        why = "the deadline" if by_deadline else "a client disconnect"
+        self.line(f"CPU idle after {why}, {where}", after, 100)
         client.close()
 
     def _idle_at(self, since: float) -> float:
-        """When the executors began to use less than a fifth of a core for 50 ms."""
+        """Return the start of the first 50 ms in which the executors use under 0.2 cores."""
         last, before = since, sum(map(cpu_ns, self.pids))
         while (begun := time.perf_counter()) < min(last + 0.05, since + 1):
             time.sleep(0.01)
@@ -146,15 +151,15 @@ class Bench:
             before = used
         return last
 
-    def overtaken(self) -> None:
-        """A query whose executor hangs, with another that has the same data."""
+    def hung_executor(self) -> None:
+        """Measure a query whose executor hangs while another executor has the same data."""
         victim: RunningExecutor = self.site.executors["w2"]
         taken = []
         for n in range(self.repeat):
             os.kill(victim.pid, signal.SIGSTOP)
             taken.append(timed(lambda n=n: self.site.ask(SHORT.format(n=n))))
             os.kill(victim.pid, signal.SIGCONT)
-        self.line("answer while one of two executors hangs", taken, 1500)
+        self.line("query latency while one of two executors hangs", taken, 1500)
 
 
 def timed(work: Callable[[], object]) -> float:

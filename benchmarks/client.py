@@ -1,7 +1,8 @@
-"""The notebook client: what compiling and importing cost, and a dashboard's group-by from a frame
-to pandas against pandas, Dask and (if there) Polars on the same 6 million rows.
+"""Measure the compile time, import time and group-by latency of the pandas-like client.
 
-ACCEL_BENCH_SCALE=0.1 takes a tenth of the rows.
+The group-by includes the conversion of its result to pandas. It is compared with pandas, Dask and,
+if installed, Polars on the same 6 million rows. Set ACCEL_BENCH_SCALE=0.1 to use a tenth of the
+rows.
 """
 
 from __future__ import annotations
@@ -55,7 +56,7 @@ def compile_cost() -> None:
     try:
         import ibis
     except ImportError:
-        print("Ibis is not installed: no ratio")
+        print("Ibis is not installed; skipping the comparison.")
         return
     table = ibis.table(
         ibis.schema({"k": "string", "day": "timestamp"} | dict.fromkeys(columns, "float64")),
@@ -68,7 +69,9 @@ def compile_cost() -> None:
         return str(ibis.to_sql(out.order_by(ibis.desc("a")).limit(10), dialect="duckdb"))
 
     theirs = cpu_ms(other, 50)
-    print(f"the same by Ibis: {theirs:.2f} ms CPU, {theirs / ours:.1f} times ours (limit 5)")
+    print(
+        f"same query in Ibis: {theirs:.2f} ms CPU, {theirs / ours:.1f} x the client (target >= 5)"
+    )
 
 
 def import_cost() -> None:
@@ -104,21 +107,21 @@ def end_to_end(scale: float) -> None:
         l_quantity=local.l_quantity.astype(float),
         l_extendedprice=local.l_extendedprice.astype(float),
     )
-    print(f"{len(local):,} rows of lineitem; groupby(l_shipmode): sum and mean; in turn, ms")
-    works: dict[str, Callable[[], object]] = {"pandas, in memory": lambda: group(local)}
+    print(f"{len(local):,} rows of lineitem; groupby(l_shipmode): sum and mean; interleaved, ms")
+    workloads: dict[str, Callable[[], object]] = {"pandas, in memory": lambda: group(local)}
     import dask.dataframe as dd
 
     parts = dd.from_pandas(local, npartitions=8)
-    works["dask.dataframe, in memory"] = lambda: group(parts)
+    workloads["dask.dataframe, in memory"] = lambda: group(parts)
     try:
         import polars as pl
     except ImportError:
-        print("Polars is not installed: not measured")
+        print("Polars is not installed; skipping the comparison.")
     else:
         numbers = [pl.col(name).cast(pl.Float64) for name in ("l_quantity", "l_extendedprice")]
         frame = pl.from_arrow(table).with_columns(numbers)
         aggregates = [pl.col("l_quantity").sum(), pl.col("l_extendedprice").mean()]
-        works["polars, in memory"] = lambda: frame.group_by("l_shipmode").agg(aggregates)
+        workloads["polars, in memory"] = lambda: frame.group_by("l_shipmode").agg(aggregates)
     with LocalAccelCluster(LocalOptions()) as cluster:
         token = cluster.create_tenant("tpch", tpch_quota(scale))
         publish_all(
@@ -126,22 +129,25 @@ def end_to_end(scale: float) -> None:
         )
         with connect(cluster.gateway_urls[0], user="tpch", token=token) as session:
             lineitem = session.table("lineitem")
-            works["client, on the cluster"] = lambda: group(lineitem)
-            in_turn(works, 20)
+            workloads["client, on the cluster"] = lambda: group(lineitem)
+            run_interleaved(workloads, 20)
 
 
-def in_turn(works: dict[str, Callable[[], object]], rounds: int) -> None:
-    """Each once per round, the slow ones in every fifth, so that all meet the same machine."""
+def run_interleaved(workloads: dict[str, Callable[[], object]], rounds: int) -> None:
+    """Time the workloads interleaved, so that all see the same machine load.
+
+    Dask is slow, so it runs only in every fifth round.
+    """
     times: dict[str, list[float]] = {}
     for number in range(rounds):
-        for what, work in works.items():
-            if number % 5 and "dask" in what:
+        for label, work in workloads.items():
+            if number % 5 and "dask" in label:
                 continue
             started = time.perf_counter()
             work()
-            times.setdefault(what, []).append((time.perf_counter() - started) * 1000)
-    for what, found in times.items():
-        print(f"{what:28} best {min(found):8.1f} median {statistics.median(found):8.1f}")
+            times.setdefault(label, []).append((time.perf_counter() - started) * 1000)
+    for label, found in times.items():
+        print(f"{label:28} best {min(found):8.1f} median {statistics.median(found):8.1f}")
 
 
 if __name__ == "__main__":

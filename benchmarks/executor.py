@@ -1,9 +1,9 @@
-"""Executors in figures: how fast they start, answer, stop and come back.
+"""Measure executor start-up, query latency, deadline enforcement and restart time.
 
     python benchmarks/executor.py [--rows 2000000] [--repeat 20]
 
-Prints one line per figure: median, 99th percentile and worst of `--repeat` tries or more, against
-its bar where one is set. Exit code 1 if a bar is missed. Run it on a quiet machine.
+Each line shows the median, 99th percentile and maximum of at least `--repeat` runs, and the limit
+if there is one. The exit status is 1 if a limit is missed. Run it on an idle machine.
 """
 
 from __future__ import annotations
@@ -52,7 +52,7 @@ SLOW = "SELECT count(*) FROM range(1000000) a, range(100000) b WHERE a.range + b
 
 
 class Report:
-    """Figures, and whether each bar was kept."""
+    """A printer of measurements that counts the missed limits."""
 
     def __init__(self) -> None:
         self.missed = 0
@@ -63,22 +63,22 @@ class Report:
         values: list[float],
         unit: str = "ms",
         *,
-        bar: float = 0.0,
-        hard: float = 0.0,
+        median_limit: float = 0.0,
+        worst_limit: float = 0.0,
     ) -> None:
-        """`bar` is for the median, `hard` for the worst; 0: none."""
+        """Print one measurement and check it against its limits. A limit of 0 is not checked."""
         values = sorted(values)
         worst = values[-1]
         p99 = values[min(int(len(values) * 0.99), len(values) - 1)]
         verdict = ""
-        for limit, found, of in (
-            (bar, statistics.median(values), "median"),
-            (hard, worst, "worst"),
+        for limit, found, statistic in (
+            (median_limit, statistics.median(values), "median"),
+            (worst_limit, worst, "worst"),
         ):
             if limit:
                 self.missed += found > limit
-                kept = "kept" if found <= limit else "MISSED"
-                verdict += f"   {of} <= {limit:g} {unit}: {kept}"
+                status = "ok" if found <= limit else "MISSED"
+                verdict += f"   {statistic} <= {limit:g} {unit}: {status}"
         print(
             f"{name:58} median {statistics.median(values):8.2f}  p99 {p99:8.2f}  "
             f"worst {worst:8.2f} {unit}{verdict}",
@@ -87,13 +87,13 @@ class Report:
 
 
 def cpu_ms(pid: int) -> float:
-    """CPU time that a process has used."""
+    """Return the CPU time that a process has used."""
     fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
     return (int(fields[11]) + int(fields[12])) * 1000 / os.sysconf("SC_CLK_TCK")
 
 
 def timed(work: Callable[[], object], times: int) -> list[float]:
-    """Milliseconds of each of `times` runs."""
+    """Run `work` repeatedly and return the milliseconds of each run."""
     taken = []
     for _ in range(times):
         started = time.perf_counter()
@@ -114,15 +114,15 @@ class Bench:
         self.connections = Connections()
 
     def run(self) -> int:
-        self.report.line("zygote started and warm", timed(self.host.start, 1))
+        self.report.line("zygote start and warm-up", timed(self.host.start, 1))
         try:
             self.launches()
             executor = self.launch()
             self.queries(executor)
             self.lookups()
-            self.together()
-            self.stops(executor)
-            self.comebacks(executor)
+            self.distributed()
+            self.deadlines(executor)
+            self.restarts(executor)
         finally:
             self.host.close()
         return min(self.report.missed, 1)
@@ -131,7 +131,7 @@ class Bench:
         overrides = {"attachments": ()} if empty else {}
         return self.host.launch(make_spec(self.shard_dir, self.shard, quota=Quota(), **overrides))
 
-    def ask(self, executor: RunningExecutor, ticket: bytes) -> pa.Table:
+    def query(self, executor: RunningExecutor, ticket: bytes) -> pa.Table:
         return self.connections.read_all(executor.address, ticket, 60.0)
 
     def launches(self) -> None:
@@ -145,8 +145,10 @@ class Bench:
             bare = self.launch(empty=True)
             private.append(private_bytes(bare) / MIB)
             bare.kill()
-        self.report.line("executor READY, forked from the warm zygote", starts, bar=150, hard=500)
-        self.report.line("private memory before data", private, "MiB", hard=60)
+        self.report.line(
+            "executor READY, forked from the warm zygote", starts, median_limit=150, worst_limit=500
+        )
+        self.report.line("private memory without data", private, "MiB", worst_limit=60)
 
     def queries(self, executor: RunningExecutor) -> None:
         with duckdb.connect(":memory:", config={"threads": "2"}) as database:
@@ -162,30 +164,30 @@ class Bench:
                 times = self.repeat * (1 if name.startswith("1 000 000") else 20)
                 ticket = make_ticket(sql, self.shard)
 
-                def ask(ticket: Ticket = ticket) -> pa.Table:
-                    return self.ask(executor, signed(ticket))
+                def query(ticket: Ticket = ticket) -> pa.Table:
+                    return self.query(executor, signed(ticket))
 
                 def plain(sql: str = sql) -> int:
                     with database.cursor() as cursor:
                         reader = cursor.sql(sql).to_arrow_reader(65536)
                         return sum(batch.num_rows for batch in reader)
 
-                timed(ask, 3)
+                timed(query, 3)
                 self.report.line(f"plain DuckDB: {name}", timed(plain, times))
-                self.report.line(f"executor: {name}", timed(ask, times))
+                self.report.line(f"executor: {name}", timed(query, times))
         self.many_clients(executor)
 
     def lookups(self) -> None:
         """Time a lookup in 10,000 rows, with a new number and a new string each time."""
         shard = make_shard(self.shard_dir, SALES.format(rows=10_000, per_day=30))
         executor = self.host.launch(make_spec(self.shard_dir, shard, quota=Quota()))
-        chance = random.Random(0)
+        rng = random.Random(0)
 
         def sql() -> str:
-            code = "".join(chance.choices(string.ascii_lowercase, k=8))
+            code = "".join(rng.choices(string.ascii_lowercase, k=8))
             return (
                 f"SELECT id, store, amount FROM {shard_relation(shard)} "
-                f"WHERE id = {chance.randrange(10_000)} AND code <> '{code}'"
+                f"WHERE id = {rng.randrange(10_000)} AND code <> '{code}'"
             )
 
         plain: list[float] = []
@@ -194,15 +196,15 @@ class Bench:
             file = self.shard_dir / f"{shard}.duckdb"
             database.execute(f"ATTACH '{file}' AS \"s_{shard}\" (READ_ONLY)")
             cpu = -cpu_ms(executor.pid)
-            for _ in range(self.repeat):  # in turns, so that both see the same load
+            for _ in range(self.repeat):  # Interleaved, so that both see the same load.
                 plain += timed(lambda: database.execute(sql()).fetchall(), 100)
-                taken += timed(lambda: self.ask(executor, signed(make_ticket(sql(), shard))), 100)
+                taken += timed(lambda: self.query(executor, signed(make_ticket(sql(), shard))), 100)
             cpu += cpu_ms(executor.pid)
         executor.kill()
         self.report.line("plain DuckDB: lookup with new literals", plain)
         self.report.line("executor: lookup with new literals", taken)
         ratio = statistics.median(taken) / statistics.median(plain)
-        print(f"{'':58} {ratio:.2f} x DuckDB, {cpu / len(taken):.2f} ms of executor CPU a query")
+        print(f"{'':58} {ratio:.2f} x DuckDB, {cpu / len(taken):.2f} ms of executor CPU per query")
 
     def many_clients(self, executor: RunningExecutor) -> None:
         sql = f"SELECT store, count(*) FROM {self.table} WHERE day = '2024-03-01' GROUP BY store"
@@ -210,7 +212,7 @@ class Bench:
 
         def work() -> None:
             ticket = make_ticket(sql, self.shard)
-            taken.extend(timed(lambda: self.ask(executor, signed(ticket)), self.repeat * 5))
+            taken.extend(timed(lambda: self.query(executor, signed(ticket)), self.repeat * 5))
 
         threads = [threading.Thread(target=work) for _ in range(4)]
         started = time.perf_counter()
@@ -218,11 +220,11 @@ class Bench:
             thread.start()
         for thread in threads:
             thread.join()
-        self.report.line("4 clients at once, 1 day by store", taken)
+        self.report.line("4 concurrent clients, 1 day by store", taken)
         print(f"{'':58} {len(taken) / (time.perf_counter() - started):.0f} queries/s")
 
-    def together(self) -> None:
-        """A one-row aggregate over four small shards, on one executor and on two and four."""
+    def distributed(self) -> None:
+        """Time a one-row aggregate over four small shards on one, two and four executors."""
         small = SALES.format(rows=100_000, per_day=274)
         shards = [
             make_shard(self.shard_dir, f"SELECT * FROM ({small}) WHERE id % 4 = {i}")
@@ -232,60 +234,62 @@ class Bench:
             self.one_row_on(hosts, shards)
 
     def one_row_on(self, hosts: int, shards: list[ShardId]) -> None:
-        mine = [shards[number::hosts] for number in range(hosts)]
+        assigned = [shards[number::hosts] for number in range(hosts)]
         executors = [
             self.host.launch(make_spec(self.shard_dir, *ids, generation=number, quota=Quota()))
-            for number, ids in enumerate(mine)
+            for number, ids in enumerate(assigned)
         ]
         parts = [
             " UNION ALL ".join(f"SELECT sum(amount) AS a FROM {shard_relation(i)}" for i in ids)
-            for ids in mine
+            for ids in assigned
         ]
         others = ' UNION ALL SELECT * FROM "input_0"' if hosts > 1 else ""
         sql = f"SELECT sum(a) FROM ({parts[0]}{others})"
 
-        def ask() -> pa.Table:
+        def query() -> pa.Table:
             pieces = [
-                make_source(executors[number].address, parts[number], *mine[number])
+                make_source(executors[number].address, parts[number], *assigned[number])
                 for number in range(1, hosts)
             ]
             inputs = (make_input(*pieces),) if pieces else ()
-            return self.ask(executors[0], signed(make_ticket(sql, *mine[0], inputs=inputs)))
+            return self.query(executors[0], signed(make_ticket(sql, *assigned[0], inputs=inputs)))
 
-        timed(ask, 20)
+        timed(query, 20)
         cpu = -sum(cpu_ms(executor.pid) for executor in executors)
-        taken = timed(ask, self.repeat * 20)
+        taken = timed(query, self.repeat * 20)
         cpu += sum(cpu_ms(executor.pid) for executor in executors)
         self.report.line(f"one row of 4 shards on {hosts} executor(s)", taken)
-        print(f"{'':58} {cpu / len(taken):.1f} ms of CPU a query, of all executors together")
+        print(f"{'':58} {cpu / len(taken):.1f} ms of CPU per query, summed over executors")
         for executor in executors:
             executor.kill()
 
-    def stops(self, executor: RunningExecutor) -> None:
+    def deadlines(self, executor: RunningExecutor) -> None:
 
-        def late() -> None:
+        def exceed_deadline() -> None:
             try:
-                self.ask(executor, signed(make_ticket(SLOW, timeout_ms=100)))
+                self.query(executor, signed(make_ticket(SLOW, timeout_ms=100)))
             except DeadlineExceeded:
                 return
-            raise AssertionError("the deadline was not kept")
+            raise AssertionError("The deadline was not enforced.")
 
-        overshoot = [taken - 100 for taken in timed(late, self.repeat)]
-        self.report.line("deadline overshoot of an endless query", overshoot, bar=100)
+        overshoot = [taken - 100 for taken in timed(exceed_deadline, self.repeat)]
+        self.report.line("deadline overshoot of an endless query", overshoot, median_limit=100)
 
-    def comebacks(self, executor: RunningExecutor) -> None:
-        noticed, answering = [], []
+    def restarts(self, executor: RunningExecutor) -> None:
+        detected, recovered = [], []
         for _ in range(self.repeat):
             started = time.perf_counter()
             os.kill(executor.pid, signal.SIGKILL)
             executor.wait_ended(5)
-            noticed.append((time.perf_counter() - started) * 1000)
+            detected.append((time.perf_counter() - started) * 1000)
             executor = self.launch()
             ticket = make_ticket(f"SELECT count(*) FROM {self.table}", self.shard)
-            self.ask(executor, signed(ticket))
-            answering.append((time.perf_counter() - started) * 1000)
-        self.report.line("kill -9 of an executor: noticed", noticed)
-        self.report.line("kill -9 of an executor: another answers", answering, hard=500)
+            self.query(executor, signed(ticket))
+            recovered.append((time.perf_counter() - started) * 1000)
+        self.report.line("kill -9 of an executor: detected", detected)
+        self.report.line(
+            "kill -9 of an executor: first result from its replacement", recovered, worst_limit=500
+        )
 
 
 def main() -> int:

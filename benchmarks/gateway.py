@@ -1,10 +1,10 @@
-"""Latency of a one-row query: straight from an executor, through a gateway, through ADBC.
+"""Measure the latency of a one-row query: on an executor, through a gateway and through ADBC.
 
     python benchmarks/gateway.py [--queries 2000]
 
-Everything runs for real on this machine: etcd, one executor, one gateway process. Prints p50 and
-p99 in milliseconds, and what the gateway adds. Compare rows of one run only: the machine decides
-the rest.
+The benchmark starts etcd, one executor and one gateway process. It prints p50 and p99 in
+milliseconds and the gateway's overhead. Absolute times depend on the machine, so compare only the
+lines of one run.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ TOKEN = "benchmark"
 
 @contextmanager
 def processes(directory: Path) -> Iterator[tuple[RunningExecutor, ShardId, bytes, str]]:
-    """An executor with one shard, the key of its tickets, and a gateway's URL."""
+    """Start the processes and yield the executor, its shard, the ticket key and the gateway URL."""
     shard_dir = directory / "shards"
     shard_dir.mkdir()
     shard = make_shard(shard_dir)
@@ -119,14 +119,14 @@ def gateway(settings: StoreSettings) -> Iterator[str]:
         process.wait(20)
 
 
-def measure(name: str, ask: Callable[[], int], count: int) -> float:
-    """Ask one after the other; the p50 in milliseconds."""
+def measure(name: str, run_query: Callable[[], int], count: int) -> float:
+    """Run `count` queries sequentially, print their latency and return the p50 in milliseconds."""
     for _ in range(max(count // 20, 5)):
-        assert ask() == 1
+        assert run_query() == 1
     times = []
     for _ in range(count):
         started = time.perf_counter()
-        rows = ask()
+        rows = run_query()
         times.append((time.perf_counter() - started) * 1000)
         assert rows == 1
     times.sort()
@@ -151,7 +151,7 @@ def main() -> None:
                 ticket = signed(make_ticket(sql, shard), key)
                 return int(executors.read_all(executor.address, ticket, 60).num_rows)
 
-            straight = measure("executor, 1 call", directly, count)
+            direct = measure("executor, 1 call", directly, count)
         with flight.connect(url) as client:
             options = flight.FlightCallOptions(
                 headers=[client.authenticate_basic_token("ann", TOKEN)]
@@ -172,11 +172,11 @@ def main() -> None:
         with dbapi.connect(
             url, db_kwargs={"username": "ann", "password": TOKEN}, autocommit=True
         ) as connection:
-            with connection.cursor() as kept:
+            with connection.cursor() as reused:
 
                 def same_cursor() -> int:
-                    kept.execute(SQL)
-                    return int(kept.fetch_arrow_table().num_rows)
+                    reused.execute(SQL)
+                    return int(reused.fetch_arrow_table().num_rows)
 
                 measure("gateway, ADBC, same cursor", same_cursor, count // 2)
 
@@ -186,7 +186,7 @@ def main() -> None:
                     return int(cursor.fetch_arrow_table().num_rows)
 
             measure("gateway, ADBC, new cursor (4 calls)", new_cursor, count // 2)
-        print(f"the gateway adds {through - straight:.2f} ms at p50 to a call")
+        print(f"gateway overhead per call: {through - direct:.2f} ms at p50")
 
 
 if __name__ == "__main__":

@@ -1,20 +1,20 @@
-"""What a tenant sees of another one's worst day: latency of its dashboards, alone and beside it.
+"""Measure a tenant's dashboard latency alone and while another tenant overloads the cluster.
 
     python benchmarks/isolation.py [--rounds 3] [--seconds 30] [--rows 6000000] [--policy default]
         [--noise heavy] [--plot FILE] [--json FILE] [--markdown]
 
-The drill that `accel-dask drill noisy-neighbour` runs, on a cluster of its own for each policy: the
-default one, equal fixed weights, nice values alone, a process each without weights, and one DuckDB
-for both tenants. The victim's dashboard queries (1 to 20 ms each) arrive at random times, 30 a
-second, whatever the answers do. Under each line stands which processes waited for a core by the
-kernel's account, and how much other work there was on the machine: with more than a few hundredths
-of a core of it the ratios mean little.
+This runs the drill of `accel-dask drill noisy-neighbour` on a new cluster for each CPU policy: the
+default, equal fixed weights, nice values only, one process per tenant without weights, and one
+DuckDB instance for both tenants. The victim's dashboard queries (1 to 20 ms each) arrive at random
+times, 30 per second, in an open loop. Each result is followed by the kernel's run-queue wait per
+process and by the unrelated load on the machine. The ratios are unreliable if that load exceeds a
+few hundredths of a core.
 
-A virtual machine that uses all of its cores is stopped by its hypervisor now and then, and one such
-stop can be a whole 99th percentile. So each drill is gone through several times on one cluster, and
-the limits, checked at the end, are for the median of the rounds' ratios, of all queries; every
-round is told. With each stands how often the machine kept even a real-time thread waiting (3 ms and
-more), and the 99th percentile of the queries that were not under way then.
+A hypervisor occasionally pauses a virtual machine that uses all of its cores, and a single pause
+can determine the 99th percentile. Each drill therefore runs for several rounds on one cluster, and
+the limits apply to the median of the rounds' ratios, computed over all queries. The output for each
+round also shows the number of machine stalls (a real-time thread was delayed by 3 ms or more) and
+the 99th percentile of the queries that did not overlap a stall.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parent.parent / "tests" / "support"))
 
-from held_up import HeldUp
+from stalls import HeldUp
 
 from accel_dask.demo.drill.arrivals import percentile
 from accel_dask.demo.drill.clients import LoadResult
@@ -57,7 +57,7 @@ class Policy:
 
 
 Round = list[Measurement]
-"""The victim alone, then beside each attack."""
+"""The measurements of one round: the victim alone, then under each attack."""
 
 HEAVY = (Attack.HEAVY,)
 POLICIES = (
@@ -108,11 +108,11 @@ def run_policy(policy: Policy, plan: Plan, rows: int, rounds: int) -> list[Round
                 found.append([])
                 for one in drill(site, plan):
                     found[-1].append(one)
-                    tell(policy, one)
+                    print_measurement(policy, one)
     return found
 
 
-def tell(policy: Policy, one: Measurement) -> None:
+def print_measurement(policy: Policy, one: Measurement) -> None:
     print(line(policy, one), flush=True)
     if one.waits is not None:
         print(f"#   {one.waits.text(6)}", flush=True)
@@ -122,8 +122,10 @@ def tell(policy: Policy, one: Measurement) -> None:
 
 
 def median(rounds: Sequence[Round]) -> Round:
-    """Of each attack the round with the median ratio, and the median of what the noisy tenant
-    keeps."""
+    """Return the round with the median ratio for each attack.
+
+    The noisy tenant's retained throughput is replaced by its own median.
+    """
     return [typical(attempts) for attempts in zip(*rounds, strict=True)]
 
 
@@ -136,37 +138,37 @@ def typical(attempts: Sequence[Measurement]) -> Measurement:
 
 
 def ratios(rounds: Sequence[Round], number: int) -> str:
-    """Those of one attack."""
+    """Format the ratios of one attack in all rounds."""
     return ", ".join(f"{one[number].ratio:.2f}" for one in rounds)
 
 
-def undisturbed(seen: LoadResult, held_up: HeldUp) -> list[float]:
-    """Latencies of the queries during which the machine ran whoever was due."""
+def undisturbed(result: LoadResult, stalls: HeldUp) -> list[float]:
+    """Return the latencies of the queries that did not overlap a machine stall."""
     return [
         ms
-        for at, ms in zip(seen.sent_at, seen.latencies_ms, strict=True)
-        if not held_up.between(seen.started + at, seen.started + at + ms / 1000)
+        for at, ms in zip(result.sent_at, result.latencies_ms, strict=True)
+        if not stalls.between(result.started + at, result.started + at + ms / 1000)
     ]
 
 
-def machine(policy: Policy, rounds: Sequence[Round], held_up: HeldUp) -> Iterator[str]:
+def stall_report(policy: Policy, rounds: Sequence[Round], stalls: HeldUp) -> Iterator[str]:
     for number, measured in enumerate(rounds, 1):
-        alone = percentile(undisturbed(measured[0].alone, held_up), 0.99)
+        alone = percentile(undisturbed(measured[0].alone, stalls), 0.99)
         for one in measured:
             start = one.victim.started
-            times = held_up.between(start, start + one.victim.seconds)
+            times = stalls.between(start, start + one.victim.seconds)
             longest = max((end - begin for begin, end in times), default=0.0) * 1000
-            p99 = percentile(undisturbed(one.victim, held_up), 0.99)
+            p99 = percentile(undisturbed(one.victim, stalls), 0.99)
             yield (
-                f"# {policy.name}, round {number}, {one.name}: the machine held up everybody "
-                f"{len(times)} times, for {sum(end - begin for begin, end in times) * 1000:.0f} ms "
-                f"in all, {longest:.0f} at most; p99 of the other queries {p99:.1f} ms "
+                f"# {policy.name}, round {number}, {one.name}: {len(times)} machine stalls, "
+                f"{sum(end - begin for begin, end in times) * 1000:.0f} ms in total, longest "
+                f"{longest:.0f} ms; p99 outside stalls {p99:.1f} ms "
                 f"({p99 / max(alone, 0.001):.2f} x)"
             )
 
 
 def markdown(policy: Policy, rounds: Sequence[Round]) -> Iterator[str]:
-    """Lines of the table in docs/explanation/benchmarks.md."""
+    """Yield rows for the table in docs/explanation/benchmarks.md."""
     for number, one in enumerate(median(rounds)):
         p50, p95, p99 = (f"{one.victim.percentile(share):.1f}" for share in (0.5, 0.95, 0.99))
         limit = f"<= {policy.limit:g} x" if policy.limit and one.attack else ""
@@ -180,15 +182,17 @@ def markdown(policy: Policy, rounds: Sequence[Round]) -> Iterator[str]:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--rounds", type=int, default=3, help="of each policy's drill")
-    parser.add_argument("--seconds", type=float, default=30.0, help="of each measurement")
+    parser.add_argument("--rounds", type=int, default=3, help="rounds per policy")
+    parser.add_argument("--seconds", type=float, default=30.0, help="duration of each measurement")
     parser.add_argument("--rows", type=int, default=6_000_000)
-    parser.add_argument("--rate", type=float, default=30.0, help="of the victim, per second")
-    parser.add_argument("--policy", help="only the policies with this in their name")
-    parser.add_argument("--noise", type=Attack, action="append", help="only this; may be repeated")
-    parser.add_argument("--plot", type=Path, help="picture of the first policy")
-    parser.add_argument("--json", type=Path, help="all figures")
-    parser.add_argument("--markdown", action="store_true", help="the table for the docs, too")
+    parser.add_argument("--rate", type=float, default=30.0, help="victim's queries per second")
+    parser.add_argument("--policy", help="run only policies whose name contains this string")
+    parser.add_argument(
+        "--noise", type=Attack, action="append", help="run only this attack (repeatable)"
+    )
+    parser.add_argument("--plot", type=Path, help="write a plot of the first policy to this file")
+    parser.add_argument("--json", type=Path, help="write all measurements to this file")
+    parser.add_argument("--markdown", action="store_true", help="also print a Markdown table")
     options = parser.parse_args()
     print(f"load average {os.getloadavg()[0]:.1f} on {os.cpu_count()} cores")
     print(
@@ -206,22 +210,22 @@ def main() -> None:
     for policy in chosen:
         attacks = tuple(options.noise) if options.noise else policy.attacks
         plan = Plan(attacks=attacks, seconds=options.seconds, rate=options.rate)
-        with HeldUp() as held_up:
+        with HeldUp() as stalls:
             rounds = run_policy(policy, plan, options.rows, options.rounds)
-        print(*machine(policy, rounds, held_up), sep="\n", flush=True)
+        print(*stall_report(policy, rounds, stalls), sep="\n", flush=True)
         measured = median(rounds)
-        if policy.limit is not None:  # the others are there for contrast
+        if policy.limit is not None:  # The other policies are only for comparison.
             failures = [v for one in rounds for v in verdicts(one, Limits(ratio=None))]
             judged = dict.fromkeys((*failures, *verdicts(measured, policy.limits)))
             found += [(policy, verdict) for verdict in judged]
         data[policy.name] = [as_data(one, policy.limits, rows=options.rows) for one in rounds]
         rows += markdown(policy, rounds)
         if options.plot and policy is chosen[0]:
-            told = f"{caption(data[policy.name][0])}; the median of {options.rounds} rounds each"
-            plot(measured, policy.limits, options.plot, told)
+            subtitle = f"{caption(data[policy.name][0])}; median of {options.rounds} rounds"
+            plot(measured, policy.limits, options.plot, subtitle)
     for policy, verdict in found:
-        held = "held" if verdict.has_passed else "NOT HELD"
-        print(f"{held}: {policy.name}: {verdict.text}")
+        status = "ok" if verdict.has_passed else "MISSED"
+        print(f"{status}: {policy.name}: {verdict.text}")
     if options.markdown:
         print(*rows, sep="\n")
     if options.json:

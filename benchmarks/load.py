@@ -1,11 +1,12 @@
-"""Load speed, shard size and loader memory, as ratios taken in one run.
+"""Measure load speed, shard size and loader memory as ratios within one run.
 
     python benchmarks/load.py --rows 6000000
 
-Generates lineitem-like Parquet files, then compares the loader process (start, checks, build,
-validation and checksum included) with plain DuckDB building the same sorted, compressed file in
-a fresh process with the same threads, and the shard file with snappy Parquet of the same columns
-and order. Exits with 1 when a limit is missed.
+The benchmark generates lineitem-like Parquet files. It compares the loader process (including
+start-up, checks, build, validation and checksum) with plain DuckDB building the same sorted,
+compressed file in a new process with the same number of threads. It also compares the shard file
+with Snappy-compressed Parquet that has the same columns and row order. The exit status is 1 if a
+limit is missed.
 """
 
 from __future__ import annotations
@@ -30,11 +31,11 @@ from accel_dask.scheduler_plugin.epochs.sharding import cut_shards
 from accel_dask.worker_plugin.loader.run import run_loader
 from accel_dask.worker_plugin.loader.shard_dir import ShardDir
 
-SPEED_AT_LEAST = 0.7
-SIZE_AT_MOST = 0.8
-MEMORY_AT_MOST = 4.0
+MIN_SPEED_RATIO = 0.7
+MAX_SIZE_RATIO = 0.8
+MAX_MEMORY_RATIO = 4.0
 BASE_BYTES = 160 * 1024 * 1024
-"""The loader's fixed part: interpreter, engine and the row groups being written."""
+"""The loader's fixed memory: the interpreter, DuckDB and the row groups being written."""
 
 ROWS_SQL = """
     SELECT (i // 4) * 8 + (i // 4) % 8 AS orderkey,
@@ -53,7 +54,7 @@ ROWS_SQL = """
     FROM range({first}, {last}) r(i)
 """
 
-# What anyone would write by hand; its own process, as the loader has one.
+# The hand-written baseline. Like the loader, it runs in its own process.
 PLAIN = """
 import duckdb, json, sys, time
 order = json.load(sys.stdin)
@@ -70,7 +71,7 @@ print(time.perf_counter() - started)
 
 @dataclass(frozen=True, slots=True)
 class Run:
-    """One comparison of the two."""
+    """One run of the loader and of plain DuckDB."""
 
     loader_seconds: float
     plain_seconds: float
@@ -80,18 +81,18 @@ class Run:
 
 
 def generate(directory: Path, rows: int, files: int) -> None:
-    """Unsorted rows in `files` Parquet files."""
-    with duckdb.connect(config={"threads": 2}) as engine:
+    """Write unsorted rows to `files` Parquet files."""
+    with duckdb.connect(config={"threads": 2}) as connection:
         for number in range(files):
             first, last = rows * number // files, rows * (number + 1) // files
-            engine.execute(
+            connection.execute(
                 f"COPY ({ROWS_SQL.format(first=first, last=last)}) "
                 f"TO '{directory}/{number:04d}.parquet' (CODEC snappy)"
             )
 
 
 def make_order(data: Path, work: Path, memory: Path, threads: int, memory_mib: int) -> LoadOrder:
-    """The whole data as one shard."""
+    """Return a load order for all of the data as one shard."""
     dataset = Dataset(
         tenant=TenantId("bench"),
         name="lineitem",
@@ -114,10 +115,10 @@ def make_order(data: Path, work: Path, memory: Path, threads: int, memory_mib: i
 
 
 def run_plain(order: LoadOrder, data: Path, memory: Path, work: Path) -> float:
-    """Seconds of plain DuckDB's process, without its start (which flatters it)."""
+    """Return the seconds that plain DuckDB takes. Process start-up is excluded, in its favor."""
     file = memory / "plain.duckdb"
     file.unlink(missing_ok=True)
-    told = subprocess.run(
+    result = subprocess.run(
         [sys.executable, "-c", PLAIN],
         input=json.dumps(
             {
@@ -134,7 +135,7 @@ def run_plain(order: LoadOrder, data: Path, memory: Path, work: Path) -> float:
         check=True,
     )
     file.unlink()
-    return float(told.stdout)
+    return float(result.stdout)
 
 
 def run_once(order: LoadOrder, data: Path, memory: Path, work: Path) -> Run:
@@ -151,24 +152,24 @@ def run_once(order: LoadOrder, data: Path, memory: Path, work: Path) -> Run:
 
 
 def children_cpu_seconds() -> float:
-    """Of all processes we started and saw end; unlike wall time it stays true on a busy machine."""
+    """Return the CPU time of all exited child processes, which machine load does not distort."""
     used = resource.getrusage(resource.RUSAGE_CHILDREN)
     return used.ru_utime + used.ru_stime
 
 
 def parquet_bytes(order: LoadOrder, work: Path) -> int:
-    """Size of snappy Parquet with the shard's columns and order."""
+    """Return the size of a Snappy Parquet file with the shard's columns and row order."""
     shard = ShardDir(Path(order.shard_dir)).shard_file(order.task.shard_id)
     target = work / "same_order.parquet"
-    with duckdb.connect(shard, read_only=True) as engine:
-        engine.execute(f"COPY (FROM data) TO '{target}' (FORMAT parquet, CODEC snappy)")
+    with duckdb.connect(shard, read_only=True) as connection:
+        connection.execute(f"COPY (FROM data) TO '{target}' (FORMAT parquet, CODEC snappy)")
     return target.stat().st_size
 
 
 def report(order: LoadOrder, runs: list[Run], parquet: int, rows: int) -> bool:
-    """Print the ratios; whether all limits hold."""
+    """Print the ratios and return whether all limits are met."""
     best = min(runs, key=lambda run: run.loader_seconds)
-    # Best of each: what else runs on the machine only ever adds.
+    # Use the best run of each, because other load on the machine can only add time.
     speed = min(run.plain_seconds for run in runs) / best.loader_seconds
     cpu = min(r.plain_cpu_seconds for r in runs) / min(r.loader_cpu_seconds for r in runs)
     shard = best.manifest.file_bytes
@@ -176,9 +177,14 @@ def report(order: LoadOrder, runs: list[Run], parquet: int, rows: int) -> bool:
     size = shard / parquet
     memory = (peak - BASE_BYTES) / shard
     lines = [
-        ("load speed / plain DuckDB", speed, f">= {SPEED_AT_LEAST}", speed >= SPEED_AT_LEAST),
-        ("shard bytes / snappy Parquet", size, f"<= {SIZE_AT_MOST}", size <= SIZE_AT_MOST),
-        ("(peak - base) / shard bytes", memory, f"<= {MEMORY_AT_MOST}", memory <= MEMORY_AT_MOST),
+        ("load speed / plain DuckDB", speed, f">= {MIN_SPEED_RATIO}", speed >= MIN_SPEED_RATIO),
+        ("shard bytes / snappy Parquet", size, f"<= {MAX_SIZE_RATIO}", size <= MAX_SIZE_RATIO),
+        (
+            "(peak - base) / shard bytes",
+            memory,
+            f"<= {MAX_MEMORY_RATIO}",
+            memory <= MAX_MEMORY_RATIO,
+        ),
     ]
     source = order.task.source_bytes
     print(
@@ -195,10 +201,10 @@ def report(order: LoadOrder, runs: list[Run], parquet: int, rows: int) -> bool:
         f"  shard {shard / 1e6:.1f} MB, Parquet in the same order {parquet / 1e6:.1f} MB, "
         f"{rows / best.loader_seconds / 1e6:.1f} M rows/s"
     )
-    for name, ratio, limit, holds in lines:
-        print(f"  {name:32} {ratio:6.2f}  {limit:8} {'ok' if holds else 'MISSED'}")
+    for name, ratio, limit, passed in lines:
+        print(f"  {name:32} {ratio:6.2f}  {limit:8} {'ok' if passed else 'MISSED'}")
     print(f"  {'CPU of plain DuckDB / loader':32} {cpu:6.2f}")
-    return all(holds for *_, holds in lines)
+    return all(passed for *_, passed in lines)
 
 
 def main() -> int:
@@ -208,7 +214,7 @@ def main() -> int:
     parser.add_argument("--threads", type=int, default=2)
     parser.add_argument("--memory-mib", type=int, default=1024)
     parser.add_argument("--repeat", type=int, default=3)
-    chosen = parser.parse_args()
+    args = parser.parse_args()
     with (
         tempfile.TemporaryDirectory() as plain_dir,
         tempfile.TemporaryDirectory(dir="/dev/shm") as memory_dir,
@@ -216,11 +222,11 @@ def main() -> int:
         work, memory = Path(plain_dir), Path(memory_dir)
         data = work / "data"
         data.mkdir()
-        generate(data, chosen.rows, chosen.files)
-        order = make_order(data, work, memory, chosen.threads, chosen.memory_mib)
-        runs = [run_once(order, data, memory, work) for _ in range(chosen.repeat)]
-        held = report(order, runs, parquet_bytes(order, work), chosen.rows)
-    return 0 if held else 1
+        generate(data, args.rows, args.files)
+        order = make_order(data, work, memory, args.threads, args.memory_mib)
+        runs = [run_once(order, data, memory, work) for _ in range(args.repeat)]
+        passed = report(order, runs, parquet_bytes(order, work), args.rows)
+    return 0 if passed else 1
 
 
 if __name__ == "__main__":

@@ -1,12 +1,14 @@
-"""What many datasets cost a gateway and the master, on a real etcd.
+"""Measure the cost of many datasets for a gateway and for the master, on a real etcd.
 
     python benchmarks/many_datasets.py [TENANTSxDATASETS ...] [--before OTHER_TREE]
 
-A dataset has 4 shards with statistics of 8 columns, and is polled. Prints the CPU time of a whole
-gateway process for each store event, one at a time; its memory for each dataset; and the CPU time
-of the master's round at rest. The first cluster has one dataset: it shows what hearing of an event
-costs. --before also measures the gateway of another version (its environment in `.venv`), at up to
-1,000 datasets. Exit code 1 if a limit is missed. Run it on a quiet machine.
+Each dataset is polled and has 4 shards with statistics for 8 columns. The benchmark prints the CPU
+time of the whole gateway process per metastore event (sent one at a time), the gateway's memory per
+dataset, and the CPU time of an idle round of the master. A first cluster with one dataset gives the
+fixed cost of receiving an event.
+
+--before also measures the gateway of another checkout, which needs its own `.venv`, for up to 1,000
+datasets. The exit status is 1 if a limit is missed. Run it on an idle machine.
 """
 
 from __future__ import annotations
@@ -42,7 +44,7 @@ from accel_dask.model.serving.executor import Executor
 
 HERE = Path(__file__).resolve().parents[1]
 EVENTS = 60
-AT_REST_MS = 2.0
+IDLE_ROUND_MS = 2.0
 DATASET_KIB = 20.0
 OTHER = Gateway(gateway="other", address="grpc://other", applied_revision=2**62)
 
@@ -51,7 +53,7 @@ def event_limit_ms(datasets: int) -> float:
     return 0.5 if datasets <= 1000 else 1.0
 
 
-def events_of(shape: Shape, view: ClusterView) -> dict[str, list[Commit]]:
+def make_events(shape: Shape, view: ClusterView) -> dict[str, list[Commit]]:
     def puts(make: Callable[[int], Record]) -> list[Commit]:
         return [Commit(requirements=(), changes=(Put(make(n)),), because="") for n in range(EVENTS)]
 
@@ -63,11 +65,11 @@ def events_of(shape: Shape, view: ClusterView) -> dict[str, list[Commit]]:
         simulation.settle()
     return {
         "heartbeat": puts(lambda n: replace(OTHER, queries=n)),
-        "report of memory": puts(lambda n: replace(executor, resident_bytes=n)),
-        "share of another": puts(
+        "memory report": puts(lambda n: replace(executor, resident_bytes=n)),
+        "peer's quota share": puts(
             lambda n: Share(tenant=executor.tenant, gateway="other", slots=1, served_at=n)
         ),
-        "step of a refresh": [
+        "refresh step": [
             replace(step, requirements=())
             for step in steps
             if path_of(step.changes[0])[0] != Gateway.KIND
@@ -76,7 +78,7 @@ def events_of(shape: Shape, view: ClusterView) -> dict[str, list[Commit]]:
 
 
 @contextmanager
-def gateway_of(tree: Path, store: StoreSettings) -> Iterator[int]:
+def run_gateway(tree: Path, store: StoreSettings) -> Iterator[int]:
     python = sys.executable if tree == HERE else tree / ".venv" / "bin" / "python"
     environment = os.environ | {
         "PYTHONPATH": str(tree),
@@ -93,8 +95,8 @@ def gateway_of(tree: Path, store: StoreSettings) -> Iterator[int]:
 
 
 def cpu_when_idle(pid: int, seconds: float = 0.01) -> float:
-    """CPU seconds of all threads of a process, once it has next to nothing to do for `seconds`."""
-    clock = ~pid << 3 | 2  # as clock_getcpuclockid(3)
+    """Wait until a process has been nearly idle for `seconds`, and return its CPU seconds."""
+    clock = ~pid << 3 | 2  # See clock_getcpuclockid(3).
     while True:
         before = time.clock_gettime(clock)
         time.sleep(seconds)
@@ -103,15 +105,15 @@ def cpu_when_idle(pid: int, seconds: float = 0.01) -> float:
 
 
 def measure(tree: Path, shape: Shape) -> tuple[dict[str, float], int, float | None]:
-    """Mean ms for each kind of event, resident bytes, and ms of a round at rest."""
+    """Return the mean ms per kind of event, the resident bytes and the ms of an idle round."""
     with etcd_members() as etcd:
         settings = fresh_settings(*etcd.endpoints)
         with closing(open_store(settings)) as store:
             store_at_rest(store, shape)
             put_record(store, OTHER)
-            events, ms = events_of(shape, read_view(store)), {}
-            at_rest = round_at_rest(store) if tree == HERE else None
-            with gateway_of(tree, settings) as pid:
+            events, ms = make_events(shape, read_view(store)), {}
+            at_rest = idle_round_ms(store) if tree == HERE else None
+            with run_gateway(tree, settings) as pid:
                 cpu_when_idle(pid, 1.0)
                 memory = psutil.Process(pid).memory_info().rss
                 for kind, commits in events.items():
@@ -123,8 +125,8 @@ def measure(tree: Path, shape: Shape) -> tuple[dict[str, float], int, float | No
     return ms, memory, at_rest
 
 
-def round_at_rest(store: StateStore) -> float:
-    """Median ms of all that the control loop does after a heartbeat, reconcile included."""
+def idle_round_ms(store: StateStore) -> float:
+    """Return the median ms of the control loop after a heartbeat, including reconcile."""
     taken = []
     with resting_master(store) as master:
         for _ in range(EVENTS):
@@ -135,10 +137,10 @@ def round_at_rest(store: StateStore) -> float:
     return statistics.median(taken)
 
 
-def holds(what: str, value: float, limit: float, before: float | None = None) -> bool:
+def check_limit(label: str, value: float, limit: float, before: float | None = None) -> bool:
     earlier = f", before {before:.2f} ({value / before:.3f} x)" if before else ""
     verdict = "" if value <= limit else "  MISSED"
-    print(f"  {what:<32}{value:7.2f}  limit {limit:g}{earlier}{verdict}", flush=True)
+    print(f"  {label:<32}{value:7.2f}  limit {limit:g}{earlier}{verdict}", flush=True)
     return value <= limit
 
 
@@ -153,7 +155,7 @@ def main() -> int:
     smallest = Shape(
         hosts=20, tenants=1, datasets=1, shards=4, columns=options.columns, poll_seconds=3600
     )
-    floor, least_memory, _ = measure(HERE, smallest)
+    floor, base_memory, _ = measure(HERE, smallest)
     print("one dataset, ms:", ", ".join(f"{kind} {ms:.2f}" for kind, ms in floor.items()))
     verdicts = []
     for size in options.sizes:
@@ -164,13 +166,15 @@ def main() -> int:
         if options.before and datasets <= 1000:
             before, memory_before, _ = measure(options.before, shape)
             kib_before = (memory_before - measure(options.before, smallest)[1]) / 1024 / datasets
-        print(f"{datasets:,} datasets, {each:,} of each tenant")
-        print("  ms more than with one:", ", ".join(f"{ms[k] - floor[k]:.2f}" for k in ms))
+        print(f"{datasets:,} datasets, {each:,} per tenant")
+        print("  ms above one dataset:", ", ".join(f"{ms[k] - floor[k]:.2f}" for k in ms))
         limit = event_limit_ms(datasets)
-        verdicts += [holds(f"ms for a {kind}", ms[kind], limit, before.get(kind)) for kind in ms]
-        kib = (memory - least_memory) / 1024 / datasets
-        verdicts.append(holds("KiB for a dataset", kib, DATASET_KIB, kib_before))
-        verdicts.append(holds("ms for a round at rest", at_rest, AT_REST_MS))
+        verdicts += [
+            check_limit(f"ms per {kind}", ms[kind], limit, before.get(kind)) for kind in ms
+        ]
+        kib = (memory - base_memory) / 1024 / datasets
+        verdicts.append(check_limit("KiB per dataset", kib, DATASET_KIB, kib_before))
+        verdicts.append(check_limit("ms per idle round", at_rest, IDLE_ROUND_MS))
     return int(not all(verdicts))
 
 

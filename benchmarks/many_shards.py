@@ -1,17 +1,17 @@
-"""What refreshes and partitions cost a query, as ratios taken in one run.
+"""Measure how refreshes and partitions affect query latency, as ratios within one run.
 
     python benchmarks/many_shards.py [PART ...] [--before OTHER_TREE]
 
-    history      dashboard queries after 200 refreshes of a day each, by the same rows loaded at
-                 once: straight after the last refresh, and at rest
-    partitions   full scans over a year of daily partitions, by another version (its environment in
-                 `.venv`): with shards of the default size, and of 1 MiB as in the demo
-    changes      seconds until a change of 1 % is READY, by the other version: days that are added,
-                 and days that are rewritten
+    history      dashboard queries after 200 refreshes of one day each, relative to the same rows
+                 loaded at once: immediately after the last refresh, and after merging
+    partitions   full scans over a year of daily partitions, relative to OTHER_TREE: with the
+                 default shard size, and with 1 MiB as in the demo
+    changes      seconds until a 1% change is READY, relative to OTHER_TREE: for added days and
+                 for rewritten days
 
-The table has 6 million rows in 365 days. Datasets count as at rest after 3 s instead of five
-minutes. All that are compared are asked in turns, and must answer alike. Exits with 1 when a limit
-is missed.
+OTHER_TREE is a checkout of another version with its own `.venv`. The table has 6 million rows over
+365 days. Merging starts after 3 s without a refresh instead of five minutes. The compared tables
+are queried alternately and must return the same results. The exit status is 1 if a limit is missed.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ from flightsql_gateway.protocols.flight_sql import messages
 HERE: Final = Path(__file__).resolve().parent.parent
 DAYS: Final = 365
 DAY_ROWS: Final = 6_000_000 // DAYS
-REST_SECONDS: Final = 3
+MERGE_AFTER_SECONDS: Final = 3
 
 _LAST: Final = "FROM facts WHERE shipdate > DATE '2025-12-31' -"
 DASHBOARD: Final = (
@@ -59,7 +59,8 @@ SCANS: Final = (
     "SELECT sum(tax) FROM facts WHERE discount BETWEEN 0.05 AND 0.07 AND quantity < 24",
 )
 
-# Runs in either version: a cluster, and a line of JSON for each call and its result.
+# This script runs in either version. It starts a cluster and exchanges one line of JSON per call
+# and per result.
 SERVE: Final = """
 import json, sys, time
 from accel_dask.demo.drill.site import Dataset, DatasetId, SourceSpec, admin
@@ -92,19 +93,22 @@ with LocalAccelCluster() as cluster:
         print(json.dumps(globals()[name](*arguments)), flush=True)
 """
 
-Ask = Callable[[str], pa.Table]
-Figures = Iterator[tuple[str, float, float]]
-"""What was measured, its ratio, and the limit."""
+RunQuery = Callable[[str], pa.Table]
+Measurements = Iterator[tuple[str, float, float]]
+"""Tuples of label, ratio and limit."""
 
 
 class Version:
-    """A cluster of the version in `tree`."""
+    """A cluster that runs the version checked out in `tree`."""
 
-    def __init__(self, tree: Path, ending: ExitStack) -> None:
+    def __init__(self, tree: Path, stack: ExitStack) -> None:
         python = sys.executable if tree == HERE else str(tree / ".venv/bin/python")
-        settings = {"PYTHONPATH": str(tree), "ACCEL_MASTER_MERGE_AFTER_SECONDS": str(REST_SECONDS)}
-        self._ending = ending
-        self._process = ending.enter_context(
+        settings = {
+            "PYTHONPATH": str(tree),
+            "ACCEL_MASTER_MERGE_AFTER_SECONDS": str(MERGE_AFTER_SECONDS),
+        }
+        self._stack = stack
+        self._process = stack.enter_context(
             subprocess.Popen(
                 [python, "-c", SERVE],
                 cwd=tree,
@@ -115,25 +119,25 @@ class Version:
             )
         )
 
-    def call(self, *words: object) -> Any:
+    def call(self, *request: object) -> Any:
         assert self._process.stdout is not None
-        print(json.dumps(words), file=self._process.stdin, flush=True)
+        print(json.dumps(request), file=self._process.stdin, flush=True)
         return json.loads(self._process.stdout.readline())
 
-    def serve(self, tenant: str, table: Path, **fields: int) -> Ask:
+    def serve(self, tenant: str, table: Path, **fields: int) -> RunQuery:
         url, token = self.call("declare", tenant, str(table), fields)
-        client = self._ending.enter_context(flight.connect(url))
+        client = self._stack.enter_context(flight.connect(url))
         options = flight.FlightCallOptions(headers=[client.authenticate_basic_token(tenant, token)])
 
-        def ask(sql: str) -> pa.Table:
+        def run_query(sql: str) -> pa.Table:
             command = messages.wrap(messages.new("CommandStatementQuery", query=sql))
             return client.do_get(flight.Ticket(command), options).read_all()
 
-        return ask
+        return run_query
 
-    def rest(self) -> None:
-        """Wait until no more merges come."""
-        until = time.monotonic() + REST_SECONDS + 2
+    def wait_for_merges(self) -> None:
+        """Wait until merging has finished."""
+        until = time.monotonic() + MERGE_AFTER_SECONDS + 2
         while time.monotonic() < until:
             time.sleep(0.1)
             if self.call("is_merging"):
@@ -141,35 +145,35 @@ class Version:
 
 
 def write_days(table: Path, days: Iterable[int]) -> None:
-    with duckdb.connect() as engine:
+    with duckdb.connect() as connection:
         for day in days:
             directory = table / f"day={day:04d}"
             directory.mkdir(parents=True, exist_ok=True)
             shipped = f"DATE '2025-01-01' + {day}"
             rows = ROWS_SQL.format(first=day * DAY_ROWS, last=(day + 1) * DAY_ROWS)
-            engine.execute(
+            connection.execute(
                 f"COPY (SELECT * REPLACE ({shipped} AS shipdate) FROM ({rows})) "
                 f"TO '{directory}/0.parquet'"
             )
 
 
-def compare(queries: Sequence[str], one: Ask, other: Ask, rounds: int) -> float:
-    """The geometric mean over `queries` of the median time of `one` by that of `other`."""
+def compare(queries: Sequence[str], one: RunQuery, other: RunQuery, rounds: int) -> float:
+    """Return the geometric mean over `queries` of the median time ratio `one` / `other`."""
     ratios = []
     for sql in queries:
         assert one(sql).to_pylist() == other(sql).to_pylist(), sql
-        times: dict[Ask, list[float]] = {one: [], other: []}
-        for ask in [one, other, other, one] * (rounds // 2):
+        times: dict[RunQuery, list[float]] = {one: [], other: []}
+        for run_query in [one, other, other, one] * (rounds // 2):
             started = time.perf_counter()
-            ask(sql)
-            times[ask].append((time.perf_counter() - started) * 1000)
+            run_query(sql)
+            times[run_query].append((time.perf_counter() - started) * 1000)
         first, second = map(statistics.median, times.values())
         print(f"  {first:6.2f} ms {second:6.2f} ms  {sql[:100]}")
         ratios.append(first / second)
     return statistics.geometric_mean(ratios)
 
 
-def history(table: Path, this: Version, refreshes: int) -> Figures:
+def history(table: Path, this: Version, refreshes: int) -> Measurements:
     whole = table.with_name("whole")
     write_days(whole, range(DAYS))
     at_once = this.serve("once", whole)
@@ -178,37 +182,40 @@ def history(table: Path, this: Version, refreshes: int) -> Figures:
     for day in range(DAYS - refreshes, DAYS):
         write_days(table, [day])
         this.call("publish", "refreshed")
-    for when, rounds in (("straight after", 20), ("at rest after", 60)):
-        shards = f"{this.call('shards', 'refreshed')} shards by {this.call('shards', 'once')}"
+    for when, rounds in (("right after", 20), ("merged, after", 60)):
+        shards = f"{this.call('shards', 'refreshed')} vs {this.call('shards', 'once')} shards"
         ratio = compare(DASHBOARD, refreshed, at_once, rounds)
         yield f"dashboard {when} {refreshes} refreshes, {shards}", ratio, 1.15
-        this.rest()
+        this.wait_for_merges()
 
 
-def partitions(table: Path, this: Version, before: Version) -> Figures:
+def partitions(table: Path, this: Version, before: Version) -> Measurements:
     write_days(table, range(DAYS))
     for mib in (64, 1):
         tenant = f"mib{mib}"
         new, old = (v.serve(tenant, table, shard_target_bytes=mib * MIB) for v in (this, before))
-        this.rest()
-        shards = f"{this.call('shards', tenant)} shards by {before.call('shards', tenant)}"
+        this.wait_for_merges()
+        shards = f"{this.call('shards', tenant)} vs {before.call('shards', tenant)} shards"
         yield f"full scans, target {mib} MiB, {shards}", compare(SCANS, new, old, 40), 0.5
 
 
-def changes(table: Path, this: Version, before: Version) -> Figures:
+def changes(table: Path, this: Version, before: Version) -> Measurements:
     write_days(table, range(DAYS))
     for version in (this, before):
         version.serve("changed", table)
-    for what, firsts in (("added", range(DAYS, DAYS + 12, 4)), ("rewritten", range(60, DAYS, 120))):
+    for label, firsts in (
+        ("added", range(DAYS, DAYS + 12, 4)),
+        ("rewritten", range(60, DAYS, 120)),
+    ):
         times: dict[Version, list[float]] = {this: [], before: []}
         for first in firsts:
             write_days(table, range(first, first + 4))
             for version in (before, this):
                 times[version].append(version.call("publish", "changed"))
             print(f"  {times[this][-1]:6.2f} s  {times[before][-1]:6.2f} s", flush=True)
-            this.rest()  # its merges must not slow the other one
+            this.wait_for_merges()  # Its merges must not slow down the other version.
         new, old = map(statistics.median, times.values())
-        yield f"four days {what}: READY in {new:.2f} s by {old:.2f} s", new / old, 0.5
+        yield f"four days {label}: READY in {new:.2f} s vs {old:.2f} s", new / old, 0.5
 
 
 def main() -> int:
@@ -218,23 +225,23 @@ def main() -> int:
     parser.add_argument("parts", nargs="*", metavar="PART")
     parser.add_argument("--before", type=lambda tree: Path(tree).resolve(), metavar="OTHER_TREE")
     parser.add_argument("--refreshes", type=int, default=200)
-    given = parser.parse_args()
-    parts: dict[str, Callable[..., Figures]] = {
-        "history": partial(history, refreshes=given.refreshes)
+    args = parser.parse_args()
+    parts: dict[str, Callable[..., Measurements]] = {
+        "history": partial(history, refreshes=args.refreshes)
     }
-    if given.before:
+    if args.before:
         parts |= {"partitions": partitions, "changes": changes}
-    if not parts.keys() >= set(given.parts):
-        parser.error("the parts are history and, with --before, partitions and changes")
+    if not parts.keys() >= set(args.parts):
+        parser.error("PART must be history or, with --before, partitions or changes.")
     is_missed = False
-    for part in given.parts or parts:
-        with tempfile.TemporaryDirectory() as directory, ExitStack() as ending:
-            trees = [HERE] if part == "history" else [HERE, given.before]
-            versions = [Version(tree, ending) for tree in trees]
-            for what, ratio, limit in parts[part](Path(directory) / "facts", *versions):
+    for part in args.parts or parts:
+        with tempfile.TemporaryDirectory() as directory, ExitStack() as stack:
+            trees = [HERE] if part == "history" else [HERE, args.before]
+            versions = [Version(tree, stack) for tree in trees]
+            for label, ratio, limit in parts[part](Path(directory) / "facts", *versions):
                 is_missed |= ratio > limit
-                verdict = "MISSED" if ratio > limit else "holds"
-                print(f"{what:70} {ratio:5.2f} x <= {limit} {verdict}", flush=True)
+                verdict = "MISSED" if ratio > limit else "ok"
+                print(f"{label:70} {ratio:5.2f} x <= {limit} {verdict}", flush=True)
     return int(is_missed)
 
 

@@ -1,12 +1,13 @@
-"""A tenant that takes more memory than it has, a thousand times, and its neighbour.
+"""Measure the effect on a second tenant when one tenant repeatedly exceeds its memory budget.
 
     python benchmarks/memory_faults.py [--count 1000] [--seconds 0] [--rows 2000000]
 
-Most of the memory is taken by the executor's own hook for tests (`demo/fault_injection.py`),
-as a fault of the engine would: its limit does not count it. Measured all the while: what the
-executor and the shard files take, against the tenant's budget; the neighbour's dashboard queries,
-each with what was going on meanwhile if it was slow; and, when the executor was stopped, how long
-until it answers again through the gateway.
+Most allocations come from the executor's test hook (`demo/fault_injection.py`). Like a DuckDB bug,
+the hook allocates memory that DuckDB's own limit does not count. The benchmark measures:
+
+- the memory of the executor and the shard files, relative to the tenant's budget;
+- the other tenant's dashboard latency, and which statements overlapped its slowest queries;
+- the time from stopping an executor until its tenant's queries succeed through the gateway.
 """
 
 from __future__ import annotations
@@ -58,24 +59,24 @@ STATEMENTS = (
         "AS x FROM {table})"
     ),
 )
-"""Their memory is the engine's own, which it counts."""
+"""Statements whose memory DuckDB allocates and counts itself."""
 FAULTS_EACH = 4
-"""So many faults come for each of the statements."""
+"""The average number of injected faults per ordinary statement."""
 
 
 @dataclass
-class Struck:
+class AttackStats:
     peak_bytes: int = 0
     peak_private_bytes: int = 0
     outcomes: Counter[str] = field(default_factory=Counter)
     stops: int = 0
-    back_ms: list[float] = field(default_factory=list)
-    asked: list[tuple[float, float, str]] = field(default_factory=list)
-    """Monotonic seconds from and to, and what it was."""
+    recovery_ms: list[float] = field(default_factory=list)
+    events: list[tuple[float, float, str]] = field(default_factory=list)
+    """The start and end, in monotonic seconds, and a event of each event."""
 
 
-class Neighbour:
-    """The other tenant's dashboards, one segment after the other until it is told to stop."""
+class NeighborLoad:
+    """The other tenant's dashboard load, which runs in consecutive segments until `end`."""
 
     def __init__(self, start: Callable[[float], RunningLoad]) -> None:
         self._start = start
@@ -89,19 +90,19 @@ class Neighbour:
             self._segments.append(self._start(SEGMENT_SECONDS).wait())
 
     def end(self) -> tuple[LoadResult, list[tuple[float, float]]]:
-        """All segments together, and when each answered query was sent and answered."""
+        """Stop the load and return its result and each successful query's start and end."""
         self._done.set()
         self._thread.join()
         failures: Counter[str] = Counter()
-        seen, at = LoadResult(), []
+        combined, at = LoadResult(), []
         for one in self._segments:
-            seen.latencies_ms += one.latencies_ms
-            seen.seconds += one.seconds
+            combined.latencies_ms += one.latencies_ms
+            combined.seconds += one.seconds
             failures.update(one.failures)
             for sent, ms in zip(one.sent_at, one.latencies_ms, strict=True):
                 at.append((one.started + sent, one.started + sent + ms / 1000))
-        seen.failures = dict(failures)
-        return seen, at
+        combined.failures = dict(failures)
+        return combined, at
 
 
 def statement(rng: random.Random, table: str) -> str:
@@ -110,13 +111,13 @@ def statement(rng: random.Random, table: str) -> str:
     return rng.choice(STATEMENTS).format(table=table, few=rng.randrange(1_000, 30_000))
 
 
-class Greedy:
-    """One tenant's executor under attack."""
+class GreedyTenant:
+    """A tenant that tries to exhaust its executor's memory."""
 
     def __init__(self, cluster: LocalAccelCluster, token: str, seed: int) -> None:
         self._cluster = cluster
         self._rng = random.Random(seed)
-        self._seen = Struck()
+        self._stats = AttackStats()
         self._done = threading.Event()
         meta = cluster.view.meta
         assert meta is not None
@@ -126,23 +127,23 @@ class Greedy:
         header = self._client.authenticate_basic_token("greedy", token)
         self._options = flight.FlightCallOptions(headers=[header], timeout=30)
 
-    def run(self, count: int, seconds: float) -> Struck:
+    def run(self, count: int, seconds: float) -> AttackStats:
         sampling = threading.Thread(target=self._sample)
         sampling.start()
         until = time.monotonic() + seconds if seconds else float("inf")
         for number in range(count):
             if time.monotonic() > until:
                 break
-            self._one()
+            self._run_statement()
             if number % 100 == 99:
-                print(f"#   {number + 1}: {dict(self._seen.outcomes)}", flush=True)
+                print(f"#   {number + 1}: {dict(self._stats.outcomes)}", flush=True)
         self._done.set()
         sampling.join()
-        return self._seen
+        return self._stats
 
-    def _one(self) -> None:
+    def _run_statement(self) -> None:
         self._cluster.mirror.wait_for(lambda view: find_executor(view) is not None, 30.0)
-        plan, executor = executor_of(self._cluster.view)
+        plan, executor = require_executor(self._cluster.view)
         attachment = plan.attachments[0]
         sql = statement(self._rng, shard_relation(attachment.shard_id))
         token = EpochToken(
@@ -161,20 +162,20 @@ class Greedy:
         began = time.monotonic()
         try:
             self._executors.read_all(executor.address, sign(encode(ticket), self._key), 10)
-            outcome = "answered"
+            outcome = "OK"
         except AccelError as error:
             outcome = error.code
-        self._seen.outcomes[outcome] += 1
+        self._stats.outcomes[outcome] += 1
         ended, was_stopped = time.monotonic(), has_ended(executor.pid)
-        self._seen.asked.append((began, ended, f"{outcome}: {sql[:90]}"))
+        self._stats.events.append((began, ended, f"{outcome}: {sql[:90]}"))
         if was_stopped:
-            self._wait_back()
-            self._seen.asked.append((ended, time.monotonic(), "the executor starts again"))
+            self._wait_for_recovery()
+            self._stats.events.append((ended, time.monotonic(), "executor restart"))
 
-    def _wait_back(self) -> None:
-        """It was stopped: until its tenant's queries are answered again."""
+    def _wait_for_recovery(self) -> None:
+        """Wait until the tenant's queries succeed again after its executor was stopped."""
         started = time.monotonic()
-        self._seen.stops += 1
+        self._stats.stops += 1
         sql = "SELECT count(*) FROM facts WHERE day = 3"
         ticket = flight.Ticket(messages.wrap(messages.new("CommandStatementQuery", query=sql)))
         while True:
@@ -182,25 +183,25 @@ class Greedy:
                 self._client.do_get(ticket, self._options).read_all()
             except FLIGHT_FAILURES as error:
                 if time.monotonic() > started + 30:
-                    raise AssertionError("it does not come back") from error
+                    raise AssertionError("The executor did not restart within 30 s.") from error
             else:
                 break
-        self._seen.back_ms.append((time.monotonic() - started) * 1000)
+        self._stats.recovery_ms.append((time.monotonic() - started) * 1000)
 
     def _sample(self) -> None:
         while not self._done.wait(0.005):
             try:
-                _, executor = executor_of(self._cluster.view)
+                _, executor = require_executor(self._cluster.view)
                 fields = Path(f"/proc/{executor.pid}/statm").read_text().split()
             except (OSError, LookupError):
                 continue
             resident, shared = (int(n) * os.sysconf("SC_PAGE_SIZE") for n in fields[1:3])
-            self._seen.peak_bytes = max(self._seen.peak_bytes, resident)
-            self._seen.peak_private_bytes = max(self._seen.peak_private_bytes, resident - shared)
+            self._stats.peak_bytes = max(self._stats.peak_bytes, resident)
+            self._stats.peak_private_bytes = max(self._stats.peak_private_bytes, resident - shared)
 
 
 def find_executor(view: ClusterView) -> tuple[ExecutorPlan, Executor] | None:
-    """The greedy tenant's executor as the store has it."""
+    """Return the greedy tenant's ready executor and its plan from the metastore, or None."""
     executors = {e.path[1:]: e for e in view.records(Executor) if e.tenant == "greedy"}
     for plan in view.records(ExecutorPlan):
         executor = executors.get(plan.path[1:])
@@ -209,11 +210,11 @@ def find_executor(view: ClusterView) -> tuple[ExecutorPlan, Executor] | None:
     return None
 
 
-def executor_of(view: ClusterView) -> tuple[ExecutorPlan, Executor]:
-    """As `find_executor`; LookupError: there is none."""
+def require_executor(view: ClusterView) -> tuple[ExecutorPlan, Executor]:
+    """Return the result of `find_executor`, or raise LookupError if it is None."""
     found = find_executor(view)
     if found is None:
-        raise LookupError("the greedy tenant has no executor")
+        raise LookupError("The greedy tenant has no executor.")
     return found
 
 
@@ -244,7 +245,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--count", type=int, default=1000)
     parser.add_argument(
-        "--seconds", type=float, default=0.0, help="no statement later; 0: all of them"
+        "--seconds", type=float, default=0.0, help="stop after this many seconds (0 means no limit)"
     )
     parser.add_argument("--rows", type=int, default=2_000_000)
     parser.add_argument("--seed", type=int, default=1)
@@ -288,38 +289,39 @@ def main() -> None:
         with RunDelay(lambda: roots, names) as before:
             alone = dashboards(ALONE_SECONDS).wait()
         with RunDelay(lambda: roots, names) as meanwhile:
-            beside = Neighbour(dashboards)
-            struck = Greedy(cluster, token, options.seed).run(options.count, options.seconds)
-            told, at = beside.end()
+            beside = NeighborLoad(dashboards)
+            attack = GreedyTenant(cluster, token, options.seed).run(options.count, options.seconds)
+            disturbed, at = beside.end()
 
     print(f"# alone: {before.waits().text(6)}")
-    print(f"# meanwhile: {meanwhile.waits().text(6)}")
-    for sent, answered in sorted(at, key=lambda pair: pair[0] - pair[1])[:SLOWEST]:
-        print(f"# a query of the neighbour took {1000 * (answered - sent):.0f} ms, meanwhile:")
-        for began, ended, what in struck.asked:
-            if began < answered and ended > sent:
-                print(f"#   {1000 * (began - sent):+.0f} to {1000 * (ended - sent):+.0f} ms {what}")
+    print(f"# under attack: {meanwhile.waits().text(6)}")
+    for sent, finished in sorted(at, key=lambda pair: pair[0] - pair[1])[:SLOWEST]:
+        print(f"# a neighbor's query took {1000 * (finished - sent):.0f} ms and overlapped:")
+        for began, ended, event in attack.events:
+            if began < finished and ended > sent:
+                print(
+                    f"#   {1000 * (began - sent):+.0f} to {1000 * (ended - sent):+.0f} ms {event}"
+                )
     budget = BUDGET.memory_bytes_per_host
-    taken = (struck.peak_bytes + shard_bytes) / budget
-    ratio = told.percentile(0.99) / max(alone.percentile(0.99), 0.001)
-    slowest = max(struck.back_ms, default=0.0)
-    dropped = sum(struck.outcomes.values())
-    print(
-        f"{dropped} statements: {dict(struck.outcomes)}; the executor was stopped {struck.stops} x"
-    )
+    taken = (attack.peak_bytes + shard_bytes) / budget
+    ratio = disturbed.percentile(0.99) / max(alone.percentile(0.99), 0.001)
+    slowest = max(attack.recovery_ms, default=0.0)
+    total = sum(attack.outcomes.values())
+    print(f"{total} statements: {dict(attack.outcomes)}; {attack.stops} executor stops")
     lines = (
-        (taken <= 1.10, (f"executor and shard files took at most {taken:.2f} of the budget "
-         f"({struck.peak_bytes / MIB:.0f} + {shard_bytes / MIB:.0f} of {budget / MIB:.0f} MiB; "
-         f"{struck.peak_private_bytes / MIB:.0f} MiB private) (<= 1.10)")),
-        (ratio <= 2.0, (f"the neighbour's p99 was {ratio:.2f} x alone "
-         f"({told.percentile(0.99):.1f} ms, {alone.percentile(0.99):.1f} ms alone) (<= 2)")),
-        (not told.failures, f"the neighbour's failed queries: {told.failures or 'none'}"),
-        (slowest <= 500, (f"stopped, it answered again within {slowest:.0f} ms at worst, "
-         f"{percentile(struck.back_ms, 0.5):.0f} ms at the median (<= 500)")),
+        (taken <= 1.10, (f"executor and shard files peaked at {taken:.2f} of the budget "
+f"({attack.peak_bytes / MIB:.0f} + {shard_bytes / MIB:.0f} of {budget / MIB:.0f} "
+f"MiB; {attack.peak_private_bytes / MIB:.0f} MiB private) (<= 1.10)")),
+        (ratio <= 2.0, (f"neighbor's p99: {ratio:.2f} x its p99 alone "
+         f"({disturbed.percentile(0.99):.1f} ms vs "
+f"{alone.percentile(0.99):.1f} ms) (<= 2)")),
+        (not disturbed.failures, f"neighbor's failed queries: {disturbed.failures or 'none'}"),
+        (slowest <= 500, (f"recovery after a stop: worst {slowest:.0f} ms, median "
+f"{percentile(attack.recovery_ms, 0.5):.0f} ms (<= 500)")),
     )  # fmt: skip
-    for holds, line in lines:
-        print(f"{'held' if holds else 'NOT HELD'}: {line}")
-    if not all(holds for holds, _ in lines):
+    for passed, line in lines:
+        print(f"{'ok' if passed else 'MISSED'}: {line}")
+    if not all(passed for passed, _ in lines):
         raise SystemExit(1)
 
 

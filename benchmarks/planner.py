@@ -1,4 +1,4 @@
-"""Measures planning and translation: uncached, cached, with new literals, and distributed.
+"""Measure planning and translation: uncached, cached, with new literals, and distributed.
 
 `python benchmarks/planner.py` prints medians in milliseconds and fails above the limits.
 """
@@ -192,7 +192,7 @@ def main() -> int:
     for name, value in timings.items():
         print(f"{name:<45} {value:8.3f} ms")
     is_good = cold <= COLD_LIMIT_MS and cached <= CACHED_LIMIT_MS
-    outcome = "met" if is_good else "EXCEEDED"
+    outcome = "ok" if is_good else "MISSED"
     print(f"limits: cold {COLD_LIMIT_MS} ms, cached {CACHED_LIMIT_MS} ms: {outcome}")
     return 0 if is_good else 1
 

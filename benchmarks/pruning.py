@@ -1,10 +1,10 @@
-"""Shard pruning in figures: what it adds to a plan over many shards.
+"""Measure the planning time that shard pruning adds for a dataset with many shards.
 
     python benchmarks/pruning.py [--shards 500] [--repeat 200]
 
-Prints the median and the 99th percentile, in milliseconds, of finding the shards to read for
-each statement, already parsed: with the epoch's bounds known, and the first time on an epoch.
-Exit code 1 if the day range takes longer than its bar. Run it on a quiet machine.
+For each parsed statement, the benchmark prints the median and 99th percentile in milliseconds with
+the epoch's bounds cached, and the median without the cache. The exit status is 1 if the day range
+exceeds its limit. Run it on an idle machine.
 """
 
 from __future__ import annotations
@@ -26,8 +26,8 @@ from accel_dask.model.routing import DatasetRoute
 from accel_dask.query_planner.prune.bounds import BoundsCache
 from accel_dask.query_planner.prune.shards import prune_shards
 
-BAR_MS = 1.0
-BAR_ON = "day range"
+LIMIT_MS = 1.0
+LIMITED_STATEMENT = "day range"
 FIRST = date(2013, 1, 1)
 COLUMNS = {
     "day": "DATE",
@@ -52,7 +52,7 @@ STATEMENTS = {
 
 
 def flights(shards: int) -> DatasetRoute:
-    """A dataset of one shard a day."""
+    """Return the route of a dataset with one shard per day."""
 
     def summary(index: int) -> ShardSummary:
         day = FIRST + timedelta(days=index)
@@ -98,22 +98,22 @@ def main() -> int:
     route = flights(options.shards)
     missed = False
     print(f"{options.shards} shards; milliseconds")
-    print(f"{'statement':26} {'kept':>5} {'p50':>7} {'p99':>7} {'first time':>11}")
+    print(f"{'statement':26} {'read':>5} {'p50':>7} {'p99':>7} {'uncached':>11}")
     for name, sql in STATEMENTS.items():
         tree = sqlglot.parse_one(sql, dialect="duckdb")
         tables = [(node, route) for node in tree.find_all(exp.Table) if node.name == "flights"]
         cache = BoundsCache()
-        kept = prune_shards(tree, tables, cache)[0].shards
+        remaining = prune_shards(tree, tables, cache)[0].shards
         warm = times_ms(options.repeat, lambda: prune_shards(tree, tables, cache))  # noqa: B023 - run at once
         cold = times_ms(10, lambda: prune_shards(tree, tables, BoundsCache()))  # noqa: B023 - run at once
         p50, p99 = statistics.median(warm), warm[int(len(warm) * 0.99)]
         verdict = ""
-        if name == BAR_ON:
-            is_missed = p50 > BAR_MS
+        if name == LIMITED_STATEMENT:
+            is_missed = p50 > LIMIT_MS
             missed = missed or is_missed
-            verdict = f"  bar {BAR_MS} ms: {'MISSED' if is_missed else 'kept'}"
+            verdict = f"  limit {LIMIT_MS} ms: {'MISSED' if is_missed else 'ok'}"
         first = statistics.median(cold)
-        print(f"{name:26} {len(kept):5} {p50:7.3f} {p99:7.3f} {first:11.3f}{verdict}")
+        print(f"{name:26} {len(remaining):5} {p50:7.3f} {p99:7.3f} {first:11.3f}{verdict}")
     return 1 if missed else 0
 
 

@@ -1,22 +1,22 @@
-"""Latency and throughput of queries through the gateway beside in-process DuckDB, on TPC-H.
+"""Compare query latency and throughput through the gateway with in-process DuckDB on TPC-H.
 
     python benchmarks/query.py [--scale 1] [--rounds 30] [--seconds 5]
 
-A tenant on one host, then beside it another on four. Twelve dashboard queries and one-row lookups
-are asked of
+The benchmark starts a cluster with one host and later a second cluster with four. It runs twelve
+dashboard queries and three one-row lookups on these targets:
 
-    duckdb   DuckDB in this process, each table a sorted, compressed one in a file on tmpfs
-    shards   DuckDB in this process, each table a view over the tenant's own shard files
-    flight   the gateway, by a pyarrow Flight client in one round trip
-    adbc     the gateway, by ADBC
-    spread   the gateway of the tenant on four hosts, by a pyarrow Flight client
+    duckdb   in-process DuckDB, with sorted, compressed tables in one file on tmpfs
+    shards   in-process DuckDB, with each table a view over the tenant's shard files
+    flight   the gateway, through a pyarrow Flight client in one round trip
+    adbc     the gateway, through ADBC
+    spread   the gateway of the four-host cluster, through a pyarrow Flight client
 
-Every answer is compared with DuckDB's. Prints P50, P95 and P99 for one client and for eight, and
-exits with 1 when a limit is missed. The limits are held against `duckdb`, the faster of the two:
-`shards` binds every shard for every query.
+With one client, every result is compared with DuckDB's. The output shows P50, P95 and P99 for one
+client and for eight. The exit status is 1 if a limit is missed. The limits are relative to
+`duckdb`, which is the faster baseline because `shards` binds every shard for every query.
 
-Literals: `repeated` asks each query with a few fixed values, as dashboards that refresh do;
-`fresh` with new values each time.
+With `repeated` literals, each query uses a few fixed values, like a dashboard that refreshes. With
+`fresh` literals, it uses new values each time.
 """
 
 from __future__ import annotations
@@ -51,10 +51,10 @@ from accel_dask.model.tenant import Quota
 
 ADDED_P50_MS: Final = 2.0
 ADDED_P99_MS: Final = 6.0
-THROUGHPUT_AT_LEAST: Final = 0.6
-FOUR_HOSTS_AT_MOST: Final = 1.3
+MIN_THROUGHPUT_RATIO: Final = 0.6
+MAX_FOUR_HOST_RATIO: Final = 1.3
 SMALL_MS: Final = 10.0
-"""A query is small when DuckDB's P50 is below this."""
+"""A query counts as small if its P50 in DuckDB is below this value."""
 CLIENTS: Final = 8
 TENANT: Final = "bench"
 
@@ -122,14 +122,14 @@ LOOKUPS: Final = {
 }
 QUERIES: Final = {**DASHBOARD, **LOOKUPS}
 
-Ask = Callable[[str], pa.Table]
+RunQuery = Callable[[str], pa.Table]
 
 
 class Literals:
-    """Values for the queries: a few fixed ones, or new ones each time."""
+    """A source of query literals: either a few fixed values or new values each time."""
 
     def __init__(self, plain: duckdb.DuckDBPyConnection, *, fresh: bool, seed: int = 7) -> None:
-        self._draw = random.Random(seed)
+        self._rng = random.Random(seed)
         self._orders = plain.execute(
             "SELECT o_orderkey, o_orderdate FROM orders ORDER BY hash(o_orderkey) LIMIT 5000"
         ).fetchall()
@@ -138,63 +138,62 @@ class Literals:
         self._fixed = None if fresh else [self._new() for _ in range(3)]
 
     def sql(self, name: str) -> str:
-        values = self._draw.choice(self._fixed) if self._fixed else self._new()
+        values = self._rng.choice(self._fixed) if self._fixed else self._new()
         return " ".join(QUERIES[name].format(**values).split())
 
     def _new(self) -> dict[str, Any]:
-        order, order_day = self._draw.choice(self._orders)
+        order, order_day = self._rng.choice(self._orders)
         return {
-            "day": date(1992, 3, 1) + timedelta(days=self._draw.randrange(2200)),
-            "year": self._draw.randrange(1993, 1998),
+            "day": date(1992, 3, 1) + timedelta(days=self._rng.randrange(2200)),
+            "year": self._rng.randrange(1993, 1998),
             "order": order,
             "order_day": order_day,
-            "customer": self._draw.randrange(1, self._customers + 1),
-            "supplier": self._draw.randrange(1, self._suppliers + 1),
+            "customer": self._rng.randrange(1, self._customers + 1),
+            "supplier": self._rng.randrange(1, self._suppliers + 1),
         }
 
 
-# Who is asked
+# Query targets
 
 
 @contextmanager
 def shards_in_duckdb(
     cluster: LocalAccelCluster, threads: int
 ) -> Iterator[duckdb.DuckDBPyConnection]:
-    """A DuckDB in this process with the shard files of `cluster`'s one host attached, and a view
-    over the shards of each table."""
+    """Yield an in-process DuckDB with one view per table over the only host's shard files."""
     files = {file.stem: file for file in shard_directory(cluster).rglob("*.duckdb")}
-    with duckdb.connect(config={"threads": threads}) as engine:
+    with duckdb.connect(config={"threads": threads}) as database:
         for table in TABLES:
             epoch = cluster.view.serving_epoch(DatasetId(TenantId(TENANT), table))
             assert epoch is not None
             for shard in epoch.shards:
-                engine.execute(
+                database.execute(
                     f"ATTACH '{files[shard.shard_id]}' AS "
                     f"{shard_database(shard.shard_id)} (READ_ONLY)"
                 )
             rows = " UNION ALL ".join(
                 f"SELECT * FROM {shard_relation(shard.shard_id)}" for shard in epoch.shards
             )
-            engine.execute(f"CREATE VIEW {table} AS {rows}")
-        yield engine
+            database.execute(f"CREATE VIEW {table} AS {rows}")
+        yield database
 
 
 @contextmanager
 def tables_in_duckdb(
     scale: float, directory: Path, threads: int
 ) -> Iterator[duckdb.DuckDBPyConnection]:
-    """A DuckDB in this process with all tables in one file, sorted as the shards are."""
+    """Yield an in-process DuckDB with all tables in one file, sorted like the shards."""
     file = directory / "plain.duckdb"
-    with duckdb.connect(file, config={"threads": threads}) as engine:
+    with duckdb.connect(file, config={"threads": threads}) as database:
         for table in TABLES:
             order = f"ORDER BY {FACTS[table]}" if table in FACTS else ""
-            engine.execute(
+            database.execute(
                 f"CREATE TABLE {table} AS FROM read_parquet("
                 f"'{tpch_directory(scale)}/{table}/**/*.parquet', hive_partitioning=false) {order}"
             )
-        engine.execute("CHECKPOINT")
-    with duckdb.connect(file, read_only=True, config={"threads": threads}) as engine:
-        yield engine
+        database.execute("CHECKPOINT")
+    with duckdb.connect(file, read_only=True, config={"threads": threads}) as database:
+        yield database
 
 
 def shard_directory(cluster: LocalAccelCluster) -> Path:
@@ -204,14 +203,14 @@ def shard_directory(cluster: LocalAccelCluster) -> Path:
 
 
 @contextmanager
-def asks_duckdb(engine: duckdb.DuckDBPyConnection) -> Iterator[Ask]:
-    cursor = engine.cursor()
+def duckdb_runner(database: duckdb.DuckDBPyConnection) -> Iterator[RunQuery]:
+    cursor = database.cursor()
     yield lambda sql: cursor.sql(sql).to_arrow_table()
     cursor.close()
 
 
 @contextmanager
-def asks_adbc(cluster: LocalAccelCluster, token: str) -> Iterator[Ask]:
+def adbc_runner(cluster: LocalAccelCluster, token: str) -> Iterator[RunQuery]:
     with (
         dbapi.connect(
             cluster.gateway_urls[0],
@@ -221,19 +220,19 @@ def asks_adbc(cluster: LocalAccelCluster, token: str) -> Iterator[Ask]:
         connection.cursor() as cursor,
     ):
 
-        def ask(sql: str) -> pa.Table:
+        def run_query(sql: str) -> pa.Table:
             cursor.execute(sql)
             return cursor.fetch_arrow_table()
 
-        yield ask
+        yield run_query
 
 
-# Measuring
+# Measurement
 
 
 @dataclass
 class Times:
-    """Milliseconds of one who is asked, by query."""
+    """The latencies of one target in milliseconds, by query."""
 
     by_query: dict[str, list[float]] = field(default_factory=dict)
 
@@ -251,33 +250,33 @@ def percentile(values: Sequence[float], share: float) -> float:
 
 
 def one_client(
-    asked: dict[str, Ask], literals: Literals, rounds: int, *, in_turn: bool
+    targets: dict[str, RunQuery], literals: Literals, rounds: int, *, interleaved: bool
 ) -> tuple[dict[str, Times], dict[str, Times]]:
-    """Their times, and the times less DuckDB's of the same query of the same round.
+    """Return each target's latencies, and their excess over DuckDB's in the same round.
 
-    In each round everyone is asked the same queries: in blocks, all of them of one and then of
-    the next, as a client that asks one query after the other; or in turn, each query of everyone
-    before the next query, so that whoever is asked has been idle while the others worked.
+    All targets run the same queries in each round. By default, a target runs all queries before the
+    next target starts, like a client that sends queries back to back. If `interleaved` is true, all
+    targets run one query before the next query starts, so each target is idle between its queries.
     """
-    times = {name: Times() for name in asked}
-    added = {name: Times() for name in asked}
-    order = list(asked)
+    times = {name: Times() for name in targets}
+    added = {name: Times() for name in targets}
+    order = list(targets)
     for number in range(rounds + 2):
-        texts = {query: literals.sql(query) for query in QUERIES}
+        statements = {query: literals.sql(query) for query in QUERIES}
         order = order[1:] + order[:1]
-        turns = [(name, query) for query in texts for name in order]
-        if not in_turn:
-            turns = [(name, query) for name in order for query in texts]
-        taken: dict[str, dict[str, float]] = {query: {} for query in texts}
-        tables: dict[str, dict[str, pa.Table]] = {query: {} for query in texts}
+        turns = [(name, query) for query in statements for name in order]
+        if not interleaved:
+            turns = [(name, query) for name in order for query in statements]
+        taken: dict[str, dict[str, float]] = {query: {} for query in statements}
+        tables: dict[str, dict[str, pa.Table]] = {query: {} for query in statements}
         for name, query in turns:
             started = time.perf_counter()
-            tables[query][name] = asked[name](texts[query])
+            tables[query][name] = targets[name](statements[query])
             taken[query][name] = (time.perf_counter() - started) * 1000
-        for query, sql in texts.items():
+        for query, sql in statements.items():
             check(query, sql, tables[query])
             if number < 2:
-                continue  # warming up
+                continue  # The first two rounds are warm-up.
             for name, milliseconds in taken[query].items():
                 times[name].add(query, milliseconds)
                 added[name].add(query, milliseconds - taken[query]["duckdb"])
@@ -287,15 +286,15 @@ def one_client(
 def check(query: str, sql: str, tables: dict[str, pa.Table]) -> None:
     expected = to_answer(tables["duckdb"])
     for name, table in tables.items():
-        told = difference(expected, to_answer(table))
-        if told:
-            raise AssertionError(f"{name} answers {query} wrong: {told}\n{sql}")
+        mismatch = difference(expected, to_answer(table))
+        if mismatch:
+            raise AssertionError(f"{name} returned a wrong result for {query}: {mismatch}\n{sql}")
 
 
 def many_clients(
     make: Callable[[], Any], queries: Sequence[str], literals: Sequence[Literals], seconds: float
 ) -> tuple[float, list[float]]:
-    """Queries a second and their times, of clients that ask without a pause."""
+    """Run closed-loop clients and return the queries per second and all latencies."""
     stop = time.perf_counter() + seconds
     times: list[list[float]] = [[] for _ in literals]
     failures: list[BaseException] = []
@@ -304,17 +303,17 @@ def many_clients(
     def run(number: int) -> None:
         nonlocal stop
         try:
-            with make() as ask:
+            with make() as run_query:
                 order = list(queries)
                 random.Random(number).shuffle(order)
-                ask(literals[number].sql(order[0]))
+                run_query(literals[number].sql(order[0]))
                 if ready.wait(60) == 0:
                     stop = time.perf_counter() + seconds
                 ready.wait(60)
                 while time.perf_counter() < stop:
                     query = order[len(times[number]) % len(order)]
                     started = time.perf_counter()
-                    ask(literals[number].sql(query))
+                    run_query(literals[number].sql(query))
                     times[number].append((time.perf_counter() - started) * 1000)
         except BaseException as error:  # noqa: BLE001 - raised again by the caller's thread
             ready.abort()
@@ -332,7 +331,7 @@ def many_clients(
     return len(all_times) / min(seconds, time.perf_counter() - started), all_times
 
 
-# Printing
+# Output
 
 
 def show(title: str, times: dict[str, Times], names: Sequence[str]) -> None:
@@ -340,8 +339,8 @@ def show(title: str, times: dict[str, Times], names: Sequence[str]) -> None:
     print(f"  {'':14}{'P50':>9}{'P95':>9}{'P99':>9}  ms")
     for name, found in times.items():
         values = found.all(names)
-        figures = "".join(f"{percentile(values, share):9.2f}" for share in (0.5, 0.95, 0.99))
-        print(f"  {name:14}{figures}  ({len(values)} queries)")
+        columns = "".join(f"{percentile(values, share):9.2f}" for share in (0.5, 0.95, 0.99))
+        print(f"  {name:14}{columns}  ({len(values)} queries)")
 
 
 def show_queries(times: dict[str, Times]) -> None:
@@ -353,37 +352,41 @@ def show_queries(times: dict[str, Times]) -> None:
 
 @dataclass
 class Limits:
-    """What the limits say; `held` is false once one is missed."""
+    """A checker of limits. `passed` becomes False when any limit is missed."""
 
-    held: bool = True
+    passed: bool = True
 
-    def check(self, what: str, value: float, limit: float, *, at_least: bool = False) -> None:
-        holds = value >= limit if at_least else value <= limit
-        self.held = self.held and holds
+    def check(self, label: str, value: float, limit: float, *, at_least: bool = False) -> None:
+        is_met = value >= limit if at_least else value <= limit
+        self.passed = self.passed and is_met
         sign = ">=" if at_least else "<="
-        print(f"  {what:58}{value:8.2f}  {sign} {limit:<5} {'holds' if holds else 'MISSED'}")
+        print(f"  {label:58}{value:8.2f}  {sign} {limit:<5} {'ok' if is_met else 'MISSED'}")
 
 
-def latencies(asked: dict[str, Ask], plain: duckdb.DuckDBPyConnection, rounds: int) -> list[Any]:
-    """One client, with both kinds of literals, in both orders."""
-    judged: list[Any] = []
-    for in_turn, fresh in ((False, False), (False, True), (True, False), (True, True)):
-        kind = f"{'fresh' if fresh else 'repeated'}, {'in turn' if in_turn else 'in blocks'}"
+def latencies(
+    targets: dict[str, RunQuery], plain: duckdb.DuckDBPyConnection, rounds: int
+) -> list[Any]:
+    """Measure one client with both kinds of literals and both query orders."""
+    results: list[Any] = []
+    for interleaved, fresh in ((False, False), (False, True), (True, False), (True, True)):
+        kind = (
+            f"{'fresh' if fresh else 'repeated'}, {'interleaved' if interleaved else 'in blocks'}"
+        )
         literals = Literals(plain, fresh=fresh)
-        times, added = one_client(asked, literals, rounds, in_turn=in_turn)
+        times, added = one_client(targets, literals, rounds, interleaved=interleaved)
         show(f"1 client, dashboard mix, {kind}", times, list(DASHBOARD))
         show(f"1 client, one-row lookups, {kind}", times, list(LOOKUPS))
-        show(f"1 client, added to DuckDB's time of the same query, {kind}", added, list(QUERIES))
+        show(f"1 client, overhead over DuckDB for the same query, {kind}", added, list(QUERIES))
         if not fresh:
             show_queries(times)
-        judged.append((kind, times, added))
-    return judged
+        results.append((kind, times, added))
+    return results
 
 
 def throughputs(
     makers: dict[str, Callable[[], Any]], plain: duckdb.DuckDBPyConnection, seconds: float
 ) -> dict[str, float]:
-    """Eight clients, in three slices each, so that all see the same machine."""
+    """Measure eight clients per target, in three interleaved slices to even out machine load."""
     rates: dict[str, list[float]] = {name: [] for name in makers}
     times: dict[str, Times] = {name: Times() for name in makers}
     for number in range(3):
@@ -394,20 +397,24 @@ def throughputs(
             times[name].by_query.setdefault("mix", []).extend(found)
     show(f"{CLIENTS} clients, dashboard mix, repeated literals", times, ["mix"])
     for name, found in rates.items():
-        print(f"  {name:14}{statistics.median(found):9.1f} queries/s  (of {len(found)} slices)")
+        print(
+            f"  {name:14}{statistics.median(found):9.1f} queries/s  (median of {len(found)} slices)"
+        )
     return {name: statistics.median(found) for name, found in rates.items()}
 
 
-def judge(judged: list[Any], over_hosts: list[Any], rates: dict[str, float], hosts: int) -> bool:
+def check_limits(
+    results: list[Any], over_hosts: list[Any], rates: dict[str, float], hosts: int
+) -> bool:
     limits = Limits()
     print("\nLimits")
-    for kind, _, added in judged:
+    for kind, _, added in results:
         extra = added["flight"].all(list(QUERIES))
         limits.check(
-            f"added by the gateway, Flight, P50 ms ({kind})", percentile(extra, 0.5), ADDED_P50_MS
+            f"gateway overhead, Flight, P50 ms ({kind})", percentile(extra, 0.5), ADDED_P50_MS
         )
         limits.check(
-            f"added by the gateway, Flight, P99 ms ({kind})", percentile(extra, 0.99), ADDED_P99_MS
+            f"gateway overhead, Flight, P99 ms ({kind})", percentile(extra, 0.99), ADDED_P99_MS
         )
     for kind, times, _ in over_hosts:
         small = [
@@ -423,7 +430,7 @@ def judge(judged: list[Any], over_hosts: list[Any], rates: dict[str, float], hos
         limits.check(
             f"{hosts} hosts / 1, geomean of {len(small)} small queries ({kind})",
             statistics.geometric_mean(ratios),
-            FOUR_HOSTS_AT_MOST,
+            MAX_FOUR_HOST_RATIO,
         )
     print(
         f"  for comparison, {CLIENTS} clients through the gateway / DuckDB over the shard files: "
@@ -432,10 +439,10 @@ def judge(judged: list[Any], over_hosts: list[Any], rates: dict[str, float], hos
     limits.check(
         f"{CLIENTS} clients through the gateway / DuckDB, queries/s",
         rates["flight"] / rates["duckdb"],
-        THROUGHPUT_AT_LEAST,
+        MIN_THROUGHPUT_RATIO,
         at_least=True,
     )
-    return limits.held
+    return limits.passed
 
 
 def start(
@@ -450,44 +457,49 @@ def start(
 def main() -> int:
     parser = argparse.ArgumentParser(description=(__doc__ or "").splitlines()[0])
     parser.add_argument("--scale", type=float, default=1.0)
-    parser.add_argument("--rounds", type=int, default=30, help="each query, with one client")
-    parser.add_argument("--seconds", type=float, default=5.0, help="of each slice of many clients")
-    parser.add_argument("--hosts", type=int, default=4, help="of the second tenant; 1: none")
-    told = parser.parse_args()
-    tpch_directory(told.scale)
-    quota = large_tpch_quota(told.scale)
+    parser.add_argument("--rounds", type=int, default=30, help="runs of each query with one client")
+    parser.add_argument(
+        "--seconds", type=float, default=5.0, help="duration of each throughput slice"
+    )
+    parser.add_argument(
+        "--hosts", type=int, default=4, help="hosts of the second cluster (1 skips it)"
+    )
+    args = parser.parse_args()
+    tpch_directory(args.scale)
+    quota = large_tpch_quota(args.scale)
     with ExitStack() as stack:
-        cluster, token = start(stack, 1, told.scale, quota)
+        cluster, token = start(stack, 1, args.scale, quota)
         makers: dict[str, Callable[[], Any]] = {
             "flight": lambda: asks_flight(cluster, TENANT, token),
-            "adbc": lambda: asks_adbc(cluster, token),
+            "adbc": lambda: adbc_runner(cluster, token),
         }
         directory = stack.enter_context(
             tempfile.TemporaryDirectory(prefix="accel-benchmark-", dir="/dev/shm")
         )
-        plain = stack.enter_context(tables_in_duckdb(told.scale, Path(directory), quota.threads))
+        plain = stack.enter_context(tables_in_duckdb(args.scale, Path(directory), quota.threads))
         shards = stack.enter_context(shards_in_duckdb(cluster, quota.threads))
         makers = {
-            "duckdb": lambda: asks_duckdb(plain),
-            "shards": lambda: asks_duckdb(shards),
+            "duckdb": lambda: duckdb_runner(plain),
+            "shards": lambda: duckdb_runner(shards),
             **makers,
         }
         print(
-            f"TPC-H SF {told.scale:g}, load average {os.getloadavg()[0]:.1f} "
+            f"TPC-H SF {args.scale:g}, load average {os.getloadavg()[0]:.1f} "
             f"on {os.cpu_count()} cores"
         )
-        asked = {name: stack.enter_context(make()) for name, make in makers.items()}
-        judged = latencies(asked, plain, told.rounds)
-        rates = throughputs(makers, plain, told.seconds)
+        targets = {name: stack.enter_context(make()) for name, make in makers.items()}
+        results = latencies(targets, plain, args.rounds)
+        rates = throughputs(makers, plain, args.seconds)
         over_hosts: list[Any] = []
-        if told.hosts > 1:
-            # Only now: a second cluster's own work is felt on a machine of few cores.
-            others, other_token = start(stack, told.hosts, told.scale, quota)
+        if args.hosts > 1:
+            # Start the second cluster last, because its background work would disturb the
+            # measurements above on a machine with few cores.
+            others, other_token = start(stack, args.hosts, args.scale, quota)
             spread = stack.enter_context(asks_flight(others, TENANT, other_token))
-            few = {"duckdb": asked["duckdb"], "flight": asked["flight"], "spread": spread}
-            print(f"\n{told.hosts} hosts")
-            over_hosts = latencies(few, plain, told.rounds)
-        return 0 if judge(judged, over_hosts, rates, told.hosts) else 1
+            subset = {"duckdb": targets["duckdb"], "flight": targets["flight"], "spread": spread}
+            print(f"\n{args.hosts} hosts")
+            over_hosts = latencies(subset, plain, args.rounds)
+        return 0 if check_limits(results, over_hosts, rates, args.hosts) else 1
 
 
 if __name__ == "__main__":

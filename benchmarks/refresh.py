@@ -1,15 +1,15 @@
-"""How long a change of 1 % of a table takes until it is READY, and what others pay for that.
+"""Measure the time until a 1% change of a table is READY, and the effect on another tenant.
 
     python benchmarks/refresh.py [PART ...] [--before OTHER_TREE] [--change append|rewrite]
 
     quiet    nothing else runs
-    busy     eight closed-loop clients of the table keep all cores busy, and another tenant, the
-             victim, asks 30 dashboard queries a second
-    crowded  other programs, eight for each core, compute without a pause
+    busy     eight closed-loop clients query the table and saturate all cores, while another
+             tenant (the victim) runs 30 dashboard queries per second
+    crowded  eight unrelated busy loops run per core
 
-The table has 100 Parquet files. A change appends one more, or rewrites the oldest. One refresh
-follows the other, and the median counts. With --before another version (its environment in `.venv`)
-does the same on a cluster of its own. Exits with 1 when a limit is missed.
+The table has 100 Parquet files. A change appends a file or rewrites the oldest file. Refreshes run
+back to back, and the median is reported. --before repeats the measurements on a separate cluster of
+another checkout, which needs its own `.venv`. The exit status is 1 if a limit is missed.
 """
 
 from __future__ import annotations
@@ -39,11 +39,11 @@ from accel_dask.demo.drill.workload import DASHBOARD, HEAVY, write_facts
 
 HERE: Final = Path(__file__).resolve().parent.parent
 FILES: Final = 100
-AT_MOST: Final = {"quiet": 0.5, "busy": 0.1, "crowded": None}
-"""Times the seconds of the version before."""
-VICTIM_AT_MOST: Final = 1.3
+MAX_TIME_RATIO: Final = {"quiet": 0.5, "busy": 0.1, "crowded": None}
+"""The limit on the refresh time of each part, as a ratio to the --before version."""
+MAX_VICTIM_RATIO: Final = 1.3
 
-# Runs in either version, so it takes its names from a module that both have.
+# This script runs in either version, so it imports from a module that both have.
 SERVE: Final = """
 import json, sys, time
 from accel_dask.demo.drill.site import Dataset, DatasetId, Quota, SourceSpec, admin
@@ -52,15 +52,15 @@ from accel_dask.local import LocalAccelCluster
 quota = Quota(memory_bytes_per_host=2 << 30, executor_memory_bytes=1 << 30, concurrency=8,
               queue_wait_ms=60_000, deadline_ms=60_000, max_cpu_ms=60_000)
 with LocalAccelCluster() as cluster:
-    told = {"url": cluster.gateway_urls[0]}
+    connection = {"url": cluster.gateway_urls[0]}
     for tenant in ("owner", "victim"):
-        told[tenant] = cluster.create_tenant(tenant, quota)
+        connection[tenant] = cluster.create_tenant(tenant, quota)
         source = SourceSpec(connector="parquet", options=(("path", f"{sys.argv[1]}/{tenant}"),))
         cluster.create_dataset(
             Dataset(tenant=tenant, name="facts", source=source, sort_by=("day",)))
         cluster.publish(tenant, "facts", timeout_seconds=600)
     cluster.wait_routed()
-    print(json.dumps(told), flush=True)
+    print(json.dumps(connection), flush=True)
     for _ in sys.stdin:
         started = time.time_ns()
         requested = admin.publish(cluster.store, DatasetId("owner", "facts"))
@@ -72,56 +72,63 @@ with LocalAccelCluster() as cluster:
 
 
 @dataclass(frozen=True)
-class Measured:
+class Measurement:
     seconds: list[float]
-    """Of each refresh."""
+    """The duration of each refresh."""
     p99_ms: tuple[float, float, float] | None = None
-    """The victim's: idle, beside the clients, and beside clients and refreshes."""
+    """The victim's p99 when idle, with the clients, and with both clients and refreshes."""
 
 
 class Site:
-    """A cluster of one version, and the files of its table."""
+    """A cluster of one version and the source files of its table."""
 
     def __init__(self, process: subprocess.Popen[str], files: Path, options: Any) -> None:
         assert process.stdin is not None
         assert process.stdout is not None
-        self._orders, self._answers = process.stdin, process.stdout
-        self._told = json.loads(self._answers.readline())
+        self._stdin, self._stdout = process.stdin, process.stdout
+        self._connection = json.loads(self._stdout.readline())
         self._files = files
         self._options = options
         self.seconds: float = options.seconds
         self.steps: list[list[float]] = []
-        """Seconds of planning, loading and validating, of each refresh."""
+        """The seconds spent planning, loading and validating, for each refresh."""
 
     def refresh(self) -> float:
-        """Seconds from the publish until READY. Upstream's work is not the cluster's: the new file
-        has the rows of another."""
+        """Change the table and return the seconds from publish until READY.
+
+        The new file reuses the rows of an existing file, so that producing it costs little CPU.
+        """
         oldest, *_, newest = sorted(self._files.iterdir())
         new = newest.with_stem(f"{int(newest.stem) + 1:05d}")
         if self._options.change == "rewrite":
             oldest.rename(new)
         else:
             new.write_bytes(newest.read_bytes())
-        print(file=self._orders, flush=True)
-        self.steps.append([int(ns) / 1e9 for ns in self._answers.readline().split()])
+        print(file=self._stdin, flush=True)
+        self.steps.append([int(ns) / 1e9 for ns in self._stdout.readline().split()])
         return sum(self.steps[-1])
 
     def refreshes(self, seconds: float = 0.0, count: int = 1) -> list[float]:
-        """For at least so long, and at least so many."""
+        """Refresh for at least `seconds` and at least `count` times, and return the durations."""
         taken: list[float] = []
         while sum(taken) < seconds or len(taken) < count:
             taken.append(self.refresh())
         return taken
 
     def check(self) -> None:
-        time.sleep(1)  # the gateway follows
+        time.sleep(1)  # Let the gateway see the new epoch.
         rows = sum(pq.read_metadata(file).num_rows for file in self._files.iterdir())
-        served = ask(self._told["url"], "owner", self._told["owner"], "SELECT count(*) FROM facts")
-        assert served == [(rows,)], f"{served} rows are served, and the files have {rows}"
+        served = ask(
+            self._connection["url"],
+            "owner",
+            self._connection["owner"],
+            "SELECT count(*) FROM facts",
+        )
+        assert served == [(rows,)], f"The gateway reports {served} rows, but the files have {rows}."
 
     @contextmanager
     def clients(self, tenant: str, seconds: float) -> Iterator[RunningLoad]:
-        url, token = self._told["url"], self._told[tenant]
+        url, token = self._connection["url"], self._connection[tenant]
         load = Load(url=url, user=tenant, token=token, statements=HEAVY, seconds=seconds)
         if tenant == "victim":
             load = replace(
@@ -129,14 +136,14 @@ class Site:
             )
         running = RunningLoad(load)
         try:
-            time.sleep(1)  # they start
+            time.sleep(1)  # Let the clients start.
             yield running
         finally:
             running.end()
 
 
 @contextmanager
-def site_of(tree: Path, facts: Path, options: Any) -> Iterator[Site]:
+def open_site(tree: Path, facts: Path, options: Any) -> Iterator[Site]:
     with tempfile.TemporaryDirectory() as directory:
         table, size = pq.read_table(facts), options.rows // FILES
         for tenant in ("owner", "victim"):
@@ -157,39 +164,39 @@ def site_of(tree: Path, facts: Path, options: Any) -> Iterator[Site]:
             site.check()
 
 
-def p99_of(victim: RunningLoad) -> float:
-    seen = victim.wait()
-    assert not seen.failures, seen.failures
-    return seen.percentile(0.99)
+def victim_p99(victim: RunningLoad) -> float:
+    result = victim.wait()
+    assert not result.failures, result.failures
+    return result.percentile(0.99)
 
 
-def quiet(site: Site) -> Measured:
-    return Measured(site.refreshes(count=5))
+def quiet(site: Site) -> Measurement:
+    return Measurement(site.refreshes(count=5))
 
 
-def busy(site: Site) -> Measured:
-    with site.clients("victim", 2) as victim:  # warms up
+def busy(site: Site) -> Measurement:
+    with site.clients("victim", 2) as victim:  # Warm-up.
         victim.wait()
     with site.clients("victim", site.seconds) as victim:
-        idle = p99_of(victim)
+        idle = victim_p99(victim)
     with site.clients("owner", 86_400):
         with site.clients("victim", site.seconds) as victim:
-            beside = p99_of(victim)
+            beside = victim_p99(victim)
         with site.clients("victim", site.seconds) as victim:
-            return Measured(site.refreshes(site.seconds), (idle, beside, p99_of(victim)))
+            return Measurement(site.refreshes(site.seconds), (idle, beside, victim_p99(victim)))
 
 
-def crowded(site: Site) -> Measured:
+def crowded(site: Site) -> Measurement:
     with busy_loops(8 * len(os.sched_getaffinity(0))):
-        return Measured(site.refreshes(site.seconds))
+        return Measurement(site.refreshes(site.seconds))
 
 
 PARTS: Final = {"quiet": quiet, "busy": busy, "crowded": crowded}
 
 
-def measure(name: str, tree: Path, facts: Path, options: Any) -> dict[str, Measured]:
+def measure(name: str, tree: Path, facts: Path, options: Any) -> dict[str, Measurement]:
     measured = {}
-    with site_of(tree, facts, options) as site:
+    with open_site(tree, facts, options) as site:
         for part in options.parts or PARTS:
             one = measured[part] = PARTS[part](site)
             print(
@@ -200,18 +207,16 @@ def measure(name: str, tree: Path, facts: Path, options: Any) -> dict[str, Measu
             steps = map(statistics.median, zip(*site.steps[-len(one.seconds) :], strict=True))
             print("  planning {:.2f} s, loading {:.2f}, validating {:.2f}".format(*steps))
             if one.p99_ms:
-                text = (
-                    "  victim's p99: {:.1f} ms idle, {:.1f} beside clients, {:.1f} with refreshes"
-                )
+                text = "  victim's p99: {:.1f} ms idle, {:.1f} with clients, {:.1f} with refreshes"
                 print(text.format(*one.p99_ms), flush=True)
     return measured
 
 
-def holds(what: str, ratio: float, limit: float | None) -> bool:
-    is_held = limit is None or ratio <= limit
-    verdict = f"<= {limit}  {'ok' if is_held else 'MISSED'}" if limit else ""
-    print(f"{what:36} {ratio:5.2f}  {verdict}")
-    return is_held
+def check_limit(label: str, ratio: float, limit: float | None) -> bool:
+    passed = limit is None or ratio <= limit
+    verdict = f"<= {limit}  {'ok' if passed else 'MISSED'}" if limit else ""
+    print(f"{label:36} {ratio:5.2f}  {verdict}")
+    return passed
 
 
 def main() -> int:
@@ -222,24 +227,24 @@ def main() -> int:
     parser.add_argument("--before", type=lambda tree: Path(tree).resolve(), metavar="OTHER_TREE")
     parser.add_argument("--change", choices=("append", "rewrite"), default="append")
     parser.add_argument("--rows", type=int, default=6_000_000)
-    parser.add_argument("--seconds", type=float, default=60.0, help="of each measurement")
+    parser.add_argument("--seconds", type=float, default=60.0, help="duration of each measurement")
     options = parser.parse_args()
     if set(options.parts) - set(PARTS):
-        parser.error(f"the parts are: {', '.join(PARTS)}")
+        parser.error(f"PART must be one of: {', '.join(PARTS)}.")
     print(f"load average {os.getloadavg()[0]:.1f} on {os.cpu_count()} cores")
     with tempfile.TemporaryDirectory() as directory:
         facts = write_facts(Path(directory), options.rows, 0)
         this = measure("this", HERE, facts, options)
         before = measure("before", options.before, facts, options) if options.before else {}
-    held = []
+    checks = []
     for part, one in this.items():
         if before:
             ratio = statistics.median(one.seconds) / statistics.median(before[part].seconds)
-            held.append(holds(f"{part}: time against before", ratio, AT_MOST[part]))
+            checks.append(check_limit(f"{part}: time / --before", ratio, MAX_TIME_RATIO[part]))
         if one.p99_ms:
             ratio = one.p99_ms[2] / one.p99_ms[0]
-            held.append(holds(f"{part}: victim's p99 against idle", ratio, VICTIM_AT_MOST))
-    return 0 if all(held) else 1
+            checks.append(check_limit(f"{part}: victim's p99 / idle", ratio, MAX_VICTIM_RATIO))
+    return 0 if all(checks) else 1
 
 
 if __name__ == "__main__":

@@ -1,20 +1,21 @@
-"""Residency by benefit against LRU, LFU and GDSF at equal bytes, and against the offline bound.
+"""Compare benefit-based residency with LRU, LFU, GDSF and an offline bound at equal memory.
 
     python benchmarks/residency.py [--days 2] [--seed 1] [--memory 0.2] [--trace NAME] [--alike]
 
-Traces of reads are replayed on virtual time, so the machine's load does not matter. The figure is
-the time that reads from memory saved, as a part of the bound: the fractional knapsack, solved anew
-for every hour by one who knows that hour's reads and moves shards for nothing.
+Read traces are replayed in virtual time, so machine load does not matter. The score is the time
+saved by reading from memory, as a fraction of the bound. The bound is a fractional knapsack that is
+solved for each hour with full knowledge of that hour's reads and no cost for moving shards.
 
-Ours is the master's code with its default settings. It hears of reads one interval late, learns
-costs from noisy timings, and a shard that it admits serves one interval after its victims left.
-The others have it easier: they act on every read, load in no time, and GDSF knows the true costs.
-LFU remembers the counts of shards that are not in memory, and admits none below its victims.
-GDSF ages at every miss, GDSF-2 only when it evicts.
-"Net" takes the time of the loads off what was saved; the limits are on the figure before that.
+The policy "ours" is the master's code with default settings. It receives read statistics one
+interval late and learns costs from noisy timings, and an admitted shard becomes available one
+interval after its victims are evicted. The other policies have advantages: they act on every read
+and load instantly, and GDSF knows the true costs. LFU retains the counts of shards that are not in
+memory and never admits a shard with a lower count than its victims. GDSF ages on every miss, and
+GDSF-2 only on eviction.
 
-Exit code 1 if ours does not beat all of them, stays below 90 % of the bound, or loads more in some
-hour than its turnover allows.
+The column "net" subtracts the load time from the time saved. The limits apply to "saved". The exit
+status is 1 if "ours" does not beat all other policies, is below 90% of the bound, or loads more in
+any hour than its turnover limit allows.
 """
 
 from __future__ import annotations
@@ -36,7 +37,7 @@ from accel_dask.scheduler_plugin.benefit.heat import NO_HEAT
 from accel_dask.scheduler_plugin.benefit.policy import Room, Shard, Turnover, decide
 from accel_dask.scheduler_plugin.benefit.worth import with_reports, worths
 
-OF_BOUND = 0.9
+MIN_FRACTION_OF_BOUND = 0.9
 SETTINGS = MasterSettings()
 STEPS_PER_HOUR = round(3600 / SETTINGS.residency_seconds)
 READS_PER_HOUR = 3600
@@ -44,8 +45,10 @@ WARM_UP_HOURS = 2
 SHARDS_PER_DATASET = 100
 HOT_MS_PER_MIB, LOAD_MS_PER_MIB = 0.5, 30.0
 DATASETS = ((2.0, 0.75), (3.0, 1.2), (6.0, 0.6), (12.0, 0.9))
-"""Milliseconds for a MiB read cold, from a local disk to a far object store; and bytes in memory
-for a byte of the source."""
+"""The cold-read milliseconds per MiB and the memory bytes per source byte of each dataset.
+
+The costs range from a local disk to a remote object store.
+"""
 HOST = WorkerId("host")
 
 Steps = list[list[int]]
@@ -67,7 +70,7 @@ class Item(NamedTuple):
 
 @dataclass
 class Score:
-    """By hour."""
+    """The totals of one policy, by hour."""
 
     saved_ms: Counter[int] = field(default_factory=Counter)
     load_ms: Counter[int] = field(default_factory=Counter)
@@ -81,68 +84,71 @@ class Score:
         self.loaded_bytes[step // STEPS_PER_HOUR] += item.size_bytes
 
 
-def make_items(draw: random.Random, *, alike: bool) -> list[Item]:
+def make_items(rng: random.Random, *, alike: bool) -> list[Item]:
     items = []
     for dataset, costs in enumerate(DATASETS):
         cold, growth = DATASETS[1] if alike else costs
         for _ in range(SHARDS_PER_DATASET):
-            mib = 64 * 2 ** draw.uniform(-2, 1)
+            mib = 64 * 2 ** rng.uniform(-2, 1)
             times = (mib * rate for rate in (HOT_MS_PER_MIB, cold, LOAD_MS_PER_MIB + cold))
             items.append(Item(dataset, int(mib * MIB), int(mib * growth * MIB), *times))
     return items
 
 
-# -- traces
+# Traces
 
 
-def popularity(draw: random.Random, count: int) -> list[float]:
-    return draw.sample([1 / rank**0.9 for rank in range(1, count + 1)], count)
+def popularity(rng: random.Random, count: int) -> list[float]:
+    return rng.sample([1 / rank**0.9 for rank in range(1, count + 1)], count)
 
 
-def reads(draw: random.Random, weights: list[float], load: float = 1.0) -> list[int]:
-    count = int(load * READS_PER_HOUR / STEPS_PER_HOUR + draw.random())
-    return draw.choices(range(len(weights)), weights, k=count)
+def reads(rng: random.Random, weights: list[float], load: float = 1.0) -> list[int]:
+    count = int(load * READS_PER_HOUR / STEPS_PER_HOUR + rng.random())
+    return rng.choices(range(len(weights)), weights, k=count)
 
 
-def zipf(draw: random.Random, count: int) -> Iterator[list[int]]:
-    """The same favourites for ever."""
-    weights = popularity(draw, count)
+def zipf(rng: random.Random, count: int) -> Iterator[list[int]]:
+    """Yield reads with a fixed Zipf popularity."""
+    weights = popularity(rng, count)
     while True:
-        yield reads(draw, weights)
+        yield reads(rng, weights)
 
 
-def scans(draw: random.Random, count: int) -> Iterator[list[int]]:
-    """Zipf, and about ten times an hour somebody reads all of a dataset."""
-    for step in zipf(draw, count):
-        if draw.random() < 10 / STEPS_PER_HOUR:
-            first = draw.randrange(0, count, SHARDS_PER_DATASET)
+def scans(rng: random.Random, count: int) -> Iterator[list[int]]:
+    """Yield Zipf reads plus about ten full scans of a dataset per hour."""
+    for step in zipf(rng, count):
+        if rng.random() < 10 / STEPS_PER_HOUR:
+            first = rng.randrange(0, count, SHARDS_PER_DATASET)
             step.extend(range(first, first + SHARDS_PER_DATASET))
         yield step
 
 
-def shifting(draw: random.Random, count: int) -> Iterator[list[int]]:
-    """Wholly new favourites every six hours."""
+def shifting(rng: random.Random, count: int) -> Iterator[list[int]]:
+    """Yield Zipf reads whose popularity is reshuffled every six hours."""
     while True:
-        weights = popularity(draw, count)
+        weights = popularity(rng, count)
         for _ in range(6 * STEPS_PER_HOUR):
-            yield reads(draw, weights)
+            yield reads(rng, weights)
 
 
-def daily(draw: random.Random, count: int) -> Iterator[list[int]]:
-    """People by day, and jobs with other favourites and a third of the reads by night."""
-    people, jobs = popularity(draw, count), popularity(draw, count)
+def daily(rng: random.Random, count: int) -> Iterator[list[int]]:
+    """Yield interactive reads by day, and batch reads at a third of that rate by night.
+
+    The two workloads have different popular items.
+    """
+    people, jobs = popularity(rng, count), popularity(rng, count)
     while True:
         for step in range(24 * STEPS_PER_HOUR):
             sun = -math.cos(2 * math.pi * step / (24 * STEPS_PER_HOUR))
             awake = min(1.0, max(0.0, 0.5 + 2 * sun))
-            both = reads(draw, people, 1.5 * awake) + reads(draw, jobs, 0.5 * (1 - awake))
-            yield draw.sample(both, len(both))
+            both = reads(rng, people, 1.5 * awake) + reads(rng, jobs, 0.5 * (1 - awake))
+            yield rng.sample(both, len(both))
 
 
 TRACES = {trace.__name__: trace for trace in (zipf, scans, shifting, daily)}
 
 
-# -- policies
+# Policies
 
 
 def by_benefit(items: list[Item], steps: Steps, memory: int) -> Score:
@@ -205,38 +211,38 @@ def new_ledger(items: list[Item], dataset: int) -> DatasetLedger:
 
 
 def on_demand(kind: str) -> Callable[[list[Item], Steps, int], Score]:
-    """A cache that evicts the items of least priority, unless the new one has less than they."""
+    """Return a policy that evicts the lowest-priority items if the new item outranks them."""
 
     def run(items: list[Item], steps: Steps, memory: int) -> Score:
         score, free, inflation = Score(), memory, 0.0
         counts: Counter[int] = Counter()
-        held: dict[int, float] = {}
+        cached: dict[int, float] = {}
         every = ((step, number) for step, read in enumerate(steps) for number in read)
         for tick, (step, number) in enumerate(every):
             item = items[number]
-            counts[number] = 1 + (counts[number] if number in held or kind == "LFU" else 0)
+            counts[number] = 1 + (counts[number] if number in cached or kind == "LFU" else 0)
             greedy = inflation + counts[number] * item.saved_ms / item.size_bytes
             priority = {
                 "LRU": tick,
                 "LFU": counts[number],
             }.get(kind, greedy)
-            if number in held:
+            if number in cached:
                 score.hit(step, item)
-                held[number] = priority
+                cached[number] = priority
                 continue
             victims, room = [], free
-            for other in sorted(held, key=held.__getitem__):
-                if room >= item.size_bytes or held[other] >= priority:
+            for other in sorted(cached, key=cached.__getitem__):
+                if room >= item.size_bytes or cached[other] >= priority:
                     break
                 victims.append(other)
                 room += items[other].size_bytes
             if room < item.size_bytes:
-                if kind == "GDSF":  # it is its own victim
-                    inflation = min(greedy, *held.values())
+                if kind == "GDSF":  # The new item counts as evicted.
+                    inflation = min(greedy, *cached.values())
                 continue
             for victim in victims:
-                inflation = held.pop(victim)
-            held[number], free = priority, room - item.size_bytes
+                inflation = cached.pop(victim)
+            cached[number], free = priority, room - item.size_bytes
             score.load(step, item)
         return score
 
@@ -259,35 +265,35 @@ def bound_ms(items: list[Item], hour: Steps, memory: int) -> float:
 
 
 def compare(name: str, options: argparse.Namespace) -> bool:
-    """Print one trace's figures; whether the limits hold."""
-    draw = random.Random(f"{name} {options.seed}")
-    items = make_items(draw, alike=options.alike)
+    """Print the scores for one trace and return whether the limits are met."""
+    rng = random.Random(f"{name} {options.seed}")
+    items = make_items(rng, alike=options.alike)
     memory = int(options.memory * sum(item.size_bytes for item in items))
     hours = range(WARM_UP_HOURS, WARM_UP_HOURS + round(24 * options.days))
-    trace = TRACES[name](draw, len(items))
+    trace = TRACES[name](rng, len(items))
     steps = [next(trace) for _ in range(hours.stop * STEPS_PER_HOUR)]
     bound = sum(
         bound_ms(items, steps[hour * STEPS_PER_HOUR :][:STEPS_PER_HOUR], memory) for hour in hours
     )
-    saved, most = {}, {}
+    saved, peak = {}, {}
     for policy, run in POLICIES.items():
         score = run(items, steps, memory)
         saved[policy] = sum(score.saved_ms[hour] for hour in hours) / bound
         net = saved[policy] - sum(score.load_ms[hour] for hour in hours) / bound
         loaded = [score.loaded_bytes[hour] / memory for hour in hours]
-        most[policy] = max(loaded)
+        peak[policy] = max(loaded)
         print(
             f"{name:9} {policy:6} {saved[policy]:7.1%} {net:8.1%} "
-            f"{sum(loaded) / len(loaded):12.2f} {most[policy]:8.2f}"
+            f"{sum(loaded) / len(loaded):12.2f} {peak[policy]:8.2f}"
         )
     ours = saved.pop("ours")
     limits = {
         "beats the others": ours > max(saved.values()),
-        f"{OF_BOUND:.0%} of the bound": ours >= OF_BOUND,
+        f"{MIN_FRACTION_OF_BOUND:.0%} of the bound": ours >= MIN_FRACTION_OF_BOUND,
         # The bucket may be full when an hour begins.
-        "loads bounded": most["ours"] <= 2 * SETTINGS.turnover_per_hour,
+        "loads bounded": peak["ours"] <= 2 * SETTINGS.turnover_per_hour,
     }
-    print("; ".join(f"{limit}: {'kept' if kept else 'MISSED'}" for limit, kept in limits.items()))
+    print("; ".join(f"{limit}: {'ok' if passed else 'MISSED'}" for limit, passed in limits.items()))
     return all(limits.values())
 
 
@@ -295,14 +301,16 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--days", type=float, default=2)
     parser.add_argument("--seed", type=int, default=1)
-    parser.add_argument("--memory", type=float, default=0.2, help="as a part of all shards")
+    parser.add_argument(
+        "--memory", type=float, default=0.2, help="memory as a fraction of all shards"
+    )
     parser.add_argument("--trace", choices=TRACES, action="append")
-    parser.add_argument("--alike", action="store_true", help="all datasets cost the same")
+    parser.add_argument("--alike", action="store_true", help="give all datasets the same costs")
     options = parser.parse_args()
-    print("saved: of the bound; loaded: times the memory")
-    print(f"{'trace':9} {'policy':6} {'saved':>7} {'net':>8} {'loaded/hour':>12} {'at most':>8}")
-    kept = [compare(name, options) for name in options.trace or TRACES]
-    return 0 if all(kept) else 1
+    print("saved: fraction of the bound; loaded: multiples of the memory size")
+    print(f"{'trace':9} {'policy':6} {'saved':>7} {'net':>8} {'loaded/hour':>12} {'peak':>8}")
+    passed = [compare(name, options) for name in options.trace or TRACES]
+    return 0 if all(passed) else 1
 
 
 if __name__ == "__main__":

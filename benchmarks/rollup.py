@@ -1,11 +1,11 @@
-"""The same dashboard with and without rollups, on TPC-H.
+"""Compare the same TPC-H dashboard with and without rollups.
 
     python benchmarks/rollup.py [--scale 1] [--rounds 30]
 
-Two tenants on one host hold the same tables, one of them with rollups. Each query is asked of both
-turn by turn, with new dates each time; the answers are compared, and receipts must say that the
-rollup was read. Prints P50 and P95 of both, the rows that the plan bounds, and the size of the
-shard files.
+Two tenants on one host have the same tables, and one of them also has rollups. Each query runs
+alternately for both tenants, with new dates each time. The results must be equal, and the receipts
+must show that the rollup was read. The output shows P50 and P95, the plan's upper bound on scanned
+rows, and the size of the shard files.
 """
 
 from __future__ import annotations
@@ -70,8 +70,8 @@ QUERIES: Final = {
 
 
 @contextmanager
-def on_a_cluster(scale: float) -> Iterator[tuple[LocalAccelCluster, dict[str, str]]]:
-    """And the tenants' tokens."""
+def start_cluster(scale: float) -> Iterator[tuple[LocalAccelCluster, dict[str, str]]]:
+    """Start a cluster with both tenants, and yield it with the tenants' tokens."""
     tokens = {}
     with LocalAccelCluster(LocalOptions(workers=1)) as cluster:
         for tenant in (PLAIN, ROLLED):
@@ -99,19 +99,19 @@ def file_bytes(cluster: LocalAccelCluster, tenant: str) -> int:
 
 def measure(
     name: str,
-    asks: dict[str, Callable[[str], pa.Table]],
+    runners: dict[str, Callable[[str], pa.Table]],
     sessions: dict[str, GatewayActions],
     rounds: int,
 ) -> None:
-    draw = random.Random(name)
-    taken: dict[str, list[float]] = {tenant: [] for tenant in asks}
+    rng = random.Random(name)
+    taken: dict[str, list[float]] = {tenant: [] for tenant in runners}
     for number in range(rounds + 2):
-        day = date(1992, 3, 1) + timedelta(days=draw.randrange(1800))
+        day = date(1992, 3, 1) + timedelta(days=rng.randrange(1800))
         sql = QUERIES[name].format(day=day)
         found = {}
-        for tenant, ask in asks.items():
+        for tenant, run_query in runners.items():
             started = time.perf_counter()
-            table = ask(sql)
+            table = run_query(sql)
             if number >= 2:
                 taken[tenant].append((time.perf_counter() - started) * 1000)
             found[tenant] = to_answer(table)
@@ -124,13 +124,13 @@ def measure(
         is_rolled = bool(receipt["datasets"][0]["rollup"])
         assert is_rolled == (tenant == ROLLED), receipt["reason"]
         rows[tenant] = receipt["verdict"].split("scans at most ")[1].split(" rows")[0]
-    told = "  ".join(
+    summary = "  ".join(
         f"{tenant} {statistics.median(times):7.2f} {statistics.quantiles(times, n=20)[-1]:7.2f} ms "
         f"({rows[tenant]} rows)"
         for tenant, times in taken.items()
     )
     ratio = statistics.median(taken[PLAIN]) / statistics.median(taken[ROLLED])
-    print(f"{name:24} {told}  {ratio:5.1f} times as fast")
+    print(f"{name:24} {summary}  {ratio:5.1f} times as fast")
 
 
 def main() -> None:
@@ -139,15 +139,15 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=30)
     arguments = parser.parse_args()
     with ExitStack() as stack:
-        cluster, tokens = stack.enter_context(on_a_cluster(arguments.scale))
+        cluster, tokens = stack.enter_context(start_cluster(arguments.scale))
         url = cluster.gateway_urls[0]
-        asks, sessions = {}, {}
+        runners, sessions = {}, {}
         for tenant, token in tokens.items():
-            asks[tenant] = stack.enter_context(asks_flight(cluster, tenant, token))
+            runners[tenant] = stack.enter_context(asks_flight(cluster, tenant, token))
             sessions[tenant] = stack.enter_context(GatewayActions(url, tenant, token))
         print(f"scale {arguments.scale:g}, {arguments.rounds} rounds; P50 and P95")
         for name in QUERIES:
-            measure(name, asks, sessions, arguments.rounds)
+            measure(name, runners, sessions, arguments.rounds)
 
 
 if __name__ == "__main__":

@@ -1,13 +1,14 @@
-"""Ten clients who ask for more than there are places for, and what becomes of them.
+"""Overload a tenant's concurrency limit and check that the cluster degrades and recovers cleanly.
 
     python benchmarks/storm.py [--seconds 60] [--rows 2000000] [--clients 10] [--gateways 2]
 
-A whole cluster on this machine. A mix in the manner of ClickBench (aggregations, top-n, groups of
-high cardinality, LIKE, heavy scans) over one table of web hits, asked in a closed loop: first by as
-many clients as the tenant has places, then by `--clients` at once, then again as at first. Who is
-refused comes back when he is told to. Every answer is compared with DuckDB's. Exits with 1 if any
-answer is wrong, an error is not a typed refusal, a query hangs, or the
-throughput afterwards is not what it was before.
+Closed-loop clients run a ClickBench-like mix (aggregations, top-n, high-cardinality groups, LIKE,
+heavy scans) over one table of web hits on a local cluster. The first and last phases use as many
+clients as the tenant's concurrency limit, and the middle phase uses `--clients`. A rejected client
+retries after the delay given in the error. Every result is compared with DuckDB's.
+
+The exit status is 1 if a result is wrong, an error is not a typed rejection, a query hangs, or
+throughput does not recover.
 """
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ from typing import Final
 sys.path.insert(0, str(Path(__file__).resolve().parent.parent / "tests" / "support"))
 
 import duckdb
-from answers import Answer, difference, to_answer
+from expected_results import Answer, difference, to_answer
 from pyarrow import flight
 
 from accel_dask.errors import AccelError, ResourceExhausted
@@ -51,8 +52,8 @@ QUOTA: Final = Quota(
     max_cpu_ms=60_000,
 )
 HANG_SECONDS: Final = QUOTA.deadline_ms / 1000 + 5
-AFTER_AT_LEAST: Final = 0.7
-"""Of the throughput before. Other work on a shared machine moves it as well."""
+MIN_RECOVERY_RATIO: Final = 0.7
+"""The minimum ratio of throughput after the storm to before, with a margin for machine load."""
 MIX: Final = (
     "SELECT count(*) FROM hits WHERE adv <> 0",
     "SELECT sum(adv), count(*), avg(width) FROM hits",
@@ -89,8 +90,8 @@ MIX: Final = (
 
 
 @dataclass
-class Seen:
-    """What the clients of one phase have seen."""
+class PhaseStats:
+    """The outcomes that the clients observed in one phase."""
 
     served: int = 0
     refused: Counter[str] = field(default_factory=Counter)
@@ -107,50 +108,52 @@ class Seen:
 
 
 class Client:
-    """Asks one after the other."""
+    """A closed-loop client."""
 
-    def __init__(self, url: str, token: str, expected: dict[str, Answer], seen: Seen, seed: int):
-        self.asked_at = 0.0
-        """Monotonic seconds; 0: nothing is under way."""
+    def __init__(
+        self, url: str, token: str, expected: dict[str, Answer], stats: PhaseStats, seed: int
+    ):
+        self.started_at = 0.0
+        """The start of the running query in monotonic seconds, or 0 if no query is running."""
         self._client = flight.FlightClient(url)
         header = self._client.authenticate_basic_token(TENANT, token)
         self._options = flight.FlightCallOptions(headers=[header])
         self._expected = expected
-        self._seen = seen
+        self._stats = stats
         self._random = random.Random(seed)
 
     def run(self, until: float) -> None:
         while time.monotonic() < until:
             sql = self._random.choice(MIX)
-            pause = self._ask(sql)
+            pause = self._query(sql)
             if pause:
                 time.sleep(min(pause, max(until - time.monotonic(), 0.0)))
 
-    def _ask(self, sql: str) -> float:
-        """Seconds after which to come back."""
-        seen = self._seen
-        self.asked_at = started = time.monotonic()
+    def _query(self, sql: str) -> float:
+        """Run one query and return the seconds to wait before the next."""
+        stats = self._stats
+        self.started_at = started = time.monotonic()
         command = messages.wrap(messages.new("CommandStatementQuery", query=sql))
         try:
             found = self._client.do_get(flight.Ticket(command), self._options).read_all()
         except FLIGHT_FAILURES as error:
             return self._failed(sql, from_flight(error))
         finally:
-            self.asked_at = 0.0
+            self.started_at = 0.0
         wrong = difference(self._expected[sql], to_answer(found))
-        with seen.lock:
-            seen.served += 1
-            seen.seconds.append(time.monotonic() - started)
+        with stats.lock:
+            stats.served += 1
+            stats.seconds.append(time.monotonic() - started)
             if wrong:
-                seen.wrong.append(f"{sql}: {wrong}")
+                stats.wrong.append(f"{sql}: {wrong}")
         return 0.0
 
     def _failed(self, sql: str, error: AccelError) -> float:
-        with self._seen.lock:
+        with self._stats.lock:
             if isinstance(error, ResourceExhausted) and error.retry_after_ms:
-                self._seen.refused[error.code] += 1
+                self._stats.refused[error.code] += 1
                 return error.retry_after_ms / 1000
-            self._seen.unexplained[f"{error.code}: {error} ({sql[:60]})"] += 1
+            self._stats.unexplained[f"{error.code}: {error} ({sql[:60]})"] += 1
         return 0.1
 
 
@@ -160,32 +163,32 @@ def phase(
     expected: dict[str, Answer],
     clients: int,
     seconds: float,
-) -> Seen:
-    seen = Seen()
+) -> PhaseStats:
+    stats = PhaseStats()
     urls = cluster.gateway_urls
-    asking = [Client(urls[i % len(urls)], token, expected, seen, i) for i in range(clients)]
+    workers = [Client(urls[i % len(urls)], token, expected, stats, i) for i in range(clients)]
     started = time.monotonic()
     until = started + seconds
     threads = [
         threading.Thread(target=one.run, args=(until,), name=f"client-{i}", daemon=True)
-        for i, one in enumerate(asking)
+        for i, one in enumerate(workers)
     ]
     for thread in threads:
         thread.start()
-    give_up_at = until + HANG_SECONDS
+    deadline = until + HANG_SECONDS
     for thread in threads:
-        thread.join(max(give_up_at - time.monotonic(), 0.0))
-    seen.elapsed_seconds = time.monotonic() - started
-    seen.hangs = sum(thread.is_alive() for thread in threads)
-    seen.hangs += sum(took > HANG_SECONDS for took in seen.seconds)
-    return seen
+        thread.join(max(deadline - time.monotonic(), 0.0))
+    stats.elapsed_seconds = time.monotonic() - started
+    stats.hangs = sum(thread.is_alive() for thread in threads)
+    stats.hangs += sum(took > HANG_SECONDS for took in stats.seconds)
+    return stats
 
 
 def write_hits(directory: Path, rows: int) -> None:
-    engine = duckdb.connect()
-    engine.execute("SELECT setseed(0.42)")
+    connection = duckdb.connect()
+    connection.execute("SELECT setseed(0.42)")
     for part in range(4):
-        engine.execute(
+        connection.execute(
             f"""
             COPY (
                 SELECT {part} * 25 + (i % 25) AS region, (i * 7919 + {part}) % 300000 AS user_id,
@@ -198,49 +201,50 @@ def write_hits(directory: Path, rows: int) -> None:
             ) TO '{directory}/hits-{part}.parquet' (ROW_GROUP_SIZE 100000)
             """
         )
-    engine.close()
+    connection.close()
 
 
-def answers(directory: Path) -> dict[str, Answer]:
-    with duckdb.connect() as engine:
-        engine.execute(f"CREATE VIEW hits AS FROM '{directory}/*.parquet'")
-        return {sql: to_answer(engine.sql(sql).to_arrow_table()) for sql in MIX}
+def expected_results(directory: Path) -> dict[str, Answer]:
+    with duckdb.connect() as connection:
+        connection.execute(f"CREATE VIEW hits AS FROM '{directory}/*.parquet'")
+        return {sql: to_answer(connection.sql(sql).to_arrow_table()) for sql in MIX}
 
 
-def show(name: str, seen: Seen) -> None:
-    times = sorted(seen.seconds) or [0.0]
+def show(name: str, stats: PhaseStats) -> None:
+    times = sorted(stats.seconds) or [0.0]
     print(
-        f"{name:10} {seen.served:7} {seen.per_second:9.1f} "
+        f"{name:10} {stats.served:7} {stats.per_second:9.1f} "
         f"{statistics.median(times) * 1000:8.0f} {times[int(0.99 * (len(times) - 1))] * 1000:8.0f} "
-        f"{seen.refused.total():8} {seen.unexplained.total():11} {len(seen.wrong):6} {seen.hangs:6}"
+        f"{stats.refused.total():8} {stats.unexplained.total():11} "
+        f"{len(stats.wrong):6} {stats.hangs:6}"
     )
 
 
-def judge(before: Seen, storm: Seen, after: Seen) -> list[str]:
-    """What is broken."""
-    broken = []
-    for name, seen in (("before", before), ("storm", storm), ("after", after)):
-        broken += [f"{name}: {n} x {text}" for text, n in seen.unexplained.most_common(5)]
-        broken += [f"{name}: wrong answer: {text}" for text in seen.wrong[:3]]
-        if seen.hangs:
-            broken.append(f"{name}: {seen.hangs} queries hang")
+def find_failures(before: PhaseStats, storm: PhaseStats, after: PhaseStats) -> list[str]:
+    """Return a description of each failed check."""
+    failures = []
+    for name, stats in (("before", before), ("storm", storm), ("after", after)):
+        failures += [f"{name}: {n} x {text}" for text, n in stats.unexplained.most_common(5)]
+        failures += [f"{name}: wrong result: {text}" for text in stats.wrong[:3]]
+        if stats.hangs:
+            failures.append(f"{name}: {stats.hangs} queries hung")
     if not storm.refused:
-        broken.append("nobody was refused: this was no storm")
+        failures.append("no query was rejected, so the tenant was not overloaded")
     if not storm.served:
-        broken.append("nobody was served in the storm")
-    if after.per_second < AFTER_AT_LEAST * before.per_second:
-        broken.append(
-            f"throughput after the storm is {after.per_second / before.per_second:.2f} of that "
-            f"before; at least {AFTER_AT_LEAST} is wanted"
+        failures.append("no query succeeded during the storm")
+    if after.per_second < MIN_RECOVERY_RATIO * before.per_second:
+        failures.append(
+            f"throughput after the storm is {after.per_second / before.per_second:.2f} x the "
+            f"throughput before (minimum {MIN_RECOVERY_RATIO})"
         )
-    return broken
+    return failures
 
 
 def run(options: argparse.Namespace) -> int:
     with tempfile.TemporaryDirectory(prefix="accel-storm-") as name:
         directory = Path(name)
         write_hits(directory, options.rows)
-        expected = answers(directory)
+        expected = expected_results(directory)
         with LocalAccelCluster(LocalOptions(gateways=options.gateways)) as cluster:
             token = cluster.create_tenant(TENANT, QUOTA)
             source = SourceSpec(connector="parquet", options=(("path", str(directory)),))
@@ -248,7 +252,7 @@ def run(options: argparse.Namespace) -> int:
             cluster.publish(TENANT, "hits", timeout_seconds=300)
             cluster.wait_routed()
             calm = max(options.seconds / 4, 5.0)
-            phase(cluster, token, expected, 1, 2.0)  # plans are made, memory is touched
+            phase(cluster, token, expected, 1, 2.0)  # Warm up the plan cache and memory.
             print(
                 f"{'':10} {'served':>7} {'per sec':>9} {'p50 ms':>8} {'p99 ms':>8} {'refused':>8} "
                 f"{'unexplained':>11} {'wrong':>6} {'hangs':>6}"
@@ -260,10 +264,10 @@ def run(options: argparse.Namespace) -> int:
             after = phase(cluster, token, expected, CONCURRENCY, calm)
             show("after", after)
             print(f"refused in the storm: {dict(storm.refused)}")
-    broken = judge(before, storm, after)
-    for line in broken:
-        print(f"BROKEN  {line}")
-    return 1 if broken else 0
+    failures = find_failures(before, storm, after)
+    for line in failures:
+        print(f"FAILED  {line}")
+    return 1 if failures else 0
 
 
 def main() -> int:
@@ -274,7 +278,7 @@ def main() -> int:
     parser.add_argument("--gateways", type=int, default=2)
     options = parser.parse_args()
     load = os.getloadavg()[0]
-    print(f"load before: {load:.1f} on {os.cpu_count()} cores")
+    print(f"load average {load:.1f} on {os.cpu_count()} cores")
     return run(options)
 
 

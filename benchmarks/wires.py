@@ -1,16 +1,16 @@
-"""What each protocol costs, beside other servers that speak it.
+"""Compare the cost of each wire protocol with other servers that implement it.
 
     python benchmarks/wires.py [PART ...] [--before OTHER_TREE]
 
-    small    what the gateway and the wire add to a small query over ADBC's DBAPI, beside a server
-             that does nothing and, with --before, another version (its environment in `.venv`)
-    roapi    twelve dashboard queries on TPC-H beside RoAPI's Flight SQL, at 1, 8 and 32 clients
-    rows     100,000 rows of 7 columns beside PostgreSQL and MariaDB, with the same clients
-    idle     the memory of 1,000 sessions at rest
-    slow     100 MB read at 1 MB/s over each protocol, and others' latency meanwhile
-    huge     others' latency while those 100 MB are read at full speed
+    small    overhead of a small query through ADBC's DBAPI, compared with a no-op server and,
+             with --before, with another checkout that has its own `.venv`
+    roapi    twelve TPC-H dashboard queries compared with RoAPI's Flight SQL, at 1, 8 and 32 clients
+    rows     100,000 rows of 7 columns compared with PostgreSQL and MariaDB, with the same clients
+    idle     memory of 1,000 idle sessions
+    slow     latency of other clients while 100 MB is read at 1 MB/s over each protocol
+    huge     latency of other clients while the same 100 MB is read at full speed
 
-Exits with 1 when a limit is missed.
+The exit status is 1 if a limit is missed.
 """
 
 from __future__ import annotations
@@ -62,20 +62,20 @@ from accel_dask.model.tenant import MIB
 from flightsql_gateway.protocols.flight_sql import messages
 
 PROTOCOLS: Final = ("flight", "postgres", "mysql")
-SEVEN: Final = {
+ROW_COLUMNS: Final = {
     "l_orderkey": "BIGINT", "l_linenumber": "INT", "l_quantity": "DECIMAL(15,2)",
     "l_extendedprice": "DECIMAL(15,2)", "l_shipdate": "DATE", "l_shipmode": "TEXT",
     "l_comment": "TEXT",
 }  # fmt: skip
 LOOKUP: Final = "SELECT s_name FROM supplier WHERE s_suppkey = 7"
 
-Figures = Iterator[tuple[str, float, float | None]]
-"""What was measured, its value, and the most that it may be."""
+Measurements = Iterator[tuple[str, float, float | None]]
+"""Tuples of label, value and upper limit."""
 
 
 @dataclass(frozen=True)
 class Site:
-    """A cluster with TPC-H at scale 1 and all protocols, and a DuckDB with the same tables."""
+    """A cluster with all protocols and TPC-H at scale 1, and a DuckDB with the same tables."""
 
     cluster: LocalAccelCluster
     token: str
@@ -101,7 +101,7 @@ def adbc(url: str, **login: str) -> Any:
     return dbapi.connect(url, db_kwargs=login, autocommit=True)
 
 
-def fetched(connection: Any, sql: str) -> Any:
+def fetch_all(connection: Any, sql: str) -> Any:
     with connection.cursor() as cursor:
         cursor.execute(sql)
         return cursor.fetch_arrow_table() if isinstance(cursor, dbapi.Cursor) else cursor.fetchall()
@@ -113,17 +113,19 @@ def milliseconds(work: Callable[[], object]) -> float:
     return (time.perf_counter() - started) * 1000
 
 
-def in_turns(asked: Mapping[str, Callable[[str], object]], texts: list[str]) -> dict[str, float]:
-    """Median milliseconds of each."""
-    times: dict[str, list[float]] = {name: [] for name in asked}
-    for sql, order in zip(texts, itertools.cycle(itertools.permutations(asked))):
+def interleaved_medians(
+    targets: Mapping[str, Callable[[str], object]], statements: list[str]
+) -> dict[str, float]:
+    """Run the statements on all targets, interleaved, and return each target's median ms."""
+    times: dict[str, list[float]] = {name: [] for name in targets}
+    for sql, order in zip(statements, itertools.cycle(itertools.permutations(targets))):
         for name in order:
-            times[name].append(milliseconds(partial(asked[name], sql)))
+            times[name].append(milliseconds(partial(targets[name], sql)))
     return {name: statistics.median(taken) for name, taken in times.items()}
 
 
-class IdleServer(flight.FlightServerBase):
-    """Answers each statement with one ready row: what the driver and gRPC take by themselves."""
+class NoopServer(flight.FlightServerBase):
+    """A server that returns one constant row, to measure the cost of the driver and gRPC alone."""
 
     row = pa.table({"id": [77]})
     prepared = messages.wrap(
@@ -142,49 +144,53 @@ class IdleServer(flight.FlightServerBase):
         return flight.RecordBatchStream(self.row)
 
 
-def serve_idly(port: int) -> None:
-    IdleServer(f"grpc://127.0.0.1:{port}").serve()
+def run_noop_server(port: int) -> None:
+    NoopServer(f"grpc://127.0.0.1:{port}").serve()
 
 
-def listening(pid: int, port: int) -> str:
+def wait_for_url(pid: int, port: int) -> str:
     process = psutil.Process(pid)
     wait_until(lambda: any(c.laddr.port == port for c in process.net_connections()), 120)
     return f"grpc://127.0.0.1:{port}"
 
 
-def small(directory: Path, before: Path | None) -> Figures:
+def small(directory: Path, before: Path | None) -> Measurements:
     with ExitStack() as stack:
-        engine = stack.enter_context(duckdb.connect(directory / f"{make_shard(directory)}.duckdb"))
+        database = stack.enter_context(
+            duckdb.connect(directory / f"{make_shard(directory)}.duckdb")
+        )
         server = multiprocessing.get_context("spawn").Process(
-            target=serve_idly, args=(port := free_port(),)
+            target=run_noop_server, args=(port := free_port(),)
         )
         server.start()
         stack.callback(server.kill)
-        asked = {
-            "engine": lambda sql: engine.sql(sql.replace("sales", "data")).to_arrow_table(),
-            "idle": partial(fetched, stack.enter_context(adbc(listening(server.pid, port)))),
+        targets = {
+            "duckdb": lambda sql: database.sql(sql.replace("sales", "data")).to_arrow_table(),
+            "idle": partial(fetch_all, stack.enter_context(adbc(wait_for_url(server.pid, port)))),
         }
         for name, tree in {"this": HERE, **({"before": before} if before else {})}.items():
             connection = adbc(stack.enter_context(served_by(tree)), username="ann", password=TOKEN)
-            asked[name] = partial(fetched, stack.enter_context(connection))
-        for kind, values in (("the same text", [77] * 960), ("new values", range(1000, 1960))):
-            taken = in_turns(asked, [SQL.replace("77", str(value)) for value in values])
-            added = taken["this"] - taken["engine"]
-            yield f"{kind}: ms added to the engine's {taken['engine']:.2f}", added, None
-            yield f"{kind}: ms of a server that does nothing", taken["idle"], None
+            targets[name] = partial(fetch_all, stack.enter_context(connection))
+        for kind, values in (("same SQL text", [77] * 960), ("new literals", range(1000, 1960))):
+            taken = interleaved_medians(
+                targets, [SQL.replace("77", str(value)) for value in values]
+            )
+            added = taken["this"] - taken["duckdb"]
+            yield f"{kind}: ms added to DuckDB's {taken['duckdb']:.2f}", added, None
+            yield f"{kind}: ms of a no-op server", taken["idle"], None
             if before:
-                earlier = taken["before"] - taken["engine"]
-                yield f"{kind}: added, by the {earlier:.2f} ms before", added / earlier, 0.6
+                earlier = taken["before"] - taken["duckdb"]
+                yield f"{kind}: overhead / {earlier:.2f} ms of --before", added / earlier, 0.6
 
 
 @contextmanager
-def asks(connect: Callable[[], Any]) -> Iterator[Callable[[str], pa.Table]]:
+def query_runner(connect: Callable[[], Any]) -> Iterator[Callable[[str], pa.Table]]:
     with connect() as connection:
-        yield partial(fetched, connection)
+        yield partial(fetch_all, connection)
 
 
 class PlainSql(Literals):
-    """For both servers, what RoAPI takes: no sums of dates and days, and no FILTER."""
+    """Queries rewritten without date arithmetic and FILTER, which RoAPI does not support."""
 
     def sql(self, name: str) -> str:
         return re.sub(
@@ -196,8 +202,8 @@ class PlainSql(Literals):
         )
 
 
-def roapi(site: Site) -> Figures:
-    """RoAPI has the same sorted rows, in memory."""
+def roapi(site: Site) -> Measurements:
+    """Compare dashboard latency with RoAPI, which has the same sorted rows in memory."""
     port = free_port()
     argv = [shutil.which("roapi") or Path(sys.executable).with_name("roapi")]
     argv += [f"--addr-flight-sql=127.0.0.1:{port}", "-a127.0.0.1:0", "-p127.0.0.1:0"]
@@ -208,44 +214,50 @@ def roapi(site: Site) -> Figures:
     with ExitStack() as stack:
         server = stack.enter_context(subprocess.Popen(argv, stderr=subprocess.DEVNULL))
         stack.callback(server.kill)
-        connects = partial(site.connect, "flight"), partial(adbc, listening(server.pid, port))
+        connects = partial(site.connect, "flight"), partial(adbc, wait_for_url(server.pid, port))
         for query, clients in itertools.product(DASHBOARD, (1, 8, 32)):
             medians = []
             for connect in connects:
-                with asks(connect) as ask:
+                with query_runner(connect) as run_query:
                     sql = literals.sql(query)
-                    assert ask(sql).num_rows == len(site.plain.sql(sql)), sql
-                _, times = many_clients(partial(asks, connect), [query], [literals] * clients, 2)
+                    assert run_query(sql).num_rows == len(site.plain.sql(sql)), sql
+                _, times = many_clients(
+                    partial(query_runner, connect), [query], [literals] * clients, 2
+                )
                 medians.append(statistics.median(times))
             ours, theirs = medians
-            yield f"{query}, {clients} at once: {ours:.1f} by {theirs:.1f} ms", ours / theirs, 1
+            yield f"{query}, {clients} clients: {ours:.1f} vs {theirs:.1f} ms", ours / theirs, 1
 
 
-def rows(site: Site) -> Figures:
-    sql = f"SELECT {', '.join(SEVEN)} FROM lineitem LIMIT 100000"
+def rows(site: Site) -> Measurements:
+    sql = f"SELECT {', '.join(ROW_COLUMNS)} FROM lineitem LIMIT 100000"
     table = site.plain.sql(sql).to_arrow_table()
     with closing(PostgresServer()) as postgres, closing(MariaDbServer()) as mariadb:
         postgres.load("lineitem", table)
-        mariadb.load("lineitem", list(SEVEN.items()), site.plain.sql(sql).fetchall())
+        mariadb.load("lineitem", list(ROW_COLUMNS.items()), site.plain.sql(sql).fetchall())
         for protocol, real, limit in (
             ("postgres", psycopg.connect(postgres.uri, user="accel", autocommit=True), 1.5),
             ("mysql", mariadb.connect(), 2),
         ):
             with real, site.connect(protocol) as own:
-                assert len(fetched(own, sql)) == len(fetched(real, sql)) == table.num_rows
-                asked = {"own": partial(fetched, own), "real": partial(fetched, real)}
-                ours, theirs = in_turns(asked, [sql] * 12).values()
-            yield f"{protocol}: {ours:.0f} by the real one's {theirs:.0f} ms", ours / theirs, limit
+                assert len(fetch_all(own, sql)) == len(fetch_all(real, sql)) == table.num_rows
+                targets = {"own": partial(fetch_all, own), "real": partial(fetch_all, real)}
+                ours, theirs = interleaved_medians(targets, [sql] * 12).values()
+            yield (
+                f"{protocol}: {ours:.0f} ms vs {theirs:.0f} ms on the native server",
+                ours / theirs,
+                limit,
+            )
 
 
-def idle(site: Site) -> Figures:
+def idle(site: Site) -> Measurements:
     for protocol in PROTOCOLS:
         gateway = psutil.Process(site.cluster.pids()["gateway-0"])
         with ExitStack() as stack:
-            fetched(stack.enter_context(site.connect(protocol)), LOOKUP)
+            fetch_all(stack.enter_context(site.connect(protocol)), LOOKUP)
             before = gateway.memory_info().rss
             for _ in range(1000):
-                fetched(stack.enter_context(site.connect(protocol)), LOOKUP)
+                fetch_all(stack.enter_context(site.connect(protocol)), LOOKUP)
             yield f"{protocol}: MiB", (gateway.memory_info().rss - before) / MIB, 100
 
 
@@ -256,7 +268,7 @@ WIDE: Final = (
 
 
 def read_slowly(site: Site, protocol: str) -> tuple[int, int]:
-    """The sum of the keys, and the bytes of the texts."""
+    """Read a large result at 1 MB/s and return the sum of its keys and the size of its strings."""
     keys = size = 0
     with site.connect(protocol) as own:
         cursor = own.cursor(pymysql.cursors.SSCursor) if protocol == "mysql" else own.cursor()
@@ -274,7 +286,7 @@ def read_slowly(site: Site, protocol: str) -> tuple[int, int]:
     return keys, size
 
 
-def slow(site: Site) -> Figures:
+def slow(site: Site) -> Measurements:
     [expected] = site.plain.sql(f"SELECT sum(o_orderkey), 3 * sum(len(b)) FROM ({WIDE})").fetchall()
     times: dict[str, list[float]] = {protocol: [] for protocol in PROTOCOLS}
     with ExitStack() as stack, ThreadPoolExecutor() as pool:
@@ -282,32 +294,32 @@ def slow(site: Site) -> Figures:
         readers = {protocol: pool.submit(read_slowly, site, protocol) for protocol in PROTOCOLS}
         while not all(reader.done() for reader in readers.values()):
             for protocol, other in others.items():
-                times[protocol].append(milliseconds(partial(fetched, other, LOOKUP)))
+                times[protocol].append(milliseconds(partial(fetch_all, other, LOOKUP)))
             time.sleep(0.1)
     for protocol, reader in readers.items():
         assert reader.result() == expected
-        yield f"{protocol}: MB that arrived, all of them", reader.result()[1] / 1e6, None
-        yield f"{protocol}: ms of a lookup meanwhile, p99", percentile(times[protocol], 0.99), None
+        yield f"{protocol}: MB received (complete)", reader.result()[1] / 1e6, None
+        yield f"{protocol}: p99 ms of concurrent lookups", percentile(times[protocol], 0.99), None
 
 
 def read_fast(connect: Callable[[], Any]) -> None:
     with connect() as connection:
         for _ in range(5):
-            fetched(connection, WIDE)
+            fetch_all(connection, WIDE)
 
 
-def huge(site: Site) -> Figures:
-    """The reader has a process of its own, so that it does not hold this interpreter."""
+def huge(site: Site) -> Measurements:
+    """Time lookups during a fast read, which runs in another process to avoid sharing the GIL."""
     with ProcessPoolExecutor(1, multiprocessing.get_context("spawn")) as pool:
         pool.submit(int).result()
         for protocol in PROTOCOLS:
             with site.connect(protocol) as other:
                 reader, times = pool.submit(read_fast, site.connector(protocol)), []
                 while not reader.done():
-                    times.append(milliseconds(partial(fetched, other, LOOKUP)))
+                    times.append(milliseconds(partial(fetch_all, other, LOOKUP)))
                     time.sleep(0.01)
             reader.result()
-            yield f"{protocol}: ms of a lookup meanwhile, p99", percentile(times, 0.99), None
+            yield f"{protocol}: p99 ms of concurrent lookups", percentile(times, 0.99), None
 
 
 PARTS: Final = {part.__name__: part for part in (idle, rows, roapi, slow, huge)}
@@ -315,7 +327,7 @@ PARTS: Final = {part.__name__: part for part in (idle, rows, roapi, slow, huge)}
 
 def measure(
     parts: list[str], before: Path | None, directory: Path
-) -> Iterator[tuple[str, Figures]]:
+) -> Iterator[tuple[str, Measurements]]:
     if "small" in parts:
         yield "small", small(directory, before)
     if parts == ["small"]:
@@ -338,17 +350,17 @@ def main() -> int:
     )
     parser.add_argument("parts", nargs="*", default=["small", *PARTS], metavar="PART")
     parser.add_argument("--before", type=lambda tree: Path(tree).resolve(), metavar="OTHER_TREE")
-    given = parser.parse_args()
-    if unknown := set(given.parts) - {"small", *PARTS}:
-        parser.error(f"there is no part {', '.join(unknown)}")
+    args = parser.parse_args()
+    if unknown := set(args.parts) - {"small", *PARTS}:
+        parser.error(f"Unknown PART: {', '.join(unknown)}.")
     resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
     missed = 0
     with tempfile.TemporaryDirectory(prefix="accel-benchmark-", dir="/dev/shm") as directory:
-        for part, figures in measure(given.parts, given.before, Path(directory)):
-            for what, value, limit in figures:
+        for part, measurements in measure(args.parts, args.before, Path(directory)):
+            for label, value, limit in measurements:
                 missed += (is_missed := limit is not None and value > limit)
-                verdict = f"at most {limit}{': MISSED' if is_missed else ''}" if limit else ""
-                print(f"{part:7}{what:64}{value:8.2f}  {verdict}", flush=True)
+                verdict = f"limit {limit}{': MISSED' if is_missed else ''}" if limit else ""
+                print(f"{part:7}{label:64}{value:8.2f}  {verdict}", flush=True)
     return 1 if missed else 0
 
 

@@ -1,14 +1,15 @@
-"""Small queries through two versions of the gateway, in turns: what a change costs.
+"""Compare the latency of small queries through two versions of the gateway.
 
     python scripts/compare_gateways.py OTHER_TREE
     python scripts/compare_gateways.py --without all
 
-Both versions run at once, each with an etcd and an executor of its own, and are asked in turns, so
-that whatever else the machine does strikes both alike. OTHER_TREE is a checkout of the other
-version, with its environment in `.venv`. `--without` takes this version with a speed-up switched
-off (`accel_dask/system/speedups.py`) for the other; `all`: one after the other. Prints medians
-and 99th percentiles in milliseconds, and the other's by this version's: what takes longer there is
-above 1.
+Both versions run at the same time, each with its own etcd and executor. They are queried
+alternately, so that other load on the machine affects both equally. OTHER_TREE is a checkout of the
+other version with its own `.venv`. With `--without`, the other version is this checkout with one
+speed-up disabled (see `accel_dask/system/speedups.py`); `all` disables each speed-up in turn.
+
+The output shows medians and 99th percentiles in milliseconds and the ratio other / this. A ratio
+above 1 means that the other version is slower.
 """
 
 from __future__ import annotations
@@ -34,7 +35,7 @@ from pyarrow import flight  # noqa: E402
 from accel_dask.system.speedups import OFF_VARIABLE, Speedup  # noqa: E402
 from flightsql_gateway.protocols.flight_sql import messages  # noqa: E402
 
-Ways = dict[str, Callable[[], object]]
+Clients = dict[str, Callable[[], object]]
 
 SERVE = """
 import sys, tempfile
@@ -50,7 +51,7 @@ with tempfile.TemporaryDirectory(prefix="accel-benchmark-", dir="/dev/shm") as f
 
 @contextmanager
 def served_by(tree: Path, without: str = "") -> Iterator[str]:
-    """The address of a gateway of the version in `tree`; `without`: a speed-up that is off."""
+    """Start a gateway from `tree` with the speed-up `without` disabled, and yield its URL."""
     process = subprocess.Popen(
         [str(tree / ".venv/bin/python"), "-c", SERVE],
         cwd=tree,
@@ -68,65 +69,67 @@ def served_by(tree: Path, without: str = "") -> Iterator[str]:
         process.wait(30)
 
 
-def ways_to_ask(url: str, ending: ExitStack) -> Ways:
-    client = ending.enter_context(flight.connect(url))
+def open_clients(url: str, stack: ExitStack) -> Clients:
+    client = stack.enter_context(flight.connect(url))
     options = flight.FlightCallOptions(headers=[client.authenticate_basic_token("ann", TOKEN)])
     ticket = flight.Ticket(messages.wrap(messages.new("CommandStatementQuery", query=SQL)))
     login = {"username": "ann", "password": TOKEN}
-    connection = ending.enter_context(dbapi.connect(url, db_kwargs=login, autocommit=True))
-    kept = ending.enter_context(connection.cursor())
+    connection = stack.enter_context(dbapi.connect(url, db_kwargs=login, autocommit=True))
+    cursor = stack.enter_context(connection.cursor())
 
     def by_adbc() -> object:
-        kept.execute(SQL)
-        return kept.fetch_arrow_table()
+        cursor.execute(SQL)
+        return cursor.fetch_arrow_table()
 
     return {"Flight": lambda: client.do_get(ticket, options).read_all(), "ADBC": by_adbc}
 
 
-Figures = tuple[float, float]
+Latency = tuple[float, float]
 """Median and 99th percentile, in milliseconds."""
 
 
-def ask_in_turns(ways: tuple[Ways, Ways], count: int) -> Iterator[tuple[str, Figures, Figures]]:
-    """Each way to ask, and the figures of the two versions."""
-    for name in ways[0]:
+def measure_interleaved(
+    clients: tuple[Clients, Clients], count: int
+) -> Iterator[tuple[str, Latency, Latency]]:
+    """Yield each client's name with the latencies of the other version and of this version."""
+    for name in clients[0]:
         times: tuple[list[float], list[float]] = ([], [])
         for number in range(count):
             for which in (0, 1) if number % 2 else (1, 0):
                 began = time.perf_counter()
-                ways[which][name]()
+                clients[which][name]()
                 times[which].append((time.perf_counter() - began) * 1000)
         other, this = (statistics.quantiles(taken[count // 20 :], n=100) for taken in times)
         yield name, (other[49], other[98]), (this[49], this[98])
 
 
-def compare(what: str, tree: Path, without: str, given: argparse.Namespace) -> None:
-    with ExitStack() as ending:
+def compare(label: str, tree: Path, without: str, args: argparse.Namespace) -> None:
+    with ExitStack() as stack:
         urls = [
-            ending.enter_context(served_by(tree, without)),
-            ending.enter_context(served_by(HERE)),
+            stack.enter_context(served_by(tree, without)),
+            stack.enter_context(served_by(HERE)),
         ]
-        ways = [ways_to_ask(url, ending) for url in urls]
-        ending.enter_context(busy_loops(given.busy))
-        for name, other, this in ask_in_turns((ways[0], ways[1]), given.queries):
-            for figure, theirs, ours in zip(("median", "p99"), other, this, strict=True):
+        clients = [open_clients(url, stack) for url in urls]
+        stack.enter_context(busy_loops(args.busy))
+        for name, other, this in measure_interleaved((clients[0], clients[1]), args.queries):
+            for statistic, theirs, ours in zip(("median", "p99"), other, this, strict=True):
                 ratio = f"{theirs:6.2f} ms  this {ours:6.2f} ms  {theirs / ours:.3f} x"
-                print(f"{what:28} {name:7} {figure:6} {ratio}", flush=True)  # noqa: T201
+                print(f"{label:28} {name:7} {statistic:6} {ratio}", flush=True)  # noqa: T201
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     which = parser.add_mutually_exclusive_group(required=True)
     which.add_argument("other", type=Path, nargs="?", metavar="OTHER_TREE")
-    which.add_argument("--without", choices=["all", "none", *Speedup], help="a speed-up")
-    parser.add_argument("--queries", type=int, default=2000, help="of each kind, to each version")
-    parser.add_argument("--busy", type=int, default=0, help="busy loops beside them")
-    given = parser.parse_args()
-    if given.other is not None:
-        compare("other", given.other.resolve(), "", given)
+    which.add_argument("--without", choices=["all", "none", *Speedup], help="speed-up to disable")
+    parser.add_argument("--queries", type=int, default=2000, help="queries per client and version")
+    parser.add_argument("--busy", type=int, default=0, help="number of background busy loops")
+    args = parser.parse_args()
+    if args.other is not None:
+        compare("other", args.other.resolve(), "", args)
         return
-    for speedup in list(Speedup) if given.without == "all" else [given.without]:
-        compare(f"without {speedup}", HERE, speedup, given)
+    for speedup in list(Speedup) if args.without == "all" else [args.without]:
+        compare(f"without {speedup}", HERE, speedup, args)
 
 
 if __name__ == "__main__":

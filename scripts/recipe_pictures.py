@@ -1,9 +1,9 @@
-"""Takes the pictures of the recipes for psql, mariadb and dbt from the tools themselves.
+"""Take the screenshots for the psql, mariadb and dbt recipes by running the real tools.
 
     python scripts/recipe_pictures.py
 
-`make tools` installs what it needs, and takes Superset's pictures if ACCEL_SCREENSHOTS names a
-directory.
+`make tools` installs the prerequisites. It also takes the Superset screenshots if ACCEL_SCREENSHOTS
+names a directory.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ REVENUE: Final = "SELECT city, sum(amount) AS revenue FROM orders GROUP BY 1 ORD
 
 
 def terminal(page: Any, name: str, prompt: str, argv: list[str], statements: list[str]) -> None:
-    """`argv` takes a statement as its last argument."""
+    """Save a screenshot of a terminal session. Each statement is appended to `argv` and run."""
     console = Console(record=True, file=io.StringIO(), width=100, highlight=False, markup=False)
     for statement in statements:
         console.print(f"{prompt} {statement}", style="bold")

@@ -1,5 +1,7 @@
-"""Executes the notebooks of examples/ on the demo's data, on a cluster of one host, and stores
-their outputs (`make examples`). The tests run them the same way and store nothing."""
+"""Run the notebooks in examples/ on a one-host demo cluster and save their outputs.
+
+`make examples` runs this script. The tests run the notebooks the same way without saving them.
+"""
 
 from __future__ import annotations
 
@@ -29,7 +31,7 @@ _PUBLISH_SECONDS = 300.0
 
 @contextmanager
 def demo_cluster() -> Iterator[LocalAccelCluster]:
-    """The demo's tenants and datasets on a cluster that `connect()` finds."""
+    """Yield a cluster with the demo's tenants and datasets that `connect()` finds by default."""
     before = os.environ.get("ACCEL_HOME")
     with (
         tempfile.TemporaryDirectory(prefix="accel-examples-") as home,
@@ -52,10 +54,10 @@ def demo_cluster() -> Iterator[LocalAccelCluster]:
 
 
 def execute(path: Path) -> Any:
-    """The notebook at `path`, run from its first to its last cell.
+    """Run all cells of the notebook at `path` and return the notebook.
 
     Raises:
-        CellExecutionError: a cell failed.
+        CellExecutionError: If a cell fails.
     """
     notebook = nbformat.read(path, as_version=4)
     return NotebookClient(
@@ -68,11 +70,11 @@ def main() -> None:
         for path in sorted(EXAMPLES.glob("*.ipynb")):
             sys.stderr.write(f"executing {path.name}\n")
             found = execute(path)
-            nbformat.write(_tidied(found), path)
+            nbformat.write(_strip_volatile_output(found), path)
 
 
-def _tidied(notebook: Any) -> Any:
-    """Without what changes from run to run and says nothing: times, and progress that is over."""
+def _strip_volatile_output(notebook: Any) -> Any:
+    """Remove execution timestamps and finished progress bars, which differ between runs."""
     for cell in notebook.cells:
         cell.metadata.pop("execution", None)
         if cell.cell_type == "code":

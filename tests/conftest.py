@@ -1,4 +1,4 @@
-"""Fixtures that tests of several folders use."""
+"""Fixtures shared by several test folders."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from accel_dask.metastore.etcd.process import RETENTION_VARIABLE
 # or through `accel-dask up`, compacts once per second.
 os.environ[RETENTION_VARIABLE] = "1s"
 
-# A machine that stands still for a while is no fault of an example.
+# A machine stall must not fail a Hypothesis example.
 settings.register_profile("without deadlines", deadline=None)
 settings.load_profile("without deadlines")
 
@@ -29,7 +29,7 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     items.sort(key=lambda item: order_of(item.nodeid))
     for item in items:
         if item.get_closest_marker("cluster") and not item.get_closest_marker("timeout"):
-            item.add_marker(pytest.mark.timeout(300))  # a cluster starts slowly on a busy machine
+            item.add_marker(pytest.mark.timeout(300))  # Clusters start slowly on a busy machine.
 
 
 @pytest.hookimpl(optionalhook=True)
@@ -44,7 +44,7 @@ def lakehouse(tmp_path: Path) -> Lakehouse:
 
 @pytest.fixture(scope="session")
 def object_store() -> Iterator[ObjectStore]:
-    """A real S3 server with an Iceberg REST catalog."""
+    """Start a real S3 server with an Iceberg REST catalog."""
     found = ObjectStore()
     yield found
     found.close()
@@ -52,7 +52,7 @@ def object_store() -> Iterator[ObjectStore]:
 
 @pytest.fixture(scope="session")
 def worlds(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Worlds]:
-    """DuckDB and real OLAP engines with the same rows."""
+    """Provide DuckDB and real OLAP databases with the same rows."""
     found = Worlds(tmp_path_factory.mktemp("olap"))
     yield found
     found.close()
@@ -60,5 +60,5 @@ def worlds(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Worlds]:
 
 @pytest.fixture(scope="session", params=KINDS)
 def engine_world(request: pytest.FixtureRequest, worlds: Worlds) -> EngineWorld:
-    """Each of the real engines."""
+    """Start each real OLAP database in turn."""
     return worlds.start(request.param)

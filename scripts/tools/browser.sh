@@ -1,10 +1,10 @@
 #!/bin/sh
-# Gets Playwright into the environment $1, and sees that there is a Chromium for it to drive.
+# Installs Playwright into the environment $1 and checks that Chromium is available.
 set -eu
 "$1/bin/python" -m pip install --quiet --disable-pip-version-check "playwright>=1.66.1"
 command -v chromium >/dev/null 2>&1 && exit
 if [ "$(id -u)" != 0 ] || ! command -v apt-get >/dev/null 2>&1; then
-    echo "browser: there is no chromium on PATH (Debian: apt install chromium)" >&2
+    echo "browser: chromium was not found on PATH (Debian: apt install chromium)" >&2
     exit 1
 fi
 apt-get update -qq

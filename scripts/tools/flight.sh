@@ -1,5 +1,6 @@
 #!/bin/sh
-# Gets Flight SQL clients of others into $1/tools/flight. Their pins differ: each has an environment.
+# Installs third-party Flight SQL clients into $1/tools/flight. Their pins conflict, so each client
+# has its own environment.
 set -eu
 venv=$1
 place=$venv/tools/flight

@@ -1,6 +1,6 @@
 #!/bin/sh
-# Installs Superset into $1/tools/superset as docs/how-to/tools/superset.md says, and makes the
-# empty metadata database that tests copy. About 1 GB.
+# Installs Superset into $1/tools/superset as docs/how-to/tools/superset.md describes, and creates
+# the empty metadata database that tests copy. About 1 GB.
 set -eu
 here=$(cd "$(dirname "$0")/../.." && pwd)
 place=$(cd "$1" && pwd)/tools/superset
@@ -11,7 +11,7 @@ install() { "$place/bin/python" -m pip install --quiet --disable-pip-version-che
 if [ ! -f "$place/.done" ] || [ "$0" -nt "$place/.done" ]; then
     echo "superset: installing into $place" >&2
     [ -x "$place/bin/pip" ] || "$1/bin/python" -m venv "$place"
-    # Superset imports rich and cachetools without asking for them, and fails with Flask-Caching 2.5.
+    # Superset imports rich and cachetools without declaring them, and fails with Flask-Caching 2.5.
     # With Flask-SQLAlchemy 3, SQL Lab overrides a query's own LIMIT.
     install apache-superset==6.1.0 psycopg2-binary rich cachetools "flask-caching<2.4" "flask-sqlalchemy<3" "flask<3"
     export SUPERSET_HOME="$place/home" SUPERSET_SECRET_KEY=only-for-tests
