@@ -57,6 +57,8 @@ class AccelError(Exception):
     advice: ClassVar[str] = "Follow the instructions in the error message."
     """The remedy for errors of this class, as shown in the error reference."""
     code: ClassVar[str] = "ACCEL_ERROR"
+    query_id: str = ""
+    """In a gateway, the ID of the receipt that records this error, once there is one."""
 
     def __init__(self, *args: object, **kwargs: Any) -> None:
         redacted = (without_signatures(part) if isinstance(part, str) else part for part in args)

@@ -26,6 +26,7 @@ from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.ids import TenantId
 from accel_dask.model.principal import Principal
 from accel_dask.sql_dialects.mysql import scope as mysql_scope
+from accel_dask.sql_dialects.mysql.column_types import sql_type
 from accel_dask.sql_dialects.mysql.translator import MySqlTranslator
 from accel_dask.sql_dialects.postgres.settings import initial_settings
 from accel_dask.sql_dialects.postgres.translate import context as postgres_context
@@ -33,7 +34,6 @@ from accel_dask.sql_dialects.postgres.translate.calls import SIGNATURES
 from accel_dask.sql_dialects.postgres.translate.numbers import AGGREGATES, WINDOWS
 from accel_dask.sql_dialects.postgres.translate.signatures import Signature
 from accel_dask.sql_dialects.postgres.translator import PostgresTranslator
-from flightsql_gateway.protocols.mysql.columns import sql_type
 
 TARGET: Final = 1.5
 POSTGRES, MYSQL = "PostgreSQL", "MySQL"

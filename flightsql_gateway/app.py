@@ -17,6 +17,7 @@ from accel_dask.model.member import WireProtocol
 from accel_dask.model.principal import Principal
 from accel_dask.model.tenant import Tenant
 from accel_dask.query_planner.pipeline import warm_up
+from accel_dask.sql_text.cache import CacheBudget
 from accel_dask.system.access import read_token
 from flightsql_gateway.authentication.authenticator import Authenticator
 from flightsql_gateway.membership.dead_gateways import forget_dead_gateways
@@ -28,15 +29,17 @@ from flightsql_gateway.observability.receipts import Receipt, Receipts
 from flightsql_gateway.pipeline.admission.slot_shares import Shares
 from flightsql_gateway.pipeline.admission.slots import Admission
 from flightsql_gateway.pipeline.catalog.processes import Catalogs
+from flightsql_gateway.pipeline.collectors import FallbackCollector, SlotCollector
 from flightsql_gateway.pipeline.execution.clients import ExecutorClients
 from flightsql_gateway.pipeline.execution.execute import Execution
 from flightsql_gateway.pipeline.fallback.governor import Fallback
+from flightsql_gateway.pipeline.pipeline import Pipeline, PipelineParts
 from flightsql_gateway.pipeline.requests.calls import CallWatch
-from flightsql_gateway.pipeline.service import QueryService
 from flightsql_gateway.protocols.base import GatewayParts
 from flightsql_gateway.protocols.flight_sql import server as flight_sql
 from flightsql_gateway.protocols.tcp.listener import Endpoint, Listener
 from flightsql_gateway.routing.cache import RoutingCache
+from flightsql_gateway.tenant_state import TenantStates
 
 log = logging.getLogger(__name__)
 
@@ -57,13 +60,15 @@ class GatewayApp:
         self._settings = settings
         self._web = web or WebSettings()
         self._store = store
+        self._tenants = tenants = TenantStates()
         self._observations = Observations((self._observe,))
-        self._receipts = Receipts(self._observations.settle)
-        self._figures = LoadFigures(self._observations.running)
+        self._receipts = Receipts(self._observations.settle, tenants)
+        self._figures = LoadFigures(self._observations.running, tenants)
         self._shares = Shares(store)
         self._admission = Admission(settings.concurrency, self._shares.limit, self._shares.wake)
-        self._fallback = Fallback()
-        self._metrics = Metrics(self._admission, self._fallback, self._observations.settle)
+        self._fallback = Fallback(tenants)
+        collectors = SlotCollector(self._admission), FallbackCollector(self._fallback)
+        self._metrics = Metrics(collectors, self._observations.settle, tenants)
         self._watch = CallWatch(self._observations.settle)
         self._catalogs = Catalogs()
         self._clients = ExecutorClients()
@@ -76,17 +81,24 @@ class GatewayApp:
             frozen_serving_seconds=settings.frozen_serving_seconds,
             on_applied=self._applied,
         )
-        self._execution = Execution(self.routing, self._clients, self._shares.store_unreachable)
-        self.service: Final = QueryService(
-            self.routing,
-            self._execution,
-            self._watch,
-            observations=self._observations,
-            fallback=self._fallback,
-            admission=self._admission,
-            catalogs=self._catalogs,
+        self._execution = Execution(
+            self.routing, self._clients, self._shares.store_unreachable, settings.retry_seconds
         )
-        self._authenticator = Authenticator(self.routing, settings.token_seconds)
+        budget = CacheBudget(settings.cache_entries_per_tenant, settings.cache_bytes_per_tenant)
+        self.pipeline: Final = Pipeline(
+            PipelineParts(
+                routing=self.routing,
+                admission=self._admission,
+                execution=self._execution,
+                fallback=self._fallback,
+                catalogs=self._catalogs,
+                monitor=self._watch,
+                observations=self._observations,
+                tenants=tenants,
+                cache_budget=budget,
+            )
+        )
+        self._authenticator = Authenticator(self.routing, settings.token_seconds, tenants=tenants)
         self._flight: flight_sql.FlightSqlServer | None = None
         self._listener: Listener | None = None
         self.urls: Final[dict[WireProtocol, str]] = {}
@@ -105,7 +117,7 @@ class GatewayApp:
         parts = GatewayParts(
             settings=self._settings,
             authenticator=self._authenticator,
-            service=self.service,
+            pipeline=self.pipeline,
             routing=self.routing,
             receipts=self._receipts,
         )
@@ -132,7 +144,7 @@ class GatewayApp:
             self._admission,
             self._shares,
             self._fallback,
-            self.service.transactions,
+            self.pipeline.transactions,
             heat=self._observations.heat,
             urls=self.urls,
             lease_seconds=self._settings.lease_seconds,
@@ -161,13 +173,7 @@ class GatewayApp:
             if not self._admission.forget(tenant):
                 continue
             self._observations.settle()
-            self._receipts.forget(tenant)
-            self._figures.forget(tenant)
-            self._metrics.forget(tenant)
-            self._fallback.of(tenant).close()
-            self._authenticator.forget(tenant)
-            if self._flight is not None:
-                self._flight.forget(tenant)
+            self._tenants.discard(tenant)
             self._deleted.remove(tenant)
 
     def _observe(self, principal: Principal, receipt: Receipt) -> None:

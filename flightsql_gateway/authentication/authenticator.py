@@ -11,6 +11,7 @@ from flightsql_gateway.authentication.credentials import Credential, Login, User
 from flightsql_gateway.authentication.login_limits import LoginRateLimiter
 from flightsql_gateway.authentication.session_tokens import SessionTokens
 from flightsql_gateway.routing.cache import RoutingCache
+from flightsql_gateway.tenant_state import TenantStates
 
 
 class Authenticator:
@@ -26,6 +27,7 @@ class Authenticator:
         routing: RoutingCache,
         session_seconds: float,
         clock: Callable[[], float] = time.time,
+        tenants: TenantStates | None = None,
     ) -> None:
         """Create an authenticator for the users in `routing`.
 
@@ -33,11 +35,12 @@ class Authenticator:
             routing: The source of users, quotas and the cluster's signing key.
             session_seconds: See `GatewaySettings.token_seconds`.
             clock: Returns the time in Unix seconds.
+            tenants: The owner of each tenant's login rate limit.
         """
         self._routing = routing
         self._users = UserDirectory(routing, clock)
         self._sessions = SessionTokens(routing.ticket_key, session_seconds, clock)
-        self._limiter = LoginRateLimiter()
+        self._limiter = LoginRateLimiter(tenants=tenants)
 
     def authenticate(self, credential: Credential) -> Login:
         """Verify `credential`. Only a failure counts against a rate limit.
@@ -96,7 +99,3 @@ class Authenticator:
         if login.is_temporary:
             raise Unauthenticated("A temporary token cannot be renewed. Use the user's own token.")
         return self._sessions.issue_temporary(login.principal.user, login.token_hash)
-
-    def forget(self, tenant: TenantId) -> None:
-        """Discard the state of a deleted tenant."""
-        self._limiter.forget(tenant)

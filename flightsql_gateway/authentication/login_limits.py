@@ -15,12 +15,13 @@ from __future__ import annotations
 import threading
 import time
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Final
 
 from accel_dask.errors import ResourceExhausted
 from accel_dask.model.ids import TenantId
 from accel_dask.model.tenant import Quota
+from flightsql_gateway.tenant_state import TenantLocal, TenantStates
 
 BURST_SECONDS: Final = 2.0
 """After an idle period, this many seconds' worth of logins are admitted without delay."""
@@ -42,6 +43,8 @@ class _Bucket:
     waiting: int = 0
     handshake_credits: int = 0
     """Number of handshakes whose connections have not yet made a call."""
+    connections: dict[str, None] = field(default_factory=dict)
+    """The peers that have been admitted, oldest first."""
 
 
 class LoginRateLimiter:
@@ -56,56 +59,46 @@ class LoginRateLimiter:
         self,
         clock: Callable[[], float] = time.monotonic,
         sleep: Callable[[float], object] = time.sleep,
+        tenants: TenantStates | None = None,
     ) -> None:
         self._clock = clock
         self._sleep = sleep
         self._lock = threading.Lock()
-        self._buckets: dict[TenantId, _Bucket] = {}
+        self._buckets = TenantLocal(tenants, lambda _: _Bucket())
         self._failures = _Bucket()
-        self._connections: dict[tuple[str, TenantId], None] = {}
 
     def admit(self, tenant: TenantId, quota: Quota) -> None:
         """Count one login of `tenant`."""
-        self._acquire(self._bucket(tenant), quota.logins_per_second, _limit_message(tenant, quota))
+        self._acquire(self._buckets[tenant], quota.logins_per_second, _limit_message(tenant, quota))
 
     def admit_handshake(self, tenant: TenantId, quota: Quota) -> None:
         """Count one login of `tenant`, and exempt one later `admit_connection` from counting."""
-        bucket = self._bucket(tenant)
+        bucket = self._buckets[tenant]
         self._acquire(bucket, quota.logins_per_second, _limit_message(tenant, quota))
         with self._lock:
             bucket.handshake_credits = min(bucket.handshake_credits + 1, _MAX_CONNECTIONS)
 
     def is_known(self, tenant: TenantId, peer: str) -> bool:
         """Return whether the connection from `peer` was already admitted for `tenant`."""
-        return (peer, tenant) in self._connections
+        return peer in self._buckets[tenant].connections
 
     def admit_connection(self, tenant: TenantId, quota: Quota, peer: str) -> None:
         """Count a connection's first call as a login, unless a handshake was counted for it."""
-        bucket = self._bucket(tenant)
+        bucket = self._buckets[tenant]
         with self._lock:
             has_credit = bucket.handshake_credits > 0
             bucket.handshake_credits -= has_credit
         if not has_credit:
             self._acquire(bucket, quota.logins_per_second, _limit_message(tenant, quota))
         with self._lock:
-            while len(self._connections) >= _MAX_CONNECTIONS:
-                del self._connections[next(iter(self._connections))]
-            self._connections[peer, tenant] = None
+            while len(bucket.connections) >= _MAX_CONNECTIONS:
+                del bucket.connections[next(iter(bucket.connections))]
+            bucket.connections[peer] = None
 
     def throttle_failure(self) -> None:
         """Count one failed login. Call this before sending the error to the client."""
         message = "Too many logins have failed at this gateway. Check the token"
         self._acquire(self._failures, FAILED_PER_SECOND, message)
-
-    def forget(self, tenant: TenantId) -> None:
-        """Discard the state of a deleted tenant."""
-        with self._lock:
-            self._buckets.pop(tenant, None)
-            self._connections = {key: None for key in self._connections if key[1] != tenant}
-
-    def _bucket(self, tenant: TenantId) -> _Bucket:
-        with self._lock:
-            return self._buckets.setdefault(tenant, _Bucket())
 
     def _acquire(self, bucket: _Bucket, per_second: int, message: str) -> None:
         with self._lock:

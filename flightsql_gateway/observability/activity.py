@@ -8,16 +8,18 @@ from __future__ import annotations
 
 import threading
 import time
-from collections import Counter, defaultdict
+from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final, TypeVar
 
 from accel_dask.errors import InvalidQuery
+from accel_dask.model.ids import TenantId
 from accel_dask.model.serving.activity import RECENT_MINUTES, Activity, Failures, QuerySample
 from accel_dask.sql_text.tokens import outline
 from flightsql_gateway.observability.dataset_failures import DatasetFailures
 from flightsql_gateway.observability.receipts import Receipt
+from flightsql_gateway.tenant_state import TenantLocal, TenantStates
 
 T = TypeVar("T", Receipt, QuerySample)
 
@@ -38,28 +40,29 @@ class _Minute:
 class RecentQueries:
     """The slowest and the failed of the last minutes. Safe to use from several threads."""
 
-    def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
+    def __init__(
+        self, clock: Callable[[], float] = time.monotonic, tenants: TenantStates | None = None
+    ) -> None:
         self._clock = clock
         self._lock = threading.Lock()
-        self._minutes: dict[int, defaultdict[str, _Minute]] = {}
+        self._minutes = TenantLocal[dict[int, _Minute]](tenants, lambda _: {})
         self._dataset_failures = DatasetFailures(clock)
 
     def add(self, receipt: Receipt) -> None:
         """A query ended. For most this is one comparison."""
         self._dataset_failures.add(receipt)
         with self._lock:
-            minute = self._current()[receipt.tenant]
+            now, minutes = int(self._clock() // 60), self._minutes[TenantId(receipt.tenant)]
+            minute = minutes.get(now)
+            if minute is None:
+                for expired in [at for at in minutes if at < now - RECENT_MINUTES]:
+                    del minutes[expired]
+                minute = minutes[now] = _Minute()
             if receipt.has_failed:
                 minute.failed[receipt.outcome] += 1
                 minute.last_failed[receipt.outcome] = receipt
             if len(minute.slowest) < _SHOWN or receipt.total_ms > minute.slowest[-1].total_ms:
                 minute.slowest = _slowest_first([*minute.slowest, receipt])[:_SHOWN]
-
-    def forget(self, tenant: str) -> None:
-        """The tenant was deleted."""
-        with self._lock:
-            for tenants in self._minutes.values():
-                tenants.pop(tenant, None)
 
     def activity(self, running: Sequence[QuerySample]) -> Activity:
         """What is shown of these and of `running`, whose statements still have their values."""
@@ -67,8 +70,7 @@ class RecentQueries:
         counts: Counter[tuple[str, str]] = Counter()
         last: dict[tuple[str, str], Receipt] = {}
         with self._lock:
-            self._current()
-            for minute in (one for tenants in self._minutes.values() for one in tenants.values()):
+            for minute in self._recent_minutes():
                 slow += minute.slowest
                 for code, receipt in minute.last_failed.items():
                     counts[receipt.tenant, code] += minute.failed[code]
@@ -84,13 +86,14 @@ class RecentQueries:
             dataset_failures=self._dataset_failures.current(),
         )
 
-    def _current(self) -> defaultdict[str, _Minute]:
-        """This minute's tenants; a new minute takes the place of the old ones."""
-        now = int(self._clock() // 60)
-        if now not in self._minutes:
-            kept = {at: one for at, one in self._minutes.items() if at >= now - RECENT_MINUTES}
-            self._minutes = {**kept, now: defaultdict(_Minute)}
-        return self._minutes[now]
+    def _recent_minutes(self) -> list[_Minute]:
+        oldest = int(self._clock() // 60) - RECENT_MINUTES
+        return [
+            minute
+            for _, minutes in self._minutes.items()
+            for at, minute in minutes.items()
+            if at >= oldest
+        ]
 
 
 def _slowest_first(queries: Iterable[T]) -> list[T]:
@@ -113,7 +116,7 @@ def _sample(receipt: Receipt) -> QuerySample:
         tenant=receipt.tenant,
         user=receipt.user,
         query_id=receipt.query_id,
-        statement=receipt.sql if is_sound else "",
+        statement=receipt.duckdb_sql if is_sound else "",
         started_at_ms=receipt.started_at_ms,
         total_ms=receipt.total_ms,
         rows=receipt.rows,

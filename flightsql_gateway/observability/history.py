@@ -15,9 +15,10 @@ from typing import Final
 
 from accel_dask.model.ids import TenantId
 from accel_dask.query_planner.gate.shapes import shape_of
+from flightsql_gateway.tenant_state import TenantLocal, TenantStates
 
 _MAX_PENDING: Final = 4096
-_FOLD_AT: Final = 512
+_FOLD_AT: Final = 64
 _MAX_SHAPES: Final = 500
 """The most shapes of one tenant; those that took the least time are forgotten."""
 
@@ -35,21 +36,26 @@ class ShapeTotals:
     """So many of them were answered from a rollup."""
 
 
+_Shapes = dict[str, ShapeTotals]
+
+
 class History:
     """Safe to use from several threads."""
 
-    def __init__(self, settle: Callable[[], None] = lambda: None) -> None:
-        """`settle`: as for `Receipts`."""
-        self._settle = settle
-        self._pending: deque[tuple[TenantId, str, float, bool]] = deque(maxlen=_MAX_PENDING)
-        self._totals: dict[TenantId, dict[str, ShapeTotals]] = {}
+    def __init__(
+        self, flush: Callable[[], None] = lambda: None, tenants: TenantStates | None = None
+    ) -> None:
+        """Call `flush` before each lookup, as `Receipts` does."""
+        self._flush = flush
+        self._pending: deque[tuple[_Shapes, str, float, bool]] = deque(maxlen=_MAX_PENDING)
+        self._totals = TenantLocal[_Shapes](tenants, lambda _: {})
         self._lock = threading.Lock()
         self._is_full = threading.Event()
         self._folder: threading.Thread | None = None
 
     def add(self, tenant: TenantId, sql: str, total_ms: float, *, is_rollup: bool) -> None:
         """A query was answered."""
-        self._pending.append((tenant, sql, total_ms, is_rollup))
+        self._pending.append((self._totals[tenant], sql, total_ms, is_rollup))
         if len(self._pending) >= _FOLD_AT:
             self._is_full.set()
             if self._folder is None:
@@ -57,17 +63,11 @@ class History:
 
     def shapes(self, tenant: TenantId) -> tuple[ShapeTotals, ...]:
         """Shapes of queries, those that took the most time first."""
-        self._settle()
+        self._flush()
         self._fold()
         with self._lock:
-            shapes = tuple(self._totals.get(tenant, {}).values())
+            shapes = tuple((self._totals.get(tenant) or {}).values())
         return tuple(sorted(shapes, key=lambda totals: -totals.total_ms))
-
-    def forget(self, tenant: TenantId) -> None:
-        """The tenant was deleted."""
-        self._fold()
-        with self._lock:
-            self._totals.pop(tenant, None)
 
     def _start(self) -> None:
         with self._lock:
@@ -84,14 +84,13 @@ class History:
     def _fold(self) -> None:
         while True:
             try:
-                tenant, sql, total_ms, is_rollup = self._pending.popleft()
+                totals, sql, total_ms, is_rollup = self._pending.popleft()
             except IndexError:
                 return
             shape = _shape_of(sql)
             if shape is None:
                 continue
             with self._lock:
-                totals = self._totals.setdefault(tenant, {})
                 if shape not in totals and len(totals) >= _MAX_SHAPES:
                     del totals[min(totals, key=lambda key: totals[key].total_ms)]
                 of_shape = totals.setdefault(shape, ShapeTotals(shape))

@@ -13,6 +13,7 @@ from accel_dask.model.member import Gateway
 from accel_dask.model.serving.activity import QuerySample, TenantLatency
 from flightsql_gateway.observability.activity import RecentQueries
 from flightsql_gateway.observability.receipts import Receipt
+from flightsql_gateway.tenant_state import TenantStates
 
 _WINDOW_SECONDS: Final = 10.0
 _MAX_SAMPLES: Final = 5_000
@@ -22,9 +23,13 @@ _MAX_LATENCIES: Final = 32
 class LoadFigures:
     """Safe to use from several threads."""
 
-    def __init__(self, running: Callable[[], Sequence[QuerySample]] = tuple) -> None:
+    def __init__(
+        self,
+        running: Callable[[], Sequence[QuerySample]] = tuple,
+        tenants: TenantStates | None = None,
+    ) -> None:
         self._running = running
-        self._recent = RecentQueries()
+        self._recent = RecentQueries(tenants=tenants)
         self._lock = threading.Lock()
         self._started_at = time.monotonic()
         self._started_ns = time.time_ns()
@@ -39,10 +44,6 @@ class LoadFigures:
             self._queries += 1
             self._failed += receipt.has_failed
             self._samples.append((time.monotonic(), receipt.tenant, receipt.total_ms))
-
-    def forget(self, tenant: str) -> None:
-        """The tenant was deleted: its queries are shown no more."""
-        self._recent.forget(tenant)
 
     def shown_in(self, record: Gateway) -> Gateway:
         """`record` with totals since the start, and rates and latencies of the last ten seconds."""

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import threading
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass, field
@@ -12,6 +11,7 @@ from typing import Final
 from accel_dask.model.datasets.fallback import FallbackReason
 from accel_dask.model.ids import TenantId
 from flightsql_gateway.observability.history import History
+from flightsql_gateway.tenant_state import TenantLocal, TenantStates
 
 _KEPT: Final = 1000
 _KEPT_SQL: Final = 2000
@@ -56,6 +56,11 @@ class Receipt:
     tenant: str
     user: str
     sql: str
+    """The statement as the client sent it."""
+    dialect: str = "duckdb"
+    """The SQL dialect of `sql`: `duckdb`, `postgres` or `mysql`."""
+    translated_sql: str = ""
+    """The statement in DuckDB's SQL, or empty if it was not translated."""
     outcome: str
     """`OK`, or the error's code."""
     reason: str
@@ -105,6 +110,11 @@ class Receipt:
     """The name that its client gave it (x-accel-request); empty: none."""
 
     @property
+    def duckdb_sql(self) -> str:
+        """The statement in DuckDB's SQL, or empty if it was rejected before translation."""
+        return self.sql if self.dialect == "duckdb" else self.translated_sql
+
+    @property
     def has_failed(self) -> bool:
         """One that its client gave up has not."""
         return self.outcome not in {"OK", "QUERY_CANCELLED"}
@@ -122,36 +132,28 @@ class FallbackNote:
 
 
 class Receipts:
-    """The newest thousand of each tenant. Safe to use from several threads."""
+    """The 1,000 most recent receipts of each tenant. Thread-safe."""
 
-    def __init__(self, settle: Callable[[], None] = lambda: None) -> None:
-        """`settle` sees to it that all queries that have ended are here; called before a look."""
-        self._settle = settle
-        self._lock = threading.Lock()
-        self._by_tenant: dict[TenantId, deque[Receipt]] = {}
-        self.history: Final = History(settle)
+    def __init__(
+        self, flush: Callable[[], None] = lambda: None, tenants: TenantStates | None = None
+    ) -> None:
+        """Call `flush` before each lookup, so that the receipts of finished queries are present."""
+        self._flush = flush
+        self._recent = TenantLocal(tenants, lambda _: deque[Receipt](maxlen=_KEPT))
+        self.history: Final = History(flush, tenants)
 
     def add(self, tenant: TenantId, receipt: Receipt) -> None:
         if receipt.outcome == "OK" and receipt.route:
             is_rollup = any(dataset.rollup for dataset in receipt.datasets)
-            self.history.add(tenant, receipt.sql, receipt.total_ms, is_rollup=is_rollup)
-        with self._lock:
-            kept = self._by_tenant.setdefault(tenant, deque(maxlen=_KEPT))
-            kept.append(receipt)
-
-    def forget(self, tenant: TenantId) -> None:
-        """The tenant was deleted: nobody may see what it asked."""
-        self.history.forget(tenant)
-        with self._lock:
-            self._by_tenant.pop(tenant, None)
+            self.history.add(tenant, receipt.duckdb_sql, receipt.total_ms, is_rollup=is_rollup)
+        self._recent[tenant].append(receipt)
 
     def last(self, tenant: TenantId, count: int, user: str = "") -> tuple[Receipt, ...]:
-        """The newest first; of `user` alone if it is given."""
-        self._settle()
-        with self._lock:
-            kept = tuple(self._by_tenant.get(tenant, ()))
-        wanted = (receipt for receipt in reversed(kept) if user in {"", receipt.user})
-        return tuple(islice(wanted, max(count, 0)))
+        """Return up to `count` receipts, newest first; only those of `user` if it is given."""
+        self._flush()
+        recent = tuple(self._recent.get(tenant) or ())
+        matching = (receipt for receipt in reversed(recent) if user in {"", receipt.user})
+        return tuple(islice(matching, max(count, 0)))
 
     def named(self, tenant: TenantId, user: str, request: str) -> Receipt | None:
         """The newest of the user's queries that he gave this name; None: as `find`."""
@@ -160,10 +162,7 @@ class Receipts:
 
     def find(self, tenant: TenantId, query_id: str) -> Receipt | None:
         """The receipt of one query; None: it is not known, or known no more."""
-        self._settle()
-        with self._lock:
-            kept = tuple(self._by_tenant.get(tenant, ()))
-        return next((receipt for receipt in reversed(kept) if receipt.query_id == query_id), None)
+        return next((one for one in self.last(tenant, _KEPT) if one.query_id == query_id), None)
 
 
 def shortened(sql: str) -> str:

@@ -1,7 +1,4 @@
-"""A SQL text's walk through the gateway. `service` is the way in, and calls in this order:
+"""The stages that every statement passes, whichever protocol it arrived on.
 
-`admit` (deadline) - `local` (EXPLAIN, constants) - `planning` - `admission.slots` (slot) -
-`executors.execute` or `fallback.governor` - `answer` (batches to the client) - `record` (receipt).
-
-`describe` says what an answer will look like, before it is asked for.
+`pipeline.Pipeline.run` lists the stages in order. Start reading there.
 """

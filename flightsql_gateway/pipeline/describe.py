@@ -12,10 +12,11 @@ from accel_dask.query_planner.plan import QueryPlan
 from accel_dask.sql_text.cache import BoundedCache, CacheBudget
 from flightsql_gateway.pipeline.catalog.recognize import flavor_of
 from flightsql_gateway.pipeline.fallback.request import fallback_request
-from flightsql_gateway.pipeline.local import answer_locally, explained
+from flightsql_gateway.pipeline.local import evaluate_locally, explained
 from flightsql_gateway.pipeline.planning import Planner
 from flightsql_gateway.pipeline.requests.query import Query
 from flightsql_gateway.pipeline.result import Answer
+from flightsql_gateway.tenant_state import TenantLocal, TenantStates
 
 
 class Descriptions:
@@ -25,12 +26,14 @@ class Descriptions:
         self,
         planner: Planner,
         run: Callable[[Query, Callable[[], bool]], Answer],
+        tenants: TenantStates,
+        budget: CacheBudget,
     ) -> None:
         self._planner = planner
         self._run = run
-        self._schemas: BoundedCache[Hashable, pa.Schema] = BoundedCache(CacheBudget(1000))
+        self._schemas = TenantLocal(tenants, lambda _: BoundedCache[Hashable, pa.Schema](budget))
 
-    def check(self, query: Query) -> QueryPlan | None:
+    def check(self, query: Query, is_cancelled: Callable[[], bool]) -> QueryPlan | None:
         """Check what can be checked without running it: its plan, if it has one now.
 
         Raises:
@@ -44,11 +47,11 @@ class Descriptions:
         if statement is not None:
             query = replace(query, sql=statement)
         try:
-            return self._planner.plan(query)
+            return self._planner.plan(query, is_cancelled=is_cancelled)
         except (RoutingError, LimitExceeded, UnsupportedQuery):
             pass  # an engine may answer it, or an executor that is to come
         try:
-            self._planner.check(query.sql, query.principal)
+            self._planner.check(query, is_cancelled)
         except NotResident as error:
             if statement is not None or not fallback_request(
                 query, table, error, self._planner.statement
@@ -63,25 +66,26 @@ class Descriptions:
         with NULL for each; then an executor is asked once per form of statement and epoch.
 
         Raises:
-            AccelError: as `QueryService.run`.
+            AccelError: as `Pipeline.run`.
         """
         quota = self._planner.routing.current().quota_of(query.principal.tenant)
-        local = answer_locally(query, quota, self._planner)
+        local = evaluate_locally(query, quota, self._planner)
         if local is not None:
             return local.plan, local.schema
-        plan = self.check(query)
+        plan = self.check(query, is_cancelled)
         is_kept = plan is not None and not query.parameters
         if plan is not None and is_kept:
-            schema = self._schemas.get(self._schema_key(query, plan))
+            schema = self._schemas[plan.tenant].get(self._schema_key(query, plan))
             if schema is not None:
                 return plan, schema
         with self._run(replace(query, describe_only=True), is_cancelled) as answer:
             for _ in answer.batches():
                 pass
         if is_kept:
-            self._schemas.put(self._schema_key(query, answer.plan), answer.schema)
+            key = self._schema_key(query, answer.plan)
+            self._schemas[answer.plan.tenant].put(key, answer.schema, len(query.sql))
         return answer.plan, answer.schema
 
     def _schema_key(self, query: Query, plan: QueryPlan) -> Hashable:
         read = tuple((used.dataset_id, used.epoch, used.snapshot_id) for used in plan.datasets)
-        return plan.tenant, self._planner.form_key(query), read
+        return self._planner.form_key(query), read

@@ -12,7 +12,7 @@ from accel_dask.errors import UnsupportedQuery
 from accel_dask.model.tenant import Quota
 from accel_dask.query_planner.pipeline import explain
 from accel_dask.query_planner.plan import QueryPlan
-from flightsql_gateway.pipeline.constant_statements import constants
+from flightsql_gateway.pipeline.constant_statements import constants, local_plan
 from flightsql_gateway.pipeline.planning import Planner
 from flightsql_gateway.pipeline.requests.query import Query
 
@@ -42,12 +42,15 @@ class LocalStream:
         """Nothing is open."""
 
 
-def answer_locally(query: Query, quota: Quota, planner: Planner) -> LocalStream | None:
+def evaluate_locally(query: Query, quota: Quota, planner: Planner) -> LocalStream | None:
     """The answer to `query`; None: it takes an executor.
 
     Raises:
         AccelError: the statement to explain has no plan.
     """
+    if query.constants is not None:
+        plan = local_plan(query.sql, query.principal.tenant, quota, "constants", 1)
+        return LocalStream(plan, query.constants)
     if query.catalog is not None:
         return None
     statement = explained(query.sql)

@@ -1,15 +1,20 @@
-"""Plans statements, the large ones one at a time."""
+"""The planning stage: parses, checks, binds and plans a query, with a cache for each tenant."""
 
 from __future__ import annotations
 
-import threading
 import time
-from collections.abc import Hashable
-from contextlib import AbstractContextManager, ExitStack, nullcontext
+from collections.abc import Callable, Hashable
 from dataclasses import replace
 from typing import Final
 
-from accel_dask.errors import InvalidQuery, NotResident, QueryError, ResourceExhausted, ScanLimit
+from accel_dask.errors import (
+    AccelError,
+    InvalidQuery,
+    NotResident,
+    QueryCancelled,
+    QueryError,
+    ScanLimit,
+)
 from accel_dask.model.principal import Principal
 from accel_dask.model.routing import RoutingTable
 from accel_dask.query_planner.bind.lineage import Lineage
@@ -21,25 +26,57 @@ from flightsql_gateway.observability.heat import HeatCounter
 from flightsql_gateway.pipeline.record import QueryRecord
 from flightsql_gateway.pipeline.requests.limits import AskedLimits, lowered
 from flightsql_gateway.pipeline.requests.query import Query
+from flightsql_gateway.pipeline.requests.turns import Turn, Turns
+from flightsql_gateway.pipeline.running import RunningQuery
 from flightsql_gateway.routing.cache import RoutingCache
 from flightsql_gateway.routing.pins import check_wanted, seen_by
+from flightsql_gateway.tenant_state import TenantLocal, TenantStates
 
-_LARGE_TEXT: Final = 8 * 1024
-"""Characters of a statement whose parsing takes long enough to be felt by other queries."""
-_MAX_LARGE: Final = 20
-"""Few of those are kept: they cost memory."""
-_AT_ONCE: Final = nullcontext()
+
+def _never() -> bool:
+    return False
 
 
 class Planner:
-    """Plans on the newest routing table. Safe to use from several threads."""
+    """Plans queries on the current routing table. Thread-safe."""
 
-    def __init__(self, routing: RoutingCache, heat: HeatCounter) -> None:
-        self._heat = heat
+    def __init__(
+        self,
+        routing: RoutingCache,
+        heat: HeatCounter,
+        turns: Turns,
+        tenants: TenantStates,
+        budget: CacheBudget,
+    ) -> None:
         self.routing: Final = routing
-        self._plans = PlanCache()
-        self._large_plans = PlanCache(CacheBudget(_MAX_LARGE))
-        self._parsing_large = threading.Lock()
+        self._heat = heat
+        self._turns = turns
+        self._caches = TenantLocal(tenants, lambda _: PlanCache(budget))
+
+    def plan_before_admission(self, running: RunningQuery) -> QueryPlan | None:
+        """Return the plan, or None if there is none now but an executor may yet become available.
+
+        Raises:
+            QueryError, NotResident: If waiting cannot make the query succeed.
+        """
+        query, record, is_cancelled = running.query, running.record, running.call.has_ended
+        try:
+            return self.plan(query, record, running.table, is_cancelled=is_cancelled)
+        except QueryCancelled:
+            running.call.check()  # the wait for a turn may have ended at the deadline
+            raise
+        except QueryError:
+            raise
+        except AccelError as error:
+            started = time.monotonic()
+            self.check(query, is_cancelled)
+            record.plan_ms += (time.monotonic() - started) * 1000
+            if not self.routing.current().datasets_of(query.principal.tenant):
+                raise NotResident(
+                    f"Tenant {query.principal.tenant} has no data yet. Create a dataset and "
+                    "publish it. Until then, only constant queries such as SELECT 1 are supported."
+                ) from error
+            return None
 
     def plan(
         self,
@@ -47,88 +84,97 @@ class Planner:
         record: QueryRecord | None = None,
         table: RoutingTable | None = None,
         avoid: frozenset[str] = frozenset(),
+        is_cancelled: Callable[[], bool] = _never,
     ) -> QueryPlan:
-        """The plan of `query`, on `table` if one is given. A query with a `record` is to be run.
+        """Return the plan of `query`, and pin its epochs in the query's transaction.
+
+        Args:
+            query: The query to plan.
+            record: The record to update, if the query is going to run.
+            table: The routing table to use instead of the current one.
+            avoid: The addresses of executors to leave out if possible.
+            is_cancelled: Ends the wait for the tenant's turn to compile.
 
         Raises:
-            AccelError: it has no plan, or none with its pins and parameters.
+            AccelError: If the query has no plan, or none with its pins and parameters.
         """
         started = time.monotonic()
-        transaction = query.transaction
+        tenant, transaction = query.principal.tenant, query.transaction
         table, wanted = seen_by(
-            table or self.routing.current(), query.principal.tenant, query.options.pins, transaction
+            table or self.routing.current(), tenant, query.options.pins, transaction
         )
         context = self._context(query.principal, query.options.limits, table)
-        with self._turn_to_parse(query.sql, context):
-            plan = self._plan(query, context, avoid)
+        plan = self._plan(query, context, avoid, self._turns.of(tenant, is_cancelled))
         if record is not None:
             record.plan_ms += (time.monotonic() - started) * 1000
             record.plan = plan
-        check_wanted(plan, wanted)
+        if wanted:
+            check_wanted(plan, wanted)
         if transaction is not None and not transaction.pin(plan, table, apart=wanted):
-            return self.plan(query, record, None, avoid)
+            return self.plan(query, record, None, avoid, is_cancelled)
         if record and not query.describe_only and len(plan.parameters) != query.parameter_count:
             raise InvalidQuery(
-                f"the query has {len(plan.parameters)} parameters; "
-                f"{query.parameter_count} were given"
+                f"The query has {len(plan.parameters)} parameters, but {query.parameter_count} "
+                "values were given."
             )
         return plan
 
-    def _plan(self, query: Query, context: PlanContext, avoid: frozenset[str]) -> QueryPlan:
+    def _plan(
+        self, query: Query, context: PlanContext, avoid: frozenset[str], turn: Turn
+    ) -> QueryPlan:
         try:
             if avoid or query.options.shard is not None:
-                narrowed = replace(context, avoid=avoid, only=query.options.shard)
-                return plan_query(query.sql, narrowed)
-            return self._cache(query.sql).plan(query.sql, context)
+                with turn:
+                    narrowed = replace(context, avoid=avoid, only=query.options.shard)
+                    return plan_query(query.sql, narrowed)
+            return self._caches[context.tenant].plan(query.sql, context, turn)
         except ScanLimit as error:
             self._heat.refused(error.reads)
             raise
 
-    def check(self, sql: str, principal: Principal) -> None:
-        """Check what holds whichever executors there are.
+    def check(self, query: Query, is_cancelled: Callable[[], bool] = _never) -> None:
+        """Check the conditions that do not depend on the available executors.
 
         Raises:
-            QueryError: the gate refuses it, or it names an unknown table.
-            NotResident: a dataset of it has never been loaded.
+            QueryError: If the gate rejects the query, or it names an unknown table.
+            NotResident: If one of its datasets has never been loaded.
         """
-        context = self._context(principal)
-        with self._turn_to_parse(sql, context):
-            self._cache(sql).check(sql, context)
+        context = self._context(query.principal)
+        turn = self._turns.of(context.tenant, is_cancelled)
+        self._caches[context.tenant].check(query.sql, context, turn)
 
     def statement(self, query: Query) -> ParsedQuery:
         """Return the gated statement of `query`; see `PlanCache.statement`."""
         context = self._context(query.principal, query.options.limits)
-        with self._turn_to_parse(query.sql, context):
-            return self._cache(query.sql).statement(query.sql, context)
+        turn = self._turns.of(context.tenant, _never)
+        return self._caches[context.tenant].statement(query.sql, context, turn)
 
     def form_key(self, query: Query) -> Hashable:
-        """As `PlanCache.form_key`, of a query that has a plan."""
+        """Return a key that is equal for queries that differ only in the values of conditions."""
         context = self._context(query.principal, query.options.limits)
-        return self._cache(query.sql).form_key(query.sql, context)
+        turn = self._turns.of(context.tenant, _never)
+        return self._caches[context.tenant].form_key(query.sql, context, turn)
 
     def shards(self, sql: str, principal: Principal, table: RoutingTable) -> tuple[Scan, ...]:
-        """What of each dataset `sql` reads.
+        """Return the shards of each dataset that `sql` reads.
 
         Raises:
-            AccelError: it cannot be planned.
+            AccelError: If the query cannot be planned.
         """
-        context = self._context(principal, table=table)
-        with self._turn_to_parse(sql, context):
-            return shards_to_read(sql, context)
+        with self._turns.of(principal.tenant, _never):
+            return shards_to_read(sql, self._context(principal, table=table))
 
     def lineage(self, query: Query) -> Lineage:
-        """Return where the result columns of `query` come from; nothing for a statement that is
-        not planned here, such as SHOW or one for a fallback engine."""
+        """Return the dataset columns that the result columns of `query` come from.
+
+        The lineage is empty for a statement that is not planned here, such as SHOW.
+        """
         table, _ = seen_by(self.routing.current(), query.principal.tenant, query.options.pins, None)
-        context = self._context(query.principal, table=table)
         try:
-            with self._turn_to_parse(query.sql, context):
-                return result_lineage(query.sql, context)
+            with self._turns.of(query.principal.tenant, _never):
+                return result_lineage(query.sql, self._context(query.principal, table=table))
         except (QueryError, NotResident):
             return Lineage()
-
-    def _cache(self, sql: str) -> PlanCache:
-        return self._plans if len(sql) <= _LARGE_TEXT else self._large_plans
 
     def _context(
         self, principal: Principal, limits: AskedLimits = (), table: RoutingTable | None = None
@@ -136,21 +182,3 @@ class Planner:
         table = table or self.routing.current()
         quota = lowered(table.quota_of(principal.tenant), limits)
         return PlanContext(tenant=principal.tenant, routing=table, quota=quota, asked=limits)
-
-    def _turn_to_parse(self, sql: str, context: PlanContext) -> AbstractContextManager[object]:
-        """Held while `sql` is parsed, which holds the interpreter.
-
-        Raises:
-            ResourceExhausted: other large statements took all of its time.
-        """
-        if len(sql) <= _LARGE_TEXT:
-            return _AT_ONCE
-        seconds = context.quota.deadline_ms / 1000
-        if not self._parsing_large.acquire(timeout=seconds):
-            raise ResourceExhausted(
-                f"statements of more than {_LARGE_TEXT:,} characters are parsed one at a time, and "
-                f"others took all of this one's {seconds:g} s; retry after 1000 ms"
-            )
-        turn = ExitStack()
-        turn.callback(self._parsing_large.release)
-        return turn

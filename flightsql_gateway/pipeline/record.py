@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
+import secrets
 import time
-import uuid
-from dataclasses import replace
 from functools import lru_cache
 from typing import Any, Final, Protocol
 
@@ -72,29 +71,30 @@ class QueryRecord:
     """Collects what the receipt will say."""
 
     def __init__(self, query: Query, observations: Observations) -> None:
-        self.query_id: Final = uuid.uuid4().hex
+        self.query_id: Final = secrets.token_hex(16)
         self.plan: QueryPlan | None = None
         self.stream: BatchStream | None = None
         self.fallback: FallbackNote | None = None
         self.note = ""
         """What else there is to say of it."""
-        self.plan_ms = self.queue_ms = self.run_ms = 0.0
+        self.plan_ms = query.translate_ms
+        self.queue_ms = self.run_ms = 0.0
         self.rows = self.bytes = 0
-        self.summary: Receipt | None = None
-        """The receipt as it goes along with the answer: without the statement, and with the
-        reason only where an engine was asked. None: the query goes on."""
         self.error: AccelError | None = None
         self._query = query
         self._observations = observations
+        self._outcome = ""
+        """`OK` or an error code, once the query has finished."""
         self._reason = ""
-        self._started = time.monotonic()
+        self._total_ms = 0.0
+        self._started = time.monotonic() - query.translate_ms / 1000
         self._started_at_ms = int(time.time() * 1000)
         if not query.describe_only:
             observations.begin(self)
 
     def sample(self) -> QuerySample | None:
         """The query as it stands, for another thread; None: it has ended."""
-        if self.summary is not None:
+        if self._outcome:
             return None
         return QuerySample(
             tenant=self._query.principal.tenant,
@@ -107,28 +107,63 @@ class QueryRecord:
         )
 
     def finish(self, error: BaseException | None) -> None:
-        """Make the receipt and have it told to the observers, once."""
-        if self.summary is not None:
+        """Record the outcome, once. The receipt is built later, so the client does not wait."""
+        if self._outcome:
             return
+        self._total_ms = (time.monotonic() - self._started) * 1000
+        if isinstance(error, AccelError):
+            self.error, self._reason = error, str(error)
+        elif error is not None:
+            self._reason = "internal error"
+        self._outcome = "OK" if error is None else getattr(error, "code", "ACCEL_ERROR")
+        if not self._query.describe_only:
+            if self.error is not None:
+                self.error.query_id = self.query_id
+            self._observations.add(self._query.principal, self._observe)
+
+    @property
+    def summary(self) -> Receipt | None:
+        """The short receipt that accompanies a result, or None until the query has finished.
+
+        It omits the statement, and includes the reason only after a fallback.
+        """
+        if not self._outcome:
+            return None
+        reason = self._full_reason()[:_REASON_WITH_ANSWER] if self.fallback else ""
+        return self._build("", "", reason)
+
+    def _observe(self) -> Receipt:
+        """Count the shards that the query read, and return its full receipt."""
+        query, stream = self._query, self.stream
+        # The plan of a fallback names no shards, so the plan for memory counts instead.
+        plan = stream.plan if stream and not self.fallback else self.plan
+        if plan is not None:
+            executor, measured = (stream.executor, stream.measured) if stream else (None, None)
+            self._observations.heat.ran(plan, executor, measured)
+        translated = "" if query.dialect == "duckdb" else shortened(query.sql)
+        return self._build(shortened(query.text or query.sql), translated, self._full_reason())
+
+    def _full_reason(self) -> str:
+        if self._outcome != "OK":
+            return self._reason
+        plan = self.stream.plan if self.stream else self.plan
+        reasons = plan.reasons if plan else ()
+        return "; ".join((*reasons, self.note) if self.note else reasons)
+
+    def _build(self, sql: str, translated_sql: str, reason: str) -> Receipt:
         query = self._query
         plan = self.stream.plan if self.stream else self.plan
         executor = self.stream.executor if self.stream else None
         measured = self.stream.measured if self.stream else None
-        if error is None:
-            reasons = plan.reasons if plan else ()
-            self._reason = "; ".join((*reasons, self.note) if self.note else reasons)
-        elif isinstance(error, AccelError):
-            self.error = error
-            self._reason = str(error)
-        else:
-            self._reason = "internal error"
-        self.summary = Receipt(
+        return Receipt(
             query_id=self.query_id,
             tenant=query.principal.tenant,
             user=query.principal.user,
-            sql="",
-            outcome="OK" if error is None else getattr(error, "code", "ACCEL_ERROR"),
-            reason=self._reason[:_REASON_WITH_ANSWER] if self.fallback else "",
+            sql=sql,
+            dialect=query.dialect,
+            translated_sql=translated_sql,
+            outcome=self._outcome,
+            reason=reason,
             route=_route(plan, executor, measured, self.fallback),
             fallback=str(self.fallback.reason) if self.fallback else "",
             engine=self.fallback.engine if self.fallback else "",
@@ -141,7 +176,7 @@ class QueryRecord:
             plan_ms=round(self.plan_ms, 3),
             queue_ms=round(self.queue_ms, 3),
             run_ms=round(self.run_ms, 3),
-            total_ms=round((time.monotonic() - self._started) * 1000, 3),
+            total_ms=round(self._total_ms, 3),
             rows=self.rows,
             bytes=self.bytes,
             retries=self.stream.retries if self.stream else 0,
@@ -150,16 +185,6 @@ class QueryRecord:
             request=query.options.name,
             **_measured(plan, measured),
         )
-        if not query.describe_only:
-            self._observations.add(query.principal, self._receipt)
-            read = self.plan if self.fallback else plan  # an engine's plan has no shards
-            if read is not None:
-                self._observations.heat.ran(read, executor, measured)
-
-    def _receipt(self) -> Receipt:
-        """All of it."""
-        assert self.summary is not None
-        return replace(self.summary, sql=shortened(self._query.sql), reason=self._reason)
 
 
 # Of cached plans, which are asked for again and again.

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from accel_dask.config import GatewaySettings
 from flightsql_gateway.authentication.authenticator import Authenticator
 from flightsql_gateway.observability.receipts import Receipts
-from flightsql_gateway.pipeline.service import QueryService
+from flightsql_gateway.pipeline.pipeline import Pipeline
 from flightsql_gateway.routing.cache import RoutingCache
 
 
@@ -17,6 +17,6 @@ class GatewayParts:
 
     settings: GatewaySettings
     authenticator: Authenticator
-    service: QueryService
+    pipeline: Pipeline
     routing: RoutingCache
     receipts: Receipts

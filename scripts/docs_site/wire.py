@@ -91,9 +91,9 @@ def gateway_metrics() -> list[Any]:
     """As a gateway has them that answered one query."""
     admission: Any = SimpleNamespace(loads=list, shed=dict)
     fallback: Any = SimpleNamespace(engines=list)
-    found = code.Metrics(admission, fallback)
-    identity = code.Principal(user="ann", tenant=code.TenantId("acme"))
-    found.observe(identity, code.Receipt(
+    found = code.Metrics((code.SlotCollector(admission), code.FallbackCollector(fallback)))
+    principal = code.Principal(user="ann", tenant=code.TenantId("acme"))
+    found.observe(principal, code.Receipt(
         query_id="", tenant="acme", user="ann", sql="", outcome="OK", reason="",
     ))  # fmt: skip
     return [*found.registry.collect()]

@@ -15,7 +15,7 @@ from waiting import wait_until
 
 from accel_dask.client.drivers import dbapi
 from accel_dask.model.codec import encode
-from accel_dask.model.ids import GatewayId, Revision
+from accel_dask.model.ids import GatewayId, Revision, TenantId
 from accel_dask.model.member import Gateway
 from accel_dask.model.serving.activity import Activity
 from accel_dask.model.tenant import Quota
@@ -23,6 +23,7 @@ from accel_dask.sql_text.tokens import outline, tokens
 from flightsql_gateway.observability.activity import RecentQueries
 from flightsql_gateway.observability.load_statistics import LoadFigures
 from flightsql_gateway.observability.receipts import DatasetReceipt, Receipt
+from flightsql_gateway.tenant_state import TenantStates
 
 RECORD = Gateway(gateway=GatewayId("g"), address="", applied_revision=Revision(1))
 
@@ -47,13 +48,14 @@ def test_load_figures_count_and_measure() -> None:
 
 
 def test_a_noisy_tenant_does_not_hide_a_quiet_one() -> None:
-    recent = RecentQueries()
+    tenants = TenantStates()
+    recent = RecentQueries(tenants=tenants)
     recent.add(receipt("quiet", 1))
     for number in range(100):
         recent.add(receipt("noisy", 1000 + number * 37 % 100))
     slowest = [one.total_ms for one in recent.activity(()).slowest]
     assert slowest == [1099, 1, 1098, 1097, 1096, 1095]
-    recent.forget("noisy")
+    tenants.discard(TenantId("noisy"))
     assert [one.tenant for one in recent.activity(()).slowest] == ["quiet"]
 
 

@@ -56,7 +56,7 @@ def query(sql: str, tenant: str = "acme", **more: Any) -> Query:
 
 
 def ask(world: World, sql: str, tenant: str = "acme", **more: Any) -> list[tuple[Any, ...]]:
-    with world.app.service.run(query(sql, tenant, **more), lambda: False) as answer:
+    with world.app.pipeline.run(query(sql, tenant, **more), lambda: False) as answer:
         return [tuple(row.values()) for batch in answer.batches() for row in batch.to_pylist()]
 
 

@@ -9,6 +9,7 @@ from gateway_world import World, flights
 
 from flightsql_gateway.authentication.authenticator import Authenticator
 from flightsql_gateway.routing.cache import RoutingCache
+from flightsql_gateway.tenant_state import TenantStates
 
 pytestmark = pytest.mark.conformance
 
@@ -24,8 +25,10 @@ def test_an_adbc_connection_that_rested_for_hours_goes_on(monkeypatch: pytest.Mo
     """Its driver logs in once, and shows the token that it got then for ever."""
     clock = Clock()
 
-    def authenticator(routing: RoutingCache, session_seconds: float) -> Authenticator:
-        return Authenticator(routing, session_seconds, clock)
+    def authenticator(
+        routing: RoutingCache, session_seconds: float, tenants: TenantStates
+    ) -> Authenticator:
+        return Authenticator(routing, session_seconds, clock, tenants)
 
     monkeypatch.setattr("flightsql_gateway.app.Authenticator", authenticator)
     world = World()

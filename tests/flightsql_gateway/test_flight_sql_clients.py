@@ -70,7 +70,7 @@ def test_a_tenant_without_data_can_be_connected_to(world: World) -> None:
         statement = adbc_driver_manager.AdbcStatement(connection.adbc_connection)
         statement.set_sql_query("SELECT upper('x')")
         for ask in (statement.execute_query, statement.execute_schema):
-            with pytest.raises(dbapi.Error, match="no data yet: create a dataset") as refused:
+            with pytest.raises(dbapi.Error, match=r"NOT_RESIDENT.*SELECT 1") as refused:
                 ask()
             assert "Detail" not in str(refused.value)
         statement.close()
@@ -149,7 +149,7 @@ def test_values_count_for_clients_that_keep_the_handle_they_had(world: World) ->
         "ClosePreparedStatement",
         messages.new("ActionClosePreparedStatementRequest", prepared_statement_handle=first),
     )
-    with pytest.raises(pa.ArrowInvalid, match="has 1 parameters; 0 were given"):
+    with pytest.raises(pa.ArrowInvalid, match=r"INVALID_QUERY\D+1\D+0"):
         run(first)
     assert run(second) == [4]
     client.close()
@@ -430,8 +430,12 @@ def test_receipts_tell_of_the_tenants_own_queries(world: World, connection: Any)
     client, options = world.client("acme", "secret-of-acme")
     (result,) = client.do_action(flight.Action("accel.receipts", b'{"last": 5}'), options)
     receipts = json.loads(result.body.to_pybytes())
-    assert [r["tenant"] for r in receipts] == ["acme"]
-    (receipt,) = receipts
+    assert [r["tenant"] for r in receipts] == ["acme", "acme"]
+    rejected, receipt = receipts
+    assert (rejected["outcome"], rejected["sql"]) == (
+        "INVALID_QUERY",
+        "select nonsense from flights",
+    )
     assert receipt["outcome"] == "OK"
     assert receipt["rows"] == 7
     assert receipt["route"] == "hot"
@@ -549,6 +553,6 @@ def test_a_client_that_stops_reading_frees_its_place(world: World) -> None:
     reader = client.do_get(statement_ticket("select * from big"), options)
     reader.read_chunk()
     reader.cancel()
-    admission = world.app.service.admission
+    admission = world.app.pipeline.admission
     wait_until(lambda: admission.load("acme") == (0, 0))
     client.close()

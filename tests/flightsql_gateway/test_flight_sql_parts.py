@@ -2,16 +2,20 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
+
 import duckdb
 import pyarrow as pa
 import pytest
 
 from accel_dask.client.session import _fields
 from accel_dask.errors import InvalidQuery, UnsupportedQuery
+from accel_dask.model.cluster import ClusterView
 from accel_dask.model.datasets.epoch import ShardSummary
 from accel_dask.model.datasets.snapshot import Column, ColumnStats
 from accel_dask.model.ids import DatasetId, EpochNumber, ShardId, TenantId
-from accel_dask.model.routing import DatasetRoute
+from accel_dask.model.principal import Principal
+from accel_dask.model.routing import DatasetRoute, build_routing
 from accel_dask.wire.arrow_types import arrow_type, schema_of
 from flightsql_gateway.protocols.flight_sql import messages
 from flightsql_gateway.protocols.flight_sql.bindings import MAX_BYTES, Bindings
@@ -129,7 +133,10 @@ def test_a_query_sent_as_an_update_is_told_so() -> None:
 
 def test_sql_info_is_complete_and_typed() -> None:
     command = messages.new("CommandGetSqlInfo")
-    table = get_sql_info.answer(command, None)  # type: ignore[arg-type]
+    call = SimpleNamespace(
+        table=build_routing(ClusterView(0, {})), principal=Principal("ann", "acme")
+    )
+    table = get_sql_info.answer(command, call)
     table.validate(full=True)
     names = table["info_name"].to_pylist()
     assert set(range(9)) <= set(names)

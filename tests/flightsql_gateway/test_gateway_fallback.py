@@ -20,6 +20,7 @@ from olap_world import EngineWorld, Worlds, busy_seconds, start_world
 from waiting import wait_until
 
 from accel_dask.cli.status_tables import status_tables
+from accel_dask.config import GatewaySettings
 from accel_dask.errors import (
     AccelError,
     ByteLimit,
@@ -45,7 +46,6 @@ from accel_dask.scheduler_plugin.pages.tables import render_sections
 from accel_dask.scheduler_plugin.status.summary import summarize
 from accel_dask.wire.flight_errors import from_flight
 from flightsql_gateway.observability.receipts import Receipt
-from flightsql_gateway.pipeline.execution import execute
 from flightsql_gateway.pipeline.requests.options import Options
 from flightsql_gateway.pipeline.requests.query import Query
 
@@ -201,23 +201,18 @@ class FallbackWorld(World):
 
     @property
     def source_queries(self) -> int:
-        return sum(one.source_queries for one in self.app._fallback._tenants.values())
+        return sum(one.source_queries for _, one in self.app._fallback._tenants.items())
 
 
 @pytest.fixture
 def world() -> Iterator[FallbackWorld]:
-    world = FallbackWorld()
+    # No executor comes back in these tests, so the gateway need not wait long for one.
+    world = FallbackWorld(settings=GatewaySettings(port=0, retry_seconds=0.3))
     world.tenant("acme")
     world.serve("acme", {"flights": (1, [flights()])})
     world.start()
     yield world
     world.close()
-
-
-@pytest.fixture(autouse=True)
-def short_wait(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Nobody waits for executors that do not come back here."""
-    monkeypatch.setattr(execute, "RETRY_SECONDS", 0.3)
 
 
 def with_snapshot(world: FallbackWorld, engine: EngineWorld) -> None:
@@ -405,7 +400,7 @@ def test_a_hundred_equal_misses_make_one_source_query(
     world.lose_serving()
     assert world.ask().rows == expected.rows  # connected from here on
     asked_before, begun = asked_of_server(engine), world.source_queries
-    service = world.app.service
+    service = world.app.pipeline
     with ThreadPoolExecutor(100) as pool:
         with frozen(engine.server.process.pid):  # none is answered before all have asked
             asked = [pool.submit(run_directly, world) for _ in range(100)]
@@ -418,7 +413,7 @@ def test_a_hundred_equal_misses_make_one_source_query(
     assert world.source_queries == begun + 1
     if asked_before is not None:
         assert asked_of_server(engine) == asked_before + 1
-    assert service is world.app.service
+    assert service is world.app.pipeline
 
 
 def asked_of_server(engine: EngineWorld) -> int | None:
@@ -452,7 +447,7 @@ def log_statement_of(engine: EngineWorld) -> str:
 
 def run_directly(world: FallbackWorld) -> Answer:
     principal = Principal(user="acme", tenant=TENANT)
-    with world.app.service.run(Query(sql=SQL, principal=principal), lambda: False) as answer:
+    with world.app.pipeline.run(Query(sql=SQL, principal=principal), lambda: False) as answer:
         return to_answer(pa.Table.from_batches(list(answer.batches()), answer.schema))
 
 
@@ -564,7 +559,7 @@ def test_a_client_that_goes_away_or_cancels_ends_the_source_query(
     world.declare_fallback(fallback_to(engine, policy))
     world.lose_serving()
     gone = threading.Event()
-    principal, service = Principal(user="acme", tenant=TENANT), world.app.service
+    principal, service = Principal(user="acme", tenant=TENANT), world.app.pipeline
     # Sail, though told, goes on with a join to its end: a shorter one here, for some seconds, which
     # are waited for so that the next test finds it idle. The others stop.
     is_sail = engine.name == "sail"

@@ -114,7 +114,7 @@ def test_the_promise_covers_queries_that_wait_for_a_place(world: World) -> None:
     first = Asking(world, "select min(version) from flights", threads=1)
     assert blocked.wait(10)
     second = Asking(world, "select max(version) from flights", threads=1)
-    wait_until(lambda: world.app.service.admission.load("acme") == (1, 1))
+    wait_until(lambda: world.app.pipeline.admission.load("acme") == (1, 1))
     world.serve("acme", {"flights": (2, epoch(2))}, generation=2)
     old.attached = frozenset()
     old.before = lambda _: None
@@ -271,7 +271,7 @@ def test_a_hung_executor_costs_no_more_than_the_deadline(world: World) -> None:
         client.do_get(ticket("select count(*) from flights"), options).read_all()
     assert time.monotonic() - started < 2
     release.set()
-    wait_until(lambda: world.app.service.admission.load("acme") == (0, 0))
+    wait_until(lambda: world.app.pipeline.admission.load("acme") == (0, 0))
     client.close()
 
 
@@ -310,10 +310,10 @@ def test_a_client_that_reads_no_more_loses_its_place(world: World) -> None:
     started = time.monotonic()
     reader = client.do_get(ticket("select * from wide"), options)
     reader.read_chunk()
-    assert world.app.service.admission.load("acme") == (1, 0)
-    wait_until(lambda: world.app.service.admission.load("acme") == (0, 0))
+    assert world.app.pipeline.admission.load("acme") == (1, 0)
+    wait_until(lambda: world.app.pipeline.admission.load("acme") == (0, 0))
     assert 2 < time.monotonic() - started < 8
-    with pytest.raises(flight.FlightTimedOutError, match="read nothing of the answer for 2000 ms"):
+    with pytest.raises(flight.FlightTimedOutError, match=r"2000 ms.*client_idle_ms"):
         reader.read_all()
     client.close()
 
@@ -326,7 +326,7 @@ def test_a_prepared_statement_has_one_deadline_for_queue_and_run(world: World) -
         cursor.adbc_prepare("select count(*) from flights where id > ?")
         world.executors[0].before = lambda _: turns.acquire(timeout=10) and None
         first = Asking(world, "select 1 from flights limit 1", threads=1)
-        wait_until(lambda: world.app.service.admission.load("acme") == (1, 0))
+        wait_until(lambda: world.app.pipeline.admission.load("acme") == (1, 0))
         threading.Timer(1.5, turns.release).start()
         started = time.monotonic()
         with pytest.raises(dbapi.Error, match="3000 ms"):

@@ -159,16 +159,16 @@ def test_damaged_messages_are_refused_and_show_nothing_of_others(gateway):
 def test_a_translation_for_types_that_have_just_changed_is_not_answered(gateway, monkeypatch):
     gateway.tenant("retyped")
     gateway.serve("retyped", {"t": (1, [pa.table({"v": [1]})])})
-    run = gateway.app.service.run
+    run = gateway.app.pipeline.run
 
     def switch_first(*arguments):
         monkeypatch.undo()
         gateway.serve("retyped", {"t": (2, [pa.table({"v": [1.5]})])}, generation=2)
         return run(*arguments)
 
-    monkeypatch.setattr(gateway.app.service, "run", switch_first)
+    monkeypatch.setattr(gateway.app.pipeline, "run", switch_first)
     with connect(gateway.port, "retyped") as connection:
-        assert "ask again" in refusal(ask, connection, "SELECT v + 1 FROM t")[1]
+        assert "STALE_EPOCH" in refusal(ask, connection, "SELECT v + 1 FROM t")[1]
         assert ask(connection, "SELECT v + 1 FROM t") == [(2.5,)]
 
 

@@ -82,7 +82,7 @@ def test_a_transaction_keeps_its_epoch_and_the_users_other_session_moves_on(worl
         wait_until(lambda: bool((record := world.gateway_record()) and record.held_epochs))
         ask(reader, "COMMIT")
         assert ask(reader, VERSION) == (2,)
-        assert world.app.service.transactions.held() == ()
+        assert world.app.pipeline.transactions.held() == ()
 
 
 def test_a_transaction_whose_epoch_is_gone_is_refused_until_it_ends(world: World) -> None:
@@ -104,8 +104,8 @@ def test_a_closed_connection_holds_no_epoch(world: World) -> None:
         ask(reader, "BEGIN")
         ask(reader, VERSION)
         refresh(world)
-        assert world.app.service.transactions.held()
-    assert not world.app.service.transactions.held()
+        assert world.app.pipeline.transactions.held()
+    assert not world.app.pipeline.transactions.held()
 
 
 def test_commit_tells_that_the_gateway_knew_of_no_transaction(world: World) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from typing import Any
 
@@ -16,8 +17,8 @@ from gateway_world import World
 from accel_dask.errors import QueryCancelled
 from accel_dask.model.ids import TenantId
 from accel_dask.model.member import WireProtocol
-from flightsql_gateway.protocols.sessions import turns
-from flightsql_gateway.protocols.sessions.turns import Turns
+from flightsql_gateway.pipeline.requests import turns
+from flightsql_gateway.pipeline.requests.turns import Turns
 
 ACME, OTHER = TenantId("acme"), TenantId("other")
 CONNECT: dict[WireProtocol, Callable[[World], Any]] = {
@@ -28,7 +29,7 @@ CONNECT: dict[WireProtocol, Callable[[World], Any]] = {
 
 @pytest.fixture(autouse=True)
 def _look_at_every_step(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(turns, "_LOOK_SECONDS", 0)
+    monkeypatch.setattr(turns, "_POLL_SECONDS", 0)
 
 
 @pytest.fixture(params=CONNECT)
@@ -42,11 +43,15 @@ def cursor(request: pytest.FixtureRequest) -> Iterator[Any]:
 
 def test_only_the_same_tenant_waits_and_only_until_it_cancels() -> None:
     gateway = Turns()
-    with gateway.of(ACME, lambda: False):
-        with gateway.of(OTHER, lambda: True):
+
+    def take_turn(tenant: TenantId) -> None:
+        with gateway.of(tenant, lambda: True):
             pass
-        with pytest.raises(QueryCancelled), gateway.of(ACME, lambda: True):
-            pass
+
+    with gateway.of(ACME, lambda: False), ThreadPoolExecutor(1) as other_connection:
+        other_connection.submit(take_turn, OTHER).result()
+        with pytest.raises(QueryCancelled):
+            other_connection.submit(take_turn, ACME).result()
 
 
 def test_a_cancel_ends_a_translation_and_frees_the_turn() -> None:
@@ -62,7 +67,7 @@ def test_a_translation_beyond_its_time_is_refused_and_the_connection_goes_on(
 ) -> None:
     with monkeypatch.context() as patch:
         patch.setattr(turns, "MAX_CPU_SECONDS", -1)
-        with pytest.raises((psycopg.Error, pymysql.Error), match="too large to translate in"):
+        with pytest.raises((psycopg.Error, pymysql.Error), match="-1 s"):
             cursor.execute("SELECT 1")
     cursor.execute("SELECT 1")
     assert cursor.fetchone() == (1,)

@@ -23,6 +23,7 @@ from accel_dask.model.ids import TenantId
 from accel_dask.model.principal import Principal
 from accel_dask.sql_dialects.mysql import queries as mysql_queries
 from accel_dask.sql_dialects.mysql import scope
+from accel_dask.sql_dialects.mysql.column_types import sql_type
 from accel_dask.sql_dialects.mysql.parse import marks
 from accel_dask.sql_dialects.mysql.parse import parse as parse_mysql
 from accel_dask.sql_dialects.mysql.translator import MySqlTranslator
@@ -34,7 +35,6 @@ from accel_dask.sql_dialects.postgres.translate.context import Context, Paramete
 from accel_dask.sql_dialects.postgres.translate.queries import translate
 from accel_dask.sql_dialects.postgres.translator import PostgresTranslator
 from accel_dask.sql_text.forms import MYSQL, POSTGRES
-from flightsql_gateway.protocols.mysql.columns import sql_type
 
 pytestmark = pytest.mark.property
 

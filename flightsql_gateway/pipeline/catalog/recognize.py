@@ -28,7 +28,7 @@ _VIEW: Final = re.compile(
 
 def flavor_of(query: Query) -> CatalogFlavor | None:
     """The catalog that answers `query`; None: it reads rows."""
-    if query.catalog is not None:
+    if query.catalog is not None or query.constants is not None:
         return query.catalog
     lowered = query.sql.lower()
     has_hint = any(map(lowered.__contains__, _HINTS)) or _DESC.match(lowered)  # few have

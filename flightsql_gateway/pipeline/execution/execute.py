@@ -36,8 +36,6 @@ from flightsql_gateway.routing.cache import RoutingCache
 
 log = logging.getLogger(__name__)
 
-RETRY_SECONDS: Final = 5.0
-"""How long a query waits for an executor to come (back), within its deadline."""
 MAX_LOST: Final = 3
 """A query whose executors end while they work on it is not given to more than these."""
 _FIRST_PAUSE_SECONDS: Final = 0.01
@@ -56,6 +54,9 @@ class Order:
     query_id: str
     parameters: bytes
     describe_only: bool
+    plan: QueryPlan | None
+    """The plan on the routing table `planned_on`, or None if there was none."""
+    planned_on: RoutingTable
     replan: Callable[[RoutingTable, frozenset[str]], QueryPlan]
     """The query's plan on a routing table, without executors at some addresses if it can be."""
 
@@ -68,8 +69,11 @@ class Execution:
         routing: RoutingCache,
         clients: ExecutorClients,
         store_unreachable: Callable[[], bool] = lambda: False,
+        retry_seconds: float = 5.0,
     ) -> None:
         """`store_unreachable`: see `Ticket.store_unreachable`."""
+        self.retry_seconds = retry_seconds
+        """How long a query waits for an executor to become available, within its deadline."""
         self._store_unreachable = store_unreachable
         self._routing = routing
         self._clients = clients
@@ -80,7 +84,7 @@ class Execution:
         Raises:
             QueryError: the query's own fault; not tried again.
             NotResident, StaleEpoch, ExecutorUnavailable, ResourceExhausted: nobody could run it
-                within `RETRY_SECONDS` and the call's deadline.
+                within `retry_seconds` and the call's deadline.
             DeadlineExceeded, QueryCancelled: the call ended.
         """
         context = TicketContext(
@@ -91,7 +95,7 @@ class Execution:
             store_unreachable=self._store_unreachable(),
         )
         run = _Run(context, self._clients, order, call, self._routing.is_gone)
-        give_up_at = min(time.monotonic() + RETRY_SECONDS, call.deadline)
+        give_up_at = min(time.monotonic() + self.retry_seconds, call.deadline)
         pause = _FIRST_PAUSE_SECONDS
         while True:
             call.remaining()
@@ -197,12 +201,16 @@ class _Run:
     def _candidates(self, table: RoutingTable) -> Iterator[_Candidate]:
         """Who can run the query, best first. The plan of a spread query names one executor to
         ask; after it comes whoever can take its place in another plan."""
-        plan = self._order.replan(table, self._avoid)
+        plan = self._order.plan
+        if plan is None or table is not self._order.planned_on or self._avoid:
+            plan = self._order.replan(table, self._avoid)
         seen: set[str] = set()
         while True:
             fragment = plan.fragments[0]
             # Stable: executors that are equally busy are asked in the plan's order.
-            routes = sorted(fragment.candidates, key=self._rank)
+            routes = fragment.candidates
+            if len(routes) > 1:
+                routes = tuple(sorted(routes, key=self._rank))
             new = [route for route in routes if route.address not in seen]
             if not new:
                 return

@@ -52,6 +52,9 @@ def ticket_of(
         describe_only=context.describe_only,
         store_unreachable=context.store_unreachable,
     )
+    key = tenant_key(context.key, plan.tenant)
+    if not fragment.inputs:
+        return sign(encode(ticket), key)
     inputs = tuple(
         Input(
             name=source.name,
@@ -62,7 +65,6 @@ def ticket_of(
         )
         for source in fragment.inputs
     )
-    key = tenant_key(context.key, plan.tenant)
     return sign(encode(replace(ticket, inputs=inputs)), key)
 
 

@@ -10,7 +10,6 @@ from __future__ import annotations
 import logging
 import threading
 import time
-from collections.abc import Callable
 from dataclasses import replace
 from typing import Final
 
@@ -46,6 +45,7 @@ from flightsql_gateway.pipeline.fallback.target import Target, target_of
 from flightsql_gateway.pipeline.requests.calls import Call
 from flightsql_gateway.pipeline.requests.limits import lowered_at_engine
 from flightsql_gateway.pipeline.requests.query import Query
+from flightsql_gateway.tenant_state import TenantLocal, TenantStates
 
 log = logging.getLogger(__name__)
 
@@ -99,15 +99,15 @@ class FallbackStream:
 class Fallback:
     """The fallback engines of one gateway and its tenants' state. This class is thread-safe."""
 
-    def __init__(self) -> None:
+    def __init__(self, tenants: TenantStates | None = None) -> None:
         self.pool: Final = Engines()
-        self._tenants: dict[TenantId, TenantFallback] = {}
+        self._tenants = TenantLocal(
+            tenants, lambda tenant: TenantFallback(tenant, self.pool), TenantFallback.close
+        )
 
     def of(self, tenant: TenantId) -> TenantFallback:
-        """Return the state of `tenant`, creating it on first use. Closing the state removes it."""
-        return self._tenants.get(tenant) or self._tenants.setdefault(
-            tenant, TenantFallback(tenant, self.pool, lambda: self._tenants.pop(tenant, None))
-        )
+        """Return the state of `tenant`, creating it on first use."""
+        return self._tenants[tenant]
 
     def engines(self) -> tuple[TenantEngine, ...]:
         """Return each tenant's handle on each fallback engine that it has used."""
@@ -120,12 +120,9 @@ class Fallback:
 class TenantFallback:
     """One tenant's slots, running queries and circuit breakers. This class is thread-safe."""
 
-    def __init__(
-        self, tenant: TenantId, pool: Engines, on_close: Callable[[], object] = lambda: None
-    ) -> None:
+    def __init__(self, tenant: TenantId, pool: Engines) -> None:
         self._tenant = tenant
         self._pool = pool
-        self._on_close = on_close
         self._lock = threading.Lock()
         self._engines: dict[EngineKey, TenantEngine] = {}
         self._slots = EngineSlots()
@@ -243,7 +240,6 @@ class TenantFallback:
 
     def close(self) -> None:
         """Release the tenant's fallback engines. Call this when the tenant is deleted."""
-        self._on_close()
         with self._lock:
             engines, self._engines = list(self._engines.values()), {}
         self._pool.release(engines)

@@ -1,1 +1,1 @@
-"""A query as it was asked: its options, limits and deadline. Entry: `query`."""
+"""What the stages share: the request, its options and limits, and its deadline."""

@@ -110,8 +110,7 @@ class Call:
         self.deadline += now - self._handed_over_at
         self._client_until = None
 
-    @property
-    def is_over(self) -> bool:
+    def has_ended(self) -> bool:
         return self._poll() is not None
 
     def on_end(self, action: Callable[[], None] | None) -> None:

@@ -1,13 +1,16 @@
-"""A query as it was asked."""
+"""A request after translation, as the remaining stages receive it."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 
+import pyarrow as pa
+
 from accel_dask.model.ids import TenantId
 from accel_dask.model.principal import Principal
 from accel_dask.model.routing import DatasetRoute
+from accel_dask.query_planner.plan import QueryPlan
 from flightsql_gateway.pipeline.requests.options import DEFAULTS, Options
 from flightsql_gateway.routing.transactions import Transaction
 
@@ -24,7 +27,7 @@ class CatalogFlavor:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Query:
-    """What a client asks."""
+    """A statement in DuckDB's SQL, and who runs it."""
 
     sql: str
     principal: Principal
@@ -35,4 +38,12 @@ class Query:
     describe_only: bool = False
     transaction: Transaction | None = None
     catalog: CatalogFlavor | None = None
-    """The catalog that the statement is about, if its front end knows that it reads no rows."""
+    """The catalog to query, if the translation found that the statement reads no dataset."""
+    constants: pa.RecordBatch | None = None
+    """The result, if the translation could already compute it."""
+    verify: Callable[[QueryPlan], None] | None = None
+    """Raises an AccelError if the datasets of a plan differ from those the translation assumed."""
+    text: str = ""
+    """The statement as the client sent it. If empty, it equals `sql`."""
+    dialect: str = "duckdb"
+    translate_ms: float = 0.0

@@ -9,10 +9,10 @@ from accel_dask.errors import InvalidQuery
 from accel_dask.model.codec import encode
 from accel_dask.query_planner.pipeline import explain as explain_plan
 from flightsql_gateway.pipeline.requests.query import Query
-from flightsql_gateway.protocols.flight_sql.request import Request
+from flightsql_gateway.protocols.flight_sql.call import FlightCall
 
 
-def receipts(body: bytes, request: Request) -> bytes:
+def receipts(body: bytes, request: FlightCall) -> bytes:
     """The newest receipts of the caller's tenant, `{"last": 10}`, or of the caller alone,
     `{"last": 1, "mine": true}`, or the one of a query, `{"query_id": "..."}` or, by the name that
     the caller gave it in the header x-accel-request, `{"request": "..."}`; always a list."""
@@ -33,13 +33,13 @@ def receipts(body: bytes, request: Request) -> bytes:
     return encode(request.receipts.last(tenant, last, user))
 
 
-def history(body: bytes, request: Request) -> bytes:
+def history(body: bytes, request: FlightCall) -> bytes:
     """What the caller's tenant has asked of this gateway, by shape; the body is not read."""
     del body
     return encode(request.receipts.history.shapes(request.principal.tenant))
 
 
-def datasets(body: bytes, request: Request) -> bytes:
+def datasets(body: bytes, request: FlightCall) -> bytes:
     """The datasets of the caller's tenant and the epochs they serve; the body is not read."""
     del body
     listed = [
@@ -49,26 +49,27 @@ def datasets(body: bytes, request: Request) -> bytes:
     return json.dumps(listed).encode()
 
 
-def temporary_token(body: bytes, request: Request) -> bytes:
+def temporary_token(body: bytes, request: FlightCall) -> bytes:
     """Return a bearer token of the caller that expires, for Dask tasks. The body is not read."""
     del body
     return json.dumps(request.temporary_token()).encode()
 
 
-def cancel(body: bytes, request: Request) -> bytes:
+def cancel(body: bytes, request: FlightCall) -> bytes:
     """End the caller's own call whose header x-accel-request says `{"request": "..."}`."""
     name = read_body(body).get("request")
     if not isinstance(name, str):
         raise InvalidQuery("'request' must be a text")
-    return json.dumps(request.service.named_calls.cancel(request.principal, name)).encode()
+    return json.dumps(request.pipeline.named_calls.cancel(request.principal, name)).encode()
 
 
-def explain(body: bytes, request: Request) -> bytes:
+def explain(body: bytes, request: FlightCall) -> bytes:
     """The plan of `{"sql": "..."}` as text."""
     sql = read_body(body).get("sql")
     if not isinstance(sql, str):
         raise InvalidQuery("'sql' must be a text")
-    plan = request.service.planner.plan(Query(sql=sql, principal=request.principal))
+    with request.recording_errors(sql):
+        plan = request.pipeline.planner.plan(Query(sql=sql, principal=request.principal))
     return json.dumps(explain_plan(plan)).encode()
 
 

@@ -10,8 +10,8 @@ import threading
 from collections import OrderedDict
 from typing import Final
 
-from accel_dask.model.ids import TenantId
 from flightsql_gateway.protocols.flight_sql.handles import StatementHandle
+from flightsql_gateway.tenant_state import TenantLocal, TenantStates
 
 MAX_BYTES: Final = 4 * 1024 * 1024
 """The most bytes of one tenant's statements; the oldest go first."""
@@ -20,13 +20,15 @@ MAX_BYTES: Final = 4 * 1024 * 1024
 class Bindings:
     """By the name of the statement. Safe to use from several threads."""
 
-    def __init__(self) -> None:
+    def __init__(self, tenants: TenantStates | None = None) -> None:
         self._lock = threading.Lock()
-        self._bound: dict[TenantId, OrderedDict[str, StatementHandle]] = {}
+        self._bound = TenantLocal[OrderedDict[str, StatementHandle]](
+            tenants, lambda _: OrderedDict()
+        )
 
     def keep(self, bound: StatementHandle) -> None:
         with self._lock:
-            known = self._bound.setdefault(bound.tenant, OrderedDict())
+            known = self._bound[bound.tenant]
             known[bound.name] = bound
             known.move_to_end(bound.name)
             size = sum(map(_size, known.values()))
@@ -47,12 +49,6 @@ class Bindings:
             known = self._bound.get(handle.tenant)
             if known is not None:
                 known.pop(handle.name, None)
-                if not known:
-                    del self._bound[handle.tenant]
-
-    def forget_all(self, tenant: TenantId) -> None:
-        with self._lock:
-            self._bound.pop(tenant, None)
 
 
 def _size(bound: StatementHandle) -> int:

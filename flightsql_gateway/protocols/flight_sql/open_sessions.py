@@ -5,12 +5,12 @@ from __future__ import annotations
 from typing import Final
 
 from accel_dask.errors import InvalidQuery
-from accel_dask.model.ids import TenantId
 from accel_dask.model.principal import Principal
 from accel_dask.sql_text.cache import BoundedCache, CacheBudget
-from flightsql_gateway.pipeline.service import QueryService
+from flightsql_gateway.pipeline.pipeline import Pipeline
 from flightsql_gateway.protocols.sessions.commands import Command
 from flightsql_gateway.protocols.sessions.session import Session
+from flightsql_gateway.tenant_state import TenantLocal
 
 MAX_PER_USER: Final = 1000
 """Nothing tells of a client that died; the session that was used longest ago makes room."""
@@ -19,22 +19,18 @@ MAX_PER_USER: Final = 1000
 class OpenSessions:
     """By user and session id. Safe to use from several threads."""
 
-    def __init__(self, service: QueryService) -> None:
+    def __init__(self, service: Pipeline) -> None:
         self._service = service
-        self._kept: dict[Principal, BoundedCache[str, Session]] = {}
+        self._by_user = TenantLocal[dict[str, BoundedCache[str, Session]]](
+            service.tenants, lambda _: {}
+        )
 
     def find(self, principal: Principal, session_id: str) -> Session:
         """The session; a new one, which is not kept, if it never began a transaction."""
-        kept = self._kept.get(principal)
+        kept = self._by_user[principal.tenant].get(principal.user)
         if kept is None or (session := kept.get(session_id)) is None:
             return Session(self._service, principal)
         return session
-
-    def forget(self, tenant: TenantId) -> None:
-        """The tenant was deleted."""
-        for principal in self._kept.copy():
-            if principal.tenant == tenant:
-                del self._kept[principal]
 
     def apply(self, principal: Principal, session_id: str, command: Command) -> None:
         """Do what `command` says.
@@ -45,7 +41,8 @@ class OpenSessions:
         session = self.find(principal, session_id)
         if command is Command.BEGIN:
             session.begin()
-            self._kept.setdefault(principal, BoundedCache(CacheBudget(MAX_PER_USER))).put(
+            empty = BoundedCache[str, Session](CacheBudget(MAX_PER_USER))
+            self._by_user[principal.tenant].setdefault(principal.user, empty).put(
                 session_id, session
             )
         elif command is Command.COMMIT and not session.in_transaction:

@@ -18,14 +18,14 @@ from accel_dask.errors import InvalidQuery, TextLimit, UnsupportedQuery
 from accel_dask.query_planner.plan import QueryPlan
 from accel_dask.wire.arrow_types import arrow_type
 from flightsql_gateway.protocols.flight_sql import messages
+from flightsql_gateway.protocols.flight_sql.call import FlightCall
 from flightsql_gateway.protocols.flight_sql.handles import StatementHandle, issue, redeem
-from flightsql_gateway.protocols.flight_sql.request import Request
 from flightsql_gateway.protocols.flight_sql.statement_query import describe
 
 _MAX_PARAMETER_BYTES = 1024 * 1024
 
 
-def create(body: bytes, request: Request) -> bytes:
+def create(body: bytes, request: FlightCall) -> bytes:
     """The answer to ActionCreatePreparedStatementRequest."""
     name, command = messages.unwrap(body)
     if name != "ActionCreatePreparedStatementRequest":
@@ -50,12 +50,12 @@ def _parameter_schema(plan: QueryPlan) -> pa.Schema:
     return pa.schema([(str(position), kind) for position, kind in enumerate(types)])
 
 
-def handle_of(command: Any, request: Request) -> StatementHandle:
+def handle_of(command: Any, request: FlightCall) -> StatementHandle:
     """The statement that `command` names, with the values that were bound to it."""
     return request.bindings.latest(_redeemed(command.prepared_statement_handle, request))
 
 
-def bind(command: Any, request: Request, reader: flight.MetadataRecordBatchReader) -> bytes:
+def bind(command: Any, request: FlightCall, reader: flight.MetadataRecordBatchReader) -> bytes:
     """The answer to DoPut(CommandPreparedStatementQuery): a handle with the values in it."""
     handle = _redeemed(command.prepared_statement_handle, request)
     row = _one_row(reader)
@@ -75,14 +75,14 @@ def bind(command: Any, request: Request, reader: flight.MetadataRecordBatchReade
     return data
 
 
-def close(body: bytes, request: Request) -> None:
+def close(body: bytes, request: FlightCall) -> None:
     """Forget what was bound; nothing else is held."""
     with suppress(InvalidQuery):  # closing what is none does no harm
         _, command = messages.unwrap(body)
         request.bindings.forget(_redeemed(command.prepared_statement_handle, request))
 
 
-def _redeemed(handle: bytes, request: Request) -> StatementHandle:
+def _redeemed(handle: bytes, request: FlightCall) -> StatementHandle:
     return redeem(handle, request.principal.tenant, request.handle_key)
 
 

@@ -15,12 +15,11 @@ from pyarrow import flight
 
 from accel_dask.config import read_file_bytes
 from accel_dask.errors import ConfigError, InvalidQuery, UnsupportedQuery
-from accel_dask.model.ids import TenantId
 from accel_dask.model.serving.ticket import purpose_key
 from flightsql_gateway.authentication.authenticator import Authenticator
 from flightsql_gateway.observability.receipts import Receipts
+from flightsql_gateway.pipeline.pipeline import Pipeline
 from flightsql_gateway.pipeline.requests.options import read_options
-from flightsql_gateway.pipeline.service import QueryService
 from flightsql_gateway.protocols.base import GatewayParts
 from flightsql_gateway.protocols.flight_sql import (
     accel_actions,
@@ -33,6 +32,7 @@ from flightsql_gateway.protocols.flight_sql import (
     updates,
 )
 from flightsql_gateway.protocols.flight_sql.bindings import Bindings
+from flightsql_gateway.protocols.flight_sql.call import FlightCall
 from flightsql_gateway.protocols.flight_sql.handles import StatementHandle, redeem
 from flightsql_gateway.protocols.flight_sql.metadata import (
     get_keys,
@@ -42,7 +42,6 @@ from flightsql_gateway.protocols.flight_sql.metadata import (
     get_xdbc_type_info,
 )
 from flightsql_gateway.protocols.flight_sql.open_sessions import OpenSessions
-from flightsql_gateway.protocols.flight_sql.request import Request
 from flightsql_gateway.protocols.flight_sql.responses import logged_refusal, stream_of
 from flightsql_gateway.routing.cache import RoutingCache
 
@@ -68,7 +67,7 @@ _QUERIES: Final[dict[str, ModuleType]] = {
 
 class _Action(NamedTuple):
     description: str
-    run: Callable[[bytes, Request], bytes | None]
+    run: Callable[[bytes, FlightCall], bytes | None]
 
 
 ACTIONS: Final[dict[str, _Action]] = {
@@ -137,7 +136,7 @@ def serve(parts: GatewayParts) -> FlightSqlServer:
         )
     try:
         return FlightSqlServer(
-            address, parts.service, parts.routing, parts.authenticator, parts.receipts
+            address, parts.pipeline, parts.routing, parts.authenticator, parts.receipts
         )
     except (OSError, pa.ArrowException) as error:
         raise ConfigError(
@@ -152,18 +151,18 @@ class FlightSqlServer(flight.FlightServerBase):  # type: ignore[misc]
     def __init__(
         self,
         address: ServerAddress,
-        service: QueryService,
+        pipeline: Pipeline,
         routing: RoutingCache,
         authenticator: Authenticator,
         receipts: Receipts,
     ) -> None:
         # Before the base class: it takes calls as soon as it is constructed.
-        self._service = service
+        self._pipeline = pipeline
         self._routing = routing
         self._authenticator = authenticator
         self._receipts = receipts
-        self._sessions = OpenSessions(service)
-        self._bindings = Bindings()
+        self._sessions = OpenSessions(pipeline)
+        self._bindings = Bindings(pipeline.tenants)
         certificates = [(address.certificate, address.private_key)] if address.certificate else None
         super().__init__(
             address.location,
@@ -172,10 +171,6 @@ class FlightSqlServer(flight.FlightServerBase):  # type: ignore[misc]
             middleware={handshake.MIDDLEWARE: handshake.SessionMiddlewareFactory(authenticator)},
         )
         self.url: Final = replace(address, port=self.port).location
-
-    def forget(self, tenant: TenantId) -> None:
-        self._sessions.forget(tenant)
-        self._bindings.forget_all(tenant)
 
     # Flight's calls
 
@@ -242,7 +237,7 @@ class FlightSqlServer(flight.FlightServerBase):  # type: ignore[misc]
     # What they do
 
     def _flight_info(
-        self, descriptor: flight.FlightDescriptor, request: Request
+        self, descriptor: flight.FlightDescriptor, request: FlightCall
     ) -> flight.FlightInfo:
         name, command = _command(descriptor)
         if name in _METADATA:
@@ -251,7 +246,7 @@ class FlightSqlServer(flight.FlightServerBase):  # type: ignore[misc]
             return _query_info(descriptor, _QUERIES[name].handle_of(command, request), request)
         return _refuse(f"{name} has no result to fetch")
 
-    def _schema(self, descriptor: flight.FlightDescriptor, request: Request) -> pa.Schema:
+    def _schema(self, descriptor: flight.FlightDescriptor, request: FlightCall) -> pa.Schema:
         name, command = _command(descriptor)
         if name in _METADATA:
             return _METADATA[name].schema(command)
@@ -262,7 +257,7 @@ class FlightSqlServer(flight.FlightServerBase):  # type: ignore[misc]
         return _refuse(f"{name} has no result to describe")
 
     def _get(
-        self, context: flight.ServerCallContext, ticket: bytes, request: Request
+        self, context: flight.ServerCallContext, ticket: bytes, request: FlightCall
     ) -> flight.FlightDataStream:
         if ticket == _DONE:
             return _no_rows()
@@ -287,7 +282,7 @@ class FlightSqlServer(flight.FlightServerBase):  # type: ignore[misc]
         descriptor: flight.FlightDescriptor,
         reader: flight.MetadataRecordBatchReader,
         writer: flight.FlightMetadataWriter,
-        request: Request,
+        request: FlightCall,
     ) -> None:
         # Updates come without a schema: the reader must not be touched before this is decided.
         name, command = _command(descriptor)
@@ -303,11 +298,12 @@ class FlightSqlServer(flight.FlightServerBase):  # type: ignore[misc]
         else:
             _refuse(f"{name} cannot be put")
         if not request.apply_command(sql):
-            updates.refuse_update(sql)
+            with request.recording_errors(sql):
+                updates.refuse_update(sql)
         result = messages.new("DoPutUpdateResult", record_count=0)
         writer.write(pa.py_buffer(result.SerializeToString()))
 
-    def _act(self, action: flight.Action, request: Request) -> list[bytes]:
+    def _act(self, action: flight.Action, request: FlightCall) -> list[bytes]:
         handler = ACTIONS.get(action.type)
         if handler is None:
             return _refuse(f"the action {action.type[:60]!r} is not served here")
@@ -317,7 +313,7 @@ class FlightSqlServer(flight.FlightServerBase):  # type: ignore[misc]
     def _guard(
         self,
         context: flight.ServerCallContext,
-        work: Callable[[Request], T],
+        work: Callable[[FlightCall], T],
         **call: bool,
     ) -> T:
         """`work`'s result for the caller of `context`; its errors made fit to send. `call`: see
@@ -328,15 +324,15 @@ class FlightSqlServer(flight.FlightServerBase):  # type: ignore[misc]
             raised = logged_refusal(error, context, **call)
         raise raised
 
-    def _request(self, context: flight.ServerCallContext) -> Request:
+    def _request(self, context: flight.ServerCallContext) -> FlightCall:
         session = context.get_middleware(handshake.MIDDLEWARE)
         table = self._routing.current()
         tenant, peer = session.principal.tenant, context.peer()
         self._authenticator.admit_connection(tenant, peer)
-        return Request(
+        return FlightCall(
             principal=session.principal,
             table=table,
-            service=self._service,
+            pipeline=self._pipeline,
             sessions=self._sessions,
             session_id=session.session_id or peer,
             receipts=self._receipts,
@@ -356,7 +352,7 @@ def _command(descriptor: flight.FlightDescriptor) -> tuple[str, Any]:
 
 
 def _query_info(
-    descriptor: flight.FlightDescriptor, handle: StatementHandle, request: Request
+    descriptor: flight.FlightDescriptor, handle: StatementHandle, request: FlightCall
 ) -> flight.FlightInfo:
     if request.apply_command(handle.sql):  # now: clients do not fetch what has no rows
         return _info(descriptor, _DONE, _NO_ROWS)

@@ -6,14 +6,14 @@ from typing import Any
 
 from accel_dask.query_planner.plan import CATALOG
 from flightsql_gateway.protocols.flight_sql import messages
-from flightsql_gateway.protocols.flight_sql.request import Request
+from flightsql_gateway.protocols.flight_sql.call import FlightCall
 
 _INVALID_NAME, _INVALID_VALUE = 1, 2
 _CLOSED = 1
 _NOT_CANCELLABLE = 3
 
 
-def get_options(body: bytes, request: Request) -> bytes:  # noqa: ARG001 - an action
+def get_options(body: bytes, request: FlightCall) -> bytes:  # noqa: ARG001 - an action
     result = messages.new("GetSessionOptionsResult")
     for key, value in _options(request).items():
         option = result.session_options.add()
@@ -22,7 +22,7 @@ def get_options(body: bytes, request: Request) -> bytes:  # noqa: ARG001 - an ac
     return _bytes(result)
 
 
-def set_options(body: bytes, request: Request) -> bytes:
+def set_options(body: bytes, request: FlightCall) -> bytes:
     """Agrees to what is so already; names every other option as an error."""
     options = _options(request)
     result = messages.new("SetSessionOptionsResult")
@@ -36,17 +36,17 @@ def set_options(body: bytes, request: Request) -> bytes:
     return _bytes(result)
 
 
-def close(body: bytes, request: Request) -> bytes:  # noqa: ARG001
+def close(body: bytes, request: FlightCall) -> bytes:  # noqa: ARG001
     request.session.close()
     return _bytes(messages.new("CloseSessionResult", status=_CLOSED))
 
 
-def cancel(body: bytes, request: Request) -> bytes:  # noqa: ARG001
+def cancel(body: bytes, request: FlightCall) -> bytes:  # noqa: ARG001
     """Queries are cancelled by ending the call that streams them."""
     return _bytes(messages.new("CancelFlightInfoResult", status=_NOT_CANCELLABLE))
 
 
-def _options(request: Request) -> dict[str, str]:
+def _options(request: FlightCall) -> dict[str, str]:
     return {"catalog": CATALOG, "schema": request.principal.tenant}
 
 

@@ -9,17 +9,18 @@ from typing import Any
 from accel_dask.errors import InvalidQuery
 from accel_dask.model.datasets.epoch import ShardSummary
 from flightsql_gateway.pipeline.requests.options import Options, parse_shard, pin_of
-from flightsql_gateway.pipeline.requests.query import Query
+from flightsql_gateway.pipeline.requests.request import Request
+from flightsql_gateway.pipeline.translation.duckdb import DUCKDB
 from flightsql_gateway.protocols.flight_sql.accel_actions import read_body
-from flightsql_gateway.protocols.flight_sql.request import Request
+from flightsql_gateway.protocols.flight_sql.call import FlightCall
 
 
-def shards(body: bytes, request: Request) -> bytes:
+def shards(body: bytes, request: FlightCall) -> bytes:
     """The shards that `{"sql": "..."}`, over one dataset, reads of the epoch that serves now or
     is pinned, in the epoch's order, with what is known of their values."""
-    scans = request.service.planner.shards(
-        _text(body, "sql"), request.principal, request.pinned_table
-    )
+    sql = _text(body, "sql")
+    with request.recording_errors(sql):
+        scans = request.pipeline.planner.shards(sql, request.principal, request.pinned_table)
     routes = {scan.route.dataset_id: scan.route for scan in scans}
     if len(routes) != 1:
         raise InvalidQuery("only a query over one dataset can be read shard by shard")
@@ -36,20 +37,21 @@ def shards(body: bytes, request: Request) -> bytes:
     return json.dumps(answer).encode()
 
 
-def ticket(body: bytes, request: Request) -> bytes:
+def ticket(body: bytes, request: FlightCall) -> bytes:
     """A signed ticket for `{"sql": "...", "shard": "flights@12/<shard id>"}`, good until the
     query's deadline, and the executors that take it. No executor: none can answer it alone."""
     asked = parse_shard(_text(body, "shard"), request.principal.tenant)
-    query = Query(
-        sql=_text(body, "sql"),
+    statement = Request(
         principal=request.principal,
+        dialect=DUCKDB,
+        text=_text(body, "sql"),
         options=Options(
             limits=request.options.limits,
             pins=(*request.options.pins, *pin_of(asked)),
             shard=asked,
         ),
     )
-    plan, signed = request.service.hand_out(query)
+    plan, signed = request.pipeline.issue_ticket(statement)
     fragment = plan.fragments[0]
     candidates = () if fragment.inputs else fragment.candidates
     answer = {

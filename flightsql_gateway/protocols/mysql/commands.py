@@ -12,8 +12,8 @@ import pyarrow as pa
 from mysql_mimic.types import Commands, ServerStatus, uint_len
 
 from accel_dask.errors import AccelError, InvalidQuery, InvariantViolated, QueryCancelled
-from accel_dask.sql_dialects.mysql.parse import refused, statements
-from flightsql_gateway.protocols.mysql.columns import MySqlType, definition, mysql_type
+from accel_dask.sql_dialects.mysql.column_types import MySqlType, definition, mysql_type
+from accel_dask.sql_dialects.mysql.parse import refused
 from flightsql_gateway.protocols.mysql.packets import Channel, Fields, decoded
 from flightsql_gateway.protocols.mysql.prepared import PreparedStatements
 from flightsql_gateway.protocols.mysql.processes import Process
@@ -23,12 +23,12 @@ from flightsql_gateway.protocols.rows.cells import slices
 
 log = logging.getLogger(__name__)
 
-_Encoder = Callable[[pa.RecordBatch, Sequence[MySqlType]], pa.Array]
+_Encoder = Callable[[pa.RecordBatch, Sequence[MySqlType]], "pa.Array | list[bytes]"]
 _PARAMETER: Final = ("?", mysql_type(pa.string()))
 
 
 class Responder:
-    """Its work blocks, so it runs on a thread: one command at a time."""
+    """Handles the commands of one connection, one at a time."""
 
     def __init__(
         self, channel: Channel, session: Statements, process: Process, *, takes_several: bool
@@ -39,13 +39,17 @@ class Responder:
         self._process = process
         self._takes_several = takes_several
         self._prepared = PreparedStatements()
+        self._sql = ""
+        """The SQL text that the current command refers to."""
 
     def answer(self, packet: bytes) -> None:
         """An error ends the answer, also behind rows. Raises OSError if the client is gone."""
-        fields = Fields(packet)
+        fields, self._sql = Fields(packet), ""
         try:
             self._dispatch(fields.integer(1), fields)
         except AccelError as error:
+            if self._sql:
+                self._session.record_error(self._sql, error)
             self._channel.send_error(error)
         except OSError:
             raise
@@ -60,7 +64,8 @@ class Responder:
             case Commands.COM_STMT_PREPARE:
                 self._prepare(fields)
             case Commands.COM_STMT_EXECUTE:
-                with self._session.run(*self._prepared.bind(fields)) as result:
+                self._sql, values = self._prepared.bind(fields)
+                with self._session.run(self._sql, values) as result:
                     self._send(result, binary_rows, self._session.status)
             case Commands.COM_STMT_CLOSE:
                 with suppress(InvalidQuery):  # the client reads no answer
@@ -90,7 +95,7 @@ class Responder:
             raise refused(f"the command {name}", "send SQL, or open a new connection")
 
     def _query(self, fields: Fields) -> None:
-        found = _statements(fields, takes_several=self._takes_several)
+        found = self._statements(fields, takes_several=self._takes_several)
         for number, statement in enumerate(found, 1):
             self._go_on()
             more = ServerStatus.SERVER_MORE_RESULTS_EXISTS if number < len(found) else 0
@@ -99,7 +104,7 @@ class Responder:
 
     def _prepare(self, fields: Fields) -> None:
         number = self._prepared.next_id()
-        (statement,) = _statements(fields, takes_several=False)
+        (statement,) = self._statements(fields, takes_several=False)
         count, columns = self._session.describe(statement)
         self._prepared.add(number, statement, count)
         self._channel.send(struct.pack("<xIHH3x", number, len(columns), count))
@@ -129,11 +134,11 @@ class Responder:
         if self._process.is_killed:
             raise QueryCancelled("the query was killed")
 
-
-def _statements(fields: Fields, *, takes_several: bool) -> list[str]:
-    found = statements(decoded(fields.rest()))
-    if not found:
-        raise InvalidQuery("the SQL text holds no statement")
-    if len(found) > 1 and not takes_several:
-        raise InvalidQuery("the SQL text holds several statements; send one at a time")
-    return found
+    def _statements(self, fields: Fields, *, takes_several: bool) -> list[str]:
+        self._sql = decoded(fields.rest())
+        found = self._session.split(self._sql)
+        if not found:
+            raise InvalidQuery("The SQL text contains no statement.")
+        if len(found) > 1 and not takes_several:
+            raise InvalidQuery("The SQL text contains several statements. Send one at a time.")
+        return found

@@ -86,17 +86,17 @@ class Channel:
         self._sequence = 0
         self._pending = bytearray()
 
-    async def receive(self, most: int) -> bytes:
+    def receive(self, most: int) -> bytes:
         """The next packet.
 
         Raises:
             TextLimit: it has more than `most` bytes. Nothing can be read behind it.
         """
-        header = await self._link.read(4)
+        header = self._link.read(4)
         size, self._sequence = int.from_bytes(header[:3], "little"), header[3] + 1
         if size > most:
             raise TextLimit(f"a packet has {size:,} bytes; the limit is {most:,}")
-        return await self._link.read(size)
+        return self._link.read(size)
 
     def send(self, packet: bytes) -> None:
         for start in range(0, len(packet) + 1, _FULL_FRAME):
@@ -104,12 +104,11 @@ class Channel:
             self._pending += (len(frame) | self._sequence % 256 << 24).to_bytes(4, "little") + frame
             self._sequence += 1
 
-    def send_rows(self, rows: pa.Array) -> None:
+    def send_rows(self, rows: pa.Array | list[bytes]) -> None:
         """A packet for each of `rows`."""
-        sizes = lengths(rows)
-        if sizes.max() >= _FULL_FRAME:
-            for row in rows:
-                self.send(row.as_py())
+        if isinstance(rows, list) or (sizes := lengths(rows)).max() >= _FULL_FRAME:
+            for row in rows if isinstance(rows, list) else rows.to_pylist():
+                self.send(row)
             return
         numbers = (np.arange(len(rows)) + self._sequence) % 256
         self._pending += contiguous(joined(packed((sizes | numbers << 24).astype("<u4")), rows))
@@ -126,12 +125,12 @@ class Channel:
         text = f"#{state}{error.code}: {error}"
         self.send(b"\xff" + uint_2(number) + text.encode(errors="replace"))
 
-    async def flush(self) -> None:
+    def flush(self) -> None:
         data, self._pending = self._pending, bytearray()
-        await self._link.write(data)
+        self._link.write(data)
 
     def flush_if_full(self) -> None:
         """For a command's thread, which waits here for a slow reader."""
         if len(self._pending) >= _FLUSH_BYTES:
             data, self._pending = self._pending, bytearray()
-            self._link.write_from_thread(data)
+            self._link.write_rows(data)

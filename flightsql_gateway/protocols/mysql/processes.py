@@ -28,7 +28,7 @@ class Process:
 
 
 class Processes:
-    """Changed on the event loop, read on any thread."""
+    """The open connections, by ID. Thread-safe."""
 
     def __init__(self) -> None:
         self._open: dict[int, Process] = {}
@@ -36,11 +36,12 @@ class Processes:
     @contextmanager
     def open(self, link: Link) -> Iterator[Process]:
         # Random: an id tells nothing of others, and means nothing to a second gateway.
-        while (number := 1 + secrets.randbelow(2**31 - 1)) in self._open:
-            pass
-        self._open[number] = Process(number, link)
+        while True:
+            process = Process(number := 1 + secrets.randbelow(2**31 - 1), link)
+            if self._open.setdefault(number, process) is process:
+                break
         try:
-            yield self._open[number]
+            yield process
         finally:
             del self._open[number]
 

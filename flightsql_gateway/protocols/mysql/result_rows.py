@@ -9,11 +9,12 @@ from typing import Final
 import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
+from mysql_mimic.types import str_len
 
 from accel_dask.errors import UnsupportedQuery
+from accel_dask.sql_dialects.mysql.column_types import MySqlType
 from accel_dask.sql_dialects.mysql.values import Kind
-from flightsql_gateway.protocols.mysql.columns import MySqlType
-from flightsql_gateway.protocols.rows.cells import joined, lengths, packed
+from flightsql_gateway.protocols.rows.cells import is_small, joined, lengths, packed, python_text
 from flightsql_gateway.protocols.rows.text import as_text, plain, without_nanoseconds
 
 _NULL: Final = 0xFB
@@ -29,12 +30,21 @@ _FIRST_DAY, _LAST_DAY = ((day - dt.date(1970, 1, 1)).days for day in (dt.date.mi
 _DAY_MICROSECONDS: Final = 86_400 * 10**6
 
 
-def text_rows(batch: pa.RecordBatch, types: Sequence[MySqlType]) -> pa.Array:
+def text_rows(batch: pa.RecordBatch, types: Sequence[MySqlType]) -> pa.Array | list[bytes]:
     """The payload of each row's packet.
 
     Raises:
         UnsupportedQuery: MySQL has no such value.
     """
+    if is_small(batch):
+        columns = [
+            python_text(column) or _text(_checked(column, kind), kind).view(pa.binary()).to_pylist()
+            for column, kind in zip(batch.columns, types, strict=True)
+        ]
+        return [
+            b"".join([bytes([_NULL]) if cell is None else str_len(cell) for cell in row])
+            for row in zip(*columns, strict=True)
+        ]
     parts = []
     for column, kind in zip(batch.columns, types, strict=True):
         cells = _text(_checked(column, kind), kind)

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import asyncio
 import hashlib
 import hmac
+import time
+from collections.abc import Generator
 from contextlib import closing
-from functools import partial
 from typing import Final, NamedTuple
 
 from mysql_mimic.charset import CharacterSet
@@ -26,7 +26,6 @@ from flightsql_gateway.protocols.mysql.packets import Channel, Fields
 from flightsql_gateway.protocols.mysql.processes import Process, Processes
 from flightsql_gateway.protocols.mysql.statements import Statements
 from flightsql_gateway.protocols.sessions.session import Session
-from flightsql_gateway.protocols.sessions.turns import Turns
 from flightsql_gateway.protocols.tcp.connection_limiter import ConnectionLimiter
 from flightsql_gateway.protocols.tcp.link import Link
 from flightsql_gateway.protocols.tcp.listener import Endpoint
@@ -74,41 +73,41 @@ class _Server:
     def __init__(self, parts: GatewayParts) -> None:
         self._parts = parts
         self._processes = Processes()
-        self._turns = Turns()
 
-    async def converse(self, link: Link, connections: ConnectionLimiter) -> None:
+    def converse(self, link: Link, connections: ConnectionLimiter) -> Generator[None]:
         channel = Channel(link)
         try:
             with self._processes.open(link) as process:
-                await self._attend(process, channel, connections)
+                yield from self._attend(process, channel, connections)
         except AccelError as error:
             channel.send_error(error)
-            await channel.flush()
+            channel.flush()
 
-    async def _attend(
+    def _attend(
         self, process: Process, channel: Channel, connections: ConnectionLimiter
-    ) -> None:
+    ) -> Generator[None]:
         link = process.link
-        hello = await _greet(process, channel)
-        login = await connections.log_in(link, ChallengeResponse(hello.user, hello.matches))
+        hello = _greet(process, channel)
+        login = connections.log_in(link, ChallengeResponse(hello.user, hello.matches))
         process.principal = login.principal
-        with closing(Session(self._parts.service, login.principal)) as session:
-            turn = self._turns.of(login.principal.tenant, process.is_cancelled)
-            statements = Statements(session, process, self._processes, turn)
+        with closing(Session(self._parts.pipeline, login.principal)) as session:
+            statements = Statements(session, process, self._processes)
             statements.use(hello.database or login.principal.tenant)
             responder = Responder(channel, statements, process, takes_several=hello.takes_several)
             channel.send_ok(statements.status)
             while True:
-                await channel.flush()
-                with link.idle():
-                    async with asyncio.timeout(statements.variables.number("wait_timeout")):
-                        packet = await channel.receive(MAX_TEXT_BYTES)
+                channel.flush()
+                link.read_deadline = time.monotonic() + statements.variables.number("wait_timeout")
+                link.begin_idle()
+                yield
+                packet = channel.receive(MAX_TEXT_BYTES)
+                link.end_idle()
                 if packet == _QUIT:
                     return
                 self._parts.authenticator.check(login)
                 process.is_killed = False
                 link.write_limit = _write_limit(statements.variables.number("net_write_timeout"))
-                await link.in_thread(partial(responder.answer, packet))
+                responder.answer(packet)
 
 
 def _write_limit(seconds: int) -> ClientLimit:
@@ -119,7 +118,7 @@ def _write_limit(seconds: int) -> ClientLimit:
     )
 
 
-async def _greet(process: Process, channel: Channel) -> _Hello:
+def _greet(process: Process, channel: Channel) -> _Hello:
     link, challenge = process.link, nonce(_SHA1_BYTES)
     channel.send(
         make_handshake_v10(
@@ -132,13 +131,13 @@ async def _greet(process: Process, channel: Channel) -> _Hello:
             auth_plugin_name=_PLUGIN,
         )
     )
-    await channel.flush()
+    channel.flush()
     if link.needs_tls:
-        request = Fields(await channel.receive(MAX_LOGIN_BYTES))
+        request = Fields(channel.receive(MAX_LOGIN_BYTES))
         if not request.integer(4) & Capabilities.CLIENT_SSL.value:
             raise Unauthenticated("This gateway requires TLS. Enable TLS in the client.")
-        await link.start_tls()
-    fields = Fields(await channel.receive(MAX_LOGIN_BYTES))
+        link.start_tls()
+    fields = Fields(channel.receive(MAX_LOGIN_BYTES))
     agreed = Capabilities(fields.integer(4) & _CAPABILITIES.value)
     if Capabilities.CLIENT_PROTOCOL_41 not in agreed:
         raise Unauthenticated("The client must support the protocol of MySQL 4.1 or later.")
@@ -148,6 +147,6 @@ async def _greet(process: Process, channel: Channel) -> _Hello:
     database = fields.terminated() if Capabilities.CLIENT_CONNECT_WITH_DB in agreed else ""
     if Capabilities.CLIENT_PLUGIN_AUTH in agreed and fields.left and fields.terminated() != _PLUGIN:
         channel.send(make_auth_switch_request(CharacterSet.utf8mb4, _PLUGIN, challenge + b"\0"))
-        await channel.flush()
-        proof = await channel.receive(MAX_LOGIN_BYTES)
+        channel.flush()
+        proof = channel.receive(MAX_LOGIN_BYTES)
     return _Hello(user, database, challenge, proof, Capabilities.CLIENT_MULTI_STATEMENTS in agreed)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import datetime as dt
 import re
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
@@ -12,34 +11,36 @@ import pyarrow as pa
 from mysql_mimic.types import ServerStatus
 from sqlglot import exp
 
-from accel_dask.errors import EpochRetired, InvalidQuery, ReadOnly
+from accel_dask.errors import AccelError, EpochRetired, InvalidQuery, ReadOnly
 from accel_dask.model.names import folded
-from accel_dask.sql_dialects.mysql.parse import marks, parse, refused
+from accel_dask.sql_dialects.mysql.column_types import MySqlType, mysql_type
+from accel_dask.sql_dialects.mysql.information_schema import Row
+from accel_dask.sql_dialects.mysql.parse import parse, refused
 from accel_dask.sql_dialects.mysql.queries import translate
-from accel_dask.sql_dialects.mysql.scope import Context, Output, Relation
-from accel_dask.sql_dialects.mysql.values import TEXT, Constant
-from accel_dask.sql_dialects.mysql.variables import DEFAULTS, NO_LIMIT, SERVER_VERSION, Variables
+from accel_dask.sql_dialects.mysql.scope import Context, Output
+from accel_dask.sql_dialects.mysql.show import NAME, check_database, unquoted
+from accel_dask.sql_dialects.mysql.translator import Description
+from accel_dask.sql_dialects.mysql.values import Constant
+from accel_dask.sql_dialects.mysql.variables import DEFAULTS, Variables
 from accel_dask.wire.arrow_types import answer_type
+from flightsql_gateway.pipeline.requests.options import DEFAULTS as NO_OPTIONS
 from flightsql_gateway.pipeline.requests.options import Options
 from flightsql_gateway.pipeline.requests.query import Query
-from flightsql_gateway.protocols.mysql.columns import MySqlType, mysql_type
-from flightsql_gateway.protocols.mysql.information_schema import Row
+from flightsql_gateway.pipeline.requests.request import Request, TranslationContext
+from flightsql_gateway.pipeline.translation.mysql import (
+    METADATA,
+    MySqlDialect,
+    Tables,
+    returns_rows,
+)
 from flightsql_gateway.protocols.mysql.processes import Process, Processes
-from flightsql_gateway.protocols.mysql.show import NAME, as_select, check_database, unquoted
-from flightsql_gateway.protocols.mysql.tables import METADATA, Tables
 from flightsql_gateway.protocols.sessions.session import Session
-from flightsql_gateway.protocols.sessions.turns import Turn
-from flightsql_gateway.routing.pins import Pins
 
 
 def _words(pattern: str) -> re.Pattern[str]:
     return re.compile(pattern.replace(" ", r"\s++"), re.IGNORECASE | re.DOTALL)
 
 
-_QUERY: Final = _words(
-    r"(?P<explain>(?:EXPLAIN|DESCRIBE|DESC) )?(?P<query>(?:SELECT\b|WITH\b|\().*)"
-)
-_DESCRIBE: Final = _words(rf"(?:EXPLAIN|DESCRIBE|DESC) ({NAME}(?:\.{NAME})?)")
 _BEGIN: Final = _words(r"BEGIN(?: WORK)?|START TRANSACTION(?: READ (?:ONLY|WRITE))?")
 _END: Final = _words(r"(?:COMMIT|ROLLBACK)(?: WORK)?")
 _USE: Final = _words(rf"USE ({NAME})")
@@ -49,7 +50,6 @@ _ACCESS: Final = _words(r"SET (?:SESSION )?TRANSACTION READ (?:(ONLY)|WRITE)")
 _CHANGE: Final = _words(
     r"(?:ALTER|CALL|CREATE|DELETE|DROP|GRANT|INSERT|LOAD|LOCK|RENAME|REPLACE|REVOKE|TRUNCATE|UPDATE)\b"
 )
-_PLAN: Final = (Output("plan", "plan", TEXT),)
 
 Columns = Sequence[tuple[str, MySqlType]]
 
@@ -62,15 +62,12 @@ class Result(NamedTuple):
 class Statements:
     """Used by one thread at a time. Every method raises `AccelError` for what it refuses."""
 
-    def __init__(
-        self, session: Session, process: Process, processes: Processes, turn: Turn
-    ) -> None:
+    def __init__(self, session: Session, process: Process, processes: Processes) -> None:
         self.variables = Variables()
         self._session = session
         self._principal = session.principal
         self._process = process
         self._processes = processes
-        self._turn = turn
         self._database: str = session.principal.tenant
 
     @property
@@ -90,88 +87,69 @@ class Statements:
         self._session.end()
         self.variables = Variables()
 
+    def split(self, text: str) -> list[str]:
+        """Return the statements of `text`."""
+        return self._translation_context().translators.mysql.split(text)
+
+    def record_error(self, text: str, error: AccelError) -> None:
+        """Write a receipt for a rejected statement, unless the pipeline has done so."""
+        self._session.pipeline.record_error(self._principal, "mysql", text, error)
+
     def columns_of(self, table: str) -> Columns:
-        return _declared(self._tables().relation("", table).columns)
+        tables = Tables(self._dialect(), self._translation_context())
+        return _declared(tables.relation("", table).columns)
 
     def describe(self, statement: str) -> tuple[int, Columns]:
-        """Its number of parameters, and its columns. Their types are told again when it runs."""
-        statement, pins = self._session.split_as_of(statement)
-        tables = self._tables(pins)
-        query = self._as_query(statement, tables)
-        if query is None:
+        """Return the number of parameters and the columns. Running it reports the types again."""
+        if not returns_rows(statement):
             return 0, ()
-        with self._turn:
-            tree = parse(query["query"])
-            rows = translate(tree, self._context(tables, None))
-            return len(marks(tree)), _declared(_PLAN if query["explain"] else rows.columns)
+        _, description = self._translate(statement, None)
+        return description.parameter_count, _declared(description.columns)
 
     @contextmanager
     def run(self, statement: str, values: Sequence[Constant] = ()) -> Iterator[Result | None]:
-        """The rows of `statement`, while they are read; None: it has none."""
+        """Run `statement`. Yield its result, or None if it is a command without one."""
         self._process.statement = statement
         try:
-            statement, pins = self._session.split_as_of(statement)
-            tables = self._tables(pins)
-            query = self._as_query(statement, tables)
-            if query is None:
-                self._control(self._process.statement)
+            if not returns_rows(statement):
+                self._control(statement)
                 yield None
                 return
-            is_own = query.string == statement  # not a SHOW
-            most = self.variables.number("sql_select_limit") if is_own else NO_LIMIT
-            rows = self._translated(query["query"], values, tables, most)
-            if query["explain"]:
-                rows = Relation(f"EXPLAIN {rows.sql}", _PLAN)
-            with self._answer(rows, tables) as result:
-                yield result
+            query, description = self._translate(statement, values)
+            if query.constants is None and self._begins_implicitly():
+                self._session.begin()
+            with self._session.run(query, self._process.is_cancelled) as result:
+                yield Result(_typed(description.columns, result.schema.types), result.batches())
         except EpochRetired:
-            self._session.end()  # as after a deadlock, whose code it has
+            self._session.end()  # it is reported as a deadlock, which rolls back in MySQL
             raise
         finally:
             self._process.statement = None
 
-    def _translated(
-        self, sql: str, values: Sequence[Constant], tables: Tables, most: int
-    ) -> Relation:
-        """`most`: rows, if `sql` has no LIMIT. Its tree is large, and is not kept while it runs."""
-        with self._turn:
-            tree = parse(sql)
-            parameters = dict(zip(marks(tree), values, strict=True)) if values else {}
-            if most != NO_LIMIT and not tree.args.get("limit"):
-                tree = tree.copy()
-                tree.set("limit", exp.Limit(expression=exp.Literal.number(most)))
-            return translate(tree, self._context(tables, parameters))
+    def _begins_implicitly(self) -> bool:
+        """Return whether reading a dataset begins a transaction that pins its epoch."""
+        if self.variables.get("autocommit"):
+            return False
+        return "COMMITTED" not in str(self.variables.get("transaction_isolation"))
 
-    @contextmanager
-    def _answer(self, rows: Relation, tables: Tables) -> Iterator[Result]:
-        if rows.constants is not None:
-            pairs = zip(rows.constants, rows.columns, strict=True)
-            arrays = [pa.array([value], answer_type(column.type.engine)) for value, column in pairs]
-            batch = pa.record_batch(arrays, [column.engine_name for column in rows.columns])
-            yield Result(_declared(rows.columns), [batch])
-            return
-        is_repeatable = "COMMITTED" not in str(self.variables.get("transaction_isolation"))
-        if is_repeatable and not self.variables.get("autocommit"):
-            self._session.begin()
+    def _translate(self, text: str, values: Sequence[Constant] | None) -> tuple[Query, Description]:
         deadline = self.variables.number("max_execution_time")
-        query = Query(
-            sql=rows.sql,
+        request = Request(
             principal=self._principal,
-            options=Options(
-                limits=(("deadline_ms", deadline),) if deadline else (), pins=tables.pins
-            ),
-            catalog=tables.catalog(),
+            dialect=self._dialect(values),
+            text=text,
+            options=Options(limits=(("deadline_ms", deadline),)) if deadline else NO_OPTIONS,
+            transaction=self._session.transaction,
         )
-        with self._session.run(query, self._process.is_cancelled) as answer:
-            tables.check_unchanged(answer.plan)
-            yield Result(_typed(rows.columns, answer.schema.types), answer.batches())
+        return self._session.pipeline.translate(request, self._process.is_cancelled)
 
-    def _as_query(self, statement: str, tables: Tables) -> re.Match[str] | None:
-        if describe := _DESCRIBE.fullmatch(statement):
-            statement = f"SHOW COLUMNS FROM {describe[1]}"
-        if statement[:4].upper() == "SHOW":
-            statement = as_select(statement, self._principal, tables.route)
-        return _QUERY.fullmatch(statement)
+    def _dialect(self, values: Sequence[Constant] | None = ()) -> MySqlDialect:
+        return MySqlDialect(
+            self.variables, self._database, values, self._process.id, self._session_rows
+        )
+
+    def _translation_context(self) -> TranslationContext:
+        return self._session.translation_context(self._process.is_cancelled)
 
     def _control(self, statement: str) -> None:
         if _BEGIN.fullmatch(statement):
@@ -200,17 +178,21 @@ class Statements:
             )
 
     def _set(self, statement: str) -> None:
-        with self._turn:
+        context = self._translation_context()
+        session = Tables(self._dialect(), context).session_context()
+        with context.turn:
             tree = parse(statement)
             if not isinstance(tree, exp.Set):
                 raise InvalidQuery(f"syntax error near {statement[:60]!r}")
-            changes = dict(pair for item in tree.expressions for pair in self._settings(item))
+            changes = dict(
+                pair for item in tree.expressions for pair in self._settings(item, session)
+            )
         before = self.variables.number("autocommit")
         self.variables.update(changes)
         if self.variables.number("autocommit") > before:
             self._session.end()
 
-    def _settings(self, item: exp.Expr) -> Iterator[tuple[str, Constant]]:
+    def _settings(self, item: exp.Expr, session: Context) -> Iterator[tuple[str, Constant]]:
         kind = item.text("kind").upper()
         if kind in {"NAMES", "CHARACTER SET"}:
             yield "character_set_client", item.name
@@ -227,29 +209,10 @@ class Statements:
             is_default = node.name.upper() == "DEFAULT"
             yield name, self.variables.get(f"global.{name}") if is_default else node.name
             return
-        rows = translate(exp.Select(expressions=[node.copy()]), self._context(self._tables(), {}))
+        rows = translate(exp.Select(expressions=[node.copy()]), session)
         if rows.constants is None:
             raise refused("SET to an expression", "write its value")
         yield name, rows.constants[0]
-
-    def _tables(self, pins: Pins = ()) -> Tables:
-        return Tables(self._session, self._database, self._session_rows, pins)
-
-    def _context(self, tables: Tables, parameters: dict[int, Constant] | None) -> Context:
-        users = ("USER", "CURRENT_USER", "SESSION_USER", "SYSTEM_USER")
-        return Context(
-            table=tables.relation,
-            variable=self.variables.get,
-            facts={
-                **dict.fromkeys(users, f"{self._principal.user}@%"),
-                **dict.fromkeys(["DATABASE", "SCHEMA"], self._database),
-                "CONNECTION_ID": self._process.id,
-                "VERSION": SERVER_VERSION,
-            },
-            now=dt.datetime.now(dt.UTC).replace(tzinfo=None),
-            parameters=parameters,
-            check=self._turn.check,
-        )
 
     def _session_rows(self, table: str) -> Iterator[Row]:
         if table.endswith("_variables"):

@@ -37,13 +37,14 @@ class Backend:
     """Used by one thread at a time, which it blocks."""
 
     def __init__(self, runner: Runner, key: BackendKey) -> None:
-        self._turn = runner.turn
         self._runner = runner
         self._transaction = runner.transaction
         self._key = key
         self._output = bytearray()
         self._reported: Settings = {}
         self._awaits_sync = False
+        self._sql = ""
+        """The SQL text that the current message refers to."""
 
     def handle(self, received: Iterable[tuple[bytes, bytes]]) -> bytearray:
         """Act on messages, each a kind and a body. Large answers are written as they
@@ -61,10 +62,14 @@ class Backend:
             except OSError:
                 raise
             except Exception as error:  # noqa: BLE001 - the client is told, and goes on
-                self._send(messages.error_response(_told(error)))
+                reported = _told(error)
+                if self._sql:
+                    self._runner.record_error(self._sql, reported)
+                self._send(messages.error_response(reported))
                 self._transaction.has_failed = self._transaction.is_open
                 self._runner.portals.discard("")
                 self._awaits_sync = True
+            self._sql = ""
             if kind in b"QS":
                 self._send(self.ready())
         output, self._output = self._output, bytearray()
@@ -76,13 +81,15 @@ class Backend:
         if not self._transaction.is_open:
             self._runner.end_portals()
         before, now = self._reported, self._transaction.settings
+        if now is before:
+            return messages.READY[self._transaction.status]
         self._reported = now
         changes = (
             messages.message(b"S", name, now[name.lower()])
             for name in REPORTED
             if now[name.lower()] != before.get(name.lower())
         )
-        return b"".join(changes) + messages.message(b"Z", self._transaction.status)
+        return b"".join(changes) + messages.READY[self._transaction.status]
 
     def _dispatch(self, kind: bytes, body: Body) -> None:
         match kind:
@@ -96,7 +103,9 @@ class Backend:
                 self._describe(body)
             case b"E":
                 name, (count,) = body.text(), body.numbers("i")
-                self._execute(self._runner.portals[name], count if count > 0 else None)
+                portal = self._runner.portals[name]
+                self._sql = portal.sql
+                self._execute(portal, count if count > 0 else None)
             case b"C":
                 kept = self._runner.statements if _names_statement(body) else self._runner.portals
                 kept.discard(body.text())
@@ -105,17 +114,14 @@ class Backend:
                 body.end()
 
     def _query(self, body: Body) -> None:
-        sql = body.text()
+        self._sql = sql = body.text()
         body.end()
         self._runner.statements.discard("")
         self._runner.portals.discard("")
-        with self._turn:
-            sql, pins = self._runner.session.split_as_of(sql)
-            statements = self._runner.translator.split(sql) or (None,)
+        statements, as_of = self._runner.split(sql)
         for number, statement in enumerate(statements, 1):
-            own = pins if number == len(statements) else ()
-            with self._turn:
-                portal = self._runner.bind(statement, Parameters([], ()), own)
+            is_last = number == len(statements)
+            portal = self._runner.bind(statement, Parameters([], ()), as_of if is_last else "")
             with closing(portal):
                 if portal.columns:
                     self._send(messages.row_description(portal.columns))
@@ -123,6 +129,7 @@ class Backend:
 
     def _parse(self, body: Body) -> None:
         name, sql, oids = body.text(), body.text(), body.counted("I")
+        self._sql = sql
         body.end()
         if not name:
             self._runner.statements.discard(name)
@@ -139,6 +146,7 @@ class Backend:
 
     def _bind(self, body: Body) -> None:
         name, prepared = body.text(), self._runner.statements[body.text()]
+        self._sql = prepared.sql
         formats = body.counted("h")
         cells = [body.cell() for _ in range(body.count())]
         are_binary = _are_binary(body.counted("h"), len(prepared.columns))
@@ -159,18 +167,16 @@ class Backend:
             for column, is_binary in zip(portal.columns, are_binary, strict=True)
         )
         size = len(prepared.sql) + sum(len(text or "") for text in texts)
-        self._runner.portals.add(name, replace(portal, columns=columns), size)
+        self._runner.portals.add(name, replace(portal, columns=columns, sql=prepared.sql), size)
         self._send(messages.BIND_COMPLETE)
 
     def _portal(self, sql: str, parameters: Parameters) -> Portal:
-        with self._turn:
-            sql, pins = self._runner.session.split_as_of(sql)
-            statement, *more = self._runner.translator.split(sql) or (None,)
-            if more:
-                raise State.SYNTAX_ERROR.error(
-                    "cannot insert multiple commands into a prepared statement"
-                )
-            return self._runner.bind(statement, parameters, pins)
+        (statement, *more), as_of = self._runner.split(sql)
+        if more:
+            raise State.SYNTAX_ERROR.error(
+                "cannot insert multiple commands into a prepared statement"
+            )
+        return self._runner.bind(statement, parameters, as_of)
 
     def _describe(self, body: Body) -> None:
         if _names_statement(body):
@@ -200,7 +206,7 @@ class Backend:
         self._output += data
         if len(self._output) >= _FLUSH_BYTES:
             output, self._output = self._output, bytearray()
-            self._key.link.write_from_thread(output)
+            self._key.link.write_rows(output)
 
 
 def _told(error: Exception) -> AccelError:

@@ -82,6 +82,7 @@ CLOSE_COMPLETE: Final = message(b"3")
 NO_DATA: Final = message(b"n")
 EMPTY_QUERY: Final = message(b"I")
 PORTAL_SUSPENDED: Final = message(b"s")
+READY: Final = {status: message(b"Z", status) for status in (b"I", b"T", b"E")}
 
 
 def authentication(step: int, *parts: bytes | str) -> bytes:

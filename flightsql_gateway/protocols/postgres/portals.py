@@ -55,7 +55,7 @@ class Rows:
             batch = next(self._batches, None) if self._rest is None else self._rest
             if batch is None:
                 break
-            part = batch.slice(0, count)
+            part = batch if count is None else batch.slice(0, count)
             self._rest = batch.slice(len(part)) if len(part) < len(batch) else None
             count = None if count is None else count - len(part)
             yield from slices(part)
@@ -77,6 +77,8 @@ class Portal:
     """The cursor that running it opens."""
     held_from: int | None = None
     """Of a cursor WITH HOLD: how many transactions had ended when it was declared."""
+    sql: str = ""
+    """The SQL text of the prepared statement, for the receipt of an error."""
 
     def close(self) -> None:
         if self.rows is not None:

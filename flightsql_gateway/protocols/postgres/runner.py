@@ -2,20 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from dataclasses import replace
-from functools import partial
 from typing import Final
 
 import pyarrow as pa
 
-from accel_dask.errors import EpochRetired, InvalidQuery, UnknownTable
-from accel_dask.model.datasets.snapshot import Column
-from accel_dask.model.ids import DatasetId
-from accel_dask.model.names import quoted
+from accel_dask.errors import AccelError, InvalidQuery
 from accel_dask.model.principal import Principal
 from accel_dask.sql_dialects.postgres import types
-from accel_dask.sql_dialects.postgres.catalog.contents import catalog_setup
 from accel_dask.sql_dialects.postgres.settings import REPORTED, Settings, setting, timeout_ms
 from accel_dask.sql_dialects.postgres.sqlstate import State, not_supported
 from accel_dask.sql_dialects.postgres.syntax.tree import (
@@ -30,27 +25,23 @@ from accel_dask.sql_dialects.postgres.syntax.tree import (
     Statement,
     TransactionControl,
 )
-from accel_dask.sql_dialects.postgres.translate.context import Context, Parameters
+from accel_dask.sql_dialects.postgres.translate.context import Parameters
 from accel_dask.sql_dialects.postgres.translate.queries import (
-    Translation,
     constant_arguments,
 )
-from accel_dask.sql_dialects.postgres.translate.scope import case_hint
-from accel_dask.sql_dialects.postgres.translator import PostgresTranslator
 from accel_dask.sql_dialects.postgres.types import Field
-from flightsql_gateway.pipeline.requests.options import Options
-from flightsql_gateway.pipeline.requests.query import CatalogFlavor, Query
+from flightsql_gateway.pipeline.requests.query import Query
+from flightsql_gateway.pipeline.requests.request import Request
+from flightsql_gateway.pipeline.translation.postgres import PostgresDialect
 from flightsql_gateway.protocols.base import GatewayParts
 from flightsql_gateway.protocols.postgres.cancel import BackendKey
 from flightsql_gateway.protocols.postgres.portals import Batches, Named, Portal, Prepared, Rows
 from flightsql_gateway.protocols.postgres.transaction import TransactionState
 from flightsql_gateway.protocols.sessions.session import Session
-from flightsql_gateway.protocols.sessions.turns import Turn
-from flightsql_gateway.routing.pins import Pins
+from flightsql_gateway.routing.pins import split_as_of
 
 _MAX_STATEMENTS: Final = 1024
 _MAX_PORTALS: Final = 64
-_CATALOG: Final = CatalogFlavor("postgres", catalog_setup)
 
 
 class Runner:
@@ -62,16 +53,11 @@ class Runner:
         principal: Principal,
         settings: Settings,
         backend: BackendKey,
-        turn: Turn,
     ) -> None:
-        self.turn: Final = turn
-        """To be held around `bind`."""
-        self.translator: Final = PostgresTranslator()
-        self._routing = parts.routing
         self._backend = backend
         self._ended = 0
         """Transactions so far."""
-        self.session: Final = Session(parts.service, principal)
+        self.session: Final = Session(parts.pipeline, principal)
         self.transaction: Final = TransactionState(self.session, settings)
         self.statements: Final = Named[Prepared](
             "prepared statement",
@@ -84,23 +70,32 @@ class Runner:
             "portal", _MAX_PORTALS, State.INVALID_CURSOR_NAME, State.DUPLICATE_CURSOR, Portal.close
         )
 
-    def bind(self, statement: Statement | None, parameters: Parameters, pins: Pins) -> Portal:
-        """Check and describe `statement`; nothing runs yet. `parameters` learns their types."""
+    def split(self, sql: str) -> tuple[Sequence[Statement | None], str]:
+        """Return the statements of `sql`, and the AS OF clause of the last one, if any."""
+        statements, pins = split_as_of(sql)
+        context = self.session.translation_context(self._backend.is_cancelled)
+        found = context.translators.postgres.split(statements, context.turn)
+        return found or (None,), f"\n{sql[len(statements) :]}" if pins else ""
+
+    def record_error(self, sql: str, error: AccelError) -> None:
+        """Write a receipt for a rejected statement, unless the pipeline has done so."""
+        self.session.pipeline.record_error(self.session.principal, "postgres", sql, error)
+
+    def bind(self, statement: Statement | None, parameters: Parameters, as_of: str) -> Portal:
+        """Check and describe `statement` without running it, and infer its parameter types."""
         self.transaction.check(statement)
-        if pins and not isinstance(statement, QueryText | SessionCall | Explain | Declare):
-            raise InvalidQuery("AS OF belongs to a query")
+        if as_of and not isinstance(statement, QueryText | SessionCall | Explain | Declare):
+            raise InvalidQuery("AS OF can only be used with a query.")
         match statement:
-            case QueryText() | SessionCall():
-                return self._query(statement, parameters, pins)
+            case QueryText(text):
+                return self._query(text + as_of, parameters)
+            case SessionCall():
+                return self._call(statement, parameters)
             case Explain(query):
-                sql = self.translator.translate(query.text, self._context(parameters, pins)).sql
-                return Portal(
-                    statement,
-                    (Field("QUERY PLAN", types.TEXT),),
-                    Rows(self._ask(f"EXPLAIN {sql}", pins)),
-                )
+                plan = self._query(query.text + as_of, parameters, explain=True)
+                return replace(plan, command=statement)
             case Declare(_, query):
-                return Portal(statement, declared=self._query(query, parameters, pins))
+                return Portal(statement, declared=self.bind(query, parameters, as_of))
             case Fetch("FETCH", cursor):
                 columns = self.portals[cursor].columns
                 return Portal(
@@ -160,50 +155,33 @@ class Runner:
         self.portals.discard()
         self.session.close()
 
-    def _query(self, query: QueryText | SessionCall, parameters: Parameters, pins: Pins) -> Portal:
-        if isinstance(query, SessionCall):
-            return self._call(query, parameters)
-        context = self._context(parameters, pins)
-        translation = self.translator.translate(query.text, context)
-        return Portal(None, translation.columns, Rows(self._read(translation, context, pins)))
-
-    def _read(self, translation: Translation, context: Context, pins: Pins) -> Batches:
-        if translation.row is not None:
-            yield pa.record_batch(
-                [pa.array([text], pa.string()) for text in translation.row],
-                [name for name, *_ in translation.columns],
-            )
-            return
-        # A tenant without data has no executor.
-        has_executor = context.datasets or self._routing.current().datasets_of(
-            context.principal.tenant
+    def _query(self, text: str, parameters: Parameters, *, explain: bool = False) -> Portal:
+        settings, session = self.transaction.settings, self.session
+        request = Request(
+            principal=session.principal,
+            dialect=PostgresDialect(settings, parameters, self._backend.process_id, explain),
+            text=text,
+            transaction=session.transaction,
         )
-        needs_catalog = translation.reads_catalog or not has_executor
-        yield from self._ask(
-            translation.sql, pins, _CATALOG if needs_catalog else None, context.datasets.items()
-        )
+        query, columns = session.pipeline.translate(request, self._backend.is_cancelled)
+        return Portal(None, columns, Rows(self._batches(query)))
 
-    def _ask(
-        self,
-        sql: str,
-        pins: Pins,
-        catalog: CatalogFlavor | None = None,
-        assumed: Iterable[tuple[str, Sequence[Column]]] = (),
-    ) -> Batches:
-        """`assumed`: datasets, and the columns that they had when `sql` was written."""
-        timeout = timeout_ms(self.transaction.settings)
-        options = Options(limits=(("deadline_ms", timeout),) if timeout else (), pins=pins)
-        query = Query(sql=sql, principal=self.session.principal, options=options, catalog=catalog)
-        self.transaction.before_reading()
-        with self.session.run(query, self._backend.is_cancelled) as answer:
-            for name, columns in assumed:
-                if _shape(self._columns(pins, name)) != _shape(columns):
-                    raise EpochRetired(f"the columns of {name} have just changed; ask again")
-            yield from answer.batches()
+    def _batches(self, query: Query) -> Batches:
+        """Run `query` when the first batch is requested, with the settings of that moment."""
+        if timeout := timeout_ms(self.transaction.settings):
+            options = replace(query.options, limits=(("deadline_ms", timeout),))
+            query = replace(query, options=options)
+        if query.constants is None:
+            self.transaction.before_reading()
+        with self.session.run(query, self._backend.is_cancelled) as result:
+            yield from result.batches()
 
     def _call(self, query: SessionCall, parameters: Parameters) -> Portal:
         call, column = query.call, query.column
-        arguments = constant_arguments(call, self._context(parameters))
+        dialect = PostgresDialect(self.transaction.settings, parameters, self._backend.process_id)
+        context = self.session.translation_context(self._backend.is_cancelled)
+        with context.turn:
+            arguments = constant_arguments(call, dialect.session_context(context))
 
         def result() -> Batches:
             value: str | bool
@@ -218,29 +196,6 @@ class Runner:
             yield pa.record_batch({column.name: [value]})
 
         return Portal(None, (column,), Rows(result()))
-
-    def _context(self, parameters: Parameters, pins: Pins = ()) -> Context:
-        return Context(
-            principal=self.session.principal,
-            settings=self.transaction.settings,
-            process_id=self._backend.process_id,
-            columns_of=partial(self._columns, pins),
-            parameters=parameters,
-            check=self.turn.check,
-        )
-
-    def _columns(self, pins: Pins, name: str) -> Sequence[Column]:
-        principal, table = self.session.principal, self.session.routing(pins)
-        dataset = DatasetId(principal.tenant, name)
-        route = table.datasets.get(dataset) or table.fallbacks.get(dataset)
-        if route is not None:
-            return route.columns
-        if dataset in table.declared:  # the planner knows why it is not there
-            self.session.check(Query(sql=f"FROM {quoted(name)}", principal=principal))
-        known = [key.name for key in table.declared.of(principal.tenant)]
-        raise UnknownTable(
-            f'relation "{name}" does not exist in tenant {principal.tenant}{case_hint(name, known)}'
-        )
 
     def _fetch(self, command: Fetch) -> Batches:
         cursor = self.portals[command.cursor]
@@ -270,7 +225,3 @@ class Runner:
                 kept.discard(command.name)
         if command.tag == "DISCARD ALL":
             self.transaction.set(Set("RESET", "all"))
-
-
-def _shape(columns: Sequence[Column]) -> list[tuple[str, str]]:
-    return [(column.name, column.type) for column in columns]

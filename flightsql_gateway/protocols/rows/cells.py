@@ -11,10 +11,33 @@ import pyarrow.compute as pc
 from numpy.typing import NDArray
 
 _SLICE_BYTES: Final = 1 << 20
+_SMALL_ROWS: Final = 16
+_PLAIN_TYPES: Final = frozenset(
+    kind.id for kind in (pa.int8(), pa.int16(), pa.int32(), pa.int64(), pa.string())
+)
+_DECIMAL: Final = pa.decimal128(1).id
+
+
+def is_small(batch: pa.RecordBatch) -> bool:
+    """Return whether Python encodes `batch` faster than Arrow kernels, which are slow to start."""
+    return len(batch) <= _SMALL_ROWS
+
+
+def python_text(column: pa.Array) -> list[bytes | None] | None:
+    """Return the text of each value if all protocols write it as Python does, or else None."""
+    kind = column.type
+    if kind.id in _PLAIN_TYPES:
+        return [None if value is None else str(value).encode() for value in column.to_pylist()]
+    if kind.id == _DECIMAL and kind.scale >= 0:
+        return [None if value is None else f"{value:f}".encode() for value in column.to_pylist()]
+    return None
 
 
 def slices(batch: pa.RecordBatch) -> Iterator[pa.RecordBatch]:
     """`batch` in parts of about 1 MiB, so that little is encoded before the client reads it."""
+    if batch.num_rows == 1:
+        yield batch
+        return
     step = max(1, batch.num_rows * _SLICE_BYTES // max(batch.nbytes, batch.num_rows, 1))
     for start in range(0, batch.num_rows, step):
         yield batch.slice(start, step)

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-import asyncio
+import threading
+import time
 from collections import Counter
-from functools import partial
 from typing import Final
 
 from accel_dask.config import GatewaySettings
@@ -12,7 +12,7 @@ from accel_dask.errors import AccelError, ResourceExhausted, Unauthenticated
 from accel_dask.model.ids import TenantId
 from flightsql_gateway.authentication.authenticator import Authenticator
 from flightsql_gateway.authentication.credentials import Credential, Login
-from flightsql_gateway.protocols.tcp.link import Link
+from flightsql_gateway.protocols.tcp.link import NO_DEADLINE, Link
 
 MAX_PENDING: Final = 512
 """Maximum number of connections that have not logged in yet. At the limit, a new connection
@@ -20,32 +20,34 @@ replaces the oldest, so that silent connections cannot lock out other clients.""
 
 
 class ConnectionLimiter:
-    """Tracks every open connection. Must be used on the event loop."""
+    """Tracks every open connection. Thread-safe."""
 
     def __init__(self, settings: GatewaySettings, authenticator: Authenticator) -> None:
         self._settings = settings
         self._authenticator = authenticator
-        self._pending: dict[Link, asyncio.TimerHandle] = {}
+        self._lock = threading.RLock()
+        self._pending: dict[Link, None] = {}
         self._logins: dict[Link, Login] = {}
         self._counts: Counter[TenantId] = Counter()
 
     def add(self, link: Link) -> None:
         """Track a new connection, and close it unless it logs in within `login_seconds`."""
-        if len(self._pending) >= MAX_PENDING:
-            oldest = next(iter(self._pending))
-            oldest.hang_up()
-            self.remove(oldest)
-        loop = asyncio.get_running_loop()
-        self._pending[link] = loop.call_later(self._settings.login_seconds, link.hang_up)
+        link.read_deadline = time.monotonic() + self._settings.login_seconds
+        with self._lock:
+            if len(self._pending) >= MAX_PENDING:
+                oldest = next(iter(self._pending))
+                oldest.hang_up()
+                self.remove(oldest)
+            self._pending[link] = None
 
     def remove(self, link: Link) -> None:
         """Stop tracking a connection."""
-        if timer := self._pending.pop(link, None):
-            timer.cancel()
-        if login := self._logins.pop(link, None):
-            self._counts -= Counter([login.principal.tenant])
+        with self._lock:
+            self._pending.pop(link, None)
+            if login := self._logins.pop(link, None):
+                self._counts -= Counter([login.principal.tenant])
 
-    async def log_in(self, link: Link, credential: Credential) -> Login:
+    def log_in(self, link: Link, credential: Credential) -> Login:
         """Authenticate a connection and count it against the connection limits.
 
         Raises:
@@ -53,16 +55,18 @@ class ConnectionLimiter:
             ResourceExhausted: If a limit on logins or connections is exceeded.
             StoreUnavailable: If the routing table is too old to be trusted.
         """
-        login = await link.in_thread(partial(self._authenticator.log_in, credential))
-        self._check_limits(login.principal.tenant)
-        self.remove(link)
-        self._logins[link] = login
-        self._counts[login.principal.tenant] += 1
+        login = self._authenticator.log_in(credential)
+        with self._lock:
+            self._check_limits(login.principal.tenant)
+            self.remove(link)
+            self._logins[link] = login
+            self._counts[login.principal.tenant] += 1
+        link.read_deadline = NO_DEADLINE
         return login
 
     def close_revoked(self) -> None:
         """Close the connections whose tokens are no longer valid, even during a query."""
-        for link, login in self._logins.items():
+        for link, login in self._logins.copy().items():
             try:
                 self._authenticator.check(login)
             except Unauthenticated:
@@ -72,10 +76,11 @@ class ConnectionLimiter:
 
     def drain(self) -> None:
         """Close each connection as soon as it is idle."""
-        for link in self._pending:
-            link.hang_up()
-        for link in self._logins:
-            link.drain()
+        with self._lock:
+            for link in self._pending:
+                link.hang_up()
+            for link in self._logins:
+                link.drain()
 
     def _check_limits(self, tenant: TenantId) -> None:
         for subject, count, limit in (

@@ -1,15 +1,21 @@
-"""Accepts the connections of all TCP protocols and serves them on one event loop."""
+"""Accepts the connections of all TCP protocols, and gives each active connection a thread.
+
+That thread reads a statement, runs it through the pipeline and writes the result, so a query is
+never handed from one thread to another. After `LINGER_SECONDS` without a command the thread exits,
+and the listener watches the connection until the next command arrives.
+"""
 
 from __future__ import annotations
 
-import asyncio
 import logging
 import resource
+import selectors
 import socket
 import ssl
 import threading
-from collections.abc import Awaitable, Callable, Mapping
-from concurrent.futures import ThreadPoolExecutor
+import time
+from collections import deque
+from collections.abc import Callable, Generator, Mapping
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 from typing import Final
@@ -23,10 +29,12 @@ from flightsql_gateway.protocols.tcp.link import Link
 
 log = logging.getLogger(__name__)
 
-Conversation = Callable[[Link, ConnectionLimiter], Awaitable[None]]
-"""All that is said on one connection. It is never cancelled: its reads and writes fail instead."""
+Conversation = Callable[[Link, ConnectionLimiter], Generator[None]]
+"""Serves one connection, and yields before it reads each command. It is never cancelled, but its
+reads and writes fail when the connection is to end."""
 
-_REVOKE_SECONDS: Final = 1.0
+LINGER_SECONDS: Final = 2.0
+_SWEEP_SECONDS: Final = 1.0
 _ACCEPT_RETRY_SECONDS: Final = 0.1
 _KEEPALIVE_SECONDS: Final = 120
 
@@ -44,7 +52,7 @@ class Listener:
     """Listens on all endpoints from construction until `shutdown`."""
 
     def __init__(self, parts: GatewayParts, endpoints: Mapping[WireProtocol, Endpoint]) -> None:
-        """Bind every endpoint and start the event loop.
+        """Bind every endpoint and start accepting connections.
 
         Raises:
             ConfigError: If a port cannot be bound or the certificate cannot be loaded. No port
@@ -61,66 +69,111 @@ class Listener:
             self._sockets = sockets.pop_all()
         _allow_all_files()
         self._connections = ConnectionLimiter(settings, parts.authenticator)
-        # Made when needed. With fewer, one tenant's waiting queries could take them all.
-        self._threads = ThreadPoolExecutor(settings.max_connections + MAX_PENDING, "connection")
-        self._conversations: set[asyncio.Task[None]] = set()
-        self._stop = asyncio.Event()
-        self._loop = asyncio.new_event_loop()
+        self._selector = selectors.DefaultSelector()
+        self._wakeup, self._waker = socket.socketpair()
+        self._waker.setblocking(False)
+        self._to_park: deque[tuple[Link, Generator[None]]] = deque()
+        self._open: set[Link] = set()
+        self._is_stopping = False
         self._thread = threading.Thread(target=self._run, name="listener", daemon=True)
         self._thread.start()
 
     def shutdown(self) -> None:
-        """Take no more commands, and wait without a limit for those under way."""
-        with suppress(RuntimeError):  # shut down before
-            self._loop.call_soon_threadsafe(self._stop.set)
+        """Accept no more commands, and wait for the running ones without a timeout."""
+        self._is_stopping = True
+        self._wake()
         self._thread.join()
 
+    def _wake(self) -> None:
+        with suppress(OSError):  # The listener has a wake-up pending, or has already exited.
+            self._waker.send(b"\0")
+
     def _run(self) -> None:
-        with self._threads, asyncio.Runner(loop_factory=lambda: self._loop) as runner:
-            runner.run(self._serve())
+        with self._selector, self._wakeup, self._waker:
+            self._selector.register(self._wakeup, selectors.EVENT_READ)
+            with self._sockets:
+                for listening in self._listening:
+                    self._selector.register(listening, selectors.EVENT_READ)
+                self._dispatch_until(lambda: self._is_stopping)
+                for listening in self._listening:
+                    self._selector.unregister(listening)
+            self._connections.drain()
+            self._dispatch_until(lambda: not self._open)
 
-    async def _serve(self) -> None:
-        with self._sockets:
-            accepting = [asyncio.create_task(self._accept(each)) for each in self._listening]
-            while not self._stop.is_set():
-                self._connections.close_revoked()
-                with suppress(TimeoutError):
-                    async with asyncio.timeout(_REVOKE_SECONDS):
-                        await self._stop.wait()
-            for task in accepting:
-                task.cancel()
-            await asyncio.wait(accepting)
-        self._connections.drain()
-        await asyncio.gather(*self._conversations)
+    def _dispatch_until(self, is_done: Callable[[], bool]) -> None:
+        sweep_at = time.monotonic() + _SWEEP_SECONDS
+        while not is_done():
+            for key, _ in self._selector.select(max(sweep_at - time.monotonic(), 0)):
+                if key.fileobj is self._wakeup:
+                    self._wakeup.recv(4096)
+                elif isinstance(key.fileobj, socket.socket):
+                    self._accept(key.fileobj)
+                else:
+                    self._selector.unregister(key.fileobj)
+                    self._start_thread(*key.data)
+            while self._to_park:
+                parked = self._to_park.popleft()
+                self._selector.register(parked[0], selectors.EVENT_READ, parked)
+            if time.monotonic() >= sweep_at:
+                self._sweep()
+                sweep_at = time.monotonic() + _SWEEP_SECONDS
 
-    async def _accept(self, listening: socket.socket) -> None:
-        while True:
-            try:
-                connected, _ = await self._loop.sock_accept(listening)
-            except OSError as error:
-                log.warning("cannot accept a connection: %s", error)
-                await asyncio.sleep(_ACCEPT_RETRY_SECONDS)
-                continue
-            task = asyncio.create_task(self._attend(connected, self._listening[listening]))
-            self._conversations.add(task)
-            task.add_done_callback(self._conversations.discard)
-            await asyncio.sleep(0)  # those who are here go on, however many arrive
+    def _sweep(self) -> None:
+        """Close the connections whose tokens were revoked or that have been idle for too long."""
+        self._connections.close_revoked()
+        now = time.monotonic()
+        for key in self._selector.get_map().values():
+            if isinstance(key.fileobj, Link) and key.fileobj.read_deadline <= now:
+                key.fileobj.hang_up()
 
-    async def _attend(self, connected: socket.socket, converse: Conversation) -> None:
-        link = Link(connected, self._tls, self._threads)
-        self._connections.add(link)
+    def _accept(self, listening: socket.socket) -> None:
         try:
+            connected, _ = listening.accept()
+        except BlockingIOError:
+            return
+        except OSError as error:
+            log.warning("Cannot accept a connection: %s", error)
+            time.sleep(_ACCEPT_RETRY_SECONDS)
+            return
+        with suppress(OSError):  # If the client has gone already, the first read reports it.
             connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             connected.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
             connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, _KEEPALIVE_SECONDS)
-            await converse(link, self._connections)
+        link = Link(connected, self._tls)
+        self._open.add(link)
+        self._connections.add(link)
+        self._start_thread(link, self._listening[listening](link, self._connections))
+
+    def _start_thread(self, link: Link, conversation: Generator[None]) -> None:
+        thread = threading.Thread(
+            target=self._serve, args=(link, conversation), name="connection", daemon=True
+        )
+        try:
+            thread.start()
+        except RuntimeError as error:
+            log.warning("Closing a connection, because no thread can be started: %s", error)
+            conversation.close()
+            self._close(link)
+
+    def _serve(self, link: Link, conversation: Generator[None]) -> None:
+        try:
+            for _ in conversation:
+                if not link.wait_readable(LINGER_SECONDS):
+                    self._to_park.append((link, conversation))
+                    self._wake()
+                    return
         except OSError as error:
-            log.debug("a connection ended: %s", error)
-        except Exception:  # the others go on
-            log.exception("a connection failed unexpectedly")
-        finally:
-            self._connections.remove(link)
-            connected.close()
+            log.debug("A connection ended: %s", error)
+        except Exception:
+            log.exception("A connection failed unexpectedly")
+        self._close(link)
+
+    def _close(self, link: Link) -> None:
+        self._connections.remove(link)
+        link.close()
+        self._open.discard(link)
+        if self._is_stopping:
+            self._wake()
 
 
 def _bind(host: str, endpoint: Endpoint) -> tuple[socket.socket, str]:

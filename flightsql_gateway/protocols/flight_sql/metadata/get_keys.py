@@ -6,7 +6,7 @@ from typing import Any
 
 import pyarrow as pa
 
-from flightsql_gateway.protocols.flight_sql.request import Request
+from flightsql_gateway.protocols.flight_sql.call import FlightCall
 
 _PRIMARY = pa.schema(
     [
@@ -41,5 +41,5 @@ def schema(command: Any) -> pa.Schema:
     return _PRIMARY if "Primary" in type(command).DESCRIPTOR.name else _FOREIGN
 
 
-def answer(command: Any, request: Request) -> pa.Table:  # noqa: ARG001
+def answer(command: Any, request: FlightCall) -> pa.Table:  # noqa: ARG001
     return schema(command).empty_table()

@@ -8,9 +8,9 @@ from typing import Any, Final
 import pyarrow as pa
 
 from accel_dask.query_planner.plan import CATALOG
+from flightsql_gateway.protocols.flight_sql.call import FlightCall
 from flightsql_gateway.protocols.flight_sql.metadata.get_tables import TABLE_TYPE
 from flightsql_gateway.protocols.flight_sql.metadata.patterns import matches, optional
-from flightsql_gateway.protocols.flight_sql.request import Request
 
 _SCHEMAS: Final = {
     "CommandGetCatalogs": pa.schema([pa.field("catalog_name", pa.string(), nullable=False)]),
@@ -28,7 +28,7 @@ def schema(command: Any) -> pa.Schema:
     return _SCHEMAS[type(command).DESCRIPTOR.name]
 
 
-def answer(command: Any, request: Request) -> pa.Table:
+def answer(command: Any, request: FlightCall) -> pa.Table:
     tenant = request.principal.tenant
     row = {"catalog_name": CATALOG, "db_schema_name": tenant, "table_type": TABLE_TYPE}
     is_wanted = type(command).DESCRIPTOR.name != "CommandGetDbSchemas" or (

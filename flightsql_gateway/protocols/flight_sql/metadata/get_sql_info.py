@@ -9,7 +9,7 @@ from typing import Any, Final
 import pyarrow as pa
 
 from accel_dask import __version__
-from flightsql_gateway.protocols.flight_sql.request import Request
+from flightsql_gateway.protocols.flight_sql.call import FlightCall
 
 _MAP = pa.map_(pa.int32(), pa.list_(pa.int32()))
 _VALUE = pa.dense_union(
@@ -118,7 +118,7 @@ def schema(command: Any) -> pa.Schema:  # noqa: ARG001 - the same for every comm
     return SCHEMA
 
 
-def answer(command: Any, request: Request) -> pa.Table:
+def answer(command: Any, request: FlightCall) -> pa.Table:
     quota = request.table.quota_of(request.principal.tenant)
     return _table(_info() | {_MAX_TABLES_IN_SELECT: quota.max_joins + 1}, tuple(command.info))
 

@@ -15,8 +15,8 @@ from accel_dask.query_planner.bind.lineage import Lineage
 from accel_dask.query_planner.plan import CATALOG
 from accel_dask.wire.arrow_types import schema_of
 from flightsql_gateway.pipeline.catalog.tables import visible_routes
+from flightsql_gateway.protocols.flight_sql.call import FlightCall
 from flightsql_gateway.protocols.flight_sql.metadata.patterns import matches, optional
-from flightsql_gateway.protocols.flight_sql.request import Request
 
 TABLE_TYPE = "table"
 """In lower case: SQLAlchemy's dialect over ADBC asks for it so."""
@@ -56,7 +56,7 @@ def schema(command: Any) -> pa.Schema:
     return _SCHEMA_WITH_COLUMNS if command.include_schema else _SCHEMA
 
 
-def answer(command: Any, request: Request) -> pa.Table:
+def answer(command: Any, request: FlightCall) -> pa.Table:
     routes = [
         route for route in visible_routes(request.pinned_table, request.principal.tenant)
         if _is_wanted(command, route)

@@ -6,7 +6,7 @@ from typing import Any, Final
 
 import pyarrow as pa
 
-from flightsql_gateway.protocols.flight_sql.request import Request
+from flightsql_gateway.protocols.flight_sql.call import FlightCall
 
 SCHEMA = pa.schema(
     [
@@ -57,7 +57,7 @@ def schema(command: Any) -> pa.Schema:  # noqa: ARG001 - the same for every comm
     return SCHEMA
 
 
-def answer(command: Any, request: Request) -> pa.Table:  # noqa: ARG001
+def answer(command: Any, request: FlightCall) -> pa.Table:  # noqa: ARG001
     wanted = command.data_type if command.HasField("data_type") else None
     rows = [_row(*entry) for entry in _TYPES if wanted is None or entry[1] == wanted]
     return pa.Table.from_pylist(rows, schema=SCHEMA)

@@ -14,9 +14,10 @@ from accel_dask.sql_dialects.postgres.sqlstate import not_supported
 from accel_dask.sql_dialects.postgres.types import PgType
 from flightsql_gateway.protocols.postgres.values.binary_format import binary_cells
 from flightsql_gateway.protocols.postgres.values.text_format import text_cells
-from flightsql_gateway.protocols.rows.cells import contiguous
+from flightsql_gateway.protocols.rows.cells import contiguous, is_small, python_text
 from flightsql_gateway.protocols.rows.text import as_text, plain, without_nanoseconds
 
+_NULL: Final = (-1).to_bytes(4, signed=True)
 _GAP: Final = pa.scalar(bytes(4))
 _ARROW: Final = {
     types.BOOL: pa.bool_(),
@@ -36,13 +37,16 @@ _ARROW: Final = {
 }
 
 
-def data_rows(batch: pa.RecordBatch, columns: Sequence[types.Field], zone: str) -> memoryview:
+def data_rows(
+    batch: pa.RecordBatch, columns: Sequence[types.Field], zone: str
+) -> bytes | memoryview:
     """One message for each row of `batch`, which has some.
 
     Raises:
         UnsupportedQuery: a value is none of its column's type.
     """
-    cells = []
+    cells: list[pa.Array | list[bytes | None]] = []
+    is_by_value = is_small(batch)
     for values, (name, kind, is_binary) in zip(batch.columns, columns, strict=True):
         try:
             column = _conformed(values, kind)
@@ -50,8 +54,20 @@ def data_rows(batch: pa.RecordBatch, columns: Sequence[types.Field], zone: str) 
             raise not_supported(
                 f"column {name}, which has {values.type} that is no {kind},", f"cast it: ::{kind}"
             ) from error
-        cells.append(binary_cells(column, kind) if is_binary else text_cells(column, kind, zone))
-    return _framed(cells)
+        if is_by_value and not is_binary and (strings := python_text(column)) is not None:
+            cells.append(strings)
+            continue
+        encoded = binary_cells(column, kind) if is_binary else text_cells(column, kind, zone)
+        cells.append(encoded.view(pa.binary()).to_pylist() if is_by_value else encoded)
+    return _framed_by_value(cells) if is_by_value else _framed(cells)
+
+
+def _framed_by_value(columns: Sequence[Sequence[bytes | None]]) -> bytes:
+    count, rows = len(columns).to_bytes(2), []
+    for row in zip(*columns, strict=True):
+        body = b"".join([_NULL if cell is None else len(cell).to_bytes(4) + cell for cell in row])
+        rows.append(b"D" + (len(body) + 6).to_bytes(4) + count + body)
+    return b"".join(rows)
 
 
 def _framed(cells: Sequence[pa.Array]) -> memoryview:

@@ -13,6 +13,7 @@ from accel_dask.model.ids import TenantId
 from accel_dask.model.names import quoted
 from accel_dask.model.routing import DatasetRoute
 from accel_dask.model.type_names import FLOATS
+from accel_dask.sql_dialects.mysql.column_types import mysql_type
 from accel_dask.sql_dialects.mysql.scope import Output, Relation
 from accel_dask.sql_dialects.mysql.strings import COLLATION
 from accel_dask.sql_dialects.mysql.values import (
@@ -25,8 +26,6 @@ from accel_dask.sql_dialects.mysql.values import (
     literal,
 )
 from accel_dask.wire.arrow_types import answer_type
-from flightsql_gateway.pipeline.requests.query import CatalogFlavor
-from flightsql_gateway.protocols.mysql.columns import mysql_type
 
 Row = Mapping[str, Constant]
 """By the column's name in lower case; those left out are NULL."""
@@ -148,7 +147,8 @@ def column_row(column: Column) -> Row:
     return row
 
 
-def _setup(tenant: TenantId, routes: Sequence[DatasetRoute]) -> Iterator[str]:
+def catalog_setup(tenant: TenantId, routes: Sequence[DatasetRoute]) -> Iterator[str]:
+    """Return the statements that create information_schema in a catalog process."""
     schema: Row = {
         "catalog_name": "def", "schema_name": tenant, "default_character_set_name": "utf8mb4",
         "default_collation_name": COLLATION, "default_encryption": "NO",
@@ -171,6 +171,3 @@ def _setup(tenant: TenantId, routes: Sequence[DatasetRoute]) -> Iterator[str]:
             for position, column in enumerate(route.columns, 1)
         ]
         yield f'INSERT INTO {_SCHEMA}."columns" {_select("columns", columns)}'
-
-
-FLAVOR: Final = CatalogFlavor("mysql", _setup)

@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import AbstractContextManager
 from dataclasses import dataclass
 
 from accel_dask.model.principal import Principal
 from accel_dask.model.routing import RoutingTable
 from flightsql_gateway.observability.receipts import Receipts
+from flightsql_gateway.pipeline.pipeline import Pipeline
 from flightsql_gateway.pipeline.requests.options import Options
-from flightsql_gateway.pipeline.service import QueryService
+from flightsql_gateway.pipeline.translation.duckdb import DUCKDB
 from flightsql_gateway.protocols.flight_sql.bindings import Bindings
 from flightsql_gateway.protocols.flight_sql.open_sessions import OpenSessions
 from flightsql_gateway.protocols.sessions.commands import command_of
@@ -18,13 +20,13 @@ from flightsql_gateway.routing.pins import seen_by
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Request:
+class FlightCall:
     """One authenticated call."""
 
     principal: Principal
     table: RoutingTable
     """The routing table of the moment, for metadata."""
-    service: QueryService
+    pipeline: Pipeline
     sessions: OpenSessions
     session_id: str
     receipts: Receipts
@@ -47,13 +49,19 @@ class Request:
         """`table` at the epochs that the call's header names, as far as they are retained."""
         return seen_by(self.table, self.principal.tenant, self.options.pins, None)[0]
 
+    def recording_errors(self, sql: str) -> AbstractContextManager[None]:
+        """Return a context in which an error leaves a receipt for `sql`."""
+        return self.pipeline.recording_errors(self.principal, DUCKDB.name, sql)
+
     def is_command(self, sql: str) -> bool:
         """Whether `sql` speaks of the session, and has no rows. Raises as `command_of`."""
-        return command_of(sql, self.principal.tenant) is not None
+        with self.recording_errors(sql):
+            return command_of(sql, self.principal.tenant) is not None
 
     def apply_command(self, sql: str) -> bool:
         """As `is_command`; if it is one, it is carried out."""
-        command = command_of(sql, self.principal.tenant)
-        if command is not None:
-            self.sessions.apply(self.principal, self.session_id, command)
+        with self.recording_errors(sql):
+            command = command_of(sql, self.principal.tenant)
+            if command is not None:
+                self.sessions.apply(self.principal, self.session_id, command)
         return command is not None

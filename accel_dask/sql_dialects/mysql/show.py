@@ -10,9 +10,9 @@ from accel_dask.errors import InvalidQuery
 from accel_dask.model.names import folded
 from accel_dask.model.principal import Principal
 from accel_dask.model.routing import DatasetRoute
+from accel_dask.sql_dialects.mysql.information_schema import column_row
 from accel_dask.sql_dialects.mysql.parse import refused
 from accel_dask.sql_dialects.mysql.strings import COLLATION
-from flightsql_gateway.protocols.mysql.information_schema import column_row
 
 NAME: Final = r"(?:`(?:[^`]|``)++`|[\w$]++)"
 _LISTS: Final = {

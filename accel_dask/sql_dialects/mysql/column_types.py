@@ -47,6 +47,7 @@ _PLAIN: Final = {
 }
 
 
+@lru_cache(maxsize=1024)
 def mysql_type(arrow: pa.DataType, places: int | None = None) -> MySqlType:
     """`places`: of seconds; None: those of the unit."""
     if pa.types.is_integer(arrow):
@@ -78,6 +79,7 @@ def sql_type(engine: str) -> Type:
     return Type(kind.kind, engine, kind.places, kind.places if kind.kind is Kind.DECIMAL else 0)
 
 
+@lru_cache(maxsize=4096)
 def definition(name: str, kind: MySqlType, *, is_listed: bool = False) -> bytes:
     """The packet that describes a column; `is_listed`: for COM_FIELD_LIST."""
     is_text = kind.code is ColumnType.VAR_STRING

@@ -1,0 +1,259 @@
+"""The pipeline that every statement passes. `Pipeline.run` lists its stages."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass, replace
+from typing import Any, Final, TypeVar
+
+import pyarrow as pa
+
+from accel_dask.errors import AccelError, StaleEpoch
+from accel_dask.model.principal import Principal
+from accel_dask.query_planner.plan import QueryPlan
+from accel_dask.sql_text.cache import CacheBudget
+from flightsql_gateway.observability.observations import Observations
+from flightsql_gateway.pipeline.admission.slots import Admission
+from flightsql_gateway.pipeline.catalog.processes import Catalogs
+from flightsql_gateway.pipeline.catalog.recognize import flavor_of
+from flightsql_gateway.pipeline.constant_statements import local_plan
+from flightsql_gateway.pipeline.describe import Descriptions
+from flightsql_gateway.pipeline.execution.execute import Execution, Order
+from flightsql_gateway.pipeline.execution.tickets import TicketContext, ticket_of
+from flightsql_gateway.pipeline.fallback.governor import Fallback, combine_errors
+from flightsql_gateway.pipeline.fallback.request import FallbackRequest, fallback_request
+from flightsql_gateway.pipeline.local import LocalStream, evaluate_locally
+from flightsql_gateway.pipeline.planning import Planner
+from flightsql_gateway.pipeline.record import BatchStream, QueryRecord
+from flightsql_gateway.pipeline.requests.calls import CallWatch, NamedCalls
+from flightsql_gateway.pipeline.requests.query import CatalogFlavor, Query
+from flightsql_gateway.pipeline.requests.request import Request
+from flightsql_gateway.pipeline.requests.turns import Turns
+from flightsql_gateway.pipeline.result import Answer
+from flightsql_gateway.pipeline.running import RunningQuery
+from flightsql_gateway.pipeline.translation.stage import TranslationStage
+from flightsql_gateway.routing.cache import RoutingCache
+from flightsql_gateway.routing.pins import check_named, seen_by
+from flightsql_gateway.routing.transactions import Transactions
+from flightsql_gateway.tenant_state import TenantStates
+
+D = TypeVar("D")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class PipelineParts:
+    """The components that the gateway creates and closes, and the pipeline uses."""
+
+    routing: RoutingCache
+    admission: Admission
+    execution: Execution
+    fallback: Fallback
+    catalogs: Catalogs
+    monitor: CallWatch
+    observations: Observations
+    tenants: TenantStates
+    cache_budget: CacheBudget
+    """The capacity of the caches of one tenant."""
+
+
+class Pipeline:
+    """Runs the statements of all protocols. Thread-safe.
+
+    A statement runs on the caller's thread from start to finish. In every method, `is_cancelled`
+    reports whether the client has cancelled the statement or disconnected, and an AccelError
+    leaves a receipt with the client's own SQL text.
+    """
+
+    def __init__(self, parts: PipelineParts) -> None:
+        routing, tenants, budget = parts.routing, parts.tenants, parts.cache_budget
+        self.routing: Final = routing
+        self.tenants: Final = tenants
+        self.turns: Final = Turns(tenants)
+        self.planner: Final = Planner(
+            routing, parts.observations.heat, self.turns, tenants, budget.split(2)
+        )
+        self.translation: Final = TranslationStage(
+            routing, self.planner, self.turns, tenants, budget.split(6)
+        )
+        self.admission: Final = parts.admission
+        self.fallback: Final = parts.fallback
+        self.transactions: Final = Transactions(routing)
+        self.named_calls: Final = NamedCalls()
+        self._descriptions = Descriptions(self.planner, self.run, tenants, budget.split(8))
+        self._parts = parts
+
+    def run(self, request: Request[Any] | Query, is_cancelled: Callable[[], bool]) -> Answer:
+        """Run a statement up to its first batch. The caller must close the result.
+
+        A protocol that describes a result before it runs the statement calls `translate` first and
+        passes the query that it returned.
+
+        Raises:
+            AccelError: If the statement is rejected or fails. The class says whether to retry.
+        """
+        query = request if isinstance(request, Query) else self.translate(request, is_cancelled)[0]
+        with self._start(query, is_cancelled) as running:
+            if (flavor := flavor_of(query)) is not None:
+                return running.result(self._query_catalog(running, flavor))
+            if (rows := evaluate_locally(query, running.quota, self.planner)) is not None:
+                return running.result(rows)
+            if (fallback := self._fallback_for(query, None)) is None:
+                try:
+                    plan = self.planner.plan_before_admission(running)
+                    self._admit(running)
+                    stream = self._execute(running, plan)
+                except AccelError as error:
+                    if (fallback := self._fallback_for(query, error)) is None:
+                        raise
+                else:
+                    return running.result(stream)
+            return running.result(self._fall_back(running, fallback))
+
+    def translate(self, request: Request[D], is_cancelled: Callable[[], bool]) -> tuple[Query, D]:
+        """Run only the first stage. Return the query and the dialect's description of its result.
+
+        Raises:
+            AccelError: If the statement is invalid or not supported.
+        """
+        try:
+            return self.translation.translate(request, is_cancelled)
+        except AccelError as error:
+            self.record_error(request.principal, request.dialect.name, request.text, error)
+            raise
+
+    def check(self, request: Request[Any], is_cancelled: Callable[[], bool]) -> None:
+        """Check everything that can be checked without running the statement.
+
+        Raises:
+            QueryError: If the statement is invalid or names an unknown table.
+            NotResident: If one of its datasets has never been loaded.
+        """
+        with self.recording_errors(request.principal, request.dialect.name, request.text):
+            self._descriptions.check(self.translate(request, is_cancelled)[0], is_cancelled)
+
+    def describe(
+        self, request: Request[Any], is_cancelled: Callable[[], bool]
+    ) -> tuple[QueryPlan, pa.Schema]:
+        """Return the plan of a statement and the schema of its result. Raises like `run`."""
+        with self.recording_errors(request.principal, request.dialect.name, request.text):
+            query, _ = self.translate(request, is_cancelled)
+            return self._descriptions.describe(query, is_cancelled)
+
+    def issue_ticket(self, request: Request[Any]) -> tuple[QueryPlan, bytes]:
+        """Return the plan of a statement and a signed ticket that a client takes to an executor.
+
+        The executor applies the usual limits. The query takes no slot of the gateway.
+
+        Raises:
+            AccelError: If the statement cannot be planned.
+        """
+        query, _ = self.translate(request, lambda: False)
+        record = QueryRecord(query, self._parts.observations)
+        try:
+            plan = self.planner.plan(query, record)
+            context = TicketContext(
+                query_id=record.query_id, parameters=b"", describe_only=False,
+                key=self.routing.ticket_key(),
+            )  # fmt: skip
+            signed = ticket_of(plan, plan.fragments[0], context, plan.limits.deadline_ms / 1000)
+        except BaseException as error:
+            record.finish(error)
+            raise
+        record.note = "issued as a ticket, which the client redeems at an executor"
+        record.finish(None)
+        return plan, signed
+
+    def record_error(
+        self, principal: Principal, dialect: str, text: str, error: AccelError
+    ) -> None:
+        """Write a receipt for a rejected statement, unless `error` has one already."""
+        if not error.query_id:
+            sql = text if dialect == "duckdb" else ""
+            query = Query(sql=sql, principal=principal, text=text, dialect=dialect)
+            QueryRecord(query, self._parts.observations).finish(error)
+
+    @contextmanager
+    def recording_errors(self, principal: Principal, dialect: str, text: str) -> Iterator[None]:
+        """Call `record_error` for an AccelError that the block raises."""
+        try:
+            yield
+        except AccelError as error:
+            self.record_error(principal, dialect, text, error)
+            raise
+
+    # The stages of `run`
+
+    def _start(self, query: Query, is_cancelled: Callable[[], bool]) -> RunningQuery:
+        """Open the record of the query and start its deadline."""
+        record = QueryRecord(query, self._parts.observations)
+        try:
+            table = self.routing.current()
+        except AccelError as error:
+            record.finish(error)
+            raise
+        watched = self.named_calls.watched(query.principal, query.options.name, is_cancelled)
+        return RunningQuery(query, table, record, self._parts.monitor, watched)
+
+    def _admit(self, running: RunningQuery) -> None:
+        """Wait for one of the tenant's slots."""
+        tenant = running.query.principal.tenant
+        running.slot = self.admission.admit(tenant, running.quota, running.call)
+        running.record.queue_ms = running.slot.queue_ms
+
+    def _execute(self, running: RunningQuery, plan: QueryPlan | None) -> BatchStream:
+        """Run the plan on an executor, and plan again if the executors or epochs change."""
+        query, record = running.query, running.record
+        order = Order(
+            query_id=record.query_id,
+            parameters=query.parameters,
+            describe_only=query.describe_only,
+            plan=plan,
+            planned_on=running.table,
+            replan=lambda table, avoid: self.planner.plan(query, record, table, avoid),
+        )
+        started = time.monotonic()
+        stream = self._parts.execution.start(order, running.call)
+        record.run_ms = (time.monotonic() - started) * 1000
+        return stream
+
+    def _fallback_for(self, query: Query, error: AccelError | None) -> FallbackRequest | None:
+        """Decide whether the query falls back, before the attempt in memory or after its error."""
+        return fallback_request(query, self.routing.current(), error, self.planner.statement)
+
+    def _fall_back(self, running: RunningQuery, request: FallbackRequest) -> BatchStream:
+        """Run the query on its fallback engine."""
+        query, record = running.query, running.record
+        started = time.monotonic()
+        running.switch_to_fallback()
+        try:
+            table = self.routing.current()
+            engine = self.fallback.of(query.principal.tenant)
+            record.stream = stream = engine.start(request, table, running.quota, running.call)
+            # Fallback engines read the serving epochs, which must be those of the transaction.
+            if query.transaction is not None and not query.transaction.pin(stream.plan, table):
+                raise StaleEpoch(
+                    "A dataset was refreshed while its fallback engine ran the query. Run the "
+                    "query again."
+                )
+        except BaseException as failure:
+            combined = combine_errors(request.error, failure)
+            if combined is failure:
+                raise
+            raise combined from failure
+        record.run_ms = (time.monotonic() - started) * 1000
+        record.fallback = stream.note
+        return stream
+
+    def _query_catalog(self, running: RunningQuery, flavor: CatalogFlavor) -> BatchStream:
+        """Run a statement about tables and columns in the tenant's catalog process."""
+        query = running.query
+        tenant, pins = query.principal.tenant, query.options.pins
+        table, wanted = seen_by(running.table, tenant, pins, query.transaction)
+        check_named(pins, wanted)
+        self._admit(running)
+        rows, parameter_count = self._parts.catalogs.ask(query, flavor, table, running.call)
+        running.release_slot()
+        plan = local_plan(query.sql, tenant, running.quota, "catalog", rows.num_rows)
+        return LocalStream(replace(plan, parameters=("",) * parameter_count), rows)

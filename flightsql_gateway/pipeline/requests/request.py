@@ -1,0 +1,83 @@
+"""The request that a protocol hands to the pipeline, and the interface of SQL dialects."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Final, Generic, NamedTuple, Protocol, TypeVar
+
+import pyarrow as pa
+
+from accel_dask.model.principal import Principal
+from accel_dask.model.routing import RoutingTable
+from accel_dask.query_planner.plan import QueryPlan
+from accel_dask.sql_dialects.mysql.translator import MySqlTranslator
+from accel_dask.sql_dialects.postgres.translator import PostgresTranslator
+from accel_dask.sql_text.cache import CacheBudget
+from flightsql_gateway.pipeline.requests.options import DEFAULTS, Options
+from flightsql_gateway.pipeline.requests.query import CatalogFlavor
+from flightsql_gateway.pipeline.requests.turns import Turn
+from flightsql_gateway.routing.transactions import Transaction
+
+D_co = TypeVar("D_co", covariant=True)
+
+
+class Translators:
+    """The translators of one tenant, with their caches."""
+
+    def __init__(self, budget: CacheBudget) -> None:
+        self.postgres: Final = PostgresTranslator(budget)
+        self.mysql: Final = MySqlTranslator(budget)
+
+
+class TranslationContext(NamedTuple):
+    """What a dialect can use to translate one statement."""
+
+    principal: Principal
+    routing: Callable[[], RoutingTable]
+    """Returns the routing table at the epochs that the statement would read now."""
+    check_dataset: Callable[[str], None]
+    """Raises the planner's error for a dataset name that cannot be queried."""
+    translators: Translators
+    turn: Turn
+
+
+@dataclass(frozen=True, slots=True)
+class Translation(Generic[D_co]):
+    """A statement in DuckDB's SQL."""
+
+    sql: str
+    description: D_co
+    """The result columns in the terms of the dialect."""
+    catalog: CatalogFlavor | None = None
+    constants: pa.RecordBatch | None = None
+    verify: Callable[[QueryPlan], None] | None = None
+
+
+class Dialect(Protocol[D_co]):
+    """An SQL dialect, with the session settings and parameters that a translation depends on."""
+
+    @property
+    def name(self) -> str:
+        """The name that receipts show."""
+
+    def translate(self, text: str, context: TranslationContext) -> Translation[D_co]:
+        """Translate one statement.
+
+        Raises:
+            AccelError: If the statement is invalid or not supported.
+        """
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Request(Generic[D_co]):
+    """One statement as a client sent it."""
+
+    principal: Principal
+    dialect: Dialect[D_co]
+    text: str
+    parameters: bytes = b""
+    """The values of DuckDB's parameters as an Arrow IPC stream with one row, or empty."""
+    parameter_count: int = 0
+    options: Options = DEFAULTS
+    transaction: Transaction | None = None

@@ -1,0 +1,107 @@
+"""A query in progress: its deadline, the slot and the stream that it holds, and its record."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from typing import Final
+
+from accel_dask.model.ids import TenantId
+from accel_dask.model.routing import RoutingTable
+from accel_dask.model.tenant import Quota
+from flightsql_gateway.pipeline.admission.slots import Slot
+from flightsql_gateway.pipeline.record import BatchStream, QueryRecord
+from flightsql_gateway.pipeline.requests.calls import CallWatch, ClientLimit
+from flightsql_gateway.pipeline.requests.limits import limit_origin, lowered
+from flightsql_gateway.pipeline.requests.query import Query
+from flightsql_gateway.pipeline.result import Answer
+
+
+class RunningQuery:
+    """The state that the stages of one query share.
+
+    As a context manager, it releases everything and writes the receipt if a stage raises.
+    Otherwise `result` passes that duty to the result.
+    """
+
+    def __init__(
+        self,
+        query: Query,
+        table: RoutingTable,
+        record: QueryRecord,
+        monitor: CallWatch,
+        is_cancelled: Callable[[], bool],
+    ) -> None:
+        self.query: Final = query
+        self.table: Final = table
+        """The routing table at the arrival of the query."""
+        self.record: Final = record
+        self.slot: Slot | None = None
+        tenant, limits = query.principal.tenant, query.options.limits
+        self.quota: Final = table.quota_of(tenant)
+        self._monitor = monitor
+        deadline_ms = lowered(self.quota, limits).deadline_ms
+        origin = limit_origin(self.quota, limits, "deadline_ms", tenant)
+        self.call = monitor.open(
+            is_cancelled,
+            time.monotonic() + deadline_ms / 1000,
+            f"The query took longer than {deadline_ms} ms, {origin}",
+            client_limit(tenant, self.quota),
+        )
+
+    def release_slot(self) -> None:
+        slot, self.slot = self.slot, None
+        if slot is not None:
+            slot.release()
+
+    def switch_to_fallback(self) -> None:
+        """Release the slot and start the fallback deadline.
+
+        A deadline that the client set covers both the attempt in memory and the fallback.
+        """
+        self._release()
+        tenant, limit_ms = self.query.principal.tenant, self.quota.fallback_deadline_ms
+        deadline = time.monotonic() + limit_ms / 1000
+        if "deadline_ms" in dict(self.query.options.limits):
+            deadline = min(deadline, self.call.deadline)
+        self.call = self._monitor.open(
+            self.call.is_cancelled,
+            deadline,
+            f"The fallback query took longer than {limit_ms} ms, the limit of tenant {tenant} "
+            "(fallback_deadline_ms), or exceeded the client's own deadline.",
+            client_limit(tenant, self.quota),
+        )
+
+    def result(self, stream: BatchStream) -> Answer:
+        """Return the result that reads `stream`.
+
+        Raises:
+            RoutingError: If a dataset's columns changed between translation and execution.
+        """
+        self.record.stream = stream
+        if self.query.verify is not None:
+            self.query.verify(stream.plan)
+        return Answer(stream, self.call, self.slot, self.record)
+
+    def __enter__(self) -> RunningQuery:
+        return self
+
+    def __exit__(self, _type: object, error: BaseException | None, _traceback: object) -> None:
+        if error is not None:
+            if self.record.stream is not None:
+                self.record.stream.close()
+            self._release()
+            self.record.finish(error)
+
+    def _release(self) -> None:
+        self.call.close()
+        self.release_slot()
+
+
+def client_limit(tenant: TenantId, quota: Quota) -> ClientLimit:
+    """Return how long a client of `tenant` may leave a result unread."""
+    return ClientLimit(
+        quota.client_idle_ms / 1000,
+        f"The client did not read the result for {quota.client_idle_ms} ms, the limit of tenant "
+        f"{tenant} (client_idle_ms). Read it without pauses, or select fewer rows.",
+    )

@@ -1,0 +1,176 @@
+"""MySQL's dialect: connects its translator to the datasets that a tenant can read."""
+
+from __future__ import annotations
+
+import datetime as dt
+import re
+from collections.abc import Callable, Iterable, Sequence
+from functools import cached_property
+from typing import Final, NamedTuple
+
+import pyarrow as pa
+
+from accel_dask.errors import InvalidQuery, StaleEpoch, UnknownTable
+from accel_dask.model.datasets.snapshot import Column
+from accel_dask.model.ids import DatasetId
+from accel_dask.model.names import folded, quoted
+from accel_dask.model.routing import DatasetRoute
+from accel_dask.model.type_names import enum_labels
+from accel_dask.query_planner.plan import QueryPlan
+from accel_dask.sql_dialects.mysql.column_types import sql_type
+from accel_dask.sql_dialects.mysql.information_schema import Row, catalog_setup, metadata_table
+from accel_dask.sql_dialects.mysql.parse import refused
+from accel_dask.sql_dialects.mysql.scope import Context, Output, Relation
+from accel_dask.sql_dialects.mysql.show import NAME, as_select
+from accel_dask.sql_dialects.mysql.translator import Description
+from accel_dask.sql_dialects.mysql.values import TEXT, Constant
+from accel_dask.sql_dialects.mysql.variables import NO_LIMIT, SERVER_VERSION, Variables
+from accel_dask.wire.arrow_types import answer_type
+from flightsql_gateway.pipeline.catalog.tables import visible_routes
+from flightsql_gateway.pipeline.requests.query import CatalogFlavor
+from flightsql_gateway.pipeline.requests.request import Translation, TranslationContext
+
+METADATA: Final = "information_schema"
+
+_FLAGS: Final = re.IGNORECASE | re.DOTALL
+_EXPLAIN: Final = r"(?:EXPLAIN|DESCRIBE|DESC)\s++"
+_QUERY: Final = re.compile(rf"(?P<explain>{_EXPLAIN})?(?P<query>(?:SELECT\b|WITH\b|\().*)", _FLAGS)
+_DESCRIBE: Final = re.compile(rf"{_EXPLAIN}({NAME}(?:\.{NAME})?)\s*+", _FLAGS)
+_USER_FUNCTIONS: Final = ("USER", "CURRENT_USER", "SESSION_USER", "SYSTEM_USER")
+_CATALOG: Final = CatalogFlavor("mysql", catalog_setup)
+_PLAN: Final = (Output("plan", "plan", TEXT),)
+
+
+def returns_rows(text: str) -> bool:
+    """Return whether `text` is a query, SHOW or DESCRIBE, rather than a session command."""
+    return bool(_QUERY.match(text) or text[:4].upper() == "SHOW" or _DESCRIBE.match(text))
+
+
+class MySqlDialect(NamedTuple):
+    """MySQL's SQL, as one session interprets it."""
+
+    variables: Variables
+    database: str
+    values: Sequence[Constant] | None = ()
+    """The values of the `?` parameters, or None if the statement is only described."""
+    connection_id: int = 0
+    session_rows: Callable[[str], Iterable[Row]] = lambda _: ()
+    """Returns the rows of an information_schema table that depend on the session."""
+
+    @property
+    def name(self) -> str:
+        return "mysql"
+
+    def translate(self, text: str, context: TranslationContext) -> Translation[Description]:
+        tables = Tables(self, context)
+        if describe := _DESCRIBE.fullmatch(text):
+            text = f"SHOW COLUMNS FROM {describe[1]}"
+        is_show = text[:4].upper() == "SHOW"
+        if is_show:
+            text = as_select(text, context.principal, tables.route)
+        query = _QUERY.fullmatch(text)
+        if query is None:
+            raise InvalidQuery(f"{text[:60]!r} is not a query. Send a SELECT, SHOW or DESCRIBE.")
+        translator, session = context.translators.mysql, tables.session_context()
+        if self.values is None:
+            count, columns = translator.describe(query["query"], session, context.turn)
+            return Translation("", Description(count, _PLAN if query["explain"] else columns))
+        limit = NO_LIMIT if is_show else self.variables.number("sql_select_limit")
+        rows = translator.translate(query["query"], session, self.values, limit, context.turn)
+        if query["explain"]:
+            rows = Relation(f"EXPLAIN {rows.sql}", _PLAN)
+        description = Description(len(self.values), rows.columns)
+        if rows.constants is not None:
+            return Translation(rows.sql, description, constants=_row(rows.constants, rows.columns))
+        return Translation(rows.sql, description, tables.catalog(), verify=tables.check_unchanged)
+
+
+class Tables:
+    """Resolves the table names of one statement, and records which datasets it reads."""
+
+    def __init__(self, dialect: MySqlDialect, context: TranslationContext) -> None:
+        self._dialect = dialect
+        self._context = context
+        self._read: dict[DatasetId, DatasetRoute] = {}
+        self._reads_metadata = False
+
+    @cached_property
+    def _routes(self) -> list[DatasetRoute]:
+        return visible_routes(self._context.routing(), self._context.principal.tenant)
+
+    def session_context(self) -> Context:
+        """Return the translator's view of the session, which resolves names through this object."""
+        dialect = self._dialect
+        return Context(
+            table=self.relation,
+            variable=dialect.variables.get,
+            facts={
+                **dict.fromkeys(_USER_FUNCTIONS, f"{self._context.principal.user}@%"),
+                **dict.fromkeys(["DATABASE", "SCHEMA"], dialect.database),
+                "CONNECTION_ID": dialect.connection_id,
+                "VERSION": SERVER_VERSION,
+            },
+            now=dt.datetime.now(dt.UTC).replace(tzinfo=None),
+            parameters={},
+            check=self._context.turn.check,
+        )
+
+    def route(self, database: str, name: str) -> DatasetRoute:
+        """Return the dataset `database.name`.
+
+        Raises:
+            UnknownTable: If the tenant has no such dataset.
+            NotResident: If the dataset has never been loaded.
+        """
+        tenant, database = self._context.principal.tenant, database or self._dialect.database
+        if folded(database) != folded(tenant):
+            raise UnknownTable(f"Tenant {tenant} has no table {f'{database}.{name}'[:130]!r}.")
+        wanted = folded(name)
+        for route in self._routes:
+            if folded(route.dataset_id.name) == wanted:
+                return route
+        self._context.check_dataset(name)
+        raise UnknownTable(f"Tenant {tenant} has no table {name[:64]!r}.")
+
+    def relation(self, database: str, name: str) -> Relation:
+        if folded(database or self._dialect.database) == METADATA:
+            self._reads_metadata = True
+            return metadata_table(folded(name), self._dialect.session_rows(folded(name)))
+        route = self.route(database, name)
+        self._read[route.dataset_id] = route
+        return Relation(
+            f"{quoted(route.dataset_id.tenant)}.{quoted(route.dataset_id.name)}",
+            tuple(map(_output, route.columns)),
+        )
+
+    def catalog(self) -> CatalogFlavor | None:
+        """Return the catalog that evaluates the statement, or None if an executor does."""
+        if self._reads_metadata and self._read:
+            raise refused(
+                "a query of both information_schema and a dataset", "send two separate queries"
+            )
+        return _CATALOG if self._reads_metadata or not self._routes else None
+
+    def check_unchanged(self, plan: QueryPlan) -> None:
+        """Raise StaleEpoch if a dataset no longer has the columns that the translation assumed."""
+        for route in plan.routes:
+            before = self._read.get(route.dataset_id, route)
+            if (
+                route.epoch != before.epoch
+                and route.table == before.table
+                and route.columns != before.columns
+            ):
+                raise StaleEpoch(
+                    f"The columns of {route.dataset_id} have just changed. Run the query again."
+                )
+
+
+def _output(column: Column) -> Output:
+    enum = column.type if enum_labels(column.type) and not column.is_ordered else ""
+    return Output(column.name, quoted(column.name), sql_type(column.type), enum)
+
+
+def _row(values: Sequence[Constant], columns: Sequence[Output]) -> pa.RecordBatch:
+    pairs = zip(values, columns, strict=True)
+    arrays = [pa.array([value], answer_type(column.type.engine)) for value, column in pairs]
+    return pa.record_batch(arrays, [column.engine_name for column in columns])

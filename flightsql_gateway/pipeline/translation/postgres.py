@@ -1,0 +1,98 @@
+"""PostgreSQL's dialect: connects its translator to the datasets that a tenant can read."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from functools import partial
+from typing import Final, NamedTuple
+
+import pyarrow as pa
+
+from accel_dask.errors import EpochRetired, UnknownTable
+from accel_dask.model.datasets.snapshot import Column
+from accel_dask.model.ids import DatasetId
+from accel_dask.query_planner.plan import QueryPlan
+from accel_dask.sql_dialects.postgres import types
+from accel_dask.sql_dialects.postgres.catalog.contents import catalog_setup
+from accel_dask.sql_dialects.postgres.settings import Settings
+from accel_dask.sql_dialects.postgres.translate.context import Context, Parameters
+from accel_dask.sql_dialects.postgres.translate.scope import case_hint
+from accel_dask.sql_dialects.postgres.types import Field
+from flightsql_gateway.pipeline.requests.query import CatalogFlavor
+from flightsql_gateway.pipeline.requests.request import Translation, TranslationContext
+
+_CATALOG: Final = CatalogFlavor("postgres", catalog_setup)
+_PLAN: Final = (Field("QUERY PLAN", types.TEXT),)
+
+
+class PostgresDialect(NamedTuple):
+    """PostgreSQL's SQL, as one session interprets it."""
+
+    settings: Settings
+    parameters: Parameters
+    """The translation fills in the parameter types that it infers."""
+    process_id: int = 0
+    explain: bool = False
+    """Whether to return the plan of the query instead of its rows."""
+
+    @property
+    def name(self) -> str:
+        return "postgres"
+
+    def translate(self, text: str, context: TranslationContext) -> Translation[tuple[Field, ...]]:
+        session = self.session_context(context)
+        result = context.translators.postgres.translate(text, session, context.turn)
+        if self.explain:
+            return Translation(f"EXPLAIN {result.sql}", _PLAN)
+        if result.row is not None:
+            values = [pa.array([value], pa.string()) for value in result.row]
+            row = pa.record_batch(values, [column.name for column in result.columns])
+            return Translation(result.sql, result.columns, constants=row)
+        # A tenant without data has no executor, so its catalog process evaluates the statement.
+        has_executor = session.datasets or context.routing().datasets.of(context.principal.tenant)
+        return Translation(
+            result.sql,
+            result.columns,
+            catalog=_CATALOG if result.reads_catalog or not has_executor else None,
+            verify=partial(_check_unchanged, context, session.datasets),
+        )
+
+    def session_context(self, context: TranslationContext) -> Context:
+        """Return the translator's view of the session, for one statement."""
+        return Context(
+            principal=context.principal,
+            settings=self.settings,
+            process_id=self.process_id,
+            columns_of=partial(_columns_of, context),
+            parameters=self.parameters,
+            check=context.turn.check,
+        )
+
+
+def _columns_of(context: TranslationContext, name: str) -> Sequence[Column]:
+    tenant, table = context.principal.tenant, context.routing()
+    dataset = DatasetId(tenant, name)
+    route = table.datasets.get(dataset) or table.fallbacks.get(dataset)
+    if route is not None:
+        return route.columns
+    if dataset in table.declared:
+        context.check_dataset(name)
+    known = [key.name for key in table.declared.of(tenant)]
+    raise UnknownTable(
+        f'relation "{name}" does not exist in tenant {tenant}{case_hint(name, known)}'
+    )
+
+
+def _check_unchanged(
+    context: TranslationContext, assumed: Mapping[str, Sequence[Column]], plan: QueryPlan
+) -> None:
+    """Raise EpochRetired if a dataset no longer has the columns that the translation assumed."""
+    planned = {route.dataset_id.name: route.columns for route in plan.routes}
+    for name, columns in assumed.items():
+        current = planned.get(name) or _columns_of(context, name)
+        if current is not columns and _signature(current) != _signature(columns):
+            raise EpochRetired(f"The columns of {name} have just changed. Run the query again.")
+
+
+def _signature(columns: Sequence[Column]) -> list[tuple[str, str]]:
+    return [(column.name, column.type) for column in columns]

@@ -1,0 +1,92 @@
+"""Turns a request into a query in DuckDB's SQL."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from dataclasses import replace
+from typing import TypeVar
+
+from accel_dask.model.names import quoted
+from accel_dask.model.principal import Principal
+from accel_dask.model.routing import RoutingTable
+from accel_dask.sql_text.cache import CacheBudget
+from flightsql_gateway.pipeline.planning import Planner
+from flightsql_gateway.pipeline.requests.query import Query
+from flightsql_gateway.pipeline.requests.request import Request, TranslationContext, Translators
+from flightsql_gateway.pipeline.requests.turns import Turns
+from flightsql_gateway.routing.cache import RoutingCache
+from flightsql_gateway.routing.pins import Pins, check_names, seen_by, split_as_of
+from flightsql_gateway.routing.transactions import Transaction
+from flightsql_gateway.tenant_state import TenantLocal, TenantStates
+
+D = TypeVar("D")
+
+
+class TranslationStage:
+    """Translates requests, with a cache for each tenant. Thread-safe."""
+
+    def __init__(
+        self,
+        routing: RoutingCache,
+        planner: Planner,
+        turns: Turns,
+        tenants: TenantStates,
+        budget: CacheBudget,
+    ) -> None:
+        self._translators = TenantLocal(tenants, lambda _: Translators(budget))
+        self._routing = routing
+        self._planner = planner
+        self._turns = turns
+
+    def translate(self, request: Request[D], is_cancelled: Callable[[], bool]) -> tuple[Query, D]:
+        """Return the query for `request`, and the dialect's description of its result.
+
+        Raises:
+            AccelError: If the statement is invalid or not supported.
+        """
+        started = time.monotonic()
+        principal, options = request.principal, request.options
+        text, pins = split_as_of(request.text)
+        if pins:
+            check_names(self._routing.current(), principal.tenant, pins)
+            options = replace(options, pins=(*options.pins, *pins))
+        context = self.context(principal, options.pins, request.transaction, is_cancelled)
+        translation = request.dialect.translate(text, context)
+        query = Query(
+            sql=translation.sql,
+            principal=principal,
+            parameters=request.parameters,
+            parameter_count=request.parameter_count,
+            options=options,
+            transaction=request.transaction,
+            catalog=translation.catalog,
+            constants=translation.constants,
+            verify=translation.verify,
+            text=request.text,
+            dialect=request.dialect.name,
+            translate_ms=(time.monotonic() - started) * 1000,
+        )
+        return query, translation.description
+
+    def context(
+        self,
+        principal: Principal,
+        pins: Pins,
+        transaction: Transaction | None,
+        is_cancelled: Callable[[], bool],
+    ) -> TranslationContext:
+        """Return what a dialect needs to parse or translate one statement."""
+        tenant = principal.tenant
+
+        def routing() -> RoutingTable:
+            return seen_by(self._routing.current(), tenant, pins, transaction)[0]
+
+        def check_dataset(name: str) -> None:
+            query = Query(sql=f"FROM {quoted(name)}", principal=principal)
+            self._planner.check(query, is_cancelled)
+
+        turn = self._turns.of(tenant, is_cancelled)
+        return TranslationContext(
+            principal, routing, check_dataset, self._translators[tenant], turn
+        )

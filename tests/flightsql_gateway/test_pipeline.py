@@ -1,0 +1,179 @@
+"""Every protocol's statements pass one pipeline: receipts, dialects, threads and caches."""
+
+from __future__ import annotations
+
+import datetime as dt
+import threading
+from collections.abc import Callable, Iterator
+from decimal import Decimal
+from typing import Any
+
+import pyarrow as pa
+import pytest
+from gateway_world import World
+from test_shared_gateway import CONNECT, ERRORS, flight_sql, gateway, mysql, postgres
+from waiting import wait_until
+
+from accel_dask.model.ids import TenantId
+from accel_dask.model.principal import Principal
+from accel_dask.sql_dialects.mysql.column_types import mysql_type
+from accel_dask.sql_dialects.mysql.variables import Variables
+from accel_dask.sql_dialects.postgres import types
+from accel_dask.sql_dialects.postgres.settings import initial_settings
+from accel_dask.sql_dialects.postgres.translate.context import Parameters
+from flightsql_gateway.observability.receipts import Receipt
+from flightsql_gateway.pipeline.requests.request import Request
+from flightsql_gateway.pipeline.requests.turns import Turn
+from flightsql_gateway.pipeline.translation.duckdb import DUCKDB
+from flightsql_gateway.pipeline.translation.mysql import MySqlDialect
+from flightsql_gateway.pipeline.translation.postgres import PostgresDialect
+from flightsql_gateway.protocols.mysql.result_rows import text_rows
+from flightsql_gateway.protocols.postgres.values.data_rows import data_rows
+from flightsql_gateway.protocols.rows import cells
+from flightsql_gateway.protocols.tcp import listener
+
+ACME = Principal("acme", TenantId("acme"))
+DIALECTS = {flight_sql: "duckdb", postgres: "postgres", mysql: "mysql"}
+Connect = Callable[[World], Any]
+
+
+@pytest.fixture(scope="module")
+def world() -> Iterator[World]:
+    with gateway(cache_entries_per_tenant=8) as world:
+        yield world
+
+
+def receipts(world: World) -> tuple[Receipt, ...]:
+    return world.app._receipts.last(ACME.tenant, 1000)
+
+
+def fetch(connection: Any, sql: str) -> list[tuple[Any, ...]]:
+    with connection.cursor() as cursor:
+        cursor.execute(sql)
+        return list(cursor.fetchall())
+
+
+@pytest.mark.parametrize("connect", CONNECT)
+@pytest.mark.parametrize(
+    "sql",
+    [
+        "SELECT FROM WHERE (",
+        "SELECT no_such_function(id) FROM flights",
+        "SELECT id FROM no_such_table",
+        "SELECT id FROM flights AS OF no_such_table@1",
+        "DELETE FROM flights",
+        "SET threads = 64",
+    ],
+)
+def test_rejected_statement_has_one_receipt_with_its_own_text(
+    world: World, connect: Connect, sql: str
+) -> None:
+    with connect(world) as connection:
+        before = len(receipts(world))
+        with pytest.raises(ERRORS):
+            fetch(connection, sql)
+        receipt, *earlier = receipts(world)
+    assert len(earlier) == before
+    assert receipt.has_failed
+    assert receipt.sql.split() == sql.split()
+    assert (receipt.dialect, receipt.user) == (DIALECTS[connect], "acme")
+
+
+@pytest.mark.parametrize("connect", [postgres, mysql])
+def test_receipt_has_the_original_and_the_translated_text(world: World, connect: Connect) -> None:
+    sql = "SELECT count(*) FROM flights WHERE id < 3"
+    with connect(world) as connection:
+        assert fetch(connection, sql) == [(3,)]
+        receipt = receipts(world)[0]
+    assert (receipt.outcome, receipt.sql) == ("OK", sql)
+    with flight_sql(world) as connection:
+        assert receipt.translated_sql != sql
+        assert fetch(connection, receipt.translated_sql) == [(3,)]
+
+
+def test_operators_see_no_string_of_a_mysql_statement(world: World) -> None:
+    with mysql(world) as connection:
+        fetch(connection, 'SELECT id, "hidden" = "hidden" AS same FROM flights')
+    receipts(world)
+    assert "hidden" not in repr(world.app._figures._recent.activity(()))
+
+
+def test_dialects_need_no_connection(world: World) -> None:
+    for dialect, quotient in (
+        (DUCKDB, 3.5),
+        (PostgresDialect(initial_settings(ACME), Parameters([], ())), 3),
+        (MySqlDialect(Variables(), "acme"), Decimal("3.5000")),
+    ):
+        request = Request(principal=ACME, dialect=dialect, text="SELECT count(*) / 2 FROM flights")
+        with world.app.pipeline.run(request, lambda: False) as result:
+            (value,) = pa.Table.from_batches(result.batches()).column(0).to_pylist()
+        assert (value, type(value)) == (quotient, type(quotient))
+
+
+@pytest.mark.parametrize("connect", CONNECT)
+def test_new_literals_and_comments_are_not_compiled_again(
+    world: World, connect: Connect, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def lookup(number: int) -> str:
+        return f"/* panel {number} */ SELECT id FROM flights WHERE id = {number}"
+
+    with connect(world) as connection:
+        for number in range(4):
+            fetch(connection, lookup(number))
+        monkeypatch.setattr(Turn, "__enter__", lambda _: pytest.fail("compiled again"))
+        assert fetch(connection, lookup(5)) == [(5,)]
+
+
+def test_one_tenant_cannot_evict_the_plans_of_another(
+    world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    token = world.tenant("busy")
+    world.serve("busy", {"t": (1, [pa.table({"v": [1]})])})
+    sql = "SELECT max(id) FROM flights"
+    with flight_sql(world) as calm, world.connect("busy", token) as busy:
+        fetch(calm, sql)
+        for number in range(20):
+            fetch(busy, f"SELECT v AS v{number} FROM t")
+        monkeypatch.setattr(Turn, "__enter__", lambda _: pytest.fail("compiled again"))
+        assert fetch(calm, sql) == [(6,)]
+
+
+@pytest.mark.parametrize("connect", [postgres, mysql])
+def test_idle_connection_releases_its_thread_and_resumes(
+    world: World, connect: Connect, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(listener, "LINGER_SECONDS", 0.01)
+    earlier = set(threading.enumerate())
+    with connect(world) as connection:
+        for _ in range(3):
+            wait_until(
+                lambda: all(
+                    one.name != "connection" for one in set(threading.enumerate()) - earlier
+                )
+            )
+            assert fetch(connection, "SELECT count(*) FROM flights") == [(7,)]
+
+
+def test_small_and_large_batches_are_encoded_alike(monkeypatch: pytest.MonkeyPatch) -> None:
+    numbers = [Decimal(text) for text in ("0", "-0.00000001", "12345678901234567890.5")]
+    columns = {
+        types.INT2: pa.array([None, -32768, 0, 7], pa.int16()),
+        types.INT8: pa.array([2**63 - 1, None, -(2**63), 1]),
+        types.TEXT: pa.array(["", "é" * 200, None, "x" * 70_000]),
+        types.BOOL: pa.array([True, False, None, True]),
+        types.FLOAT8: pa.array([1e-7, 0.1, 1e22, None]),
+        types.DATE: pa.array([dt.date(1, 1, 1), None, dt.date.max, dt.date(2026, 3, 1)]),
+        types.numeric(8, 38): pa.array([*numbers, None], pa.decimal128(38, 8)),
+    }
+    batch = pa.record_batch(list(columns.values()), [f"c{n}" for n in range(len(columns))])
+
+    def encodings() -> list[Any]:
+        rows = text_rows(batch, [mysql_type(kind) for kind in batch.schema.types])
+        return [rows if isinstance(rows, list) else rows.to_pylist()] + [
+            bytes(data_rows(batch, [types.Field("c", kind, binary) for kind in columns], "UTC"))
+            for binary in (False, True)
+        ]
+
+    by_value = encodings()
+    monkeypatch.setattr(cells, "_SMALL_ROWS", 0)
+    assert by_value == encodings()
