@@ -559,7 +559,7 @@ def test_draining_lets_queries_end_and_takes_no_more(site: Site) -> None:
     ended, because = site.exits.get(timeout=5)
     while ended is not executor:
         ended, because = site.exits.get(timeout=5)
-    assert because in {"its process ended with status 0", "its process ended"}
+    assert because in {"its process exited with status 0", "its process exited"}
 
 
 def test_a_drain_ends_at_its_deadline_whatever_runs(site: Site) -> None:
@@ -586,7 +586,7 @@ def test_killed_executor_is_detected_and_replaced_quickly(site: Site) -> None:
         ended, because = site.exits.get(timeout=5)
         while ended is not executor:
             ended, because = site.exits.get(timeout=5)
-        assert because in {"its process was ended by SIGKILL", "its process ended"}
+        assert because in {"its process was killed by SIGKILL", "its process exited"}
         assert executor.resident_bytes() == 0
         executor = again
     assert min(noticed) < 0.2
