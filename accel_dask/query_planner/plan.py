@@ -209,10 +209,10 @@ class ParameterMark:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ValuePlace:
-    """A literal in `ParsedQuery.text` in whose place another value may stand."""
+    """A literal in `ParsedQuery.text` that may differ between statements of one form."""
 
     number: int
-    """Among the literals of the statement's form."""
+    """The index of the literal in the statement form."""
     start: int
     end: int
     node: exp.Literal | exp.In
@@ -260,7 +260,7 @@ class ParsedQuery:
     """The key of its statement form. `gate.places` sets it, as well as `places` and `fixed`."""
     places: tuple[ValuePlace, ...] = ()
     fixed: tuple[tuple[int, str], ...] = ()
-    """All other literals of the form: number and text."""
+    """The index and SQL text of each literal that must be equal in all statements of the form."""
     facts: FormFacts = field(default_factory=FormFacts, repr=False, compare=False)
 
     @property

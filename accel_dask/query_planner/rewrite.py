@@ -1,4 +1,4 @@
-"""A statement whose text a pass has changed: it goes through the gate again."""
+"""Passes a statement through the gate again after a pass has rewritten its SQL text."""
 
 from __future__ import annotations
 
@@ -24,10 +24,10 @@ class _CachedRewrites(list[ParsedQuery]):
 
 
 def rewritten(draft: QueryDraft, edits: Iterable[Edit], context: PlanContext) -> QueryDraft:
-    """`draft` with `edits` in its text, which leave its tables as they are.
+    """Return `draft` with `edits` applied. The edits must not add, remove or reorder tables.
 
     Raises:
-        QueryError: the gate refuses the new text.
+        QueryError: If the gate rejects the new text.
     """
     parsed = draft.parsed
     assert parsed is not None
@@ -44,7 +44,7 @@ def rewritten(draft: QueryDraft, edits: Iterable[Edit], context: PlanContext) ->
 
 
 def _parsed(sql: str, known: list[ParsedQuery], context: PlanContext) -> ParsedQuery:
-    """`sql`, parsed. `known`: what other values of the same statement became."""
+    """Parse `sql`, reusing a tree from `known` if the statements differ only in their values."""
     form = DUCKDB.form(sql)
     for parsed in known:
         if fits(parsed, form):

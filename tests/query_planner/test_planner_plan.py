@@ -1,4 +1,4 @@
-"""Resolving, routing and caching of plans."""
+"""Tests the resolution of tables, and the routing and caching of plans."""
 
 from __future__ import annotations
 
@@ -77,7 +77,7 @@ ROUTING = table(
 )
 
 
-def test_a_plan_names_epochs_shards_and_only_executors_that_have_all() -> None:
+def test_plan_lists_epochs_shards_and_capable_executors() -> None:
     plan = plan_query("select * from flights", context(ROUTING))
     (fragment,) = plan.fragments
     assert fragment.kind is FragmentKind.HOT
@@ -109,13 +109,13 @@ def test_a_query_that_no_executor_has_whole_is_not_resident() -> None:
         plan_query("select 1 from flights", context(routing))
 
 
-def test_datasets_on_different_hosts_are_joined_by_one_that_asks_the_other() -> None:
+def test_join_across_hosts_uses_coordinator() -> None:
     alone = executor(ACME, "w9", ("carriers", 5, 0))
     routing = table(
         route(ACME, "flights", 3, 2, FLIGHTS_ONLY), route(ACME, "carriers", 5, 1, alone)
     )
     (fragment,) = plan_query("select 1 from flights, carriers", context(routing)).fragments
-    # Whoever has most of it itself.
+    # The executor with the most shards coordinates.
     assert [found.worker for found in fragment.candidates] == ["w2"]
     (one,) = fragment.inputs
     (part,) = one.parts
@@ -144,7 +144,7 @@ def test_another_tenants_dataset_reads_like_one_that_does_not_exist(name: str) -
     assert str(refused.value).replace("secrets", "absent1") == str(also_refused.value)
 
 
-def test_a_typing_error_is_answered_with_the_tenants_own_names_only() -> None:
+def test_typo_hint_lists_only_own_tables() -> None:
     hint = r"did you mean 'flights'\?.*carriers, flights"
     with pytest.raises(UnknownTable, match=hint) as refused:
         plan_query("select * from fligts", context(ROUTING))
@@ -154,7 +154,7 @@ def test_a_typing_error_is_answered_with_the_tenants_own_names_only() -> None:
     assert "mean" not in str(refused.value)
 
 
-def test_names_that_differ_in_their_case_only_are_never_guessed_at() -> None:
+def test_names_differing_in_case_are_ambiguous() -> None:
     flights = route(ACME, "flights", 3, 2, BOTH)
     routing = table(flights, declared=(DatasetId(ACME, "Flights"),))
     with pytest.raises(InvalidQuery, match="Flights, flights"):
@@ -194,7 +194,7 @@ def test_parameters_are_counted_and_have_the_types_of_columns() -> None:
     assert plan.parameters == ("DATE", "")
 
 
-def test_a_plan_explains_itself() -> None:
+def test_explain_describes_plan() -> None:
     text = explain(plan_query("select 1 from flights", context(ROUTING)))
     assert "prune: acme.flights@3" in text
     assert "2 of 2 shards" in text
@@ -226,7 +226,7 @@ def test_a_plan_is_kept_while_the_datasets_it_uses_are_unchanged() -> None:
     ],
     ids=["new epoch", "executor gone", "executor restarted"],
 )
-def test_a_plan_is_made_anew_when_what_it_uses_has_changed(changed: DatasetRoute) -> None:
+def test_route_change_invalidates_plan(changed: DatasetRoute) -> None:
     cache = PlanCache()
     before = cache.plan("select 1 from flights", context(ROUTING))
     now = table(changed, revision=2)
@@ -236,7 +236,7 @@ def test_a_plan_is_made_anew_when_what_it_uses_has_changed(changed: DatasetRoute
     assert after.datasets[0].epoch == changed.epoch
 
 
-def test_a_plan_is_made_anew_when_the_quota_has_changed() -> None:
+def test_quota_change_invalidates_plan() -> None:
     cache = PlanCache()
     cache.plan("select 1 from flights", context(ROUTING))
     newer = table(*ROUTING.datasets.values(), revision=2)
@@ -255,7 +255,7 @@ def test_a_plan_is_made_anew_when_the_quota_has_changed() -> None:
         "select x from flights where \"Day\" = '20-{}-x' or x in (select x from carriers)",
     ],
 )
-def test_what_is_known_of_a_form_gives_the_plan_of_a_first_look(form: str) -> None:
+def test_cached_form_gives_same_plan(form: str) -> None:
     cache = PlanCache()
     routings = (ROUTING, table(*ROUTING.datasets.values(), revision=2))
     for number in range(10, 20):
@@ -263,7 +263,7 @@ def test_what_is_known_of_a_form_gives_the_plan_of_a_first_look(form: str) -> No
         assert cache.plan(form.format(number), now) == plan_query(form.format(number), now)
 
 
-def test_the_ends_of_a_range_are_told_apart_where_both_were_the_same_at_first() -> None:
+def test_initially_equal_range_bounds_stay_distinct() -> None:
     flights = ROUTING.datasets[DatasetId(ACME, "flights")]
     days = ("2020-01-01", "2020-01-03")
     shards = tuple(

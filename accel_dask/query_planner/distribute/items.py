@@ -172,7 +172,7 @@ class SourceWriter:
                 raise NotMergeable("the query uses *")
             elif isinstance(node, exp.Dot) and isinstance(node.expression, exp.Func):
                 # its column has no node to replace
-                raise NotMergeable("it calls a function behind a dot")
+                raise NotMergeable("the query calls a function with dot syntax")
             elif isinstance(node, exp.Column):
                 key = scope.resolve(node)
                 is_alias = not node.table and folded(node.name) in scope.aliases

@@ -152,7 +152,7 @@ def _pruned_relation(relation: Scan | Derived, used: set[str]) -> Scan | Derived
     )
     columns = columns or relation.columns[:1]
     if not columns:
-        refuse(f"{relation.dataset}, none of whose columns can be read there")
+        refuse(f"{relation.dataset}, which has no column of a portable type")
     return replace(relation, columns=columns)
 
 
