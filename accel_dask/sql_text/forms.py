@@ -154,7 +154,7 @@ class Lexicon:
 DUCKDB: Final = Lexicon(
     string=_STANDARD_STRING,
     verbatim=f"{_STANDARD_NAME}|{_PARAMETER}",
-    comment=rf"(?!/\*\+)(?:{_COMMENT})",
+    comment=rf"(?!/\*\+|(?<=/)/)(?:{_COMMENT})",
     ambiguous=r"""['"`$\#]|/\*""",
 )
 """DuckDB's SQL as the gate accepts it, which excludes escape strings, dollar quotes and hints."""

@@ -30,6 +30,7 @@ def test_literals_are_found(lexicon: Lexicon, sql: str, values: list[object]) ->
         (DUCKDB, "1, $$'$$, '2'"),
         (DUCKDB, "1, e'a' -- b"),
         (DUCKDB, "1 /*+ hint */"),
+        (DUCKDB, "1 //* a */ 2"),
         (DUCKDB, "1, '\0'"),
         (DUCKDB, "1" + " " * MAX_LENGTH),
         (POSTGRES, r"1, €e'\', '2'"),
