@@ -22,19 +22,19 @@ from accel_dask.system.access import read_token
 from flightsql_gateway.authentication.authenticator import Authenticator
 from flightsql_gateway.membership.dead_gateways import forget_dead_gateways
 from flightsql_gateway.membership.registration import Registration
-from flightsql_gateway.observability.load_statistics import LoadFigures
+from flightsql_gateway.observability.load_statistics import LoadStatistics
 from flightsql_gateway.observability.metrics import Metrics
 from flightsql_gateway.observability.observations import Observations
 from flightsql_gateway.observability.receipts import Receipt, Receipts
 from flightsql_gateway.pipeline.admission.slot_shares import Shares
-from flightsql_gateway.pipeline.admission.slots import Admission
+from flightsql_gateway.pipeline.admission.slots import AdmissionController
 from flightsql_gateway.pipeline.catalog.processes import Catalogs
 from flightsql_gateway.pipeline.collectors import FallbackCollector, SlotCollector
 from flightsql_gateway.pipeline.execution.clients import ExecutorClients
 from flightsql_gateway.pipeline.execution.execute import Execution
 from flightsql_gateway.pipeline.fallback.governor import Fallback
 from flightsql_gateway.pipeline.pipeline import Pipeline, PipelineParts
-from flightsql_gateway.pipeline.requests.calls import CallWatch
+from flightsql_gateway.pipeline.requests.cancellation import CancelMonitor
 from flightsql_gateway.protocols.base import GatewayParts
 from flightsql_gateway.protocols.flight_sql import server as flight_sql
 from flightsql_gateway.protocols.tcp.listener import Endpoint, Listener
@@ -62,14 +62,16 @@ class GatewayApp:
         self._store = store
         self._tenants = tenants = TenantStates()
         self._observations = Observations((self._observe,))
-        self._receipts = Receipts(self._observations.settle, tenants)
-        self._figures = LoadFigures(self._observations.running, tenants)
+        self._receipts = Receipts(self._observations.flush, tenants)
+        self._statistics = LoadStatistics(self._observations.running, tenants)
         self._shares = Shares(store)
-        self._admission = Admission(settings.concurrency, self._shares.limit, self._shares.wake)
+        self._admission = AdmissionController(
+            settings.concurrency, self._shares.limit, self._shares.wake
+        )
         self._fallback = Fallback(tenants)
         collectors = SlotCollector(self._admission), FallbackCollector(self._fallback)
-        self._metrics = Metrics(collectors, self._observations.settle, tenants)
-        self._watch = CallWatch(self._observations.settle)
+        self._metrics = Metrics(collectors, self._observations.flush, tenants)
+        self._watch = CancelMonitor(self._observations.flush)
         self._catalogs = Catalogs()
         self._clients = ExecutorClients()
         self._registration: Registration | None = None
@@ -140,7 +142,7 @@ class GatewayApp:
             self._metrics.serve(self._settings.metrics_port, self._settings.host, token)
         self._registration = Registration(
             self._store,
-            self._figures,
+            self._statistics,
             self._admission,
             self._shares,
             self._fallback,
@@ -148,7 +150,7 @@ class GatewayApp:
             heat=self._observations.heat,
             urls=self.urls,
             lease_seconds=self._settings.lease_seconds,
-            gets_on=self.routing.gets_on,
+            is_progressing=self.routing.is_progressing,
         )
         self._registration.applied(self.routing.view)
         self._registration.start()
@@ -172,7 +174,7 @@ class GatewayApp:
         for tenant in tuple(self._deleted):
             if not self._admission.forget(tenant):
                 continue
-            self._observations.settle()
+            self._observations.flush()
             self._tenants.discard(tenant)
             self._deleted.remove(tenant)
 
@@ -180,7 +182,7 @@ class GatewayApp:
         if self._view.tenant(principal.tenant) is None:  # The tenant was deleted during the query.
             return
         self._receipts.add(principal.tenant, receipt)
-        self._figures.add(receipt)
+        self._statistics.add(receipt)
         self._metrics.observe(principal, receipt)
 
     def close(self, drain_seconds: float = DRAIN_SECONDS) -> bool:

@@ -26,9 +26,9 @@ from accel_dask.model.member import Gateway, WireProtocol
 from accel_dask.model.serving.placement import Serving
 from accel_dask.system.liveness import LivenessMarker
 from flightsql_gateway.observability.heat import HeatCounter
-from flightsql_gateway.observability.load_statistics import LoadFigures
+from flightsql_gateway.observability.load_statistics import LoadStatistics
 from flightsql_gateway.pipeline.admission.slot_shares import Shares
-from flightsql_gateway.pipeline.admission.slots import Admission
+from flightsql_gateway.pipeline.admission.slots import AdmissionController
 from flightsql_gateway.pipeline.fallback.governor import Fallback
 from flightsql_gateway.routing.transactions import Transactions
 
@@ -44,8 +44,8 @@ class Registration:
     def __init__(  # noqa: PLR0913 - the record reports on each of these
         self,
         store: StateStore,
-        figures: LoadFigures,
-        admission: Admission,
+        statistics: LoadStatistics,
+        admission: AdmissionController,
         shares: Shares,
         fallback: Fallback,
         transactions: Transactions,
@@ -53,13 +53,13 @@ class Registration:
         heat: HeatCounter,
         urls: Mapping[WireProtocol, str],
         lease_seconds: float,
-        gets_on: Callable[[], bool],
+        is_progressing: Callable[[], bool],
     ) -> None:
         """Prepare the registration. Its lease is renewed only while routing makes progress."""
         self.gateway = GatewayId(f"gateway-{secrets.token_hex(4)}")
         self._life_sign = LivenessMarker(self.gateway)
         self._store = store
-        self._figures = figures
+        self._statistics = statistics
         self._admission = admission
         self._shares = shares
         self._fallback = fallback
@@ -67,7 +67,7 @@ class Registration:
         self._heat = heat
         self._urls = urls
         self._lease_seconds = lease_seconds
-        self._gets_on = gets_on
+        self._gets_on = is_progressing
         self._lease: Lease | None = None
         self._wake = threading.Condition()
         self._view = ClusterView(0, {})
@@ -153,7 +153,7 @@ class Registration:
             admission=self._admission.loads(),
             engines=tuple(engine.load() for engine in self._fallback.engines()),
         )
-        put_record(self._store, self._figures.shown_in(record), lease.lease_id)
+        put_record(self._store, self._statistics.shown_in(record), lease.lease_id)
         with self._wake:
             self._written = applied
         send = partial(send_reports, self._store, self.gateway, lease_id=lease.lease_id)

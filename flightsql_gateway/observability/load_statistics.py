@@ -20,7 +20,7 @@ _MAX_SAMPLES: Final = 5_000
 _MAX_LATENCIES: Final = 32
 
 
-class LoadFigures:
+class LoadStatistics:
     """Safe to use from several threads."""
 
     def __init__(

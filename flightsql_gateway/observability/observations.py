@@ -50,9 +50,9 @@ class Observations:
         """A query ended. `receipt` makes its receipt; it is called once, by another thread."""
         self._pending.append((principal, receipt))
         if len(self._pending) > _MOST_PENDING:  # whose task it is does not keep up
-            self.settle()
+            self.flush()
 
-    def settle(self) -> None:
+    def flush(self) -> None:
         """Tell of all queries that have ended. Who looks at what observers keep calls it before;
         somebody calls it every now and then."""
         if not self._pending:

@@ -14,7 +14,7 @@ from prometheus_client.core import (
 from prometheus_client.metrics_core import Metric
 from prometheus_client.registry import Collector
 
-from flightsql_gateway.pipeline.admission.slots import Admission
+from flightsql_gateway.pipeline.admission.slots import AdmissionController
 from flightsql_gateway.pipeline.fallback.engine_metrics import BUCKETS
 from flightsql_gateway.pipeline.fallback.governor import Fallback
 
@@ -28,7 +28,7 @@ _GAUGES: Final = {
 class SlotCollector(Collector):
     """Reads the slots when it is asked, so that queries need not count for it."""
 
-    def __init__(self, admission: Admission) -> None:
+    def __init__(self, admission: AdmissionController) -> None:
         self._admission = admission
 
     def collect(self) -> Iterator[Metric]:

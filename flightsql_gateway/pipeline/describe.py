@@ -15,7 +15,7 @@ from flightsql_gateway.pipeline.fallback.request import fallback_request
 from flightsql_gateway.pipeline.local import evaluate_locally, explained
 from flightsql_gateway.pipeline.planning import Planner
 from flightsql_gateway.pipeline.requests.query import Query
-from flightsql_gateway.pipeline.result import Answer
+from flightsql_gateway.pipeline.result import QueryResult
 from flightsql_gateway.tenant_state import TenantLocal, TenantStates
 
 
@@ -25,7 +25,7 @@ class Descriptions:
     def __init__(
         self,
         planner: Planner,
-        run: Callable[[Query, Callable[[], bool]], Answer],
+        run: Callable[[Query, Callable[[], bool]], QueryResult],
         tenants: TenantStates,
         budget: CacheBudget,
     ) -> None:

@@ -15,7 +15,7 @@ from accel_dask.model.principal import Principal
 from accel_dask.query_planner.plan import QueryPlan
 from accel_dask.sql_text.cache import CacheBudget
 from flightsql_gateway.observability.observations import Observations
-from flightsql_gateway.pipeline.admission.slots import Admission
+from flightsql_gateway.pipeline.admission.slots import AdmissionController
 from flightsql_gateway.pipeline.catalog.processes import Catalogs
 from flightsql_gateway.pipeline.catalog.recognize import flavor_of
 from flightsql_gateway.pipeline.constant_statements import local_plan
@@ -27,11 +27,11 @@ from flightsql_gateway.pipeline.fallback.request import FallbackRequest, fallbac
 from flightsql_gateway.pipeline.local import LocalStream, evaluate_locally
 from flightsql_gateway.pipeline.planning import Planner
 from flightsql_gateway.pipeline.record import BatchStream, QueryRecord
-from flightsql_gateway.pipeline.requests.calls import CallWatch, NamedCalls
+from flightsql_gateway.pipeline.requests.cancellation import CancelMonitor, NamedQueries
 from flightsql_gateway.pipeline.requests.query import CatalogFlavor, Query
 from flightsql_gateway.pipeline.requests.request import Request
 from flightsql_gateway.pipeline.requests.turns import Turns
-from flightsql_gateway.pipeline.result import Answer
+from flightsql_gateway.pipeline.result import QueryResult
 from flightsql_gateway.pipeline.running import RunningQuery
 from flightsql_gateway.pipeline.translation.stage import TranslationStage
 from flightsql_gateway.routing.cache import RoutingCache
@@ -47,11 +47,11 @@ class PipelineParts:
     """The components that the gateway creates and closes, and the pipeline uses."""
 
     routing: RoutingCache
-    admission: Admission
+    admission: AdmissionController
     execution: Execution
     fallback: Fallback
     catalogs: Catalogs
-    monitor: CallWatch
+    monitor: CancelMonitor
     observations: Observations
     tenants: TenantStates
     cache_budget: CacheBudget
@@ -80,11 +80,11 @@ class Pipeline:
         self.admission: Final = parts.admission
         self.fallback: Final = parts.fallback
         self.transactions: Final = Transactions(routing)
-        self.named_calls: Final = NamedCalls()
+        self.named_calls: Final = NamedQueries()
         self._descriptions = Descriptions(self.planner, self.run, tenants, budget.split(8))
         self._parts = parts
 
-    def run(self, request: Request[Any] | Query, is_cancelled: Callable[[], bool]) -> Answer:
+    def run(self, request: Request[Any] | Query, is_cancelled: Callable[[], bool]) -> QueryResult:
         """Run a statement up to its first batch. The caller must close the result.
 
         A protocol that describes a result before it runs the statement calls `translate` first and
@@ -199,7 +199,7 @@ class Pipeline:
     def _admit(self, running: RunningQuery) -> None:
         """Wait for one of the tenant's slots."""
         tenant = running.query.principal.tenant
-        running.slot = self.admission.admit(tenant, running.quota, running.call)
+        running.slot = self.admission.admit(tenant, running.quota, running.scope)
         running.record.queue_ms = running.slot.queue_ms
 
     def _execute(self, running: RunningQuery, plan: QueryPlan | None) -> BatchStream:
@@ -214,7 +214,7 @@ class Pipeline:
             replan=lambda table, avoid: self.planner.plan(query, record, table, avoid),
         )
         started = time.monotonic()
-        stream = self._parts.execution.start(order, running.call)
+        stream = self._parts.execution.start(order, running.scope)
         record.run_ms = (time.monotonic() - started) * 1000
         return stream
 
@@ -230,7 +230,7 @@ class Pipeline:
         try:
             table = self.routing.current()
             engine = self.fallback.of(query.principal.tenant)
-            record.stream = stream = engine.start(request, table, running.quota, running.call)
+            record.stream = stream = engine.start(request, table, running.quota, running.scope)
             # Fallback engines read the serving epochs, which must be those of the transaction.
             if query.transaction is not None and not query.transaction.pin(stream.plan, table):
                 raise StaleEpoch(
@@ -253,7 +253,7 @@ class Pipeline:
         table, wanted = seen_by(running.table, tenant, pins, query.transaction)
         check_named(pins, wanted)
         self._admit(running)
-        rows, parameter_count = self._parts.catalogs.ask(query, flavor, table, running.call)
+        rows, parameter_count = self._parts.catalogs.execute(query, flavor, table, running.scope)
         running.release_slot()
         plan = local_plan(query.sql, tenant, running.quota, "catalog", rows.num_rows)
         return LocalStream(replace(plan, parameters=("",) * parameter_count), rows)

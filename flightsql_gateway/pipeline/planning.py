@@ -24,7 +24,7 @@ from accel_dask.query_planner.plan import ParsedQuery, PlanContext, QueryPlan, S
 from accel_dask.sql_text.cache import CacheBudget
 from flightsql_gateway.observability.heat import HeatCounter
 from flightsql_gateway.pipeline.record import QueryRecord
-from flightsql_gateway.pipeline.requests.limits import AskedLimits, lowered
+from flightsql_gateway.pipeline.requests.limits import RequestedLimits, lowered
 from flightsql_gateway.pipeline.requests.query import Query
 from flightsql_gateway.pipeline.requests.turns import Turn, Turns
 from flightsql_gateway.pipeline.running import RunningQuery
@@ -59,11 +59,11 @@ class Planner:
         Raises:
             QueryError, NotResident: If waiting cannot make the query succeed.
         """
-        query, record, is_cancelled = running.query, running.record, running.call.has_ended
+        query, record, is_cancelled = running.query, running.record, running.scope.has_ended
         try:
             return self.plan(query, record, running.table, is_cancelled=is_cancelled)
         except QueryCancelled:
-            running.call.check()  # the wait for a turn may have ended at the deadline
+            running.scope.check()  # the wait for a turn may have ended at the deadline
             raise
         except QueryError:
             raise
@@ -177,7 +177,7 @@ class Planner:
             return Lineage()
 
     def _context(
-        self, principal: Principal, limits: AskedLimits = (), table: RoutingTable | None = None
+        self, principal: Principal, limits: RequestedLimits = (), table: RoutingTable | None = None
     ) -> PlanContext:
         table = table or self.routing.current()
         quota = lowered(table.quota_of(principal.tenant), limits)

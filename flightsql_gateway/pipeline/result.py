@@ -11,22 +11,22 @@ from accel_dask.query_planner.plan import QueryPlan
 from flightsql_gateway.observability.receipts import Receipt
 from flightsql_gateway.pipeline.admission.slots import Slot
 from flightsql_gateway.pipeline.record import BatchStream, QueryRecord
-from flightsql_gateway.pipeline.requests.calls import Call
+from flightsql_gateway.pipeline.requests.cancellation import CancelScope
 
 
-class Answer:
+class QueryResult:
     """A query's batches. Closing it frees its slot; it is closed at its end by itself."""
 
     def __init__(
-        self, stream: BatchStream, call: Call, slot: Slot | None, record: QueryRecord
+        self, stream: BatchStream, scope: CancelScope, slot: Slot | None, record: QueryRecord
     ) -> None:
         self._stream = stream
-        self._call = call
+        self._scope = scope
         self._slot = slot
         self._record = record
         self._is_closed = False
         # A client that reads no more loses its slot when its time is over; its stream ends too.
-        call.on_end(self._stop)
+        scope.on_end(self._stop)
 
     @property
     def schema(self) -> pa.Schema:
@@ -50,7 +50,7 @@ class Answer:
         if self._is_closed:
             return None
         try:
-            self._call.go_on()
+            self._scope.resume()
             batch = self._stream.read()
             if batch is None:
                 self._close(None)
@@ -60,7 +60,7 @@ class Answer:
             raise self._record.error or error from error
         self._record.rows += batch.num_rows
         self._record.bytes += batch.nbytes
-        self._call.hand_over()
+        self._scope.pause()
         return batch
 
     def batches(self) -> Iterator[pa.RecordBatch]:
@@ -71,7 +71,7 @@ class Answer:
     def _cause_of(self, error: BaseException) -> BaseException:
         """Why the stream broke: the call's own end, if it has ended."""
         try:
-            self._call.check()
+            self._scope.check()
         except AccelError as ended:
             return ended
         return error
@@ -90,13 +90,13 @@ class Answer:
 
     def _close(self, error: BaseException | None) -> None:
         self._is_closed = True
-        self._call.close()
+        self._scope.close()
         self._stream.close()
         if self._slot is not None:
             self._slot.release()
         self._record.finish(error)
 
-    def __enter__(self) -> Answer:
+    def __enter__(self) -> QueryResult:
         return self
 
     def __exit__(self, *_: object) -> None:

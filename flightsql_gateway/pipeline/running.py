@@ -11,10 +11,10 @@ from accel_dask.model.routing import RoutingTable
 from accel_dask.model.tenant import Quota
 from flightsql_gateway.pipeline.admission.slots import Slot
 from flightsql_gateway.pipeline.record import BatchStream, QueryRecord
-from flightsql_gateway.pipeline.requests.calls import CallWatch, ClientLimit
+from flightsql_gateway.pipeline.requests.cancellation import CancelMonitor, ClientLimit
 from flightsql_gateway.pipeline.requests.limits import limit_origin, lowered
 from flightsql_gateway.pipeline.requests.query import Query
-from flightsql_gateway.pipeline.result import Answer
+from flightsql_gateway.pipeline.result import QueryResult
 
 
 class RunningQuery:
@@ -29,7 +29,7 @@ class RunningQuery:
         query: Query,
         table: RoutingTable,
         record: QueryRecord,
-        monitor: CallWatch,
+        monitor: CancelMonitor,
         is_cancelled: Callable[[], bool],
     ) -> None:
         self.query: Final = query
@@ -42,7 +42,7 @@ class RunningQuery:
         self._monitor = monitor
         deadline_ms = lowered(self.quota, limits).deadline_ms
         origin = limit_origin(self.quota, limits, "deadline_ms", tenant)
-        self.call = monitor.open(
+        self.scope = monitor.open(
             is_cancelled,
             time.monotonic() + deadline_ms / 1000,
             f"The query took longer than {deadline_ms} ms, {origin}",
@@ -63,16 +63,16 @@ class RunningQuery:
         tenant, limit_ms = self.query.principal.tenant, self.quota.fallback_deadline_ms
         deadline = time.monotonic() + limit_ms / 1000
         if "deadline_ms" in dict(self.query.options.limits):
-            deadline = min(deadline, self.call.deadline)
-        self.call = self._monitor.open(
-            self.call.is_cancelled,
+            deadline = min(deadline, self.scope.deadline)
+        self.scope = self._monitor.open(
+            self.scope.is_cancelled,
             deadline,
             f"The fallback query took longer than {limit_ms} ms, the limit of tenant {tenant} "
             "(fallback_deadline_ms), or exceeded the client's own deadline.",
             client_limit(tenant, self.quota),
         )
 
-    def result(self, stream: BatchStream) -> Answer:
+    def result(self, stream: BatchStream) -> QueryResult:
         """Return the result that reads `stream`.
 
         Raises:
@@ -81,7 +81,7 @@ class RunningQuery:
         self.record.stream = stream
         if self.query.verify is not None:
             self.query.verify(stream.plan)
-        return Answer(stream, self.call, self.slot, self.record)
+        return QueryResult(stream, self.scope, self.slot, self.record)
 
     def __enter__(self) -> RunningQuery:
         return self
@@ -94,7 +94,7 @@ class RunningQuery:
             self.record.finish(error)
 
     def _release(self) -> None:
-        self.call.close()
+        self.scope.close()
         self.release_slot()
 
 

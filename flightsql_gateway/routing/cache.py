@@ -70,7 +70,7 @@ class RoutingCache:
         finally:
             self._applying_since = None
 
-    def gets_on(self) -> bool:
+    def is_progressing(self) -> bool:
         """Whether newer views are still routed by. A gateway that hangs there must not seem to be
         alive: replaced epochs would wait for it, and keep their memory, for ever."""
         since = self._applying_since

@@ -21,7 +21,7 @@ from accel_dask.model.serving.activity import Activity
 from accel_dask.model.tenant import Quota
 from accel_dask.sql_text.tokens import outline, tokens
 from flightsql_gateway.observability.activity import RecentQueries
-from flightsql_gateway.observability.load_statistics import LoadFigures
+from flightsql_gateway.observability.load_statistics import LoadStatistics
 from flightsql_gateway.observability.receipts import DatasetReceipt, Receipt
 from flightsql_gateway.tenant_state import TenantStates
 
@@ -36,7 +36,7 @@ def receipt(tenant: str, total_ms: float, outcome: str = "OK", sql: str = "SELEC
 
 
 def test_load_figures_count_and_measure() -> None:
-    figures = LoadFigures()
+    figures = LoadStatistics()
     fresh = figures.shown_in(RECORD)
     assert fresh == replace(RECORD, started_ns=fresh.started_ns) != RECORD
     for number in range(100):

@@ -13,23 +13,23 @@ from accel_dask.model.ids import TenantId
 from accel_dask.model.tenant import Quota
 from accel_dask.wire.flight_errors import from_flight, to_flight
 from flightsql_gateway.pipeline.admission.fair_queue import FairQueue, ShedReason
-from flightsql_gateway.pipeline.admission.slots import Admission, Slot
-from flightsql_gateway.pipeline.requests.calls import Call, CallWatch
+from flightsql_gateway.pipeline.admission.slots import AdmissionController, Slot
+from flightsql_gateway.pipeline.requests.cancellation import CancelMonitor, CancelScope
 
 ACME, RIVAL = TenantId("acme"), TenantId("rival")
 PATIENT = Quota(concurrency=1, queue_length=1000, queue_wait_ms=10_000)
 
 
 @pytest.fixture
-def watch() -> Iterator[CallWatch]:
-    watch = CallWatch()
+def watch() -> Iterator[CancelMonitor]:
+    watch = CancelMonitor()
     yield watch
     watch.close()
 
 
 def open_call(
-    watch: CallWatch, seconds: float = 10.0, is_cancelled: Callable[[], bool] = lambda: False
-) -> Call:
+    watch: CancelMonitor, seconds: float = 10.0, is_cancelled: Callable[[], bool] = lambda: False
+) -> CancelScope:
     return watch.open(is_cancelled, time.monotonic() + seconds, "too slow")
 
 
@@ -43,7 +43,9 @@ def until(condition: Callable[[], bool], seconds: float = 5.0) -> None:
 class Waiting:
     """A query that is admitted on a thread of its own."""
 
-    def __init__(self, admission: Admission, tenant: TenantId, quota: Quota, call: Call) -> None:
+    def __init__(
+        self, admission: AdmissionController, tenant: TenantId, quota: Quota, call: CancelScope
+    ) -> None:
         self.slot: Slot | None = None
         self.error: Exception | None = None
         self.ended_at = 0.0
@@ -54,7 +56,9 @@ class Waiting:
         self._thread.start()
         until(lambda: admission.load(tenant) != before or not self._thread.is_alive())
 
-    def _run(self, admission: Admission, tenant: TenantId, quota: Quota, call: Call) -> None:
+    def _run(
+        self, admission: AdmissionController, tenant: TenantId, quota: Quota, call: CancelScope
+    ) -> None:
         try:
             self.slot = admission.admit(tenant, quota, call)
         except Exception as error:  # noqa: BLE001  the test looks at it
@@ -76,15 +80,15 @@ def measured(queue: FairQueue[str], seconds: float, count: int = 10) -> None:
         queue.end(line, predicted, seconds)
 
 
-def taught(admission: Admission, seconds: float) -> Admission:
+def taught(admission: AdmissionController, seconds: float) -> AdmissionController:
     measured(admission._queue, seconds)  # type: ignore[arg-type]
     return admission
 
 
 def test_a_wait_that_would_be_too_long_is_refused_at_once_and_told_when_to_come_back(
-    watch: CallWatch,
+    watch: CancelMonitor,
 ) -> None:
-    admission = taught(Admission(), 4.0)
+    admission = taught(AdmissionController(), 4.0)
     admission.admit(ACME, PATIENT, open_call(watch))
     Waiting(admission, ACME, PATIENT, open_call(watch))
     started = time.monotonic()
@@ -96,13 +100,13 @@ def test_a_wait_that_would_be_too_long_is_refused_at_once_and_told_when_to_come_
     assert Waiting(admission, ACME, PATIENT, open_call(watch, 9)).error is None
 
 
-def test_a_tenant_whose_queries_were_slow_is_let_in_when_nothing_runs(watch: CallWatch) -> None:
-    admission = taught(Admission(), 1000.0)
+def test_a_tenant_whose_queries_were_slow_is_let_in_when_nothing_runs(watch: CancelMonitor) -> None:
+    admission = taught(AdmissionController(), 1000.0)
     assert admission.admit(ACME, PATIENT, open_call(watch, 1)).queue_ms == 0
 
 
-def test_a_deadline_that_passes_in_the_queue_is_told_as_overload(watch: CallWatch) -> None:
-    admission = Admission()
+def test_a_deadline_that_passes_in_the_queue_is_told_as_overload(watch: CancelMonitor) -> None:
+    admission = AdmissionController()
     admission.admit(ACME, PATIENT, open_call(watch))
     with pytest.raises(ResourceExhausted, match="all the time that the query has"):
         admission.admit(ACME, PATIENT, open_call(watch, 0.03))
@@ -110,8 +114,8 @@ def test_a_deadline_that_passes_in_the_queue_is_told_as_overload(watch: CallWatc
     assert admission.shed() == {(ACME, ShedReason.WAITED_TOO_LONG): 1}
 
 
-def test_whoever_goes_away_leaves_the_queue_at_once(watch: CallWatch) -> None:
-    admission = Admission()
+def test_whoever_goes_away_leaves_the_queue_at_once(watch: CancelMonitor) -> None:
+    admission = AdmissionController()
     admission.admit(ACME, PATIENT, open_call(watch))
     gone = threading.Event()
     waiting = Waiting(admission, ACME, PATIENT, open_call(watch, is_cancelled=gone.is_set))
@@ -123,8 +127,8 @@ def test_whoever_goes_away_leaves_the_queue_at_once(watch: CallWatch) -> None:
     assert not admission.shed()
 
 
-def test_the_queue_of_a_deleted_tenant_is_told_and_no_other(watch: CallWatch) -> None:
-    admission = Admission()
+def test_the_queue_of_a_deleted_tenant_is_told_and_no_other(watch: CancelMonitor) -> None:
+    admission = AdmissionController()
     slots = [admission.admit(tenant, PATIENT, open_call(watch)) for tenant in (ACME, RIVAL)]
     theirs = Waiting(admission, RIVAL, PATIENT, open_call(watch))
     ours = Waiting(admission, ACME, PATIENT, open_call(watch))
@@ -139,9 +143,9 @@ def test_the_queue_of_a_deleted_tenant_is_told_and_no_other(watch: CallWatch) ->
     assert admission.load(RIVAL) == (0, 0)
 
 
-def test_a_share_that_grows_lets_waiting_queries_in(watch: CallWatch) -> None:
+def test_a_share_that_grows_lets_waiting_queries_in(watch: CancelMonitor) -> None:
     share = 1
-    admission = Admission(limit=lambda _, __: share)
+    admission = AdmissionController(limit=lambda _, __: share)
     admission.admit(ACME, PATIENT, open_call(watch))
     waiting = Waiting(admission, ACME, PATIENT, open_call(watch))
     share = 2
@@ -149,17 +153,17 @@ def test_a_share_that_grows_lets_waiting_queries_in(watch: CallWatch) -> None:
     assert waiting.end().slot is not None
 
 
-def test_a_share_that_grows_by_the_clock_alone_is_noticed(watch: CallWatch) -> None:
+def test_a_share_that_grows_by_the_clock_alone_is_noticed(watch: CancelMonitor) -> None:
     share = 0
-    admission = Admission(limit=lambda _, __: share)
+    admission = AdmissionController(limit=lambda _, __: share)
     waiting = Waiting(admission, ACME, PATIENT, open_call(watch))
     share = 1
     assert waiting.end().slot is not None
 
 
-def test_a_share_that_shrinks_lets_nobody_in_until_enough_have_ended(watch: CallWatch) -> None:
+def test_a_share_that_shrinks_lets_nobody_in_until_enough_have_ended(watch: CancelMonitor) -> None:
     share = 3
-    admission = Admission(limit=lambda _, __: share)
+    admission = AdmissionController(limit=lambda _, __: share)
     quota = Quota(queue_length=1000, queue_wait_ms=10_000)
     slots = [admission.admit(ACME, quota, open_call(watch)) for _ in range(3)]
     waiting = Waiting(admission, ACME, quota, open_call(watch))
@@ -171,8 +175,8 @@ def test_a_share_that_shrinks_lets_nobody_in_until_enough_have_ended(watch: Call
     assert waiting.end().slot is not None
 
 
-def test_the_places_of_the_gateway_bound_all_tenants_together(watch: CallWatch) -> None:
-    admission = Admission(slots=1)
+def test_the_places_of_the_gateway_bound_all_tenants_together(watch: CancelMonitor) -> None:
+    admission = AdmissionController(slots=1)
     slot = admission.admit(ACME, PATIENT, open_call(watch))
     waiting = Waiting(admission, RIVAL, PATIENT, open_call(watch))
     assert admission.load(RIVAL) == (0, 1)

@@ -26,7 +26,7 @@ from accel_dask.model.principal import Principal
 from accel_dask.model.tenant import Quota
 from flightsql_gateway.pipeline.catalog.processes import Catalogs
 from flightsql_gateway.pipeline.catalog.recognize import DUCKDB
-from flightsql_gateway.pipeline.requests.calls import CallWatch
+from flightsql_gateway.pipeline.requests.cancellation import CancelMonitor
 from flightsql_gateway.pipeline.requests.options import Options
 from flightsql_gateway.pipeline.requests.query import CatalogFlavor, Query
 
@@ -55,7 +55,7 @@ def query(sql: str, tenant: str = "acme", **more: Any) -> Query:
     return Query(sql=sql, principal=Principal(user=tenant, tenant=TenantId(tenant)), **more)
 
 
-def ask(world: World, sql: str, tenant: str = "acme", **more: Any) -> list[tuple[Any, ...]]:
+def execute(world: World, sql: str, tenant: str = "acme", **more: Any) -> list[tuple[Any, ...]]:
     with world.app.pipeline.run(query(sql, tenant, **more), lambda: False) as answer:
         return [tuple(row.values()) for batch in answer.batches() for row in batch.to_pylist()]
 
@@ -70,7 +70,7 @@ def processes() -> set[psutil.Process]:
 
 
 def process_of(world: World, tenant: str) -> psutil.Process:
-    ask(world, "SHOW TABLES", tenant)
+    execute(world, "SHOW TABLES", tenant)
     own = (process for process in processes() if process.cmdline()[-1] == tenant)
     return max(own, key=psutil.Process.create_time)
 
@@ -126,10 +126,10 @@ def test_parameters_are_bound(world: World) -> None:
 
 def test_a_tenant_sees_its_own_tables_as_they_are_now(world: World) -> None:
     sql = "SELECT table_schema, table_name FROM information_schema.tables"
-    assert ask(world, sql, "order") == [("order", "secrets")]
-    assert ask(world, sql, "empty") == []
+    assert execute(world, sql, "order") == [("order", "secrets")]
+    assert execute(world, sql, "empty") == []
     world.serve("empty", {"news": (1, [flights()])})
-    assert ask(world, sql, "empty") == [("empty", "news")]
+    assert execute(world, sql, "empty") == [("empty", "news")]
 
 
 @pytest.mark.parametrize(
@@ -156,16 +156,16 @@ def test_rows_files_changes_and_large_answers_are_refused(
     world: World, tenant: str, sql: str, error: type[AccelError]
 ) -> None:
     with pytest.raises(error):
-        ask(world, sql, tenant)
-    assert ask(world, "SHOW TABLES", tenant)
+        execute(world, sql, tenant)
+    assert execute(world, "SHOW TABLES", tenant)
 
 
 def test_a_front_end_adds_tables_of_its_own(world: World) -> None:
     flavor = CatalogFlavor(
         "test", lambda _, routes: [f"CREATE TEMP TABLE n AS SELECT {len(routes)}"]
     )
-    assert ask(world, "FROM n", catalog=flavor) == [(2,)]
-    assert ask(world, "SHOW TABLES") == [("flights",), ("ratings",)]
+    assert execute(world, "FROM n", catalog=flavor) == [(2,)]
+    assert execute(world, "SHOW TABLES") == [("flights",), ("ratings",)]
 
 
 def test_a_killed_process_fails_no_query_and_its_successor_has_no_secrets(
@@ -179,17 +179,17 @@ def test_a_killed_process_fails_no_query_and_its_successor_has_no_secrets(
 def test_a_frozen_process_ends_with_the_query_and_holds_up_no_other_tenant(world: World) -> None:
     frozen = process_of(world, "order")
     frozen.suspend()
-    assert ask(world, "SHOW TABLES")
+    assert execute(world, "SHOW TABLES")
     with pytest.raises(DeadlineExceeded):
-        ask(world, "SHOW TABLES", "order", options=Options(limits=(("deadline_ms", 1000),)))
+        execute(world, "SHOW TABLES", "order", options=Options(limits=(("deadline_ms", 1000),)))
     assert not frozen.is_running()
 
 
 def test_processes_beyond_the_limit_take_the_place_of_idle_ones(world: World) -> None:
-    before, catalogs, watch = processes(), Catalogs(max_processes=1), CallWatch()
+    before, catalogs, watch = processes(), Catalogs(max_processes=1), CancelMonitor()
     call = watch.open(lambda: False, time.monotonic() + 100, "too long")
     for tenant in ("acme", "order"):
-        catalogs.ask(query("SHOW TABLES", tenant), DUCKDB, world.app.routing.current(), call)
+        catalogs.execute(query("SHOW TABLES", tenant), DUCKDB, world.app.routing.current(), call)
         assert [process.cmdline()[-1] for process in processes() - before] == [tenant]
     catalogs.close()
     watch.close()

@@ -20,22 +20,27 @@ from flightsql_gateway.authentication.authenticator import Authenticator
 from flightsql_gateway.authentication.credentials import AuthorizationHeader, Login
 from flightsql_gateway.authentication.session_tokens import SessionClaims
 from flightsql_gateway.observability.receipts import Receipt, Receipts, shortened
-from flightsql_gateway.pipeline.admission.slots import Admission
-from flightsql_gateway.pipeline.requests.calls import Call, CallWatch, ClientLimit, ask_pause
+from flightsql_gateway.pipeline.admission.slots import AdmissionController
+from flightsql_gateway.pipeline.requests.cancellation import (
+    CancelMonitor,
+    CancelScope,
+    ClientLimit,
+    client_check_interval,
+)
 
 ACME = TenantId("acme")
 
 
 @pytest.fixture
-def watch() -> Iterator[CallWatch]:
-    watch = CallWatch()
+def watch() -> Iterator[CancelMonitor]:
+    watch = CancelMonitor()
     yield watch
     watch.close()
 
 
 def call(
-    watch: CallWatch, seconds: float = 10.0, is_cancelled: Callable[[], bool] = lambda: False
-) -> Call:
+    watch: CancelMonitor, seconds: float = 10.0, is_cancelled: Callable[[], bool] = lambda: False
+) -> CancelScope:
     return watch.open(is_cancelled, time.monotonic() + seconds, "too slow")
 
 
@@ -49,8 +54,8 @@ def wait_until(condition: Callable[[], bool], seconds: float = 5.0) -> None:
 # Admission
 
 
-def test_so_many_queries_run_at_once_and_the_next_waits(watch: CallWatch) -> None:
-    admission = Admission()
+def test_so_many_queries_run_at_once_and_the_next_waits(watch: CancelMonitor) -> None:
+    admission = AdmissionController()
     quota = Quota(concurrency=2, queue_wait_ms=5000)
     slots = [admission.admit(ACME, quota, call(watch)) for _ in range(2)]
     admitted = threading.Event()
@@ -74,8 +79,8 @@ def test_so_many_queries_run_at_once_and_the_next_waits(watch: CallWatch) -> Non
     assert admission.load(ACME) == (0, 0)
 
 
-def test_those_who_wait_are_served_in_order(watch: CallWatch) -> None:
-    admission = Admission()
+def test_those_who_wait_are_served_in_order(watch: CancelMonitor) -> None:
+    admission = AdmissionController()
     quota = Quota(concurrency=1, queue_wait_ms=5000)
     first = admission.admit(ACME, quota, call(watch))
     order: list[int] = []
@@ -96,8 +101,8 @@ def test_those_who_wait_are_served_in_order(watch: CallWatch) -> None:
     assert order == [0, 1, 2, 3, 4]
 
 
-def test_a_full_queue_refuses_at_once_and_says_when_to_come_back(watch: CallWatch) -> None:
-    admission = Admission()
+def test_a_full_queue_refuses_at_once_and_says_when_to_come_back(watch: CancelMonitor) -> None:
+    admission = AdmissionController()
     quota = Quota(concurrency=1, queue_length=0)
     admission.admit(ACME, quota, call(watch))
     with pytest.raises(ResourceExhausted, match=r"acme may run 1 queries.*retry after 1000 ms"):
@@ -105,8 +110,8 @@ def test_a_full_queue_refuses_at_once_and_says_when_to_come_back(watch: CallWatc
     assert admission.load(ACME) == (1, 0)
 
 
-def test_a_wait_is_bounded(watch: CallWatch) -> None:
-    admission = Admission()
+def test_a_wait_is_bounded(watch: CancelMonitor) -> None:
+    admission = AdmissionController()
     quota = Quota(concurrency=1, queue_wait_ms=30)
     admission.admit(ACME, quota, call(watch))
     with pytest.raises(ResourceExhausted, match="30 ms"):
@@ -114,15 +119,15 @@ def test_a_wait_is_bounded(watch: CallWatch) -> None:
     assert admission.load(ACME) == (1, 0)
 
 
-def test_one_tenants_queue_is_no_other_tenants(watch: CallWatch) -> None:
-    admission = Admission()
+def test_one_tenants_queue_is_no_other_tenants(watch: CancelMonitor) -> None:
+    admission = AdmissionController()
     quota = Quota(concurrency=1, queue_length=0)
     admission.admit(ACME, quota, call(watch))
     admission.admit(TenantId("rival"), quota, call(watch))
 
 
-def test_a_client_that_leaves_the_queue_gives_up_its_turn(watch: CallWatch) -> None:
-    admission = Admission()
+def test_a_client_that_leaves_the_queue_gives_up_its_turn(watch: CancelMonitor) -> None:
+    admission = AdmissionController()
     quota = Quota(concurrency=1, queue_wait_ms=5000)
     slot = admission.admit(ACME, quota, call(watch))
     gone = threading.Event()
@@ -134,8 +139,8 @@ def test_a_client_that_leaves_the_queue_gives_up_its_turn(watch: CallWatch) -> N
     assert admission.load(ACME) == (0, 0)
 
 
-def test_places_are_not_lost_in_a_race_of_leaving_and_releasing(watch: CallWatch) -> None:
-    admission = Admission()
+def test_places_are_not_lost_in_a_race_of_leaving_and_releasing(watch: CancelMonitor) -> None:
+    admission = AdmissionController()
     quota = Quota(concurrency=2, queue_wait_ms=3, queue_length=100)
 
     def run() -> None:
@@ -157,7 +162,7 @@ def test_places_are_not_lost_in_a_race_of_leaving_and_releasing(watch: CallWatch
 # Calls
 
 
-def test_the_end_of_a_call_runs_its_action_once(watch: CallWatch) -> None:
+def test_the_end_of_a_call_runs_its_action_once(watch: CancelMonitor) -> None:
     gone = threading.Event()
     ended: list[int] = []
     watched = call(watch, is_cancelled=gone.is_set)
@@ -170,7 +175,7 @@ def test_the_end_of_a_call_runs_its_action_once(watch: CallWatch) -> None:
     assert ended == [1]
 
 
-def test_a_deadline_ends_a_call(watch: CallWatch) -> None:
+def test_a_deadline_ends_a_call(watch: CancelMonitor) -> None:
     ended = threading.Event()
     watched = call(watch, seconds=0.02)
     watched.on_end(ended.set)
@@ -181,14 +186,14 @@ def test_a_deadline_ends_a_call(watch: CallWatch) -> None:
 
 def test_while_the_client_reads_a_call_has_all_the_time_that_the_client_has() -> None:
     now = [0.0]
-    watch = CallWatch(clock=lambda: now[0])
+    watch = CancelMonitor(clock=lambda: now[0])
     limit = ClientLimit(60.0, "the client took nothing")
     read = watch.open(lambda: False, 10.0, "too slow", limit)
     now[0] = 4.0
     for _ in range(5):
-        read.hand_over()
+        read.pause()
         now[0] += 59
-        read.go_on()
+        read.resume()
     assert read.remaining() == 6.0
     now[0] += 7
     with pytest.raises(DeadlineExceeded, match="too slow"):
@@ -196,15 +201,15 @@ def test_while_the_client_reads_a_call_has_all_the_time_that_the_client_has() ->
     left = watch.open(lambda: False, now[0] + 10, "too slow", limit)
     ended = threading.Event()
     left.on_end(ended.set)
-    left.hand_over()
+    left.pause()
     now[0] += 61
     assert ended.wait(5)
     with pytest.raises(DeadlineExceeded, match="the client took nothing"):
-        left.go_on()
+        left.resume()
     watch.close()
 
 
-def test_a_closed_call_is_never_looked_at_again(watch: CallWatch) -> None:
+def test_a_closed_call_is_never_looked_at_again(watch: CancelMonitor) -> None:
     looks: list[float] = []
 
     def look() -> bool:
@@ -222,7 +227,7 @@ def test_a_closed_call_is_never_looked_at_again(watch: CallWatch) -> None:
     assert len(looks) == count
 
 
-def test_clients_of_calls_that_last_are_asked_after_less_often(watch: CallWatch) -> None:
+def test_clients_of_calls_that_last_are_asked_after_less_often(watch: CancelMonitor) -> None:
     looks: list[float] = []
     started = time.monotonic()
 
@@ -235,11 +240,13 @@ def test_clients_of_calls_that_last_are_asked_after_less_often(watch: CallWatch)
     assert ended.wait(5)
     assert max(looks[0], *(after - before for before, after in pairwise(looks))) < 0.5
     assert len(looks) < 35  # 70 without a pause
-    assert ask_pause(0.0) == 0.01
-    assert ask_pause(60.0) == 0.05  # a long query's CPU is free soon after its client has gone
+    assert client_check_interval(0.0) == 0.01
+    assert (
+        client_check_interval(60.0) == 0.05
+    )  # a long query's CPU is free soon after its client has gone
 
 
-def test_an_action_that_fails_does_not_stop_the_watching(watch: CallWatch) -> None:
+def test_an_action_that_fails_does_not_stop_the_watching(watch: CancelMonitor) -> None:
     def fail() -> None:
         raise RuntimeError("broken")
 

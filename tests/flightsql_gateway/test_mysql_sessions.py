@@ -17,7 +17,7 @@ from waiting import wait_until
 from accel_dask.metastore.records import put_record
 from accel_dask.model.ids import TenantId
 from accel_dask.model.tenant import User
-from flightsql_gateway.pipeline.result import Answer
+from flightsql_gateway.pipeline.result import QueryResult
 from flightsql_gateway.protocols.mysql.prepared import MAX_STATEMENTS
 from flightsql_gateway.protocols.mysql.server import MAX_LOGIN_BYTES
 
@@ -174,8 +174,8 @@ def test_a_translation_for_types_that_have_just_changed_is_not_answered(gateway,
 
 def test_stalled_client_reads_an_error_and_keeps_its_connection(client, monkeypatch):
     ask(client, "SET net_write_timeout = 1")
-    closed, close = threading.Event(), Answer.close
-    monkeypatch.setattr(Answer, "close", lambda answer: (close(answer), closed.set()))
+    closed, close = threading.Event(), QueryResult.close
+    monkeypatch.setattr(QueryResult, "close", lambda answer: (close(answer), closed.set()))
     cursor = client.cursor(pymysql.cursors.SSCursor)
     cursor.execute(f"SELECT '{'x' * 10_000}' FROM flights")
     assert closed.wait(60)

@@ -11,7 +11,7 @@ from accel_dask.model.ids import TenantId
 from accel_dask.model.principal import Principal
 from flightsql_gateway.observability.observations import Observations
 from flightsql_gateway.observability.receipts import Receipt, Receipts
-from flightsql_gateway.pipeline.requests.calls import CallWatch
+from flightsql_gateway.pipeline.requests.cancellation import CancelMonitor
 
 ANN = Principal(user="ann", tenant=TenantId("acme"))
 
@@ -26,7 +26,7 @@ def test_observers_are_told_in_the_order_in_which_queries_ended() -> None:
     for number in range(5):
         observations.add(ANN, partial(receipt, number))
     assert told == []
-    observations.settle()
+    observations.flush()
     assert told == ["0", "1", "2", "3", "4"]
 
 
@@ -41,13 +41,13 @@ def test_an_observer_that_fails_keeps_nothing_from_the_others(
     observations = Observations((fail, lambda _, found: told.append(found.query_id)))
     observations.add(ANN, partial(receipt, 1))
     observations.add(ANN, partial(receipt, 2))
-    observations.settle()
+    observations.flush()
     assert told == ["1", "2"]
     assert "noting query 1 failed" in caplog.text
 
 
 def test_who_looks_waits_for_whoever_is_telling() -> None:
-    receipts = Receipts(lambda: observations.settle())  # noqa: PLW0108 - made below
+    receipts = Receipts(lambda: observations.flush())  # noqa: PLW0108 - made below
     has_begun, may_go_on = threading.Event(), threading.Event()
 
     def keep(principal: Principal, found: Receipt) -> None:
@@ -57,7 +57,7 @@ def test_who_looks_waits_for_whoever_is_telling() -> None:
 
     observations = Observations((keep,))
     observations.add(ANN, partial(receipt, 1))
-    telling = threading.Thread(target=observations.settle)
+    telling = threading.Thread(target=observations.flush)
     telling.start()
     assert has_begun.wait(10)
     found: list[tuple[Receipt, ...]] = []
@@ -73,7 +73,7 @@ def test_what_nobody_asks_for_is_noted_all_the_same() -> None:
     told = threading.Event()
     observations = Observations((lambda *_: told.set(),))
     observations.add(ANN, partial(receipt, 1))
-    watch = CallWatch(observations.settle)
+    watch = CancelMonitor(observations.flush)
     try:
         assert told.wait(10)
     finally:

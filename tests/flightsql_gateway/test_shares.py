@@ -17,7 +17,7 @@ from accel_dask.model.member import Gateway, Share
 from accel_dask.model.slot_shares import Holding, next_move
 from accel_dask.model.tenant import Quota, Tenant
 from flightsql_gateway.pipeline.admission.slot_shares import Shares
-from flightsql_gateway.pipeline.admission.slots import Admission
+from flightsql_gateway.pipeline.admission.slots import AdmissionController
 
 ACME = TenantId("acme")
 
@@ -52,7 +52,7 @@ def shares(lease: FakeLease) -> Iterator[Shares]:
         gateway = GatewayId("g")
         put_record(store, Gateway(gateway=gateway, address="", applied_revision=Revision(0)))
         found = Shares(store)
-        found.serve(gateway, Admission(limit=found.limit))
+        found.serve(gateway, AdmissionController(limit=found.limit))
         found.leased(lease)  # type: ignore[arg-type]
         found.applied(read_view(store))
         found.decide()

@@ -27,7 +27,7 @@ from accel_dask.model.member import Gateway, Share
 from accel_dask.model.slot_shares import Claim, divide
 from accel_dask.model.tenant import Quota, Tenant, tenant_path
 from flightsql_gateway.pipeline.admission.slot_shares import Shares
-from flightsql_gateway.pipeline.admission.slots import Admission, Slot
+from flightsql_gateway.pipeline.admission.slots import AdmissionController, Slot
 
 pytestmark = pytest.mark.property
 
@@ -73,7 +73,7 @@ def test_a_growth_decided_before_the_quota_was_lowered_is_refused() -> None:
     with MemoryStore() as store:
         put_record(store, Tenant(tenant=TENANTS[0], quota=Quota(concurrency=4)))
         shares = Shares(store)
-        shares.serve(GatewayId("g1"), Admission(limit=shares.limit))
+        shares.serve(GatewayId("g1"), AdmissionController(limit=shares.limit))
         lease = store.lease(1e9)
         shares.leased(lease)
         put_record(
@@ -144,7 +144,7 @@ class OneGateway:
         self.machine = machine
         self.store = FlakyStore(machine)
         self.shares = Shares(self.store)  # type: ignore[arg-type]
-        self.admission = Admission(limit=self.shares.limit)
+        self.admission = AdmissionController(limit=self.shares.limit)
         self.shares.serve(self.name, self.admission)
         self.slots: dict[TenantId, list[Slot]] = {tenant: [] for tenant in TENANTS}
         self.orphans: Counter[TenantId] = Counter()

@@ -24,7 +24,7 @@ from waiting import wait_until
 from accel_dask.admin.tenants import create_user
 from accel_dask.metastore.records import put_record
 from accel_dask.model.tenant import User, hash_token
-from flightsql_gateway.pipeline.result import Answer
+from flightsql_gateway.pipeline.result import QueryResult
 from flightsql_gateway.protocols.postgres.messages import message
 
 pytestmark = pytest.mark.conformance
@@ -272,8 +272,8 @@ def stall(world: World, client: RawClient, monkeypatch: pytest.MonkeyPatch) -> N
     """Start a large result and leave it unread until the gateway has ended the query."""
     world.tenant("acme", replace(QUOTA, client_idle_ms=200))
     world.wait_applied()
-    closed, close = threading.Event(), Answer.close
-    monkeypatch.setattr(Answer, "close", lambda answer: (close(answer), closed.set()))
+    closed, close = threading.Event(), QueryResult.close
+    monkeypatch.setattr(QueryResult, "close", lambda answer: (close(answer), closed.set()))
     client.ask(message(b"Q", f"SELECT '{'x' * 10_000}' FROM flights"), until=b"T")
     assert closed.wait(60)
 

@@ -32,7 +32,7 @@ from accel_dask.model.slot_shares import (
     share_commit,
 )
 from accel_dask.model.tenant import Quota, Tenant
-from flightsql_gateway.pipeline.admission.slots import Admission
+from flightsql_gateway.pipeline.admission.slots import AdmissionController
 
 log = logging.getLogger(__name__)
 
@@ -66,7 +66,7 @@ class Shares:
     def __init__(self, store: StateStore) -> None:
         self._store = store
         self._gateway = GatewayId("")
-        self._admission: Admission | None = None
+        self._admission: AdmissionController | None = None
         self._lock = threading.Lock()
         """Between a lease and what is held on it."""
         self._lease: Lease | None = None
@@ -106,7 +106,7 @@ class Shares:
 
     # Told by the gateway
 
-    def serve(self, gateway: GatewayId, admission: Admission) -> None:
+    def serve(self, gateway: GatewayId, admission: AdmissionController) -> None:
         """Whose shares they are."""
         self._gateway, self._admission = gateway, admission
 
@@ -208,7 +208,7 @@ class Shares:
         )
         target = aim(view, holding, shares)
         if target < held:
-            # First nobody new begins, then who runs is counted: see `Admission.demand`.
+            # First nobody new begins, then who runs is counted: see `AdmissionController.demand`.
             held = self._held[tenant] = target
         demand = self._admission.demand(tenant)
         holding = replace(holding, held=held, running=demand.running)

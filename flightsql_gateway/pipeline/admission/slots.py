@@ -24,7 +24,7 @@ from accel_dask.model.ids import TenantId
 from accel_dask.model.member import TenantLoad
 from accel_dask.model.tenant import Quota
 from flightsql_gateway.pipeline.admission.fair_queue import FairQueue, Limit, Line, ShedReason
-from flightsql_gateway.pipeline.requests.calls import Call
+from flightsql_gateway.pipeline.requests.cancellation import CancelScope
 
 _LEAST_RETRY_MS: Final = 50
 _MOST_RETRY_MS: Final = 60_000
@@ -54,7 +54,7 @@ class Slot:
 
     def __init__(
         self,
-        admission: Admission,
+        admission: AdmissionController,
         line: Line[_Waiter],
         predicted_seconds: float,
         taken_at: float,
@@ -82,7 +82,7 @@ class Demand:
     """Most queries that ran or waited at once since the last look."""
 
 
-class Admission:
+class AdmissionController:
     """Hands out a gateway's slots. Safe to use from several threads."""
 
     def __init__(
@@ -96,7 +96,7 @@ class Admission:
         self._queue: FairQueue[_Waiter] = FairQueue(slots, limit)
         self._on_wait = on_wait
 
-    def admit(self, tenant: TenantId, quota: Quota, call: Call) -> Slot:
+    def admit(self, tenant: TenantId, quota: Quota, scope: CancelScope) -> Slot:
         """A slot for one query; waits for one if it must.
 
         Raises:
@@ -110,22 +110,22 @@ class Admission:
             predicted = self._queue.enter(line)
             if predicted is not None:
                 return Slot(self, line, predicted, started, 0.0)
-            self._check_room(line, call.deadline - started)
+            self._check_room(line, scope.deadline - started)
             waiter = _Waiter()
             self._queue.join(line, waiter)
-        until = min(started + quota.queue_wait_ms / 1000, call.deadline)
+        until = min(started + quota.queue_wait_ms / 1000, scope.deadline)
         self._on_wait()
-        call.on_end(waiter.turn.set)
+        scope.on_end(waiter.turn.set)
         try:
             while not waiter.turn.wait(min(max(until - time.monotonic(), 0.0), _LOOK_SECONDS)):
                 if time.monotonic() >= until:
                     break
                 self.limits_changed()  # a lease's time passes without anybody's doing
         finally:
-            call.on_end(None)
+            scope.on_end(None)
             predicted = self._stop_waiting(line, waiter)
         if predicted is None:
-            raise self._why_none(line, waiter, call)
+            raise self._why_none(line, waiter, scope)
         now = time.monotonic()
         return Slot(self, line, predicted, now, (now - started) * 1000)
 
@@ -157,13 +157,13 @@ class Admission:
             self._queue.leave(line, waiter)
             return waiter.predicted_seconds
 
-    def _why_none(self, line: Line[_Waiter], waiter: _Waiter, call: Call) -> AccelError:
+    def _why_none(self, line: Line[_Waiter], waiter: _Waiter, scope: CancelScope) -> AccelError:
         """The error for a query that got no slot."""
         if waiter.error is not None:
             return waiter.error
         because = f"and none ended within {line.quota.queue_wait_ms} ms"
         try:
-            call.check()
+            scope.check()
         except DeadlineExceeded:
             because = "and none ended within all the time that the query has"
         except QueryCancelled as error:

@@ -24,7 +24,7 @@ from accel_dask.model.ids import TenantId
 from accel_dask.model.names import folded
 from accel_dask.model.routing import RoutingTable
 from flightsql_gateway.pipeline.catalog.tables import declarations, visible_routes
-from flightsql_gateway.pipeline.requests.calls import Call
+from flightsql_gateway.pipeline.requests.cancellation import CancelScope
 from flightsql_gateway.pipeline.requests.query import CatalogFlavor, Query
 
 MAX_PROCESSES: Final = 8
@@ -38,7 +38,7 @@ _LEAN: Final = {
 """Its memory is bounded by address space, which these libraries would reserve freely."""
 
 
-class CatalogAnswer(NamedTuple):
+class CatalogResult(NamedTuple):
     rows: pa.Table
     parameter_count: int
 
@@ -64,20 +64,22 @@ class _Process:
                 env=_LEAN | {name: os.environ[name] for name in _INHERITED if name in os.environ},
             )
 
-    def ask(self, query: Query, flavor: CatalogFlavor, table: RoutingTable, call: Call) -> Reply:
-        """Raises EOFError or OSError if the process has ended, as it does with `call`."""
+    def execute(
+        self, query: Query, flavor: CatalogFlavor, table: RoutingTable, scope: CancelScope
+    ) -> Reply:
+        """Raises EOFError or OSError if the process has ended, as it does with `scope`."""
         question = Question(
             sql=query.sql,
             parameters=query.parameters,
             describe_only=query.describe_only,
             setup=self._new_setup(query.principal.tenant, flavor, table),
         )
-        call.on_end(self._child.kill)
+        scope.on_end(self._child.kill)
         try:
             self._connection.send_bytes(encode(question))
             return decode(self._connection.recv_bytes(2 * MAX_ANSWER_BYTES), Reply)
         finally:
-            call.on_end(None)
+            scope.on_end(None)
 
     def _new_setup(
         self, tenant: TenantId, flavor: CatalogFlavor, table: RoutingTable
@@ -113,9 +115,9 @@ class Catalogs:
         """The one that was used longest ago first."""
         self._busy: set[TenantId] = set()
 
-    def ask(
-        self, query: Query, flavor: CatalogFlavor, table: RoutingTable, call: Call
-    ) -> CatalogAnswer:
+    def execute(
+        self, query: Query, flavor: CatalogFlavor, table: RoutingTable, scope: CancelScope
+    ) -> CatalogResult:
         """The answer to `query` about the tables that its tenant has in `table`.
 
         Raises:
@@ -126,24 +128,24 @@ class Catalogs:
         tenant = query.principal.tenant
         for _ in range(2):  # an idle process ends by itself
             try:
-                with self._process_of(tenant, call) as process:
-                    reply = process.ask(query, flavor, table, call)
+                with self._process_of(tenant, scope) as process:
+                    reply = process.execute(query, flavor, table, scope)
             except (EOFError, OSError):
-                call.check()
+                scope.check()
                 continue
             if reply.error_code:
                 raise error_class(reply.error_code)(reply.error_text)
-            return CatalogAnswer(pa.ipc.open_stream(reply.rows).read_all(), reply.parameter_count)
+            return CatalogResult(pa.ipc.open_stream(reply.rows).read_all(), reply.parameter_count)
         raise ExecutorUnavailable(
             f"the catalog process of tenant {tenant} ended over this statement; the gateway's log "
             "says why"
         )
 
     @contextmanager
-    def _process_of(self, tenant: TenantId, call: Call) -> Iterator[_Process]:
+    def _process_of(self, tenant: TenantId, scope: CancelScope) -> Iterator[_Process]:
         with self._changed:
             while tenant in self._busy or len(self._busy) >= self._max_processes:
-                self._changed.wait(min(call.remaining(), _WAIT_SECONDS))
+                self._changed.wait(min(scope.remaining(), _WAIT_SECONDS))
             self._busy.add(tenant)
             process = self._idle.pop(tenant, None)
             if len(self._busy) + len(self._idle) > self._max_processes:

@@ -73,16 +73,16 @@ class HedgedRequest:
         self.query_id: Final = query_id
         self.open: Final[list[Attempt]] = []
         """Attempts that have not ended."""
-        self.asked = 0
+        self.sent_count = 0
         self._clients = clients
         self._failed: list[Attempt] = []
         """Attempts whose executor could not be asked."""
         self._is_woken = False
 
-    def ask(self, plan: QueryPlan, route: ExecutorRoute, ticket: bytes) -> None:
+    def send(self, plan: QueryPlan, route: ExecutorRoute, ticket: bytes) -> None:
         """Ask one more executor."""
         attempt = Attempt(plan, route)
-        self.asked += 1
+        self.sent_count += 1
         try:
             attempt.call = self._clients.send(route.address, ticket)
         except ExecutorUnavailable as error:

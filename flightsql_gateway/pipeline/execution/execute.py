@@ -31,7 +31,7 @@ from flightsql_gateway.pipeline.execution.attempts import Attempt, HedgedRequest
 from flightsql_gateway.pipeline.execution.clients import ExecutorClients
 from flightsql_gateway.pipeline.execution.streams import Stream
 from flightsql_gateway.pipeline.execution.tickets import TicketContext, ticket_of
-from flightsql_gateway.pipeline.requests.calls import Call
+from flightsql_gateway.pipeline.requests.cancellation import CancelScope
 from flightsql_gateway.routing.cache import RoutingCache
 
 log = logging.getLogger(__name__)
@@ -78,7 +78,7 @@ class Execution:
         self._routing = routing
         self._clients = clients
 
-    def start(self, order: Order, call: Call) -> Stream:
+    def start(self, order: Order, scope: CancelScope) -> Stream:
         """The stream of `order`, with its first batch computed.
 
         Raises:
@@ -94,11 +94,11 @@ class Execution:
             key=self._routing.ticket_key(),
             store_unreachable=self._store_unreachable(),
         )
-        run = _Run(context, self._clients, order, call, self._routing.is_gone)
-        give_up_at = min(time.monotonic() + self.retry_seconds, call.deadline)
+        run = _Run(context, self._clients, order, scope, self._routing.is_gone)
+        give_up_at = min(time.monotonic() + self.retry_seconds, scope.deadline)
         pause = _FIRST_PAUSE_SECONDS
         while True:
-            call.remaining()
+            scope.remaining()
             table = self._routing.current()
             try:
                 return run.attempt(table)
@@ -121,7 +121,7 @@ class _Run:
         context: TicketContext,
         clients: ExecutorClients,
         order: Order,
-        call: Call,
+        scope: CancelScope,
         on_gone: Callable[[str], None],
     ) -> None:
         self.lost = 0
@@ -130,7 +130,7 @@ class _Run:
         self._on_gone = on_gone
         self._clients = clients
         self._order = order
-        self._call = call
+        self._scope = scope
         self._context = context
         self._race = HedgedRequest(order.query_id, clients)
         self._avoid: frozenset[str] = frozenset()
@@ -145,11 +145,11 @@ class _Run:
         first = next(candidates, None)
         if first is None:
             raise NotResident("the tenant has no executor at the moment")
-        self._call.on_end(self._race.wake)
+        self._scope.on_end(self._race.wake)
         try:
             return self._first_of(first, candidates)
         except BaseException as error:
-            self._call.on_end(None)
+            self._scope.on_end(None)
             if isinstance(error, DeadlineExceeded) and self._dead_store is not None:
                 raise self._dead_store from error  # what the time went into
             raise
@@ -164,7 +164,7 @@ class _Run:
             ended = race.next_ended(_TURN_SECONDS)
             if ended is not None and ended.failure is None:
                 return self._taken(ended)
-            self._call.check()
+            self._scope.check()
             if ended is not None:
                 assert ended.failure is not None
                 failure = self._failed(ended, ended.failure)
@@ -194,8 +194,8 @@ class _Run:
 
     def _taken(self, ended: Attempt) -> Stream:
         stream = self._race.taken(ended)
-        stream.retries = self._race.asked - 1
-        self._call.on_end(stream.cancel)
+        stream.retries = self._race.sent_count - 1
+        self._scope.on_end(stream.cancel)
         return stream
 
     def _candidates(self, table: RoutingTable) -> Iterator[_Candidate]:
@@ -231,9 +231,9 @@ class _Run:
 
     def _ask(self, candidate: _Candidate) -> None:
         plan, route = candidate
-        call = self._call
-        ticket = ticket_of(plan, plan.fragments[0], self._context, call.remaining())
-        self._race.ask(plan, route, ticket)
+        scope = self._scope
+        ticket = ticket_of(plan, plan.fragments[0], self._context, scope.remaining())
+        self._race.send(plan, route, ticket)
 
     def _ask_next(self, others: Iterator[_Candidate]) -> bool:
         candidate = next(others, None) if self.lost < MAX_LOST else None

@@ -42,7 +42,7 @@ from flightsql_gateway.pipeline.fallback.request import FallbackRequest
 from flightsql_gateway.pipeline.fallback.slots import EngineSlots
 from flightsql_gateway.pipeline.fallback.source_query import SharedReader, SourceQuery
 from flightsql_gateway.pipeline.fallback.target import Target, target_of
-from flightsql_gateway.pipeline.requests.calls import Call
+from flightsql_gateway.pipeline.requests.cancellation import CancelScope
 from flightsql_gateway.pipeline.requests.limits import lowered_at_engine
 from flightsql_gateway.pipeline.requests.query import Query
 from flightsql_gateway.tenant_state import TenantLocal, TenantStates
@@ -131,7 +131,7 @@ class TenantFallback:
         """The number of queries that have been started at fallback engines."""
 
     def start(
-        self, request: FallbackRequest, table: RoutingTable, quota: Quota, call: Call
+        self, request: FallbackRequest, table: RoutingTable, quota: Quota, scope: CancelScope
     ) -> FallbackStream:
         """Run the request at its fallback engine, and return once the first batch has arrived.
 
@@ -154,14 +154,14 @@ class TenantFallback:
             return FallbackStream(plan, target.schema, note, None)
         reader = self._join(target, quota)
         stream = FallbackStream(plan, target.schema, note, reader)
-        call.on_end(stream.cancel)
+        scope.on_end(stream.cancel)
         try:
-            call.check()
+            scope.check()
             stream.wait_first()
         except AccelError:
             stream.close()
-            call.on_end(None)
-            call.check()
+            scope.on_end(None)
+            scope.check()
             raise
         return stream
 

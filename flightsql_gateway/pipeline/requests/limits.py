@@ -9,7 +9,7 @@ from typing import Final
 from accel_dask.errors import InvalidQuery
 from accel_dask.model.tenant import Quota
 
-AskedLimits = tuple[tuple[str, int], ...]
+RequestedLimits = tuple[tuple[str, int], ...]
 """Names of `Quota`'s fields, in their order here, and the values asked for."""
 
 PREFIX: Final = "x-accel-"
@@ -28,7 +28,7 @@ _LIMITING: Final = (PREFIX + "max-", PREFIX + "deadline", PREFIX + "timeout")
 _MAX_DIGITS: Final = 18
 
 
-def read_limits(headers: Mapping[str, Iterable[str]]) -> AskedLimits:
+def read_limits(headers: Mapping[str, Iterable[str]]) -> RequestedLimits:
     """The limits in a call's headers.
 
     Raises:
@@ -52,7 +52,7 @@ def _number(key: str, value: str) -> int:
     return int(value)
 
 
-def lowered(quota: Quota, asked: AskedLimits) -> Quota:
+def lowered(quota: Quota, asked: RequestedLimits) -> Quota:
     """`quota` with what was asked for where that is less."""
     if not asked:
         return quota
@@ -60,7 +60,7 @@ def lowered(quota: Quota, asked: AskedLimits) -> Quota:
     return replace(quota, **lower)
 
 
-def lowered_at_engine(quota: Quota, asked: AskedLimits) -> Quota:
+def lowered_at_engine(quota: Quota, asked: RequestedLimits) -> Quota:
     """`quota` with the limits of a fallback's answer, where less was asked for."""
     wanted, rows, size = dict(asked), quota.fallback_max_rows, quota.fallback_max_bytes
     return replace(
@@ -70,7 +70,7 @@ def lowered_at_engine(quota: Quota, asked: AskedLimits) -> Quota:
     )
 
 
-def limit_origin(quota: Quota, asked: AskedLimits, name: str, tenant: str) -> str:
+def limit_origin(quota: Quota, asked: RequestedLimits, name: str, tenant: str) -> str:
     """Who set the limit `name`, for people."""
     value = dict(asked).get(name)
     if value is not None and value < getattr(quota, name):

@@ -11,7 +11,7 @@ from typing import Final
 
 from accel_dask.errors import InvalidQuery
 from accel_dask.model.serving.shard_ref import ShardRef
-from flightsql_gateway.pipeline.requests.limits import PREFIX, AskedLimits, read_limits
+from flightsql_gateway.pipeline.requests.limits import PREFIX, RequestedLimits, read_limits
 from flightsql_gateway.routing.pins import Pins
 
 EPOCHS: Final = "x-accel-epochs"
@@ -31,7 +31,7 @@ _NAME: Final = re.compile(r"[0-9A-Za-z-]{8,64}")
 class Options:
     """What a client says of one call."""
 
-    limits: AskedLimits = ()
+    limits: RequestedLimits = ()
     pins: Pins = ()
     """Epochs that it must read."""
     shard: ShardRef | None = None

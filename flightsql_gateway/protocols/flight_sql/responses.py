@@ -14,7 +14,7 @@ from pyarrow import flight
 from accel_dask.errors import AccelError
 from accel_dask.model.codec import encode
 from accel_dask.query_planner.plan import FragmentKind
-from flightsql_gateway.pipeline.result import Answer
+from flightsql_gateway.pipeline.result import QueryResult
 from flightsql_gateway.protocols.flight_sql import handshake
 from flightsql_gateway.protocols.flight_sql.refusals import refusal
 
@@ -28,7 +28,7 @@ _TRAILER_PARTS: Final = 16
 """A receipt with more parts is sent without them; the action has them all."""
 
 
-def stream_of(answer: Answer, context: flight.ServerCallContext) -> flight.FlightDataStream:
+def stream_of(answer: QueryResult, context: flight.ServerCallContext) -> flight.FlightDataStream:
     """The stream of `answer`, which the call of `context` closes."""
     batches = _first_batches(answer)
     if batches and batches[-1] is None:  # complete: Arrow can send it alone
@@ -37,7 +37,7 @@ def stream_of(answer: Answer, context: flight.ServerCallContext) -> flight.Fligh
     return flight.GeneratorStream(answer.schema, _batches(answer, context, batches))
 
 
-def _first_batches(answer: Answer) -> list[pa.RecordBatch | None]:
+def _first_batches(answer: QueryResult) -> list[pa.RecordBatch | None]:
     """What can be read of `answer` without holding up its start: executors fill a batch unless
     there is no more. None at the end: that is all."""
     fragments = answer.plan.fragments
@@ -50,7 +50,7 @@ def _first_batches(answer: Answer) -> list[pa.RecordBatch | None]:
 
 
 def _batches(
-    answer: Answer, context: flight.ServerCallContext, first: list[pa.RecordBatch]
+    answer: QueryResult, context: flight.ServerCallContext, first: list[pa.RecordBatch]
 ) -> Iterator[pa.RecordBatch]:
     """All batches of `answer`, of which the `first` were read already."""
     try:
@@ -64,7 +64,7 @@ def _batches(
     raise raised
 
 
-def _send_receipt(answer: Answer, context: flight.ServerCallContext) -> None:
+def _send_receipt(answer: QueryResult, context: flight.ServerCallContext) -> None:
     summary = answer.summary
     if summary is not None:
         # Trailers must be small, and plain ASCII.

@@ -8,7 +8,7 @@ import pyarrow as pa
 
 from accel_dask.query_planner.plan import QueryPlan
 from flightsql_gateway.pipeline.requests.request import Request
-from flightsql_gateway.pipeline.result import Answer
+from flightsql_gateway.pipeline.result import QueryResult
 from flightsql_gateway.pipeline.translation.duckdb import DUCKDB
 from flightsql_gateway.protocols.flight_sql import messages
 from flightsql_gateway.protocols.flight_sql.call import FlightCall
@@ -40,7 +40,7 @@ def annotated_schema(handle: StatementHandle, request: FlightCall) -> pa.Schema:
     return annotated(schema, request.pipeline.planner.lineage(query))
 
 
-def run(handle: StatementHandle, request: FlightCall) -> Answer:
+def run(handle: StatementHandle, request: FlightCall) -> QueryResult:
     return request.pipeline.run(_request(handle, request), request.is_cancelled)
 
 

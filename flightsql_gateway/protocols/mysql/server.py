@@ -19,7 +19,7 @@ from accel_dask.model.verifiers import Verifiers
 from accel_dask.query_planner.gate.lexemes import MAX_TEXT_BYTES
 from accel_dask.sql_dialects.mysql.variables import SERVER_VERSION
 from flightsql_gateway.authentication.credentials import ChallengeResponse
-from flightsql_gateway.pipeline.requests.calls import ClientLimit
+from flightsql_gateway.pipeline.requests.cancellation import ClientLimit
 from flightsql_gateway.protocols.base import GatewayParts
 from flightsql_gateway.protocols.mysql.commands import Responder
 from flightsql_gateway.protocols.mysql.packets import Channel, Fields

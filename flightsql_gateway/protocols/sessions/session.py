@@ -10,7 +10,7 @@ from accel_dask.model.principal import Principal
 from flightsql_gateway.pipeline.pipeline import Pipeline
 from flightsql_gateway.pipeline.requests.query import Query
 from flightsql_gateway.pipeline.requests.request import TranslationContext
-from flightsql_gateway.pipeline.result import Answer
+from flightsql_gateway.pipeline.result import QueryResult
 from flightsql_gateway.routing.transactions import Transaction
 
 
@@ -42,7 +42,7 @@ class Session:
         """Return the context for splitting SQL text and for evaluating session commands."""
         return self.pipeline.translation.context(self.principal, (), self.transaction, is_cancelled)
 
-    def run(self, query: Query, is_cancelled: Callable[[], bool]) -> Answer:
+    def run(self, query: Query, is_cancelled: Callable[[], bool]) -> QueryResult:
         """Run a translated query in the transaction that is open now. See `Pipeline.run`."""
         if query.transaction is not self.transaction:
             query = replace(query, transaction=self.transaction)

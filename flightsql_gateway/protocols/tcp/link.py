@@ -16,7 +16,7 @@ from contextlib import suppress
 from typing import Final, TypeVar
 
 from accel_dask.errors import DeadlineExceeded
-from flightsql_gateway.pipeline.requests.calls import ClientLimit
+from flightsql_gateway.pipeline.requests.cancellation import ClientLimit
 
 T = TypeVar("T")
 Buffer = bytes | bytearray | memoryview

@@ -42,12 +42,12 @@ class ClientLimit:
 _PATIENT: Final = ClientLimit(60.0, "the client read nothing of the answer for 60 s")
 
 
-class Call:
+class CancelScope:
     """One call of a client. Closed by its handler before Flight takes its context away."""
 
     def __init__(
         self,
-        watch: CallWatch,
+        watch: CancelMonitor,
         is_cancelled: Callable[[], bool],
         deadline: float,
         deadline_text: str,
@@ -90,12 +90,12 @@ class Call:
 
     # Of one thread, and in an order in which `_poll` may see them half done: no lock is needed.
 
-    def hand_over(self) -> None:
-        """The client has something to read: the call's own time stands still until `go_on`."""
+    def pause(self) -> None:
+        """The client has something to read: the call's own time stands still until `resume`."""
         self._handed_over_at = now = self._clock()
         self._client_until = now + self._client_limit.seconds
 
-    def go_on(self) -> None:
+    def resume(self) -> None:
         """The client wants more.
 
         Raises:
@@ -128,7 +128,7 @@ class Call:
 
     def _poll(self, *, asks: bool = True) -> AccelError | None:
         with self._lock:
-            until = self._client_until  # `go_on` may take it away in this moment
+            until = self._client_until  # `resume` may take it away in this moment
             if self._ended is None and not self._is_closed:
                 # Under the lock, so that `close` never returns during a look at the context.
                 if asks and self.is_cancelled():
@@ -145,7 +145,7 @@ class Call:
         now = self._clock()
         asks = now >= self._ask_at
         if asks:
-            self._ask_at = now + ask_pause(now - self._opened_at)
+            self._ask_at = now + client_check_interval(now - self._opened_at)
         if self._poll(asks=asks) is None:
             return False
         with self._lock:
@@ -155,12 +155,12 @@ class Call:
         return True
 
 
-def ask_pause(age_seconds: float) -> float:
+def client_check_interval(age_seconds: float) -> float:
     """Seconds until the client of a call that has lasted for so long is asked after again."""
     return min(max(age_seconds / _ASKS_PER_AGE, _POLL_SECONDS), _MAX_ASK_SECONDS)
 
 
-class CallWatch:
+class CancelMonitor:
     """Polls the open calls on one thread."""
 
     def __init__(
@@ -173,7 +173,7 @@ class CallWatch:
         self.clock: Final = clock
         self._on_turn = on_turn
         self._changed = threading.Condition()
-        self._open: set[Call] = set()
+        self._open: set[CancelScope] = set()
         self._is_closing = False
         self._is_parked = False
         self._thread = threading.Thread(target=self._run, name="call-watch", daemon=True)
@@ -185,18 +185,18 @@ class CallWatch:
         deadline: float,
         deadline_text: str,
         client_limit: ClientLimit = _PATIENT,
-    ) -> Call:
+    ) -> CancelScope:
         """A new call, watched until it is closed."""
-        call = Call(self, is_cancelled, deadline, deadline_text, client_limit)
+        scope = CancelScope(self, is_cancelled, deadline, deadline_text, client_limit)
         with self._changed:
-            self._open.add(call)
+            self._open.add(scope)
             if self._is_parked:
                 self._changed.notify_all()
-        return call
+        return scope
 
-    def remove(self, call: Call) -> None:
+    def remove(self, scope: CancelScope) -> None:
         with self._changed:
-            self._open.discard(call)
+            self._open.discard(scope)
 
     def close(self) -> None:
         with self._changed:
@@ -217,11 +217,11 @@ class CallWatch:
                     self._is_parked = False
                 if self._is_closing:
                     return
-                calls = tuple(self._open)
-            for call in calls:
+                scopes = tuple(self._open)
+            for scope in scopes:
                 busy_at = time.monotonic()
                 try:
-                    call.poll()
+                    scope.poll()
                 except Exception:  # the thread must go on for the other calls
                     log.exception("ending a call failed")
             time.sleep(_POLL_SECONDS)
@@ -233,7 +233,7 @@ class _Flag:
     is_set = False
 
 
-class NamedCalls:
+class NamedQueries:
     """Calls that can be cancelled by their names, each by the user who made it."""
 
     def __init__(self) -> None:
