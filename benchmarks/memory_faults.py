@@ -72,7 +72,7 @@ class AttackStats:
     stops: int = 0
     recovery_ms: list[float] = field(default_factory=list)
     events: list[tuple[float, float, str]] = field(default_factory=list)
-    """The start and end, in monotonic seconds, and a event of each event."""
+    """The start and end, in monotonic seconds, and a description of each event."""
 
 
 class NeighborLoad:
