@@ -1,5 +1,7 @@
-"""A table whose balances always sum up to 0 while several write to it: what of another sum was read
-of it is no moment that there was."""
+"""A table with concurrent writers whose balances always sum to 0.
+
+A read that gives any other sum was not a consistent snapshot.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +12,7 @@ from contextlib import contextmanager
 from typing import Final
 
 Execute = Callable[..., None]
-"""Runs statements on one connection."""
+"""A function that runs statements on one connection."""
 
 ACCOUNTS: Final = 300
 _WRITERS: Final = 3
@@ -25,10 +27,10 @@ def make_accounts(execute: Execute) -> None:
     )
 
 
-def transfer(execute: Execute, chance: random.Random) -> None:
-    """From one account to another, in a transaction."""
-    first, second = sorted(chance.sample(range(ACCOUNTS), 2))
-    amount = chance.randrange(-100, 100)
+def transfer(execute: Execute, rng: random.Random) -> None:
+    """Move a random amount between two accounts in one transaction."""
+    first, second = sorted(rng.sample(range(ACCOUNTS), 2))
+    amount = rng.randrange(-100, 100)
     execute(
         "BEGIN",
         f"UPDATE accounts SET balance = balance - {amount} WHERE id = {first}",
@@ -39,15 +41,15 @@ def transfer(execute: Execute, chance: random.Random) -> None:
 
 @contextmanager
 def writing(execute: Execute, write: Callable[[Execute, random.Random], None]) -> Iterator[None]:
-    """Several that write at once, all the time."""
-    is_over = threading.Event()
+    """Run `write` continuously in several threads for the duration of the block."""
+    stop = threading.Event()
     errors: list[Exception] = []
 
     def run(seed: int) -> None:
-        chance = random.Random(seed)
+        rng = random.Random(seed)
         try:
-            while not is_over.is_set():
-                write(execute, chance)
+            while not stop.is_set():
+                write(execute, rng)
         except Exception as error:  # noqa: BLE001 - told below
             errors.append(error)
 
@@ -57,7 +59,7 @@ def writing(execute: Execute, write: Callable[[Execute, random.Random], None]) -
     try:
         yield
     finally:
-        is_over.set()
+        stop.set()
         for thread in threads:
             thread.join(30)
     assert errors == []

@@ -1,4 +1,4 @@
-"""Answers of a cluster beside those of plain DuckDB: asking, typed refusals, and the difference."""
+"""Helpers that run queries on a cluster and compare the results with plain DuckDB's."""
 
 from __future__ import annotations
 
@@ -31,8 +31,8 @@ from accel_dask.wire.flight_errors import from_flight
 from flightsql_gateway.protocols.flight_sql import messages
 
 RELATIVE_TOLERANCE: Final = 1e-9
-"""Of doubles alone: the order in which they are added up is nobody's promise."""
-_SMALL: Final = 1e-9
+"""The tolerance for doubles, whose summation order is unspecified. Other types are exact."""
+_ABSOLUTE_TOLERANCE: Final = 1e-9
 _NAME = re.compile(r"\w+")
 
 Row = tuple[Any, ...]
@@ -40,16 +40,16 @@ Row = tuple[Any, ...]
 
 @dataclass(frozen=True, slots=True)
 class Answer:
-    """Rows in the order in which they came."""
+    """A query result, with its rows in the order received."""
 
     names: tuple[str, ...]
     types: tuple[str, ...]
-    """Arrow's."""
+    """The Arrow type of each column."""
     rows: tuple[Row, ...]
 
 
 class Refused(Exception):
-    """The cluster said, with a code of the error tree, that it does not answer this query."""
+    """The cluster rejected a query with a typed error."""
 
     def __init__(self, error: AccelError) -> None:
         super().__init__(f"{error.code}: {error}")
@@ -58,7 +58,7 @@ class Refused(Exception):
         self.is_by_design = isinstance(error, QueryError | NotResident) and not isinstance(
             error, InvalidQuery | UnknownTable
         )
-        """An answer was possible, but is not given here: bounds, or what is not served."""
+        """Whether the query is valid but exceeds a limit or uses an unsupported feature."""
         self.is_limit = isinstance(error, LimitExceeded)
 
 
@@ -72,7 +72,7 @@ def to_answer(table: pa.Table) -> Answer:
 
 
 def sent_table(relation: duckdb.DuckDBPyRelation) -> pa.Table:
-    """As it is sent: integers of 128 bits as 64, unless there is one that needs more."""
+    """Return the result as a gateway sends it: HUGEINT becomes int64 if all values fit."""
     table = relation.to_arrow_table()
     for at, kind in enumerate(relation.types):
         if str(kind) == "HUGEINT":
@@ -87,17 +87,21 @@ def answer_of(relation: duckdb.DuckDBPyRelation) -> Answer:
 
 
 def without_rewrites(engine: duckdb.DuckDBPyConnection) -> None:
-    """Make `engine` an oracle of times, which DuckDB's optimiser answers wrongly; see
-    `model.engine_faults`."""
+    """Disable the optimizer rules that give wrong results for dates and timestamps.
+
+    See `model.engine_faults`.
+    """
     engine.execute("SET disabled_optimizers = 'expression_rewriter,statistics_propagation'")
 
 
 def plain_answer(engine: duckdb.DuckDBPyConnection, sql: str) -> Answer:
-    """What plain DuckDB says; of parts of times without the optimiser's rules that err there, which
-    others need to be answered in time.
+    """Return plain DuckDB's result.
+
+    The faulty optimizer rules are disabled only for queries that truncate or extract date parts,
+    because other queries are too slow without them.
 
     Raises:
-        duckdb.Error: the query has none.
+        duckdb.Error: If the query fails.
     """
     cursor = engine.cursor()
     is_rewritten_wrongly = re.search("date_trunc|date_part|extract", sql.lower()) is not None
@@ -106,22 +110,23 @@ def plain_answer(engine: duckdb.DuckDBPyConnection, sql: str) -> Answer:
             without_rewrites(cursor)
         return answer_of(cursor.sql(sql))
     finally:
-        if is_rewritten_wrongly:  # the setting is the whole database's
+        if is_rewritten_wrongly:  # The setting is global to the database.
             cursor.execute("RESET disabled_optimizers")
         cursor.close()
 
 
 class GatewayClient:
-    """An ADBC connection that is kept, and what it may be answered."""
+    """A persistent ADBC connection that accepts only results and typed rejections."""
 
     def __init__(self, connection: Any) -> None:
         self._connection = connection
 
     def ask(self, sql: str, parameters: Sequence[Any] | None = None) -> Answer:
-        """
+        """Run a query and return its result.
+
         Raises:
-            Refused: a typed refusal.
-            AssertionError: an error that is no such thing: a bug, whatever the query was.
+            Refused: If the cluster rejects the query with a typed error.
+            AssertionError: If any other error occurs, which is a bug regardless of the query.
         """
         try:
             with self._connection.cursor() as cursor:
@@ -143,7 +148,7 @@ def gateway_client(cluster: LocalAccelCluster, user: str, token: str) -> Iterato
 def asks_flight(
     cluster: LocalAccelCluster, user: str, token: str
 ) -> Iterator[Callable[[str], pa.Table]]:
-    """One Flight call for a statement and its answer."""
+    """Yield a function that runs a statement with a single Flight call."""
     with flight.FlightClient(cluster.gateway_urls[0]) as client:
         header = client.authenticate_basic_token(user, token)
         options = flight.FlightCallOptions(headers=[header], timeout=60)
@@ -156,7 +161,7 @@ def asks_flight(
 
 
 def refusal(text: str) -> Refused:
-    """The refusal that an error's text says it is."""
+    """Parse an error message into a `Refused`, and fail if it is not a typed rejection."""
     assert "Traceback" not in text, text[:2000]
     error = from_flight(pa.ArrowException(text))
     assert isinstance(error, QueryError | NotResident), f"not a typed refusal: {text[:2000]}"
@@ -164,7 +169,7 @@ def refusal(text: str) -> Refused:
 
 
 def publish_all(cluster: LocalAccelCluster, datasets: Iterable[Dataset]) -> None:
-    """Declare and publish `datasets` at once; wait until every gateway serves them."""
+    """Declare and publish `datasets` concurrently, and wait until all gateways serve them."""
     datasets = tuple(datasets)
     for dataset in datasets:
         cluster.create_dataset(dataset)
@@ -175,20 +180,20 @@ def publish_all(cluster: LocalAccelCluster, datasets: Iterable[Dataset]) -> None
 
 
 def hosts_of(cluster: LocalAccelCluster, tenant: str, dataset: str) -> frozenset[WorkerId]:
-    """The hosts that hold shards of what `dataset` serves."""
+    """Return the hosts that store shards of the dataset's serving epoch."""
     dataset_id = DatasetId(TenantId(tenant), dataset)
     epoch = cluster.view.serving_epoch(dataset_id)
-    assert epoch is not None, f"{dataset_id} serves nothing"
+    assert epoch is not None, f"{dataset_id} has no serving epoch"
     placement = cluster.view.placement(dataset_id, epoch.number)
     assert placement is not None
     return frozenset(worker for _, workers in placement.hosts for worker in workers)
 
 
 def difference(expected: Answer, found: Answer, order: Sequence[int] | None = None) -> str:
-    """What `found` has wrong, or nothing: columns, types and rows.
+    """Describe how `found` differs in columns, types or rows, or return an empty string.
 
-    `order` are the columns that the query orders by: rows that tie on them may come in any order.
-    None: no order is asked for. Rows are a multiset either way.
+    `order` lists the columns that the query sorts by, or is None if the query is unordered. Rows
+    that tie on these columns may come in any order. The rows are always compared as multisets.
     """
     if not _same_columns(expected, found):
         return (
@@ -211,7 +216,7 @@ def difference(expected: Answer, found: Answer, order: Sequence[int] | None = No
 def _same_columns(expected: Answer, found: Answer) -> bool:
     if expected.types != found.types:
         return False
-    # Expressions without a name of their own: the engine and the gateway spell them differently.
+    # DuckDB and the gateway generate different names for expressions without an alias.
     return all(
         wanted == got or not _NAME.fullmatch(wanted)
         for wanted, got in zip(expected.names, found.names, strict=True)
@@ -222,12 +227,12 @@ def _multiset_difference(expected: Answer, found: Answer) -> str:
     wanted, got = sorted(expected.rows, key=_sort_key), sorted(found.rows, key=_sort_key)
     if all(map(same_row, wanted, got)):
         return ""
-    # Doubles that differ in the last digit may have sorted rows apart.
+    # Doubles that differ in the last digit can make matching rows sort differently.
     left = list(got)
     for row in wanted:
         match = next((i for i, other in enumerate(left) if same_row(row, other)), None)
         if match is None:
-            return f"expected a row {row}, which is not there" + _sample(expected, found)
+            return f"missing row {row}" + _sample(expected, found)
         del left[match]
     return ""
 
@@ -243,13 +248,16 @@ def same_row(wanted: Sequence[Any], got: Sequence[Any]) -> bool:
 
 
 def same_value(wanted: Any, got: Any) -> bool:
-    """Equal, of one type; doubles within the tolerance, and NaN is NaN."""
+    """Return whether two values have the same type and value.
+
+    Doubles are compared with a tolerance, and NaN equals NaN.
+    """
     if type(wanted) is not type(got):
         return False
     if isinstance(wanted, float):
         if math.isnan(wanted) or math.isnan(got):
             return math.isnan(wanted) and math.isnan(got)
-        return math.isclose(wanted, got, rel_tol=RELATIVE_TOLERANCE, abs_tol=_SMALL)
+        return math.isclose(wanted, got, rel_tol=RELATIVE_TOLERANCE, abs_tol=_ABSOLUTE_TOLERANCE)
     if isinstance(wanted, Decimal):
         return bool(wanted == got) and wanted.as_tuple().exponent == got.as_tuple().exponent
     if isinstance(wanted, dict):

@@ -1,4 +1,4 @@
-"""Python as `pip install accel-dask` leaves it: what only extras bring is not found."""
+"""A simulated plain `pip install accel-dask`, in which the packages of extras cannot be imported."""
 
 from __future__ import annotations
 
@@ -32,13 +32,13 @@ sys.meta_path = [BaseOnly if finder is PathFinder else finder for finder in sys.
 
 
 def declared() -> dict[str, Any]:
-    """The table `project` of pyproject.toml."""
+    """Return the `project` table of pyproject.toml."""
     found: dict[str, Any] = tomllib.loads(PROJECT.read_text())["project"]
     return found
 
 
 def register_dialects() -> None:
-    """Tell SQLAlchemy of this tree's entry points; an editable install has those of its day."""
+    """Register this tree's SQLAlchemy dialects, as an editable install may have stale entry points."""
     from sqlalchemy.dialects import registry
 
     for name, place in declared()["entry-points"]["sqlalchemy.dialects"].items():
@@ -46,7 +46,7 @@ def register_dialects() -> None:
 
 
 def distributions(requirements: list[str]) -> set[str]:
-    """What `requirements` name, and all that comes with it."""
+    """Return the distributions in `requirements` and their transitive dependencies."""
     found: set[str] = set()
     pending = [(Requirement(text), "") for text in requirements]
     while pending:
@@ -63,20 +63,22 @@ def distributions(requirements: list[str]) -> set[str]:
 
 @cache
 def _absent(requirements: tuple[str, ...]) -> tuple[str, ...]:
-    """What can be imported here, and not there."""
-    there = distributions(list(requirements)) | {declared()["name"]}
+    """Return the installed packages that `requirements` would not provide."""
+    provided = distributions(list(requirements)) | {declared()["name"]}
     return tuple(
         package
         for package, owners in packages_distributions().items()
-        if not there & set(map(plain, owners))
+        if not provided & set(map(plain, owners))
     )
 
 
 def run_with_base(
     code: str, *arguments: str, requirements: Sequence[str] = (), **options: Any
 ) -> subprocess.CompletedProcess[str]:
-    """Run `code` where nothing but `requirements` is installed, by default the base dependencies;
-    `options` are those of `subprocess.run`."""
+    """Run `code` as if only `requirements` were installed (by default, the base dependencies).
+
+    `options` are passed to `subprocess.run`.
+    """
     absent = _absent(tuple(requirements or declared()["dependencies"]))
     command = (sys.executable, "-c", _BASE_ONLY + code, json.dumps(absent), *arguments)
     return subprocess.run(
@@ -85,5 +87,5 @@ def run_with_base(
 
 
 def plain(name: str) -> str:
-    """A distribution's name as pyproject.toml spells it."""
+    """Normalize a distribution name to the spelling in pyproject.toml."""
     return name.lower().replace("_", "-").replace(".", "-")

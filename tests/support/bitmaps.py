@@ -1,4 +1,4 @@
-"""Deletion vectors as tables store them, made by pyroaring."""
+"""Deletion vectors in their stored format, built with pyroaring."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ def bitmap_of(positions: Iterable[int]) -> bytes:
 
 
 def append_vector(file: Path, positions: set[int]) -> DeletionVector:
-    """Add one to those that `file` has."""
+    """Append a deletion vector to `file` and return its descriptor."""
     before, bitmap = file.read_bytes() if file.exists() else b"", bitmap_of(positions)
     length, checksum = struct.pack(">I", len(bitmap)), struct.pack(">I", zlib.crc32(bitmap))
     file.write_bytes(before + length + bitmap + checksum)

@@ -1,4 +1,4 @@
-"""Headless Chromium; scripts/tools/browser.sh installs it."""
+"""Headless Chromium, as installed by scripts/tools/browser.sh."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from typing import Any
 
 @contextmanager
 def browser_page() -> Iterator[Any]:
-    """A page of Playwright's that reaches this machine alone."""
+    """Yield a Playwright page that can reach only localhost."""
     from playwright.sync_api import sync_playwright
 
     rules = "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1"
@@ -25,9 +25,11 @@ def browser_page() -> Iterator[Any]:
 
 
 def screenshot(page: Any, name: str, *, full_page: bool = False) -> None:
-    """Into the directory that ACCEL_SCREENSHOTS names, if it is set. `full_page` resizes the
-    window, at which Superset takes its charts away to draw them anew."""
+    """Save a screenshot to the directory in ACCEL_SCREENSHOTS, if that variable is set.
+
+    `full_page` resizes the window, which makes Superset remove and redraw its charts.
+    """
     if directory := os.environ.get("ACCEL_SCREENSHOTS"):
         page.evaluate("window.scrollTo(0, 0)")
-        page.wait_for_timeout(2000)  # charts are animated
+        page.wait_for_timeout(2000)  # Wait for chart animations.
         page.screenshot(path=Path(directory, f"{name}.png"), full_page=full_page)

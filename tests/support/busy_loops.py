@@ -1,4 +1,4 @@
-"""Processes that want all of the CPU that they can get."""
+"""Background processes that saturate the CPU."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from contextlib import contextmanager
 
 @contextmanager
 def busy_loops(count: int) -> Iterator[None]:
-    """Each in a session of its own, as the kernel shares the CPU out by sessions."""
+    """Run `count` busy loops, each in its own session, as the kernel shares CPU per session."""
     loops = [
         subprocess.Popen([sys.executable, "-c", "while True: pass"], start_new_session=True)
         for _ in range(count)

@@ -1,4 +1,4 @@
-"""Certificates of a CA of one's own, made with openssl."""
+"""Test certificates from a private CA, generated with openssl."""
 
 from __future__ import annotations
 
@@ -8,12 +8,12 @@ from pathlib import Path
 
 KEY = ("-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-nodes")
 CA_USAGE = "keyUsage=critical,keyCertSign"
-"""Python 3.13 and later reject a CA certificate without it."""
+"""Python 3.13 and later reject a CA certificate without this extension."""
 
 
 @dataclass(frozen=True)
 class Certificates:
-    """Of a server at 127.0.0.1, and two authorities, of which one signed it."""
+    """A server certificate for 127.0.0.1, the CA that signed it, and an unrelated CA."""
 
     directory: Path
 

@@ -1,5 +1,8 @@
-"""Small operations on one table of missing values, NaN and ties, each written once for pandas,
-the client and dask.dataframe. The parity scoreboard of the docs is made of them."""
+"""Small expressions that run unchanged in pandas, the client and dask.dataframe.
+
+They use one table with missing values, NaN and ties. The pandas compatibility page of the
+documentation is generated from their results.
+"""
 
 from __future__ import annotations
 
@@ -278,7 +281,7 @@ pd.cut(df.t, pd.date_range('2024-01-01', periods=4, freq='20D'))
 
 
 def table() -> pa.Table:
-    """The rows that all are tried on."""
+    """Return the table on which all probes run."""
     random = np.random.default_rng(7)
     count = 60
     keys = np.array(["a", "b", " c", "ab", None], dtype=object)
@@ -306,7 +309,7 @@ def expected(frame: pd.DataFrame, probe: str) -> Any:
 
 
 def verdict(probe: str, theirs: Any, run: Callable[[str], Any], *refusals: type[Exception]) -> str:
-    """`ok`, `wrong`, `refused` with one of `refusals`, or `error`."""
+    """Return `ok`, `wrong`, `refused` (one of `refusals` was raised) or `error` for a probe."""
     ordered = any(word in probe for word in ("sort_", "nlargest", "nsmallest"))
     try:
         with warnings.catch_warnings():

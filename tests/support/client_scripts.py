@@ -1,10 +1,11 @@
-"""Random scripts over small, hostile tables: drawn line by line while pandas runs them, so that
-each is one that pandas answers, then run by the client.
+"""Random scripts over small, adversarial tables, for differential tests of the client.
 
-Names collide with words of SQL, with each other but for their case, and with what the client might
-call its own columns. One column may be key, value and filter at once; frames are merged with
-merges; times have nanoseconds, decimals more digits than a float; there are ties and missing
-values, of NumPy's types and of pandas' nullable ones.
+A script is generated line by line while pandas runs it, so every script is valid in pandas.
+
+Column names collide with SQL keywords, with the client's internal names and, except for case, with
+each other. One column can be key, value and filter at once, and merges are nested. Timestamps have
+nanoseconds, and decimals have more digits than a float. The data has ties and missing values, in
+both NumPy dtypes and pandas' nullable dtypes.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ NAMES = [
     "right", "key", "0", "t0", "c0", "order0", "w", "v0", "one", "size", "row_number", "", "mark",
     "a.b", "a'b",
 ]  # fmt: skip
-MOST_ROWS = 1500
+MAX_ROWS = 1500
 MONDAY = dt.datetime(2024, 1, 1)  # noqa: DTZ001 - has none
 LAST_OF_YEAR = pd.Timestamp("2023-12-31 23:59:59.999999999").value
 
@@ -48,11 +49,11 @@ NULLABLE = {
     "some whole": ("Int64", "some"), "some real": ("Float64", "real"),
     "some text": ("string", "text"), "some truth": ("boolean", "some"),
 }  # fmt: skip
-"""Kinds in pandas' nullable types, with those that their values are as of."""
+"""The nullable column kinds, each with its pandas dtype and the kind that supplies its values."""
 
 
 def column_of(random: Random, label: str, kind: str, count: int) -> tuple[pa.Field, pa.Array]:
-    """`count` values; the field tells the nullable type, if it is to be one."""
+    """Return a field and `count` random values. The field's metadata names any nullable dtype."""
     dtype, kind = NULLABLE.get(kind, ("", kind))
     arrow, draw = KINDS[kind]
     values = [draw(random) for _ in range(count)]
@@ -63,13 +64,15 @@ def column_of(random: Random, label: str, kind: str, count: int) -> tuple[pa.Fie
 
 
 def nullable_type(field: pa.Field) -> str:
-    """Empty: one of NumPy's."""
+    """Return the field's nullable pandas dtype, or an empty string for a NumPy dtype."""
     return (field.metadata or {}).get(b"nullable", b"").decode()
 
 
 def tables_of(random: Random) -> dict[str, pa.Table]:
-    """Three tables of few rows, `row` in each being their order. The kinds `whole` and `text` are
-    in all of them, so that they can be merged."""
+    """Return three small tables whose column `row` gives the row order.
+
+    Every table has columns of the kinds `whole` and `text`, so that the tables can be merged.
+    """
     found = {}
     for name in ("a", "b", "c"):
         count = random.randint(0 if random.random() < 0.1 else 3, 8)
@@ -86,7 +89,7 @@ def tables_of(random: Random) -> dict[str, pa.Table]:
 
 
 def as_pandas(table: pa.Table) -> pd.DataFrame:
-    """As pandas reads it, with texts as `str`."""
+    """Convert a table as pandas would read it, with strings in the `str` dtype."""
     frame = table.to_pandas()
     for index, field in enumerate(table.schema):
         if dtype := nullable_type(field):
@@ -99,7 +102,7 @@ def as_pandas(table: pa.Table) -> pd.DataFrame:
 
 
 def kind_of(column: pd.Series) -> str:
-    """What can be done with it."""
+    """Return the column's kind, which determines the operations that apply to it."""
     if pd.api.types.is_bool_dtype(column.dtype):
         return "truth"
     if pd.api.types.is_integer_dtype(column.dtype):
@@ -117,7 +120,7 @@ def kind_of(column: pd.Series) -> str:
 
 
 class Writer:
-    """Writes one script, whose frame is `df`, and what pandas makes of it."""
+    """The generator of one script, which transforms the frame `df` and runs in pandas as it grows."""
 
     def __init__(self, random: Random, tables: Mapping[str, pd.DataFrame]) -> None:
         self.random = random
@@ -125,14 +128,14 @@ class Writer:
         self.lines = ["df = a"]
         self.scope: dict[str, Any] = {"pd": pd, "D": Decimal, **tables, "df": tables["a"].copy()}
         self.is_ordered = True
-        """Whether pandas' order of rows is one that the client has, too."""
+        """Whether the client is expected to preserve pandas' current row order."""
         self.merges = 0
 
     def write(self, steps: int) -> Any:
-        """Add `steps` lines and a last one, that of the answer, and give pandas' answer."""
+        """Add `steps` lines and a final line that assigns `answer`, and return pandas' result."""
         choices = [self.filter, self.compute, self.merge, self.group, self.rename, self.choose,
-                   self.insert, self.distinct, self.neighbour, self.first, self.times, self.chosen,
-                   self.of_groups, self.member, self.stack]  # fmt: skip
+                   self.insert, self.distinct, self.neighbour, self.first, self.times, self.conditional,
+                   self.group_transform, self.member, self.stack]  # fmt: skip
         for _ in range(steps):
             self.attempt(self.random.choice(choices))
         for _ in range(20):
@@ -143,7 +146,7 @@ class Writer:
         return self.scope["answer"]
 
     def attempt(self, draw: Callable[[], str | None], *, is_last: bool = False) -> bool:
-        """Whether pandas runs the line that `draw` gives; only then is it kept."""
+        """Append the line from `draw` if pandas can run it, and return whether it did."""
         scope = {**self.scope, "df": self.scope["df"].copy()}
         was_ordered = self.is_ordered
         try:
@@ -152,10 +155,12 @@ class Writer:
                 return False
             run_lines([line], scope)
             found = scope["answer" if is_last else "df"]
-            is_fine = isinstance(found, pd.DataFrame | pd.Series) and len(found) <= MOST_ROWS
-            is_fine = is_fine and (not isinstance(found, pd.DataFrame) or found.columns.is_unique)
-            if not is_fine or (not is_last and not found.shape[1]):
-                raise ValueError("an answer that shows nothing")
+            is_usable = isinstance(found, pd.DataFrame | pd.Series) and len(found) <= MAX_ROWS
+            is_usable = is_usable and (
+                not isinstance(found, pd.DataFrame) or found.columns.is_unique
+            )
+            if not is_usable or (not is_last and not found.shape[1]):
+                raise ValueError("The result is unsuitable for a comparison.")
         except Exception:  # noqa: BLE001 - whatever pandas refuses is no script
             self.is_ordered = was_ordered
             return False
@@ -163,7 +168,7 @@ class Writer:
         self.scope = scope
         return True
 
-    # What lines are made of
+    # Line generators
 
     @property
     def df(self) -> pd.DataFrame:
@@ -171,7 +176,7 @@ class Writer:
         return found
 
     def name(self, *kinds: str, of: pd.DataFrame | None = None) -> str:
-        """The label of any column of `kinds`, as Python writes it. The same one may come again."""
+        """Return the repr of a random column label of the given kinds. Labels can repeat."""
         frame = self.df if of is None else of
         fitting = [one for one in frame.columns if not kinds or kind_of(frame[one]) in kinds]
         if not fitting:
@@ -179,7 +184,7 @@ class Writer:
         return repr(self.random.choice(fitting))
 
     def value(self, name: str) -> str:
-        """A value that is in the column."""
+        """Return a Python literal for a random value of the column."""
         found = self.random.choice(list(self.df[eval(name)].dropna()))
         if isinstance(found, pd.Timestamp):
             return f"pd.Timestamp({str(found)!r})"
@@ -206,7 +211,7 @@ class Writer:
         return f"df.insert({self.random.randint(0, self.df.shape[1])}, {name!r}, df[{self.name()}])"
 
     def other(self, depth: int = 0) -> tuple[str, pd.DataFrame]:
-        """A frame to merge with: a table, or one that was changed, grouped or merged before."""
+        """Return a frame to merge with: a table, possibly transformed, grouped or merged."""
         table = self.random.choice("abc")
         frame = self.tables[table]
         way = self.random.randint(0, 5)
@@ -293,8 +298,8 @@ class Writer:
                  f"df[{one}] <= df[{other}]"]  # fmt: skip
         return f"df[{self.random.choice(NAMES)!r}] = {self.random.choice(steps)}"
 
-    def chosen(self) -> str | None:
-        """Values by conditions."""
+    def conditional(self) -> str | None:
+        """Assign values that depend on a condition."""
         kind = self.random.choice(["whole", "real", "text", "zoned"])
         one, other, test = self.name(kind), self.name(kind), self.name()
         steps = [f"df[{one}].where(df[{test}].notna(), df[{other}])",
@@ -303,15 +308,15 @@ class Writer:
                  f"df[{one}].map({{{self.value(one)}: 1}})"]  # fmt: skip
         return f"df[{self.random.choice(NAMES)!r}] = {self.random.choice(steps)}"
 
-    def of_groups(self) -> str | None:
-        """The aggregate of its group in each row."""
+    def group_transform(self) -> str | None:
+        """Assign each row the aggregate of its group."""
         by, name = self.name("whole", "text", "truth"), self.name("whole", "real")
         func = self.random.choice(["max", "count", "sum", "mean", "nunique", "size"])
         made = f"df.groupby({by})[{name}].transform({func!r})"
         return f"df[{self.random.choice(NAMES)!r}] = {made}"
 
     def member(self) -> str | None:
-        """Rows whose value is in a column of another table, or is not."""
+        """Filter by whether a value occurs in a column of another table."""
         table = self.random.choice("abc")
         kind = self.random.choice(["whole", "text"])
         other = self.name(kind, of=self.tables[table])
@@ -319,7 +324,7 @@ class Writer:
         return f"df = df[{sign}df[{self.name(kind)}].isin({table}[{other}])]"
 
     def stack(self) -> str | None:
-        """More rows than there were."""
+        """Reshape the frame with concat, melt or a count per value."""
         name, values = self.name(), f"{self.name('whole')}, {self.name('whole')}"
         self.is_ordered = False
         return self.random.choice([
@@ -329,7 +334,7 @@ class Writer:
             f"df = df.groupby({name}).size().reset_index(name={self.random.choice(NAMES)!r})",
         ])  # fmt: skip
 
-    # Last lines
+    # Final lines
 
     def all(self) -> str:
         return "answer = df"
@@ -337,7 +342,7 @@ class Writer:
     def pivot(self) -> str | None:
         by = [self.name("whole", "text", "truth") for _ in range(2)]
         value, func = self.name(), self.random.choice(["count", "max", "min", "nunique"])
-        # With other columns pandas trips over one that is both.
+        # If other columns are present, pandas fails on a column that is both key and value.
         names = ", ".join(dict.fromkeys([*by, value]))
         text = f"df[[{names}]].pivot_table({value}, index={by[0]}, columns={by[1]}, "
         return f"answer = {text}aggfunc={func!r}){self.step()}"
@@ -355,7 +360,7 @@ class Writer:
         return f"answer = df[[{names}]].{what}{self.step()}"
 
     def step(self) -> str:
-        """What is done with an answer that pandas completes."""
+        """Return a random method call to apply to a result that is finished in pandas."""
         return self.random.choice(
             ["", ".dropna()", ".isna()", ".round(1)", ".fillna(0)", ".head(2)", ".isin([1])",
              ".reset_index()", ".notna()", ".sort_index(ascending=False)"]
@@ -363,14 +368,14 @@ class Writer:
 
 
 def run_lines(lines: Sequence[str], scope: dict[str, Any]) -> None:
-    """Run the script `lines`; its answer is `answer`."""
+    """Run a script in `scope`. The script assigns its result to `answer`."""
     with warnings.catch_warnings():
         warnings.simplefilter("ignore")
         exec("\n".join(lines), scope)
 
 
 def write_script(seed: int) -> tuple[dict[str, pa.Table], list[str], Any]:
-    """The tables, the lines and pandas' answer of the script number `seed`."""
+    """Return the tables, the lines and pandas' result of the script for `seed`."""
     random = Random(seed)
     tables = tables_of(random)
     writer = Writer(random, {name: as_pandas(table) for name, table in tables.items()})
@@ -379,7 +384,7 @@ def write_script(seed: int) -> tuple[dict[str, pa.Table], list[str], Any]:
 
 
 def shortest(lines: list[str], fails: Callable[[list[str]], bool]) -> list[str]:
-    """`lines` without those that are not needed to fail."""
+    """Return `lines` without the lines that are not needed to reproduce the failure."""
     is_shorter = True
     while is_shorter:
         is_shorter = False

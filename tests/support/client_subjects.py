@@ -1,5 +1,7 @@
-"""An object of every public class of the client beside its counterpart in pandas, and the rule by
-which the same code on both is judged: it gives pandas' result, or is refused."""
+"""An instance of every public client class, paired with its pandas counterpart.
+
+Code that runs on both must either give pandas' result in the client or be rejected by it.
+"""
 
 from __future__ import annotations
 
@@ -65,7 +67,7 @@ SUBJECTS: Final[Mapping[str, tuple[str, ...]]] = {
 
 @dataclass(frozen=True)
 class Outcome:
-    """What some code returned or raised."""
+    """The value that some code returned or the error that it raised."""
 
     value: Any = None
     error: Exception | None = None
@@ -87,7 +89,7 @@ class Sides:
 
 @contextmanager
 def both_sides() -> Iterator[Sides]:
-    """Serve `ROWS` in memory. Equal queries run once."""
+    """Yield the variables for both sides, with `ROWS` in memory and query results cached."""
     session, transport = local_session()
     table = pa.Table.from_pandas(ROWS)
     for name in _NESTED.column_names:
@@ -101,7 +103,7 @@ def both_sides() -> Iterator[Sides]:
         patch.setitem(apd._DEFAULT, "session", session)
         patch.setattr(
             InterruptibleQuery, "_watch", lambda _, work: work()
-        )  # saves a thread per query
+        )  # This saves one thread per query.
         yield Sides(
             {"df": session.table("t").sort_values("row"), "pd": apd, "np": np, "pandas": pd},
             {"df": local, "pd": pd, "np": np, "pandas": pd},
@@ -109,7 +111,7 @@ def both_sides() -> Iterator[Sides]:
 
 
 def outcome_of(run: Callable[[], Any]) -> Outcome:
-    """Run code, and compute what it returns; of groups and windows the maximum."""
+    """Run code and compute its result. Group-bys and windows are reduced with `max`."""
     with warnings.catch_warnings():
         warnings.simplefilter("ignore")
         try:
@@ -120,7 +122,7 @@ def outcome_of(run: Callable[[], Any]) -> Outcome:
 
 def _computed(value: Any) -> Outcome:
     if not isinstance(value, Lazy | pd.DataFrame | pd.Series | pd.Index | np.ndarray | np.generic):
-        is_groups = type(value).__module__.startswith(_OF_GROUPS)
+        is_groups = type(value).__module__.startswith(_GROUP_MODULES)
         value = value.max() if is_groups else value
     if not isinstance(value, Lazy):
         return Outcome(value)
@@ -133,14 +135,14 @@ def _computed(value: Any) -> Outcome:
     )
 
 
-_OF_GROUPS: Final = (
+_GROUP_MODULES: Final = (
     "accel_dask.client.groups", "accel_dask.client.frames.finished", "pandas.api.typing",
     "pandas.core.groupby", "pandas.core.resample", "pandas.core.window",
 )  # fmt: skip
 
 
 def fault(ours: Outcome, theirs: Outcome) -> str:
-    """Return what is wrong with `ours`; an empty string if it is pandas' outcome or a refusal."""
+    """Describe how `ours` is wrong, or return an empty string if it matches or is a rejection."""
     if ours.is_refused:
         return ""
     if ours.error is not None:
@@ -170,7 +172,7 @@ def _assert_same(ours: Outcome, expected: Any) -> None:
             and expected.index.nlevels == found.index.nlevels + 1
             and expected.index.names[-1] is None
         ):
-            expected = expected.droplevel(-1)  # the number of the row, which rows do not have here
+            expected = expected.droplevel(-1)  # The client has no row labels.
         has_index = bool(len(expected)) and (ours.has_index or expected.index.names != [None])
         same(_plain(found), _plain(expected), ordered=ours.is_ordered, index=has_index)
     elif np.ndim(expected):

@@ -1,5 +1,7 @@
-"""A session over DuckDB in this process, whose every statement passes the gateway's gate; and
-how its answers are compared with pandas'."""
+"""A client session over in-process DuckDB, and helpers that compare its results with pandas.
+
+Every statement passes through the gateway's SQL gate.
+"""
 
 from __future__ import annotations
 
@@ -41,7 +43,7 @@ class LocalAnswer:
 
 
 class LocalTransport:
-    """Runs statements as an executor would, after the gate."""
+    """A transport that checks statements with the gate and runs them like an executor."""
 
     def __init__(self) -> None:
         self.database = duckdb.connect(config={"threads": "1"})
@@ -55,10 +57,14 @@ class LocalTransport:
         self, name: str, table: pa.Table, sort_by: tuple[str, ...] = (), *, loaded: bool = False,
         nullable: Collection[str] = (),
     ) -> None:  # fmt: skip
-        """`loaded`: with NaN as NULL and the columns described as a gateway does; else nothing is
-        known of missing values, as of a query's columns. `nullable`: columns whose source has them
-        in pandas' nullable types; besides those that the table's own metadata tells."""
-        told = nullable_columns((table.schema.metadata or {}).get(b"pandas", b""))
+        """Create or replace a table.
+
+        If `loaded` is true, NaN becomes NULL and the columns get the gateway's metadata. Otherwise
+        nothing is known about missing values, as for the columns of a query. `nullable` lists
+        columns with a nullable pandas dtype in the source, in addition to those in the table's
+        metadata.
+        """
+        from_metadata = nullable_columns((table.schema.metadata or {}).get(b"pandas", b""))
         table = as_loaded(table) if loaded else table
         self.database.register("incoming", table)
         self.database.execute(f'CREATE OR REPLACE TABLE "{name}" AS FROM incoming')
@@ -69,7 +75,7 @@ class LocalTransport:
             fields = [_described(field, table[field.name]) for field in fields]
         fields = [
             field.with_metadata({**(field.metadata or {}), "accel:na": "1"})
-            if field.name in told.union(nullable)
+            if field.name in from_metadata.union(nullable)
             else field
             for field in fields
         ]
@@ -109,24 +115,24 @@ class LocalTransport:
 
 
 def as_loaded(table: pa.Table) -> pa.Table:
-    """`table` as a load makes it: NaN becomes NULL."""
+    """Return `table` as the loader would store it, with NaN replaced by NULL."""
     for index, field in enumerate(table.schema):
         if pa.types.is_floating(field.type):
             column = table.column(index)
-            kept = pc.if_else(pc.is_nan(column), pa.scalar(None, field.type), column)
-            table = table.set_column(index, field, kept)
+            cleaned = pc.if_else(pc.is_nan(column), pa.scalar(None, field.type), column)
+            table = table.set_column(index, field, cleaned)
     return table
 
 
 def _described(field: pa.Field, column: pa.ChunkedArray) -> pa.Field:
-    """With the gateway's metadata; what has all its values counts as required."""
+    """Add the gateway's metadata to a field. A column without nulls counts as required."""
     known = {"accel:nan": "0"} if pa.types.is_floating(field.type) else {}
     known["accel:nulls"] = "some" if column.null_count else "never"
     return field.with_metadata({**(field.metadata or {}), **known})
 
 
 def _zoned(field: pa.Field, column: pa.ChunkedArray) -> pa.Field:
-    """With the zone that the source has its times in."""
+    """Add the source's time zone to the field's metadata."""
     zone = getattr(column.type, "tz", None)
     return field.with_metadata({"accel:zone": zone}) if zone else field
 
@@ -137,8 +143,11 @@ def local_session(**options: Any) -> tuple[Session, LocalTransport]:
 
 
 def same(ours: Any, theirs: Any, *, ordered: bool = True, index: bool = True) -> None:
-    """Assert that two answers are the same values: kinds of missing values and widths of numbers
-    aside. Without `ordered`, in any order of rows."""
+    """Assert that two results have the same values.
+
+    The kind of missing value and the width of numeric types are ignored. Row order is ignored
+    unless `ordered` is true.
+    """
     if not isinstance(theirs, pd.DataFrame | pd.Series):
         assert _same_value(_plain(ours), _plain(theirs)), (ours, theirs)
         return
@@ -191,7 +200,7 @@ def _same_value(one: Any, other: Any) -> bool:
     if one is None or other is None:
         return one is other
     if isinstance(other, Decimal) and isinstance(one, float | int):
-        # Fewer than 16 digits come as a float, and are the same ones.
+        # Decimals with fewer than 16 digits arrive as floats with the same digits.
         return Decimal(repr(one)) == other
     if isinstance(one, bool) != isinstance(other, bool):
         return False
@@ -210,7 +219,7 @@ def _sortable(row: tuple[Any, ...]) -> Any:
 
 
 def _check_kinds(ours: Any, theirs: Any) -> None:
-    """The kinds of columns are the same, where pandas' own says something."""
+    """Assert that the columns have the same kinds of dtype wherever pandas' dtype is meaningful."""
     if not len(theirs):
         return
     pairs = (
@@ -220,15 +229,15 @@ def _check_kinds(ours: Any, theirs: Any) -> None:
     for position, (one, other) in enumerate(pairs):
         missing = _column(theirs, position).isna()
         if missing.all():
-            continue  # what has no values has any type to pandas
+            continue  # pandas gives an all-missing column an arbitrary dtype.
         kinds = {_kind(one), _kind(other)}
-        if missing.any() and not _is_kept_exact(ours, position):
+        if missing.any() and not _needs_exact_integers(ours, position):
             kinds = {f"{_kind(one)}{_na_of(one)}", f"{_kind(other)}{_na_of(other)}"}
         assert len(kinds) == 1 or "object" in kinds, (one, other)
 
 
-def _is_kept_exact(found: Any, position: int) -> bool:
-    """Whether it has integers beside missing values that a float, as pandas has, would change."""
+def _needs_exact_integers(found: Any, position: int) -> bool:
+    """Return whether a column has missing values and integers that pandas' floats would round."""
     column = _column(found, position)
     is_whole = pd.api.types.is_integer_dtype(column.dtype) and column.isna().any()
     return bool(is_whole and column.dropna().abs().max() > 2**53)
@@ -239,7 +248,7 @@ def _column(found: Any, position: int) -> Any:
 
 
 def _na_of(dtype: Any) -> str:
-    """Which missing values it has."""
+    """Return a suffix that marks a dtype whose missing value is `pd.NA`."""
     return " with pd.NA" if getattr(dtype, "na_value", None) is pd.NA else ""
 
 

@@ -1,4 +1,4 @@
-"""Shards of load tasks as a cold executor reads them, in this process."""
+"""Helpers that read the shards of load tasks in this process, as a cold executor does."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def cold_engine(
     on_stuck: Callable[[str], None] = lambda _: None,
     **spec: Any,
 ) -> Iterator[ColdEngine]:
-    """An engine that has `tasks` as epoch 3 of `sales`."""
+    """Yield a `ColdEngine` that serves `tasks` as epoch 3 of `sales`."""
     shards = tuple(ColdShard(task=task, is_needed=needed, links=links) for task in tasks)
     fields: dict[str, Any] = {"quota": COLD_QUOTA, "cold": shards} | spec
     made = make_spec(Path("/nowhere"), *(task.shard_id for task in tasks), **fields)
@@ -43,7 +43,7 @@ def cold_engine(
 
 
 def ask_engine(engine: Engine, sql: str, *tasks: LoadTask, **ticket: Any) -> pa.Table:
-    """The whole answer to `sql`, which reads `tasks`."""
+    """Run `sql` over the shards of `tasks` and return the complete result."""
     query = engine.run(make_ticket(sql, *(task.shard_id for task in tasks), **ticket))
     try:
         return pa.Table.from_batches(list(query), query.schema)
@@ -52,7 +52,7 @@ def ask_engine(engine: Engine, sql: str, *tasks: LoadTask, **ticket: Any) -> pa.
 
 
 def links_of(tasks: Sequence[LoadTask]) -> tuple[tuple[str, str], ...]:
-    """The links to objects that a host would give with the shards of `tasks`."""
+    """Return the object links that a host would supply with the shards of `tasks`."""
     paths = frozenset().union(*map(_remote_paths, tasks))
     return tuple(Objects({}).links(paths).items()) if paths else ()
 
@@ -64,7 +64,7 @@ def table_of(task: LoadTask) -> str:
 def assert_cold_reads_like_hot(
     tasks: Sequence[LoadTask], shard_dir: Path, links: tuple[tuple[str, str], ...] = ()
 ) -> None:
-    """The loaders' shard files in `shard_dir` and the files of their sources give the same."""
+    """Assert that the shard files in `shard_dir` and their source files have the same rows."""
     union = " UNION ALL ".join(f"SELECT * FROM {table_of(task)}" for task in tasks)
     hot_engine = Engine(
         make_spec(shard_dir, *(task.shard_id for task in tasks), quota=COLD_QUOTA), lambda _: None

@@ -1,6 +1,6 @@
-"""A Flight server whose threads count their calls, as far as Python remembers them.
+"""A Flight server that counts calls in thread-local state, to show whether that state survives.
 
-Run as a process of its own, it pins its threads as a gateway does, and prints its port.
+When run as a script, it pins its thread states as a gateway does and prints its port.
 """
 
 from __future__ import annotations
@@ -26,16 +26,16 @@ class _Calls:
 
 class Seen(msgspec.Struct, frozen=True):
     thread: int
-    """The kernel's number of the thread that answered."""
+    """The kernel ID of the thread that handled the call."""
     calls: int
-    """How many of its calls Python remembers, this one included."""
+    """The number of calls recorded in that thread's state, including this call."""
     remembered: frozenset[int]
-    """All threads whose state Python keeps."""
+    """The threads whose Python state is still alive."""
 
 
 class CountingServer(flight.FlightServerBase):  # type: ignore[misc]
     def __init__(self) -> None:
-        self._of_thread = threading.local()
+        self._local = threading.local()
         self._all: weakref.WeakSet[_Calls] = weakref.WeakSet()
         self._lock = threading.Lock()
         super().__init__("grpc://127.0.0.1:0")
@@ -44,7 +44,7 @@ class CountingServer(flight.FlightServerBase):  # type: ignore[misc]
         self, context: flight.ServerCallContext, action: flight.Action
     ) -> Iterator[flight.Result]:
         thread_state.pin_thread_state()
-        calls = vars(self._of_thread).setdefault("calls", _Calls())
+        calls = vars(self._local).setdefault("calls", _Calls())
         calls.count += 1
         with self._lock:
             self._all.add(calls)
@@ -54,7 +54,7 @@ class CountingServer(flight.FlightServerBase):  # type: ignore[misc]
 
 
 def ask(port: int, times: int) -> list[Seen]:
-    """Call the server so many times on one connection."""
+    """Call the server `times` times on one connection."""
     with flight.connect(f"grpc://127.0.0.1:{port}") as client:
         return [
             msgspec.json.decode(result.body.to_pybytes(), type=Seen)

@@ -1,4 +1,4 @@
-"""A table cut into shards that one engine serves by the planner's SQL, beside the whole one."""
+"""A sharded table that is queried with the planner's SQL, and an unsharded copy as the oracle."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ CUTS = 4
 
 
 class Site(NamedTuple):
-    """The same rows as one table of an engine that does not optimise, and cut into shards."""
+    """The same rows twice: as one table in a DuckDB without optimizer, and split into shards."""
 
     oracle: duckdb.DuckDBPyConnection
     engine: duckdb.DuckDBPyConnection
@@ -35,7 +35,7 @@ class Site(NamedTuple):
         return self.context.routing.datasets[DatasetId(ACME, "events")]
 
     def differs(self, sql: str, parameters: tuple[object, ...] = ()) -> str:
-        """How the answers differ; empty: they do not."""
+        """Describe how the two results differ, or return an empty string if they are equal."""
         physical = self.physical(sql)
         expected = self.oracle.execute(sql, parameters).fetchall()
         found = self.engine.execute(physical, parameters).fetchall()
@@ -57,7 +57,7 @@ class Site(NamedTuple):
 
 @contextmanager
 def cut_site(events: str, rows: int = 40) -> Iterator[Site]:
-    """A site of the table `events`, made by that query. Its column `k` counts its rows."""
+    """Yield a site whose table is defined by the query `events`, with row numbers in column `k`."""
     oracle, engine = duckdb.connect(), duckdb.connect()
     for connection in (oracle, engine):
         connection.execute("SET TimeZone = 'UTC'")

@@ -1,4 +1,4 @@
-"""Snapshots of a table with a partition for each day, without any real file."""
+"""Snapshots of a table with daily partitions. The files do not exist on disk."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from accel_dask.model.tenant import MIB
 
 
 def day_file(day: int, name: str = "first", size_bytes: int = MIB) -> DataFile:
-    """Ten rows whose `n` is `day`."""
+    """Return the description of a file with ten rows in which `n` equals `day`."""
     return DataFile(
         path=f"/{day}/{name}.parquet",
         size_bytes=size_bytes,

@@ -1,4 +1,4 @@
-"""Statements of the kinds that dashboards write, over the tables of `planner_spread_world`."""
+"""Typical dashboard statements over the tables of `planner_spread_world`."""
 
 # ruff: noqa: E501
 
@@ -118,4 +118,4 @@ SUMMARIZE WITH f AS (FROM flights) SELECT name FROM f ORDER BY x LIMIT 3
 SELECT column_name, column_type, min, max, count, null_percentage FROM (SUMMARIZE hops) WHERE column_name <> 'leg'
 """
 STATEMENTS: Final = tuple(_STATEMENTS.strip().splitlines())
-"""Each has one answer."""
+"""Every statement has a deterministic result."""

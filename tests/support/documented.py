@@ -1,4 +1,4 @@
-"""The blocks of a documentation page that people type or run, and how a test does the same."""
+"""Helpers that extract the code blocks of a documentation page and run them like a reader."""
 
 from __future__ import annotations
 
@@ -21,14 +21,14 @@ _SECONDS: Final = 60
 
 @dataclass(frozen=True, slots=True)
 class Block:
-    """Commands (`console`, each behind `$ `) or Python."""
+    """A block of shell commands (`console`, each prefixed with `$ `) or of Python code."""
 
     page: str
     line: int
     language: str
     text: str
     note: str
-    """What stands in a comment above it: `not run: <why>`, or `fails`."""
+    """The HTML comment above the block: `not run: <why>` or `fails`."""
 
     @property
     def runs(self) -> bool:
@@ -36,7 +36,7 @@ class Block:
 
     @property
     def commands(self) -> list[tuple[str, str]]:
-        """Each with what the page shows below it."""
+        """The commands, each with the output that the page shows for it."""
         typed = self.text.replace("\\\n", " ")
         parts = (part.partition("\n") for part in re.split(r"^\$ ", typed, flags=re.MULTILINE)[1:])
         return [(command, shown) for command, _, shown in parts]
@@ -52,34 +52,34 @@ def blocks(page: Path) -> Iterator[Block]:
         yield Block(page.name, line, found["language"], found["text"], found["note"] or "")
 
 
-def _alike(printed: str) -> list[str]:
-    """Lines without what differs from run to run: numbers, ids and the widths of tables."""
+def _normalized(printed: str) -> list[str]:
+    """Return the lines without numbers, IDs and table widths, which vary between runs."""
     return [re.sub(r"[0-9a-f]{12,}|\d[\d,.]*|[\s━─]+", "", line) for line in printed.splitlines()]
 
 
 class Reader:
-    """Somebody who works through pages in one directory, with one shell's environment."""
+    """A simulated reader who follows pages in one directory and one shell environment."""
 
     def __init__(
         self, directory: Path, environ: Mapping[str, str], typed: Mapping[str, str]
     ) -> None:
-        """`typed`: what this reader types in place of something, as where a port is taken."""
+        """Create a reader. `typed` maps strings on the page to replacements, such as free ports."""
         self._directory = directory
         self._environ = dict(environ)
         self._typed = dict(typed)
 
     def knows(self, text: str, instead: str) -> None:
-        """From now on `instead` is typed for `text`."""
+        """Replace `text` with `instead` in all later blocks."""
         self._typed[text] = instead
 
     def set(self, name: str, value: str) -> None:
         self._environ[name] = value
 
     def work_through(self, page: Path) -> Iterator[tuple[Block, str]]:
-        """Run all blocks that can be, one after the other; each with what it printed.
+        """Run the runnable blocks in order, and yield each block with its output.
 
         Raises:
-            AssertionError: a command ends otherwise than the page says.
+            AssertionError: If a command's exit status or output differs from the page.
         """
         variables: dict[str, Any] = {"__name__": "__main__"}
         for block in blocks(page):
@@ -88,10 +88,10 @@ class Reader:
                 yield block, run(block, variables)
 
     def type(self, command: str, *, fails: bool = False) -> str:
-        """What a command of the shell prints.
+        """Run a shell command and return its output.
 
         Raises:
-            AssertionError: it ends otherwise than expected.
+            AssertionError: If the exit status does not agree with `fails`.
         """
         done = subprocess.run(
             ["bash", "-c", self._as_typed(command)], cwd=self._directory, env=self._environ,
@@ -105,18 +105,18 @@ class Reader:
         printed = []
         for command, shown in block.commands:
             printed.append(self.type(command, fails=block.note == "fails"))
-            missing = [line for line in _alike(shown) if line not in _alike(printed[-1])]
+            missing = [line for line in _normalized(shown) if line not in _normalized(printed[-1])]
             assert missing == [], f"{block}: {command}\n{printed[-1]}"
         return "".join(printed)
 
     def _run(self, block: Block, variables: dict[str, Any]) -> str:
-        """As a notebook does: the value of a last expression is shown."""
+        """Run a Python block and, like a notebook, print the value of its last expression."""
         import ast
 
         tree = ast.parse(self._as_typed(block.text), str(block))
         last = tree.body.pop() if isinstance(tree.body[-1], ast.Expr) else None
         printed = io.StringIO()
-        with self._here(), contextlib.redirect_stdout(printed):
+        with self._environment(), contextlib.redirect_stdout(printed):
             exec(compile(tree, str(block), "exec"), variables)
             if isinstance(last, ast.Expr):
                 shown = eval(compile(ast.Expression(last.value), str(block), "eval"), variables)
@@ -124,7 +124,7 @@ class Reader:
         return printed.getvalue()
 
     @contextlib.contextmanager
-    def _here(self) -> Iterator[None]:
+    def _environment(self) -> Iterator[None]:
         before = dict(os.environ)
         os.environ.clear()
         os.environ.update(self._environ)

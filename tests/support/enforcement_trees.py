@@ -1,4 +1,4 @@
-"""Directories that look like control groups, for tests without the kernel's."""
+"""Directories that imitate control groups, for tests that cannot use the kernel's."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ _V2_FILES = ("cpu.weight", "cpu.max", "memory.max", "memory.swap.max", "memory.e
 
 
 def make_v1(directory: Path, path: str) -> CgroupV1Tree:
-    """A version 1 tree in which the group `path` has the files that the kernel makes."""
+    """Create a cgroup v1 tree in which the group `path` has the files that the kernel creates."""
     tree = CgroupV1Tree({name: directory / name for name in _V1_FILES}, "accel.")
     tree.make(path)
     for controller, files in _V1_FILES.items():
@@ -25,7 +25,7 @@ def make_v1(directory: Path, path: str) -> CgroupV1Tree:
 
 
 def make_v2(directory: Path, path: str) -> CgroupV2Tree:
-    """As `make_v1`, of version 2; `directory` is the tree."""
+    """Create the cgroup v2 equivalent of `make_v1`, rooted at `directory`."""
     parent = directory
     for name in path.split("/"):
         (parent / "cgroup.subtree_control").write_text("cpu memory pids")
@@ -37,7 +37,7 @@ def make_v2(directory: Path, path: str) -> CgroupV2Tree:
 
 
 class FakeProc:
-    """A `/proc` that tells of control groups in a directory."""
+    """A fake `/proc` that describes control groups located in a directory."""
 
     def __init__(
         self,
@@ -47,7 +47,7 @@ class FakeProc:
         v2: str | None = None,
         processes: tuple[int, ...] = (),
     ) -> None:
-        """`v2`: the controllers of the own group; `processes`: who is in it."""
+        """Create the files. `v2` and `processes` are the current group's controllers and members."""
         self.path = directory / "proc"
         own = self.path / "self"
         own.mkdir(parents=True)

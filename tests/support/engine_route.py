@@ -1,5 +1,8 @@
-"""The client's statements answered by an OLAP engine, as a gateway's fallback would: what the
-portable subset refuses is refused, all else is written in the engine's dialect and asked of it."""
+"""A client transport that runs statements on a real fallback engine, as a gateway would.
+
+Statements outside the portable subset are rejected. All others are translated to the fallback
+engine's dialect and run there.
+"""
 
 from __future__ import annotations
 
@@ -29,11 +32,11 @@ _NAN: Final = {
     "mariadb": "NULL",
     "sail": "CAST('NaN' AS DOUBLE)",
 }
-_NO_TYPE_OF_THE_SUBSET: Final = "TIMESTAMP WITH TIME ZONE"
+_NON_PORTABLE_TYPE: Final = "TIMESTAMP WITH TIME ZONE"
 
 
 class EngineTransport(LocalTransport):
-    """Has the same tables in an engine; each is brought there when it is first asked for."""
+    """A transport that copies each table to the fallback engine when it is first queried."""
 
     def __init__(self, world: EngineWorld) -> None:
         super().__init__()
@@ -41,7 +44,7 @@ class EngineTransport(LocalTransport):
         self._world = world
         self._writer = dialect_named(world.server.dialect)({})
         self._rows: dict[str, pa.Table] = {}
-        self._there: set[str] = set()
+        self._copied: set[str] = set()
         self._made: dict[str, tuple[Column, ...]] = {}
         is_sail = world.name == "sail"
         self._connection = None if is_sail else world.server.connect()
@@ -50,10 +53,10 @@ class EngineTransport(LocalTransport):
         self, name: str, table: pa.Table, sort_by: tuple[str, ...] = (), *, loaded: bool = False,
         nullable: Collection[str] = (),
     ) -> None:  # fmt: skip
-        # Nothing but datasets have an engine behind them. It has their rows as the source does.
+        # Only datasets have a fallback engine, and it has their rows as stored in the source.
         super().put(name, table, sort_by, loaded=True, nullable=nullable)
         self._rows[name] = table
-        self._there.discard(name)
+        self._copied.discard(name)
 
     def query(
         self, sql: str, *, timeout_ms: int, headers: Mapping[str, str], name: str
@@ -65,12 +68,12 @@ class EngineTransport(LocalTransport):
         }
         query = compile_sql(sql, tables)
         for scan in query.scans:
-            self._bring(scan.dataset.name)
-        answer = LocalAnswer(self._ask(query))
+            self._copy_table(scan.dataset.name)
+        answer = LocalAnswer(self._run(query))
         self.answered += 1
         return answer
 
-    def _ask(self, query: PortableQuery) -> pa.Table:
+    def _run(self, query: PortableQuery) -> pa.Table:
         schema = schema_of(query)
         with closing(self._world.engine.run(self._world.sql(query), schema, LIMITS)) as stream:
             batches = []
@@ -78,24 +81,22 @@ class EngineTransport(LocalTransport):
                 batches.append(batch)
         return pa.Table.from_batches(batches, schema)
 
-    def _bring(self, name: str) -> None:
-        if name in self._there:
+    def _copy_table(self, name: str) -> None:
+        if name in self._copied:
             return
         columns = tuple(
-            one
-            for one in columns_of(self.database, f'"{name}"')
-            if one.type != _NO_TYPE_OF_THE_SUBSET
+            one for one in columns_of(self.database, f'"{name}"') if one.type != _NON_PORTABLE_TYPE
         )
         self._world.names[name] = {
             "postgresql": ("public", name), "mariadb": ("accel", name), "sail": (name,)
         }[self._world.name]  # fmt: skip
         rows = self._rows[name].select([one.name for one in columns]).to_pylist()
-        values = ", ".join(f"({', '.join(map(self._written, row.values()))})" for row in rows)
+        values = ", ".join(f"({', '.join(map(self._literal, row.values()))})" for row in rows)
         if self._world.name == "sail":
             self._make_view(name, columns, values)
         else:
             self._fill(name, columns, values)
-        self._there.add(name)
+        self._copied.add(name)
 
     def _make_view(self, name: str, columns: tuple[Column, ...], values: str) -> None:
         casts = ", ".join(
@@ -129,7 +130,7 @@ class EngineTransport(LocalTransport):
     def _type(self, column: Column) -> str:
         return _TYPES[self._world.name].get(column.type, column.type)
 
-    def _written(self, value: Any) -> str:
+    def _literal(self, value: Any) -> str:
         match value:
             case None:
                 return "NULL"

@@ -1,4 +1,4 @@
-"""How the members of an embedded etcd do."""
+"""The health of the members of an embedded etcd."""
 
 from __future__ import annotations
 
@@ -9,14 +9,14 @@ from accel_dask.metastore.etcd.server import EmbeddedEtcd
 
 @dataclass(frozen=True, slots=True)
 class MemberHealth:
-    """How one member does."""
+    """The health of one member."""
 
     pid: int
     running: bool
     answers: bool
-    """It answers a linearizable read: it is up and has a leader."""
+    """Whether the member completes a linearizable read, which means it is up and has a leader."""
     gave_up: bool
-    """It ended too often and is not restarted any more."""
+    """Whether the member exited too often and is no longer restarted."""
 
 
 def health_of(etcd: EmbeddedEtcd) -> tuple[MemberHealth, ...]:

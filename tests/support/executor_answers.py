@@ -1,4 +1,4 @@
-"""Answers of executors to tickets, as whoever sends one gets them."""
+"""Helpers that send tickets to executors and read the results."""
 
 from __future__ import annotations
 
@@ -12,13 +12,13 @@ from accel_dask.wire.ticket_calls import Connections
 
 
 def ask_executor(address: str, ticket: bytes, seconds: float = 60.0) -> pa.Table:
-    """All rows, on a connection of their own."""
+    """Send a ticket on a new connection and return all rows."""
     with closing(Connections()) as connections:
         return connections.read_all(address, ticket, seconds)
 
 
 class Reading:
-    """An answer that is read batch by batch, or given up."""
+    """A result that can be read batch by batch or canceled."""
 
     def __init__(self, address: str, ticket: bytes) -> None:
         self._connections = Connections()
@@ -26,10 +26,10 @@ class Reading:
         self._schema: pa.Schema = None
         self.is_cancelled = False
         self.measured = b""
-        """What the executor has told of its cost, at the end."""
+        """The cost statistics that the executor reports in its final frame."""
 
     def next(self) -> pa.RecordBatch | None:
-        """None: that was all."""
+        """Return the next batch, or None at the end of the result."""
         found = self._call.read()
         if found.kind is FrameKind.ERROR:
             raise read_error(found.payload)
@@ -42,7 +42,7 @@ class Reading:
         return self.next()
 
     def count_rest(self) -> int:
-        """Rows that have not been read."""
+        """Read the remaining rows and return their number."""
         return sum(batch.num_rows for batch in iter(self.next, None))
 
     def cancel(self) -> None:

@@ -32,7 +32,7 @@ SALES = (
 
 
 def make_shard(shard_dir: Path, rows_sql: str = SALES) -> ShardId:
-    """A shard file with the rows of `rows_sql`, as a loader makes it."""
+    """Write a shard file with the rows of `rows_sql`, as a loader does."""
     shard_id = ShardId(hashlib.sha256(rows_sql.encode()).hexdigest()[:32])
     file = shard_dir / f"{shard_id}.duckdb"
     if not file.exists():
@@ -42,7 +42,7 @@ def make_shard(shard_dir: Path, rows_sql: str = SALES) -> ShardId:
 
 
 def make_spec(shard_dir: Path, *shards: ShardId, **overrides: Any) -> ExecutorSpec:
-    """A spec that attaches `shards` as epoch 3 of `sales`."""
+    """Return a spec that attaches `shards` as epoch 3 of `sales`."""
     fields: dict[str, Any] = {
         "tenant": TENANT,
         "worker": WorkerId("host-1"),
@@ -57,7 +57,7 @@ def make_spec(shard_dir: Path, *shards: ShardId, **overrides: Any) -> ExecutorSp
 
 
 def make_ticket(sql: str, *shards: ShardId, **overrides: Any) -> Ticket:
-    """A ticket of the tenant that reads `shards` of epoch 3 of `sales`."""
+    """Return a ticket that reads `shards` of epoch 3 of `sales`."""
     fields: dict[str, Any] = {
         "version": 1,
         "query_id": "q-1",
@@ -76,30 +76,30 @@ def signed(ticket: Ticket, key: bytes = KEY) -> bytes:
 
 
 def in_flight(executor: RunningExecutor) -> int:
-    """Queries under way in it, by its own count."""
-    for _ in range(2):  # the answer to the first may have been on its way before
+    """Return the number of running queries, as reported by the executor."""
+    for _ in range(2):  # The first response may have been sent before this call.
         executor.ping()
         deadline = time.monotonic() + 5
         while executor.unanswered:
-            assert time.monotonic() < deadline, "the executor does not answer its host"
+            assert time.monotonic() < deadline, "the executor does not respond to pings"
             time.sleep(0.0005)
     return executor.in_flight
 
 
 def private_bytes(executor: RunningExecutor) -> int:
-    """Its memory that would be free without it: pages of libraries are not, whoever maps them."""
+    """Return the executor's private dirty memory, which excludes library pages."""
     pages = Path(f"/proc/{executor.pid}/smaps_rollup").read_text().splitlines()
     return next(int(line.split()[1]) for line in pages if line.startswith("Private_Dirty")) * 1024
 
 
 def make_source(address: str, sql: str, *shards: ShardId, **overrides: Any) -> Source:
-    """A part that the executor at `address` is asked for."""
+    """Return the source of a part that runs on the executor at `address`."""
     part = make_ticket(sql, *shards, **({"is_part": True} | overrides))
     return Source(address=address, ticket=signed(part))
 
 
 def make_input(*pieces: Source | tuple[Source, ...], **overrides: Any) -> Input:
-    """`input_0`, of one piece per argument, each with its alternatives."""
+    """Return `input_0` with one piece per argument. A tuple gives a piece's alternatives."""
     alternatives = [(one,) if isinstance(one, Source) else one for one in pieces]
     fields: dict[str, Any] = {
         "name": "input_0",
@@ -111,7 +111,7 @@ def make_input(*pieces: Source | tuple[Source, ...], **overrides: Any) -> Input:
 
 
 def parameters(**columns: pa.Array) -> bytes:
-    """One row of parameters as a gateway sends it."""
+    """Serialize one row of parameters as a gateway does."""
     table = pa.table(columns)
     sink = pa.BufferOutputStream()
     with pa.ipc.new_stream(sink, table.schema) as writer:

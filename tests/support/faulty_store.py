@@ -1,4 +1,4 @@
-"""An HTTP proxy in front of an object store or a catalog, which spoils some of its answers."""
+"""An HTTP proxy for an object store or a catalog that injects faults into responses."""
 
 from __future__ import annotations
 
@@ -10,13 +10,16 @@ from urllib.error import HTTPError
 from urllib.request import Request, urlopen
 
 Spoil = Callable[[int, Any, bytes, Mapping[str, str]], bool]
-"""Takes a request's number, its handler and the true answer; whether it has answered instead."""
+"""A fault that takes the request number, the handler and the real response's body and headers.
+
+It returns True if it has sent its own response.
+"""
 
 
 class FaultyStore:
-    """Between a client and a store or catalog; `spoil` may answer in its place."""
+    """A proxy in which `spoil` can replace the response of the object store or catalog."""
 
-    def __init__(self, behind: str) -> None:
+    def __init__(self, upstream: str) -> None:
         outer = self
         self.requests = 0
         self.spoil: Spoil = lambda *_: False
@@ -26,17 +29,17 @@ class FaultyStore:
 
             def do_GET(self) -> None:
                 outer.requests += 1
-                # The signature is of the host that the client names.
-                request = Request(f"{behind}{self.path}", headers=dict(self.headers))
+                # Forward the client's Host header, because the signature covers it.
+                request = Request(f"{upstream}{self.path}", headers=dict(self.headers))
                 request.method = self.command
                 try:
-                    answer = urlopen(request, timeout=30)
+                    response = urlopen(request, timeout=30)
                 except HTTPError as error:
-                    answer = error
-                body, headers = answer.read(), dict(answer.headers)
+                    response = error
+                body, headers = response.read(), dict(response.headers)
                 if outer.spoil(outer.requests, self, body, headers):
                     return
-                self.send_response(answer.status)
+                self.send_response(response.status)
                 for name, value in headers.items():
                     if name.lower() not in {"transfer-encoding", "connection", "date", "server"}:
                         self.send_header(name, value)
@@ -73,7 +76,7 @@ def cut_off(number: int, request: Any, body: bytes, headers: Mapping[str, str]) 
     if number % 3 or len(body) < 10_000:
         return False
     request.send_response(206)
-    for name in ("Etag", "Content-Range", "Last-Modified"):  # as Go writes them
+    for name in ("Etag", "Content-Range", "Last-Modified"):  # Go's capitalization
         request.send_header(name, headers[name])
     request.send_header("Content-Length", str(len(body)))
     request.end_headers()
@@ -83,7 +86,7 @@ def cut_off(number: int, request: Any, body: bytes, headers: Mapping[str, str]) 
 
 
 def send_less(number: int, request: Any, body: bytes, headers: Mapping[str, str]) -> bool:
-    """As if that were all that was asked for."""
+    """Send half of the requested range as if it were complete."""
     request.send_response(206)
     for name in ("Etag", "Content-Range", "Last-Modified"):
         request.send_header(name, headers[name])
@@ -94,7 +97,7 @@ def send_less(number: int, request: Any, body: bytes, headers: Mapping[str, str]
 
 
 def refusing(code: str, status: int) -> Spoil:
-    """Answers every request with one of S3's errors."""
+    """Return a fault that responds to every request with an S3 error."""
 
     def refuse(number: int, request: Any, body: bytes, headers: Mapping[str, str]) -> bool:
         text = f"<Error><Code>{code}</Code><Message>no</Message></Error>".encode()

@@ -1,4 +1,4 @@
-"""What a cluster's processes, its store and its lakehouse hold: it must not grow with publishes."""
+"""The resource usage of a cluster's processes, metastore and lakehouse, for leak tests."""
 
 from __future__ import annotations
 
@@ -17,15 +17,15 @@ from accel_dask.model.ids import DatasetId, TenantId
 from accel_dask.model.member import Worker
 from accel_dask.model.serving.executor import Executor, ExecutorPlan
 
-_FEW: Final = 4
-"""Files and threads come and go with calls that are under way."""
+_TOLERANCE: Final = 4
+"""The tolerance for file descriptors and threads, which vary with calls in progress."""
 _MIB_PER_PUBLISH: Final = 0.2
 _SPARE_MIB: Final = 20.0
 
 
 @dataclass(frozen=True)
 class Footprint:
-    """Of one moment at which nothing is under way."""
+    """The resource usage at a moment when the cluster is idle."""
 
     publishes: int
     files: dict[str, int]
@@ -37,28 +37,30 @@ class Footprint:
     tags: int
 
     def more_than(self, before: Footprint, spare_mib: float | None = None) -> dict[str, Any]:
-        """What has grown, from what to what. A process may have `spare_mib` more; by default as
-        much as it needs to warm up."""
+        """Return the old and new value of each resource that has grown since `before`.
+
+        A process may grow by `spare_mib`, which defaults to an allowance for warm-up.
+        """
         if spare_mib is None:
             spare_mib = _SPARE_MIB + (self.publishes - before.publishes) * _MIB_PER_PUBLISH
-        most = {"files": _FEW, "threads": _FEW, "resident_mib": spare_mib}
+        tolerances = {"files": _TOLERANCE, "threads": _TOLERANCE, "resident_mib": spare_mib}
         grown: dict[str, Any] = {}
-        for what, allowed in most.items():
-            then, now = getattr(before, what), getattr(self, what)
+        for resource, allowed in tolerances.items():
+            then, now = getattr(before, resource), getattr(self, resource)
             for name in then.keys() & now.keys():
                 if now[name] > then[name] + allowed:
-                    grown[f"{what} of {name}"] = (then[name], now[name])
-        for what in ("processes", "shard_files", "keys", "tags"):
-            then, now = getattr(before, what), getattr(self, what)
+                    grown[f"{resource} of {name}"] = (then[name], now[name])
+        for resource in ("processes", "shard_files", "keys", "tags"):
+            then, now = getattr(before, resource), getattr(self, resource)
             if now > then:
-                grown[what] = (then, now)
+                grown[resource] = (then, now)
         return grown
 
 
 def publish_many(
     cluster: LocalAccelCluster, lakehouse: Lakehouse, table: str, count: int
 ) -> tuple[Footprint, Footprint]:
-    """Publish `count` snapshots in a row, ask for each; what is held after ten and after all."""
+    """Publish and query `count` snapshots, and return the footprints after ten and after all."""
     lakehouse.write(table, 0)
     token = cluster.create_tenant(table)
     cluster.create_dataset(lakehouse.dataset(table, table))
@@ -83,15 +85,15 @@ def footprint_of(cluster: LocalAccelCluster, publishes: int, tags: int = 0) -> F
     files, threads, resident = {}, {}, {}
     processes = 0
     for name, pid in cluster.pids().items():
-        for process in _family(psutil.Process(pid)):
+        for process in _process_tree(psutil.Process(pid)):
             with suppress(psutil.NoSuchProcess, FileNotFoundError):
                 processes += 1
                 is_dask_worker = "--multiprocessing-fork" in process.cmdline()
                 if process.pid == pid or is_dask_worker:
-                    who = f"Dask's {name}" if is_dask_worker else name
-                    files[who] = process.num_fds()
-                    threads[who] = process.num_threads()
-                    resident[who] = process.memory_info().rss / 2**20
+                    label = f"Dask's {name}" if is_dask_worker else name
+                    files[label] = process.num_fds()
+                    threads[label] = process.num_threads()
+                    resident[label] = process.memory_info().rss / 2**20
     return Footprint(
         publishes=publishes,
         files=files,
@@ -104,7 +106,7 @@ def footprint_of(cluster: LocalAccelCluster, publishes: int, tags: int = 0) -> F
     )
 
 
-def _family(process: psutil.Process) -> list[psutil.Process]:
+def _process_tree(process: psutil.Process) -> list[psutil.Process]:
     return [process, *process.children(recursive=True)]
 
 

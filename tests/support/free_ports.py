@@ -1,4 +1,4 @@
-"""Ports at which nobody listens."""
+"""Allocation of unused TCP ports."""
 
 from __future__ import annotations
 

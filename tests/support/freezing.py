@@ -1,4 +1,4 @@
-"""Processes that are stopped, with SIGSTOP, for as long as a test wants."""
+"""Helpers that suspend processes with SIGSTOP and resume them."""
 
 from __future__ import annotations
 
@@ -15,10 +15,10 @@ STOPS_WITHIN_SECONDS = 20.0
 
 
 def freeze(pid: int) -> None:
-    """Stop a process, and return when each of its threads has stopped.
+    """Suspend a process and wait until all of its threads have stopped.
 
-    kill(2) comes back before they have: a thread that runs, or is woken meanwhile, stops on its
-    way back from the kernel, and until then may still answer what it is asked.
+    kill(2) returns earlier than that. A running or newly woken thread stops only when it returns
+    from the kernel, and until then it can still respond to requests.
     """
     os.kill(pid, signal.SIGSTOP)
     deadline = time.monotonic() + STOPS_WITHIN_SECONDS
@@ -28,21 +28,21 @@ def freeze(pid: int) -> None:
 
 
 def thaw(pid: int) -> None:
-    """Let a process go on; one that ended meanwhile is left alone."""
+    """Resume a process, unless it has exited."""
     with suppress(ProcessLookupError):
         os.kill(pid, signal.SIGCONT)
 
 
 @contextmanager
 def frozen(*roots: int) -> Iterator[None]:
-    """These processes and those that they have begun stand still in the body."""
+    """Suspend the given processes and their descendants for the duration of the block."""
     pids: list[int] = []
     try:
         for root in roots:
-            freeze(root)  # first: what stands still begins no others
+            freeze(root)  # Stop the parent first, so that it starts no new children.
             pids.append(root)
             for child in psutil.Process(root).children(recursive=True):
-                with suppress(ProcessLookupError):  # it has ended
+                with suppress(ProcessLookupError):  # The child has exited.
                     freeze(child.pid)
                     pids.append(child.pid)
         yield
@@ -52,9 +52,9 @@ def frozen(*roots: int) -> Iterator[None]:
 
 
 def _states(pid: int) -> list[str]:
-    """The state of each thread, as the letter that proc(5) tells."""
+    """Return the state letter of each thread, as defined in proc(5)."""
     found = []
     for stat in Path(f"/proc/{pid}/task").glob("*/stat"):
-        with suppress(FileNotFoundError, ProcessLookupError):  # that thread has ended
+        with suppress(FileNotFoundError, ProcessLookupError):  # The thread has exited.
             found.append(stat.read_text().rpartition(")")[2].split()[0])
     return found

@@ -1,4 +1,4 @@
-"""Holds what is worked out incrementally against the same worked out from scratch."""
+"""Checks that incrementally maintained state equals the same state computed from scratch."""
 
 from __future__ import annotations
 
@@ -13,12 +13,12 @@ from flightsql_gateway.routing.last_known import LastKnown
 
 
 def listed(view: ClusterView) -> ClusterView:
-    """The records of `view`, without its indexes and whatever was derived from it."""
+    """Return a view with the same records but no indexes or other derived state."""
     return ClusterView(view.revision, {entry.record.path: entry for entry in view.under(())})
 
 
 class Followers:
-    """All that follows a cluster from view to view."""
+    """All components that update their state incrementally from one cluster view to the next."""
 
     def __init__(self) -> None:
         self.reconciler = Reconciler()
@@ -28,12 +28,12 @@ class Followers:
         self._last_known = LastKnown(lambda: 0.0)
 
     def commits(self, round_: Round) -> tuple[Commit, ...]:
-        if round_.settings != self._settings:  # tests change them, masters do not
+        if round_.settings != self._settings:  # Only tests change settings at run time.
             self._settings, self.reconciler = round_.settings, Reconciler()
         return self.reconciler.commits(round_)
 
     def checked_commits(self, round_: Round) -> tuple[Commit, ...]:
-        """The round's commits, after commits, loads and routes were compared."""
+        """Return the round's commits after checking commits, loads and routes from scratch."""
         view, scratch = round_.view, listed(round_.view)
         commits = self.commits(round_)
         expected = reconcile(round_.on(scratch))

@@ -1,4 +1,4 @@
-"""A gateway's own actions, asked as its client asks them."""
+"""A client for the gateway's custom Flight actions."""
 
 from __future__ import annotations
 
@@ -13,13 +13,13 @@ class GatewayActions(FlightTransport):
         super().__init__(url, user, token, trusted_certificates())
 
     def receipts(self, last: int) -> list[dict[str, Any]]:
-        """The newest receipts of the user's tenant, newest first."""
+        """Return the latest receipts of the user's tenant, newest first."""
         return self.action("accel.receipts", {"last": last})
 
     def receipt(self, query_id: str | None = None) -> dict[str, Any] | None:
-        """The receipt of one query, or of the user's newest; None: it is not known."""
-        asked = {"query_id": query_id} if query_id else {"last": 1, "mine": True}
-        found = self.action("accel.receipts", asked)
+        """Return the receipt of a query (by default the user's latest), or None if it is unknown."""
+        request = {"query_id": query_id} if query_id else {"last": 1, "mine": True}
+        found = self.action("accel.receipts", request)
         return found[0] if found else None
 
     def explain(self, sql: str) -> str:

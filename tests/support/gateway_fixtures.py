@@ -1,4 +1,4 @@
-"""Fixtures: one gateway with two tenants."""
+"""Fixtures that provide one gateway with two tenants."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from accel_dask.client import Session, connect
 
 @pytest.fixture
 def world() -> Iterator[World]:
-    """A gateway with tenants `acme` (flights in two shards, carriers) and `rival` (secrets)."""
+    """Start a gateway with tenants `acme` (flights in two shards, carriers) and `rival` (secrets)."""
     world = World()
     world.tenant("acme")
     world.tenant("rival")
@@ -30,6 +30,6 @@ def world() -> Iterator[World]:
 
 @pytest.fixture
 def session(world: World) -> Iterator[Session]:
-    """A session of `acme` with the test's world, whichever that is."""
+    """Connect as `acme` to the `world` fixture, which a test module may override."""
     with connect(world.url, user="acme", token="secret-of-acme") as made:
         yield made

@@ -1,6 +1,6 @@
-"""A gateway in this process, over an in-memory store and executors that are DuckDB on a port.
+"""An in-process gateway with an in-memory metastore and fake executors backed by DuckDB.
 
-The executors check tickets as real ones do, and can be made to misbehave.
+The fake executors verify tickets like real executors and support fault injection.
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ from flightsql_gateway.app import GatewayApp
 
 @dataclass
 class FakeAnswer:
-    """What a `FakeExecutor` sends, batch by batch."""
+    """The result that a `FakeExecutor` streams."""
 
     schema: pa.Schema
     batches: list[pa.RecordBatch]
@@ -74,7 +74,7 @@ class FakeAnswer:
 
 
 class FakeExecutor:
-    """One generation: tables per shard in one DuckDB."""
+    """One executor generation, with a table per shard in one DuckDB."""
 
     def __init__(self, tenant: str, key: bytes, shards: dict[ShardId, pa.Table]) -> None:
         self.tenant = tenant
@@ -82,11 +82,11 @@ class FakeExecutor:
         self.attached: frozenset[Attachment] = frozenset()
         self.tickets: list[Ticket] = []
         self.is_gone: dict[str, Callable[[], bool]] = {}
-        """Of each query: whether its gateway has given it up."""
+        """A function per query ID that returns whether the gateway has abandoned the query."""
         self.before: Callable[[Ticket], None] = lambda ticket: None
-        """Runs before each answer; may raise or block."""
+        """A hook that runs before each query. It may raise or block."""
         self.between: Callable[[int], None] = lambda index: None
-        """Runs before each batch."""
+        """A hook that runs before each batch."""
         self.has_left = False
         self.database = duckdb.connect()
         for shard, rows in shards.items():
@@ -132,17 +132,17 @@ class FakeExecutor:
         return FakeAnswer(schema, batches, self.between), lambda: None
 
     def break_off(self) -> NoReturn:
-        """End all connections, as a process that is killed at its work."""
+        """Close all connections, as if the process were killed during a query."""
         self.ticket_server.end_all()
-        raise ExecutorUnavailable("nobody is there to read this")
+        raise ExecutorUnavailable("The connection is closed, so this error is never read.")
 
     def leave(self) -> None:
-        """End as a process does: nobody listens, and what was open is closed. Once is enough."""
+        """Simulate process exit by closing the listener and all connections. This is idempotent."""
         if self.has_left:
             return
         self.has_left = True
         self.ticket_server.close()
-        # A test may still hold up an answer.
+        # A test may still be blocking a query.
         threading.Thread(target=self._end, daemon=True).start()
 
     def _end(self) -> None:
@@ -152,7 +152,7 @@ class FakeExecutor:
 
 @dataclass
 class World:
-    """Store, executors and one gateway."""
+    """A metastore, executors and one gateway."""
 
     store: MemoryStore = field(default_factory=MemoryStore)
     settings: GatewaySettings = field(default_factory=lambda: GatewaySettings(port=0))
@@ -186,7 +186,7 @@ class World:
         self.store.close()
 
     def tenant(self, name: str, quota: Quota | None = None) -> str:
-        """A tenant with a user of the same name; its token."""
+        """Create a tenant and a user of the same name, and return the user's token."""
         put_record(self.store, Tenant(tenant=TenantId(name), quota=quota or Quota()))
         token = f"secret-of-{name}"
         put_record(self.store, User.with_token(name, TenantId(name), token))
@@ -197,7 +197,7 @@ class World:
         put_record(self.store, Dataset(tenant=TenantId(tenant), name=name, source=source))
 
     def fail(self, tenant: str, name: str, reason: str) -> None:
-        """The first publish of a declared dataset fails."""
+        """Record that the first publish of a declared dataset has failed."""
         epoch = _epoch(tenant, name, 1, [_shard_id(tenant, name, 1, 0)], [flights()])
         story = (EpochEvent(at_ns=0, state=EpochState.FAILED, because=reason),)
         put_record(self.store, replace(epoch, state=EpochState.FAILED, shards=(), story=story))
@@ -212,9 +212,10 @@ class World:
         generation: int = 1,
         retyped: tuple[Column, ...] = (),
     ) -> FakeExecutor:
-        """Start an executor with these epochs (number and shards) and route to it.
+        """Start an executor and route to it.
 
-        `retyped` replaces columns of all tables, for types that Arrow does not have.
+        `epochs` maps each dataset name to its epoch number and shards. `retyped` replaces columns
+        in all tables, for types that Arrow does not have.
         """
         by_name = {column.name: column for column in retyped}
         attachments: list[Attachment] = []
@@ -286,7 +287,7 @@ class World:
         delete_record(self.store, ("executor", worker, tenant, f"{generation:020d}"))
 
     def wait_applied(self, seconds: float = 10.0) -> None:
-        """Wait until the gateway, if it runs, routes by what is in the store now."""
+        """Wait until the gateway, if it is running, has applied the current metastore revision."""
         if not self.url:
             return
         revision = self.store.read().revision
@@ -340,7 +341,7 @@ def _placement(epoch: Epoch, worker: str) -> Placement:
 
 
 def flights(version: int = 1, rows: int = 100) -> pa.Table:
-    """A table whose every row names its version."""
+    """Return a table in which every row contains `version`."""
     return pa.table(
         {
             "id": pa.array(range(rows), pa.int64()),

@@ -1,8 +1,8 @@
-"""Times at which a machine did not even run a real-time thread that was due.
+"""Detection of machine stalls: periods in which even a runnable real-time thread was not run.
 
-No weight or priority within the machine helps then: its hypervisor has given the core to others, or
-its kernel was busy. `python held_up.py CORE` is the probe of one core; it tells what it has seen,
-a line of JSON, when its input ends.
+A stall means that the hypervisor gave the core to another guest or that the kernel was busy, so no
+weight or priority inside the machine can prevent it. Run as a script with a core number, this
+module probes that core and prints the stalls as JSON when its standard input closes.
 """
 
 from __future__ import annotations
@@ -16,19 +16,19 @@ import threading
 import time
 from typing import Final
 
-LEAST_SECONDS: Final = 0.003
-"""Shorter ones are not told."""
+MIN_STALL_SECONDS: Final = 0.003
+"""Shorter delays are not reported."""
 _PAUSE_SECONDS: Final = 0.002
 
-Time = tuple[float, float]
-"""Start and end, monotonic seconds."""
+Stall = tuple[float, float]
+"""The start and end of a stall in monotonic seconds."""
 
 
 class HeldUp:
-    """Probes on all cores while it is open; `times` when it is closed."""
+    """A context manager that probes all cores and stores the stalls in `times` on exit."""
 
     def __init__(self) -> None:
-        self.times: tuple[Time, ...] = ()
+        self.times: tuple[Stall, ...] = ()
         self._probes = [
             subprocess.Popen(
                 [sys.executable, __file__, str(core)],
@@ -43,27 +43,27 @@ class HeldUp:
         return self
 
     def __exit__(self, *_: object) -> None:
-        told = [probe.communicate(timeout=20)[0] for probe in self._probes]
-        found = [(start, end) for text in told for start, end in json.loads(text)]
+        outputs = [probe.communicate(timeout=20)[0] for probe in self._probes]
+        found = [(start, end) for text in outputs for start, end in json.loads(text)]
         self.times = tuple(sorted(found))
 
-    def between(self, start: float, end: float) -> tuple[Time, ...]:
-        """Those that touch the time from `start` to `end`."""
+    def between(self, start: float, end: float) -> tuple[Stall, ...]:
+        """Return the stalls that overlap the interval from `start` to `end`."""
         return tuple(one for one in self.times if one[0] < end and start < one[1])
 
 
 def _watch(core: int) -> None:
     os.sched_setaffinity(0, {core})
-    with contextlib.suppress(OSError):  # without the right to it, it also sees others' work
+    with contextlib.suppress(OSError):  # Without this privilege, other load also counts as a stall.
         os.sched_setscheduler(0, os.SCHED_FIFO, os.sched_param(50))
-    found: list[Time] = []
+    found: list[Stall] = []
     reader = threading.Thread(target=sys.stdin.read, daemon=True)
     reader.start()
     while reader.is_alive():
         due = time.monotonic() + _PAUSE_SECONDS
         time.sleep(_PAUSE_SECONDS)
         now = time.monotonic()
-        if now - due >= LEAST_SECONDS:
+        if now - due >= MIN_STALL_SECONDS:
             found.append((due, now))
     sys.stdout.write(json.dumps(found))
 

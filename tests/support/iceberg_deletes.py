@@ -37,7 +37,7 @@ class _DeleteManifestWriter(ManifestWriterV2):
 
 
 def add_position_deletes(table: Table, is_gone: Callable[[int], bool]) -> None:
-    """One delete file per partition: the rows whose position `is_gone`."""
+    """Add one position delete file per partition, for the positions that `is_gone` selects."""
     table.refresh()
     groups: dict[tuple[int, str], list[Any]] = {}
     for task in table.scan().plan_files():
@@ -79,8 +79,10 @@ def add_equality_deletes(
     *,
     has_statistics: bool = False,
 ) -> None:
-    """Delete all older rows of the partition that are equal to one of `rows` in its columns, which
-    are named as in the table's newest schema."""
+    """Add an equality delete for the partition's older rows that match any of `rows`.
+
+    The columns of `rows` must have the names of the table's latest schema.
+    """
     table.refresh()
     schema = table.schema().select(*rows.column_names)
     columns = {field.name: field for field in schema.as_arrow()}
@@ -100,7 +102,7 @@ def add_equality_deletes(
 
 
 def _statistics(table: Table, rows: pa.Table) -> dict[str, dict[int, Any]]:
-    """As Iceberg's Java library notes them."""
+    """Return column statistics as Iceberg's Java library records them."""
     found: dict[str, dict[int, Any]] = {"null_value_counts": {}}
     found |= {"lower_bounds": {}, "upper_bounds": {}}
     for name in rows.column_names:

@@ -1,4 +1,4 @@
-"""Iceberg tables in a directory, and their rows as we load them."""
+"""Iceberg tables in a local directory, and helpers that load them into shard files."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from accel_dask.worker_plugin.loader.main import load_shard
 
 
 class Lake:
-    """A catalog in a directory, and what a test does with it."""
+    """An Iceberg catalog in a local directory."""
 
     def __init__(self, path: Path) -> None:
         self.path = path
@@ -47,12 +47,12 @@ class Lake:
             source.close()
 
     def load(self, planned: SourceSnapshot, **changes: Any) -> pa.Table:
-        """All rows of `planned`, through real shard files."""
+        """Load `planned` into real shard files and return all rows."""
         return load_snapshot(self.dataset(**changes), planned, self.path)
 
 
 def load_snapshot(dataset: Dataset, planned: SourceSnapshot, directory: Path) -> pa.Table:
-    """All rows of `planned`, through real shard files in `directory`; cold reads give the same."""
+    """Load `planned` into shard files, check that cold reads agree, and return all rows."""
     tasks = cut_shards(dataset, planned)
     for task in tasks:
         order = load_order(dataset, task, directory)
@@ -70,7 +70,7 @@ def load_snapshot(dataset: Dataset, planned: SourceSnapshot, directory: Path) ->
 
 
 def rows_of(table: pa.Table) -> list[tuple[Any, ...]]:
-    """Rows as plain values in a fixed order, NaN as None (which is what we hold for it)."""
+    """Return the rows as sorted Python values, with NaN as None because the loader stores NULL."""
 
     def plain(value: Any) -> Any:
         if isinstance(value, float) and math.isnan(value):

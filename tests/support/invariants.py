@@ -1,4 +1,4 @@
-"""What must hold of the cluster's records at every revision, whatever happens to it."""
+"""Invariants that the cluster's records must satisfy at every revision."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def check_invariants(view: ClusterView) -> None:
 
 
 def dataset_contradictions(view: ClusterView, under: tuple[str, ...] = ()) -> Iterable[str]:
-    """Among the records of the dataset `under`; by default of all."""
+    """Yield the contradictions among the records of the dataset `under`, or of all datasets."""
     for serving in view.records(Serving, *under):
         epoch = view.epoch(serving.dataset_id, serving.epoch)
         if epoch is None:
@@ -66,12 +66,14 @@ def _epoch_contradictions(view: ClusterView, epoch: Epoch) -> Iterable[str]:
     if {shard for shard, _ in placement.hosts} != {shard.shard_id for shard in epoch.shards}:
         yield f"{epoch} and its placement name different shards"
     if epoch.cold is ColdPolicy.REFUSE and placement.cold_shards:
-        yield f"{epoch} leaves shards cold that its dataset wants in memory"
+        yield f"{epoch} has cold shards although its cold policy is REFUSE"
 
 
 def broken_promises(view: ClusterView) -> tuple[str, ...]:
-    """Sentences on the hosts that have promised more than they offer; none while the invariant
-    holds. A host that comes back smaller breaks it, and nobody else."""
+    """Describe each host whose reservations exceed its capacity.
+
+    The only legitimate cause is a host that restarts with less capacity.
+    """
     broken = []
     for worker, sums in sorted(promises(view).items()):
         host = view.workers[worker].record

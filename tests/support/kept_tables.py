@@ -1,5 +1,7 @@
-"""Tables that programs of others wrote, kept in archives, with what these programs read in each
-snapshot. Writers run in environments of their own: this module needs Python alone."""
+"""Archived tables from third-party writers, with the rows that each writer reads per snapshot.
+
+The writers run in separate environments, so this module uses only the standard library.
+"""
 
 from __future__ import annotations
 
@@ -19,15 +21,15 @@ _ANSWERS: Final = "answers.json"
 
 @dataclass(frozen=True, slots=True)
 class Answer:
-    """What a table's writer reads in it."""
+    """The rows that a table's writer reads from one snapshot."""
 
     table: str
-    """Its location."""
+    """The table's location."""
     snapshot: str
-    """Its id; empty: the newest."""
+    """The snapshot ID, or an empty string for the latest snapshot."""
     columns: Sequence[str]
     rows: Sequence[Sequence[str | None]]
-    """Each value as `as_text` has it, sorted."""
+    """The sorted rows, with each value converted by `as_text`."""
     ref: str = ""
     """The branch or tag that was read."""
 
@@ -35,17 +37,17 @@ class Answer:
 def answer(
     table: str, snapshot: object, columns: Sequence[str], rows: Iterable[Any], ref: str = ""
 ) -> Answer:
-    """`rows` of plain Python values."""
-    texts = ([as_text(value) for value in row] for row in rows)
-    return Answer(table, str(snapshot), list(columns), sorted(texts, key=repr), ref)
+    """Return the expected result for `rows` of plain Python values."""
+    strings = ([as_text(value) for value in row] for row in rows)
+    return Answer(table, str(snapshot), list(columns), sorted(strings, key=repr), ref)
 
 
 def as_text(value: Any) -> str | None:
-    """The same text for values that are equal, whichever driver gives them."""
+    """Return a canonical string for a value, independent of the driver that produced it."""
     match value:
         case None:
             return None
-        case float():  # NaN is NULL with us
+        case float():  # The loader stores NaN as NULL.
             return None if math.isnan(value) else repr(value)
         case bytes() | bytearray():
             return value.hex()
@@ -58,11 +60,11 @@ def as_text(value: Any) -> str | None:
 
 
 def keep(name: str, objects: Mapping[str, bytes], answers: Iterable[Answer]) -> None:
-    """Write the archive `name`. `objects`: files by `bucket/key`."""
-    told = json.dumps([asdict(one) for one in answers], indent=0).encode()
+    """Write the archive `name`. `objects` maps `bucket/key` to file contents."""
+    encoded = json.dumps([asdict(one) for one in answers], indent=0).encode()
     with tarfile.open(DIRECTORY / f"{name}.tar.xz", "w:xz") as archive:
         for key, content in [
-            (_ANSWERS, told),
+            (_ANSWERS, encoded),
             *sorted(objects.items()),
         ]:
             entry = tarfile.TarInfo(key)
@@ -71,7 +73,7 @@ def keep(name: str, objects: Mapping[str, bytes], answers: Iterable[Answer]) -> 
 
 
 def kept(name: str) -> tuple[dict[str, bytes], list[Answer]]:
-    """The objects by `bucket/key`, and the answers."""
+    """Read an archive and return its objects by `bucket/key` and its expected results."""
     contents = dict(_contents(DIRECTORY / f"{name}.tar.xz"))
     answers = json.loads(contents.pop(_ANSWERS))
     return contents, [Answer(**one) for one in answers]

@@ -1,4 +1,4 @@
-"""What a loader is told in tests, with budgets that are large enough."""
+"""Load orders for tests, with generous budgets."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from accel_dask.model.tenant import MIB
 
 
 def load_order(dataset: Dataset, task: LoadTask, directory: Path) -> LoadOrder:
-    """Build the shard file of `task` in `directory`/shards."""
+    """Return an order to build the shard file of `task` in `directory`/shards."""
     return LoadOrder(
         tenant=dataset.tenant,
         dataset=dataset.name,

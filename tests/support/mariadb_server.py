@@ -1,4 +1,4 @@
-"""MariaDB (Debian `mariadb-server-core`): the MySQL wire, with texts compared without case."""
+"""A MariaDB server (Debian package `mariadb-server-core`) with a case-insensitive collation."""
 
 from __future__ import annotations
 
@@ -20,10 +20,11 @@ class MariaDbServer:
     dialect = "mariadb"
 
     def __init__(self, *options: str) -> None:
-        """
+        """Start the server.
+
         Raises:
-            NotInstalled: it is not.
-            EngineUnavailable: it does not start.
+            NotInstalled: If MariaDB is not installed.
+            EngineUnavailable: If the server does not start.
         """
         server = program("mariadbd", how=_HOW)
         install = program("mariadb-install-db", how=_HOW)
@@ -50,7 +51,8 @@ class MariaDbServer:
             f"--port={process.port}",
             f"--socket={process.directory}/socket",
             "--skip-name-resolve",
-            # Not ours: what we need must be asked for, not be there by luck.
+            # The collation differs from the one that queries need, so they must request theirs
+            # explicitly.
             "--character-set-server=utf8mb4",
             "--collation-server=utf8mb4_general_ci",
             "--innodb-buffer-pool-size=32M",

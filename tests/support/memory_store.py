@@ -1,6 +1,6 @@
-"""A state store in this process's memory: the twin of etcd for tests and simulations.
+"""An in-memory metastore with etcd's semantics, for tests and simulations.
 
-One object is shared by everything that would be a client of one etcd cluster.
+All components that would be clients of one etcd cluster share one instance.
 """
 
 from __future__ import annotations
@@ -43,8 +43,11 @@ _MAX_BATCH_REVISIONS: Final = 1000
 
 
 class MemoryStore:
-    """Implements `StateStore`. With a `clock` of the test's own, leases move only when
-    `check_leases` is called; without, a thread looks after them."""
+    """An in-memory `StateStore`.
+
+    With a custom `clock`, leases are renewed and expire only when `check_leases` is called.
+    Otherwise a background thread calls it.
+    """
 
     def __init__(self, clock: Callable[[], float] | None = None) -> None:
         self._clock = clock or time.monotonic
@@ -56,7 +59,7 @@ class MemoryStore:
         self._history: list[tuple[int, tuple[Event, ...]]] = []
         self._leases: dict[int, MemoryLease] = {}
         self._lease_ids = itertools.count(1)
-        self._keeper: threading.Thread | None = None
+        self._lease_thread: threading.Thread | None = None
         self._closed = False
 
     def read(self, prefix: str = "", *, keys_only: bool = False) -> Listing:
@@ -103,11 +106,11 @@ class MemoryStore:
             self._check_open()
             lease = MemoryLease(self, next(self._lease_ids), ttl_seconds, may_renew, on_lost)
             self._leases[lease.lease_id] = lease
-            if self._own_clock and self._keeper is None:
-                self._keeper = threading.Thread(
-                    target=self._keep_leases, name="memory-store-leases", daemon=True
+            if self._own_clock and self._lease_thread is None:
+                self._lease_thread = threading.Thread(
+                    target=self._run_lease_thread, name="memory-store-leases", daemon=True
                 )
-                self._keeper.start()
+                self._lease_thread.start()
             self._changed.notify_all()
             return lease
 
@@ -122,8 +125,8 @@ class MemoryStore:
             if revision > self._revision:
                 raise StoreError(f"revision {revision} is in the future of {self._revision}")
             self._compacted = max(self._compacted, revision)
-            kept = bisect.bisect_left(self._history, self._compacted, key=_revision_of)
-            del self._history[:kept]
+            first_retained = bisect.bisect_left(self._history, self._compacted, key=_revision_of)
+            del self._history[:first_retained]
             self._changed.notify_all()
 
     def close(self) -> None:
@@ -134,9 +137,9 @@ class MemoryStore:
         with self._changed:
             self._closed = True
             self._changed.notify_all()
-            keeper = self._keeper
-        if keeper is not None and keeper is not threading.current_thread():
-            keeper.join(5)
+            thread = self._lease_thread
+        if thread is not None and thread is not threading.current_thread():
+            thread.join(5)
 
     def __enter__(self) -> Self:
         return self
@@ -145,7 +148,7 @@ class MemoryStore:
         self.close()
 
     def check_leases(self) -> None:
-        """Renew the leases that are due and may be renewed, end those that have expired."""
+        """Renew the leases that are due and allowed to renew, and end the expired leases."""
         now = self._clock()
         with self._changed:
             leases = tuple(self._leases.values())
@@ -165,7 +168,7 @@ class MemoryStore:
             self._apply(tuple(DeleteOp(key) for key in keys))
 
     def events_from(self, watch: MemoryWatch, timeout: float) -> WatchBatch | None:
-        """The next batch of `watch`, waiting up to `timeout` seconds for one."""
+        """Return the next batch of `watch`, or None if none arrives within `timeout` seconds."""
         deadline = time.monotonic() + timeout
         with self._changed:
             while True:
@@ -193,8 +196,8 @@ class MemoryStore:
         first = bisect.bisect_left(self._history, watch.from_revision, key=_revision_of)
         events: list[Event] = []
         revisions = 0
-        for revision, of_revision in itertools.islice(self._history, first, None):
-            found = [event for event in of_revision if _key(event).startswith(watch.prefix)]
+        for revision, revision_events in itertools.islice(self._history, first, None):
+            found = [event for event in revision_events if _key(event).startswith(watch.prefix)]
             watch.from_revision = revision + 1
             if found:
                 events += found
@@ -250,7 +253,7 @@ class MemoryStore:
         if self._closed:
             raise StoreUnavailable("this store is closed")
 
-    def _keep_leases(self) -> None:
+    def _run_lease_thread(self) -> None:
         while True:
             with self._changed:
                 if self._closed:
@@ -264,7 +267,7 @@ class MemoryStore:
 
 @dataclass(eq=False)
 class MemoryWatch:
-    """Implements `Watch`."""
+    """An in-memory `Watch`."""
 
     store: MemoryStore
     prefix: str
@@ -283,7 +286,7 @@ class MemoryWatch:
 
 
 class MemoryLease:
-    """Implements `Lease`."""
+    """An in-memory `Lease`."""
 
     def __init__(
         self,
@@ -326,7 +329,7 @@ class MemoryLease:
         self.expires_at = now + self._ttl
 
     def wants_renewal(self) -> bool:
-        """Whether the watchdog lets the lease live; asked again soon if not."""
+        """Return whether the health check allows a renewal. If not, schedule an early retry."""
         if is_renewal_allowed(self._may_renew):
             return True
         self.renew_at = self._store.now() + self._ttl / 10

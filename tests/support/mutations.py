@@ -1,4 +1,4 @@
-"""Damaged copies of valid messages, the same ones for the same seed."""
+"""Deterministic, seeded mutations of valid messages, for fuzzing."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ _EDGES = (b"\0", b"\xff", b"\x7f", b"\x80", b"\xfb", b"\xfe", b"\0" * 4, b"\xff"
 
 
 def mutated(message: bytes, rng: random.Random, others: Sequence[bytes] = ()) -> bytes:
-    """`message` after one to three changes, which may bring in a piece of one of `others`."""
+    """Return `message` after one to three mutations, which may splice in part of `others`."""
     data = bytearray(message)
     for _ in range(rng.randint(1, 3)):
         at = rng.randrange(len(data) or 1)
@@ -35,7 +35,7 @@ def mutated(message: bytes, rng: random.Random, others: Sequence[bytes] = ()) ->
 
 
 def mutations(messages: Sequence[bytes], count: int, seed: int = 0) -> Iterator[tuple[int, bytes]]:
-    """`count` damaged messages, each with the index of the valid one that it comes from."""
+    """Yield `count` mutated messages, each with the index of its original."""
     rng = random.Random(seed)
     for number in range(count):
         index = number % len(messages)

@@ -1,4 +1,4 @@
-"""A client of MySQL's protocol that sends whatever it is given, and damaged messages for it."""
+"""A low-level client of MySQL's protocol that can send arbitrary and corrupted messages."""
 
 from __future__ import annotations
 
@@ -36,13 +36,13 @@ def framed(payload: bytes, sequence: int = 0) -> bytes:
 
 
 class RawClient:
-    """Has read the greeting. A gateway that hangs makes it raise TimeoutError."""
+    """A connection that has read the greeting. Reads raise TimeoutError if the gateway hangs."""
 
     def __init__(self, port: int) -> None:
         self.socket = socket.create_connection(("127.0.0.1", port), timeout=60)
         self._file = self.socket.makefile("rb")
-        behind_version = self.read().partition(b"\0")[2]
-        self._challenge = behind_version[4:12] + behind_version[31:43]
+        after_version = self.read().partition(b"\0")[2]
+        self._challenge = after_version[4:12] + after_version[31:43]
 
     def __enter__(self) -> RawClient:
         return self
@@ -52,7 +52,7 @@ class RawClient:
         self.socket.close()
 
     def read(self) -> bytes:
-        """The next packet; empty: the gateway has hung up."""
+        """Return the next packet, or empty bytes if the gateway has closed the connection."""
         with suppress(ConnectionError):
             return self._file.read(int.from_bytes(self._file.read(4)[:3], "little"))
         return b""
@@ -69,14 +69,14 @@ class RawClient:
         assert self.read()[:1] == b"\0"
 
     def ask(self, *commands: bytes) -> bytes:
-        """All that is answered to them, which may be nothing."""
+        """Send commands and return their concatenated responses, which may be empty."""
         self.socket.sendall(b"".join(map(framed, (*commands, _END))))
-        answer = b""
+        response = b""
         while (packet := self.read()) != b"\x11end of the answer":
             assert packet, commands
-            answer += packet
+            response += packet
         self.read()
-        return answer
+        return response
 
     def last_words(self, data: bytes) -> bytes:
         self.socket.sendall(data)
@@ -86,12 +86,14 @@ class RawClient:
 
 
 def send_mutations(port: int, token: str, count: int, hidden: bytes, seed: int = 0) -> None:
-    """As `acme`, who has `flights`: `count` damaged commands, and some logins and frames. The
-    gateway understands or refuses each, and never says `hidden`."""
+    """Send `count` corrupted commands, and some corrupted logins and frames, as tenant `acme`.
 
-    def check(answer: bytes, message: bytes) -> None:
-        assert hidden not in answer, message
-        assert b"INVARIANT_VIOLATED" not in answer, message
+    The gateway must accept or reject each one, and no response may contain `hidden`.
+    """
+
+    def check(response: bytes, message: bytes) -> None:
+        assert hidden not in response, message
+        assert b"INVARIANT_VIOLATED" not in response, message
 
     with RawClient(port) as client:
         client.log_in(token)

@@ -1,4 +1,4 @@
-"""A real S3 server with an Iceberg REST catalog, and what tests put into it."""
+"""A real S3 server with an Iceberg REST catalog, and helpers that write objects to it."""
 
 from __future__ import annotations
 
@@ -32,12 +32,12 @@ class ObjectStore(SeaweedServer):
 
     @property
     def catalog(self) -> Mapping[str, str]:
-        """How pyiceberg opens its catalog."""
+        """The properties with which pyiceberg opens the catalog."""
         login = {"credential": self.credential} if self.credential else {}
         return {"uri": self.catalog_uri, "warehouse": self.warehouse} | login
 
     def put(self, key: str, table: pa.Table, **options: Any) -> int:
-        """Write a Parquet file; its size in bytes."""
+        """Write a Parquet file and return its size in bytes."""
         buffer = io.BytesIO()
         pq.write_table(table, buffer, **options)
         self.put_bytes(key, buffer.getvalue())

@@ -1,4 +1,4 @@
-"""The same rows in DuckDB and in real engines, and one question put to both."""
+"""The same tables in DuckDB and in real fallback engines, for differential tests."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ TENANT = TenantId("acme")
 RANDOM_SEED = int(os.environ.get("ACCEL_OLAP_SEED", "7"))
 KINDS = ("sail", "mariadb", "postgresql")
 
-_TEXTS = (
+_STRINGS = (
     "['a', 'A', 'b', 'B', '', 'a ', ' a', 'über', 'Über', 'a''b', 'a\\b', '東京', 'ß', 'a%', 'zz']"
 )
 _FACT = f"""
@@ -56,7 +56,7 @@ CREATE TABLE fact AS SELECT
         THEN (((hash(i * 13) % 2000001)::BIGINT - 1000000) / 100)::DECIMAL(9, 2) END AS m,
     CASE hash(i * 17) % 10 WHEN 0 THEN NULL
         ELSE ((hash(i * 19) % 81)::DOUBLE / 4 - 10) END AS x,
-    {_TEXTS}[1 + (hash(i * 23) % 15)::INTEGER] AS s,
+    {_STRINGS}[1 + (hash(i * 23) % 15)::INTEGER] AS s,
     CASE WHEN hash(i * 27) % 12 > 0 THEN DATE '2019-12-20' + (hash(i * 29) % 900)::INTEGER END AS d,
     CASE WHEN hash(i * 31) % 7 > 0 THEN TIMESTAMP '2020-02-20 00:00:00'
         + to_microseconds((hash(i * 37) % 50000000000000)::BIGINT) END AS ts,
@@ -71,7 +71,7 @@ CREATE TABLE dim AS SELECT i::INTEGER AS k,
 
 
 def duckdb_world() -> duckdb.DuckDBPyConnection:
-    """Our own engine with the tables `fact` and `dim`."""
+    """Return a DuckDB connection with the tables `fact` and `dim`."""
     engine = duckdb.connect()
     engine.execute(_FACT)
     engine.execute(_DIM)
@@ -90,10 +90,10 @@ def rows_of(engine: duckdb.DuckDBPyConnection, table: str) -> pa.Table:
 def compile_sql(
     sql: str, tables: dict[str, Table], parameters: tuple[Node, ...] = ()
 ) -> PortableQuery:
-    """The portable query of `sql` over `tables`, by name.
+    """Compile `sql` to a portable query. `tables` maps names to tables.
 
     Raises:
-        NotPortable: it is not in the subset.
+        NotPortable: If the query is outside the portable subset.
     """
     context = PlanContext(tenant=TENANT, routing=build_routing(ClusterView(0, {})))
     parsed = parse(QueryDraft(sql=sql), context).parsed
@@ -111,7 +111,7 @@ LIMITS = RunLimits(seconds=20.0, max_rows=1_000_000, max_bytes=1 << 28)
 
 @dataclass
 class EngineWorld:
-    """A real server with our tables, and the engine that asks it."""
+    """A real server that has the test tables, and the `OlapEngine` connected to it."""
 
     name: str
     server: Any
@@ -120,7 +120,7 @@ class EngineWorld:
     snapshots: dict[str, str] = field(default_factory=dict)
     renamed: dict[str, tuple[tuple[str, str | None], ...]] = field(default_factory=dict)
     iceberg: dict[str, Any] = field(default_factory=dict)
-    """The Iceberg tables that it reads, as pyiceberg has them."""
+    """The pyiceberg objects of the Iceberg tables that the server reads."""
 
     def sql(self, query: PortableQuery, *, is_pinned: bool = False) -> str:
         targets = {
@@ -160,7 +160,7 @@ class EngineWorld:
         return to_answer(pa.Table.from_batches(batches, schema))
 
     def raw(self, sql: str) -> list[tuple[Any, ...]]:
-        """Rows as the engine itself says, for showing where it differs."""
+        """Run `sql` directly on the server, without translation, to show its native behavior."""
         if isinstance(self.server, MariaDbServer):
             with self.server.connect() as connection, connection.cursor() as cursor:
                 cursor.execute(sql)
@@ -182,7 +182,7 @@ class EngineWorld:
 
 
 def busy_seconds(world: EngineWorld) -> float:
-    """CPU time of the server and its children so far."""
+    """Return the CPU time that the server and its child processes have used."""
     server = psutil.Process(world.server.process.pid)
     total = 0.0
     for process in (server, *server.children(recursive=True)):
@@ -201,10 +201,10 @@ _MARIADB_TYPES = {
 
 
 def start_world(kind: str, tables: dict[str, pa.Table], directory: Path) -> EngineWorld:
-    """A server of `kind` with `tables` in it.
+    """Start a server of `kind` and load `tables` into it.
 
     Raises:
-        NotInstalled: this machine does not have it.
+        NotInstalled: If the server is not installed.
     """
     if kind == "sail":
         return _sail(tables, directory)
@@ -230,7 +230,7 @@ def load_mariadb(server: MariaDbServer, name: str, rows: pa.Table) -> None:
 
 
 def _plain(value: Any) -> Any:
-    """MariaDB has no NaN."""
+    """Replace NaN, which MariaDB does not support, with None."""
     return None if isinstance(value, float) and value != value else value
 
 
@@ -272,12 +272,13 @@ def _sail(tables: dict[str, pa.Table], directory: Path) -> EngineWorld:
 
 
 class Worlds:
-    """The engines of a test run, each started when a test first wants it."""
+    """The fallback engines of a test run, each started on first use."""
 
     def __init__(self, directory: Path) -> None:
         self.duckdb = duckdb_world()
         self.random = make_world(self.duckdb, "r", RANDOM_SEED)
-        # Iceberg has no nanoseconds; MariaDB has no structs and lists, and É and é are one name.
+        # Iceberg has no nanoseconds. MariaDB has no structs or lists and treats É and é as the same
+        # name.
         for column in ("ns", '"É"', "nest", "many"):
             self.duckdb.execute(f"ALTER TABLE {self.random.table('fact')} DROP COLUMN {column}")
         make_edges(self.duckdb)
@@ -292,9 +293,10 @@ class Worlds:
         self._started: dict[str, EngineWorld | NotInstalled] = {}
 
     def start(self, kind: str) -> EngineWorld:
-        """
+        """Return the server of `kind`, starting it if necessary.
+
         Raises:
-            NotInstalled: this machine does not have it.
+            NotInstalled: If the server is not installed.
         """
         found = self._started.get(kind)
         if found is None:

@@ -25,8 +25,7 @@ def rewrite_statistics(
 ) -> None:
     """Call `change` with the column name and the statistics of each column chunk.
 
-    Args:
-        is_legacy: also remove the column orders, which writers before 2018 did not have.
+    If `is_legacy` is true, also remove the column orders, which writers before 2018 omitted.
     """
     with _footer(path) as footer:
         for group in footer[_ROW_GROUPS][1][1]:

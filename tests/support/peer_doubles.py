@@ -1,4 +1,4 @@
-"""Executors in this process that answer parts as a test wants, and an engine that asks them."""
+"""Scriptable in-process peer executors, and a real `Engine` that fetches parts from them."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ from accel_dask.wire.frames import (
 SCHEMA = pa.schema({"x": pa.int64()})
 ALL = 'SELECT x FROM "input_0"'
 WAIT = object()
-"""A peer's step: nothing more until it is told to go on, or its call was cancelled."""
+"""A step that blocks until `go_on` is set or the call is canceled."""
 
 
 def schema_frame(schema: pa.Schema) -> list[Payload]:
@@ -44,7 +44,7 @@ def batch(*values: int) -> pa.RecordBatch:
 
 
 class Peer:
-    """Answers every part as it is told: each step is a batch, an error, or a wait."""
+    """A peer that responds to every part with scripted steps: batches, errors or waits."""
 
     def __init__(self, *steps: Any, schema: pa.Schema = SCHEMA) -> None:
         self.steps = steps
@@ -57,7 +57,7 @@ class Peer:
         self.pings = 0
         self.first: Callable[[], None] = lambda: None
         self._call = threading.local()
-        """Of this thread, with `is_gone`."""
+        """Thread-local state that holds `is_gone` for the current call."""
         self.frames = FrameListener(self.answer, self._answer_ping)
         self.address = self.frames.address
 
@@ -65,7 +65,7 @@ class Peer:
         return make_source(self.address, sql, **overrides)
 
     def refuse(self, error: AccelError) -> Peer:
-        """Fail before the first batch."""
+        """Make the peer fail with `error` before the first batch."""
 
         def fail() -> None:
             raise error
@@ -91,7 +91,7 @@ class Peer:
                 yield step
 
     def answer(self, connection: socket.socket) -> None:
-        """One part."""
+        """Respond to one part request."""
         self.asked += 1
         self.is_asked.set()
         self._call.is_gone = lambda: has_ended(connection)
@@ -122,7 +122,7 @@ def answer_ping(connection: socket.socket) -> None:
 
 
 class FrameListener:
-    """Takes connections and has each part and each ping that comes answered."""
+    """A listener that passes each incoming part request and ping to a handler."""
 
     def __init__(
         self,
@@ -171,7 +171,7 @@ class FrameListener:
 
 
 class PeerWorld:
-    """An engine and its peers."""
+    """An `Engine` and its peers."""
 
     def __init__(self, directory: Path) -> None:
         self.engine = Engine(make_spec(directory, quota=Quota(concurrency=2)), pytest.fail)
@@ -191,7 +191,7 @@ class PeerWorld:
         return pa.Table.from_batches(list(query), query.schema)
 
     def close(self) -> None:
-        """Check that nothing was left behind."""
+        """Assert that no resources have leaked, then shut down."""
         for peer in self.peers:
             peer.go_on.set()
         assert len(self.engine.threads.free) == 2

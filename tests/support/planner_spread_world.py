@@ -1,7 +1,7 @@
-"""Datasets as plain tables, and cut into shards over simulated executors.
+"""Datasets both as plain tables and as shards on simulated executors.
 
-All executors are one DuckDB; what a fragment names is checked against what its executor has.
-Inputs travel as Arrow and get their types back as they do between real executors.
+All executors share one DuckDB, and each fragment is checked to read only shards that its executor
+has. Inputs are transferred as Arrow and cast back to their types, as between real executors.
 """
 
 from __future__ import annotations
@@ -41,8 +41,11 @@ from accel_dask.worker_plugin.loader.validate import fields_in
 
 ACME = TenantId("acme")
 MAY_ANSWER = (duckdb.BinderException, duckdb.ConversionException, duckdb.OutOfRangeException)
-"""Where plain DuckDB says this of a random query, there may be an answer all the same: it does not
-bind all that has a meaning, and whether a row is computed that a filter drops is open."""
+"""Errors of plain DuckDB for which the planner may still return a result.
+
+DuckDB fails to bind some meaningful queries, and it is unspecified whether expressions are
+evaluated for rows that a filter removes.
+"""
 EPOCH = EpochNumber(7)
 _SHARD = re.compile(r"\bs_([0-9a-f]{32})\b")
 _INPUT = re.compile(r'"(input_\d+)"')
@@ -84,7 +87,7 @@ class SpreadWorld:
         return plan_query(sql, self.context)
 
     def names(self, sql: str) -> list[str]:
-        """The columns' names where one executor has everything."""
+        """Return the result's column names for a plan in which one executor has all shards."""
         whole = executor_route(
             Attachment(route.dataset_id.name, EPOCH, shard.shard_id)
             for route in self.context.routing.datasets_of(ACME)
@@ -100,11 +103,11 @@ class SpreadWorld:
         return list(self.sharded.cursor().sql(plan.fragments[0].sql).columns)
 
     def answer(self, sql: str, values: list[object] | None = None) -> Result:
-        """The answer through the planner, its parts run one by one."""
+        """Plan `sql`, run its parts sequentially and return the result."""
         return self.run(self.plan(sql), values)
 
     def is_replicated(self, name: str) -> bool:
-        """Whether every executor has all of a dataset."""
+        """Return whether every executor has all shards of a dataset."""
         route = self.context.routing.datasets[DatasetId(ACME, name)]
         shards = {Attachment(name, EPOCH, shard.shard_id) for shard in route.shards}
         return all(shards <= executor.attachments for executor in route.executors)
@@ -115,13 +118,13 @@ class SpreadWorld:
     def relation(
         self, plan: QueryPlan, values: list[object] | None = None
     ) -> duckdb.DuckDBPyRelation:
-        """The answer of a plan, its parts run one by one."""
+        """Run the parts of a plan sequentially and return the final relation."""
         fragment = plan.fragments[0]
         inputs = {}
         for one in fragment.inputs:
             tables = [self._part(part, values) for part in one.parts]
             assert len({str(table.schema.metadata) for table in tables}) == 1
-            if one.enough_rows is not None:  # the parts finish in any order
+            if one.enough_rows is not None:  # The parts can finish in any order.
                 random.Random(self.seed).shuffle(tables)
                 while tables[1:] and sum(map(len, tables[:-1])) >= one.enough_rows:
                     tables.pop()
@@ -160,7 +163,7 @@ class Result:
     names: list[str]
     types: list[str]
     rows: list[str]
-    """In order."""
+    """The repr of each row, in result order."""
 
 
 def _attachments(tokens: tuple[EpochToken, ...]) -> list[Attachment]:
@@ -197,21 +200,21 @@ def spread_world(
     hosts: int = 0,
     rollups: dict[str, tuple[str, ...]] | None = None,
 ) -> SpreadWorld:
-    """Tables cut at random, with rollups; each shard on one or two of some executors."""
-    draw = random.Random(seed)
-    hosts = hosts or draw.choice([2, 2, 3, 4])
+    """Return a world with randomly sharded tables, each shard on one or two executors."""
+    rng = random.Random(seed)
+    hosts = hosts or rng.choice([2, 2, 3, 4])
     cuts, whole = {}, set()
     for name in TABLES:
         table = plain.sql(f'FROM acme."{name}"').to_arrow_table()
-        if name == "airlines" and draw.random() < 0.8:
+        if name == "airlines" and rng.random() < 0.8:
             whole.add(name)
-        cuts[name] = _cut(table, draw, name)
+        cuts[name] = _cut(table, rng, name)
     known = frozenset(["x", "day", "carrier", "name"])
-    return world_of(draw, plain, cuts, whole, hosts, known, rollups or {})
+    return world_of(rng, plain, cuts, whole, hosts, known, rollups or {})
 
 
 def world_of(
-    draw: random.Random,
+    rng: random.Random,
     plain: duckdb.DuckDBPyConnection,
     cuts: Mapping[str, Sequence[pa.Table]],
     whole: Set[str],
@@ -219,11 +222,13 @@ def world_of(
     known: Set[str],
     rollups: Mapping[str, tuple[str, ...]] = MappingProxyType({}),
 ) -> SpreadWorld:
-    """Tables of `plain`, cut into these shards; those of `whole` are on every executor. `known`
-    columns have statistics."""
-    seed = draw.randrange(2**32)
+    """Return a world in which the tables of `plain` are split into the shards `cuts`.
+
+    The tables in `whole` are on every executor. The columns in `known` have statistics.
+    """
+    seed = rng.randrange(2**32)
     sharded = duckdb.connect(config={"threads": "1"})
-    held: list[set[Attachment]] = [set() for _ in range(hosts)]
+    attached: list[set[Attachment]] = [set() for _ in range(hosts)]
     datasets: dict[DatasetId, DatasetRoute] = {}
     for number, (name, parts) in enumerate(cuts.items()):
         described = plain.sql(f'FROM "{name}"')
@@ -239,7 +244,7 @@ def world_of(
             _attach(sharded, shard, part, columns)
             built = [rollup_table(dataset, one, columns) for one in declared]
             counts.append(_build(sharded, shard, built))
-            is_counted = draw.random() < 0.9
+            is_counted = rng.random() < 0.9
             shards.append(
                 ShardSummary(
                     shard_id=shard,
@@ -249,13 +254,13 @@ def world_of(
                         *_stats(part, known),
                         *field_stats(sharded, f"s_{shard}.main.data", columns),
                     )
-                    if draw.random() < 0.9
+                    if rng.random() < 0.9
                     else (),
                 )
             )
-            copies = min(hosts, draw.choice([1, 1, 1, 2]))
-            for host in range(hosts) if name in whole else draw.sample(range(hosts), copies):
-                held[host].add(Attachment(name, EPOCH, shard))
+            copies = min(hosts, rng.choice([1, 1, 1, 2]))
+            for host in range(hosts) if name in whole else rng.sample(range(hosts), copies):
+                attached[host].add(Attachment(name, EPOCH, shard))
         datasets[dataset] = DatasetRoute(
             dataset_id=dataset,
             epoch=EPOCH,
@@ -267,7 +272,7 @@ def world_of(
             rollup_rows=tuple(counts) if declared else (),
         )
     executors = tuple(
-        executor_route(held[host], worker=f"w{host}", tenant=ACME) for host in range(hosts)
+        executor_route(attached[host], worker=f"w{host}", tenant=ACME) for host in range(hosts)
     )
     datasets = {key: replace(route, executors=executors) for key, route in datasets.items()}
     context = PlanContext(
@@ -277,17 +282,17 @@ def world_of(
 
 
 def cooled(world: SpreadWorld, seed: int) -> SpreadWorld:
-    """`world` with shards of some tables in no hot executor; cold ones have all of these."""
-    draw = random.Random(f"cold {seed}")
+    """Return `world` with some shards removed from the hot executors and served by cold ones."""
+    rng = random.Random(f"cold {seed}")
     routing = world.context.routing
-    allowed = [key for key in routing.datasets if draw.random() < 0.7]
+    allowed = [key for key in routing.datasets if rng.random() < 0.7]
     every = {
         key: [Attachment(key.name, EPOCH, shard.shard_id) for shard in routing.datasets[key].shards]
         for key in allowed
     }
-    share = draw.choice([0.3, 0.6, 1.0])
-    gone = {one for shards in every.values() for one in shards if draw.random() < share}
-    lasting = {one.shard_id for one in gone if draw.random() < 0.7}
+    share = rng.choice([0.3, 0.6, 1.0])
+    gone = {one for shards in every.values() for one in shards if rng.random() < share}
+    lasting = {one.shard_id for one in gone if rng.random() < 0.7}
     known = {one.address: one for route in routing.datasets.values() for one in route.executors}
     hot = [replace(one, attachments=one.attachments - gone) for one in known.values()]
     cold = [
@@ -297,7 +302,7 @@ def cooled(world: SpreadWorld, seed: int) -> SpreadWorld:
             generation=2,
             kind=ExecutorKind.COLD,
         )
-        for number in range(draw.choice([1, 2]))
+        for number in range(rng.choice([1, 2]))
     ]
     datasets = {
         key: replace(
@@ -318,17 +323,17 @@ def cooled(world: SpreadWorld, seed: int) -> SpreadWorld:
     return replace(world, context=context, plans={})
 
 
-def _cut(table: pa.Table, draw: random.Random, name: str) -> list[pa.Table]:
-    count = {"nothing": draw.choice([0, 1, 2])}.get(name, draw.choice([1, 2, 3, 5]))
+def _cut(table: pa.Table, rng: random.Random, name: str) -> list[pa.Table]:
+    count = {"nothing": rng.choice([0, 1, 2])}.get(name, rng.choice([1, 2, 3, 5]))
     if name == "flights":
-        count = draw.choice([2, 3, 4, 6])
-    at = sorted(draw.choice(range(table.num_rows + 1)) for _ in range(max(count - 1, 0)))
+        count = rng.choice([2, 3, 4, 6])
+    at = sorted(rng.choice(range(table.num_rows + 1)) for _ in range(max(count - 1, 0)))
     bounds = [0, *at, table.num_rows]
     return [table.slice(a, b - a) for a, b in pairwise(bounds)][:count]
 
 
 def _stats(part: pa.Table, known: Set[str]) -> tuple[ColumnStats, ...]:
-    """Of the columns that a source would have statistics of."""
+    """Return statistics for the columns in `known`, as a source would provide them."""
     found = []
     for name in [name for name in part.column_names if name in known]:
         values = [value for value in part[name].to_pylist() if value is not None]
@@ -347,7 +352,7 @@ def _stats(part: pa.Table, known: Set[str]) -> tuple[ColumnStats, ...]:
 def field_stats(
     connection: duckdb.DuckDBPyConnection, relation: str, columns: Sequence[Column]
 ) -> Iterator[ColumnStats]:
-    """Of structs' fields, as the loader measures them."""
+    """Yield statistics for struct fields, computed as in the loader."""
     for one, value in fields_in(columns).items():
         nulls, lower, upper = connection.execute(
             f"SELECT count(*) - count({value}), min({value})::VARCHAR, max({value})::VARCHAR "
@@ -359,7 +364,7 @@ def field_stats(
 def _build(
     connection: duckdb.DuckDBPyConnection, shard: ShardId, tables: list[RollupTable]
 ) -> tuple[int, ...]:
-    """Rows of each rollup, built as the loader does."""
+    """Build the rollups as the loader does and return their row counts."""
     if not tables:
         return ()
     connection.execute(f"USE s_{shard}")

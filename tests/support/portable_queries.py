@@ -1,4 +1,4 @@
-"""Queries of the portable subset. Where there is an ORDER BY, it leaves no two rows in doubt."""
+"""Queries in the portable subset. Every ORDER BY in them defines a total order."""
 
 from __future__ import annotations
 
@@ -110,7 +110,7 @@ select k, count(*) as c from fact where k in (select grp from dim where w > 1) a
 """.splitlines()  # noqa: E501
     if line.strip()
 )
-"""Over the tables of `olap_world`."""
+"""Queries over the tables of `olap_world`."""
 
 EDGE_QUERIES: Final = tuple(
     line.strip()
@@ -136,11 +136,11 @@ select sum(l)::decimal(38, 0) as a, avg(l) as b, sum(m) as f, avg(m) as g, min(l
 """.splitlines()  # noqa: E501
     if line.strip()
 )
-"""Over the tables of `portable_random`: each once came back otherwise, or is near to what did."""
+"""Queries over the tables of `portable_random` that reproduce or resemble past mismatches."""
 
 WIDE_QUERIES: Final = (
     "select sum(g) as s from fact",
     "select sum(g) + sum(n) as s from fact",
     "select sum(l) as s from edge",
 )
-"""Their integers need more than 64 bits."""
+"""Queries whose integer results need more than 64 bits."""

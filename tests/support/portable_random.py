@@ -1,8 +1,8 @@
-"""Random queries at the edges of the portable subset, over values at the edges of their types.
+"""Random queries at the boundary of the portable subset, over extreme values of each type.
 
-Written apart from `random_queries`: every expression is one that engines are known, or suspected,
-to answer in ways of their own. What has no determined answer is not generated: sums of doubles are
-of quarters, rows have a total order or are a multiset.
+This generator is independent of `random_queries`. It uses expressions on which databases are known
+or suspected to disagree. All results are deterministic: summed doubles are multiples of 0.25, and
+rows are either totally ordered or compared as a multiset.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ _LONG = (
     "0, 0.0000000001, -0.0000000001, 9999999999999999999999999999.9999999999, "
     "-9999999999999999999999999999.9999999999, 1.5, 33.3333333333, NULL"
 )
-_TEXTS = (
+_STRINGS = (
     "'', ' ', 'a', 'A', 'a ', 'a  ', ' a', 'ab', 'aB', 'Ab', 'b', 'B', 'á', 'à', 'ä', 'Ä', "
     "'a' || chr(776), 'ß', 'ss', 'SS', 'ẞ', 'ı', 'I', 'i', 'İ', 'ﬁ', 'fi', '日本', '日本語', '😀', "
     "'😀a', 'a😀b', '𝒳', 'a''b', 'a''''b', 'a\"b', 'a\\b', 'a\\\\b', '\\', '%', 'a%b', 'a_b', '_', "
@@ -44,7 +44,7 @@ _DATES = (
     "'1900-03-01', '1582-10-15', '1582-10-04', '1000-01-01', '9998-12-31', '2024-02-29', "
     "'2023-03-26', '2000-01-01', '2038-01-20', NULL"
 )
-_MOMENTS = (
+_TIMESTAMPS = (
     "'2020-02-29 23:59:59.999999', '1970-01-01 00:00:00', '1969-12-31 23:59:59.999999', "
     "'1969-12-31 23:59:59.000001', '2023-03-26 02:30:00', '2023-10-29 02:30:00.5', "
     "'1900-01-01 00:00:00.000001', '1582-10-10 12:00:00', '1000-01-01 00:00:00', "
@@ -53,7 +53,7 @@ _MOMENTS = (
 
 
 def _pick(values: str, factor: int) -> str:
-    """One of `values`, by the row's number."""
+    """Return SQL that picks one of `values` by hashing the row number."""
     return f"list_value({values})[1 + (hash(i * {factor}) % len(list_value({values})))::INTEGER]"
 
 
@@ -67,12 +67,12 @@ CREATE TABLE edge AS SELECT
     CASE WHEN hash(i * 12) % 7 > 0 THEN (hash(i * 13) % 13)::DOUBLE / 4 - 1.5 END AS q,
     {_pick(_SHORT, 17)}::DECIMAL(9, 2) AS m,
     {_pick(_LONG, 19)}::DECIMAL(38, 10) AS w,
-    {_pick(_TEXTS, 23)} AS s,
-    {_pick(_TEXTS, 29)} AS t,
+    {_pick(_STRINGS, 23)} AS s,
+    {_pick(_STRINGS, 29)} AS t,
     {_pick(_DATES, 31)}::DATE AS d,
-    {_pick(_MOMENTS, 37)}::TIMESTAMP AS ts,
+    {_pick(_TIMESTAMPS, 37)}::TIMESTAMP AS ts,
     [true, false, NULL][1 + (hash(i * 41) % 3)::INTEGER] AS b,
-    i % 5 AS "Order", {_pick(_TEXTS, 43)} AS "a ""b", {_pick(_DATES, 47)}::DATE AS "index",
+    i % 5 AS "Order", {_pick(_STRINGS, 43)} AS "a ""b", {_pick(_DATES, 47)}::DATE AS "index",
     (i % 7)::DECIMAL(9, 2) AS "É", i % 3 = 0 AS "_"
 FROM range({{rows}}) r(i)
 """
@@ -80,7 +80,7 @@ TABLES: Final = ("edge", "other")
 
 
 def make_edges(engine: duckdb.DuckDBPyConnection, rows: int = 260) -> None:
-    """Create the tables `edge` and, smaller and other, `other`."""
+    """Create the table `edge` and a smaller table `other` with a subset of its rows."""
     engine.execute(_EDGES.replace("{rows}", str(rows)))
     engine.execute(
         "CREATE TABLE other AS SELECT * REPLACE (id - 200 AS id) FROM edge WHERE id >= 200"
@@ -88,7 +88,7 @@ def make_edges(engine: duckdb.DuckDBPyConnection, rows: int = 260) -> None:
 
 
 def load_edges(engine: duckdb.DuckDBPyConnection) -> None:
-    """Make the tables what a load makes of them: NaN becomes NULL."""
+    """Replace NaN with NULL in the tables, as the loader does."""
     for table in TABLES:
         engine.execute(f"UPDATE {table} SET x = NULL WHERE isnan(x)")
 
@@ -189,7 +189,7 @@ REFUSED: Final = {
     "ts": ("time_bucket(interval 1 day, <ts>)",),
     "bool": ("starts_with(<str>, <str>)", "contains(<str>, <str>)", "(<str> ilike <LIKE>)"),
 }  # fmt: skip
-"""Seldom written: that one of these is let through would show."""
+"""Non-portable expressions, generated rarely to detect any that are wrongly accepted."""
 AGGREGATES: Final = (
     "count(*)", "count(<K>)", "count(distinct <K>)", "min(<K>)", "max(<K>)", "sum(<exact>)",
     "avg(<exact>)", "sum(distinct <exact>)", "sum(q)", "avg(q)", "sum(q * 2)",
@@ -217,7 +217,7 @@ select id from edge where <A> <COMPARE> (select max(<A1>) from other) order by i
 """.splitlines()  # noqa: E501
     if line.strip()
 )
-"""A, B and C are of one random kind each; A1 is a column of A's."""
+"""Query templates. A, B and C are expressions of random kinds, and A1 is a column of A's kind."""
 POOLS_OF_QUERIES: Final = {
     "JOIN": ("join", "left join"),
     "ALL": ("", " all"),
@@ -228,17 +228,17 @@ POOLS_OF_QUERIES: Final = {
     ),
 }  # fmt: skip
 _MARK = re.compile(r"<(\w+)>")
-_DEEPEST = 3
+_MAX_DEPTH = 3
 
 
 class EdgeQueries:
-    """Writes one query after another."""
+    """A generator of random queries."""
 
     def __init__(self, choose: Choices) -> None:
         self._choose = choose
 
     def query(self) -> tuple[str, bool]:
-        """SQL, and whether its order is total."""
+        """Return a query and whether its order is total."""
         pick = self._choose.pick
         if self._choose.chance(15):
             return _names(self._choose), False
@@ -258,7 +258,7 @@ class EdgeQueries:
         return _MARK.sub(fill, form), "order by" in form
 
     def _filled(self, form: str, kind: str, depth: int) -> str:
-        """`form` with its marks replaced; `<K>` is a value of `kind`."""
+        """Return `form` with its placeholders filled in. `<K>` becomes a value of `kind`."""
 
         def fill(mark: re.Match[str]) -> str:
             name = mark[1]
@@ -271,7 +271,7 @@ class EdgeQueries:
     def _value(self, kind: str, depth: int) -> str:
         choose = self._choose
         roll = choose.integer(0, 9)
-        if depth >= _DEEPEST or roll < 2:
+        if depth >= _MAX_DEPTH or roll < 2:
             return choose.pick(COLUMNS[kind])
         if roll == 2:
             return choose.pick(LITERALS[kind])
@@ -284,7 +284,11 @@ class EdgeQueries:
 
 
 def _names(choose: Choices) -> str:
-    """Aliases that are columns too, in other cases, told twice, with and without a table."""
+    """Return a query that stresses name resolution.
+
+    Its aliases shadow columns, differ only in case or are duplicated, and its column references may
+    be qualified or not.
+    """
     pick, chance = choose.pick, choose.chance
     pool = ("s", "t", "c", "S", "id", "k", "m", '"K"', "edge", "e")
     values = ("s", "t", "c", "c", "m", "b", "length(s)", "c + 1", "e.c", "edge.s")

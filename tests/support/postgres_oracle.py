@@ -43,7 +43,9 @@ def assert_same(pair: Pair, sql: str, values: Any = None, *, binary: bool = Fals
         if got != wanted and kinds[0] in (FLOAT4, FLOAT8, NUMERIC):
             got, wanted = (numbers(one, at, kinds[0]) for one in (ours, real))
             if kinds[0] != NUMERIC:
-                assert repr(got) != repr(wanted) or kinds[1] == NUMERIC, f"spelled otherwise: {sql}"
+                assert repr(got) != repr(wanted) or kinds[1] == NUMERIC, (
+                    f"different float formatting: {sql}"
+                )
                 error = 1e-13 if kinds[0] == FLOAT8 else 1e-6
                 wanted = [one and pytest.approx(one, rel=error, abs=0) for one in wanted]
         assert got == wanted, sql

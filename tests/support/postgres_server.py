@@ -1,6 +1,4 @@
-"""A PostgreSQL server (Debian package `postgresql`) with an ICU collation, as is common in
-practice.
-"""
+"""A PostgreSQL server (Debian package `postgresql`) with an ICU collation, as is typical."""
 
 from __future__ import annotations
 
@@ -93,4 +91,4 @@ def _owner() -> int | None:
     try:
         return pwd.getpwnam("postgres").pw_uid
     except KeyError:
-        raise NotInstalled(f"there is no user postgres on this machine; {_HOW}") from None
+        raise NotInstalled(f"The user postgres does not exist. Run: {_HOW}") from None

@@ -60,9 +60,7 @@ class RawClient:
         return self.ask(message(b"p", final, b",p=", base64.b64encode(proof)))
 
     def ask(self, *sent: bytes, until: bytes = b"Z") -> list[Reply]:
-        """Send messages and return the replies, up to one of type `until` or the end of the
-        connection.
-        """
+        """Send messages and return the replies up to type `until` or the end of the connection."""
         replies: list[Reply] = []
         with suppress(ConnectionError):
             if sent:
@@ -105,14 +103,13 @@ _EXCHANGES = [
 
 
 def send_mutations(port: int, token: str, count: int, seed: int = 0) -> None:
-    """Send corrupted messages among valid ones, and check that each gets a response or a
-    disconnect.
+    """Send corrupted messages among valid ones, and expect a response or a disconnect for each.
 
     No response may contain an internal error or the other tenant's `classified` data.
     """
     places = [(exchange, at) for exchange in _EXCHANGES for at in range(len(exchange))]
     valid = [exchange[at] for exchange, at in places]
-    with closing(RawClient(port, token)) as kept:
+    with closing(RawClient(port, token)) as session:
         for turn, (index, damaged) in enumerate(mutations(valid, count, seed)):
             exchange, at = places[index]
             if exchange is _LOGIN or turn % 4 == 0:
@@ -125,13 +122,13 @@ def send_mutations(port: int, token: str, count: int, seed: int = 0) -> None:
                     replies = client.ask(until=b"")
             else:  # a valid type and length let the message reach deeper code
                 kind = exchange[at][:1]
-                replies = kept.ask(
+                replies = session.ask(
                     *exchange[:at],
                     message(kind, damaged[5:]),
                     *exchange[at + 1 :],
                     SYNC * (kind != b"Q"),
                 )
-                assert kept.kinds(message(b"Q", "ROLLBACK; RESET ALL")).endswith(b"Z"), damaged
+                assert session.kinds(message(b"Q", "ROLLBACK; RESET ALL")).endswith(b"Z"), damaged
             for _, body in replies:
                 assert b"classified" not in body, damaged
                 assert b"CXX000" not in body, (damaged, body)

@@ -40,8 +40,7 @@ INSERT INTO kinds (id) VALUES (5);
 
 @contextmanager
 def postgres_world(**settings: Any) -> Iterator[World]:
-    """Start a gateway at which `acme` has `kinds`, `flights` and `nested`, and `other` has
-    `hidden`.
+    """Start a gateway where `acme` has `kinds`, `flights` and `nested`, and `other` has `hidden`.
 
     The gateway runs in this process, so a libpq call that holds the GIL while it waits, such as
     `pgconn.prepare`, deadlocks.

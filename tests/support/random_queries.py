@@ -1,8 +1,8 @@
-"""Random tables, laid out at random, and random queries over them whose answers are determined.
+"""Random tables with random layouts, and random queries over them with deterministic results.
 
-What is generated has one right answer, as a multiset or in a total order: no LIMIT without an
-order over all columns, no aggregate that depends on the order of rows, doubles that add up exactly.
-Nothing that fails at run time: divisors are never zero, texts are only cast by `try_cast`.
+Every query has one correct result, either as a multiset or in a total order. LIMIT occurs only with
+an order over all columns, no aggregate depends on row order, and doubles add up exactly. No query
+fails at run time: divisors are never zero, and strings are cast only with `try_cast`.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ T = TypeVar("T")
 
 
 class Choices(Protocol):
-    """Where randomness comes from. The first option is the simplest."""
+    """A source of random choices. The first option is always the simplest."""
 
     def integer(self, low: int, high: int) -> int: ...
 
@@ -30,7 +30,7 @@ class Choices(Protocol):
 
 
 class SeededChoices:
-    """Choices of a pseudo-random generator."""
+    """Choices from a seeded pseudo-random generator."""
 
     def __init__(self, seed: int | str) -> None:
         self._random = random.Random(seed)
@@ -46,7 +46,7 @@ class SeededChoices:
 
 
 class DrawnChoices:
-    """Choices that Hypothesis makes, and shrinks towards the first option."""
+    """Choices that Hypothesis draws and shrinks toward the first option."""
 
     def __init__(self, draw: st.DrawFn) -> None:
         self._draw = draw
@@ -63,14 +63,14 @@ class DrawnChoices:
 
 @dataclass(frozen=True, slots=True)
 class World:
-    """Tables of one sharding: `<prefix>_fact`, `_more`, `_dim`, `_none`."""
+    """The tables of one sharding: `<prefix>_fact`, `_more`, `_dim` and `_none`."""
 
     prefix: str
     layouts: tuple[Layout, ...]
     replicas: tuple[int, ...]
-    """Of each table, in order of `layouts`."""
+    """The replica count of each table, in the order of `layouts`."""
     rollups: tuple[str, ...] = ()
-    """Of the fact, as `parse_rollup` reads them."""
+    """The rollups of the fact table, in the syntax of `parse_rollup`."""
 
     def table(self, name: str) -> str:
         return f"{self.prefix}_{name}"
@@ -86,11 +86,11 @@ COLUMNS = {
     "dim": {"k": "int", "label": "str", "grp": "int", "w": "dec"},
     "none": {"id": "int", "k": "int", "s": "str", "d": "date"},
 }  # fmt: skip
-"""Columns, as SQL calls them, and kinds of types of each table."""
+"""The SQL name and type kind of each column, by table."""
 FIELDS = {"nest.n": "int", 'nest."In".s': "str", "many[1]": "int"}
-"""What is in the fact's struct and list."""
+"""The nested values in the fact table's struct and list columns."""
 
-_TEXTS = "['a', 'b', 'B', '', 'über', 'a''b', 'ab', '東', NULL, 'a%', 'zz']"
+_STRINGS = "['a', 'b', 'B', '', 'über', 'a''b', 'ab', '東', NULL, 'a%', 'zz']"
 _FACT = """
 CREATE TABLE {name} AS SELECT
     i AS id,
@@ -110,14 +110,14 @@ FROM range({rows}) t(i)
 
 
 def make_world(engine: duckdb.DuckDBPyConnection, prefix: str, seed: int) -> World:
-    """Create random tables in `engine`, and say how a cluster is to hold them."""
+    """Create random tables in `engine` and return their layouts for a cluster."""
     choose = SeededChoices(seed)
     days = choose.pick([1, 40, 90, 400])
-    for name, least, most in (("fact", 20, 160), ("more", 0, 60), ("dim", 3, 9)):
-        rows = choose.integer(least, most)
+    for name, min_rows, max_rows in (("fact", 20, 160), ("more", 0, 60), ("dim", 3, 9)):
+        rows = choose.integer(min_rows, max_rows)
         engine.execute(
             _FACT.format(
-                name="raw", rows=rows, seed=choose.integer(0, 10**6), days=days, texts=_TEXTS
+                name="raw", rows=rows, seed=choose.integer(0, 10**6), days=days, texts=_STRINGS
             )
         )
         select = {
@@ -131,7 +131,7 @@ def make_world(engine: duckdb.DuckDBPyConnection, prefix: str, seed: int) -> Wor
         }[name]
         engine.execute(f"CREATE TABLE {prefix}_{name} AS SELECT {select} FROM raw")
         if name != "dim" and choose.chance(60):
-            # Rows that are there twice, in whatever shards.
+            # Add duplicate rows, which can land in any shard.
             engine.execute(f"INSERT INTO {prefix}_{name} FROM {prefix}_{name} WHERE id % 5 = 0")
         engine.execute("DROP TABLE raw")
     engine.execute(f"CREATE TABLE {prefix}_none (id BIGINT, k INTEGER, s VARCHAR, d DATE)")
@@ -147,7 +147,7 @@ def make_world(engine: duckdb.DuckDBPyConnection, prefix: str, seed: int) -> Wor
 
 
 def _rollups(seed: int) -> tuple[str, ...]:
-    """One that answers many queries, and some at random."""
+    """Return one rollup that matches many queries, and a few random rollups."""
     draw = random.Random(seed)
     dimensions = ["k", "s", "b", "n", "d", "date_trunc('week', d)", "date_trunc('day', moment)"]
     measures = [f"{call}({name})" for call in ("sum", "avg") for name in ("n", "m", "x", "k")]
@@ -168,13 +168,14 @@ def _layout(choose: Choices, table: str, splits: Sequence[str]) -> Layout:
         split_by=choose.pick(splits),
         sort_by=choose.pick(["", "d", "d,id", "k"]),
         empty=choose.pick([0, 0, 1, 2]),
-        # Together on the hosts of others, but not with all rows of the query.
+        # With "together", the table shares hosts with other tables, but no host has all rows that
+        # the query needs.
         spread=choose.pick(["spread"] * 5 + ["together"]),
     )
 
 
 def as_loaded(engine: duckdb.DuckDBPyConnection, world: World) -> None:
-    """Make plain DuckDB's tables what a load makes of them: NaN becomes NULL."""
+    """Replace NaN with NULL in plain DuckDB's tables, as the loader does."""
     engine.execute(f"UPDATE {world.table('fact')} SET x = NULL WHERE isnan(x)")
 
 
@@ -185,12 +186,12 @@ def as_loaded(engine: duckdb.DuckDBPyConnection, world: World) -> None:
 class RandomQuery:
     sql: str
     order: tuple[int, ...] | None
-    """Columns that the rows are ordered by; None: not at all."""
+    """The columns that the rows are sorted by, or None if the query is unordered."""
     total: str = ""
-    """What of those that tie are first, said in SQL: the same with an order of all columns."""
+    """The same query ordered by all columns, which specifies how ties are broken."""
 
     def in_world(self, world: World) -> RandomQuery:
-        """Over its tables; written for a world that is called `WORLD`."""
+        """Return the query with the table prefix `WORLD_` replaced by that of `world`."""
         prefix = f"{world.prefix}_"
         return RandomQuery(
             self.sql.replace("WORLD_", prefix), self.order, self.total.replace("WORLD_", prefix)
@@ -198,7 +199,7 @@ class RandomQuery:
 
     @property
     def oracle(self) -> str:
-        """What plain DuckDB is to be asked: of a stored TIMESTAMP_NS it extracts wrong years."""
+        """The query for plain DuckDB, whose `extract` gives wrong years for stored TIMESTAMP_NS."""
         return (self.total or self.sql).replace("extract(year FROM ", "year(")
 
 
@@ -210,7 +211,7 @@ class Column:
 
 @dataclass(frozen=True, slots=True)
 class Source:
-    """What stands in FROM, and the columns it gives."""
+    """A FROM clause and the columns that it provides."""
 
     sql: str
     columns: tuple[Column, ...]
@@ -218,12 +219,12 @@ class Source:
 
 @dataclass(frozen=True, slots=True)
 class Selected:
-    """A query without its order."""
+    """A query without its ORDER BY clause."""
 
     sql: str
     kinds: tuple[str, ...]
     items: tuple[str, ...] = ()
-    """Of a set operation: the expressions of its first SELECT."""
+    """For a set operation, the expressions of its first SELECT."""
 
     @property
     def names(self) -> list[str]:
@@ -248,7 +249,7 @@ _JOINS = ["JOIN", "LEFT JOIN", "RIGHT JOIN", "FULL JOIN", "SEMI JOIN", "ANTI JOI
 
 
 class QueryWriter:
-    """Writes queries over the tables of one world."""
+    """A generator of queries over the tables of one world."""
 
     def __init__(self, choose: Choices, world: World) -> None:
         self._choose = choose
@@ -284,7 +285,7 @@ class QueryWriter:
         return RandomQuery(sql, columns)
 
     def _with_ties(self, sql: str, by: int, count: int) -> RandomQuery:
-        """Of rows that tie, those are first that are least."""
+        """Return a limited query with ties, which must be broken by the remaining columns."""
         order, limit = self._order([by]), self._limit()
         rest = "".join(f", {place + 1}" for place in range(count) if place != by)
         return RandomQuery(sql + order + limit, (by,), sql + order + rest + limit)
@@ -304,7 +305,7 @@ class QueryWriter:
     # SELECT
 
     def body(self, depth: int, *, may_be_inexact: bool = False) -> Selected:
-        """A SELECT, or two of them in a set operation."""
+        """Return a SELECT, or a set operation of two SELECTs."""
         if self._choose.chance(12):
             return self._set_operation(depth)
         return self.select(depth, may_be_inexact=may_be_inexact)
@@ -326,7 +327,7 @@ class QueryWriter:
         forms = ["plain", "total", "grouped", "grouped", "window", "distinct", "of columns"]
         form = self._choose.pick(forms)
         if form == "of columns":
-            return self._of_columns()
+            return self._rollup_candidate()
         source = self.source(depth)
         where = self._where(source, depth)
         if form == "total":
@@ -372,7 +373,7 @@ class QueryWriter:
         return Selected(sql, (*key_kinds, *kinds))
 
     def _groupings(self, keys: Sequence[str]) -> str:
-        """Several ways to group at once."""
+        """Return a ROLLUP, CUBE or GROUPING SETS clause."""
         every = ", ".join(keys)
         return self._choose.pick(
             [
@@ -384,7 +385,7 @@ class QueryWriter:
         )
 
     def _group_window(self, source: Source, keys: Sequence[str]) -> tuple[str, str]:
-        """A window over the rows of a grouped result. Rows that tie get the same value."""
+        """Return a window function over a grouped result that gives peers the same value."""
         choose = self._choose
         partition = choose.pick(["", "", f"PARTITION BY {keys[0]} "])
         number = self.expression(source, "int", 0)
@@ -397,11 +398,11 @@ class QueryWriter:
             ]
         )
 
-    def _of_columns(self) -> Selected:
-        """Aggregates and groups of the fact's columns alone, which a rollup may have."""
+    def _rollup_candidate(self) -> Selected:
+        """Return an aggregation over plain columns of the fact table, which a rollup may match."""
         choose = self._choose
         names = [name for name in ("k", "b") if choose.chance(50)]
-        if choose.chance(40):  # else the rollup that answers most has them
+        if choose.chance(40):  # Otherwise the broadest rollup has all of the keys.
             others = ("s", "d", '"é"', '"É"', "range", '"INDEX"')
             names += [name for name in others if choose.chance(30)]
         kinds = [COLUMNS["fact"][name] for name in names]
@@ -482,8 +483,7 @@ class QueryWriter:
         return item, result
 
     def _extreme(self, source: Source) -> tuple[str, str]:
-        """A value of the row with the largest or smallest id, which is of one row, or of equal
-        ones."""
+        """Return an aggregate ordered by `id`, which is deterministic as equal IDs mean equal rows."""
         ids = [column.sql for column in source.columns if column.sql.endswith(".id")]
         if not ids:
             return "any_value(1)", "int"
@@ -546,7 +546,7 @@ class QueryWriter:
         for kind in self._choose.pick([("int", "date", "str"), ("date", "int", "str")]):
             sides = [[c for c in side.columns if c.kind == kind] for side in (left, right)]
             if sides[0] and sides[1]:
-                # Keys before numbers that are rarely equal.
+                # Prefer keys to numbers that are rarely equal.
                 return " = ".join(
                     next((c.sql for c in side if c.sql.endswith(".k")), side[0].sql)
                     for side in sides
@@ -557,10 +557,10 @@ class QueryWriter:
         choose = self._choose
         if self._ctes and choose.chance(40):
             name, selected = choose.pick(self._ctes)
-            return self._given(name, selected)
+            return self._derived_table(name, selected)
         if depth < 2 and choose.chance(15):
             selected = self.body(depth + 1)
-            return self._given(f"({selected.sql})", selected)
+            return self._derived_table(f"({selected.sql})", selected)
         table = choose.pick(["fact"] * 6 + ["more", "more", "dim", "dim", "none"])
         alias = self._alias("t")
         named = COLUMNS[table] | (FIELDS if table == "fact" else {})
@@ -575,7 +575,7 @@ class QueryWriter:
         source += " ON true" * ("LEFT" in source)
         return Source(source, (*columns, Column(f"{element}.e", "int")))
 
-    def _given(self, sql: str, selected: Selected) -> Source:
+    def _derived_table(self, sql: str, selected: Selected) -> Source:
         alias = self._alias("s")
         pairs = zip(selected.names, selected.kinds, strict=True)
         return Source(
@@ -590,7 +590,7 @@ class QueryWriter:
         return f" WHERE {self.condition(source, 2)}"
 
     def _subquery(self, source: Source) -> str:
-        """A condition with a subquery in it."""
+        """Return a condition that contains a subquery."""
         choose = self._choose
         inner = self._relation(2)
         kind = choose.pick(["int", "date", "dec"])
@@ -662,7 +662,7 @@ class QueryWriter:
         return self._choose.pick(["int", "str", "date", "dec", "dbl", "ts", "bool"])
 
     def _column(self, source: Source, kind: str) -> str:
-        """A column, of this kind if there is one. Not one whose last digits may vary."""
+        """Return a column with exact values, of the given kind if there is one."""
         exact = [column for column in source.columns if column.kind not in {"inexact", "other"}]
         found = [column for column in exact if column.kind == kind] or exact
         return self._choose.pick(found).sql if found else "CAST(NULL AS VARCHAR)"
@@ -674,7 +674,7 @@ class QueryWriter:
             return self._compound(source, kind, depth - 1)
         if columns and not choose.chance(8):
             return choose.pick(columns)
-        # A bare number in GROUP BY or ORDER BY would name a column.
+        # A bare number in GROUP BY or ORDER BY would be a column position.
         cast = {"int": "BIGINT", "dec": "DECIMAL(9, 2)"}.get(kind)
         literal = choose.pick(_LITERALS[kind])
         return f"CAST({literal} AS {cast})" if cast else f"({literal})"

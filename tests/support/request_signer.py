@@ -1,4 +1,4 @@
-"""A stand-in for catalogs that sign requests to S3 by themselves, with real signatures."""
+"""A test double for catalogs that sign S3 requests remotely. Its signatures are real."""
 
 from __future__ import annotations
 
@@ -17,12 +17,12 @@ _UNSIGNED = "UNSIGNED-PAYLOAD"
 
 
 class RequestSigner:
-    """Signs what it is asked to by Iceberg's API."""
+    """A server that implements Iceberg's remote signing API."""
 
     def __init__(self, access_key: str, secret_key: str) -> None:
         outer = self
         self.knows: Callable[[str | None], bool] = lambda _: True
-        """Whether it signs for who has such a login."""
+        """A function that returns whether an Authorization header is accepted."""
         self.secret_key = secret_key
         self.signed: list[str] = []
 
@@ -30,20 +30,22 @@ class RequestSigner:
             def do_POST(self) -> None:
                 order = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
                 is_known = outer.knows(self.headers["Authorization"])
-                answer: dict[str, Any] = {"error": {"message": "the token is over", "code": 401}}
+                response: dict[str, Any] = {
+                    "error": {"message": "the token has expired", "code": 401}
+                }
                 if is_known:
                     outer.signed.append(order["uri"])
-                    answer = {
+                    response = {
                         "uri": order["uri"],
                         "headers": _signature(order, access_key, outer.secret_key)
                         | {"Cache-Control": ["private"]},
                     }
                 self.send_response(200 if is_known else 401)
                 self.end_headers()
-                self.wfile.write(json.dumps(answer).encode())
+                self.wfile.write(json.dumps(response).encode())
 
             def log_message(self, *_: Any) -> None:
-                """Quiet."""
+                """Suppress the request log."""
 
         self._server = ThreadingHTTPServer(("127.0.0.1", 0), Handler)
         self.uri = f"http://127.0.0.1:{self._server.server_port}"
@@ -55,7 +57,7 @@ class RequestSigner:
 
 
 def _signature(order: dict[str, Any], access_key: str, secret_key: str) -> dict[str, list[str]]:
-    """By AWS's Signature Version 4, of all headers of `order`."""
+    """Return the AWS Signature Version 4 headers that cover all headers of `order`."""
     url, now = urlsplit(order["uri"]), datetime.now(UTC).strftime("%Y%m%dT%H%M%SZ")
     added = {"x-amz-content-sha256": _UNSIGNED, "x-amz-date": now}
     headers = {name.lower(): ",".join(values) for name, values in order["headers"].items()}
@@ -74,7 +76,7 @@ def authorization(
     access_key: str,
     secret_key: str,
 ) -> str:
-    """The header that signs a request with these `headers`, whose names are in lower case."""
+    """Return the Authorization header for a request. Names in `headers` must be lowercase."""
     url, now = urlsplit(uri), headers["x-amz-date"]
     names = ";".join(sorted(headers))
     lines = "".join(f"{name}:{headers[name]}\n" for name in sorted(headers))

@@ -21,7 +21,7 @@ def find_program(name: str) -> str:
     """Return the path of a program on PATH or in the virtual environment.
 
     Raises:
-        NotInstalled: the program is in neither place.
+        NotInstalled: If the program is in neither place.
     """
     return program(name, str(Path(sys.prefix, "bin")), how="CONTRIBUTING.md lists its package")
 

@@ -1,4 +1,4 @@
-"""The real control loop over many datasets at rest, driven round by round."""
+"""The real control loop over many idle datasets, driven one round at a time."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def store_at_rest(store: StateStore, shape: Shape) -> None:
 class DrivenController(Controller):
     @classmethod
     def without_sources(cls, store: StateStore) -> DrivenController:
-        """No source ever changes, and nothing is loaded."""
+        """Return a controller whose sources never change and that loads nothing."""
         return cls(
             store,
             Settings(),
@@ -52,7 +52,7 @@ class DrivenController(Controller):
         )
 
     def _run(self) -> None:
-        """The caller runs the rounds."""
+        """Do nothing, because the caller runs the rounds."""
 
     def round(self) -> None:
         self._round()
@@ -65,7 +65,7 @@ class DrivenController(Controller):
 
 @contextmanager
 def resting_master(store: StateStore) -> Iterator[DrivenController]:
-    """A leader that has asked every source all that a new leader asks."""
+    """Yield a leader that has completed its initial checks of all sources."""
     master = DrivenController.without_sources(store)
     with closing(master):
         master.start(120)
@@ -76,4 +76,4 @@ def resting_master(store: StateStore) -> Iterator[DrivenController]:
                 job.returned.wait()
             master.round()
         yield master
-        assert len(master.story()) == 1, f"it did more than lead: {master.story()[-1]}"
+        assert len(master.story()) == 1, f"the idle master made a change: {master.story()[-1]}"

@@ -1,4 +1,4 @@
-"""A directory of Parquet files, one for each day, that knows the right answer on itself."""
+"""A directory of daily Parquet files that tracks the expected result of a check query."""
 
 from __future__ import annotations
 
@@ -22,12 +22,12 @@ Ask = Callable[[str], pa.Table]
 
 
 class RollingTable:
-    """Each file has other values than all before it, so each snapshot has an answer of its own."""
+    """A table in which every file has new values, so each snapshot has a distinct result."""
 
     def __init__(self, directory: Path, days: int) -> None:
         directory.mkdir()
         self._directory = directory
-        self._dice = np.random.default_rng(0)
+        self._rng = np.random.default_rng(0)
         self._sums: dict[int, int] = {}
         for day in range(days):
             self.write(day)
@@ -37,14 +37,14 @@ class RollingTable:
         return sorted(self._sums)
 
     def dataset(self, tenant: str, **fields: Any) -> Dataset:
-        """With shards so small that each refresh adds one."""
+        """Return a dataset whose shards are small enough that each refresh adds one."""
         source = SourceSpec(connector="parquet", options=(("path", str(self._directory)),))
         fields = {"sort_by": ("day",), "shard_target_bytes": 64 * 1024, **fields}
         return Dataset(tenant=TenantId(tenant), name="facts", source=source, **fields)
 
     def write(self, day: int) -> None:
         """Add or replace a day."""
-        values = self._dice.integers(2**40, size=_ROWS)
+        values = self._rng.integers(2**40, size=_ROWS)
         rows = pa.table({"day": np.full(_ROWS, day), "value": values})
         pq.write_table(rows, self._directory / f"{day}.parquet")
         self._sums[day] = int(values.sum())
@@ -55,11 +55,11 @@ class RollingTable:
             del self._sums[day]
 
     def answer(self) -> tuple[int, ...]:
-        """What `asked` must give for the files as they are."""
+        """Return the expected result of the check query for the current files."""
         return _ROWS * len(self._sums), sum(self._sums.values()), self.days[0], self.days[-1]
 
-    def asked(self, ask: Ask) -> tuple[int, ...]:
-        return tuple(column[0].as_py() for column in ask(_SQL).columns)
+    def asked(self, run_query: Ask) -> tuple[int, ...]:
+        return tuple(column[0].as_py() for column in run_query(_SQL).columns)
 
     @contextmanager
     def in_duckdb(self) -> Iterator[Ask]:

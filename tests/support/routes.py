@@ -1,4 +1,4 @@
-"""Executors as a routing table has them."""
+"""Builders for the executor entries of a routing table."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ def executor_route(
     generation: int = 1,
     kind: ExecutorKind = ExecutorKind.HOT,
 ) -> ExecutorRoute:
-    """The executor of `tenant` on `worker` that has `attachments`."""
+    """Return the route to the executor of `tenant` on `worker` with `attachments`."""
     return ExecutorRoute(
         worker=WorkerId(worker),
         tenant=TenantId(tenant),

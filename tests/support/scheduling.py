@@ -1,4 +1,4 @@
-"""Which tests share a process when several run them (`pytest -n`)."""
+"""The assignment of tests to processes under `pytest -n`."""
 
 from __future__ import annotations
 
@@ -12,13 +12,16 @@ from xdist.scheduler import LoadScopeScheduling
 ROOT: Final = Path(__file__).parents[2]
 CLUSTERS: Final = "clusters"
 ENGINES: Final = "engines"
-_SIGNS: Final = (
+_GROUP_MARKERS: Final = (
     ("pytest.mark.cluster", CLUSTERS),
     ("engine_world: EngineWorld", ENGINES),
     ("worlds: Worlds", ENGINES),
 )
-"""What a file says of itself. Clusters take what cores there are and would disturb each other's
-deadlines; OLAP engines are started once per process."""
+"""Strings in a test file that assign it to a group.
+
+Clusters use all available cores and would make each other miss deadlines. OLAP databases are
+started once per process.
+"""
 
 
 _IS_PROPERTY: Final = re.compile(r"^pytestmark = .*pytest\.mark\.property", re.MULTILINE)
@@ -31,22 +34,25 @@ def _text_of(file: str) -> str:
 
 
 def group_of(nodeid: str) -> str:
-    """What runs in one process, in its own order: a file, or several."""
+    """Return the test's group: one or more files that run in order in one process."""
     file = nodeid.split("::", maxsplit=1)[0]
     text = _text_of(file)
-    return next((name for sign, name in _SIGNS if sign in text), file)
+    return next((name for sign, name in _GROUP_MARKERS if sign in text), file)
 
 
 def order_of(nodeid: str) -> int:
-    """Clusters take longest and come first. Beside them runs what has no deadlines of its own; what
-    has, comes when they are done."""
+    """Return the test's scheduling rank.
+
+    Cluster tests take longest and start first. Property tests have no deadlines and run alongside
+    them. All other tests may have deadlines and run last.
+    """
     if group_of(nodeid) == CLUSTERS:
         return 0
     return 1 if _IS_PROPERTY.search(_text_of(nodeid.split("::", maxsplit=1)[0])) else 2
 
 
 class GroupScheduling(LoadScopeScheduling):
-    """Groups in the order in which they were collected."""
+    """A scheduler that runs groups in collection order."""
 
     def __init__(self, config: Any, log: Any) -> None:
         config.option.loadscopereorder = False
@@ -56,8 +62,10 @@ class GroupScheduling(LoadScopeScheduling):
         return group_of(nodeid)
 
     def remove_node(self, node: Any) -> str | None:
-        """What the process was at when it died (a test out of time ends it), which is not tried
-        again; the rest of its groups is for others."""
+        """Requeue a dead process's remaining tests and return the test that it was running.
+
+        That test is not retried, because a test timeout is what kills a process.
+        """
         groups = self.assigned_work.pop(node)
         left = [
             (group, test) for group in groups.values() for test, done in group.items() if not done
@@ -76,5 +84,5 @@ class GroupScheduling(LoadScopeScheduling):
     def _reschedule(self, node: Any) -> None:
         if (
             node in self.registered_collections
-        ):  # a process that took another's place collects first
+        ):  # A replacement process must collect the tests first.
             super()._reschedule(node)

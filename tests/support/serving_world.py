@@ -1,4 +1,4 @@
-"""Real connectors, loaders, decisions and engines in one process, without a cluster."""
+"""Real connectors, loaders, master decisions and executor code in one process, without a cluster."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ from accel_dask.worker_plugin.loader.main import load_shard
 
 
 class ServingWorld(World):
-    """A `World` with one host that really loads shards and starts cold engines."""
+    """A `World` with one host that loads real shards and starts a real `ColdEngine`."""
 
     def __init__(self, directory: Path, stack: ExitStack, *, samples: bool) -> None:
         super().__init__(check_from_scratch=False)
@@ -117,8 +117,8 @@ class ServingWorld(World):
         """Return the shards that the planner does not prune for the condition `where`."""
         route = build_routing(self.view).datasets[dataset.dataset_id]
         tree = sqlglot.parse_one(f"SELECT * FROM t WHERE {where}", dialect="duckdb")
-        (kept,) = prune_shards(tree, [(tree.find(exp.Table), route)])
-        return [route.shards[index].shard_id for index in kept.shards]
+        (remaining,) = prune_shards(tree, [(tree.find(exp.Table), route)])
+        return [route.shards[index].shard_id for index in remaining.shards]
 
     def ids(self, dataset: Dataset, where: str, select: str = "id") -> list[Any]:
         """Return `select` of the rows that match, read from memory or from the files."""

@@ -1,4 +1,4 @@
-"""A real cluster with a year of orders, for tools that draw them."""
+"""A real cluster with a year of orders, for tests of BI tools."""
 
 from __future__ import annotations
 
@@ -28,12 +28,12 @@ LONG_QUERY: Final = (
     "SELECT max(md5(concat(a.id, b.id))) AS longest FROM orders a JOIN orders b ON a.city = b.city "
     "WHERE a.city <> 'Atlantis'"
 )
-"""Takes minutes."""
+"""A query that runs for minutes."""
 
 
 @dataclass(frozen=True)
 class Shop:
-    """The tenant `acme`, whose `orders` have a shard for each quarter."""
+    """The tenant `acme`, whose `orders` table has one shard per quarter."""
 
     cluster: LocalAccelCluster
     token: str

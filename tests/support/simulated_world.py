@@ -1,6 +1,6 @@
-"""A cluster without processes: hosts, gateways and a master that act on one `ClusterView`.
+"""A cluster without processes, in which hosts, gateways and a master act on one `ClusterView`.
 
-Hosts obey their orders as the host agent does; tests say when, and what goes wrong.
+Hosts follow their plans as the host agent does. Tests control the timing and inject the failures.
 """
 
 from __future__ import annotations
@@ -67,7 +67,7 @@ def shard_task(shard: str, size_bytes: int = MIB, rows: int = 10) -> LoadTask:
 
 
 def wanted_load(shard: str, worker: str = "host-1", epoch: int = 1) -> Load:
-    """A load as the master hands it to Dask."""
+    """Return a load as the master submits it to Dask."""
     task = shard_task(shard)
     load = WantedLoad(
         worker=WorkerId(worker),
@@ -96,7 +96,7 @@ def make_dataset(tenant: str = "acme", name: str = "flights", **fields: object) 
 
 @dataclass
 class World:
-    """One cluster. `view` is what everybody sees; there is no delay between them."""
+    """A simulated cluster. All components see the same `view` without delay."""
 
     view: ClusterView = field(default_factory=lambda: ClusterView(0, {}))
     now_ns: int = 1_000 * SECOND
@@ -104,16 +104,16 @@ class World:
     token: FencingToken | None = None
     reasons: list[str] = field(default_factory=list)
     files: dict[WorkerId, set[ShardId]] = field(default_factory=dict)
-    """Shard files on each host's disk; they outlive the host's processes."""
+    """The shard files on each host's disk, which survive a restart of the host's processes."""
     lost_sources: set[ShardId] = field(default_factory=set)
-    """Shards whose source files are gone: they cannot be loaded any more."""
+    """The shards that can no longer be loaded because their source files are gone."""
     check_each: bool = True
     check_from_scratch: bool = True
     ahead_ns: int = 0
     sightings: ChangeTimes = field(default_factory=ChangeTimes)
     followers: Followers = field(default_factory=Followers)
     busy_hosts: frozenset[WorkerId] = frozenset()
-    """Whose Dask workers have no thread for a load."""
+    """The hosts whose Dask workers have no free thread for a load."""
 
     def write(self, *records: Record, delete: Iterable[Path] = ()) -> None:
         changes = (*(Put(record) for record in records), *(Delete(path) for path in delete))
@@ -124,7 +124,7 @@ class World:
         if self.check_each:
             check_invariants(self.view)
 
-    # -- what operators do
+    # Operator actions
 
     def begin(self, hosts: int = 1, memory_bytes: int = 1024 * MIB, **quota: int) -> World:
         self.write(
@@ -153,10 +153,10 @@ class World:
         self.write(request)
         return request
 
-    # -- the master
+    # Master
 
     def elect(self, master: str, clock_seconds: int = 0) -> FencingToken:
-        """`clock_seconds`: by how much its clock is ahead of the world's."""
+        """Elect a leader whose clock is `clock_seconds` ahead of the simulation's."""
         self.ahead_ns = clock_seconds * SECOND
         self.sightings = ChangeTimes()
         self.followers = Followers()
@@ -173,7 +173,7 @@ class World:
         return Round(self.view, self.now_ns + self.ahead_ns, self.settings, self.token, ages)
 
     def decisions(self) -> tuple[Commit, ...]:
-        """What the master would change now."""
+        """Return the commits that the master would make now."""
         if self.check_each and self.check_from_scratch:
             return self.followers.checked_commits(self.round())
         return self.followers.commits(self.round())
@@ -211,7 +211,7 @@ class World:
         )
 
     def answer(self, dataset: Dataset, tasks: Sequence[LoadTask], sequence: int) -> None:
-        """Take up the dataset's publish request, as the controller does."""
+        """Process the dataset's publish request, as the controller does."""
         request = self.view.publish_request(dataset.dataset_id)
         if request is None or not can_start(self.view, request):
             return
@@ -224,7 +224,7 @@ class World:
         self.apply(commit)
 
     def reconcile(self) -> int:
-        """One round of the master; how many commits went through."""
+        """Run one round of the master and return the number of successful commits."""
         done = 0
         for commit in self.decisions():
             try:
@@ -236,7 +236,7 @@ class World:
         return done
 
     def settle(self, rounds: int = 30, *, gateways: bool = True) -> int:
-        """Let everybody act until nothing changes; the number of rounds it took."""
+        """Run all components until nothing changes, and return the number of rounds."""
         for number in range(rounds):
             before = self.view.revision
             self.reconcile()
@@ -253,7 +253,7 @@ class World:
     def latest_record_revision(self) -> int:
         return max(e.mod_revision for p, e in self.view.entries.items() if p[0] != "gateway")
 
-    # -- hosts
+    # Hosts
 
     def host_up(self, name: str, memory_bytes: int = 1024 * MIB) -> None:
         self.write(
@@ -270,7 +270,7 @@ class World:
         )
 
     def host_down(self, name: str, *, with_files: bool = False) -> None:
-        """The host's processes end; its leases expire."""
+        """Stop the host's processes and expire its leases."""
         worker = WorkerId(name)
         executors = [e.path for e in self.view.records(Executor) if e.worker == worker]
         self.write(delete=[worker_path(worker), *executors])
@@ -316,7 +316,7 @@ class World:
         )
 
     def load_missing(self, worker: str | None = None, limit: int = 1_000) -> int:
-        """Build what placements want and is not there yet."""
+        """Load the replicas that placements require and that are still missing."""
         pairs = [
             pair
             for placement in self.view.records(Placement)
@@ -331,7 +331,7 @@ class World:
         return len(pairs)
 
     def _has_failed(self, worker: WorkerId, shard_id: ShardId) -> bool:
-        """For good, since the host came up: the same again would be no news."""
+        """Return whether the load has failed permanently since the host started."""
         replica = self.view.find(Replica, replica_path(worker, shard_id))
         return (
             replica is not None
@@ -341,7 +341,7 @@ class World:
         )
 
     def host_acts(self, worker: WorkerId) -> None:
-        """One step of a healthy host agent: loads, executors up and down, files away."""
+        """Run one step of a healthy host agent: load, start and stop executors, remove files."""
         self.load_missing(worker)
         self.start_executors(worker)
         self.end_executors(worker)
@@ -399,8 +399,7 @@ class World:
         self.files.setdefault(worker, set()).intersection_update(wanted)
 
     def verify_files(self, worker: WorkerId) -> None:
-        """A restarted host vouches again for the files that it still has, and tells of those
-        that are gone."""
+        """Re-register a restarted host's remaining shard files and report the missing files."""
         files = self.files.get(worker, set())
         for replica in tuple(self.view.records(Replica)):
             if replica.worker != worker:
@@ -415,7 +414,7 @@ class World:
     def plans(self, worker: str) -> list[ExecutorPlan]:
         return [plan for plan in self.view.records(ExecutorPlan) if plan.worker == worker]
 
-    # -- gateways
+    # Gateways
 
     def gateway_applies(self, name: str, revision: int | None = None) -> None:
         applied = self.view.revision + 1 if revision is None else revision
@@ -423,12 +422,12 @@ class World:
             Gateway(gateway=GatewayId(name), address="grpc://g", applied_revision=Revision(applied))
         )
 
-    # -- short ways for tests
+    # Shortcuts for tests
 
     def publish(
         self, dataset: Dataset, shards: Sequence[str | LoadTask], sequence: int = 1
     ) -> None:
-        """Request, plan and open; loads and the rest are up to `settle`."""
+        """Request a publish and open its epoch. `settle` completes the publish."""
         tasks = [shard_task(s) if isinstance(s, str) else s for s in shards]
         self.request(dataset, nonce=f"n{sequence}")
         self.answer(dataset, tasks, sequence)

@@ -1,4 +1,4 @@
-"""What a dataset's source gives: planned as the master does it, loaded as hosts do it."""
+"""Helpers that plan a dataset's source as the master does and load it as hosts do."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def plan(declared: Dataset, snapshot: str | None = None) -> SourceSnapshot:
 
 
 def load(declared: Dataset, planned: SourceSnapshot, path: Path) -> pa.Table:
-    """All rows of `planned`, through real shard files. Nothing else is left."""
+    """Load `planned` into real shard files, check for leftover spill files and return all rows."""
     path.mkdir(mode=0o700, exist_ok=True)
     tables = []
     for task in cut_shards(declared, planned):
@@ -58,6 +58,6 @@ def rows_of(table: pa.Table) -> Any:
 def linked_tasks(
     declared: Dataset, planned: SourceSnapshot
 ) -> tuple[tuple[LoadTask, ...], tuple[tuple[str, str], ...]]:
-    """Shards and the links that a host would give with them."""
+    """Return the load tasks and the object links that a host would supply with them."""
     tasks = cut_shards(declared, planned)
     return tasks, links_of(tasks)

@@ -1,4 +1,4 @@
-"""Shards of `sales` on three real executors, `stores` on all of them, and a gateway over them."""
+"""A gateway over three real executors, with `sales` distributed and `stores` replicated."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ TOKEN = "secret-of-acme"
 
 
 class SpreadSite:
-    """Shards of `sales` on three executors, `stores` on all of them, and a gateway."""
+    """Three executors with the tables `sales` and `stores`, and a gateway."""
 
     def __init__(self, directory: Path, quota: Quota) -> None:
         self.store = MemoryStore()
@@ -146,7 +146,7 @@ class SpreadSite:
         put_record(self.store, record)
 
     def wait_routed(self, seconds: float = 10.0) -> None:
-        """Wait until the gateway routes by what is in the store now."""
+        """Wait until the gateway has applied the current metastore revision."""
         revision = self.store.read().revision
         deadline = time.monotonic() + seconds
         while self.app.routing.view.revision < revision:

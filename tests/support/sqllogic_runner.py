@@ -1,21 +1,21 @@
-"""Runs `.test` files in the sqllogictest format against plain DuckDB and against clusters.
+"""A runner for `.test` files in the sqllogictest format, against plain DuckDB and clusters.
 
-    python tests/support/sqllogic_runner.py tests/sqllogic     # write the expected results again
+    python tests/support/sqllogic_runner.py tests/sqllogic     # regenerate the expected results
 
-A file is records with a blank line between them:
+A file consists of records separated by blank lines:
 
-    include heads/shop.slt              records of another file, as if they stood here
-    statement ok                        run by plain DuckDB alone: makes the tables
-    statement error <pattern>           what a cluster must refuse, with a matching typed error
+    include heads/shop.slt              insert the records of another file
+    statement ok                        run in plain DuckDB only, to create tables
+    statement error <pattern>           a cluster must reject this with a matching typed error
     query <types> [nosort|rowsort] [label]
-                                        SQL, a line `----`, then a line a row, tabs between values
+                                        SQL, a line `----`, then one tab-separated line per row
     control dataset <table> [key=value ...]
-                                        how a cluster holds a table; keys as in `Layout`
-    skipif <way> / onlyif <way>         of the record after it: plain, one, several
+                                        the table's layout in a cluster; see `Layout` for the keys
+    skipif <way> / onlyif <way>         a condition on the next record: plain, one or several
 
-Types are a letter a column: I whole numbers, R other numbers, T everything else. `nosort` means
-that the query's order is total: rows must come in it. Queries of one label have one result.
-NULL is written NULL, an empty text (empty).
+`types` has one letter per column: I for integers, R for other numbers and T for everything else.
+`nosort` means that the query's order is total and the rows must match it. Queries with the same
+label must have the same result. NULL is written as NULL, and an empty string as (empty).
 """
 
 from __future__ import annotations
@@ -39,14 +39,14 @@ WAYS: Final = ("plain", "one", "several")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Layout:
-    """How a table becomes Parquet files and a dataset."""
+    """The layout of a table as Parquet files and as a dataset."""
 
     table: str
     split_by: str = "0"
-    """An expression: a file, and so a shard, for each value of it."""
+    """An expression. Each distinct value gets its own file and therefore its own shard."""
     sort_by: str = ""
     empty: int = 0
-    """Further files without rows."""
+    """The number of additional files without rows."""
     spread: str = "spread"
 
 
@@ -55,7 +55,7 @@ class Record:
     """One record of a file."""
 
     place: str
-    """`<file>:<line>`."""
+    """The record's location as `<file>:<line>`."""
     kind: str
     """`ok`, `error` or `query`."""
     sql: str
@@ -64,7 +64,7 @@ class Record:
     label: str = ""
     pattern: str = ""
     expected: tuple[str, ...] | None = None
-    """None: not written yet."""
+    """The expected lines, or None if they have not been generated yet."""
     ways: tuple[str, ...] = WAYS
 
 
@@ -76,7 +76,7 @@ class LogicFile:
 
 
 def read_files(folder: Path) -> tuple[LogicFile, ...]:
-    """All `.test` files, in order of their names."""
+    """Parse all `.test` files of a folder, sorted by name."""
     return tuple(_read(path) for path in sorted(folder.glob("*.test")))
 
 
@@ -87,7 +87,7 @@ def _read(path: Path) -> LogicFile:
     for line, whole_block in _blocks(path):
         block = whole_block
         while block and (condition := re.fullmatch(r"(skipif|onlyif) (\w+)", block[0])):
-            assert condition[2] in WAYS, f"{path}:{line}: there is no way {condition[2]}"
+            assert condition[2] in WAYS, f"{path}:{line}: unknown condition {condition[2]}"
             is_only = condition[1] == "onlyif"
             ways = tuple(way for way in ways if (way == condition[2]) == is_only)
             block = block[1:]
@@ -127,7 +127,7 @@ def _record(place: str, words: list[str], block: list[str]) -> Record:
     if words[0] == "statement":
         sql = "\n".join(block[1:])
         return Record(place=place, kind=words[1], sql=sql, pattern=" ".join(words[2:]))
-    assert words[0] == "query", f"{place}: there is no record {words[0]}"
+    assert words[0] == "query", f"{place}: unknown record type {words[0]}"
     end = block.index("----") if "----" in block else len(block)
     return Record(
         place=place,
@@ -140,7 +140,7 @@ def _record(place: str, words: list[str], block: list[str]) -> Record:
     )
 
 
-# What an answer looks like in a file
+# Result formatting
 
 
 def render(answer: Answer, sort: str) -> tuple[str, ...]:
@@ -189,14 +189,14 @@ class Plain:
                 assert known == layout, f"{file.path}: {layout.table} is laid out twice"
 
     def check(self, record: Record) -> Answer:
-        """The answer, which must be the expected one."""
+        """Run a query, assert that it gives the expected result, and return the result."""
         answer = plain_answer(self.engine, record.sql)
         assert type_letters(answer) == record.types, f"{record.place}: types"
         assert render(answer, record.sort) == record.expected, f"{record.place}: {record.sql}"
         return answer
 
     def datasets(self, tenant: str, directory: Path) -> tuple[Dataset, ...]:
-        """The tables as Parquet files under `directory`, and as datasets; a shard a file."""
+        """Write the tables under `directory` and return datasets with one shard per file."""
         return tuple(
             lay_out(self.engine, tenant, layout, directory / layout.table)
             for layout in self.layouts.values()
@@ -206,7 +206,7 @@ class Plain:
 def lay_out(
     engine: duckdb.DuckDBPyConnection, tenant: str, layout: Layout, directory: Path
 ) -> Dataset:
-    """Write a table's files and declare its dataset."""
+    """Write a table's files and return its dataset."""
     directory.mkdir(parents=True)
     table, split_by = f'"{layout.table}"', layout.split_by
     values = engine.execute(f"SELECT DISTINCT {split_by} AS v FROM {table} ORDER BY v").fetchall()
@@ -241,7 +241,7 @@ class Client(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class Score:
-    """How a file went on a cluster."""
+    """The outcome of running one file on a cluster."""
 
     answered: int
     refused: tuple[str, ...]
@@ -249,7 +249,7 @@ class Score:
 
 
 def run_file(file: LogicFile, plain: Plain, client: Client, way: str) -> Score:
-    """Every record of `file` that `way` is to run, beside plain DuckDB."""
+    """Run the records of `file` that apply to `way`, and compare them with plain DuckDB."""
     answered = 0
     refused: list[str] = []
     wrong: list[str] = []
@@ -264,33 +264,33 @@ def run_file(file: LogicFile, plain: Plain, client: Client, way: str) -> Score:
                 matches = re.search(record.pattern, str(refusal))
                 wrong += [] if matches else [f"{record.place}: {refusal}"]
             else:
-                kept = refused if refusal.is_by_design else wrong
-                kept.append(f"{record.place}: {refusal}")
+                outcomes = refused if refusal.is_by_design else wrong
+                outcomes.append(f"{record.place}: {refusal}")
             continue
         if record.kind == "error":
-            wrong.append(f"{record.place}: answered, but is to be refused")
+            wrong.append(f"{record.place}: succeeded, but must be rejected")
             continue
         answered += 1
-        told = _difference(record, plain.check(record), found, labels)
-        wrong += [f"{record.place}: {told}\n{record.sql}"] if told else []
+        mismatch = _difference(record, plain.check(record), found, labels)
+        wrong += [f"{record.place}: {mismatch}\n{record.sql}"] if mismatch else []
     return Score(answered, tuple(refused), tuple(wrong))
 
 
 def _difference(record: Record, expected: Answer, found: Answer, labels: dict[str, Answer]) -> str:
     order = range(len(expected.names)) if record.sort == "nosort" else None
-    told = difference(expected, found, order)
-    if told or not record.label:
-        return told
+    mismatch = difference(expected, found, order)
+    if mismatch or not record.label:
+        return mismatch
     first = labels.setdefault(record.label, found)
     same = render(first, "rowsort") == render(found, "rowsort")
-    return "" if same else f"another result than the first query of label {record.label}"
+    return "" if same else f"the result differs from the first query with label {record.label}"
 
 
 # Writing expected results
 
 
 def write_expected(file: LogicFile, plain: Plain) -> None:
-    """Put plain DuckDB's answers below the queries of `file`."""
+    """Write plain DuckDB's results below the queries of `file`."""
     queries = {record.place: record for record in file.records if record.kind == "query"}
     lines: list[str] = []
     for line, block in _numbered(file.path):
@@ -306,12 +306,12 @@ def write_expected(file: LogicFile, plain: Plain) -> None:
         end = block.index("----") if "----" in block else len(block)
         lines += [*block[:end], "----", *render(answer, record.sort)]
         again = render(plain_answer(plain.engine, record.sql), record.sort)
-        assert again == render(answer, record.sort), f"{record.place}: not one answer"
+        assert again == render(answer, record.sort), f"{record.place}: nondeterministic result"
     file.path.write_text("\n".join(lines).strip("\n") + "\n", encoding="utf-8")
 
 
 def _numbered(path: Path) -> Iterator[tuple[int, list[str]]]:
-    """Blocks as `_blocks`, but with their comments, and blank lines as blocks of their own."""
+    """Yield blocks like `_blocks`, but include comments and yield blank lines as blocks."""
     block: list[str] = []
     first = 0
     for number, line in enumerate([*path.read_text(encoding="utf-8").splitlines(), ""], 1):

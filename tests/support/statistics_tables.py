@@ -19,7 +19,7 @@ from accel_dask.model.datasets.dataset import ColdPolicy, Dataset, SourceSpec
 
 
 def table_dataset(connector: str, path: Path, hot_shards: int | None, **fields: Any) -> Dataset:
-    """Return a dataset with one shard per file, of which `hot_shards` are in memory (None: all)."""
+    """Return a dataset with one shard per file and `hot_shards` in memory, or all if None."""
     options: tuple[tuple[str, str], ...] = (("path", str(path)),)
     if connector == "iceberg":
         options = (("catalog_uri", f"sqlite:///{path}/catalog.db"), ("table", "ns.t"))

@@ -1,4 +1,4 @@
-"""What tests of the state store share: real members on tmpfs, waiting, and a faulty network."""
+"""Helpers for metastore tests: real etcd members on tmpfs, waiting, and network faults."""
 
 from __future__ import annotations
 
@@ -56,12 +56,12 @@ def tmpfs_dir() -> Iterator[Path]:
 
 
 def fresh_settings(*endpoints: str) -> StoreSettings:
-    """Settings with a prefix that no other test uses."""
+    """Return settings with a prefix that no other test uses."""
     return StoreSettings(endpoints=endpoints, prefix=next(_PREFIXES))
 
 
 def short_ttl(store: StateStore) -> float:
-    """Seconds of a lease that this store keeps to; etcd gives none shorter."""
+    """Return the shortest lease TTL, in seconds, that this metastore honors."""
     return 1.0 if isinstance(store, MemoryStore) else 2.0
 
 
@@ -104,12 +104,12 @@ def revision_of(event: Event) -> int:
 def eventually(condition: Callable[[], bool], seconds: float = 10) -> None:
     deadline = time.monotonic() + seconds
     while not condition():
-        assert time.monotonic() < deadline, "in vain"
+        assert time.monotonic() < deadline, "timed out waiting for a condition"
         threading.Event().wait(0.02)
 
 
 class FaultyProxy:
-    """A TCP proxy on 127.0.0.1 that can cut, swallow or refuse what passes."""
+    """A TCP proxy on 127.0.0.1 that can cut, drop, delay or refuse traffic."""
 
     def __init__(self, target: str) -> None:
         host, _, port = target.rpartition(":")
@@ -120,20 +120,20 @@ class FaultyProxy:
         self._lock = threading.Lock()
         self.refuse = False
         self.swallow_answers = False
-        """Answers vanish; requests still arrive."""
+        """Whether to drop responses while still delivering requests."""
         self.black_hole = False
-        """Nothing passes any more, and nobody is told."""
+        """Whether to drop all traffic silently."""
         self.cut_after_bytes: int | None = None
-        """Cut all connections when one has passed this many bytes of answers ..."""
+        """Cut all connections when one of them has carried this many response bytes."""
         self.cuts_left = 0
-        """... this many times."""
+        """The number of times that `cut_after_bytes` still applies."""
         self.delay_seconds = 0.0
-        """Answers come so much later, as from a store whose disk is slow."""
+        """The delay of each response, which simulates a metastore with a slow disk."""
         self.connections = 0
         threading.Thread(target=self._accept, daemon=True).start()
 
     def cut(self) -> None:
-        """End all connections now."""
+        """Close all connections now."""
         with self._lock:
             links, self._links = self._links, []
         for link in links:
@@ -172,17 +172,17 @@ class FaultyProxy:
             threading.Thread(target=self._pump, args=(client, server, False), daemon=True).start()
             threading.Thread(target=self._pump, args=(server, client, True), daemon=True).start()
 
-    def _pump(self, source: socket.socket, sink: socket.socket, answers: bool) -> None:
+    def _pump(self, source: socket.socket, sink: socket.socket, is_response: bool) -> None:
         passed = 0
         try:
             while data := source.recv(16384):
-                if self.black_hole or (answers and self.swallow_answers):
+                if self.black_hole or (is_response and self.swallow_answers):
                     continue
-                if answers and self.delay_seconds:
+                if is_response and self.delay_seconds:
                     time.sleep(self.delay_seconds)
                 sink.sendall(data)
                 passed += len(data)
-                if answers and self._is_exhausted(passed):
+                if is_response and self._is_exhausted(passed):
                     self.cut()
         except OSError:
             pass

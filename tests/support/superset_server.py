@@ -1,4 +1,4 @@
-"""Superset as scripts/tools/superset.sh installs it, and its REST API through a browser."""
+"""A Superset server as installed by scripts/tools/superset.sh, and a client for its REST API."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ SQLLAB_TIMEOUT = 300
 
 @contextmanager
 def serving(home: Path) -> Iterator[str]:
-    """The address of a new Superset, whose log is in `home`."""
+    """Start a new Superset that logs to `home`, and yield its URL."""
     shutil.copytree(PLACE / "home", home, dirs_exist_ok=True)
     (home / "config.py").write_text(_CONFIG)
     environ = {name: value for name, value in os.environ.items() if name != "PYTHONPATH"}
@@ -43,34 +43,34 @@ def serving(home: Path) -> Iterator[str]:
 
 
 class Superset:
-    """An administrator who is logged in."""
+    """A browser session that is logged in as the administrator."""
 
     def __init__(self, url: str, page: Any) -> None:
         self.url, self.page = url, page
         page.request.post(f"{url}/login/", form={"username": "admin", "password": "admin"})
 
     def call(self, method: str, path: str, **body: Any) -> Any:
-        answer = self.page.request.fetch(
+        response = self.page.request.fetch(
             f"{self.url}/api/v1/{path}", method=method, data=body or None
         )
-        assert answer.ok, answer.text()
-        return answer.json()
+        assert response.ok, response.text()
+        return response.json()
 
     def rows(self, dataset: int, **query: Any) -> list[tuple[Any, ...]]:
-        """What a chart with this query gets."""
+        """Return the rows that a chart with this query receives."""
         source = {"id": dataset, "type": "table"}
         (result,) = self.call("POST", "chart/data", datasource=source, queries=[query])["result"]
         return [tuple(row.values()) for row in result["data"]]
 
     def open_sql_lab(self, database: int, sql: str) -> None:
-        """Show a new tab that has `sql` in its editor."""
+        """Open a new SQL Lab tab with `sql` in its editor."""
         tab = {"name": "Orders", "dbId": database, "schema": "acme", "sql": sql, "queryLimit": 1000}
         self.page.goto("about:blank")
         self.page.request.post(f"{self.url}/tabstateview/", form={"queryEditor": json.dumps(tab)})
         self.page.goto(f"{self.url}/sqllab/")
 
     def dashboard(self, title: str, dataset: int, charts: dict[str, dict[str, Any]]) -> str:
-        """The address of a new one: `charts` in a row, and a filter of the time range."""
+        """Create a dashboard with a row of `charts` and a time range filter, and return its URL."""
         made = self.call("POST", "dashboard/", dashboard_title=title, published=True)["id"]
         row = {"type": "ROW", "children": [], "meta": {"background": "BACKGROUND_TRANSPARENT"}}
         nodes: dict[str, Any] = {

@@ -1,5 +1,7 @@
-"""The 22 TPC-H queries as one chain of methods each: `query`, `assign` with functions, named
-aggregates. For pandas and the client alike; parameters are chosen so that small data answers."""
+"""The 22 TPC-H queries as method chains with `query`, callable `assign` and named aggregates.
+
+They run in both pandas and the client. The parameters are chosen to give rows on small data.
+"""
 
 from __future__ import annotations
 

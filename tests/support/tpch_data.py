@@ -1,5 +1,6 @@
-"""TPC-H: data from `tpcgen-cli`, cut by date as a lakehouse would have it, its datasets and its
-22 queries. For tests and benchmarks.
+"""TPC-H data, datasets and queries for tests and benchmarks.
+
+The data comes from `tpcgen-cli` and is partitioned by date, as in a lakehouse.
 """
 
 from __future__ import annotations
@@ -22,12 +23,12 @@ from accel_dask.model.ids import TenantId
 from accel_dask.model.tenant import MIB, Quota
 
 _LAYOUT: Final = 1
-"""Counts up when the files are laid out differently, so that older ones are not used."""
+"""The layout version. Increment it when the file layout changes, to invalidate cached data."""
 
 FACTS: Final[Mapping[str, str]] = MappingProxyType(
     {"lineitem": "l_shipdate", "orders": "o_orderdate"}
 )
-"""Tables with a file for each month of a date, which their shards are sorted by."""
+"""The fact tables, each with the date column by which it is sorted and split into monthly files."""
 DIMENSIONS: Final = ("customer", "nation", "part", "partsupp", "region", "supplier")
 TABLES: Final = (*FACTS, *DIMENSIONS)
 
@@ -38,33 +39,33 @@ QUERIES: Final[Mapping[str, Path]] = MappingProxyType(
 
 
 def cache_directory() -> Path:
-    """Where generated data stays between runs; `ACCEL_TEST_CACHE` or the user's cache."""
-    told = os.environ.get("ACCEL_TEST_CACHE")
-    if told:
-        return Path(told)
+    """Return the directory for generated data: `ACCEL_TEST_CACHE` or the user's cache."""
+    configured = os.environ.get("ACCEL_TEST_CACHE")
+    if configured:
+        return Path(configured)
     base = os.environ.get("XDG_CACHE_HOME") or "~/.cache"
     return Path(base).expanduser() / "accel-dask"
 
 
 def tpch_directory(scale: float) -> Path:
-    """The data at `scale`, generated once per machine: `<table>/**/*.parquet`.
+    """Return the directory with `<table>/**/*.parquet` at `scale`, generating it on first use.
 
-    Two processes may do so at once; the first one to end wins, and nothing half-made is seen.
+    Concurrent calls are safe. The first process to finish wins, and partial data is never visible.
     """
     directory = cache_directory() / f"tpch-sf{scale:g}-{_LAYOUT}"
     if directory.is_dir():
         return directory
     directory.parent.mkdir(parents=True, exist_ok=True)
-    making = Path(tempfile.mkdtemp(prefix=f"{directory.name}.", dir=directory.parent))
+    staging = Path(tempfile.mkdtemp(prefix=f"{directory.name}.", dir=directory.parent))
     try:
-        _generate(scale, making / "raw")
-        _lay_out(making / "raw", making / "done")
-        (making / "done").rename(directory)
+        _generate(scale, staging / "raw")
+        _lay_out(staging / "raw", staging / "done")
+        (staging / "done").rename(directory)
     except OSError:
         if not directory.is_dir():
             raise
     finally:
-        shutil.rmtree(making, ignore_errors=True)
+        shutil.rmtree(staging, ignore_errors=True)
     return directory
 
 
@@ -80,7 +81,8 @@ def _lay_out(raw: Path, target: Path) -> None:
         (target / table).mkdir(parents=True)
     with duckdb.connect(config={"threads": 2}) as engine:
         for table in DIMENSIONS:
-            # A round through the engine: the generator's own Arrow schema may say string_view.
+            # Rewrite the file with DuckDB, because the generator's Arrow schema may use
+            # string_view.
             file = target / table / f"{table}.parquet"
             engine.execute(f"COPY (FROM '{raw}/{table}.parquet') TO '{file}' (CODEC snappy)")
         for table, day in FACTS.items():
@@ -92,7 +94,7 @@ def _lay_out(raw: Path, target: Path) -> None:
                 f"SELECT DISTINCT date_trunc('month', {day})::DATE FROM fact ORDER BY 1"
             ).fetchall()
             for (month,) in months:
-                # The directory's name says which files belong together.
+                # The directory name identifies the partition.
                 file = target / table / f"month={month:%Y-%m}" / "data.parquet"
                 file.parent.mkdir()
                 engine.execute(
@@ -103,7 +105,10 @@ def _lay_out(raw: Path, target: Path) -> None:
 
 
 def tpch_datasets(tenant: str, scale: float, *, shards: int = 16) -> tuple[Dataset, ...]:
-    """All eight: facts spread in about `shards` shards (lineitem), dimensions on every host."""
+    """Return all eight datasets, with facts distributed and dimensions on every host.
+
+    `lineitem` has about `shards` shards.
+    """
     directory = tpch_directory(scale)
     lineitem = sum(file.stat().st_size for file in (directory / "lineitem").rglob("*.parquet"))
     return tuple(
@@ -113,7 +118,7 @@ def tpch_datasets(tenant: str, scale: float, *, shards: int = 16) -> tuple[Datas
             source=SourceSpec(connector="parquet", options=(("path", str(directory / table)),)),
             sort_by=(FACTS[table],) if table in FACTS else (),
             spread=Spread.SPREAD if table in FACTS else Spread.EVERYWHERE,
-            # Pieces are up to twice the target.
+            # A shard can be up to twice the target size.
             shard_target_bytes=max(1, lineitem // shards * 2 // 3),
             merged_shard_bytes=0,
         )
@@ -122,15 +127,14 @@ def tpch_datasets(tenant: str, scale: float, *, shards: int = 16) -> tuple[Datas
 
 
 def tpch_quota(scale: float) -> Quota:
-    """The default quota, with as much memory as all tables on one host need."""
+    """Return the default quota with enough memory for all tables on one host."""
     return Quota(
         memory_bytes_per_host=Quota().executor_memory_bytes + int(MIB * (64 + 512 * scale))
     )
 
 
 def large_tpch_quota(scale: float) -> Quota:
-    """Enough for the heaviest of the queries: where facts are spread, some of them join most rows
-    of both."""
+    """Return a quota for the heaviest queries, which join most rows of both distributed facts."""
     executor = int(MIB * (256 + 1792 * scale))
     return Quota(
         executor_memory_bytes=executor,

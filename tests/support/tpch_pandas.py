@@ -1,7 +1,7 @@
 """The 22 TPC-H queries written in pandas from the specification, with its validation parameters.
 
-Each takes the module (`pandas` or `accel_dask.client.pandas`) and the tables, and nothing else:
-the same script runs on either.
+Each function takes only the module (`pandas` or `accel_dask.client.pandas`) and the tables, so the
+same code runs on both.
 """
 
 from __future__ import annotations

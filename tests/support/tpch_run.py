@@ -1,4 +1,4 @@
-"""Runs the 22 TPC-H queries on a fresh cluster beside plain DuckDB; for tests and benchmarks."""
+"""Helpers that run the 22 TPC-H queries on a new cluster and compare them with plain DuckDB."""
 
 from __future__ import annotations
 
@@ -47,12 +47,12 @@ ORDER_BY: Final[Mapping[str, tuple[int, ...]]] = MappingProxyType(
         "q22": (0,),
     }
 )
-"""Columns that a query orders by; rows that tie on them may come in any order."""
+"""The columns that each query sorts by. Rows that tie on them may come in any order."""
 
 
 @dataclass(frozen=True, slots=True)
 class TpchSite:
-    """A cluster with all tables, and its tenant `tpch`."""
+    """A cluster in which the tenant `tpch` has all tables."""
 
     hosts: int
     url: str
@@ -74,8 +74,11 @@ class Outcome:
 def tpch_cluster(
     hosts: int, scale: float, quota: Quota | None = None, hot_shards: int | None = None
 ) -> Iterator[TpchSite]:
-    """All tables on a fresh cluster. Without a quota, the default one, as far as memory holds the
-    data. With `hot_shards` the other shards of facts are cold."""
+    """Start a cluster with all tables.
+
+    `quota` defaults to `tpch_quota`. If `hot_shards` is given, the remaining shards of the fact
+    tables are cold.
+    """
     with LocalAccelCluster(LocalOptions(workers=hosts)) as cluster:
         token = cluster.create_tenant("tpch", quota or tpch_quota(scale))
         publish_all(
@@ -99,7 +102,7 @@ def run(
     quota: Quota | None = None,
     hot_shards: int | None = None,
 ) -> list[Outcome]:
-    """Every query on a fresh cluster; the best time of some rounds."""
+    """Run every query on a new cluster and return the best of `rounds` runs for each."""
     plain = PlainTpch.open(scale).engine
     try:
         with tpch_cluster(hosts, scale, quota, hot_shards) as site:
@@ -109,15 +112,15 @@ def run(
 
 
 def run_on(site: TpchSite, plain: duckdb.DuckDBPyConnection, rounds: int = 1) -> list[Outcome]:
-    """Every query beside `plain`; the best time of some rounds."""
+    """Run every query on `site` and `plain`, and return the best of `rounds` runs for each."""
     return [
-        min((ask(query, site.hosts, plain, site.client) for _ in range(rounds)), key=_slowness)
+        min((ask(query, site.hosts, plain, site.client) for _ in range(rounds)), key=_rank)
         for query in QUERIES
     ]
 
 
 def ask(query: str, hosts: int, plain: duckdb.DuckDBPyConnection, client: GatewayClient) -> Outcome:
-    """One query, of both."""
+    """Run one query on the cluster and in plain DuckDB, and compare the results."""
     sql = QUERIES[query].read_text(encoding="utf-8")
     started = time.perf_counter()
     expected = plain_answer(plain, sql)
@@ -135,14 +138,14 @@ def ask(query: str, hosts: int, plain: duckdb.DuckDBPyConnection, client: Gatewa
     return Outcome(query, hosts, seconds, plain_seconds, refused, wrong)
 
 
-def _slowness(outcome: Outcome) -> tuple[bool, float]:
-    """A wrong answer is never the best."""
+def _rank(outcome: Outcome) -> tuple[bool, float]:
+    """Return a sort key that puts wrong results first, so that a fast run cannot hide them."""
     return not outcome.wrong, outcome.seconds
 
 
 def show(outcomes: list[Outcome]) -> None:
-    answered = sum(not one.refused for one in outcomes)
-    print(f"\n{outcomes[0].hosts} host(s): {answered} of {len(outcomes)} answered")
+    succeeded = sum(not one.refused for one in outcomes)
+    print(f"\n{outcomes[0].hosts} host(s): {succeeded} of {len(outcomes)} queries succeeded")
     for one in outcomes:
         verdict = one.wrong or one.refused or "equal"
         print(

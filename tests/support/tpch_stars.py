@@ -1,6 +1,9 @@
-"""The 22 TPC-H queries around prepared dimensions: facts joined with joins, `isin` of other
-frames' columns, values of subqueries, dicts and tuples of aggregates, tables laid out in columns.
-And some that scripts have and SQL has not, each with what the client advises instead."""
+"""The 22 TPC-H queries in star-schema style, built on pre-joined dimensions.
+
+They cover nested joins, `isin` with columns of other frames, scalar subqueries, dicts and tuples of
+aggregates, and pivoted results. The module also has scripts that SQL cannot express, each paired
+with the alternative that the client recommends.
+"""
 
 from __future__ import annotations
 
@@ -11,7 +14,7 @@ Tables = Mapping[str, Any]
 
 
 def places(t: Tables) -> Any:
-    """Nations with their regions."""
+    """Return the nations joined with their regions."""
     return t["nation"].merge(t["region"], left_on="n_regionkey", right_on="r_regionkey")[
         ["n_nationkey", "n_name", "r_name"]
     ]
@@ -26,7 +29,7 @@ def customers(t: Tables) -> Any:
 
 
 def sales(t: Tables) -> Any:
-    """Lines of orders with the orders and who ordered."""
+    """Return the line items joined with their orders and customers."""
     items = t["lineitem"]
     items = items.assign(volume=items.l_extendedprice * (1 - items.l_discount))
     bought = t["orders"].merge(customers(t), left_on="o_custkey", right_on="c_custkey")
@@ -274,7 +277,7 @@ def q22(pd: Any, t: Tables) -> Any:
     return silent.groupby("code").agg(numcust=("c_acctbal", "size"), total=("c_acctbal", "sum"))
 
 
-# What is refused, beside what the refusal says to write
+# Rejected scripts, each followed by the alternative that the error message recommends
 
 
 def year_by_function(pd: Any, t: Tables) -> Any:
@@ -334,4 +337,4 @@ REFUSED: dict[Callable[[Any, Tables], Any], Callable[[Any, Tables], Any]] = {
     place_by_number: place_by_head,
     local_frame: plain_value,
 }
-"""Scripts and what the client says to write in their place."""
+"""The rejected scripts and their recommended alternatives."""

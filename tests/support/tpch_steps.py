@@ -1,5 +1,8 @@
-"""The 22 TPC-H queries step by step, a name for each: boolean masks, `.loc[:, [...]]`, columns
-assigned and relabelled, `groupby(as_index=False)[...]`. For pandas and for the client alike."""
+"""The 22 TPC-H queries written step by step, for both pandas and the client.
+
+They use a variable per step, boolean masks, `.loc[:, [...]]`, column assignment and relabeling, and
+`groupby(as_index=False)[...]`.
+"""
 
 from __future__ import annotations
 

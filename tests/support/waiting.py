@@ -1,4 +1,4 @@
-"""Waiting for what comes by itself."""
+"""Polling for asynchronous conditions."""
 
 from __future__ import annotations
 
@@ -7,9 +7,9 @@ from collections.abc import Callable
 
 
 def wait_until(condition: Callable[[], object], seconds: float = 30.0) -> float:
-    """Wait until `condition` holds; how many seconds that took. Beyond `seconds` the test fails."""
+    """Wait until `condition` is true and return the elapsed seconds. Fail after `seconds`."""
     started = time.monotonic()
     while not condition():
-        assert time.monotonic() - started < seconds, "a condition did not hold in time"
+        assert time.monotonic() - started < seconds, "timed out waiting for a condition"
         time.sleep(0.002)
     return time.monotonic() - started

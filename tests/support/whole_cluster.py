@@ -1,4 +1,4 @@
-"""What tests of a whole cluster share: a small lakehouse, and clients that query all the time."""
+"""Helpers for whole-cluster tests: a small lakehouse and clients that query continuously."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from accel_dask.model.ids import TenantId
 
 @dataclass
 class Lakehouse:
-    """An Iceberg catalog with tables whose every row names the snapshot that wrote it."""
+    """An Iceberg catalog in whose tables every row records the version that wrote it."""
 
     directory: Path
 
@@ -37,7 +37,7 @@ class Lakehouse:
         self.catalog.create_namespace_if_not_exists("ns")
 
     def write(self, table: str, version: int, rows: int = 1000) -> tuple[int, int, int, int]:
-        """Replace `table` by `rows` rows of `version`; the answer to CHECK on it."""
+        """Replace `table` with `rows` rows of `version` and return the expected result of CHECK."""
         data = pa.table(
             {
                 "version": pa.array([version] * rows, pa.int64()),
@@ -53,17 +53,17 @@ class Lakehouse:
         return (rows, sum(data["value"].to_pylist()), version, version)
 
     def _overwrite(self, name: str, data: pa.Table) -> None:
-        """Tries again when the master's tag on the table came in between."""
+        """Overwrite a table, retrying if the commit conflicts with the master's tag."""
         for _ in range(20):
             try:
                 self.catalog.load_table(name).overwrite(data)
             except CommitFailedException:
                 continue
             return
-        raise AssertionError(f"{name} is too busy to commit to")
+        raise AssertionError(f"every commit to {name} conflicted")
 
     def data_files(self, table: str) -> list[Path]:
-        """Of the table's newest snapshot."""
+        """Return the data files of the table's latest snapshot."""
         tasks = self.catalog.load_table(f"ns.{table}").scan().plan_files()
         return [Path(task.file.file_path.removeprefix("file://")) for task in tasks]
 
@@ -82,7 +82,7 @@ CHECK = "SELECT count(*), CAST(sum(value) AS BIGINT), min(version), max(version)
 
 @dataclass
 class Load:
-    """What clients that query all the time have seen."""
+    """The results and errors that continuously querying clients have received."""
 
     answers: Counter[tuple[Any, ...]] = field(default_factory=Counter)
     errors: list[str] = field(default_factory=list)
@@ -94,7 +94,7 @@ class Load:
         return sum(self.answers.values())
 
     def wait_more(self, count: int = 20, seconds: float = 30.0) -> None:
-        """Wait until `count` further answers have come."""
+        """Wait until `count` more results have arrived."""
         target = self.total + count
         wait_until(lambda: self.total >= target or bool(self.errors), seconds)
         assert self.errors == [], self.errors
@@ -119,7 +119,7 @@ def ask(url: str, user: str, token: str, sql: str) -> list[tuple[Any, ...]]:
 def querying(
     cluster: LocalAccelCluster, user: str, token: str, sql: str, clients: int = 2
 ) -> Iterator[Load]:
-    """Clients that ask `sql` one after the other, on connections they keep."""
+    """Run `sql` in a closed loop on persistent connections for the duration of the block."""
     load = Load()
     lock = threading.Lock()
 
@@ -152,7 +152,7 @@ def querying(
 
 
 def is_alive(process: psutil.Process) -> bool:
-    """Whether it still runs: a zombie does not."""
+    """Return whether a process is running and is not a zombie."""
     try:
         return bool(process.is_running() and process.status() != psutil.STATUS_ZOMBIE)
     except psutil.NoSuchProcess:
