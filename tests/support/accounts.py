@@ -50,7 +50,7 @@ def writing(execute: Execute, write: Callable[[Execute, random.Random], None]) -
         try:
             while not stop.is_set():
                 write(execute, rng)
-        except Exception as error:  # noqa: BLE001 - told below
+        except Exception as error:  # noqa: BLE001 - asserted below
             errors.append(error)
 
     threads = [threading.Thread(target=run, args=(seed,)) for seed in range(_WRITERS)]

@@ -1,4 +1,4 @@
-"""A simulated plain `pip install accel-dask`, in which the packages of extras cannot be imported."""
+"""A simulated plain `pip install accel-dask`, in which extras cannot be imported."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def declared() -> dict[str, Any]:
 
 
 def register_dialects() -> None:
-    """Register this tree's SQLAlchemy dialects, as an editable install may have stale entry points."""
+    """Register this tree's SQLAlchemy dialects, as installed entry points may be stale."""
     from sqlalchemy.dialects import registry
 
     for name, place in declared()["entry-points"]["sqlalchemy.dialects"].items():

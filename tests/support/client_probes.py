@@ -318,7 +318,7 @@ def verdict(probe: str, theirs: Any, run: Callable[[str], Any], *refusals: type[
             ours = ours.compute() if hasattr(ours, "compute") else ours
     except refusals:
         return "refused"
-    except Exception:  # noqa: BLE001 - whatever an engine raises, it is no answer
+    except Exception:  # noqa: BLE001 - any other error counts as a failure
         return "error"
     try:
         same(_shaped(ours), _shaped(theirs), ordered=ordered)

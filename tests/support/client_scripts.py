@@ -27,7 +27,7 @@ NAMES = [
     "a.b", "a'b",
 ]  # fmt: skip
 MAX_ROWS = 1500
-MONDAY = dt.datetime(2024, 1, 1)  # noqa: DTZ001 - has none
+MONDAY = dt.datetime(2024, 1, 1)  # noqa: DTZ001 - intentionally naive
 LAST_OF_YEAR = pd.Timestamp("2023-12-31 23:59:59.999999999").value
 
 KINDS: Mapping[str, tuple[pa.DataType, Callable[[Random], Any]]] = {
@@ -120,7 +120,7 @@ def kind_of(column: pd.Series) -> str:
 
 
 class Writer:
-    """The generator of one script, which transforms the frame `df` and runs in pandas as it grows."""
+    """The generator of one script, which transforms `df` and runs in pandas as it grows."""
 
     def __init__(self, random: Random, tables: Mapping[str, pd.DataFrame]) -> None:
         self.random = random
@@ -132,10 +132,10 @@ class Writer:
         self.merges = 0
 
     def write(self, steps: int) -> Any:
-        """Add `steps` lines and a final line that assigns `answer`, and return pandas' result."""
+        """Add `steps` lines and a final line, and return pandas' result."""
         choices = [self.filter, self.compute, self.merge, self.group, self.rename, self.choose,
-                   self.insert, self.distinct, self.neighbour, self.first, self.times, self.conditional,
-                   self.group_transform, self.member, self.stack]  # fmt: skip
+                   self.insert, self.distinct, self.neighbour, self.first, self.times,
+                   self.conditional, self.group_transform, self.member, self.stack]  # fmt: skip
         for _ in range(steps):
             self.attempt(self.random.choice(choices))
         for _ in range(20):
@@ -161,7 +161,7 @@ class Writer:
             )
             if not is_usable or (not is_last and not found.shape[1]):
                 raise ValueError("The result is unsuitable for a comparison.")
-        except Exception:  # noqa: BLE001 - whatever pandas refuses is no script
+        except Exception:  # noqa: BLE001 - discard any line that pandas rejects
             self.is_ordered = was_ordered
             return False
         self.lines.append(line)

@@ -116,7 +116,7 @@ def outcome_of(run: Callable[[], Any]) -> Outcome:
         warnings.simplefilter("ignore")
         try:
             return _computed(run())
-        except Exception as error:  # noqa: BLE001 - it is the outcome
+        except Exception as error:  # noqa: BLE001 - the error is the outcome
             return Outcome(error=error)
 
 

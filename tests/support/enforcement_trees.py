@@ -47,7 +47,7 @@ class FakeProc:
         v2: str | None = None,
         processes: tuple[int, ...] = (),
     ) -> None:
-        """Create the files. `v2` and `processes` are the current group's controllers and members."""
+        """Create the files. `v2` and `processes` are this group's controllers and members."""
         self.path = directory / "proc"
         own = self.path / "self"
         own.mkdir(parents=True)

@@ -17,7 +17,7 @@ class GatewayActions(FlightTransport):
         return self.action("accel.receipts", {"last": last})
 
     def receipt(self, query_id: str | None = None) -> dict[str, Any] | None:
-        """Return the receipt of a query (by default the user's latest), or None if it is unknown."""
+        """Return the receipt of a query (by default the user's latest), or None if unknown."""
         request = {"query_id": query_id} if query_id else {"last": 1, "mine": True}
         found = self.action("accel.receipts", request)
         return found[0] if found else None

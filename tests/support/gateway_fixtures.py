@@ -13,7 +13,7 @@ from accel_dask.client import Session, connect
 
 @pytest.fixture
 def world() -> Iterator[World]:
-    """Start a gateway with tenants `acme` (flights in two shards, carriers) and `rival` (secrets)."""
+    """Start a gateway for `acme` (flights in two shards, carriers) and `rival` (secrets)."""
     world = World()
     world.tenant("acme")
     world.tenant("rival")

@@ -105,7 +105,7 @@ class Peer:
             send(connection, error_frame(error))
         except OSError:
             self.is_cancelled.set()
-        except Exception:  # noqa: BLE001 - as a real one tells it
+        except Exception:  # noqa: BLE001 - reported as by a real executor
             send(connection, error_frame(AccelError("internal error")))
 
     def _answer_ping(self, connection: socket.socket) -> None:

@@ -483,7 +483,7 @@ class QueryWriter:
         return item, result
 
     def _extreme(self, source: Source) -> tuple[str, str]:
-        """Return an aggregate ordered by `id`, which is deterministic as equal IDs mean equal rows."""
+        """Return an aggregate ordered by `id`. Ties are harmless: equal IDs mean equal rows."""
         ids = [column.sql for column in source.columns if column.sql.endswith(".id")]
         if not ids:
             return "any_value(1)", "int"

@@ -1,4 +1,4 @@
-"""Real connectors, loaders, master decisions and executor code in one process, without a cluster."""
+"""Real connectors, loaders, master decisions and executor code in one process."""
 
 from __future__ import annotations
 

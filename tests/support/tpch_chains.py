@@ -90,7 +90,7 @@ def q05(pd: Any, t: Tables) -> Any:
 
 
 def q06(pd: Any, t: Tables) -> Any:
-    low, high = 0.05, 0.07  # noqa: F841 - of the query
+    low, high = 0.05, 0.07  # noqa: F841 - used by query()
     return (
         t["lineitem"]
         .query("l_shipdate >= '1994-01-01' and l_shipdate < '1995-01-01' and l_quantity < 24")
@@ -100,7 +100,7 @@ def q06(pd: Any, t: Tables) -> Any:
 
 
 def q07(pd: Any, t: Tables) -> Any:
-    pair = ["FRANCE", "GERMANY"]  # noqa: F841 - of the query
+    pair = ["FRANCE", "GERMANY"]  # noqa: F841 - used by query()
     nation = t["nation"].query("n_name in @pair")[["n_nationkey", "n_name"]]
     return (
         t["lineitem"].query("'1995-01-01' <= l_shipdate <= '1996-12-31'")
@@ -231,7 +231,7 @@ def q15(pd: Any, t: Tables) -> Any:
 
 
 def q16(pd: Any, t: Tables) -> Any:
-    complaints = t["supplier"][  # noqa: F841 - of the query
+    complaints = t["supplier"][  # noqa: F841 - used by query()
         t["supplier"].s_comment.str.contains("Customer.*Complaints")
     ]
     return (
@@ -271,8 +271,8 @@ def q18(pd: Any, t: Tables) -> Any:
 
 
 def q19(pd: Any, t: Tables) -> Any:
-    small = ["SM CASE", "SM BOX", "SM PACK", "SM PKG"]  # noqa: F841 - of the query
-    large = ["LG CASE", "LG BOX", "LG PACK", "LG PKG"]  # noqa: F841 - of the query
+    small = ["SM CASE", "SM BOX", "SM PACK", "SM PKG"]  # noqa: F841 - used by query()
+    large = ["LG CASE", "LG BOX", "LG PACK", "LG PKG"]  # noqa: F841 - used by query()
     return (
         t["lineitem"]
         .query("l_shipmode in ['AIR', 'AIR REG'] and l_shipinstruct == 'DELIVER IN PERSON'")
@@ -323,7 +323,7 @@ def q21(pd: Any, t: Tables) -> Any:
 
 
 def q22(pd: Any, t: Tables) -> Any:
-    codes = ["13", "31", "23", "29", "30", "18", "17"]  # noqa: F841 - of the query
+    codes = ["13", "31", "23", "29", "30", "18", "17"]  # noqa: F841 - used by query()
     return (
         t["customer"].assign(cntrycode=lambda df: df.c_phone.str.slice(0, 2))
         .query("cntrycode in @codes")
