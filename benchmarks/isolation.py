@@ -30,7 +30,7 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parent.parent / "tests" / "support"))
 
-from stalls import HeldUp
+from machine_stalls import StallMonitor
 
 from accel_dask.demo.drill.arrivals import percentile
 from accel_dask.demo.drill.clients import LoadResult
@@ -142,7 +142,7 @@ def ratios(rounds: Sequence[Round], number: int) -> str:
     return ", ".join(f"{one[number].ratio:.2f}" for one in rounds)
 
 
-def undisturbed(result: LoadResult, stalls: HeldUp) -> list[float]:
+def undisturbed(result: LoadResult, stalls: StallMonitor) -> list[float]:
     """Return the latencies of the queries that did not overlap a machine stall."""
     return [
         ms
@@ -151,7 +151,7 @@ def undisturbed(result: LoadResult, stalls: HeldUp) -> list[float]:
     ]
 
 
-def stall_report(policy: Policy, rounds: Sequence[Round], stalls: HeldUp) -> Iterator[str]:
+def stall_report(policy: Policy, rounds: Sequence[Round], stalls: StallMonitor) -> Iterator[str]:
     for number, measured in enumerate(rounds, 1):
         alone = percentile(undisturbed(measured[0].alone, stalls), 0.99)
         for one in measured:
@@ -210,7 +210,7 @@ def main() -> None:
     for policy in chosen:
         attacks = tuple(options.noise) if options.noise else policy.attacks
         plan = Plan(attacks=attacks, seconds=options.seconds, rate=options.rate)
-        with HeldUp() as stalls:
+        with StallMonitor() as stalls:
             rounds = run_policy(policy, plan, options.rows, options.rounds)
         print(*stall_report(policy, rounds, stalls), sep="\n", flush=True)
         measured = median(rounds)

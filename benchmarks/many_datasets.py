@@ -130,7 +130,7 @@ def idle_round_ms(store: StateStore) -> float:
     taken = []
     with resting_master(store) as master:
         for _ in range(EVENTS):
-            master.hears(OTHER)
+            master.receive(OTHER)
             started = time.thread_time()
             master.round()
             taken.append(1000 * (time.thread_time() - started))

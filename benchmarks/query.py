@@ -41,7 +41,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parent.parent / "tests" / "suppo
 import duckdb
 import pyarrow as pa
 from adbc_driver_flightsql import dbapi
-from answers import asks_flight, difference, publish_all, to_answer
+from query_results import difference, flight_runner, publish_all, to_result
 from tpch_data import FACTS, TABLES, large_tpch_quota, tpch_datasets, tpch_directory
 
 from accel_dask.local.cluster import LocalAccelCluster, LocalOptions
@@ -284,9 +284,9 @@ def one_client(
 
 
 def check(query: str, sql: str, tables: dict[str, pa.Table]) -> None:
-    expected = to_answer(tables["duckdb"])
+    expected = to_result(tables["duckdb"])
     for name, table in tables.items():
-        mismatch = difference(expected, to_answer(table))
+        mismatch = difference(expected, to_result(table))
         if mismatch:
             raise AssertionError(f"{name} returned a wrong result for {query}: {mismatch}\n{sql}")
 
@@ -470,7 +470,7 @@ def main() -> int:
     with ExitStack() as stack:
         cluster, token = start(stack, 1, args.scale, quota)
         makers: dict[str, Callable[[], Any]] = {
-            "flight": lambda: asks_flight(cluster, TENANT, token),
+            "flight": lambda: flight_runner(cluster, TENANT, token),
             "adbc": lambda: adbc_runner(cluster, token),
         }
         directory = stack.enter_context(
@@ -495,7 +495,7 @@ def main() -> int:
             # Start the second cluster last, because its background work would disturb the
             # measurements above on a machine with few cores.
             others, other_token = start(stack, args.hosts, args.scale, quota)
-            spread = stack.enter_context(asks_flight(others, TENANT, other_token))
+            spread = stack.enter_context(flight_runner(others, TENANT, other_token))
             subset = {"duckdb": targets["duckdb"], "flight": targets["flight"], "spread": spread}
             print(f"\n{args.hosts} hosts")
             over_hosts = latencies(subset, plain, args.rounds)

@@ -26,8 +26,8 @@ import pyarrow as pa
 
 sys.path.insert(0, str(Path(__file__).resolve().parent.parent / "tests" / "support"))
 
-from answers import asks_flight, difference, publish_all, to_answer
 from gateway_actions import GatewayActions
+from query_results import difference, flight_runner, publish_all, to_result
 from tpch_data import FACTS, tpch_datasets, tpch_quota
 
 from accel_dask.local.cluster import LocalAccelCluster, LocalOptions
@@ -114,7 +114,7 @@ def measure(
             table = run_query(sql)
             if number >= 2:
                 taken[tenant].append((time.perf_counter() - started) * 1000)
-            found[tenant] = to_answer(table)
+            found[tenant] = to_result(table)
         wrong = difference(found[PLAIN], found[ROLLED])
         assert not wrong, f"{wrong}\n{sql}"
     rows = {}
@@ -143,7 +143,7 @@ def main() -> None:
         url = cluster.gateway_urls[0]
         runners, sessions = {}, {}
         for tenant, token in tokens.items():
-            runners[tenant] = stack.enter_context(asks_flight(cluster, tenant, token))
+            runners[tenant] = stack.enter_context(flight_runner(cluster, tenant, token))
             sessions[tenant] = stack.enter_context(GatewayActions(url, tenant, token))
         print(f"scale {arguments.scale:g}, {arguments.rounds} rounds; P50 and P95")
         for name in QUERIES:

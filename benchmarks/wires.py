@@ -45,7 +45,7 @@ import psycopg
 import pyarrow as pa
 import pymysql
 from adbc_driver_flightsql import dbapi
-from answers import publish_all
+from query_results import publish_all
 from compare_gateways import served_by
 from executor_builders import make_shard
 from free_ports import free_port

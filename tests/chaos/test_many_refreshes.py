@@ -24,9 +24,9 @@ from typing import Any
 import psutil
 import pyarrow as pa
 import pytest
-from answers import asks_flight
 from footprint import Footprint, footprint_of, shard_files
 from freezing import freeze, thaw
+from query_results import flight_runner
 from rolling_table import RollingTable
 from waiting import wait_until
 
@@ -113,7 +113,7 @@ class Soak:
 
     def query(self, stop: threading.Event) -> None:
         newest = 0
-        with asks_flight(self.cluster, TENANT, self.token) as ask:
+        with flight_runner(self.cluster, TENANT, self.token) as ask:
             while not stop.wait(0.03):
                 try:
                     answer = self.table.asked(ask)
@@ -152,7 +152,10 @@ class Soak:
         wait_until(lambda: shard_files(self.cluster) == 1)
         wait_until(lambda: len(list_blobs(self.cluster.store)) == 1)
         ratios = []
-        with asks_flight(self.cluster, TENANT, self.token) as ask, self.table.in_duckdb() as plain:
+        with (
+            flight_runner(self.cluster, TENANT, self.token) as ask,
+            self.table.in_duckdb() as plain,
+        ):
             for _ in range(200):
                 started = time.perf_counter()
                 answer = self.table.asked(ask)

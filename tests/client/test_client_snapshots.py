@@ -9,7 +9,7 @@ from typing import Any
 
 import pyarrow as pa
 import pytest
-from client_world import LocalAnswer, LocalTransport
+from client_world import LocalResult, LocalTransport
 
 import accel_dask.client.pandas as pd
 from accel_dask.client.options import Options
@@ -36,7 +36,7 @@ class Epochs(LocalTransport):
 
     def query(
         self, sql: str, *, timeout_ms: int, headers: Mapping[str, str], name: str
-    ) -> LocalAnswer:
+    ) -> LocalResult:
         self.pins.append(headers.get("x-accel-epochs", ""))
         answer = super().query(sql, timeout_ms=timeout_ms, headers=headers, name=name)
         used = [{"dataset": "flights", "epoch": self.epoch}]

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from executor_answers import ask_executor
+from executor_results import query_executor
 from waiting import wait_until
 from whole_cluster import CHECK, Lakehouse, ask, querying
 
@@ -99,7 +99,7 @@ def run_at(cluster: LocalAccelCluster, executor: Executor, sql: str) -> None:
         max_result_rows=1_000,
     )
     key = tenant_key(bytes.fromhex(meta.ticket_key), executor.tenant)
-    ask_executor(executor.address, sign(encode(ticket), key))
+    query_executor(executor.address, sign(encode(ticket), key))
 
 
 def test_a_changed_quota_reaches_a_running_executor_without_a_restart(

@@ -20,11 +20,11 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
 from adbc_driver_flightsql import dbapi
-from answers import difference, gateway_client, plain_answer, publish_all
 from freezing import frozen
 from iceberg_deletes import add_position_deletes
 from pyarrow import flight
 from pyiceberg.transforms import IdentityTransform
+from query_results import difference, gateway_client, plain_result, publish_all
 from waiting import wait_until
 from whole_cluster import CHECK, Lakehouse, adbc, ask, querying
 
@@ -195,7 +195,7 @@ def test_mixed_hot_and_cold_results_match_duckdb(mixed: Mixed, sql: str) -> None
     with gateway_client(mixed.cluster, "mixed", mixed.token) as client:
         found = client.ask(sql)
     order = range(len(found.names)) if "ORDER BY" in sql else None
-    assert difference(plain_answer(mixed.plain, sql), found, order) == ""
+    assert difference(plain_result(mixed.plain, sql), found, order) == ""
 
 
 def test_limit_that_hot_shards_satisfy_does_not_need_cold_executors(mixed: Mixed) -> None:

@@ -20,9 +20,9 @@ import pandas as pd
 import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
-from answers import hosts_of, publish_all
 from distributed import Client
-from executor_answers import ask_executor
+from executor_results import query_executor
+from query_results import hosts_of, publish_all
 from waiting import wait_until
 
 from accel_dask.client import DataFrame, Session, connect
@@ -298,7 +298,7 @@ def test_limits_and_tenants_hold_for_a_ticket_as_for_a_query(site: Site) -> None
     forged = bytearray(base64.b64decode(told["ticket"]))
     forged[-20] ^= 1
     with pytest.raises(Unauthenticated):
-        ask_executor(told["executors"][0]["address"], bytes(forged))
+        query_executor(told["executors"][0]["address"], bytes(forged))
     with pytest.raises(InvalidQuery, match="has no shard"):
         transport.action("accel.ticket", {**body, "shard": "facts@1/0000"})
     with pytest.raises(InvalidQuery, match="does not read"):

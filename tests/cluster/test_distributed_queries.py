@@ -17,18 +17,18 @@ from typing import Any, Final
 
 import duckdb
 import pytest
-from answers import (
-    Answer,
+from gateway_actions import GatewayActions
+from hypothesis import HealthCheck, given, seed, settings
+from hypothesis import strategies as st
+from query_results import (
+    QueryResult,
     Refused,
     difference,
     gateway_client,
     hosts_of,
-    plain_answer,
+    plain_result,
     publish_all,
 )
-from gateway_actions import GatewayActions
-from hypothesis import HealthCheck, given, seed, settings
-from hypothesis import strategies as st
 from random_queries import (
     Choices,
     DrawnChoices,
@@ -54,7 +54,7 @@ MAY_REFUSE: Final = 0.1
 
 pytestmark = [pytest.mark.property, pytest.mark.cluster, pytest.mark.timeout(120 + QUERIES // 4)]
 
-Run = Callable[[str], Answer]
+Run = Callable[[str], QueryResult]
 
 
 @dataclass
@@ -78,7 +78,7 @@ class Subject:
                 raise AssertionError(f"plain DuckDB answers this: {query.sql}") from refusal
             self.refused[str(refusal)[:120]] += 1
             return
-        expected = plain_answer(self.plain, query.oracle)
+        expected = plain_result(self.plain, query.oracle)
         told = difference(expected, found, query.order)
         assert not told, f"{told}\n{query.sql}"
         self.answered += 1
@@ -86,7 +86,7 @@ class Subject:
 
     def _is_answered_by_plain(self, query: RandomQuery) -> bool:
         try:
-            plain_answer(self.plain, query.oracle)
+            plain_result(self.plain, query.oracle)
         except duckdb.Error:
             return False
         return True

@@ -5,8 +5,8 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from answers import asks_flight
 from footprint import shard_files
+from query_results import flight_runner
 from rolling_table import RollingTable
 from waiting import wait_until
 
@@ -27,7 +27,7 @@ def test_idle_dataset_is_repeatedly_merged_into_one_shard(
         token = cluster.create_tenant("acme")
         cluster.create_dataset(table.dataset("acme"))
         with (
-            asks_flight(cluster, "acme", token) as ask,
+            flight_runner(cluster, "acme", token) as ask,
             connect(cluster.gateway_urls[0], user="acme", token=token) as notebook,
         ):
             for day in (3, 5):

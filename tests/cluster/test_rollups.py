@@ -9,8 +9,15 @@ from typing import Any
 
 import duckdb
 import pytest
-from answers import Answer, GatewayClient, difference, gateway_client, hosts_of, plain_answer
 from gateway_actions import GatewayActions
+from query_results import (
+    GatewayClient,
+    QueryResult,
+    difference,
+    gateway_client,
+    hosts_of,
+    plain_result,
+)
 from sqllogic_runner import Layout, lay_out
 from typer.testing import CliRunner
 
@@ -47,10 +54,10 @@ class Shop:
     token: str
     asked: int = field(default=0)
 
-    def check(self, sql: str) -> tuple[Answer, dict[str, Any]]:
+    def check(self, sql: str) -> tuple[QueryResult, dict[str, Any]]:
         """Run a query, compare it with plain DuckDB, and return the result and the receipt."""
         found = self.client.ask(sql)
-        told = difference(plain_answer(self.plain, sql), found)
+        told = difference(plain_result(self.plain, sql), found)
         assert not told, told
         receipt = self.session.receipt()
         assert receipt is not None

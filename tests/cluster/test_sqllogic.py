@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Final
 
 import pytest
-from answers import GatewayClient, gateway_client, hosts_of, publish_all
+from query_results import GatewayClient, gateway_client, hosts_of, publish_all
 from sqllogic_runner import LogicFile, Plain, read_files, run_file
 
 from accel_dask.local.cluster import LocalAccelCluster, LocalOptions

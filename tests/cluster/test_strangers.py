@@ -24,7 +24,7 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
 from distributed.core import connect
-from executor_answers import ask_executor
+from executor_results import query_executor
 from pyarrow import flight
 from waiting import wait_until
 from whole_cluster import CHECK, Lakehouse, ask
@@ -317,7 +317,7 @@ def test_gateway_and_executor_reject_unauthenticated_queries(site: Site) -> None
             list(client.list_flights(options=options))
     (executor,) = site.cluster.view.records(Executor)
     with pytest.raises(Unauthenticated):
-        ask_executor(executor.address, b"SELECT 1")
+        query_executor(executor.address, b"SELECT 1")
 
 
 def test_no_other_user_reads_a_file_of_a_cluster(started: Started) -> None:

@@ -15,7 +15,7 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
 import test_source_delta as delta
-from cold_reading import ask_engine, cold_engine, table_of
+from cold_reading import cold_engine, query_engine, table_of
 from iceberg_lake import Lake
 from test_source_parquet import dataset, load, plan, rows_of
 
@@ -65,7 +65,7 @@ def cold(planned: SourceSnapshot, select: str, where: str = "true") -> list[tupl
     (task,) = cut_shards(dataset("unused"), planned)
     with cold_engine([task]) as engine:
         sql = f"SELECT {select} FROM {table_of(task)} WHERE {where}"
-        return rows_of(ask_engine(engine, sql, task))
+        return rows_of(query_engine(engine, sql, task))
 
 
 def spark_schema(*fields: tuple[str, Any, dict[str, Any]]) -> str:

@@ -9,7 +9,7 @@ from typing import Any
 import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
-from cold_reading import ask_engine, cold_engine, table_of
+from cold_reading import cold_engine, query_engine, table_of
 from deltalake import DeltaTable, write_deltalake
 from iceberg_lake import load_snapshot
 from load_orders import load_order
@@ -111,7 +111,7 @@ def test_partition_values_outside_of_pythons_years(tmp_path: Path, text: str, da
     (task,) = cut_shards(dataset_of(tmp_path), planned)
     load_shard(load_order(dataset_of(tmp_path), task, tmp_path))
     with cold_engine([task]) as engine:
-        found = ask_engine(engine, f"SELECT p - DATE '1970-01-01' FROM {table_of(task)}", task)
+        found = query_engine(engine, f"SELECT p - DATE '1970-01-01' FROM {table_of(task)}", task)
     assert found.column(0).to_pylist() == [day]
     assert value_text(DateType(), day) == text
     assert value_text(TimestamptzType(), day * 86_400_000_000 + 1) == f"{text} 00:00:00.000001+00"

@@ -23,7 +23,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 import pyarrow.parquet as pq
 import pytest
-from cold_reading import COLD_QUOTA, ask_engine, assert_cold_reads_like_hot, cold_engine, table_of
+from cold_reading import COLD_QUOTA, assert_cold_reads_like_hot, cold_engine, query_engine, table_of
 from executor_builders import make_ticket
 from faulty_store import FaultyStore, cut_off, refusing, send_less, slow_down
 from iceberg_deletes import add_equality_deletes, add_position_deletes
@@ -575,7 +575,7 @@ def test_concurrent_reads_of_one_object(store: ObjectStore) -> None:
         cold_engine(tasks, links=links) as engine,
         ThreadPoolExecutor(4) as askers,
     ):
-        for answer in askers.map(lambda _: ask_engine(engine, sql, *tasks), range(40)):
+        for answer in askers.map(lambda _: query_engine(engine, sql, *tasks), range(40)):
             assert answer.to_pylist() == [expected]
 
 
@@ -594,7 +594,7 @@ def test_cold_query_makes_few_requests_per_row_group(
     monkeypatch.setattr(LinkedFiles, "read", count)
     sql = f"SELECT sum(seconds) FROM {table_of(tasks[0])} WHERE id < {ROWS // 5} AND page > 7"
     with cold_engine(tasks, links=links) as engine:
-        ask_engine(engine, sql, *tasks)
+        query_engine(engine, sql, *tasks)
     assert len(asked) <= 3 * 2 + 4, "two row groups, and the footer"
 
 
@@ -615,11 +615,11 @@ def test_expired_url_is_renewed_and_replaced_object_rejected(
             engine.links.take(location, dict(links)[location])
 
         engine.links.ask = renew
-        assert ask_engine(engine, sql, *tasks).to_pylist() == [{"n": 1000}]
+        assert query_engine(engine, sql, *tasks).to_pylist() == [{"n": 1000}]
         assert asked == ["s3://lake/links/a.parquet"]
         store.put("links/a.parquet", visits(1000, seed=5))
         with pytest.raises(ColdReadFailed, match=r"tenant .*replaced"):
-            ask_engine(engine, sql, *tasks)
+            query_engine(engine, sql, *tasks)
         assert "was replaced" in engine.read_failures.reasons()["sales@3"]
         assert not engine._is_readable(tasks[0].shard_id)
 
@@ -662,7 +662,7 @@ def test_dead_store_is_reported_before_deadline(
     thaw = threading.Event()
     faulty.spoil = hang_up
     with cold_engine(tasks, links=links, quota=replace(COLD_QUOTA, deadline_ms=2000)) as engine:
-        expected = ask_engine(engine, sql, *tasks)
+        expected = query_engine(engine, sql, *tasks)
         assert engine.read_failures.reasons() == {}
         assert engine._is_readable(tasks[0].shard_id)
         if is_frozen:
@@ -672,13 +672,13 @@ def test_dead_store_is_reported_before_deadline(
         host = faulty.endpoint.removeprefix("http://")
         told = f"acme.sales is not responding at {host}"
         with pytest.raises(ColdStoreUnavailable, match=re.escape(told)):
-            ask_engine(engine, sql, *tasks, timeout_ms=2000)
+            query_engine(engine, sql, *tasks, timeout_ms=2000)
         assert told in engine.read_failures.reasons()["sales@3"]
         assert host in caplog.text
         assert "X-Amz" not in caplog.text, "the link"
         thaw.set()
         if is_frozen:
-            assert ask_engine(engine, sql, *tasks) == expected
+            assert query_engine(engine, sql, *tasks) == expected
             assert engine.read_failures.reasons() == {}
     if not is_frozen:
         with (
@@ -695,7 +695,7 @@ def test_tenants_cannot_name_the_objects_of_their_shards(store: ObjectStore) -> 
     with cold_engine(tasks, links=links) as engine:
         for name in ("s3://lake/named/a.parquet", "s3://lake/wide/a.parquet"):
             with pytest.raises(UnsupportedQuery):
-                ask_engine(engine, f"SELECT * FROM '{name}'", *tasks)
+                query_engine(engine, f"SELECT * FROM '{name}'", *tasks)
 
 
 # --- output of `source test` ---

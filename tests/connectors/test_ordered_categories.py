@@ -13,7 +13,7 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
 from client_world import local_session, same
-from cold_reading import ask_engine, assert_cold_reads_like_hot, cold_engine, table_of
+from cold_reading import assert_cold_reads_like_hot, cold_engine, query_engine, table_of
 from source_loads import dataset, load, plan
 
 from accel_dask.errors import SchemaUnsupported
@@ -130,7 +130,7 @@ def test_cold_reads_and_row_filters_keep_the_order(tmp_path: Path) -> None:
     assert_cold_reads_like_hot([task], tmp_path / "host" / "shards")
     with cold_engine([task], needed=True) as engine:
         sql = f"SELECT max(p), list(p) FROM {table_of(task)} WHERE p > CAST('mid' AS {LEVEL})"
-        assert list(ask_engine(engine, sql, task).to_pylist()[0].values()) == ["high", ["high"]]
+        assert list(query_engine(engine, sql, task).to_pylist()[0].values()) == ["high", ["high"]]
     with pytest.raises(SchemaUnsupported, match=r"row_filter.*'urgent'"):
         cut_shards(replace(declared, row_filter="p > 'urgent'"), planned)
 

@@ -14,9 +14,9 @@ from pathlib import Path
 
 import polars as pl
 import pytest
-from cold_reading import COLD_QUOTA, ask_engine, cold_engine, links_of, table_of
+from archived_tables import ExpectedResult, expected_result, read_archive
+from cold_reading import COLD_QUOTA, cold_engine, links_of, query_engine, table_of
 from executor_builders import make_spec
-from kept_tables import Answer, answer, kept
 from load_orders import load_order
 from object_store import ObjectStore
 from pyiceberg.catalog.sql import SqlCatalog
@@ -41,11 +41,11 @@ def test_snapshots_read_as_their_writer_reads_them(
 ) -> None:
     for name, value in object_store.environment.items():
         monkeypatch.setenv(name, value)
-    objects, answers = kept(writer)
+    objects, answers = read_archive(writer)
     with ThreadPoolExecutor(8) as writers:
         for key, content in objects.items():
             writers.submit(object_store.put_bytes, key.removeprefix("lake/"), content)
-    for _, of_table in groupby(answers, key=lambda answer: answer.table):
+    for _, of_table in groupby(answers, key=lambda one: one.table):
         newest_first = reversed(tuple(of_table))
         # An error in one step is still visible after the following steps.
         some = [one for n, one in enumerate(newest_first) if one.ref or n % EACH == 0]
@@ -72,9 +72,9 @@ def test_each_snapshot_that_polars_writes_reads_as_polars_reads_it(tmp_path: Pat
         with table.update_spec() as spec:
             spec.add_identity("city")
 
-        def read() -> Answer:
+        def read() -> ExpectedResult:
             rows = pl.scan_iceberg(table.refresh()).collect()
-            return answer(table.metadata_location, "", rows.columns, rows.rows())
+            return expected_result(table.metadata_location, "", rows.columns, rows.rows())
 
         trips(0, 60).sink_iceberg(table, mode="append")
         answers = [read()]
@@ -92,7 +92,7 @@ def test_each_snapshot_that_polars_writes_reads_as_polars_reads_it(tmp_path: Pat
     assert_reads_alike(answers, tmp_path)
 
 
-def assert_reads_alike(answers: Sequence[Answer], directory: Path) -> None:
+def assert_reads_alike(answers: Sequence[ExpectedResult], directory: Path) -> None:
     """Assert that both memory and cold reads return all `answers`, which are for one table."""
     planned = [shards_of(expected, directory) for expected in answers]
     tasks = tuple({task.shard_id: task for shards in planned for task in shards}.values())
@@ -104,15 +104,15 @@ def assert_reads_alike(answers: Sequence[Answer], directory: Path) -> None:
         for engine in (hot, cold):
             for expected, shards in zip(answers, planned, strict=True):
                 sql = " UNION ALL ".join(f"SELECT * FROM {table_of(task)}" for task in shards)
-                found = ask_engine(engine, sql, *shards)
+                found = query_engine(engine, sql, *shards)
                 rows = zip(*(column.to_pylist() for column in found.columns), strict=True)
-                read = answer(
+                read = expected_result(
                     expected.table, expected.snapshot, found.column_names, rows, expected.ref
                 )
                 assert read == expected
 
 
-def shards_of(wanted: Answer, directory: Path) -> tuple[LoadTask, ...]:
+def shards_of(wanted: ExpectedResult, directory: Path) -> tuple[LoadTask, ...]:
     """Load the shards of a snapshot, and return their load tasks."""
     options = {"metadata_location": wanted.table} | ({"ref": wanted.ref} if wanted.ref else {})
     source = SourceSpec(connector="iceberg", options=tuple(sorted(options.items())))

@@ -13,7 +13,7 @@ import duckdb
 import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
-from cold_reading import ask_engine, cold_engine, table_of
+from cold_reading import cold_engine, query_engine, table_of
 from executor_builders import make_ticket
 
 from accel_dask.connectors.registry import open_source
@@ -87,7 +87,7 @@ def file_of(task: LoadTask) -> Path:
 
 def count(engine: ColdEngine, *tasks: LoadTask) -> int:
     union = " UNION ALL ".join(f"SELECT * FROM {table_of(task)}" for task in tasks)
-    answer = ask_engine(engine, f"SELECT count(*) AS n FROM ({union})", *tasks)
+    answer = query_engine(engine, f"SELECT count(*) AS n FROM ({union})", *tasks)
     found: int = answer["n"][0].as_py()
     return found
 
@@ -139,7 +139,7 @@ def test_only_shard_files_are_accessible(
 ) -> None:
     before = (lake / "w1.parquet").read_bytes()
     with pytest.raises((UnsupportedQuery, InvalidQuery, ReadOnly, ColdReadFailed)):
-        ask_engine(engine, attacks(lake)[attack], *tasks)
+        query_engine(engine, attacks(lake)[attack], *tasks)
     assert (lake / "w1.parquet").read_bytes() == before
     assert count(engine, *tasks) == 3 * ROWS // 2
 
@@ -274,7 +274,7 @@ def test_corrupt_page_is_not_blamed_on_the_query(
         opened.write(b"\x0f" * 40)
     os.utime(file, ns=(found.st_atime_ns, found.st_mtime_ns))
     with pytest.raises(ColdReadFailed):
-        ask_engine(engine, f"SELECT sum(id) FROM {table_of(tasks[0])}", tasks[0])
+        query_engine(engine, f"SELECT sum(id) FROM {table_of(tasks[0])}", tasks[0])
 
 
 @pytest.mark.parametrize(
@@ -285,7 +285,7 @@ def test_query_error_mentioning_parquet_is_not_a_file_error(
 ) -> None:
     """A file error would be retried on other executors and on the fallback engine."""
     with pytest.raises(InvalidQuery):
-        ask_engine(engine, f"SELECT {select} FROM {table_of(tasks[0])}", tasks[0])
+        query_engine(engine, f"SELECT {select} FROM {table_of(tasks[0])}", tasks[0])
 
 
 def test_unreadable_required_shard_fails_startup(
@@ -336,14 +336,14 @@ def test_memory_error_names_the_cold_budget(
 ) -> None:
     sql = f"SELECT list(id || repeat('x', 9000)) AS l FROM {table_of(tasks[0])}"
     with pytest.raises(MemoryLimit, match="cold_memory_bytes"):
-        ask_engine(engine, sql, tasks[0])
+        query_engine(engine, sql, tasks[0])
     assert count(engine, tasks[0]) == ROWS // 2
 
 
 def test_a_shard_without_files_has_its_columns_and_no_rows(tasks: tuple[LoadTask, ...]) -> None:
     empty = replace(tasks[0], files=(), shard_id=tasks[1].shard_id)
     with cold_engine([empty]) as engine:
-        answer = ask_engine(engine, f"SELECT * FROM {table_of(empty)}", empty)
+        answer = query_engine(engine, f"SELECT * FROM {table_of(empty)}", empty)
     assert answer.schema.names == ["id"]
     assert answer.num_rows == 0
 

@@ -15,7 +15,7 @@ import duckdb
 import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
-from cold_reading import ask_engine, cold_engine, table_of
+from cold_reading import cold_engine, query_engine, table_of
 
 from accel_dask.executor.engine.cold_engine import ColdEngine
 from accel_dask.model.datasets.load_plan import LoadTask
@@ -154,7 +154,7 @@ def test_random_filters_match_an_in_memory_table(world: World, seed: int) -> Non
     for _ in range(60):
         where = condition(draw)
         sql = "SELECT count(*) AS n, sum(id)::BIGINT AS s, max(name) AS m FROM {} WHERE {}"
-        cold = ask_engine(world.engine, sql.format(f"({union})", where), *world.tasks)
+        cold = query_engine(world.engine, sql.format(f"({union})", where), *world.tasks)
         expected = world.plain.sql(sql.format("facts", where)).to_arrow_table()
         assert cold.to_pylist() == expected.to_pylist(), where
         kept += bool(expected["n"][0].as_py())

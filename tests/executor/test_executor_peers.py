@@ -18,7 +18,6 @@ from typing import Any
 import duckdb
 import pyarrow as pa
 import pytest
-from executor_answers import Reading, ask_executor
 from executor_builders import (
     EPOCH,
     ROWS,
@@ -32,6 +31,7 @@ from executor_builders import (
     private_bytes,
     signed,
 )
+from executor_results import ResultReader, query_executor
 from freezing import freeze
 from waiting import wait_until
 
@@ -140,7 +140,7 @@ class Site:
 
 def ask(executor: RunningExecutor, ticket: bytes) -> pa.Table:
     try:
-        return ask_executor(executor.address, ticket)
+        return query_executor(executor.address, ticket)
     except AccelError as error:
         _check_clean(str(error))
         raise
@@ -253,7 +253,7 @@ def test_describe_returns_the_result_schema(site: Site) -> None:
 
 
 def test_measurements_include_fetched_parts(site: Site) -> None:
-    with Reading(site.executor(0).address, site.ticket(COUNT, SUM_COUNT)) as reader:
+    with ResultReader(site.executor(0).address, site.ticket(COUNT, SUM_COUNT)) as reader:
         assert reader.count_rest() == 1
     measured = json.loads(reader.measured)
     assert (measured["gathered_rows"], measured["gathered_bytes"]) == (2, 16)
@@ -375,7 +375,7 @@ def test_fails_over_from_a_peer_with_a_stale_epoch(site: Site) -> None:
 def test_a_peer_that_drains_ends_its_parts_and_takes_no_more(site: Site) -> None:
     peer = site.launch(1)
     # A running query keeps the executor from exiting.
-    with Reading(peer.address, site.source(1, ROWS_OF, peer).ticket) as reader:
+    with ResultReader(peer.address, site.source(1, ROWS_OF, peer).ticket) as reader:
         assert reader.next() is not None
         peer.drain(20)
 
@@ -473,7 +473,7 @@ def assert_idle_cpu(site: Site) -> None:
 def test_a_client_that_gives_up_frees_every_executor(site: Site) -> None:
     ticket = site.ticket(SLOW, SUM_COUNT, timeout_ms=30_000)
     with pytest.raises(DeadlineExceeded):
-        ask_executor(site.executor(0).address, ticket, 0.4)
+        query_executor(site.executor(0).address, ticket, 0.4)
     assert wait_until(lambda: busy(site) == [0, 0, 0]) < 1
     assert_idle_cpu(site)
 
@@ -483,7 +483,7 @@ def test_a_cancelled_query_frees_every_executor_within_a_tenth_of_a_second(site:
     for _ in range(7):
         pieces = [site.source(n, SLOW, timeout_ms=30_000) for n in (1, 2)]
         ticket = site.ticket(COUNT, SUM_COUNT, pieces=pieces, timeout_ms=30_000)
-        with Reading(site.executor(0).address, ticket) as reader:
+        with ResultReader(site.executor(0).address, ticket) as reader:
             wait_until(lambda: busy(site) == [1, 1, 1], 5)
             reader.cancel()
             taken.append(wait_until(lambda: busy(site) == [0, 0, 0]))
@@ -532,8 +532,8 @@ def test_a_killed_client_frees_every_executor(site: Site) -> None:
 
 def test_closing_one_part_does_not_affect_another(site: Site) -> None:
     peer = site.executor(1)
-    with Reading(peer.address, site.source(1, SLOW, timeout_ms=20_000).ticket):
-        with Reading(peer.address, site.source(1, SLOW, timeout_ms=20_000).ticket):
+    with ResultReader(peer.address, site.source(1, SLOW, timeout_ms=20_000).ticket):
+        with ResultReader(peer.address, site.source(1, SLOW, timeout_ms=20_000).ticket):
             wait_until(lambda: in_flight(peer) == 2, 5)
         wait_until(lambda: in_flight(peer) == 1, 5)
         time.sleep(0.1)

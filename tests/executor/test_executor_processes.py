@@ -25,7 +25,6 @@ import pyarrow.parquet as pq
 import pytest
 from bitmaps import append_vector
 from cold_reading import COLD_QUOTA
-from executor_answers import Reading, ask_executor
 from executor_builders import (
     EPOCH,
     KEY,
@@ -38,6 +37,7 @@ from executor_builders import (
     private_bytes,
     signed,
 )
+from executor_results import ResultReader, query_executor
 from iceberg_deletes import add_equality_deletes, add_position_deletes
 from iceberg_lake import Lake
 from waiting import wait_until
@@ -104,7 +104,7 @@ def ask(executor: RunningExecutor, sql: str, *shards: ShardId, **overrides: Any)
     """Run a query and return its rows, checking that errors reveal no internal details."""
     ticket = signed(make_ticket(sql, *shards, **overrides))
     try:
-        rows: list[Any] = ask_executor(executor.address, ticket).to_pylist()
+        rows: list[Any] = query_executor(executor.address, ticket).to_pylist()
     except AccelError as error:
         _check_clean(str(error), executor.spec.shard_dir)
         raise
@@ -214,7 +214,7 @@ def test_an_epoch_that_is_not_attached_is_stale(site: Site, shared: Shared) -> N
 )
 def test_unsigned_ticket_is_rejected(shared: Shared, ticket: bytes) -> None:
     with pytest.raises(Unauthenticated):
-        ask_executor(shared().address, ticket)
+        query_executor(shared().address, ticket)
 
 
 def test_single_port_reveals_nothing_without_authentication(shared: Shared) -> None:
@@ -423,7 +423,7 @@ def test_a_client_that_gives_up_stops_its_query_and_frees_the_cpu(
 ) -> None:
     executor = shared()
     with pytest.raises(DeadlineExceeded):
-        ask_executor(executor.address, signed(make_ticket(SLOW, timeout_ms=30_000)), 0.3)
+        query_executor(executor.address, signed(make_ticket(SLOW, timeout_ms=30_000)), 0.3)
     assert wait_until(lambda: in_flight(executor) == 0) < 1.5
     before = cpu_seconds(executor.pid)
     time.sleep(0.3)
@@ -433,7 +433,7 @@ def test_a_client_that_gives_up_stops_its_query_and_frees_the_cpu(
 def test_a_client_that_cancels_a_stream_stops_it(site: Site, shared: Shared) -> None:
     executor = shared()
     sql = f"SELECT a.* FROM {site.table} a, range(9)"
-    with Reading(
+    with ResultReader(
         executor.address, signed(make_ticket(sql, site.shard, timeout_ms=30_000))
     ) as reader:
         assert reader.next() is not None
@@ -466,8 +466,8 @@ def test_stalled_reader_does_not_block_other_queries(site: Site, shared: Shared)
     executor = shared()
     wide = f"SELECT a.*, repeat('x', 200) AS t FROM {site.table} a, range(10)"
 
-    def reading(**overrides: Any) -> Reading:
-        reader = Reading(executor.address, signed(make_ticket(wide, site.shard, **overrides)))
+    def reading(**overrides: Any) -> ResultReader:
+        reader = ResultReader(executor.address, signed(make_ticket(wide, site.shard, **overrides)))
         assert reader.next() is not None
         return reader
 
@@ -548,7 +548,7 @@ def _serves(site: Site, executor: RunningExecutor) -> bool:
 def test_draining_lets_queries_end_and_takes_no_more(site: Site) -> None:
     executor = site.launch()
     sql = f"SELECT a.*, repeat('x', 300) AS t FROM {site.table} a"
-    with Reading(executor.address, signed(make_ticket(sql, site.shard))) as reader:
+    with ResultReader(executor.address, signed(make_ticket(sql, site.shard))) as reader:
         first = reader.next()
         assert first is not None
         executor.drain(20)
@@ -565,7 +565,7 @@ def test_draining_lets_queries_end_and_takes_no_more(site: Site) -> None:
 def test_a_drain_ends_at_its_deadline_whatever_runs(site: Site) -> None:
     executor = site.launch()
     ticket = signed(make_ticket(f"SELECT * FROM {site.table}, range(99)", site.shard))
-    with Reading(executor.address, ticket) as reader:
+    with ResultReader(executor.address, ticket) as reader:
         assert reader.next() is not None
         executor.drain(0.2)
         assert executor.wait_ended(5)
@@ -701,7 +701,7 @@ def test_streams_ended_at_any_moment_never_harm_the_executor(site: Site) -> None
         texts = [f"SELECT a.* FROM {site.table} a, range(3)", SLOW, "SELECT 1", "SELECT nope"]
         while time.monotonic() < stop_at:
             ticket = make_ticket(turn.choice(texts), site.shard, timeout_ms=turn.choice([40, 4000]))
-            reader = Reading(executor.address, signed(ticket))
+            reader = ResultReader(executor.address, signed(ticket))
             ending = threading.Timer(turn.uniform(0.001, 0.15), reader.cancel)
             ending.start()
             try:

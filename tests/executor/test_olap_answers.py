@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import pytest
-from answers import Answer, difference, plain_answer, same_row
 from olap_world import EngineWorld, Worlds, compile_sql
 from portable_queries import EDGE_QUERIES, QUERIES, WIDE_QUERIES
+from query_results import QueryResult, difference, plain_result, same_row
 
 from accel_dask.errors import UnsupportedQuery
 from accel_dask.executor.engine.batches import SentSchemas, plain_batch
@@ -13,7 +13,7 @@ from accel_dask.executor.engine.batches import SentSchemas, plain_batch
 pytestmark = pytest.mark.contract
 
 
-def check_same(expected: Answer, found: Answer, sql: str) -> None:
+def check_same(expected: QueryResult, found: QueryResult, sql: str) -> None:
     assert expected.names == found.names
     told = difference(expected, found)
     if not told and "order by" in sql.lower() and not all(map(same_row, expected.rows, found.rows)):
@@ -30,7 +30,7 @@ def test_fallback_engine_has_the_same_tables(engine_world: EngineWorld, worlds: 
 def test_fallback_engine_returns_the_same_results(
     sql: str, engine_world: EngineWorld, worlds: Worlds
 ) -> None:
-    expected = plain_answer(worlds.duckdb, sql)
+    expected = plain_result(worlds.duckdb, sql)
     query = compile_sql(sql, worlds.tables)
     check_same(expected, engine_world.ask(query), sql)
 

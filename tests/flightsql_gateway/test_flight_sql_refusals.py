@@ -15,7 +15,7 @@ from typing import Any
 import pyarrow as pa
 import pytest
 from adbc_driver_flightsql import dbapi
-from executor_answers import ask_executor
+from executor_results import query_executor
 from gateway_world import World
 from pyarrow import flight
 
@@ -302,7 +302,7 @@ def test_a_ticket_cannot_be_altered_or_used_for_another_purpose(world: World) ->
     with pytest.raises(Exception, match="statement handle"):
         client.do_get(flight.Ticket(altered), options).read_all()
     with pytest.raises(Unauthenticated):
-        ask_executor(world.executors[0].address, command.statement_handle)
+        query_executor(world.executors[0].address, command.statement_handle)
     client.close()
 
 

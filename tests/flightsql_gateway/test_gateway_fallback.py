@@ -12,11 +12,11 @@ from typing import Any
 
 import pyarrow as pa
 import pytest
-from answers import Answer, difference, to_answer
 from free_ports import free_port
 from freezing import frozen
 from gateway_world import World, flights
 from olap_world import EngineWorld, Worlds, busy_seconds, start_world
+from query_results import QueryResult, difference, to_result
 from waiting import wait_until
 
 from accel_dask.cli.status_tables import status_tables
@@ -175,13 +175,13 @@ class FallbackWorld(World):
         put_record(self.store, replace(epoch, **changes))
         self.wait_applied()
 
-    def ask(self, sql: str = SQL, **options: str) -> Answer:
+    def ask(self, sql: str = SQL, **options: str) -> QueryResult:
         with (
             self.connect("acme", "secret-of-acme", **options) as connection,
             connection.cursor() as cursor,
         ):
             cursor.execute(sql)
-            return to_answer(cursor.fetch_arrow_table())
+            return to_result(cursor.fetch_arrow_table())
 
     def refusal(self, sql: str = SQL) -> AccelError:
         try:
@@ -445,10 +445,10 @@ def log_statement_of(engine: EngineWorld) -> str:
         return str(cursor.fetchone()[0])
 
 
-def run_directly(world: FallbackWorld) -> Answer:
+def run_directly(world: FallbackWorld) -> QueryResult:
     principal = Principal(user="acme", tenant=TENANT)
     with world.app.pipeline.run(Query(sql=SQL, principal=principal), lambda: False) as answer:
-        return to_answer(pa.Table.from_batches(list(answer.batches()), answer.schema))
+        return to_result(pa.Table.from_batches(list(answer.batches()), answer.schema))
 
 
 def readers(world: FallbackWorld) -> int:

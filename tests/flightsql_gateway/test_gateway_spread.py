@@ -11,7 +11,7 @@ from typing import Any
 
 import pyarrow as pa
 import pytest
-from answers import sent_table
+from query_results import sent_table
 from gateway_actions import GatewayActions
 from spread_site import ROWS, TOKEN
 from spread_site import SpreadSite as Site

@@ -194,14 +194,14 @@ def test_lost_write_response_raises_outcome_unknown(etcd: EmbeddedEtcd, proxy: F
             with EtcdStore(settings, IMPATIENT) as store:
                 key = f"cas/{turn}"
                 revision = put(store, key, b"before")
-                proxy.swallow_answers = True
+                proxy.drop_responses = True
                 swap = Transaction(
                     compares=(ModRevisionIs(key, revision),), ops=(PutOp(key, b"after"),)
                 )
                 with pytest.raises(OutcomeUnknown):
                     store.commit(swap)
                 proxy.cut()
-                proxy.swallow_answers = False
+                proxy.drop_responses = False
                 found = store.get(key)
             assert found is not None
             assert found.value == b"after"
@@ -215,7 +215,7 @@ def test_lost_idempotent_write_is_retried_on_another_member(
     settings = fresh_settings(proxy.address, etcd.endpoints[0])
     with EtcdStore(settings, IMPATIENT) as store:
         put(store, "other")
-        proxy.swallow_answers = True
+        proxy.drop_responses = True
         revision = store.commit(Transaction(ops=(PutOp("k", b"v"),), idempotent=True))
         found = store.get("k")
         assert found is not None
@@ -228,7 +228,7 @@ def test_retried_swap_raises_outcome_unknown_not_conflict(
     settings = fresh_settings(proxy.address, etcd.endpoints[0])
     with EtcdStore(settings, IMPATIENT) as store:
         put(store, "other")
-        proxy.swallow_answers = True
+        proxy.drop_responses = True
         create = Transaction(
             compares=(CreateRevisionIs("k", 0),), ops=(PutOp("k", b"ours"),), idempotent=True
         )

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 
 import duckdb
 import pytest
-from answers import without_rewrites
+from query_results import without_rewrites
 from planner_spread_world import SpreadWorld, world_of
 
 from accel_dask.errors import InvalidQuery, UnsupportedQuery

@@ -7,9 +7,9 @@ from collections import Counter
 
 import duckdb
 import pytest
-from answers import difference, plain_answer, same_row
 from olap_world import KINDS, EngineWorld, Worlds, compile_sql
 from portable_random import EdgeQueries
+from query_results import difference, plain_result, same_row
 from random_queries import QueryWriter, SeededChoices
 
 from accel_dask.errors import (
@@ -47,7 +47,7 @@ def portable_queries(worlds: Worlds) -> tuple[list[tuple[str, bool, PortableQuer
 def check(world: EngineWorld, worlds: Worlds, sql: str, *, is_total: bool) -> None:
     query = compile_sql(sql, worlds.tables)
     try:
-        expected = plain_answer(worlds.duckdb, sql)
+        expected = plain_result(worlds.duckdb, sql)
     except duckdb.Error:
         return  # DuckDB rejects the query
     try:
@@ -80,7 +80,7 @@ def edge_queries(worlds: Worlds) -> list[tuple[str, bool]]:
         sql, is_total = EdgeQueries(SeededChoices(f"{SEED}.{number}")).query()
         try:
             compile_sql(sql, worlds.tables)
-            plain_answer(worlds.duckdb, sql)
+            plain_result(worlds.duckdb, sql)
         except (NotPortable, QueryError, KeyError):
             continue
         except (duckdb.Error, OverflowError):

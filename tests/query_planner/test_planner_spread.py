@@ -13,7 +13,7 @@ from hypothesis import HealthCheck, event, given, settings
 from hypothesis import strategies as st
 from planner_spread_world import (
     ACME,
-    MAY_ANSWER,
+    TOLERATED_ERRORS,
     Result,
     SpreadWorld,
     cooled,
@@ -48,7 +48,7 @@ def check(
     try:
         expected = world.expected(sql)
     except duckdb.Error as error:
-        if is_random and isinstance(error, MAY_ANSWER):
+        if is_random and isinstance(error, TOLERATED_ERRORS):
             return
         with pytest.raises(duckdb.Error):
             world.answer(sql)

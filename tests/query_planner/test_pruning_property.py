@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 import duckdb
 import pytest
 import sqlglot
-from answers import without_rewrites
+from query_results import without_rewrites
 from hypothesis import HealthCheck, example, given, settings
 from hypothesis import strategies as st
 from planner_spread_world import field_stats

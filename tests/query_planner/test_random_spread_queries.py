@@ -16,10 +16,10 @@ from typing import Final
 import duckdb
 import pyarrow as pa
 import pytest
-from answers import answer_of, difference, plain_answer
 from hypothesis import HealthCheck, given, seed, settings
 from hypothesis import strategies as st
-from planner_spread_world import ACME, MAY_ANSWER, SpreadWorld, cooled, world_of
+from planner_spread_world import ACME, TOLERATED_ERRORS, SpreadWorld, cooled, world_of
+from query_results import difference, plain_result, result_of
 from random_queries import DrawnChoices, QueryWriter, RandomQuery, World, make_world
 
 from accel_dask.errors import QueryError
@@ -127,8 +127,8 @@ def test_many_random_queries_used_rollups() -> None:
 def check(simulated: SpreadWorld, query: RandomQuery) -> list[str]:
     """Compare the result with DuckDB's, and return the kinds of gathered input or `REFUSED`."""
     try:
-        expected = plain_answer(simulated.plain, query.oracle)
-    except MAY_ANSWER:
+        expected = plain_result(simulated.plain, query.oracle)
+    except TOLERATED_ERRORS:
         return [REFUSED]
     except duckdb.Error:
         # The generator does not know all of DuckDB's restrictions.
@@ -142,7 +142,7 @@ def check(simulated: SpreadWorld, query: RandomQuery) -> list[str]:
     assert "of an error" not in str(plan.rollups), plan.rollups
     fragment = plan.fragments[0]
     try:
-        found = answer_of(simulated.relation(plan))
+        found = result_of(simulated.relation(plan))
     except duckdb.Error as error:
         raise AssertionError(f"{error}\n{fragment.sql}") from error
     wrong = difference(expected, found, query.order)

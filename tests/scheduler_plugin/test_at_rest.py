@@ -61,7 +61,7 @@ def of_master(shape: Shape) -> int:
             counts = []
             for number in range(5):
                 for record in noise(master.view, number):
-                    master.hears(record)
+                    master.receive(record)
                 counts.append(lines_run(master.round))
     return min(counts)  # Periodic work may fall into one of the samples.
 

@@ -34,7 +34,7 @@ class Site:
     def an_hour_passes(self, *, is_written: bool = True) -> None:
         self.seconds += 3600
         if is_written:
-            self.master.hears(Gateway(gateway="g", address="grpc://g", applied_revision=0))
+            self.master.receive(Gateway(gateway="g", address="grpc://g", applied_revision=0))
         self.master.round()
 
     def etcd_compacts(self) -> None:

@@ -27,7 +27,7 @@ from accel_dask.query_planner.plan import PlanContext, QueryDraft
 CONTEXT = PlanContext(tenant=TenantId("acme"), routing=RoutingTable(1, {}, {}, {}, b""))
 
 
-class LocalAnswer:
+class LocalResult:
     def __init__(self, table: pa.Table) -> None:
         self.schema = table.schema
         self._table = table
@@ -87,11 +87,11 @@ class LocalTransport:
 
     def query(
         self, sql: str, *, timeout_ms: int, headers: Mapping[str, str], name: str
-    ) -> LocalAnswer:
+    ) -> LocalResult:
         parse(QueryDraft(sql=sql), CONTEXT)
         self.sent.append(sql)
         try:
-            return LocalAnswer(self.database.cursor().sql(sql).to_arrow_table())
+            return LocalResult(self.database.cursor().sql(sql).to_arrow_table())
         except duckdb.Error as error:
             raise InvalidQuery(f"{error}\n{sql}") from error
 

@@ -42,7 +42,7 @@ def cold_engine(
         engine.close()
 
 
-def ask_engine(engine: Engine, sql: str, *tasks: LoadTask, **ticket: Any) -> pa.Table:
+def query_engine(engine: Engine, sql: str, *tasks: LoadTask, **ticket: Any) -> pa.Table:
     """Run `sql` over the shards of `tasks` and return the complete result."""
     query = engine.run(make_ticket(sql, *(task.shard_id for task in tasks), **ticket))
     try:
@@ -70,12 +70,12 @@ def assert_cold_reads_like_hot(
         make_spec(shard_dir, *(task.shard_id for task in tasks), quota=COLD_QUOTA), lambda _: None
     )
     try:
-        hot = ask_engine(hot_engine, union, *tasks)
+        hot = query_engine(hot_engine, union, *tasks)
     finally:
         hot_engine.close()
     with cold_engine(tasks, needed=True, links=links) as engine:
         engine.rehearse()
-        cold = ask_engine(engine, union, *tasks)
+        cold = query_engine(engine, union, *tasks)
     assert cold.schema.equals(hot.schema, check_metadata=True)
     assert _sorted_rows(cold) == _sorted_rows(hot)
 

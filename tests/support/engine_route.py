@@ -13,7 +13,7 @@ from contextlib import closing
 from typing import Any, Final
 
 import pyarrow as pa
-from client_world import LocalAnswer, LocalTransport
+from client_world import LocalResult, LocalTransport
 from olap_world import LIMITS, TENANT, EngineWorld, columns_of, compile_sql, schema_of
 
 from accel_dask.model.datasets.snapshot import Column
@@ -60,7 +60,7 @@ class EngineTransport(LocalTransport):
 
     def query(
         self, sql: str, *, timeout_ms: int, headers: Mapping[str, str], name: str
-    ) -> LocalAnswer:
+    ) -> LocalResult:
         self.sent.append(sql)
         tables = {
             one: Table(DatasetId(TENANT, one), columns_of(self.database, f'"{one}"'))
@@ -69,7 +69,7 @@ class EngineTransport(LocalTransport):
         query = compile_sql(sql, tables)
         for scan in query.scans:
             self._copy_table(scan.dataset.name)
-        answer = LocalAnswer(self._run(query))
+        answer = LocalResult(self._run(query))
         self.answered += 1
         return answer
 

@@ -48,7 +48,7 @@ from flightsql_gateway.app import GatewayApp
 
 
 @dataclass
-class FakeAnswer:
+class FakeResult:
     """The result that a `FakeExecutor` streams."""
 
     schema: pa.Schema
@@ -109,7 +109,7 @@ class FakeExecutor:
 
     def _answer(
         self, signed: bytes, is_gone: Callable[[], bool], started_at: float
-    ) -> tuple[FakeAnswer, Callable[[], None]]:
+    ) -> tuple[FakeResult, Callable[[], None]]:
         order = decode(verify(signed, self.key), Ticket)
         fence(order, TenantId(self.tenant), self.attached)
         self.tickets.append(order)
@@ -129,7 +129,7 @@ class FakeExecutor:
         schema = SentSchemas().of(table.schema, wide).schema
         found = [] if order.describe_only else table.to_batches(1000)
         batches = [plain_batch(batch, schema) for batch in found]
-        return FakeAnswer(schema, batches, self.between), lambda: None
+        return FakeResult(schema, batches, self.between), lambda: None
 
     def break_off(self) -> NoReturn:
         """Close all connections, as if the process were killed during a query."""

@@ -78,7 +78,7 @@ class RawClient:
         self.read()
         return response
 
-    def last_words(self, data: bytes) -> bytes:
+    def send_and_close(self, data: bytes) -> bytes:
         self.socket.sendall(data)
         with suppress(OSError):
             self.socket.shutdown(socket.SHUT_WR)
@@ -105,4 +105,4 @@ def send_mutations(port: int, token: str, count: int, hidden: bytes, seed: int =
     for _ in range(count // 20):
         with RawClient(port) as client:
             message = mutated(client.hello(token) + framed(rng.choice(_COMMANDS)), rng)
-            check(client.last_words(message), message)
+            check(client.send_and_close(message), message)

@@ -11,10 +11,10 @@ from typing import Any
 import duckdb
 import psutil
 import pyarrow as pa
-from answers import Answer, to_answer
 from mariadb_server import MariaDbServer
 from portable_random import TABLES, load_edges, make_edges
 from postgres_server import PostgresServer
+from query_results import QueryResult, to_result
 from random_queries import as_loaded, make_world
 
 from accel_dask.connectors.olap.dbapi import OlapEngine
@@ -146,18 +146,18 @@ class EngineWorld:
                 by_arrow=self.engine.describes_by_arrow,
             )
 
-    def ask(self, query: PortableQuery, limits: RunLimits = LIMITS) -> Answer:
+    def ask(self, query: PortableQuery, limits: RunLimits = LIMITS) -> QueryResult:
         return self.ask_sql(self.sql(query), schema_of(query), limits, query.max_rows)
 
     def ask_sql(
         self, sql: str, schema: pa.Schema, limits: RunLimits = LIMITS, promised: int | None = None
-    ) -> Answer:
+    ) -> QueryResult:
         limits = replace(limits, promised_rows=promised)
         with closing(self.engine.run(sql, schema, limits)) as stream:
             batches = []
             while (batch := stream.read()) is not None:
                 batches.append(batch)
-        return to_answer(pa.Table.from_batches(batches, schema))
+        return to_result(pa.Table.from_batches(batches, schema))
 
     def raw(self, sql: str) -> list[tuple[Any, ...]]:
         """Run `sql` directly on the server, without translation, to show its native behavior."""

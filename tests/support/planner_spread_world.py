@@ -15,7 +15,7 @@ from types import MappingProxyType
 
 import duckdb
 import pyarrow as pa
-from answers import without_rewrites
+from query_results import without_rewrites
 from routes import executor_route
 
 from accel_dask.executor.parts.part_types import typed_columns, types_to_cast, with_types
@@ -40,7 +40,7 @@ from accel_dask.worker_plugin.loader.build_rollups import build_rollup, check_ro
 from accel_dask.worker_plugin.loader.validate import fields_in
 
 ACME = TenantId("acme")
-MAY_ANSWER = (duckdb.BinderException, duckdb.ConversionException, duckdb.OutOfRangeException)
+TOLERATED_ERRORS = (duckdb.BinderException, duckdb.ConversionException, duckdb.OutOfRangeException)
 """Errors of plain DuckDB for which the planner may still return a result.
 
 DuckDB fails to bind some meaningful queries, and it is unspecified whether expressions are

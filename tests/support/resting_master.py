@@ -58,7 +58,7 @@ class DrivenController(Controller):
         self._round()
         self._progress = time.monotonic()
 
-    def hears(self, record: Record) -> None:
+    def receive(self, record: Record) -> None:
         revision = put_record(self._store, record)
         self._mirror.wait_for(lambda view: view.revision >= revision, 30)
 

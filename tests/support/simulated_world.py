@@ -110,7 +110,7 @@ class World:
     check_each: bool = True
     check_from_scratch: bool = True
     ahead_ns: int = 0
-    sightings: ChangeTimes = field(default_factory=ChangeTimes)
+    change_times: ChangeTimes = field(default_factory=ChangeTimes)
     followers: Followers = field(default_factory=Followers)
     busy_hosts: frozenset[WorkerId] = frozenset()
     """The hosts whose Dask workers have no free thread for a load."""
@@ -158,7 +158,7 @@ class World:
     def elect(self, master: str, clock_seconds: int = 0) -> FencingToken:
         """Elect a leader whose clock is `clock_seconds` ahead of the simulation's."""
         self.ahead_ns = clock_seconds * SECOND
-        self.sightings = ChangeTimes()
+        self.change_times = ChangeTimes()
         self.followers = Followers()
         self.write(delete=[LEADER_PATH])
         self.write(Leader(master=master, address="tcp://m", elected_at_ns=self.now_ns))
@@ -169,7 +169,7 @@ class World:
 
     def round(self) -> Round:
         assert self.token is not None
-        ages = self.sightings.observe(self.view, self.now_ns / SECOND, self.busy_hosts)
+        ages = self.change_times.observe(self.view, self.now_ns / SECOND, self.busy_hosts)
         return Round(self.view, self.now_ns + self.ahead_ns, self.settings, self.token, ages)
 
     def decisions(self) -> tuple[Commit, ...]:

@@ -41,7 +41,7 @@ SALES = f"""
 """
 STORES = "SELECT i::INTEGER AS store, 'store ' || i AS label FROM range(6) t(i)"
 CUTS = [(0, 9_000), (9_000, 9_000), (9_000, 21_000), (21_000, ROWS)]
-HELD = {"w1": [0, 1], "w2": [2, 3], "w3": [2, 3]}
+ASSIGNMENT = {"w1": [0, 1], "w2": [2, 3], "w3": [2, 3]}
 """The shards of `sales` that each executor has."""
 TOKEN = "secret-of-acme"
 
@@ -68,7 +68,9 @@ class SpreadSite:
         self.serve(SALES)
         self.url = self.app.start(10)
 
-    def serve(self, rows: str, number: int = EPOCH, held: dict[str, list[int]] = HELD) -> None:
+    def serve(
+        self, rows: str, number: int = EPOCH, held: dict[str, list[int]] = ASSIGNMENT
+    ) -> None:
         """Launch executors with `rows` as epoch `number` of `sales`, then switch to it."""
         sales = [
             make_shard(self.shard_dir, f"FROM ({rows}) WHERE id >= {a} AND id < {b}")

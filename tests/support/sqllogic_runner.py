@@ -29,7 +29,7 @@ from pathlib import Path
 from typing import Any, Final, Protocol
 
 import duckdb
-from answers import Answer, Refused, difference, plain_answer
+from query_results import QueryResult, Refused, difference, plain_result
 
 from accel_dask.model.datasets.dataset import Dataset, SourceSpec, Spread
 from accel_dask.model.ids import TenantId
@@ -143,7 +143,7 @@ def _record(place: str, words: list[str], block: list[str]) -> Record:
 # Result formatting
 
 
-def render(answer: Answer, sort: str) -> tuple[str, ...]:
+def render(answer: QueryResult, sort: str) -> tuple[str, ...]:
     lines = ["\t".join(map(_text, row)) for row in answer.rows]
     return tuple(sorted(lines) if sort == "rowsort" else lines)
 
@@ -161,7 +161,7 @@ def _text(value: object) -> str:
     return text or "(empty)"
 
 
-def type_letters(answer: Answer) -> str:
+def type_letters(answer: QueryResult) -> str:
     return "".join(
         "I" if re.match(r"u?int", kind) else "R" if re.match(r"double|float|dec", kind) else "T"
         for kind in answer.types
@@ -188,9 +188,9 @@ class Plain:
                 known = self.layouts.setdefault(layout.table, layout)
                 assert known == layout, f"{file.path}: {layout.table} is laid out twice"
 
-    def check(self, record: Record) -> Answer:
+    def check(self, record: Record) -> QueryResult:
         """Run a query, assert that it gives the expected result, and return the result."""
-        answer = plain_answer(self.engine, record.sql)
+        answer = plain_result(self.engine, record.sql)
         assert type_letters(answer) == record.types, f"{record.place}: types"
         assert render(answer, record.sort) == record.expected, f"{record.place}: {record.sql}"
         return answer
@@ -236,7 +236,7 @@ def lay_out(
 
 
 class Client(Protocol):
-    def ask(self, sql: str) -> Answer: ...
+    def ask(self, sql: str) -> QueryResult: ...
 
 
 @dataclass(frozen=True, slots=True)
@@ -253,7 +253,7 @@ def run_file(file: LogicFile, plain: Plain, client: Client, way: str) -> Score:
     answered = 0
     refused: list[str] = []
     wrong: list[str] = []
-    labels: dict[str, Answer] = {}
+    labels: dict[str, QueryResult] = {}
     for record in file.records:
         if way not in record.ways or record.kind == "ok":
             continue
@@ -276,7 +276,9 @@ def run_file(file: LogicFile, plain: Plain, client: Client, way: str) -> Score:
     return Score(answered, tuple(refused), tuple(wrong))
 
 
-def _difference(record: Record, expected: Answer, found: Answer, labels: dict[str, Answer]) -> str:
+def _difference(
+    record: Record, expected: QueryResult, found: QueryResult, labels: dict[str, QueryResult]
+) -> str:
     order = range(len(expected.names)) if record.sort == "nosort" else None
     mismatch = difference(expected, found, order)
     if mismatch or not record.label:
@@ -298,14 +300,14 @@ def write_expected(file: LogicFile, plain: Plain) -> None:
         if record is None:
             lines += block
             continue
-        answer = plain_answer(plain.engine, record.sql)
+        answer = plain_result(plain.engine, record.sql)
         head = next(i for i, text in enumerate(block) if text.startswith("query "))
         words = block[head].split()
         words[1] = type_letters(answer)
         block[head] = " ".join(words)
         end = block.index("----") if "----" in block else len(block)
         lines += [*block[:end], "----", *render(answer, record.sort)]
-        again = render(plain_answer(plain.engine, record.sql), record.sort)
+        again = render(plain_result(plain.engine, record.sql), record.sort)
         assert again == render(answer, record.sort), f"{record.place}: nondeterministic result"
     file.path.write_text("\n".join(lines).strip("\n") + "\n", encoding="utf-8")
 

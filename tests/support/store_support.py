@@ -119,7 +119,7 @@ class FaultyProxy:
         self._links: list[tuple[socket.socket, socket.socket]] = []
         self._lock = threading.Lock()
         self.refuse = False
-        self.swallow_answers = False
+        self.drop_responses = False
         """Whether to drop responses while still delivering requests."""
         self.black_hole = False
         """Whether to drop all traffic silently."""
@@ -176,7 +176,7 @@ class FaultyProxy:
         passed = 0
         try:
             while data := source.recv(16384):
-                if self.black_hole or (is_response and self.swallow_answers):
+                if self.black_hole or (is_response and self.drop_responses):
                     continue
                 if is_response and self.delay_seconds:
                     time.sleep(self.delay_seconds)

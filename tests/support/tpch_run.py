@@ -10,13 +10,13 @@ from types import MappingProxyType
 from typing import Final
 
 import duckdb
-from answers import (
+from query_results import (
     GatewayClient,
     Refused,
     difference,
     gateway_client,
     hosts_of,
-    plain_answer,
+    plain_result,
     publish_all,
 )
 from tpch_data import FACTS, QUERIES, PlainTpch, tpch_datasets, tpch_quota
@@ -123,7 +123,7 @@ def ask(query: str, hosts: int, plain: duckdb.DuckDBPyConnection, client: Gatewa
     """Run one query on the cluster and in plain DuckDB, and compare the results."""
     sql = QUERIES[query].read_text(encoding="utf-8")
     started = time.perf_counter()
-    expected = plain_answer(plain, sql)
+    expected = plain_result(plain, sql)
     plain_seconds = time.perf_counter() - started
     refused = wrong = ""
     started = time.perf_counter()

@@ -14,7 +14,7 @@ from decimal import Decimal
 
 import pyarrow as pa
 import pytest
-from executor_answers import ask_executor
+from executor_results import query_executor
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from peer_doubles import schema_frame
@@ -415,7 +415,7 @@ def test_supports_ipv6_addresses() -> None:
         )  # fmt: skip
     except OSError:
         pytest.skip("this machine has no such addresses")
-    assert ask_executor(f"[::1]:{server.port}", b"ticket").num_rows == 3
+    assert query_executor(f"[::1]:{server.port}", b"ticket").num_rows == 3
     server.close()
     engine.close()
 
@@ -490,18 +490,18 @@ def test_read_all_never_returns_a_partial_result() -> None:
         return Answering([ROWS] * len(signed))
 
     with site(answer) as here:
-        assert ask_executor(here.address, b"12", DEADLINE).num_rows == 6
+        assert query_executor(here.address, b"12", DEADLINE).num_rows == 6
         with pytest.raises(StaleEpoch, match="no more"):
-            ask_executor(here.address, b"bad", DEADLINE)
+            query_executor(here.address, b"bad", DEADLINE)
         with pytest.raises(Unauthenticated):
-            ask_executor(here.address, b"unsigned", DEADLINE)
+            query_executor(here.address, b"unsigned", DEADLINE)
     with pytest.raises(ExecutorUnavailable):
-        ask_executor(here.address, b"12", DEADLINE)
+        query_executor(here.address, b"12", DEADLINE)
     for nonsense in ("nowhere", "127.0.0.1:x", ""):
         with pytest.raises(ExecutorUnavailable):
-            ask_executor(nonsense, b"12", DEADLINE)
+            query_executor(nonsense, b"12", DEADLINE)
     with socket.create_server(("127.0.0.1", 0)) as hung, pytest.raises(DeadlineExceeded):
-        ask_executor(f"127.0.0.1:{hung.getsockname()[1]}", b"12", 0.05)
+        query_executor(f"127.0.0.1:{hung.getsockname()[1]}", b"12", 0.05)
 
 
 def test_unauthenticated_connections_are_bounded(

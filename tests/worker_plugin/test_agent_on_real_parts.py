@@ -29,7 +29,7 @@ import pyarrow.parquet as pq
 import pytest
 from distributed import Client
 from distributed.core import rpc
-from executor_answers import ask_executor
+from executor_results import query_executor
 from free_ports import free_port
 from whole_cluster import is_alive
 
@@ -301,7 +301,7 @@ class Staged:
         return sign(encode(order), key)
 
     def query(self, address: str) -> dict[str, Any]:
-        row: dict[str, Any] = ask_executor(address, self.ticket(), 5).to_pylist()[0]
+        row: dict[str, Any] = query_executor(address, self.ticket(), 5).to_pylist()[0]
         return row
 
 

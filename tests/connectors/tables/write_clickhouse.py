@@ -10,8 +10,8 @@ import os
 from typing import Any
 
 import pyarrow as pa
+from archived_tables import ExpectedResult, expected_result, write_archive
 from chdb.session import Session
-from kept_tables import Answer, answer, keep
 
 SETTINGS = """
 SET allow_insert_into_iceberg = 1, write_full_path_in_iceberg_metadata = 1,
@@ -52,7 +52,7 @@ def read(session: Session, sql: str) -> pa.Table:
         return answered.read_all()
 
 
-def write(session: Session, name: str, words: dict[str, str]) -> list[Answer]:
+def write(session: Session, name: str, words: dict[str, str]) -> list[ExpectedResult]:
     """Write the table `name`, and return what ClickHouse reads from its snapshots."""
     address = f"{os.environ['AWS_ENDPOINT_URL']}/lake/clickhouse/{name}/"
     keys = f"'{os.environ['AWS_ACCESS_KEY_ID']}', '{os.environ['AWS_SECRET_ACCESS_KEY']}'"
@@ -71,7 +71,7 @@ def write(session: Session, name: str, words: dict[str, str]) -> list[Answer]:
         found = read(session, f"SELECT * FROM {name} {where}")
         rows = zip(*(column.to_pylist() for column in found.columns), strict=True)
         location = f"s3://lake/clickhouse/{name}"
-        answers.append(answer(location, snapshot, found.column_names, rows))
+        answers.append(expected_result(location, snapshot, found.column_names, rows))
     return answers
 
 
@@ -88,7 +88,9 @@ def main() -> None:
         "SETTINGS output_format_arrow_string_as_string = 0",
     )
     paths = (path.decode() for path in objects["_path"].to_pylist())
-    keep("clickhouse", dict(zip(paths, objects["raw_blob"].to_pylist(), strict=True)), answers)
+    write_archive(
+        "clickhouse", dict(zip(paths, objects["raw_blob"].to_pylist(), strict=True)), answers
+    )
 
 
 if __name__ == "__main__":

@@ -12,7 +12,7 @@ import os
 from pathlib import Path
 
 import duckdb
-from kept_tables import Answer, answer, keep
+from archived_tables import ExpectedResult, expected_result, write_archive
 
 LIFE = """
 CREATE TABLE {table} (id INTEGER, day DATE, city VARCHAR, fare DECIMAL(9,2), km FLOAT,
@@ -90,7 +90,9 @@ def connection() -> duckdb.DuckDBPyConnection:
     return engine
 
 
-def write(engine: duckdb.DuckDBPyConnection, name: str, script: str, **words: str) -> list[Answer]:
+def write(
+    engine: duckdb.DuckDBPyConnection, name: str, script: str, **words: str
+) -> list[ExpectedResult]:
     """Write the table `name`, and return what DuckDB reads from its snapshots."""
     table, location = f"lake.ns.{name}", f"s3://lake/duckdb/{name}"
     for statement in script.format(table=table, location=location, **words).split(";"):
@@ -108,7 +110,7 @@ def write(engine: duckdb.DuckDBPyConnection, name: str, script: str, **words: st
     ]:
         read = engine.sql(f"FROM {table} {where}").to_arrow_table()
         rows = zip(*(column.to_pylist() for column in read.columns), strict=True)
-        answers.append(answer(newest, snapshot, read.column_names, rows))
+        answers.append(expected_result(newest, snapshot, read.column_names, rows))
     return answers
 
 
@@ -118,7 +120,9 @@ def main() -> None:
     for name, words in LIVES.items():
         answers += write(engine, name, LIFE, **words)
     found = engine.execute("SELECT filename, content FROM read_blob('s3://lake/duckdb/**')")
-    keep("duckdb", {path.removeprefix("s3://"): data for path, data in found.fetchall()}, answers)
+    write_archive(
+        "duckdb", {path.removeprefix("s3://"): data for path, data in found.fetchall()}, answers
+    )
 
 
 if __name__ == "__main__":

@@ -14,7 +14,7 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import Any
 
-from kept_tables import Answer, answer, keep
+from archived_tables import ExpectedResult, expected_result, write_archive
 from pyspark.sql import SparkSession
 
 LIFE = """
@@ -137,7 +137,7 @@ class Tables:
 
     def __init__(self, spark: SparkSession) -> None:
         self.spark = spark
-        self.answers: list[Answer] = []
+        self.answers: list[ExpectedResult] = []
 
     def run(self, name: str, script: str, **words: str) -> None:
         """Run the statements of `script`."""
@@ -160,7 +160,9 @@ class Tables:
         ]:
             rows = self.spark.sql(f"SELECT * FROM {table} {where}")
             location = f"s3://lake/spark/ns/{name}"
-            self.answers.append(answer(location, snapshot, rows.columns, rows.collect(), ref))
+            self.answers.append(
+                expected_result(location, snapshot, rows.columns, rows.collect(), ref)
+            )
 
     def delete_equal(self, name: str, partition: int | None, *rows: dict[str, Any]) -> None:
         """Write an equality delete with Iceberg's Java library, as Flink does."""
@@ -262,7 +264,7 @@ def main() -> None:
             for path in root.rglob("*")
             if path.is_file() and not path.name.endswith(".crc")
         }
-        keep("spark", objects, tables.answers)
+        write_archive("spark", objects, tables.answers)
 
 
 if __name__ == "__main__":

@@ -10,7 +10,7 @@ import os
 from typing import Any
 
 import trino
-from kept_tables import answer, keep
+from archived_tables import expected_result, write_archive
 from pyarrow import fs
 
 SMALL_ROW_GROUPS = ("block_size = '8kB'", "page_size = '8kB'", "batch_size = 200")
@@ -57,8 +57,12 @@ def main() -> None:
             query(statement)
         newest = max(path for path in files() if path.endswith(".metadata.json"))
         rows = query("SELECT * FROM kept")
-        answers.append(answer(f"s3://{newest}", "", [c.name for c in cursor.description], rows))
-    keep("trino", {path: store.open_input_stream(path).read() for path in files()}, answers)
+        answers.append(
+            expected_result(f"s3://{newest}", "", [c.name for c in cursor.description], rows)
+        )
+    write_archive(
+        "trino", {path: store.open_input_stream(path).read() for path in files()}, answers
+    )
 
 
 if __name__ == "__main__":

@@ -24,7 +24,7 @@ Stall = tuple[float, float]
 """The start and end of a stall in monotonic seconds."""
 
 
-class HeldUp:
+class StallMonitor:
     """A context manager that probes all cores and stores the stalls in `times` on exit."""
 
     def __init__(self) -> None:
@@ -39,7 +39,7 @@ class HeldUp:
             for core in sorted(os.sched_getaffinity(0))
         ]
 
-    def __enter__(self) -> HeldUp:
+    def __enter__(self) -> StallMonitor:
         return self
 
     def __exit__(self, *_: object) -> None:

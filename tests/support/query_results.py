@@ -39,7 +39,7 @@ Row = tuple[Any, ...]
 
 
 @dataclass(frozen=True, slots=True)
-class Answer:
+class QueryResult:
     """A query result, with its rows in the order received."""
 
     names: tuple[str, ...]
@@ -62,9 +62,9 @@ class Refused(Exception):
         self.is_limit = isinstance(error, LimitExceeded)
 
 
-def to_answer(table: pa.Table) -> Answer:
+def to_result(table: pa.Table) -> QueryResult:
     columns = [column.to_pylist() for column in table.columns]
-    return Answer(
+    return QueryResult(
         names=tuple(table.column_names),
         types=tuple(str(field.type) for field in table.schema),
         rows=tuple(zip(*columns, strict=True)) if columns else (),
@@ -82,8 +82,8 @@ def sent_table(relation: duckdb.DuckDBPyRelation) -> pa.Table:
     return table
 
 
-def answer_of(relation: duckdb.DuckDBPyRelation) -> Answer:
-    return to_answer(sent_table(relation))
+def result_of(relation: duckdb.DuckDBPyRelation) -> QueryResult:
+    return to_result(sent_table(relation))
 
 
 def without_rewrites(engine: duckdb.DuckDBPyConnection) -> None:
@@ -94,7 +94,7 @@ def without_rewrites(engine: duckdb.DuckDBPyConnection) -> None:
     engine.execute("SET disabled_optimizers = 'expression_rewriter,statistics_propagation'")
 
 
-def plain_answer(engine: duckdb.DuckDBPyConnection, sql: str) -> Answer:
+def plain_result(engine: duckdb.DuckDBPyConnection, sql: str) -> QueryResult:
     """Return plain DuckDB's result.
 
     The faulty optimizer rules are disabled only for queries that truncate or extract date parts,
@@ -108,7 +108,7 @@ def plain_answer(engine: duckdb.DuckDBPyConnection, sql: str) -> Answer:
     try:
         if is_rewritten_wrongly:
             without_rewrites(cursor)
-        return answer_of(cursor.sql(sql))
+        return result_of(cursor.sql(sql))
     finally:
         if is_rewritten_wrongly:  # The setting is global to the database.
             cursor.execute("RESET disabled_optimizers")
@@ -121,7 +121,7 @@ class GatewayClient:
     def __init__(self, connection: Any) -> None:
         self._connection = connection
 
-    def ask(self, sql: str, parameters: Sequence[Any] | None = None) -> Answer:
+    def ask(self, sql: str, parameters: Sequence[Any] | None = None) -> QueryResult:
         """Run a query and return its result.
 
         Raises:
@@ -131,7 +131,7 @@ class GatewayClient:
         try:
             with self._connection.cursor() as cursor:
                 cursor.execute(sql, parameters)
-                return to_answer(cursor.fetch_arrow_table())
+                return to_result(cursor.fetch_arrow_table())
         except dbapi.Error as error:
             raise refusal(str(error)) from error
 
@@ -145,7 +145,7 @@ def gateway_client(cluster: LocalAccelCluster, user: str, token: str) -> Iterato
 
 
 @contextmanager
-def asks_flight(
+def flight_runner(
     cluster: LocalAccelCluster, user: str, token: str
 ) -> Iterator[Callable[[str], pa.Table]]:
     """Yield a function that runs a statement with a single Flight call."""
@@ -189,7 +189,9 @@ def hosts_of(cluster: LocalAccelCluster, tenant: str, dataset: str) -> frozenset
     return frozenset(worker for _, workers in placement.hosts for worker in workers)
 
 
-def difference(expected: Answer, found: Answer, order: Sequence[int] | None = None) -> str:
+def difference(
+    expected: QueryResult, found: QueryResult, order: Sequence[int] | None = None
+) -> str:
     """Describe how `found` differs in columns, types or rows, or return an empty string.
 
     `order` lists the columns that the query sorts by, or is None if the query is unordered. Rows
@@ -213,7 +215,7 @@ def difference(expected: Answer, found: Answer, order: Sequence[int] | None = No
     return _multiset_difference(expected, found)
 
 
-def _same_columns(expected: Answer, found: Answer) -> bool:
+def _same_columns(expected: QueryResult, found: QueryResult) -> bool:
     if expected.types != found.types:
         return False
     # DuckDB and the gateway generate different names for expressions without an alias.
@@ -223,7 +225,7 @@ def _same_columns(expected: Answer, found: Answer) -> bool:
     )
 
 
-def _multiset_difference(expected: Answer, found: Answer) -> str:
+def _multiset_difference(expected: QueryResult, found: QueryResult) -> str:
     wanted, got = sorted(expected.rows, key=_sort_key), sorted(found.rows, key=_sort_key)
     if all(map(same_row, wanted, got)):
         return ""
@@ -237,7 +239,7 @@ def _multiset_difference(expected: Answer, found: Answer) -> str:
     return ""
 
 
-def _sample(expected: Answer, found: Answer) -> str:
+def _sample(expected: QueryResult, found: QueryResult) -> str:
     rows = "\n  ".join(str(row)[:400] for row in expected.rows[:8])
     others = "\n  ".join(str(row)[:400] for row in found.rows[:8])
     return f"\nexpected:\n  {rows}\nfound:\n  {others}"

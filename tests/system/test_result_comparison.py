@@ -6,17 +6,17 @@ import math
 from decimal import Decimal
 
 import pytest
-from answers import Answer, difference, refusal
+from query_results import QueryResult, difference, refusal
 
-RIGHT = Answer(
+RIGHT = QueryResult(
     names=("day", "total", "mean"),
     types=("date32[day]", "decimal128(10, 2)", "double"),
     rows=((1, Decimal("1.50"), 0.1), (2, None, math.nan), (2, Decimal("3.00"), None)),
 )
 
 
-def changed(rows: tuple[tuple[object, ...], ...]) -> Answer:
-    return Answer(RIGHT.names, RIGHT.types, rows)
+def changed(rows: tuple[tuple[object, ...], ...]) -> QueryResult:
+    return QueryResult(RIGHT.names, RIGHT.types, rows)
 
 
 def test_row_order_matters_only_if_requested() -> None:
@@ -56,10 +56,10 @@ def test_wrong_row_is_detected(rows: tuple[tuple[object, ...], ...]) -> None:
 
 
 def test_wrong_column_name_or_type_is_detected() -> None:
-    assert difference(RIGHT, Answer(("day", "sum", "mean"), RIGHT.types, RIGHT.rows)) != ""
+    assert difference(RIGHT, QueryResult(("day", "sum", "mean"), RIGHT.types, RIGHT.rows)) != ""
     types = ("date32[day]", "decimal128(38, 2)", "double")
-    assert difference(RIGHT, Answer(RIGHT.names, types, RIGHT.rows)) != ""
-    assert difference(RIGHT, Answer(RIGHT.names[:2], RIGHT.types[:2], ())) != ""
+    assert difference(RIGHT, QueryResult(RIGHT.names, types, RIGHT.rows)) != ""
+    assert difference(RIGHT, QueryResult(RIGHT.names[:2], RIGHT.types[:2], ())) != ""
 
 
 def test_only_typed_errors_count_as_refusals() -> None:

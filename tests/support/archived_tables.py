@@ -16,11 +16,11 @@ from pathlib import Path
 from typing import Any, Final
 
 DIRECTORY: Final = Path(__file__).parent.parent / "connectors" / "tables"
-_ANSWERS: Final = "answers.json"
+_RESULTS_FILE: Final = "answers.json"
 
 
 @dataclass(frozen=True, slots=True)
-class Answer:
+class ExpectedResult:
     """The rows that a table's writer reads from one snapshot."""
 
     table: str
@@ -34,12 +34,12 @@ class Answer:
     """The branch or tag that was read."""
 
 
-def answer(
+def expected_result(
     table: str, snapshot: object, columns: Sequence[str], rows: Iterable[Any], ref: str = ""
-) -> Answer:
+) -> ExpectedResult:
     """Return the expected result for `rows` of plain Python values."""
     strings = ([as_text(value) for value in row] for row in rows)
-    return Answer(table, str(snapshot), list(columns), sorted(strings, key=repr), ref)
+    return ExpectedResult(table, str(snapshot), list(columns), sorted(strings, key=repr), ref)
 
 
 def as_text(value: Any) -> str | None:
@@ -59,12 +59,14 @@ def as_text(value: Any) -> str | None:
             return str(value)
 
 
-def keep(name: str, objects: Mapping[str, bytes], answers: Iterable[Answer]) -> None:
+def write_archive(
+    name: str, objects: Mapping[str, bytes], answers: Iterable[ExpectedResult]
+) -> None:
     """Write the archive `name`. `objects` maps `bucket/key` to file contents."""
     encoded = json.dumps([asdict(one) for one in answers], indent=0).encode()
     with tarfile.open(DIRECTORY / f"{name}.tar.xz", "w:xz") as archive:
         for key, content in [
-            (_ANSWERS, encoded),
+            (_RESULTS_FILE, encoded),
             *sorted(objects.items()),
         ]:
             entry = tarfile.TarInfo(key)
@@ -72,11 +74,11 @@ def keep(name: str, objects: Mapping[str, bytes], answers: Iterable[Answer]) -> 
             archive.addfile(entry, io.BytesIO(content))
 
 
-def kept(name: str) -> tuple[dict[str, bytes], list[Answer]]:
+def read_archive(name: str) -> tuple[dict[str, bytes], list[ExpectedResult]]:
     """Read an archive and return its objects by `bucket/key` and its expected results."""
     contents = dict(_contents(DIRECTORY / f"{name}.tar.xz"))
-    answers = json.loads(contents.pop(_ANSWERS))
-    return contents, [Answer(**one) for one in answers]
+    answers = json.loads(contents.pop(_RESULTS_FILE))
+    return contents, [ExpectedResult(**one) for one in answers]
 
 
 def _contents(path: Path) -> Iterator[tuple[str, bytes]]:

@@ -11,13 +11,13 @@ from accel_dask.wire.frames import FrameKind, read_batch, read_error, read_schem
 from accel_dask.wire.ticket_calls import Connections
 
 
-def ask_executor(address: str, ticket: bytes, seconds: float = 60.0) -> pa.Table:
+def query_executor(address: str, ticket: bytes, seconds: float = 60.0) -> pa.Table:
     """Send a ticket on a new connection and return all rows."""
     with closing(Connections()) as connections:
         return connections.read_all(address, ticket, seconds)
 
 
-class Reading:
+class ResultReader:
     """A result that can be read batch by batch or canceled."""
 
     def __init__(self, address: str, ticket: bytes) -> None:
