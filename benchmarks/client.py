@@ -19,8 +19,8 @@ from typing import Any
 sys.path.insert(0, str(Path(__file__).parent.parent / "tests" / "support"))
 
 import pandas as pd
-from query_results import publish_all
 from client_world import local_session
+from query_results import publish_all
 from tpch_data import tpch_datasets, tpch_directory, tpch_quota
 
 from accel_dask.client import connect

@@ -29,8 +29,8 @@ from typing import Final
 sys.path.insert(0, str(Path(__file__).resolve().parent.parent / "tests" / "support"))
 
 import duckdb
-from expected_results import Answer, difference, to_answer
 from pyarrow import flight
+from query_results import QueryResult, difference, to_result
 
 from accel_dask.errors import AccelError, ResourceExhausted
 from accel_dask.local.cluster import LocalAccelCluster, LocalOptions
@@ -111,7 +111,7 @@ class Client:
     """A closed-loop client."""
 
     def __init__(
-        self, url: str, token: str, expected: dict[str, Answer], stats: PhaseStats, seed: int
+        self, url: str, token: str, expected: dict[str, QueryResult], stats: PhaseStats, seed: int
     ):
         self.started_at = 0.0
         """The start of the running query in monotonic seconds, or 0 if no query is running."""
@@ -140,7 +140,7 @@ class Client:
             return self._failed(sql, from_flight(error))
         finally:
             self.started_at = 0.0
-        wrong = difference(self._expected[sql], to_answer(found))
+        wrong = difference(self._expected[sql], to_result(found))
         with stats.lock:
             stats.served += 1
             stats.seconds.append(time.monotonic() - started)
@@ -160,7 +160,7 @@ class Client:
 def phase(
     cluster: LocalAccelCluster,
     token: str,
-    expected: dict[str, Answer],
+    expected: dict[str, QueryResult],
     clients: int,
     seconds: float,
 ) -> PhaseStats:
@@ -204,10 +204,10 @@ def write_hits(directory: Path, rows: int) -> None:
     connection.close()
 
 
-def expected_results(directory: Path) -> dict[str, Answer]:
+def expected_results(directory: Path) -> dict[str, QueryResult]:
     with duckdb.connect() as connection:
         connection.execute(f"CREATE VIEW hits AS FROM '{directory}/*.parquet'")
-        return {sql: to_answer(connection.sql(sql).to_arrow_table()) for sql in MIX}
+        return {sql: to_result(connection.sql(sql).to_arrow_table()) for sql in MIX}
 
 
 def show(name: str, stats: PhaseStats) -> None:

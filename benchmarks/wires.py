@@ -45,7 +45,6 @@ import psycopg
 import pyarrow as pa
 import pymysql
 from adbc_driver_flightsql import dbapi
-from query_results import publish_all
 from compare_gateways import served_by
 from executor_builders import make_shard
 from free_ports import free_port
@@ -54,6 +53,7 @@ from mariadb_server import MariaDbServer
 from postgres_server import PostgresServer
 from pyarrow import flight
 from query import DASHBOARD, TENANT, Literals, many_clients, percentile, tables_in_duckdb
+from query_results import publish_all
 from tpch_data import large_tpch_quota, tpch_datasets
 from waiting import wait_until
 

@@ -11,8 +11,8 @@ from typing import Any
 
 import pyarrow as pa
 import pytest
-from query_results import sent_table
 from gateway_actions import GatewayActions
+from query_results import sent_table
 from spread_site import ROWS, TOKEN
 from spread_site import SpreadSite as Site
 

@@ -10,8 +10,8 @@ from collections.abc import Iterator
 
 import duckdb
 import pytest
-from query_results import without_rewrites
 from planner_spread_world import SpreadWorld, world_of
+from query_results import without_rewrites
 
 from accel_dask.errors import InvalidQuery, UnsupportedQuery
 from accel_dask.query_planner.bind.columns import least_width

@@ -13,10 +13,10 @@ from dataclasses import dataclass, field
 import duckdb
 import pytest
 import sqlglot
-from query_results import without_rewrites
 from hypothesis import HealthCheck, example, given, settings
 from hypothesis import strategies as st
 from planner_spread_world import field_stats
+from query_results import without_rewrites
 from sqlglot import exp
 
 from accel_dask.model.datasets.epoch import ShardSummary
