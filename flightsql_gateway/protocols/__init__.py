@@ -1,1 +1,1 @@
-"""The wire protocols: each decodes requests for the pipeline and encodes its results."""
+"""The wire protocols. Each decodes requests for the pipeline and encodes the results."""

@@ -58,7 +58,7 @@ def test_invalid_shard_header_is_rejected(session: Session) -> None:
         count(session, one.replace("@1", "@7"))
     with pytest.raises(InvalidQuery, match="does not read"):
         count(session, one, "SELECT 1 AS n")
-    with pytest.raises(InvalidQuery, match="over one dataset"):
+    with pytest.raises(InvalidQuery, match="one dataset"):
         session._transport.action("accel.shards", {"sql": "SELECT 1"})
 
 

@@ -121,7 +121,7 @@ def test_a_handle_is_the_tenants_own() -> None:
         ("acme", b"key", data[:-1]),
         ("acme", b"key", b""),
     ):
-        with pytest.raises(InvalidQuery, match="not one of this cluster's") as refused:
+        with pytest.raises(InvalidQuery, match="statement handle") as refused:
             redeem(wrong, TenantId(tenant), key)
         assert "acme" not in str(refused.value)
 
@@ -216,9 +216,9 @@ def test_bindings_of_a_tenant_are_bounded_and_the_oldest_go_first() -> None:
             tenant=TenantId(tenant), sql="select ?", name=str(number), parameters=b"x" * size
         )
 
-    bindings.keep(statement(0, 10, "rival"))
+    bindings.store(statement(0, 10, "rival"))
     for number in range(10):
-        bindings.keep(statement(number, MAX_BYTES // 5))
+        bindings.store(statement(number, MAX_BYTES // 5))
     kept = [bool(bindings.latest(statement(number)).parameters) for number in range(10)]
     assert kept == [False] * 6 + [True] * 4
     assert bindings.latest(statement(0, tenant="rival")).parameters == b"x" * 10

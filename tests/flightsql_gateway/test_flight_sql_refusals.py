@@ -177,7 +177,7 @@ HANDLERS: list[tuple[Any, str, Any]] = [
     (statement_query, "run", "get_ticket"),
     (statement_query, "describe", "schema"),
     (get_names, "schema", "catalogs_info"),
-    (get_names, "answer", "catalogs_get"),
+    (get_names, "result", "catalogs_get"),
     (get_tables, "schema", "tables_schema"),
     (prepared_statement, "_one_row", "bind"),
     (updates, "refuse_update", "update"),

@@ -1,1 +1,1 @@
-"""Flight SQL: one file for each command. Entry: `server`."""
+"""The Flight SQL protocol, with one module per command. The entry point is `server`."""

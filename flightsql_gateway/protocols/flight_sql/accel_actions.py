@@ -1,4 +1,4 @@
-"""Our own actions: receipts and plans, JSON in and out."""
+"""The `accel.*` Flight actions for receipts, plans and tokens. Requests and responses are JSON."""
 
 from __future__ import annotations
 
@@ -12,72 +12,75 @@ from flightsql_gateway.pipeline.requests.query import Query
 from flightsql_gateway.protocols.flight_sql.call import FlightCall
 
 
-def receipts(body: bytes, request: FlightCall) -> bytes:
-    """The newest receipts of the caller's tenant, `{"last": 10}`, or of the caller alone,
-    `{"last": 1, "mine": true}`, or the one of a query, `{"query_id": "..."}` or, by the name that
-    the caller gave it in the header x-accel-request, `{"request": "..."}`; always a list."""
-    asked = read_body(body)
-    tenant = request.principal.tenant
-    query_id = asked.get("query_id")
+def receipts(body: bytes, call: FlightCall) -> bytes:
+    """Return a JSON list of the receipts that the request body selects.
+
+    `{"last": 10}` selects the tenant's newest receipts, and `{"last": 1, "mine": true}` only the
+    caller's. `{"query_id": "..."}` selects one query by its ID, and `{"request": "..."}` by the
+    name that the caller sent in the x-accel-request header.
+    """
+    fields = read_body(body)
+    tenant = call.principal.tenant
+    query_id = fields.get("query_id")
     if query_id is not None:
-        receipt = request.receipts.find(tenant, str(query_id))
+        receipt = call.receipts.find(tenant, str(query_id))
         return encode([] if receipt is None else [receipt])
-    request_name = asked.get("request")
+    request_name = fields.get("request")
     if request_name is not None:
-        receipt = request.receipts.named(tenant, request.principal.user, str(request_name))
+        receipt = call.receipts.named(tenant, call.principal.user, str(request_name))
         return encode([] if receipt is None else [receipt])
-    last = asked.get("last", 10)
+    last = fields.get("last", 10)
     if not isinstance(last, int):
-        raise InvalidQuery("'last' must be a number")
-    user = request.principal.user if asked.get("mine") is True else ""
-    return encode(request.receipts.last(tenant, last, user))
+        raise InvalidQuery("The field 'last' must be an integer.")
+    user = call.principal.user if fields.get("mine") is True else ""
+    return encode(call.receipts.last(tenant, last, user))
 
 
-def history(body: bytes, request: FlightCall) -> bytes:
-    """What the caller's tenant has asked of this gateway, by shape; the body is not read."""
+def history(body: bytes, call: FlightCall) -> bytes:
+    """Return the tenant's query history on this gateway, grouped by shape. Ignore the body."""
     del body
-    return encode(request.receipts.history.shapes(request.principal.tenant))
+    return encode(call.receipts.history.shapes(call.principal.tenant))
 
 
-def datasets(body: bytes, request: FlightCall) -> bytes:
-    """The datasets of the caller's tenant and the epochs they serve; the body is not read."""
+def datasets(body: bytes, call: FlightCall) -> bytes:
+    """Return the tenant's datasets and their serving epochs. Ignore the body."""
     del body
     listed = [
         {"dataset": route.dataset_id.name, "epoch": route.epoch, "same_rows_as": route.same_rows_as}
-        for route in request.table.datasets_of(request.principal.tenant)
+        for route in call.table.datasets_of(call.principal.tenant)
     ]
     return json.dumps(listed).encode()
 
 
-def temporary_token(body: bytes, request: FlightCall) -> bytes:
-    """Return a bearer token of the caller that expires, for Dask tasks. The body is not read."""
+def temporary_token(body: bytes, call: FlightCall) -> bytes:
+    """Return an expiring bearer token for the caller's Dask tasks. Ignore the body."""
     del body
-    return json.dumps(request.temporary_token()).encode()
+    return json.dumps(call.temporary_token()).encode()
 
 
-def cancel(body: bytes, request: FlightCall) -> bytes:
-    """End the caller's own call whose header x-accel-request says `{"request": "..."}`."""
+def cancel(body: bytes, call: FlightCall) -> bytes:
+    """Cancel the caller's query whose x-accel-request header equals the field `request`."""
     name = read_body(body).get("request")
     if not isinstance(name, str):
-        raise InvalidQuery("'request' must be a text")
-    return json.dumps(request.pipeline.named_calls.cancel(request.principal, name)).encode()
+        raise InvalidQuery("The field 'request' must be a string.")
+    return json.dumps(call.pipeline.named_calls.cancel(call.principal, name)).encode()
 
 
-def explain(body: bytes, request: FlightCall) -> bytes:
-    """The plan of `{"sql": "..."}` as text."""
+def explain(body: bytes, call: FlightCall) -> bytes:
+    """Return the plan of the query in `{"sql": "..."}` as a JSON string."""
     sql = read_body(body).get("sql")
     if not isinstance(sql, str):
-        raise InvalidQuery("'sql' must be a text")
-    with request.recording_errors(sql):
-        plan = request.pipeline.planner.plan(Query(sql=sql, principal=request.principal))
+        raise InvalidQuery("The field 'sql' must be a string.")
+    with call.recording_errors(sql):
+        plan = call.pipeline.planner.plan(Query(sql=sql, principal=call.principal))
     return json.dumps(explain_plan(plan)).encode()
 
 
 def read_body(body: bytes) -> dict[str, Any]:
     try:
-        read = json.loads(body or b"{}")
+        parsed = json.loads(body or b"{}")
     except ValueError as error:
-        raise InvalidQuery("the action's body is not JSON") from error
-    if not isinstance(read, dict):
-        raise InvalidQuery("the action's body is not a JSON object")
-    return read
+        raise InvalidQuery("The action body is not valid JSON.") from error
+    if not isinstance(parsed, dict):
+        raise InvalidQuery("The action body must be a JSON object.")
+    return parsed

@@ -1,7 +1,7 @@
-"""Values bound to prepared statements, for clients that go on with the handle they had before.
+"""Parameter values for clients that keep using a statement's original handle after binding.
 
-Binding gives a new handle with the values in it, which newer drivers use. Older ones do not look at
-it: what they bound is remembered for a while by the gateway that they are connected to.
+Binding returns a new handle that contains the values, and newer drivers use that handle. Older
+drivers ignore it, so the gateway that they are connected to also caches the values.
 """
 
 from __future__ import annotations
@@ -14,11 +14,11 @@ from flightsql_gateway.protocols.flight_sql.handles import StatementHandle
 from flightsql_gateway.tenant_state import TenantLocal, TenantStates
 
 MAX_BYTES: Final = 4 * 1024 * 1024
-"""The most bytes of one tenant's statements; the oldest go first."""
+"""Maximum size of one tenant's cached bindings. The oldest bindings are evicted first."""
 
 
 class Bindings:
-    """By the name of the statement. Safe to use from several threads."""
+    """The most recently bound values of each prepared statement, by its name. Thread-safe."""
 
     def __init__(self, tenants: TenantStates | None = None) -> None:
         self._lock = threading.Lock()
@@ -26,29 +26,29 @@ class Bindings:
             tenants, lambda _: OrderedDict()
         )
 
-    def keep(self, bound: StatementHandle) -> None:
+    def store(self, bound: StatementHandle) -> None:
         with self._lock:
-            known = self._bound[bound.tenant]
-            known[bound.name] = bound
-            known.move_to_end(bound.name)
-            size = sum(map(_size, known.values()))
+            cached = self._bound[bound.tenant]
+            cached[bound.name] = bound
+            cached.move_to_end(bound.name)
+            size = sum(map(_size, cached.values()))
             while size > MAX_BYTES:
-                _, oldest = known.popitem(last=False)
+                _, oldest = cached.popitem(last=False)
                 size -= _size(oldest)
 
     def latest(self, handle: StatementHandle) -> StatementHandle:
-        """`handle` with the values that were bound to its statement last, if it has none."""
+        """Return `handle` with the most recently bound values, unless it already has values."""
         if handle.parameters or not handle.name:
             return handle
         with self._lock:
-            known = self._bound.get(handle.tenant)
-            return handle if known is None else known.get(handle.name, handle)
+            cached = self._bound.get(handle.tenant)
+            return handle if cached is None else cached.get(handle.name, handle)
 
     def forget(self, handle: StatementHandle) -> None:
         with self._lock:
-            known = self._bound.get(handle.tenant)
-            if known is not None:
-                known.pop(handle.name, None)
+            cached = self._bound.get(handle.tenant)
+            if cached is not None:
+                cached.pop(handle.name, None)
 
 
 def _size(bound: StatementHandle) -> int:

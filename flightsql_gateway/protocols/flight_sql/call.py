@@ -1,4 +1,4 @@
-"""What every command is given: who asks, and the parts of the gateway that answer."""
+"""The context that every command handler receives: the caller and the gateway's components."""
 
 from __future__ import annotations
 
@@ -21,23 +21,23 @@ from flightsql_gateway.routing.pins import seen_by
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FlightCall:
-    """One authenticated call."""
+    """An authenticated Flight call."""
 
     principal: Principal
     table: RoutingTable
-    """The routing table of the moment, for metadata."""
+    """The routing table at the start of the call, used by metadata commands."""
     pipeline: Pipeline
     sessions: OpenSessions
     session_id: str
     receipts: Receipts
     bindings: Bindings
     handle_key: bytes
-    """Signs tickets and prepared-statement handles."""
+    """The key that signs tickets and prepared-statement handles."""
     is_cancelled: Callable[[], bool]
     temporary_token: Callable[[], str]
-    """Issues a bearer token of the caller that expires."""
+    """Issues an expiring bearer token for the caller."""
     user_agent: str
-    """User agent of the client's library."""
+    """The user agent of the client library."""
     options: Options
 
     @property
@@ -46,20 +46,20 @@ class FlightCall:
 
     @property
     def pinned_table(self) -> RoutingTable:
-        """`table` at the epochs that the call's header names, as far as they are retained."""
+        """The routing table at the epochs that the call's headers pin, if they are retained."""
         return seen_by(self.table, self.principal.tenant, self.options.pins, None)[0]
 
     def recording_errors(self, sql: str) -> AbstractContextManager[None]:
-        """Return a context in which an error leaves a receipt for `sql`."""
+        """Return a context manager that writes a receipt for `sql` if an error is raised."""
         return self.pipeline.recording_errors(self.principal, DUCKDB.name, sql)
 
     def is_command(self, sql: str) -> bool:
-        """Whether `sql` speaks of the session, and has no rows. Raises as `command_of`."""
+        """Return whether `sql` is a session command. See `command_of` for the errors raised."""
         with self.recording_errors(sql):
             return command_of(sql, self.principal.tenant) is not None
 
     def apply_command(self, sql: str) -> bool:
-        """As `is_command`; if it is one, it is carried out."""
+        """Execute `sql` if it is a session command, and return whether it was one."""
         with self.recording_errors(sql):
             command = command_of(sql, self.principal.tenant)
             if command is not None:

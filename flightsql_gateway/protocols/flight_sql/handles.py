@@ -1,5 +1,8 @@
-"""Tickets and prepared-statement handles: signed and self-contained, so that any gateway can
-redeem any of them and none has to be remembered or closed."""
+"""Tickets and prepared-statement handles.
+
+Both are signed and self-contained, so any gateway can redeem them, and no gateway has to store or
+close them.
+"""
 
 from __future__ import annotations
 
@@ -13,33 +16,33 @@ from accel_dask.model.serving.ticket import sign, verify
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StatementHandle:
-    """A statement, and the values bound to it."""
+    """A statement and its bound parameter values."""
 
     version: int = 1
     tenant: TenantId
     sql: str
     parameters: bytes = b""
-    """Arrow IPC stream with one row."""
+    """The parameter values, as an Arrow IPC stream with one row."""
     parameter_count: int = 0
     name: str = ""
-    """Tells it from others of the same text, where values are bound to it."""
+    """A unique name for a statement with parameters, under which `Bindings` caches its values."""
 
 
 def issue(handle: StatementHandle, key: bytes) -> bytes:
-    """`handle` in the form that clients hold."""
+    """Serialize and sign `handle` for a client."""
     return sign(encode(handle), key)
 
 
 def redeem(data: bytes, tenant: TenantId, key: bytes) -> StatementHandle:
-    """The handle that `data` is, for a user of `tenant`.
+    """Verify and decode a handle that a user of `tenant` has sent.
 
     Raises:
-        InvalidQuery: the handle is not one of this cluster, or is another tenant's.
+        InvalidQuery: If the handle was not issued by this cluster, or belongs to another tenant.
     """
     try:
         handle = decode(verify(data, key), StatementHandle)
     except (InvariantViolated, Unauthenticated) as error:
-        raise InvalidQuery("the statement handle is not one of this cluster's") from error
+        raise InvalidQuery("The statement handle is not valid on this cluster.") from error
     if handle.tenant != tenant:
-        raise InvalidQuery("the statement handle is not one of this cluster's")
+        raise InvalidQuery("The statement handle is not valid on this cluster.")
     return handle

@@ -1,6 +1,6 @@
-"""The Flight SQL messages, as protobuf classes of this module's own.
+"""Protobuf classes for the Flight SQL messages, built at import time.
 
-Field numbers are the protocol's (Apache Arrow, format/FlightSql.proto and Flight.proto).
+The field numbers come from Apache Arrow's format/FlightSql.proto and format/Flight.proto.
 """
 
 from __future__ import annotations
@@ -62,24 +62,24 @@ _CLASSES: Final = _COMMANDS | message_classes("accel.flight", _FLIGHT, "proto2")
 
 
 def new(name: str, **fields: Any) -> Any:
-    """A new message of type `name`."""
+    """Create a message of type `name`."""
     return _CLASSES[name](**fields)
 
 
 def decode(name: str, data: bytes) -> Any:
-    """The message of type `name` in `data`, which is not wrapped.
+    """Parse `data` as a message of type `name` that is not wrapped in `google.protobuf.Any`.
 
     Raises:
-        InvalidQuery: it is not one.
+        InvalidQuery: If `data` is not a valid message of that type.
     """
     try:
         return _CLASSES[name].FromString(data)
     except (DecodeError, UnicodeDecodeError) as error:
-        raise InvalidQuery(f"the request is not a {name} message") from error
+        raise InvalidQuery(f"The request is not a valid {name} message.") from error
 
 
 def wrap(message: Any) -> bytes:
-    """`message` as a `google.protobuf.Any`, serialized."""
+    """Wrap `message` in a `google.protobuf.Any` and serialize it."""
     name = type(message).DESCRIPTOR.name
     wrapped = new("Any", type_url=TYPE_PREFIX + name, value=message.SerializeToString())
     data: bytes = wrapped.SerializeToString()
@@ -87,13 +87,13 @@ def wrap(message: Any) -> bytes:
 
 
 def unwrap(data: bytes) -> tuple[str, Any]:
-    """Type name and message in a serialized `google.protobuf.Any`.
+    """Return the type name and the message inside a serialized `google.protobuf.Any`.
 
     Raises:
-        InvalidQuery: no Flight SQL message known here.
+        InvalidQuery: If `data` does not contain a known Flight SQL message.
     """
     wrapped = decode("Any", data)
     name = wrapped.type_url.rpartition(".")[2]
     if not wrapped.type_url.startswith(TYPE_PREFIX) or name not in _COMMANDS:
-        raise InvalidQuery(f"the request is no Flight SQL command known here ({name[:60]!r})")
+        raise InvalidQuery(f"The request type {name[:60]!r} is not a known Flight SQL command.")
     return name, decode(name, wrapped.value)

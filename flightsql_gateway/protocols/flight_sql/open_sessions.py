@@ -1,4 +1,4 @@
-"""The sessions that have begun a transaction. Flight has no connections to keep them with."""
+"""The sessions that have begun a transaction. Flight has no connection object to store them in."""
 
 from __future__ import annotations
 
@@ -13,30 +13,30 @@ from flightsql_gateway.protocols.sessions.session import Session
 from flightsql_gateway.tenant_state import TenantLocal
 
 MAX_PER_USER: Final = 1000
-"""Nothing tells of a client that died; the session that was used longest ago makes room."""
+"""Flight does not report dead clients, so the least recently used session is evicted."""
 
 
 class OpenSessions:
-    """By user and session id. Safe to use from several threads."""
+    """The open sessions, by user and session ID. Thread-safe."""
 
-    def __init__(self, service: Pipeline) -> None:
-        self._service = service
+    def __init__(self, pipeline: Pipeline) -> None:
+        self._pipeline = pipeline
         self._by_user = TenantLocal[dict[str, BoundedCache[str, Session]]](
-            service.tenants, lambda _: {}
+            pipeline.tenants, lambda _: {}
         )
 
     def find(self, principal: Principal, session_id: str) -> Session:
-        """The session; a new one, which is not kept, if it never began a transaction."""
-        kept = self._by_user[principal.tenant].get(principal.user)
-        if kept is None or (session := kept.get(session_id)) is None:
-            return Session(self._service, principal)
+        """Return the stored session, or a temporary one if it has never begun a transaction."""
+        sessions = self._by_user[principal.tenant].get(principal.user)
+        if sessions is None or (session := sessions.get(session_id)) is None:
+            return Session(self._pipeline, principal)
         return session
 
     def apply(self, principal: Principal, session_id: str, command: Command) -> None:
-        """Do what `command` says.
+        """Apply a session command.
 
         Raises:
-            InvalidQuery: COMMIT without a transaction.
+            InvalidQuery: If the command is COMMIT and no transaction is active.
         """
         session = self.find(principal, session_id)
         if command is Command.BEGIN:
@@ -46,10 +46,11 @@ class OpenSessions:
                 session_id, session
             )
         elif command is Command.COMMIT and not session.in_transaction:
-            # gRPC connects anew without a word, so that only this can tell the client.
+            # gRPC reconnects silently, so this error is the client's only sign of a lost session.
             raise InvalidQuery(
-                "cannot commit - no transaction is active. If you began one, its gateway was "
-                "restarted or is another one now, and its reads may be of several epochs: repeat it"
+                "Cannot commit: no transaction is active. If you began one, the gateway has "
+                "restarted or the client has reconnected to another gateway, and the "
+                "transaction may have read several epochs. Retry the transaction."
             )
         elif command is not Command.NOTHING:
             session.end()

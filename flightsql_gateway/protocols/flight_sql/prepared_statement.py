@@ -1,7 +1,7 @@
-"""Prepared statements: created, bound, run and closed without any state that matters.
+"""Creation, binding and closing of prepared statements, which need no state on the gateway.
 
-The handle is the statement itself, signed; binding gives a new handle that has the values in it.
-Clients that do not take it over are helped by `bindings`.
+A handle is the signed statement itself, and binding returns a new handle that includes the values.
+The `bindings` module supports clients that ignore the new handle.
 """
 
 from __future__ import annotations
@@ -25,39 +25,45 @@ from flightsql_gateway.protocols.flight_sql.statement_query import describe
 _MAX_PARAMETER_BYTES = 1024 * 1024
 
 
-def create(body: bytes, request: FlightCall) -> bytes:
-    """The answer to ActionCreatePreparedStatementRequest."""
+def create(body: bytes, call: FlightCall) -> bytes:
+    """Prepare a statement and return the serialized ActionCreatePreparedStatementResult."""
     name, command = messages.unwrap(body)
     if name != "ActionCreatePreparedStatementRequest":
-        raise InvalidQuery(f"{name} does not prepare a statement")
-    handle = StatementHandle(tenant=request.principal.tenant, sql=command.query)
+        raise InvalidQuery(
+            f"Expected an ActionCreatePreparedStatementRequest, but received {name}."
+        )
+    handle = StatementHandle(tenant=call.principal.tenant, sql=command.query)
     result = messages.new(
-        "ActionCreatePreparedStatementResult", is_update=request.is_command(command.query)
+        "ActionCreatePreparedStatementResult", is_update=call.is_command(command.query)
     )
     if not result.is_update:
-        plan, schema_ = describe(handle, request)
+        plan, schema_ = describe(handle, call)
         result.dataset_schema = schema_.serialize().to_pybytes()
         if plan.parameters:
             result.parameter_schema = _parameter_schema(plan).serialize().to_pybytes()
             handle = replace(handle, name=uuid.uuid4().hex)
-    result.prepared_statement_handle = issue(handle, request.handle_key)
+    result.prepared_statement_handle = issue(handle, call.handle_key)
     return messages.wrap(result)
 
 
 def _parameter_schema(plan: QueryPlan) -> pa.Schema:
-    """A parameter compared with a column has its type; any other is text, which DuckDB casts."""
+    """Return the schema of the parameters.
+
+    A parameter that is compared with a column has the column's type. Any other parameter is a
+    string, which DuckDB casts.
+    """
     types = [arrow_type(kind) if kind else pa.string() for kind in plan.parameters]
     return pa.schema([(str(position), kind) for position, kind in enumerate(types)])
 
 
-def handle_of(command: Any, request: FlightCall) -> StatementHandle:
-    """The statement that `command` names, with the values that were bound to it."""
-    return request.bindings.latest(_redeemed(command.prepared_statement_handle, request))
+def handle_of(command: Any, call: FlightCall) -> StatementHandle:
+    """Return the statement that `command` refers to, with its bound values."""
+    return call.bindings.latest(_redeemed(command.prepared_statement_handle, call))
 
 
-def bind(command: Any, request: FlightCall, reader: flight.MetadataRecordBatchReader) -> bytes:
-    """The answer to DoPut(CommandPreparedStatementQuery): a handle with the values in it."""
-    handle = _redeemed(command.prepared_statement_handle, request)
+def bind(command: Any, call: FlightCall, reader: flight.MetadataRecordBatchReader) -> bytes:
+    """Handle DoPut(CommandPreparedStatementQuery): return a new handle that includes the values."""
+    handle = _redeemed(command.prepared_statement_handle, call)
     row = _one_row(reader)
     sink = pa.BufferOutputStream()
     with pa.ipc.new_stream(sink, row.schema) as writer:
@@ -66,24 +72,24 @@ def bind(command: Any, request: FlightCall, reader: flight.MetadataRecordBatchRe
         handle, parameters=sink.getvalue().to_pybytes(), parameter_count=row.num_columns
     )
     if bound.name:
-        request.bindings.keep(bound)
+        call.bindings.store(bound)
     result = messages.new(
         "DoPutPreparedStatementResult",
-        prepared_statement_handle=issue(bound, request.handle_key),
+        prepared_statement_handle=issue(bound, call.handle_key),
     )
     data: bytes = result.SerializeToString()
     return data
 
 
-def close(body: bytes, request: FlightCall) -> None:
-    """Forget what was bound; nothing else is held."""
-    with suppress(InvalidQuery):  # closing what is none does no harm
+def close(body: bytes, call: FlightCall) -> None:
+    """Discard the statement's cached parameter values, which are its only state."""
+    with suppress(InvalidQuery):  # Closing an invalid handle is harmless.
         _, command = messages.unwrap(body)
-        request.bindings.forget(_redeemed(command.prepared_statement_handle, request))
+        call.bindings.forget(_redeemed(command.prepared_statement_handle, call))
 
 
-def _redeemed(handle: bytes, request: FlightCall) -> StatementHandle:
-    return redeem(handle, request.principal.tenant, request.handle_key)
+def _redeemed(handle: bytes, call: FlightCall) -> StatementHandle:
+    return redeem(handle, call.principal.tenant, call.handle_key)
 
 
 def _one_row(reader: flight.MetadataRecordBatchReader) -> pa.RecordBatch:
@@ -92,20 +98,21 @@ def _one_row(reader: flight.MetadataRecordBatchReader) -> pa.RecordBatch:
         try:
             batch = reader.read_chunk().data
             if batch is not None and batch.num_rows == 1:
-                batch.validate(full=True)  # Arrow takes a stream's offsets on trust
+                batch.validate(full=True)  # Arrow does not check a stream's offsets.
         except StopIteration:
             break
         except (pa.ArrowException, OSError) as error:
-            raise InvalidQuery("the parameters are not valid Arrow data") from error
+            raise InvalidQuery("The parameters are not valid Arrow data.") from error
         if batch is None or batch.num_rows == 0:
             continue
         if found is not None or batch.num_rows > 1:
-            raise UnsupportedQuery("bind one row of parameters at a time")
+            raise UnsupportedQuery("Only one row of parameters can be bound at a time.")
         if batch.nbytes > _MAX_PARAMETER_BYTES:
             raise TextLimit(
-                f"the parameters have {batch.nbytes:,} bytes; the limit is {_MAX_PARAMETER_BYTES:,}"
+                f"The parameters have {batch.nbytes:,} bytes, which exceeds the limit of "
+                f"{_MAX_PARAMETER_BYTES:,} bytes."
             )
         found = batch
     if found is None:
-        raise InvalidQuery("no row of parameters was sent")
+        raise InvalidQuery("No parameter values were sent. Bind exactly one row.")
     return found

@@ -1,7 +1,8 @@
-"""Errors as clients see them: one copy of the message, with a status that no driver swallows.
+"""Converts errors so that clients see the message once, with a status that drivers report.
 
-Flight appends a "detail" to each message: a word, or for exceptions that are not its own all of the
-text again. Drivers in Go read a field in place of both, which can be filled here.
+Flight appends a "detail" to each message. The detail is one word for Flight's own exceptions, and a
+second copy of the message for all others. Go drivers prefer a gRPC status trailer to both the
+message and the detail, so this module sets that trailer for them.
 """
 
 from __future__ import annotations
@@ -15,13 +16,14 @@ from accel_dask.wire.flight_errors import to_flight
 from flightsql_gateway.protocols.flight_sql import messages
 
 _CODE_TRAILER: Final = "x-accel-code"
-"""With an error: its code."""
+"""Sent with every error: the error code."""
 _RETRY_TRAILER: Final = "x-accel-retry-after-ms"
-"""With `RESOURCE_EXHAUSTED`: when to come back."""
+"""Sent with `RESOURCE_EXHAUSTED`: the number of milliseconds to wait before retrying."""
 _STATUS_TRAILER: Final = "grpc-status-details-bin"
 _READS_STATUS: Final = "grpc-go"
-"""Part of the user agent of clients that read it. Flight's own client takes every error that comes
-with it for an internal one, unless Flight's own server has written it."""
+"""The user agent substring of clients that read the status trailer. Arrow's own client treats any
+error with this trailer as internal, unless Arrow's server wrote the trailer.
+"""
 _UNKNOWN: Final = 2
 _GRPC_CODES: Final[dict[type[Exception], int]] = {
     flight.FlightCancelledError: 1,
@@ -42,11 +44,16 @@ def refusal(
     prepares: bool = False,
     describes: bool = False,
 ) -> Exception:
-    """What to raise in a handler for `error`; what programs look at is in the trailers then.
+    """Return the exception that a handler should raise for `error`, and set the error trailers.
 
-    `prepares`: the call prepares a statement. Drivers take "not implemented" there for a server
-    without prepared statements, go on without, and end with an error that is not the cause.
-    `describes`: the call is GetSchema, in which Flight does not know its own errors.
+    Args:
+        error: The error to report.
+        context: The call that failed.
+        user_agent: The user agent of the client library.
+        prepares: Whether the call prepares a statement. Drivers take "not implemented" there to
+            mean that the server has no prepared statements. They continue without them and then
+            fail with a misleading error.
+        describes: Whether the call is GetSchema, where Flight does not recognize its own errors.
     """
     if isinstance(error, AccelError):
         context.add_trailer(_CODE_TRAILER, error.code)
@@ -55,36 +62,38 @@ def refusal(
     raised = to_flight(error)
     if prepares and isinstance(error, ReadOnly | UnsupportedQuery):
         raised = ArrowInvalid(str(raised))
-    is_flights = isinstance(raised, flight.FlightError)
-    if _READS_STATUS in user_agent and (describes or not is_flights):
-        code = _UNKNOWN if is_flights else _GRPC_CODES[type(raised)]
+    is_flight_error = isinstance(raised, flight.FlightError)
+    if _READS_STATUS in user_agent and (describes or not is_flight_error):
+        code = _UNKNOWN if is_flight_error else _GRPC_CODES[type(raised)]
         context.add_trailer(_STATUS_TRAILER, _status(raised, code))
     return without_repetition(raised)
 
 
 def without_repetition(raised: Exception) -> Exception:
-    """`raised`, one of `to_flight`, with its text sent once."""
+    """Return a copy of `raised`, a result of `to_flight`, whose message is sent only once."""
     extra = (
         [_status(raised, _GRPC_CODES[type(raised)])]
         if isinstance(raised, flight.FlightError)
         else []
     )
-    made: Exception = _CLASSES[type(raised)](str(raised), *extra)
-    return made
+    converted: Exception = _CLASSES[type(raised)](str(raised), *extra)
+    return converted
 
 
 def _status(raised: Exception, code: int) -> bytes:
-    """A google.rpc.Status."""
+    """Return a serialized google.rpc.Status for `raised`."""
     status = messages.new("Status", code=code, message=str(raised))
     data: bytes = status.SerializeToString()
     return data
 
 
-def _once(base: type[Exception]) -> Any:
-    """Exceptions like `base` that give their text to the first who asks. The second is Arrow, for
-    the detail, of which the class's name is left."""
+def _single_message_class(base: type[Exception]) -> Any:
+    """Return a subclass of `base` whose `str()` returns the message only on the first call.
 
-    def keep_text(self: Any, text: str, *extra: bytes) -> None:
+    Arrow calls `str()` a second time to build the detail, which then contains only the class name.
+    """
+
+    def store_text(self: Any, text: str, *extra: bytes) -> None:
         base.__init__(self, text, *extra)
         self.text = text
 
@@ -93,8 +102,8 @@ def _once(base: type[Exception]) -> Any:
         return str(text)
 
     return type(
-        "refused", (base,), {"__init__": keep_text, "__str__": take_text, "__module__": "builtins"}
+        "refused", (base,), {"__init__": store_text, "__str__": take_text, "__module__": "builtins"}
     )
 
 
-_CLASSES: Final = {base: _once(base) for base in _GRPC_CODES}
+_CLASSES: Final = {base: _single_message_class(base) for base in _GRPC_CODES}

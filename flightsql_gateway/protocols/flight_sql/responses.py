@@ -1,4 +1,4 @@
-"""A query's answer as Flight streams it, with its receipt behind it."""
+"""Streams a query result over Flight, followed by its receipt in a trailer."""
 
 from __future__ import annotations
 
@@ -23,51 +23,54 @@ log = logging.getLogger(__name__)
 _SMALL_ROWS: Final = 4096
 _SMALL_BYTES: Final = 256 * 1024
 _RECEIPT_TRAILER: Final = "x-accel-receipt"
-"""With a complete answer: what the query was and cost, as JSON."""
+"""Sent after a complete result: the query's receipt, as JSON."""
 _TRAILER_PARTS: Final = 16
-"""A receipt with more parts is sent without them; the action has them all."""
+"""A receipt with more parts than this is sent without its parts. `accel.receipts` returns them."""
 
 
-def stream_of(answer: QueryResult, context: flight.ServerCallContext) -> flight.FlightDataStream:
-    """The stream of `answer`, which the call of `context` closes."""
-    batches = _first_batches(answer)
-    if batches and batches[-1] is None:  # complete: Arrow can send it alone
-        _send_receipt(answer, context)
-        return flight.RecordBatchStream(pa.Table.from_batches(batches[:-1], answer.schema))
-    return flight.GeneratorStream(answer.schema, _batches(answer, context, batches))
+def stream_of(result: QueryResult, context: flight.ServerCallContext) -> flight.FlightDataStream:
+    """Return a Flight stream of `result`. The caller must close `result` when the call ends."""
+    batches = _first_batches(result)
+    if batches and batches[-1] is None:  # The result is complete, so Arrow sends it without Python.
+        _send_receipt(result, context)
+        return flight.RecordBatchStream(pa.Table.from_batches(batches[:-1], result.schema))
+    return flight.GeneratorStream(result.schema, _batches(result, context, batches))
 
 
-def _first_batches(answer: QueryResult) -> list[pa.RecordBatch | None]:
-    """What can be read of `answer` without holding up its start: executors fill a batch unless
-    there is no more. None at the end: that is all."""
-    fragments = answer.plan.fragments
+def _first_batches(result: QueryResult) -> list[pa.RecordBatch | None]:
+    """Return the batches that can be read without delaying the start of the stream.
+
+    Executors fill every batch but the last, so a small first batch usually ends the result. A final
+    None in the list means that the result is complete.
+    """
+    fragments = result.plan.fragments
     if not fragments or fragments[0].kind is FragmentKind.OLAP:
         return []
-    first = answer.read()
+    first = result.read()
     if first is None or first.num_rows > _SMALL_ROWS or first.nbytes > _SMALL_BYTES:
         return [first]
-    return [first, answer.read()]
+    return [first, result.read()]
 
 
 def _batches(
-    answer: QueryResult, context: flight.ServerCallContext, first: list[pa.RecordBatch]
+    result: QueryResult, context: flight.ServerCallContext, first: list[pa.RecordBatch]
 ) -> Iterator[pa.RecordBatch]:
-    """All batches of `answer`, of which the `first` were read already."""
+    """Yield the batches in `first`, which were already read, and then the rest of `result`."""
     try:
         yield from first
-        yield from answer.batches()
+        yield from result.batches()
     except Exception as error:  # noqa: BLE001 - a traceback must never reach a client
         raised = logged_refusal(error, context)
     else:
-        _send_receipt(answer, context)
+        _send_receipt(result, context)
         return
     raise raised
 
 
-def _send_receipt(answer: QueryResult, context: flight.ServerCallContext) -> None:
-    summary = answer.summary
+def _send_receipt(result: QueryResult, context: flight.ServerCallContext) -> None:
+    summary = result.summary
     if summary is not None:
-        # Trailers must be small, and plain ASCII.
+        # Trailers must be small and contain only ASCII.
         if len(summary.parts) > _TRAILER_PARTS:
             summary = replace(summary, parts=())
         text = encode(summary).decode()
@@ -75,11 +78,11 @@ def _send_receipt(answer: QueryResult, context: flight.ServerCallContext) -> Non
         context.add_trailer(_RECEIPT_TRAILER, text)
 
 
-def logged_refusal(error: Exception, context: flight.ServerCallContext, **call: bool) -> Exception:
-    """What to raise for `error`, which is logged. `call`: see `refusal`."""
+def logged_refusal(error: Exception, context: flight.ServerCallContext, **flags: bool) -> Exception:
+    """Log `error` and return the exception to raise for it. `flags` are passed to `refusal`."""
     if isinstance(error, AccelError):
         log.info("%s: %s", error.code, error)
     else:
-        log.error("a call failed unexpectedly", exc_info=error)
+        log.error("A Flight call failed unexpectedly.", exc_info=error)
     agent = context.get_middleware(handshake.MIDDLEWARE).user_agent
-    return refusal(error, context, agent, **call)
+    return refusal(error, context, agent, **flags)

@@ -1,6 +1,6 @@
-"""The Flight server: dispatches calls to the command files, and nothing else.
+"""The Flight server, which dispatches each call to the module that implements its command.
 
-Whatever a handler raises leaves as a typed Flight error with nothing of the inside in it.
+Any exception from a handler is converted to a typed Flight error that reveals no internal details.
 """
 
 from __future__ import annotations
@@ -71,42 +71,66 @@ class _Action(NamedTuple):
 
 
 ACTIONS: Final[dict[str, _Action]] = {
-    "CreatePreparedStatement": _Action("prepare a statement", prepared_statement.create),
-    "ClosePreparedStatement": _Action("forget a statement's values", prepared_statement.close),
-    "GetSessionOptions": _Action("catalog and schema", session_actions.get_options),
-    "SetSessionOptions": _Action("accepts the current values only", session_actions.set_options),
-    "CloseSession": _Action("ends its transaction", session_actions.close),
-    "CancelFlightInfo": _Action("end the query's stream instead", session_actions.cancel),
+    "CreatePreparedStatement": _Action("Prepare a statement.", prepared_statement.create),
+    "ClosePreparedStatement": _Action(
+        "Close a prepared statement and discard its bound values.", prepared_statement.close
+    ),
+    "GetSessionOptions": _Action(
+        "Return the session's catalog and schema.", session_actions.get_options
+    ),
+    "SetSessionOptions": _Action(
+        "Set the catalog or schema. Only the current values are accepted.",
+        session_actions.set_options,
+    ),
+    "CloseSession": _Action("Close the session and end its transaction.", session_actions.close),
+    "CancelFlightInfo": _Action(
+        "Always returns NOT_CANCELLABLE. To cancel a query, cancel its DoGet call.",
+        session_actions.cancel,
+    ),
     "accel.receipts": _Action(
-        'receipts of queries: {"last": 10}, {"last": 1, "mine": true}, {"query_id": "..."} or '
-        '{"request": "..."}',
+        'Return query receipts. The body is {"last": 10}, {"last": 1, "mine": true}, '
+        '{"query_id": "..."} or {"request": "..."}.',
         accel_actions.receipts,
     ),
-    "accel.history": _Action("queries by shape, with their totals", accel_actions.history),
-    "accel.datasets": _Action("datasets and the epochs they serve", accel_actions.datasets),
+    "accel.history": _Action(
+        "Return the tenant's queries on this gateway, grouped by shape, with totals.",
+        accel_actions.history,
+    ),
+    "accel.datasets": _Action(
+        "List the tenant's datasets and their serving epochs.", accel_actions.datasets
+    ),
     "accel.shards": _Action(
-        'the shards that {"sql": ...} reads of a dataset', shard_actions.shards
+        'List the shards that a query on one dataset reads. The body is {"sql": "..."}.',
+        shard_actions.shards,
     ),
     "accel.ticket": _Action(
-        'a ticket to read {"sql": ..., "shard": ...} from an executor', shard_actions.ticket
+        "Return a ticket for running a query on one shard directly on an executor. The body is "
+        '{"sql": "...", "shard": "..."}.',
+        shard_actions.ticket,
     ),
     "accel.temporary_token": _Action(
-        "a bearer token of the caller that expires", accel_actions.temporary_token
+        "Return an expiring bearer token for the caller.", accel_actions.temporary_token
     ),
-    "accel.cancel": _Action('end the call {"request": "..."}', accel_actions.cancel),
-    "accel.explain": _Action('the plan of {"sql": "..."} as text', accel_actions.explain),
+    "accel.cancel": _Action(
+        "Cancel the caller's query that was named in the x-accel-request header. The body is "
+        '{"request": "..."}.',
+        accel_actions.cancel,
+    ),
+    "accel.explain": _Action(
+        'Return the plan of a query as a string. The body is {"sql": "..."}.', accel_actions.explain
+    ),
 }
 _ADBC: Final = "ADBC"
-"""Part of the user agent of its Flight SQL driver."""
+"""The user agent substring that identifies the ADBC Flight SQL driver."""
 _DONE: Final = b"done"
-"""The ticket of a command that was carried out."""
+"""The ticket for a session command that has already been executed."""
 _NO_ROWS: Final = pa.schema([("Success", pa.bool_())])
-"""The answer to a command, as DuckDB gives it."""
+"""The result schema of a session command, which is the same as in DuckDB."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ServerAddress:
-    """Where to listen, and with which certificate."""
+    """The address to listen on, and the TLS certificate if there is one."""
 
     host: str
     port: int
@@ -121,10 +145,10 @@ class ServerAddress:
 
 
 def serve(parts: GatewayParts) -> FlightSqlServer:
-    """Listen for Flight SQL.
+    """Start the Flight SQL server.
 
     Raises:
-        ConfigError: the address cannot be listened on, or a certificate not read.
+        ConfigError: If the address cannot be bound or the certificate cannot be read.
     """
     settings = parts.settings
     address = ServerAddress(host=settings.host, port=settings.port)
@@ -146,7 +170,7 @@ def serve(parts: GatewayParts) -> FlightSqlServer:
 
 
 class FlightSqlServer(flight.FlightServerBase):  # type: ignore[misc]
-    """Listens from its construction on."""
+    """A Flight SQL server that starts listening when it is constructed."""
 
     def __init__(
         self,
@@ -156,7 +180,7 @@ class FlightSqlServer(flight.FlightServerBase):  # type: ignore[misc]
         authenticator: Authenticator,
         receipts: Receipts,
     ) -> None:
-        # Before the base class: it takes calls as soon as it is constructed.
+        # Set the attributes first, because the base class accepts calls once it is constructed.
         self._pipeline = pipeline
         self._routing = routing
         self._authenticator = authenticator
@@ -172,26 +196,26 @@ class FlightSqlServer(flight.FlightServerBase):  # type: ignore[misc]
         )
         self.url: Final = replace(address, port=self.port).location
 
-    # Flight's calls
+    # Flight RPC methods
 
     def get_flight_info(
         self, context: flight.ServerCallContext, descriptor: flight.FlightDescriptor
     ) -> flight.FlightInfo:
-        return self._guard(context, lambda request: self._flight_info(descriptor, request))
+        return self._guard(context, lambda call: self._flight_info(descriptor, call))
 
     def get_schema(
         self, context: flight.ServerCallContext, descriptor: flight.FlightDescriptor
     ) -> flight.SchemaResult:
         return self._guard(
             context,
-            lambda request: flight.SchemaResult(self._schema(descriptor, request)),
+            lambda call: flight.SchemaResult(self._schema(descriptor, call)),
             describes=True,
         )
 
     def do_get(
         self, context: flight.ServerCallContext, ticket: flight.Ticket
     ) -> flight.FlightDataStream:
-        return self._guard(context, lambda request: self._get(context, ticket.ticket, request))
+        return self._guard(context, lambda call: self._get(context, ticket.ticket, call))
 
     def do_put(
         self,
@@ -200,14 +224,14 @@ class FlightSqlServer(flight.FlightServerBase):  # type: ignore[misc]
         reader: flight.MetadataRecordBatchReader,
         writer: flight.FlightMetadataWriter,
     ) -> None:
-        self._guard(context, lambda request: self._put(descriptor, reader, writer, request))
+        self._guard(context, lambda call: self._put(descriptor, reader, writer, call))
 
     def do_action(
         self, context: flight.ServerCallContext, action: flight.Action
     ) -> Iterator[flight.Result]:
         results = self._guard(
             context,
-            lambda request: self._act(action, request),
+            lambda call: self._run_action(action, call),
             prepares=action.type == "CreatePreparedStatement",
         )
         return iter([flight.Result(pa.py_buffer(result)) for result in results])
@@ -232,99 +256,99 @@ class FlightSqlServer(flight.FlightServerBase):  # type: ignore[misc]
         reader: flight.MetadataRecordBatchReader,  # noqa: ARG002
         writer: flight.MetadataRecordBatchWriter,  # noqa: ARG002
     ) -> None:
-        self._guard(context, lambda _: _refuse("DoExchange is not served here"))
+        self._guard(context, lambda _: _refuse("DoExchange is not supported."))
 
-    # What they do
+    # Implementations of the RPC methods
 
     def _flight_info(
-        self, descriptor: flight.FlightDescriptor, request: FlightCall
+        self, descriptor: flight.FlightDescriptor, call: FlightCall
     ) -> flight.FlightInfo:
         name, command = _command(descriptor)
         if name in _METADATA:
             return _info(descriptor, descriptor.command, _METADATA[name].schema(command))
         if name in _QUERIES:
-            return _query_info(descriptor, _QUERIES[name].handle_of(command, request), request)
-        return _refuse(f"{name} has no result to fetch")
+            return _query_info(descriptor, _QUERIES[name].handle_of(command, call), call)
+        return _refuse(f"GetFlightInfo does not support {name}, which has no result.")
 
-    def _schema(self, descriptor: flight.FlightDescriptor, request: FlightCall) -> pa.Schema:
+    def _schema(self, descriptor: flight.FlightDescriptor, call: FlightCall) -> pa.Schema:
         name, command = _command(descriptor)
         if name in _METADATA:
             return _METADATA[name].schema(command)
         if name in _QUERIES:
-            handle = _QUERIES[name].handle_of(command, request)
-            is_command = request.is_command(handle.sql)
-            return _NO_ROWS if is_command else statement_query.annotated_schema(handle, request)
-        return _refuse(f"{name} has no result to describe")
+            handle = _QUERIES[name].handle_of(command, call)
+            is_command = call.is_command(handle.sql)
+            return _NO_ROWS if is_command else statement_query.annotated_schema(handle, call)
+        return _refuse(f"GetSchema does not support {name}, which has no result.")
 
     def _get(
-        self, context: flight.ServerCallContext, ticket: bytes, request: FlightCall
+        self, context: flight.ServerCallContext, ticket: bytes, call: FlightCall
     ) -> flight.FlightDataStream:
         if ticket == _DONE:
             return _no_rows()
         name, command = messages.unwrap(ticket)
         if name in _METADATA:
-            return flight.RecordBatchStream(_METADATA[name].answer(command, request))
+            return flight.RecordBatchStream(_METADATA[name].result(command, call))
         if name == "TicketStatementQuery":
-            handle = redeem(command.statement_handle, request.principal.tenant, request.handle_key)
-        elif name == "CommandStatementQuery":  # one round trip, for clients that know of it
-            handle = statement_query.handle_of(command, request)
-            if request.apply_command(handle.sql):
+            handle = redeem(command.statement_handle, call.principal.tenant, call.handle_key)
+        elif name == "CommandStatementQuery":  # A command used as a ticket saves a round trip.
+            handle = statement_query.handle_of(command, call)
+            if call.apply_command(handle.sql):
                 return _no_rows()
         else:
-            return _refuse(f"{name} is not a ticket")
-        answer = statement_query.run(handle, request)
-        # Not when the generator is dropped: an exception's frames can keep it beyond the call.
-        context.get_middleware(handshake.MIDDLEWARE).on_end = answer.close
-        return stream_of(answer, context)
+            return _refuse(f"{name} is not a valid ticket for DoGet.")
+        result = statement_query.run(handle, call)
+        # Close the result when the call ends. Waiting for the generator to be collected is not
+        # enough, because an exception's frames can keep it alive after the call.
+        context.get_middleware(handshake.MIDDLEWARE).on_end = result.close
+        return stream_of(result, context)
 
     def _put(
         self,
         descriptor: flight.FlightDescriptor,
         reader: flight.MetadataRecordBatchReader,
         writer: flight.FlightMetadataWriter,
-        request: FlightCall,
+        call: FlightCall,
     ) -> None:
-        # Updates come without a schema: the reader must not be touched before this is decided.
+        # Updates are sent without a schema, so check the command before using the reader.
         name, command = _command(descriptor)
         if name == "CommandPreparedStatementQuery":
-            writer.write(pa.py_buffer(prepared_statement.bind(command, request, reader)))
+            writer.write(pa.py_buffer(prepared_statement.bind(command, call, reader)))
             return
         if name == "CommandStatementUpdate":
             sql = command.query
         elif name == "CommandPreparedStatementUpdate":
-            sql = prepared_statement.handle_of(command, request).sql
+            sql = prepared_statement.handle_of(command, call).sql
         elif name == "CommandStatementIngest":
             updates.refuse_ingest()
         else:
-            _refuse(f"{name} cannot be put")
-        if not request.apply_command(sql):
-            with request.recording_errors(sql):
+            _refuse(f"DoPut does not support {name}.")
+        if not call.apply_command(sql):
+            with call.recording_errors(sql):
                 updates.refuse_update(sql)
         result = messages.new("DoPutUpdateResult", record_count=0)
         writer.write(pa.py_buffer(result.SerializeToString()))
 
-    def _act(self, action: flight.Action, request: FlightCall) -> list[bytes]:
+    def _run_action(self, action: flight.Action, call: FlightCall) -> list[bytes]:
         handler = ACTIONS.get(action.type)
         if handler is None:
-            return _refuse(f"the action {action.type[:60]!r} is not served here")
-        result = handler.run(action.body.to_pybytes() if action.body else b"", request)
+            return _refuse(f"The action {action.type[:60]!r} is not supported.")
+        result = handler.run(action.body.to_pybytes() if action.body else b"", call)
         return [] if result is None else [result]
 
     def _guard(
         self,
         context: flight.ServerCallContext,
         work: Callable[[FlightCall], T],
-        **call: bool,
+        **flags: bool,
     ) -> T:
-        """`work`'s result for the caller of `context`; its errors made fit to send. `call`: see
-        `refusal`."""
+        """Run `work` for the call and convert its errors. `flags` are passed to `refusal`."""
         try:
-            return work(self._request(context))
+            return work(self._new_call(context))
         except Exception as error:  # noqa: BLE001 - a traceback must never reach a client
-            raised = logged_refusal(error, context, **call)
+            raised = logged_refusal(error, context, **flags)
         raise raised
 
-    def _request(self, context: flight.ServerCallContext) -> FlightCall:
+    def _new_call(self, context: flight.ServerCallContext) -> FlightCall:
         session = context.get_middleware(handshake.MIDDLEWARE)
         table = self._routing.current()
         tenant, peer = session.principal.tenant, context.peer()
@@ -347,21 +371,22 @@ class FlightSqlServer(flight.FlightServerBase):  # type: ignore[misc]
 
 def _command(descriptor: flight.FlightDescriptor) -> tuple[str, Any]:
     if descriptor.descriptor_type != flight.DescriptorType.CMD or not descriptor.command:
-        raise InvalidQuery("the request has no command")
+        raise InvalidQuery("The Flight descriptor contains no command.")
     return messages.unwrap(descriptor.command)
 
 
 def _query_info(
-    descriptor: flight.FlightDescriptor, handle: StatementHandle, request: FlightCall
+    descriptor: flight.FlightDescriptor, handle: StatementHandle, call: FlightCall
 ) -> flight.FlightInfo:
-    if request.apply_command(handle.sql):  # now: clients do not fetch what has no rows
+    if call.apply_command(handle.sql):  # Run it now: clients may not fetch an empty result.
         return _info(descriptor, _DONE, _NO_ROWS)
-    ticket = statement_query.ticket(handle, request)
-    if _ADBC in request.user_agent:
-        # Without a schema this driver waits for the stream's: `execute` raises the query's errors,
-        # and a refresh that changes a column between the two calls fails no query.
+    ticket = statement_query.ticket(handle, call)
+    if _ADBC in call.user_agent:
+        # Without a schema here, the ADBC driver waits for the schema of the stream. As a result,
+        # `execute` raises the query's errors, and a refresh that changes a column between
+        # GetFlightInfo and DoGet does not fail the query.
         return _info(descriptor, ticket, None)
-    return _info(descriptor, ticket, statement_query.describe(handle, request)[1])
+    return _info(descriptor, ticket, statement_query.describe(handle, call)[1])
 
 
 def _no_rows() -> flight.FlightDataStream:
@@ -371,7 +396,7 @@ def _no_rows() -> flight.FlightDataStream:
 def _info(
     descriptor: flight.FlightDescriptor, ticket: bytes, schema: pa.Schema | None
 ) -> flight.FlightInfo:
-    # Without a location: the same connection redeems the ticket.
+    # An endpoint without a location makes the client redeem the ticket on the same connection.
     endpoint = flight.FlightEndpoint(flight.Ticket(ticket), [])
     return flight.FlightInfo(schema, descriptor, [endpoint], -1, -1)
 

@@ -1,4 +1,4 @@
-"""The session actions. A user's catalog and schema are what they are."""
+"""The Flight session actions. A user's catalog and schema cannot be changed."""
 
 from __future__ import annotations
 
@@ -13,18 +13,18 @@ _CLOSED = 1
 _NOT_CANCELLABLE = 3
 
 
-def get_options(body: bytes, request: FlightCall) -> bytes:  # noqa: ARG001 - an action
+def get_options(body: bytes, call: FlightCall) -> bytes:  # noqa: ARG001 - shared signature
     result = messages.new("GetSessionOptionsResult")
-    for key, value in _options(request).items():
+    for key, value in _options(call).items():
         option = result.session_options.add()
         option.key = key
         option.value.string_value = value
     return _bytes(result)
 
 
-def set_options(body: bytes, request: FlightCall) -> bytes:
-    """Agrees to what is so already; names every other option as an error."""
-    options = _options(request)
+def set_options(body: bytes, call: FlightCall) -> bytes:
+    """Accept options that are set to their current values, and report an error for all others."""
+    options = _options(call)
     result = messages.new("SetSessionOptionsResult")
     for option in messages.decode("SetSessionOptionsRequest", body).session_options:
         expected = options.get(option.key)
@@ -36,18 +36,18 @@ def set_options(body: bytes, request: FlightCall) -> bytes:
     return _bytes(result)
 
 
-def close(body: bytes, request: FlightCall) -> bytes:  # noqa: ARG001
-    request.session.close()
+def close(body: bytes, call: FlightCall) -> bytes:  # noqa: ARG001
+    call.session.close()
     return _bytes(messages.new("CloseSessionResult", status=_CLOSED))
 
 
-def cancel(body: bytes, request: FlightCall) -> bytes:  # noqa: ARG001
-    """Queries are cancelled by ending the call that streams them."""
+def cancel(body: bytes, call: FlightCall) -> bytes:  # noqa: ARG001
+    """Return NOT_CANCELLABLE. A client cancels a query by canceling the call that streams it."""
     return _bytes(messages.new("CancelFlightInfoResult", status=_NOT_CANCELLABLE))
 
 
-def _options(request: FlightCall) -> dict[str, str]:
-    return {"catalog": CATALOG, "schema": request.principal.tenant}
+def _options(call: FlightCall) -> dict[str, str]:
+    return {"catalog": CATALOG, "schema": call.principal.tenant}
 
 
 def _bytes(message: Any) -> bytes:

@@ -1,4 +1,7 @@
-"""Our own actions for clients that read shard by shard, where the shards are; JSON in and out."""
+"""The `accel.*` actions for clients that read shards directly from executors.
+
+Requests and responses are JSON.
+"""
 
 from __future__ import annotations
 
@@ -15,46 +18,52 @@ from flightsql_gateway.protocols.flight_sql.accel_actions import read_body
 from flightsql_gateway.protocols.flight_sql.call import FlightCall
 
 
-def shards(body: bytes, request: FlightCall) -> bytes:
-    """The shards that `{"sql": "..."}`, over one dataset, reads of the epoch that serves now or
-    is pinned, in the epoch's order, with what is known of their values."""
-    sql = _text(body, "sql")
-    with request.recording_errors(sql):
-        scans = request.pipeline.planner.shards(sql, request.principal, request.pinned_table)
+def shards(body: bytes, call: FlightCall) -> bytes:
+    """Return the shards that the query in `{"sql": "..."}` reads, with their column statistics.
+
+    The query must read exactly one dataset. The shards belong to the pinned or serving epoch and
+    are listed in that epoch's order.
+    """
+    sql = _string_field(body, "sql")
+    with call.recording_errors(sql):
+        scans = call.pipeline.planner.shards(sql, call.principal, call.pinned_table)
     routes = {scan.route.dataset_id: scan.route for scan in scans}
     if len(routes) != 1:
-        raise InvalidQuery("only a query over one dataset can be read shard by shard")
+        raise InvalidQuery("Only a query on exactly one dataset can be read shard by shard.")
     (route,) = routes.values()
-    kept = sorted({index for scan in scans for index in scan.shards})
-    answer = {
+    indexes = sorted({index for scan in scans for index in scan.shards})
+    response = {
         "tenant": route.dataset_id.tenant,
         "dataset": route.dataset_id.name,
         "epoch": route.epoch,
         "same_rows_as": route.same_rows_as,
         "total_shards": len(route.shards),
-        "shards": [_describe(route.shards[index]) for index in kept],
+        "shards": [_describe(route.shards[index]) for index in indexes],
     }
-    return json.dumps(answer).encode()
+    return json.dumps(response).encode()
 
 
-def ticket(body: bytes, request: FlightCall) -> bytes:
-    """A signed ticket for `{"sql": "...", "shard": "flights@12/<shard id>"}`, good until the
-    query's deadline, and the executors that take it. No executor: none can answer it alone."""
-    asked = parse_shard(_text(body, "shard"), request.principal.tenant)
+def ticket(body: bytes, call: FlightCall) -> bytes:
+    """Return a signed ticket for one shard, and the executors that accept the ticket.
+
+    The body is `{"sql": "...", "shard": "flights@12/<shard id>"}`. The ticket is valid until the
+    query's deadline. The list of executors is empty if no executor can run the query on its own.
+    """
+    requested = parse_shard(_string_field(body, "shard"), call.principal.tenant)
     statement = Request(
-        principal=request.principal,
+        principal=call.principal,
         dialect=DUCKDB,
-        text=_text(body, "sql"),
+        text=_string_field(body, "sql"),
         options=Options(
-            limits=request.options.limits,
-            pins=(*request.options.pins, *pin_of(asked)),
-            shard=asked,
+            limits=call.options.limits,
+            pins=(*call.options.pins, *pin_of(requested)),
+            shard=requested,
         ),
     )
-    plan, signed = request.pipeline.issue_ticket(statement)
+    plan, signed = call.pipeline.issue_ticket(statement)
     fragment = plan.fragments[0]
     candidates = () if fragment.inputs else fragment.candidates
-    answer = {
+    response = {
         "ticket": base64.b64encode(signed).decode(),
         "executors": [
             {"worker": candidate.worker, "address": candidate.address}
@@ -62,7 +71,7 @@ def ticket(body: bytes, request: FlightCall) -> bytes:
             if not candidate.is_cold
         ],
     }
-    return json.dumps(answer).encode()
+    return json.dumps(response).encode()
 
 
 def _describe(shard: ShardSummary) -> dict[str, Any]:
@@ -76,8 +85,8 @@ def _describe(shard: ShardSummary) -> dict[str, Any]:
     }
 
 
-def _text(body: bytes, name: str) -> str:
+def _string_field(body: bytes, name: str) -> str:
     text = read_body(body).get(name)
     if not isinstance(text, str):
-        raise InvalidQuery(f"{name!r} must be a text")
+        raise InvalidQuery(f"The field {name!r} must be a string.")
     return text

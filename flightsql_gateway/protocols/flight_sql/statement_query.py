@@ -1,4 +1,4 @@
-"""CommandStatementQuery, and the tickets that it gives out."""
+"""CommandStatementQuery and its tickets."""
 
 from __future__ import annotations
 
@@ -16,41 +16,43 @@ from flightsql_gateway.protocols.flight_sql.handles import StatementHandle, issu
 from flightsql_gateway.protocols.flight_sql.metadata.get_tables import annotated
 
 
-def handle_of(command: Any, request: FlightCall) -> StatementHandle:
-    return StatementHandle(tenant=request.principal.tenant, sql=command.query)
+def handle_of(command: Any, call: FlightCall) -> StatementHandle:
+    return StatementHandle(tenant=call.principal.tenant, sql=command.query)
 
 
-def ticket(handle: StatementHandle, request: FlightCall) -> bytes:
-    """The ticket for a statement that the gate lets through. The query is planned when the
-    ticket is redeemed, on the routing table of that moment."""
-    request.pipeline.check(_request(handle, request), request.is_cancelled)
-    signed = issue(handle, request.handle_key)
+def ticket(handle: StatementHandle, call: FlightCall) -> bytes:
+    """Check the statement against the gate and return a ticket for it.
+
+    The query is planned when the ticket is redeemed, using the routing table at that time.
+    """
+    call.pipeline.check(_request(handle, call), call.is_cancelled)
+    signed = issue(handle, call.handle_key)
     return messages.wrap(messages.new("TicketStatementQuery", statement_handle=signed))
 
 
-def describe(handle: StatementHandle, request: FlightCall) -> tuple[QueryPlan, pa.Schema]:
-    """The plan, and the exact schema of the answer."""
-    return request.pipeline.describe(_request(handle, request), request.is_cancelled)
+def describe(handle: StatementHandle, call: FlightCall) -> tuple[QueryPlan, pa.Schema]:
+    """Return the query plan and the exact schema of the result."""
+    return call.pipeline.describe(_request(handle, call), call.is_cancelled)
 
 
-def annotated_schema(handle: StatementHandle, request: FlightCall) -> pa.Schema:
+def annotated_schema(handle: StatementHandle, call: FlightCall) -> pa.Schema:
     """Return the schema of the result, with the metadata of the dataset columns that it copies."""
-    _, schema = describe(handle, request)
-    query, _ = request.pipeline.translate(_request(handle, request), request.is_cancelled)
-    return annotated(schema, request.pipeline.planner.lineage(query))
+    _, schema = describe(handle, call)
+    query, _ = call.pipeline.translate(_request(handle, call), call.is_cancelled)
+    return annotated(schema, call.pipeline.planner.lineage(query))
 
 
-def run(handle: StatementHandle, request: FlightCall) -> QueryResult:
-    return request.pipeline.run(_request(handle, request), request.is_cancelled)
+def run(handle: StatementHandle, call: FlightCall) -> QueryResult:
+    return call.pipeline.run(_request(handle, call), call.is_cancelled)
 
 
-def _request(handle: StatementHandle, request: FlightCall) -> Request[None]:
+def _request(handle: StatementHandle, call: FlightCall) -> Request[None]:
     return Request(
-        principal=request.principal,
+        principal=call.principal,
         dialect=DUCKDB,
         text=handle.sql,
         parameters=handle.parameters,
         parameter_count=handle.parameter_count,
-        options=request.options,
-        transaction=request.session.transaction,
+        options=call.options,
+        transaction=call.session.transaction,
     )

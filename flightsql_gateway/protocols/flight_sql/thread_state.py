@@ -1,16 +1,15 @@
-"""Flight's threads, known to the interpreter for as long as they last.
+"""Keeps the Python thread state of each Flight thread alive until the thread exits.
 
-For a thread that Python has not made, the interpreter makes a state and maps memory for its frames
-each time the thread calls into Python, and throws both away when it returns: five times a query,
-which takes a query of a few milliseconds 0.2 of them. A state that is asked for once more than it
-is given back stays (PyGILState_Ensure and PyGILState_Release, "Non-Python created threads" in
-Python's C API). It is given back when the thread ends, by what runs destructors of thread-local
-objects (`__cxa_thread_atexit_impl`, "Destructor support for thread_local variables" of glibc);
-where the C library has none of it, threads are treated as ever.
+Each time a thread that Python did not create calls into Python, the interpreter creates a thread
+state and maps memory for its frames, and it frees both when the call returns. This happens five
+times per query and costs 0.2 ms. One extra call to PyGILState_Ensure pins the state (see
+"Non-Python created threads" in Python's C API). The matching PyGILState_Release runs at thread exit
+through glibc's `__cxa_thread_atexit_impl` (see "Destructor support for thread_local variables"). If
+the C library lacks that function, threads are not pinned.
 
-A pinned thread needs the interpreter's lock to end, and Arrow holds that lock while it waits for
-the threads of a server that is freed: both would wait for ever. So threads are pinned only in a
-process that never frees its server, and says so by `allow_pinning`.
+A pinned thread needs the GIL to exit, and Arrow holds the GIL while it waits for the threads of a
+server that is being freed, which would deadlock. Threads are therefore pinned only in a process
+that never frees its server and declares this by calling `allow_pinning`.
 """
 
 from __future__ import annotations
@@ -20,45 +19,47 @@ import threading
 from typing import Any, Final
 
 _LOCKED: Final = 0
-"""PyGILState_LOCKED: whoever asked had the interpreter's lock already, and keeps it."""
+"""PyGILState_LOCKED: the calling thread already held the GIL and keeps it after the release."""
 
-_of_thread: Final = threading.local()
+_thread_local: Final = threading.local()
 _allowed: Final = threading.Event()
 
 
-def _give_back(_: object) -> None:
-    """Called when a thread ends, which by itself takes the state and gives it back."""
+def _release_state(_: object) -> None:
+    """Release the pinned state at thread exit. The ctypes callback itself acquires the GIL."""
     ctypes.pythonapi.PyGILState_Release(_LOCKED)
 
 
-_end_of_thread: Final = ctypes.CFUNCTYPE(None, ctypes.c_void_p)(_give_back)
+_exit_callback: Final = ctypes.CFUNCTYPE(None, ctypes.c_void_p)(_release_state)
 
 
-def _found_at_exit() -> Any:
+def _find_thread_atexit() -> Any:
     try:
         return ctypes.CDLL(None)["__cxa_thread_atexit_impl"]
     except AttributeError:
         return None
 
 
-_at_exit: Final = _found_at_exit()
-_here: Final = ctypes.cast(ctypes.pythonapi.PyGILState_Release, ctypes.c_void_p)
-"""Somewhere in the library that must stay loaded until then."""
+_at_exit: Final = _find_thread_atexit()
+_library_address: Final = ctypes.cast(ctypes.pythonapi.PyGILState_Release, ctypes.c_void_p)
+"""An address inside the library that must stay loaded until the thread exits."""
 
 
 def allow_pinning() -> None:
-    """Called by a process that keeps its Flight server until it ends by `os._exit`."""
+    """Enable pinning. The process must keep its Flight server until it calls `os._exit`."""
     _allowed.set()
 
 
 def pin_thread_state() -> None:
-    """Keep what the interpreter knows of this thread until it ends. Called on a thread of Flight,
-    from Python; nothing is done on Python's own, whose state stays anyway."""
-    if getattr(_of_thread, "is_known", False):
+    """Keep the current thread's Python state alive until the thread exits.
+
+    This has no effect on threads that Python created, whose state persists anyway.
+    """
+    if getattr(_thread_local, "is_known", False):
         return
-    _of_thread.is_known = True
-    is_own = not isinstance(threading.current_thread(), threading._DummyThread)  # noqa: SLF001
-    if is_own or _at_exit is None or not _allowed.is_set():
+    _thread_local.is_known = True
+    is_python_thread = not isinstance(threading.current_thread(), threading._DummyThread)  # noqa: SLF001
+    if is_python_thread or _at_exit is None or not _allowed.is_set():
         return
-    if _at_exit(_end_of_thread, None, _here) == 0:
+    if _at_exit(_exit_callback, None, _library_address) == 0:
         ctypes.pythonapi.PyGILState_Ensure()

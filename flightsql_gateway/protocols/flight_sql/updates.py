@@ -1,4 +1,4 @@
-"""Updates: refused, each with its reason."""
+"""The errors for update and ingest commands, which are always rejected."""
 
 from __future__ import annotations
 
@@ -9,18 +9,22 @@ from accel_dask.errors import ReadOnly, UnsupportedQuery
 
 
 def refuse_update(sql: str) -> NoReturn:
-    """Say why `sql` is not carried out.
+    """Raise the error that explains why `sql` cannot run as an update.
 
     Raises:
-        ReadOnly: it would change something.
-        UnsupportedQuery: it is a query, sent as an update or for several rows of parameters.
+        ReadOnly: If the statement is not a query.
+        UnsupportedQuery: If it is a query that was sent as an update, for example by `executemany`.
     """
     if re.match(r"\s*(SELECT|WITH|FROM)\b", sql, re.IGNORECASE):
         raise UnsupportedQuery(
-            "a query was sent as an update (executemany?); execute it once per row of parameters"
+            "A query was sent as an update, possibly by executemany. Execute the query once "
+            "for each row of parameters."
         )
-    raise ReadOnly("updates are refused: this is a read-only cache")
+    raise ReadOnly("Updates are not allowed, because accel-dask is read-only.")
 
 
 def refuse_ingest() -> NoReturn:
-    raise ReadOnly("ingesting rows is refused: this is a read-only cache; publish a snapshot")
+    raise ReadOnly(
+        "Ingesting rows is not allowed, because accel-dask is read-only. Write the rows to the "
+        "source and publish a snapshot."
+    )

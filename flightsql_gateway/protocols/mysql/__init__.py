@@ -1,7 +1,8 @@
-"""MySQL's protocol. `server` logs in, `commands` answers packets, `statements` runs their SQL.
+"""The MySQL protocol: `server` handles login, `commands` packets, and `statements` the SQL.
 
-mysql-mimic has the protocol's constants and builds its packets. Its server is not used: that
-evaluates SQL in its own process, encodes row by row, and has no limits of ours on what it reads.
+The mysql-mimic package provides the protocol's constants and builds its packets. Its server is not
+used, because it evaluates SQL in its own process, encodes results row by row, and does not enforce
+the gateway's limits on input size.
 """
 
 from __future__ import annotations
@@ -12,5 +13,6 @@ from accel_dask.errors import MissingPart
 
 if find_spec("mysql_mimic") is None:
     raise MissingPart(
-        'MySQL\'s protocol needs mysql-mimic: pip install "accel-dask[mysql]"', name="mysql_mimic"
+        'The MySQL protocol requires mysql-mimic. Run: pip install "accel-dask[mysql]"',
+        name="mysql_mimic",
     )

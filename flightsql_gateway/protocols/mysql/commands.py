@@ -1,4 +1,4 @@
-"""Answers the commands of a client that has logged in."""
+"""Handles the commands of a client that has logged in."""
 
 from __future__ import annotations
 
@@ -31,19 +31,28 @@ class Responder:
     """Handles the commands of one connection, one at a time."""
 
     def __init__(
-        self, channel: Channel, session: Statements, process: Process, *, takes_several: bool
+        self,
+        channel: Channel,
+        session: Statements,
+        process: Process,
+        *,
+        allows_multi_statements: bool,
     ) -> None:
-        """`takes_several`: whether the client has allowed several statements in one text."""
+        """Create a responder. `allows_multi_statements` is the client's CLIENT_MULTI_STATEMENTS."""
         self._channel = channel
         self._session = session
         self._process = process
-        self._takes_several = takes_several
+        self._allows_multi_statements = allows_multi_statements
         self._prepared = PreparedStatements()
         self._sql = ""
         """The SQL text that the current command refers to."""
 
-    def answer(self, packet: bytes) -> None:
-        """An error ends the answer, also behind rows. Raises OSError if the client is gone."""
+    def handle(self, packet: bytes) -> None:
+        """Run one command and send its response, which can end with an error even after rows.
+
+        Raises:
+            OSError: If the client has disconnected.
+        """
         fields, self._sql = Fields(packet), ""
         try:
             self._dispatch(fields.integer(1), fields)
@@ -54,8 +63,10 @@ class Responder:
         except OSError:
             raise
         except Exception:
-            log.exception("a command failed unexpectedly")
-            self._channel.send_error(InvariantViolated("the gateway failed; its log says why"))
+            log.exception("A MySQL command failed unexpectedly.")
+            self._channel.send_error(
+                InvariantViolated("An internal error occurred. See the gateway's log for details.")
+            )
 
     def _dispatch(self, command: int, fields: Fields) -> None:
         match command:
@@ -68,7 +79,7 @@ class Responder:
                 with self._session.run(self._sql, values) as result:
                     self._send(result, binary_rows, self._session.status)
             case Commands.COM_STMT_CLOSE:
-                with suppress(InvalidQuery):  # the client reads no answer
+                with suppress(InvalidQuery):  # This command has no response, even on error.
                     self._prepared.close(fields)
             case Commands.COM_STMT_SEND_LONG_DATA:
                 with suppress(InvalidQuery):
@@ -76,7 +87,7 @@ class Responder:
             case Commands.COM_FIELD_LIST:
                 self._describe(self._session.columns_of(fields.terminated()), is_listed=True)
             case Commands.COM_SET_OPTION:
-                self._takes_several = fields.integer(2) == 0
+                self._allows_multi_statements = fields.integer(2) == 0
                 self._channel.send_eof(self._session.status)
             case _:
                 self._change_session(command, fields)
@@ -95,16 +106,16 @@ class Responder:
             raise refused(f"the command {name}", "send SQL, or open a new connection")
 
     def _query(self, fields: Fields) -> None:
-        found = self._statements(fields, takes_several=self._takes_several)
+        found = self._statements(fields, allows_multi_statements=self._allows_multi_statements)
         for number, statement in enumerate(found, 1):
-            self._go_on()
+            self._flush_and_check_killed()
             more = ServerStatus.SERVER_MORE_RESULTS_EXISTS if number < len(found) else 0
             with self._session.run(statement) as result:
                 self._send(result, text_rows, self._session.status | more)
 
     def _prepare(self, fields: Fields) -> None:
         number = self._prepared.next_id()
-        (statement,) = self._statements(fields, takes_several=False)
+        (statement,) = self._statements(fields, allows_multi_statements=False)
         count, columns = self._session.describe(statement)
         self._prepared.add(number, statement, count)
         self._channel.send(struct.pack("<xIHH3x", number, len(columns), count))
@@ -126,19 +137,19 @@ class Responder:
         for batch in result.batches:
             for part in slices(batch):
                 self._channel.send_rows(encode(part, types))
-                self._go_on()
+                self._flush_and_check_killed()
         self._channel.send_eof(status)
 
-    def _go_on(self) -> None:
+    def _flush_and_check_killed(self) -> None:
         self._channel.flush_if_full()
         if self._process.is_killed:
-            raise QueryCancelled("the query was killed")
+            raise QueryCancelled("The query was canceled by KILL.")
 
-    def _statements(self, fields: Fields, *, takes_several: bool) -> list[str]:
+    def _statements(self, fields: Fields, *, allows_multi_statements: bool) -> list[str]:
         self._sql = decoded(fields.rest())
         found = self._session.split(self._sql)
         if not found:
             raise InvalidQuery("The SQL text contains no statement.")
-        if len(found) > 1 and not takes_several:
+        if len(found) > 1 and not allows_multi_statements:
             raise InvalidQuery("The SQL text contains several statements. Send one at a time.")
         return found

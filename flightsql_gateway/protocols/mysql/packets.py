@@ -1,4 +1,4 @@
-"""Packets: numbered frames on a connection, and the fields in one."""
+"""Reads and writes MySQL packets, which are sent as numbered frames, and parses their fields."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from flightsql_gateway.protocols.rows.cells import contiguous, joined, lengths, 
 from flightsql_gateway.protocols.tcp.link import Link
 
 _FULL_FRAME: Final = 0xFFFFFF
-"""A frame of this size is continued by the next."""
+"""A frame of exactly this size is continued in the next frame."""
 _FLUSH_BYTES: Final = 64 * 1024
 _LENGTH_BYTES: Final = {0xFC: 2, 0xFD: 3, 0xFE: 8}
 _ERROR_CODES: Final[dict[type, tuple[int, str]]] = {
@@ -31,40 +31,40 @@ _ERROR_CODES: Final[dict[type, tuple[int, str]]] = {
     errors.QueryCancelled: (1317, "70100"),
     errors.AccelError: (1105, "HY000"),
 }
-"""MySQL's number and SQLSTATE."""
+"""The MySQL error number and SQLSTATE for each error class."""
 
 
 class Fields:
-    """Reads a packet from its start. Every method raises `InvalidQuery` at the packet's end."""
+    """Reads the fields of a packet in order. Reading past the end raises `InvalidQuery`."""
 
     def __init__(self, packet: bytes) -> None:
         self._packet = packet
-        self._at = 0
+        self._position = 0
 
     @property
-    def left(self) -> int:
-        return len(self._packet) - self._at
+    def remaining(self) -> int:
+        return len(self._packet) - self._position
 
     def take(self, size: int) -> bytes:
-        if not 0 <= size <= self.left:
-            raise InvalidQuery("malformed packet: it ends inside of a field")
-        self._at += size
-        return self._packet[self._at - size : self._at]
+        if not 0 <= size <= self.remaining:
+            raise InvalidQuery("Malformed packet: it ends in the middle of a field.")
+        self._position += size
+        return self._packet[self._position - size : self._position]
 
     def rest(self) -> bytes:
-        return self.take(self.left)
+        return self.take(self.remaining)
 
     def integer(self, size: int, *, signed: bool = False) -> int:
         return int.from_bytes(self.take(size), "little", signed=signed)
 
     def counted(self) -> bytes:
-        """A length-encoded string."""
+        """Read a length-encoded string."""
         size = self.integer(1)
         return self.take(self.integer(_LENGTH_BYTES[size]) if size in _LENGTH_BYTES else size)
 
     def terminated(self) -> str:
-        """A text that ends with NUL."""
-        data = self.take(self._packet.find(b"\0", self._at) - self._at)
+        """Read a NUL-terminated string."""
+        data = self.take(self._packet.find(b"\0", self._position) - self._position)
         self.take(1)
         return decoded(data)
 
@@ -74,28 +74,31 @@ def decoded(data: bytes) -> str:
         return data.decode()
     except UnicodeDecodeError as error:
         raise InvalidQuery(
-            "the text is not UTF-8: connect with utf8mb4, and write bytes as x'ff'"
+            "The string is not valid UTF-8. Connect with utf8mb4, and write binary values as "
+            "hexadecimal literals such as x'ff'."
         ) from error
 
 
 class Channel:
-    """What is sent waits for `flush`, so that a small answer takes one write."""
+    """A packet stream that buffers output until `flush`, so a small response needs one write."""
 
     def __init__(self, link: Link) -> None:
         self._link = link
         self._sequence = 0
         self._pending = bytearray()
 
-    def receive(self, most: int) -> bytes:
-        """The next packet.
+    def receive(self, limit: int) -> bytes:
+        """Read the next packet.
 
         Raises:
-            TextLimit: it has more than `most` bytes. Nothing can be read behind it.
+            TextLimit: If the packet exceeds `limit` bytes. No further packets can be read.
         """
         header = self._link.read(4)
         size, self._sequence = int.from_bytes(header[:3], "little"), header[3] + 1
-        if size > most:
-            raise TextLimit(f"a packet has {size:,} bytes; the limit is {most:,}")
+        if size > limit:
+            raise TextLimit(
+                f"The packet has {size:,} bytes, which exceeds the limit of {limit:,} bytes."
+            )
         return self._link.read(size)
 
     def send(self, packet: bytes) -> None:
@@ -105,7 +108,7 @@ class Channel:
             self._sequence += 1
 
     def send_rows(self, rows: pa.Array | list[bytes]) -> None:
-        """A packet for each of `rows`."""
+        """Send one packet for each row."""
         if isinstance(rows, list) or (sizes := lengths(rows)).max() >= _FULL_FRAME:
             for row in rows if isinstance(rows, list) else rows.to_pylist():
                 self.send(row)
@@ -130,7 +133,7 @@ class Channel:
         self._link.write(data)
 
     def flush_if_full(self) -> None:
-        """For a command's thread, which waits here for a slow reader."""
+        """Write the buffered output if the buffer is full, blocking while the client is slow."""
         if len(self._pending) >= _FLUSH_BYTES:
             data, self._pending = self._pending, bytearray()
             self._link.write_rows(data)

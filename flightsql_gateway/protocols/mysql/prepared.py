@@ -1,4 +1,4 @@
-"""One connection's prepared statements, and the values that are bound to them."""
+"""The prepared statements of a connection, and their bound parameter values."""
 
 from __future__ import annotations
 
@@ -18,9 +18,9 @@ from flightsql_gateway.protocols.mysql.packets import Fields, decoded
 
 MAX_STATEMENTS: Final = 1024
 _MAX_CHARACTERS: Final = 1 << 20
-"""Of all statements together."""
+"""Maximum total length of a connection's prepared statements."""
 _LAST: Final = 0xFFFFFFFF
-"""MariaDB's drivers send this for the id that they have not been told yet."""
+"""MariaDB drivers send this ID to refer to the last statement before they have received its ID."""
 _UNSIGNED: Final = 0x80
 _WIDTHS: Final = {
     ColumnType.TINY: 1, ColumnType.SHORT: 2, ColumnType.YEAR: 2, ColumnType.LONG: 4,
@@ -37,24 +37,24 @@ _STRINGS: Final = frozenset([
 class _Statement:
     sql: str
     count: int
-    """Of its parameters."""
+    """The number of parameters."""
     types: bytes = b""
-    """As last sent, two bytes for each: clients send them when they change."""
-    pieces: dict[int, bytes] = field(default_factory=dict)
-    """Values that were sent ahead."""
-    piece_bytes: int = 0
-    has_lost_pieces: bool = False
+    """The last parameter types sent, two bytes each. Clients resend them only on a change."""
+    long_data: dict[int, bytes] = field(default_factory=dict)
+    """Values received through COM_STMT_SEND_LONG_DATA, by parameter index."""
+    long_data_bytes: int = 0
+    has_overflowed: bool = False
 
 
 class PreparedStatements:
-    """Each method takes the fields of its command."""
+    """The prepared statements of a connection. Methods take the fields of a command packet."""
 
     def __init__(self) -> None:
         self._statements: dict[int, _Statement] = {}
         self._last = 0
 
     def next_id(self) -> int:
-        """Taken also by a statement that fails, so that no older one runs in its place."""
+        """Allocate an ID. A failed prepare uses one too, so no older statement runs instead."""
         self._last = self._last % (_LAST - 1) + 1
         return self._last
 
@@ -62,8 +62,8 @@ class PreparedStatements:
         size = len(sql) + sum(len(statement.sql) for statement in self._statements.values())
         if len(self._statements) >= MAX_STATEMENTS or size > _MAX_CHARACTERS:
             raise ResourceExhausted(
-                f"a connection keeps at most {MAX_STATEMENTS:,} prepared statements of "
-                f"{_MAX_CHARACTERS:,} characters in all; close some"
+                f"A connection is limited to {MAX_STATEMENTS:,} prepared statements with "
+                f"{_MAX_CHARACTERS:,} characters in total. Close unused statements."
             )
         self._statements[number] = _Statement(sql, count)
 
@@ -77,21 +77,24 @@ class PreparedStatements:
         self._reset(self._id(fields))
 
     def append(self, fields: Fields) -> None:
-        """COM_STMT_SEND_LONG_DATA. It has no answer, so `bind` tells of too much."""
+        """Handle COM_STMT_SEND_LONG_DATA. It has no response, so `bind` reports an overflow."""
         statement, index = self._statements[self._id(fields)], fields.integer(2)
-        size = fields.left + 16
-        if size + sum(other.piece_bytes for other in self._statements.values()) > MAX_TEXT_BYTES:
-            statement.has_lost_pieces = True
+        size = fields.remaining + 16
+        if (
+            size + sum(other.long_data_bytes for other in self._statements.values())
+            > MAX_TEXT_BYTES
+        ):
+            statement.has_overflowed = True
             return
-        statement.piece_bytes += size
-        statement.pieces[index] = statement.pieces.get(index, b"") + fields.rest()
+        statement.long_data_bytes += size
+        statement.long_data[index] = statement.long_data.get(index, b"") + fields.rest()
 
     def bind(self, fields: Fields) -> tuple[str, list[Constant]]:
-        """The statement and the values of COM_STMT_EXECUTE."""
+        """Return the SQL text and the parameter values of a COM_STMT_EXECUTE packet."""
         number = self._id(fields)
         statement = self._statements[number]
         try:
-            fields.take(5)  # a cursor may be asked for; without one the client takes all rows
+            fields.take(5)  # Ignore any cursor request. The client then reads all rows.
             return statement.sql, _values(statement, fields) if statement.count else []
         finally:
             self._reset(number)
@@ -100,7 +103,7 @@ class PreparedStatements:
         number = fields.integer(4)
         number = self._last if number == _LAST else number
         if number not in self._statements:
-            raise InvalidQuery(f"unknown prepared statement {number}")
+            raise InvalidQuery(f"Prepared statement {number} does not exist.")
         return number
 
     def _reset(self, number: int) -> None:
@@ -112,25 +115,29 @@ def _values(statement: _Statement, fields: Fields) -> list[Constant]:
     nulls = fields.integer((statement.count + 7) // 8)
     if fields.integer(1):
         statement.types = fields.take(2 * statement.count)
-    if statement.has_lost_pieces:
-        raise TextLimit(f"the parameters have more than {MAX_TEXT_BYTES:,} bytes, the limit")
+    if statement.has_overflowed:
+        raise TextLimit(f"The parameters exceed the limit of {MAX_TEXT_BYTES:,} bytes.")
     types, values = Fields(statement.types), list[Constant]()
     for index in range(statement.count):
         code, flags = types.take(2)
-        if index in statement.pieces:
-            values.append(_string(statement.pieces[index]))
+        if index in statement.long_data:
+            values.append(_string(statement.long_data[index]))
         elif nulls >> index & 1 or code == ColumnType.NULL:
             values.append(None)
         else:
             try:
                 values.append(_value(ColumnType(code), fields, signed=not flags & _UNSIGNED))
             except (ValueError, OverflowError, struct.error) as error:
-                raise InvalidQuery(f"parameter {index + 1} is not valid: {error}") from error
+                raise InvalidQuery(f"Parameter {index + 1} is not valid: {error}") from error
     return values
 
 
 def _string(data: bytes) -> str | bytes:
-    """Drivers send texts as blobs and bytes as strings. Both are compared by their bytes."""
+    """Decode `data` if it is UTF-8 without NUL bytes, and otherwise return it unchanged.
+
+    The declared type is no guide, because drivers send strings as blobs and bytes as strings. Both
+    are compared bytewise.
+    """
     try:
         return data if b"\0" in data else data.decode()
     except UnicodeDecodeError:
@@ -146,11 +153,11 @@ def _value(code: ColumnType, fields: Fields, *, signed: bool) -> Constant:
     if code in _STRINGS:
         return _string(data)
     if code in {ColumnType.DECIMAL, ColumnType.NEWDECIMAL}:
-        parse_number(decoded(data))  # bounds its digits
+        parse_number(decoded(data))  # Enforces the limit on digits.
         return Decimal(decoded(data))
     if code in {ColumnType.DATE, ColumnType.DATETIME, ColumnType.TIMESTAMP}:
-        moment = dt.datetime(*struct.unpack("<H5BI", data.ljust(11, b"\0")))  # noqa: DTZ001
-        return moment.date() if code is ColumnType.DATE else moment
-    if code is ColumnType.TIME and not any(data[:5]):  # its sign and days
+        timestamp = dt.datetime(*struct.unpack("<H5BI", data.ljust(11, b"\0")))  # noqa: DTZ001
+        return timestamp.date() if code is ColumnType.DATE else timestamp
+    if code is ColumnType.TIME and not any(data[:5]):  # The sign and the days must be zero.
         return dt.time(*struct.unpack("<5x3BI", data.ljust(12, b"\0")))
-    raise ValueError(f"this {code.name} is not served")
+    raise ValueError(f"this {code.name} value is not supported")

@@ -1,4 +1,4 @@
-"""The connections of one gateway, as KILL and SHOW PROCESSLIST know them: each user its own."""
+"""A gateway's connections, for KILL and SHOW PROCESSLIST. Users see only their own."""
 
 from __future__ import annotations
 
@@ -17,11 +17,11 @@ class Process:
     id: int
     link: Link
     principal: Principal | None = None
-    """None until it has logged in."""
+    """The connection's user, or None before login."""
     statement: str | None = None
-    """The one that runs."""
+    """The running statement, or None if the connection is idle."""
     is_killed: bool = False
-    """Whether the command that runs is to stop."""
+    """Whether KILL has canceled the running command."""
 
     def is_cancelled(self) -> bool:
         return self.is_killed or self.link.is_gone()
@@ -35,7 +35,8 @@ class Processes:
 
     @contextmanager
     def open(self, link: Link) -> Iterator[Process]:
-        # Random: an id tells nothing of others, and means nothing to a second gateway.
+        # A random ID reveals nothing about other connections, and is unlikely to match a connection
+        # on another gateway.
         while True:
             process = Process(number := 1 + secrets.randbelow(2**31 - 1), link)
             if self._open.setdefault(number, process) is process:
@@ -45,14 +46,19 @@ class Processes:
         finally:
             del self._open[number]
 
-    def of(self, principal: Principal) -> list[Process]:
+    def owned_by(self, principal: Principal) -> list[Process]:
         return [process for process in self._open.copy().values() if process.principal == principal]
 
     def kill(self, principal: Principal, number: int, *, query_only: bool) -> None:
-        """Raises `InvalidQuery` alike for another user's connection and for none."""
+        """Cancel a connection's command, and close the connection unless `query_only` is set.
+
+        Raises:
+            InvalidQuery: If the connection does not exist or belongs to another user. The message
+                is the same in both cases.
+        """
         process = self._open.get(number)
         if process is None or process.principal != principal:
-            raise InvalidQuery(f"user {principal.user} has no connection {number} to this gateway")
+            raise InvalidQuery(f"User {principal.user} has no connection {number} on this gateway.")
         process.is_killed = True
         if not query_only:
             process.link.hang_up()

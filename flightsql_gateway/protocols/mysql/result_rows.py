@@ -1,4 +1,4 @@
-"""Batches as rows of the text protocol and of the binary one, column by column."""
+"""Encodes record batches, column by column, as rows of MySQL's text and binary protocols."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from flightsql_gateway.protocols.rows.cells import is_small, joined, lengths, pa
 from flightsql_gateway.protocols.rows.text import as_text, plain, without_nanoseconds
 
 _NULL: Final = 0xFB
-"""In the place of a length, all smaller ones of which take one byte."""
+"""The NULL marker, sent in place of a length. Lengths below this value take one byte."""
 _DATE: Final = [("size", "u1"), ("year", "<u2"), ("month", "u1"), ("day", "u1")]
 _CLOCK: Final = [("hour", "u1"), ("minute", "u1"), ("second", "u1"), ("fraction", "<u4")]
 _LAYOUTS: Final = {
@@ -31,10 +31,10 @@ _DAY_MICROSECONDS: Final = 86_400 * 10**6
 
 
 def text_rows(batch: pa.RecordBatch, types: Sequence[MySqlType]) -> pa.Array | list[bytes]:
-    """The payload of each row's packet.
+    """Return the packet payload of each row in the text protocol.
 
     Raises:
-        UnsupportedQuery: MySQL has no such value.
+        UnsupportedQuery: If a value cannot be represented in MySQL.
     """
     if is_small(batch):
         columns = [
@@ -53,8 +53,8 @@ def text_rows(batch: pa.RecordBatch, types: Sequence[MySqlType]) -> pa.Array | l
 
 
 def binary_rows(batch: pa.RecordBatch, types: Sequence[MySqlType]) -> pa.Array:
-    """As `text_rows`, for a prepared statement."""
-    # A zero byte, then a bit for each column behind two that are not used.
+    """Return the packet payload of each row in the binary protocol of prepared statements."""
+    # A row starts with a zero byte and a NULL bitmap, whose first two bits are unused.
     nulls = np.zeros((batch.num_rows, 10 + len(types)), bool)
     parts = []
     for index, kind in enumerate(types):
@@ -77,8 +77,8 @@ def _checked(column: pa.Array, kind: MySqlType) -> pa.Array:
         return column.cast(pa.int8())
     if kind.kind is Kind.DOUBLE and not pc.all(pc.is_finite(column), min_count=0).as_py():
         raise UnsupportedQuery(
-            "the answer has an infinity or a NaN, which MySQL has not; "
-            "select IF(ABS(x) <= 1e308, x, NULL)"
+            "The result contains infinity or NaN, which MySQL cannot represent. Select "
+            "IF(ABS(x) <= 1e308, x, NULL) instead."
         )
     if kind.kind is Kind.DATE:
         _check_days(column.view(pa.int32()), 1)
@@ -93,8 +93,8 @@ def _check_days(ticks: pa.Array, per_day: int) -> None:
     ends = pc.min_max(ticks).as_py().values()
     if not all(_FIRST_DAY <= (end or 0) // per_day <= _LAST_DAY for end in ends):
         raise UnsupportedQuery(
-            "the answer has a date outside of MySQL's years 1 to 9999; "
-            "select IF(YEAR(x) BETWEEN 1 AND 9999, x, NULL)"
+            "The result contains a date outside MySQL's range of years 1 to 9999. Select "
+            "IF(YEAR(x) BETWEEN 1 AND 9999, x, NULL) instead."
         )
 
 
@@ -110,11 +110,15 @@ def _text(column: pa.Array, kind: MySqlType) -> pa.Array:
 def _length_prefixes(cells: pa.Array) -> pa.Array:
     sizes = lengths(cells)
     prefixes = packed(np.where(sizes < 0, _NULL, sizes).astype("u1"))
-    for least, mark, width in ((_NULL, b"\xfc", 2), (1 << 16, b"\xfd", 3), (1 << 24, b"\xfe", 8)):
-        if sizes.max() < least:
+    for threshold, mark, width in (
+        (_NULL, b"\xfc", 2),
+        (1 << 16, b"\xfd", 3),
+        (1 << 24, b"\xfe", 8),
+    ):
+        if sizes.max() < threshold:
             break
         digits = sizes.astype("<u8").view("u1").reshape(-1, 8)[:, :width]
-        prefixes = pc.if_else(sizes >= least, joined(mark, packed(digits)), prefixes)
+        prefixes = pc.if_else(sizes >= threshold, joined(mark, packed(digits)), prefixes)
     return prefixes
 
 

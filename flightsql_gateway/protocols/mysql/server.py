@@ -1,4 +1,4 @@
-"""A connection's life: greeting, TLS, login, and one command after the other."""
+"""The life cycle of a MySQL connection: greeting, TLS, login and the command loop."""
 
 from __future__ import annotations
 
@@ -48,19 +48,19 @@ _CAPABILITIES: Final = (
 )
 
 
-class _Hello(NamedTuple):
+class _HandshakeResponse(NamedTuple):
     """The client's handshake response, and the challenge that it responds to."""
 
     user: str
     database: str
     challenge: bytes
     proof: bytes
-    takes_several: bool
+    allows_multi_statements: bool
 
     def matches(self, verifiers: Verifiers) -> bool:
         stored = bytes.fromhex(verifiers.mysql_native)
-        once = xor(self.proof, hashlib.sha1(self.challenge + stored).digest())  # noqa: S324
-        matches = hmac.compare_digest(hashlib.sha1(once).digest(), stored)  # noqa: S324
+        password_hash = xor(self.proof, hashlib.sha1(self.challenge + stored).digest())  # noqa: S324
+        matches = hmac.compare_digest(hashlib.sha1(password_hash).digest(), stored)  # noqa: S324
         return matches and len(self.proof) == _SHA1_BYTES
 
 
@@ -78,22 +78,27 @@ class _Server:
         channel = Channel(link)
         try:
             with self._processes.open(link) as process:
-                yield from self._attend(process, channel, connections)
+                yield from self._run_session(process, channel, connections)
         except AccelError as error:
             channel.send_error(error)
             channel.flush()
 
-    def _attend(
+    def _run_session(
         self, process: Process, channel: Channel, connections: ConnectionLimiter
     ) -> Generator[None]:
         link = process.link
-        hello = _greet(process, channel)
-        login = connections.log_in(link, ChallengeResponse(hello.user, hello.matches))
+        response = _greet(process, channel)
+        login = connections.log_in(link, ChallengeResponse(response.user, response.matches))
         process.principal = login.principal
         with closing(Session(self._parts.pipeline, login.principal)) as session:
             statements = Statements(session, process, self._processes)
-            statements.use(hello.database or login.principal.tenant)
-            responder = Responder(channel, statements, process, takes_several=hello.takes_several)
+            statements.use(response.database or login.principal.tenant)
+            responder = Responder(
+                channel,
+                statements,
+                process,
+                allows_multi_statements=response.allows_multi_statements,
+            )
             channel.send_ok(statements.status)
             while True:
                 channel.flush()
@@ -107,18 +112,18 @@ class _Server:
                 self._parts.authenticator.check(login)
                 process.is_killed = False
                 link.write_limit = _write_limit(statements.variables.number("net_write_timeout"))
-                responder.answer(packet)
+                responder.handle(packet)
 
 
 def _write_limit(seconds: int) -> ClientLimit:
     return ClientLimit(
         seconds,
-        f"the client did not read the result for {seconds} s (net_write_timeout); read it "
-        "without pauses, or select fewer rows",
+        f"The client did not read the result for {seconds} s (net_write_timeout). Read the "
+        "result without pausing, or select fewer rows.",
     )
 
 
-def _greet(process: Process, channel: Channel) -> _Hello:
+def _greet(process: Process, channel: Channel) -> _HandshakeResponse:
     link, challenge = process.link, nonce(_SHA1_BYTES)
     channel.send(
         make_handshake_v10(
@@ -138,15 +143,21 @@ def _greet(process: Process, channel: Channel) -> _Hello:
             raise Unauthenticated("This gateway requires TLS. Enable TLS in the client.")
         link.start_tls()
     fields = Fields(channel.receive(MAX_LOGIN_BYTES))
-    agreed = Capabilities(fields.integer(4) & _CAPABILITIES.value)
-    if Capabilities.CLIENT_PROTOCOL_41 not in agreed:
+    negotiated = Capabilities(fields.integer(4) & _CAPABILITIES.value)
+    if Capabilities.CLIENT_PROTOCOL_41 not in negotiated:
         raise Unauthenticated("The client must support the protocol of MySQL 4.1 or later.")
     # Ignore the client's collation, as MySQL does with --skip-character-set-client-handshake.
     fields.take(28)
     user, proof = fields.terminated(), fields.counted()
-    database = fields.terminated() if Capabilities.CLIENT_CONNECT_WITH_DB in agreed else ""
-    if Capabilities.CLIENT_PLUGIN_AUTH in agreed and fields.left and fields.terminated() != _PLUGIN:
+    database = fields.terminated() if Capabilities.CLIENT_CONNECT_WITH_DB in negotiated else ""
+    if (
+        Capabilities.CLIENT_PLUGIN_AUTH in negotiated
+        and fields.remaining
+        and fields.terminated() != _PLUGIN
+    ):
         channel.send(make_auth_switch_request(CharacterSet.utf8mb4, _PLUGIN, challenge + b"\0"))
         channel.flush()
         proof = channel.receive(MAX_LOGIN_BYTES)
-    return _Hello(user, database, challenge, proof, Capabilities.CLIENT_MULTI_STATEMENTS in agreed)
+    return _HandshakeResponse(
+        user, database, challenge, proof, Capabilities.CLIENT_MULTI_STATEMENTS in negotiated
+    )

@@ -1,4 +1,4 @@
-"""Runs one connection's statements: queries by the query service, those about the session here."""
+"""Runs a connection's statements. Queries go to the pipeline, and session commands run here."""
 
 from __future__ import annotations
 
@@ -60,7 +60,7 @@ class Result(NamedTuple):
 
 
 class Statements:
-    """Used by one thread at a time. Every method raises `AccelError` for what it refuses."""
+    """The statement runner of a connection. Not thread-safe. Rejections raise `AccelError`."""
 
     def __init__(self, session: Session, process: Process, processes: Processes) -> None:
         self.variables = Variables()
@@ -88,11 +88,11 @@ class Statements:
         self.variables = Variables()
 
     def split(self, text: str) -> list[str]:
-        """Return the statements of `text`."""
+        """Split `text` into statements."""
         return self._translation_context().translators.mysql.split(text)
 
     def record_error(self, text: str, error: AccelError) -> None:
-        """Write a receipt for a rejected statement, unless the pipeline has done so."""
+        """Write a receipt for a rejected statement, unless the pipeline has already written one."""
         self._session.pipeline.record_error(self._principal, "mysql", text, error)
 
     def columns_of(self, table: str) -> Columns:
@@ -100,7 +100,7 @@ class Statements:
         return _declared(tables.relation("", table).columns)
 
     def describe(self, statement: str) -> tuple[int, Columns]:
-        """Return the number of parameters and the columns. Running it reports the types again."""
+        """Return the parameter count and the result columns. Execution sends the types again."""
         if not returns_rows(statement):
             return 0, ()
         _, description = self._translate(statement, None)
@@ -108,7 +108,7 @@ class Statements:
 
     @contextmanager
     def run(self, statement: str, values: Sequence[Constant] = ()) -> Iterator[Result | None]:
-        """Run `statement`. Yield its result, or None if it is a command without one."""
+        """Run `statement` and yield its result, or None if it returns no rows."""
         self._process.statement = statement
         try:
             if not returns_rows(statement):
@@ -121,7 +121,7 @@ class Statements:
             with self._session.run(query, self._process.is_cancelled) as result:
                 yield Result(_typed(description.columns, result.schema.types), result.batches())
         except EpochRetired:
-            self._session.end()  # it is reported as a deadlock, which rolls back in MySQL
+            self._session.end()  # Clients see a deadlock error, which implies a rollback.
             raise
         finally:
             self._process.statement = None
@@ -168,13 +168,12 @@ class Statements:
         elif statement[:3].upper() == "SET":
             self._set(statement)
         elif found := _CHANGE.match(statement):
-            raise ReadOnly(
-                f"{found[0].upper()} is refused: this is a read-only cache; send a SELECT"
-            )
+            raise ReadOnly(f"{found[0].upper()} is not allowed, because accel-dask is read-only.")
         else:
             raise InvalidQuery(
-                f"{statement[:60]!r} is no statement that is served here: SELECT, SHOW, DESCRIBE, "
-                "EXPLAIN, SET, USE, BEGIN, COMMIT, ROLLBACK and KILL are"
+                f"The statement {statement[:60]!r} is not supported. The supported statements "
+                "are SELECT, SHOW, DESCRIBE, EXPLAIN, SET, USE, BEGIN, COMMIT, ROLLBACK and "
+                "KILL."
             )
 
     def _set(self, statement: str) -> None:
@@ -183,7 +182,7 @@ class Statements:
         with context.turn:
             tree = parse(statement)
             if not isinstance(tree, exp.Set):
-                raise InvalidQuery(f"syntax error near {statement[:60]!r}")
+                raise InvalidQuery(f"Syntax error near {statement[:60]!r}.")
             changes = dict(
                 pair for item in tree.expressions for pair in self._settings(item, session)
             )
@@ -203,7 +202,7 @@ class Statements:
         if not isinstance(target, exp.Column | exp.SessionParameter) or not (
             {kind, target.text("kind").upper()} <= {"", "SESSION", "LOCAL"}
         ):
-            raise refused("this SET", "write SET SESSION and a system variable")
+            raise refused("this form of SET", "use SET SESSION with a system variable")
         name, node = target.name.lower(), item.this.expression
         if isinstance(node, exp.Var):
             is_default = node.name.upper() == "DEFAULT"
@@ -211,7 +210,7 @@ class Statements:
             return
         rows = translate(exp.Select(expressions=[node.copy()]), session)
         if rows.constants is None:
-            raise refused("SET to an expression", "write its value")
+            raise refused("SET with a non-constant expression", "use a literal value")
         yield name, rows.constants[0]
 
     def _session_rows(self, table: str) -> Iterator[Row]:
@@ -220,7 +219,7 @@ class Statements:
             for name in DEFAULTS:
                 yield {"variable_name": name, "variable_value": self.variables.shown(prefix + name)}
         elif table == "processlist":
-            for process in self._processes.of(self._principal):
+            for process in self._processes.owned_by(self._principal):
                 running = process.statement
                 yield {
                     "id": process.id,

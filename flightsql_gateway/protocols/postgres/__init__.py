@@ -1,5 +1,5 @@
-"""PostgreSQL's protocol and SQL in front of the query service. Begin at `server`.
+"""The PostgreSQL wire protocol.
 
-`syntax` reads statements, `translate` writes them for the engine, `catalog` is pg_catalog and
-information_schema, and `values` has the formats of values.
+`server` handles login, `backend` handles messages, `runner` runs statements, and `values` encodes
+and decodes values. The SQL is translated by `accel_dask.sql_dialects.postgres`.
 """

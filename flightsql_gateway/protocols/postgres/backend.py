@@ -1,4 +1,4 @@
-"""The simple and the extended query protocol: what each message of a logged-in client does."""
+"""The simple and extended query protocols, which handle a client's messages after login."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ _FLUSH_BYTES: Final = 64 * 1024
 
 
 class Backend:
-    """Used by one thread at a time, which it blocks."""
+    """The protocol state of a connection. Its methods block and are not thread-safe."""
 
     def __init__(self, runner: Runner, key: BackendKey) -> None:
         self._runner = runner
@@ -47,11 +47,12 @@ class Backend:
         """The SQL text that the current message refers to."""
 
     def handle(self, received: Iterable[tuple[bytes, bytes]]) -> bytearray:
-        """Act on messages, each a kind and a body. Large answers are written as they
-        come; the result is what is still to be written.
+        """Handle messages, given as (type, body) pairs, and return the output not yet written.
+
+        Large results are written to the client as they are produced.
 
         Raises:
-            OSError: the client is gone.
+            OSError: If the client has disconnected.
         """
         for kind, data in received:
             if self._awaits_sync and kind != b"S":
@@ -61,8 +62,8 @@ class Backend:
                     self._dispatch(kind, Body(data))
             except OSError:
                 raise
-            except Exception as error:  # noqa: BLE001 - the client is told, and goes on
-                reported = _told(error)
+            except Exception as error:  # noqa: BLE001 - reported to the client
+                reported = _client_error(error)
                 if self._sql:
                     self._runner.record_error(self._sql, reported)
                 self._send(messages.error_response(reported))
@@ -76,7 +77,7 @@ class Backend:
         return output
 
     def ready(self) -> bytes:
-        """End a cycle of messages: the settings that have changed, and ReadyForQuery."""
+        """End a query cycle. Return ParameterStatus for changed settings, then ReadyForQuery."""
         self._awaits_sync = False
         if not self._transaction.is_open:
             self._runner.end_portals()
@@ -107,10 +108,12 @@ class Backend:
                 self._sql = portal.sql
                 self._execute(portal, count if count > 0 else None)
             case b"C":
-                kept = self._runner.statements if _names_statement(body) else self._runner.portals
-                kept.discard(body.text())
+                registry = (
+                    self._runner.statements if _names_statement(body) else self._runner.portals
+                )
+                registry.discard(body.text())
                 self._send(messages.CLOSE_COMPLETE)
-            case _:  # Sync and Flush: all is written before more is read
+            case _:  # Sync and Flush. All output is written before the next read anyway.
                 body.end()
 
     def _query(self, body: Body) -> None:
@@ -135,7 +138,7 @@ class Backend:
             self._runner.statements.discard(name)
         if unknown := set(oids) - {0, *types.BY_OID}:
             raise not_supported(
-                f"a parameter of the type with OID {min(unknown)}", "send it as text"
+                f"a parameter of the type with OID {min(unknown)}", "send the parameter as text"
             )
         parameters = Parameters([types.BY_OID.get(oid, types.UNKNOWN) for oid in oids])
         portal = self._portal(sql, parameters)
@@ -158,15 +161,17 @@ class Backend:
             )
         if not name:
             self._runner.portals.discard(name)
-        texts = tuple(map(_parameter, cells, prepared.parameters, _are_binary(formats, len(cells))))
-        portal = self._portal(prepared.sql, Parameters(list(prepared.parameters), texts))
+        values = tuple(
+            map(_parameter, cells, prepared.parameters, _are_binary(formats, len(cells)))
+        )
+        portal = self._portal(prepared.sql, Parameters(list(prepared.parameters), values))
         if portal.columns != prepared.columns:
             raise UnsupportedQuery(messages.STALE_STATEMENT)
         columns = tuple(
             column._replace(is_binary=is_binary)
             for column, is_binary in zip(portal.columns, are_binary, strict=True)
         )
-        size = len(prepared.sql) + sum(len(text or "") for text in texts)
+        size = len(prepared.sql) + sum(len(text or "") for text in values)
         self._runner.portals.add(name, replace(portal, columns=columns, sql=prepared.sql), size)
         self._send(messages.BIND_COMPLETE)
 
@@ -186,18 +191,18 @@ class Backend:
         else:
             self._send(messages.row_description(self._runner.portals[body.text()].columns))
 
-    def _execute(self, portal: Portal, most: int | None) -> None:
+    def _execute(self, portal: Portal, limit: int | None) -> None:
         if portal.command is None and portal.rows is None:
             self._send(messages.EMPTY_QUERY)
             return
         self._transaction.check(portal.command)
         count = 0
-        for batch in portal.rows.take(most) if portal.rows else ():
+        for batch in portal.rows.take(limit) if portal.rows else ():
             if self._key.is_cancelled():
                 raise QueryCancelled("canceling statement due to user request")
             self._send(data_rows(batch, portal.columns, self._transaction.settings["timezone"]))
             count += batch.num_rows
-        if count == most:
+        if count == limit:
             self._send(messages.PORTAL_SUSPENDED)
         else:
             self._send(messages.command_complete(self._runner.complete(portal, count)))
@@ -209,25 +214,27 @@ class Backend:
             self._key.link.write_rows(output)
 
 
-def _told(error: Exception) -> AccelError:
+def _client_error(error: Exception) -> AccelError:
     if isinstance(error, AccelError):
         return error
     if isinstance(error, RecursionError):
-        return TextLimit("the statement is nested too deeply; name its parts in WITH")
-    log.error("a message failed unexpectedly", exc_info=error)
-    return InvariantViolated("the gateway failed over this message; its log says why")
+        return TextLimit("The statement is nested too deeply. Move subqueries into a WITH clause.")
+    log.error("Handling a PostgreSQL message failed unexpectedly.", exc_info=error)
+    return InvariantViolated("An internal error occurred. See the gateway's log for details.")
 
 
 def _names_statement(body: Body) -> bool:
     kind = body.take(1)
     if kind not in b"SP":
-        raise State.PROTOCOL_VIOLATION.error("the message names neither a statement nor a portal")
+        raise State.PROTOCOL_VIOLATION.error(
+            "The message must refer to a statement (S) or a portal (P)."
+        )
     return kind == b"S"
 
 
 def _are_binary(formats: Sequence[int], count: int) -> list[bool]:
     if len(formats) not in (0, 1, count) or not set(formats) <= {0, 1}:
-        raise State.PROTOCOL_VIOLATION.error(f"the format codes do not fit {count} values")
+        raise State.PROTOCOL_VIOLATION.error(f"The format codes are not valid for {count} values.")
     return list(map(bool, formats)) if len(formats) == count else [any(formats)] * count
 
 

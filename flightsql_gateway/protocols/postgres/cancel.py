@@ -1,4 +1,4 @@
-"""The keys by which one connection cancels the statement of another."""
+"""Backend keys, which let one connection cancel the statement of another."""
 
 from __future__ import annotations
 
@@ -13,24 +13,25 @@ from flightsql_gateway.protocols.tcp.link import Link
 
 
 class BackendKey:
-    """One connection's entry among those of its gateway. Safe to use from several threads."""
+    """A connection's process ID, secret key and cancellation state. Thread-safe."""
 
     def __init__(self, keys: dict[int, BackendKey], link: Link, principal: Principal) -> None:
-        """Enters itself into `keys`, by its process id, until `close`."""
+        """Register the key in `keys` under its process ID until `close` is called."""
         self.secret: Final = secrets.token_bytes(4)
         self.principal: Final = principal
         self.link: Final = link
         self._keys = keys
         self._lock = threading.Lock()
         self._is_busy = self._is_cancelled = False
-        # Random, so that it says nothing of other tenants and is half of what must be guessed.
+        # A random ID reveals nothing about other tenants, and an attacker must guess it in addition
+        # to the secret.
         self.process_id = 0
         while not self.process_id or keys.setdefault(self.process_id, self) is not self:
             self.process_id = secrets.randbits(31)
 
     @contextmanager
     def busy(self) -> Iterator[None]:
-        """Around a statement. A cancel at any other time does nothing."""
+        """Mark a statement as running. A cancel request at any other time has no effect."""
         self._is_busy = True
         try:
             yield
@@ -46,7 +47,10 @@ class BackendKey:
         return self._is_cancelled or self.link.is_gone()
 
     def signal(self, process_id: int, *, hang_up: bool) -> bool:
-        """Cancel a connection of the same user, or end it. False: there is none."""
+        """Cancel the statement of a connection, and close the connection if `hang_up` is set.
+
+        Return False if the same user has no connection with that process ID.
+        """
         other = self._keys.get(process_id)
         if other is None or other.principal != self.principal:
             return False

@@ -1,4 +1,4 @@
-"""Messages of version 3.0 of the protocol: the fields of the client's, the bytes of ours."""
+"""Parses client messages and builds server messages of PostgreSQL protocol version 3.0."""
 
 from __future__ import annotations
 
@@ -14,24 +14,24 @@ from accel_dask.sql_dialects.postgres.types import Field, PgType
 
 STALE_STATEMENT: Final = "cached plan must not change result type; prepare it again"
 _RAISED: Final = re.compile(r"Could not convert string ['\"]error: ([^'\"]+)")
-"""How the engine reports what `translate.values.raising` wrote."""
+"""Matches DuckDB's message for an error raised by the SQL from `translate.values.raising`."""
 
 
 class Body:
-    """Reads a message from its start. Raises InvalidQuery where it has not what is asked for."""
+    """Reads the fields of a message in order. A missing or malformed field raises InvalidQuery."""
 
     def __init__(self, data: bytes) -> None:
         self._data = data
-        self._at = 0
+        self._position = 0
 
     def take(self, size: int) -> bytes:
-        if not 0 <= size <= len(self._data) - self._at:
+        if not 0 <= size <= len(self._data) - self._position:
             raise State.PROTOCOL_VIOLATION.error("insufficient data left in message")
-        self._at += size
-        return self._data[self._at - size : self._at]
+        self._position += size
+        return self._data[self._position - size : self._position]
 
     def numbers(self, layout: str) -> tuple[int, ...]:
-        """`layout`: as `struct` has it."""
+        """Read big-endian integers. `layout` is a `struct` format string."""
         return struct.unpack(f"!{layout}", self.take(struct.calcsize(f"!{layout}")))
 
     def count(self) -> int:
@@ -41,8 +41,8 @@ class Body:
         return self.numbers(f"{self.count()}{layout}")
 
     def text(self) -> str:
-        data = self.take(self._data.find(0, self._at) - self._at)
-        self._at += 1
+        data = self.take(self._data.find(0, self._position) - self._position)
+        self._position += 1
         return decoded(data)
 
     def cell(self) -> bytes | None:
@@ -50,14 +50,15 @@ class Body:
         return None if size == -1 else self.take(size)
 
     def end(self) -> None:
-        if self._at != len(self._data):
+        if self._position != len(self._data):
             raise State.PROTOCOL_VIOLATION.error("invalid message format")
 
 
 def decoded(data: bytes) -> str:
-    """
+    """Decode `data` as UTF-8.
+
     Raises:
-        InvalidQuery: `data` is not UTF-8, or has a zero byte.
+        InvalidQuery: If `data` is not valid UTF-8 or contains a zero byte.
     """
     with suppress(UnicodeDecodeError):
         if 0 not in data:
@@ -66,7 +67,7 @@ def decoded(data: bytes) -> str:
 
 
 def message(kind: bytes, *parts: bytes | str) -> bytes:
-    """Each text among `parts` ends with a zero byte."""
+    """Build a message of type `kind`. Each string in `parts` is terminated with a zero byte."""
     body = b"".join(
         part
         if isinstance(part, bytes)
@@ -94,10 +95,10 @@ def command_complete(tag: str) -> bytes:
 
 
 def error_response(error: AccelError, severity: str = "ERROR") -> bytes:
-    """Its detail is the error's code, as the reference of errors has it."""
+    """Build an ErrorResponse. Its detail field is the code listed in the error reference."""
     raised = _RAISED.search(str(error))
     text = raised[1] if raised else str(error)[:4000]
-    # By this routine's name asyncpg and PgJDBC know that they have to prepare again.
+    # This routine name makes asyncpg and PgJDBC prepare the statement again.
     routine = ["RRevalidateCachedQuery"] if text == STALE_STATEMENT else []
     return message(
         b"E",
@@ -116,7 +117,7 @@ def parameter_description(kinds: Sequence[PgType]) -> bytes:
 
 
 def row_description(columns: Sequence[Field]) -> bytes:
-    """NoData if there are no `columns`."""
+    """Build a RowDescription, or NoData if `columns` is empty."""
     parts: list[bytes | str] = []
     for name, kind, is_binary in columns:
         parts += name, struct.pack("!IhIhih", 0, 0, kind.oid, kind.size, kind.modifier, is_binary)

@@ -1,4 +1,4 @@
-"""What a session keeps by name: prepared statements, and portals with their unread rows."""
+"""The named objects of a session: prepared statements, and portals with their unread rows."""
 
 from __future__ import annotations
 
@@ -17,21 +17,21 @@ from flightsql_gateway.protocols.rows.cells import slices
 T = TypeVar("T")
 Batches = Generator[pa.RecordBatch, None, None]
 
-_MAX_KEPT_BYTES: Final = 2 * 1024 * 1024
+_MAX_TOTAL_BYTES: Final = 2 * 1024 * 1024
 
 
 @dataclass(frozen=True, slots=True)
 class Prepared:
-    """A statement, and the types that the client has been told of."""
+    """A prepared statement, and the parameter and column types reported to the client."""
 
     sql: str
-    """Its tree would take a hundred times the memory."""
+    """The SQL text. The syntax tree is not stored, because it needs 100 times the memory."""
     parameters: tuple[PgType, ...]
     columns: tuple[Field, ...]
 
 
 class Rows:
-    """An answer that is read in parts. It is not asked for until the first."""
+    """A result that is fetched incrementally. The query starts on the first fetch."""
 
     def __init__(self, batches: Batches) -> None:
         self._batches = batches
@@ -39,18 +39,20 @@ class Rows:
         self._has_failed = False
 
     def start(self) -> None:
-        """Ask now: what it reads is decided by the transaction that is open."""
+        """Start the query now, so that it reads the epochs of the current transaction."""
         self._rest = next(self._batches, None)
 
     def take(self, count: int | None) -> Batches:
-        """The next `count` rows, or all, in batches that are not empty.
+        """Yield the next `count` rows in non-empty batches, or all rows if `count` is None.
 
         Raises:
-            AccelError: the answer failed, now or before.
+            AccelError: If the query fails, or failed during an earlier fetch.
         """
         if self._has_failed:
-            raise State.INVALID_CURSOR_NAME.error("the portal has failed and cannot be run")
-        self._has_failed = True  # until the caller has had all that it asked for
+            raise State.INVALID_CURSOR_NAME.error(
+                "The portal cannot be run, because an earlier fetch from it failed."
+            )
+        self._has_failed = True  # Reset once the caller has consumed all requested rows.
         while count != 0:
             batch = next(self._batches, None) if self._rest is None else self._rest
             if batch is None:
@@ -67,16 +69,16 @@ class Rows:
 
 @dataclass(frozen=True, slots=True)
 class Portal:
-    """A statement with its parameters, ready to run."""
+    """A statement with bound parameters that is ready to run."""
 
     command: Statement | None
-    """None: a query, whose tree is needed no more, or without rows an empty text."""
+    """The command, or None for a query (`rows` is set) or an empty statement (`rows` is None)."""
     columns: tuple[Field, ...] = ()
     rows: Rows | None = None
     declared: Portal | None = None
-    """The cursor that running it opens."""
+    """For DECLARE, the cursor that the statement opens."""
     held_from: int | None = None
-    """Of a cursor WITH HOLD: how many transactions had ended when it was declared."""
+    """For a cursor WITH HOLD, the number of transactions that had ended when it was declared."""
     sql: str = ""
     """The SQL text of the prepared statement, for the receipt of an error."""
 
@@ -85,46 +87,46 @@ class Portal:
             self.rows.close()
 
 
-class Named(Generic[T]):
-    """A bounded number of things. There is always room for the one without a name."""
+class Registry(Generic[T]):
+    """A size-limited registry of statements or portals. The unnamed entry is always accepted."""
 
     def __init__(
-        self, what: str, most: int, missing: State, taken: State, close: Callable[[T], None]
+        self, kind: str, limit: int, missing: State, duplicate: State, close: Callable[[T], None]
     ) -> None:
-        self._what, self._most, self._close = what, most, close
-        self._missing, self._taken = missing, taken
-        self._kept: dict[str, tuple[T, int]] = {}
+        self._kind, self._limit, self._close = kind, limit, close
+        self._missing, self._duplicate = missing, duplicate
+        self._entries: dict[str, tuple[T, int]] = {}
         self._bytes = 0
 
     def __getitem__(self, name: str) -> T:
-        if name not in self._kept:
-            raise self._missing.error(f'{self._what} "{name}" does not exist')
-        return self._kept[name][0]
+        if name not in self._entries:
+            raise self._missing.error(f'{self._kind} "{name}" does not exist')
+        return self._entries[name][0]
 
-    def add(self, name: str, thing: T, size: int) -> None:
-        """`size`: bytes of what the client sent for it.
+    def add(self, name: str, entry: T, size: int) -> None:
+        """Register `entry` under `name`. `size` is the number of bytes the client sent for it.
 
         Raises:
-            QueryError: the name is taken, or there is no room.
+            QueryError: If the name is already in use or the registry is full.
         """
-        if name in self._kept:
-            raise self._taken.error(f'{self._what} "{name}" already exists')
+        if name in self._entries:
+            raise self._duplicate.error(f'{self._kind} "{name}" already exists')
         size += len(name)
-        if name and (len(self._kept) >= self._most or self._bytes + size > _MAX_KEPT_BYTES):
+        if name and (len(self._entries) >= self._limit or self._bytes + size > _MAX_TOTAL_BYTES):
             raise LimitExceeded(
-                f"a connection may keep {self._most} {self._what}s of {_MAX_KEPT_BYTES:,} bytes "
-                "together; close some"
+                f"A connection is limited to {self._limit} {self._kind}s with "
+                f"{_MAX_TOTAL_BYTES:,} bytes in total. Close unused {self._kind}s."
             )
-        self._kept[name] = thing, size
+        self._entries[name] = entry, size
         self._bytes += size
 
-    def keep_only(self, is_kept: Callable[[T], bool]) -> None:
-        for name in [name for name, (thing, _) in self._kept.items() if not is_kept(thing)]:
+    def retain(self, predicate: Callable[[T], bool]) -> None:
+        for name in [name for name, (entry, _) in self._entries.items() if not predicate(entry)]:
             self.discard(name)
 
     def discard(self, name: str | None = None) -> None:
-        """Close the one of that name, if there is one; None: all."""
-        for key in list(self._kept) if name is None else self._kept.keys() & {name}:
-            thing, size = self._kept.pop(key)
+        """Close and remove the entry `name` if it exists, or all entries if `name` is None."""
+        for key in list(self._entries) if name is None else self._entries.keys() & {name}:
+            entry, size = self._entries.pop(key)
             self._bytes -= size
-            self._close(thing)
+            self._close(entry)

@@ -1,4 +1,4 @@
-"""Runs one session's statements: queries by the query service, commands by itself."""
+"""Runs a session's statements. Queries go to the pipeline, and session commands run here."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ from flightsql_gateway.pipeline.requests.request import Request
 from flightsql_gateway.pipeline.translation.postgres import PostgresDialect
 from flightsql_gateway.protocols.base import GatewayParts
 from flightsql_gateway.protocols.postgres.cancel import BackendKey
-from flightsql_gateway.protocols.postgres.portals import Batches, Named, Portal, Prepared, Rows
+from flightsql_gateway.protocols.postgres.portals import Batches, Portal, Prepared, Registry, Rows
 from flightsql_gateway.protocols.postgres.transaction import TransactionState
 from flightsql_gateway.protocols.sessions.session import Session
 from flightsql_gateway.routing.pins import split_as_of
@@ -45,7 +45,7 @@ _MAX_PORTALS: Final = 64
 
 
 class Runner:
-    """Used by one thread at a time. Its methods raise AccelError."""
+    """The statement runner of a session. Not thread-safe. Rejections raise AccelError."""
 
     def __init__(
         self,
@@ -55,18 +55,18 @@ class Runner:
         backend: BackendKey,
     ) -> None:
         self._backend = backend
-        self._ended = 0
-        """Transactions so far."""
+        self._ended_transactions = 0
+        """The number of transactions that have ended."""
         self.session: Final = Session(parts.pipeline, principal)
         self.transaction: Final = TransactionState(self.session, settings)
-        self.statements: Final = Named[Prepared](
+        self.statements: Final = Registry[Prepared](
             "prepared statement",
             _MAX_STATEMENTS,
             State.INVALID_SQL_STATEMENT_NAME,
             State.DUPLICATE_PREPARED_STATEMENT,
             lambda _: None,
         )
-        self.portals: Final = Named[Portal](
+        self.portals: Final = Registry[Portal](
             "portal", _MAX_PORTALS, State.INVALID_CURSOR_NAME, State.DUPLICATE_CURSOR, Portal.close
         )
 
@@ -78,7 +78,7 @@ class Runner:
         return found or (None,), f"\n{sql[len(statements) :]}" if pins else ""
 
     def record_error(self, sql: str, error: AccelError) -> None:
-        """Write a receipt for a rejected statement, unless the pipeline has done so."""
+        """Write a receipt for a rejected statement, unless the pipeline has already written one."""
         self.session.pipeline.record_error(self.session.principal, "postgres", sql, error)
 
     def bind(self, statement: Statement | None, parameters: Parameters, as_of: str) -> Portal:
@@ -111,7 +111,7 @@ class Runner:
                 return Portal(statement)
 
     def complete(self, portal: Portal, rows: int) -> str:
-        """Do what `portal` does besides giving `rows`; its command tag."""
+        """Apply the side effects of `portal`, which returned `rows` rows, and return its tag."""
         match command := portal.command:
             case TransactionControl():
                 tag = self.transaction.control(command)
@@ -122,14 +122,16 @@ class Runner:
                 self.transaction.set(command)
                 return command.tag
             case Declare(name, _, True) if portal.declared and portal.declared.rows:
-                self.portals.add(name, replace(portal.declared, held_from=self._ended), 0)
+                self.portals.add(
+                    name, replace(portal.declared, held_from=self._ended_transactions), 0
+                )
                 try:
                     portal.declared.rows.start()
                 except BaseException:
                     self.portals.discard(name)
                     raise
                 if not self.transaction.is_open:
-                    self._ended += 1
+                    self._ended_transactions += 1
                 return "DECLARE CURSOR"
             case Declare(name) if portal.declared:
                 self.transaction.require("DECLARE CURSOR")
@@ -146,10 +148,13 @@ class Runner:
                 return f"SELECT {rows}"
 
     def end_portals(self, *, is_rolled_back: bool = False) -> None:
-        """A transaction has ended. Cursors WITH HOLD stay, unless it takes them back."""
-        gone = (None, self._ended) if is_rolled_back else (None,)
-        self.portals.keep_only(lambda portal: portal.held_from not in gone)
-        self._ended += 1
+        """Close the portals at the end of a transaction.
+
+        Cursors WITH HOLD stay open, unless the transaction that declared them is rolled back.
+        """
+        expired = (None, self._ended_transactions) if is_rolled_back else (None,)
+        self.portals.retain(lambda portal: portal.held_from not in expired)
+        self._ended_transactions += 1
 
     def close(self) -> None:
         self.portals.discard()
@@ -167,7 +172,7 @@ class Runner:
         return Portal(None, columns, Rows(self._batches(query)))
 
     def _batches(self, query: Query) -> Batches:
-        """Run `query` when the first batch is requested, with the settings of that moment."""
+        """Run `query` when the first batch is requested, using the settings at that time."""
         if timeout := timeout_ms(self.transaction.settings):
             options = replace(query.options, limits=(("deadline_ms", timeout),))
             query = replace(query, options=options)
@@ -192,7 +197,7 @@ class Runner:
                 case "pg_cancel_backend" | "pg_terminate_backend", (str(number),):
                     value = self._backend.signal(int(number), hang_up="terminate" in call.name)
                 case _:
-                    raise InvalidQuery(f"the arguments of {call.name} must not be NULL")
+                    raise InvalidQuery(f"The arguments of {call.name} must not be NULL.")
             yield pa.record_batch({column.name: [value]})
 
         return Portal(None, (column,), Rows(result()))
@@ -201,7 +206,8 @@ class Runner:
         cursor = self.portals[command.cursor]
         if command.count == 0 or cursor.rows is None or cursor.command is not None:
             raise not_supported(
-                "this FETCH", "a cursor of a query moves forward by one row or more"
+                "this form of FETCH",
+                "fetch one or more rows forward from a cursor that was declared for a query",
             )
         yield from cursor.rows.take(command.count)
 
@@ -218,10 +224,10 @@ class Runner:
         return {title: [setting(settings, name)]}
 
     def _release(self, command: Release) -> None:
-        for verb, kept in ("CLOSE", self.portals), ("DEALLOCATE", self.statements):
+        for verb, registry in ("CLOSE", self.portals), ("DEALLOCATE", self.statements):
             if command.tag.startswith((verb, "DISCARD")):
                 if command.name is not None:
-                    _ = kept[command.name]
-                kept.discard(command.name)
+                    _ = registry[command.name]
+                registry.discard(command.name)
         if command.tag == "DISCARD ALL":
             self.transaction.set(Set("RESET", "all"))

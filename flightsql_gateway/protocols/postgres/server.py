@@ -1,4 +1,4 @@
-"""A connection from its first byte to its last: TLS, login, then messages for the `Backend`."""
+"""The life cycle of a PostgreSQL connection: TLS, login, and then messages for the `Backend`."""
 
 from __future__ import annotations
 
@@ -31,8 +31,8 @@ _CANCEL, _TLS, _GSS = 80877102, 80877103, 80877104
 _OK, _SASL, _SASL_CONTINUE, _SASL_FINAL = 0, 10, 11, 12
 _MAX_LOGIN_BYTES: Final = 10_000
 _MAX_MESSAGE_BYTES: Final = 1024 * 1024
-_MAX_AT_ONCE: Final = 16
-"""The number of messages that are handled before a write. An extended query has five."""
+_MAX_BATCH_MESSAGES: Final = 16
+"""Maximum number of messages handled before a write. An extended query consists of five."""
 
 
 def endpoint(parts: GatewayParts) -> Endpoint:
@@ -53,13 +53,13 @@ class _Server:
                 if key is not None and hmac.compare_digest(key.secret, body.take(4)):
                     key.cancel()
                 return
-            asked = _startup(link, code, body)
-            login = _log_in(link, connections, asked.pop("user", ""))
-            yield from self._attend(link, login, _settings(login.principal, asked))
+            requested = _startup(link, code, body)
+            login = _log_in(link, connections, requested.pop("user", ""))
+            yield from self._run_session(link, login, _settings(login.principal, requested))
         except AccelError as error:
             link.write(messages.error_response(error, "FATAL"))
 
-    def _attend(self, link: Link, login: Login, settings: Settings) -> Generator[None]:
+    def _run_session(self, link: Link, login: Login, settings: Settings) -> Generator[None]:
         tenant = login.principal.tenant
         with closing(BackendKey(self._keys, link, login.principal)) as key:
             runner = Runner(self._parts, login.principal, settings, key)
@@ -101,16 +101,18 @@ def _first_packet(link: Link) -> tuple[int, Body]:
 def _startup(link: Link, version: int, body: Body) -> dict[str, str]:
     major, minor = divmod(version, 1 << 16)
     if major != 3:
-        raise UnsupportedQuery(f"unsupported frontend protocol {major}.{minor}: 3.0 is served")
+        raise UnsupportedQuery(
+            f"unsupported frontend protocol {major}.{minor}: server supports 3.0"
+        )
     if link.needs_tls:
         raise State.INVALID_AUTHORIZATION_SPECIFICATION.error(
             "This gateway requires TLS. Connect with sslmode=verify-full."
         )
-    asked = {name: body.text() for name in iter(body.text, "")}
-    extensions = [name for name in asked if name.startswith("_pq_.")]
+    requested = {name: body.text() for name in iter(body.text, "")}
+    extensions = [name for name in requested if name.startswith("_pq_.")]
     if minor or extensions:
         link.write(messages.message(b"v", struct.pack("!HHI", 3, 0, len(extensions)), *extensions))
-    return {name: value for name, value in asked.items() if name not in extensions}
+    return {name: value for name, value in requested.items() if name not in extensions}
 
 
 def _log_in(link: Link, connections: ConnectionLimiter, user: str) -> Login:
@@ -129,25 +131,31 @@ def _log_in(link: Link, connections: ConnectionLimiter, user: str) -> Login:
     return login
 
 
-def _settings(principal: Principal, asked: dict[str, str]) -> Settings:
-    """Clients that are given no database ask for their user's name, or for `postgres`."""
-    database = asked.pop("database", "")
+def _settings(principal: Principal, requested: dict[str, str]) -> Settings:
+    """Check the requested database and return the session's initial settings.
+
+    The user's name and `postgres` are accepted as database names, because clients default to them.
+    """
+    database = requested.pop("database", "")
     if database not in (CATALOG, principal.tenant, principal.user, "postgres", ""):
         raise State.INVALID_CATALOG_NAME.error(
             f'database "{database}" does not exist; connect to "{CATALOG}"'
         )
     settings = initial_settings(principal)
-    for option in re.findall(r"(?:\\.|\S)+", asked.pop("options", "")):
+    for option in re.findall(r"(?:\\.|\S)+", requested.pop("options", "")):
         if option != "-c":
             name, _, value = re.sub(r"^-[-c]|\\(.)", r"\1", option).partition("=")
             settings = with_setting(settings, name.replace("-", "_"), value)
-    for name, value in asked.items():
+    for name, value in requested.items():
         settings = with_setting(settings, name, value)
     return settings
 
 
 def _next_messages(link: Link) -> list[tuple[bytes, bytes]]:
-    """Messages up to one that asks for an answer, as far as they have come; none at the end."""
+    """Read the available messages, up to the first one that requires a response.
+
+    Return an empty list if the client sends Terminate.
+    """
     received: list[tuple[bytes, bytes]] = []
     size = 0
     while True:
@@ -156,20 +164,22 @@ def _next_messages(link: Link) -> list[tuple[bytes, bytes]]:
             return []
         received.append((kind, data))
         size += len(data)
-        is_full = len(received) >= _MAX_AT_ONCE or size >= _MAX_MESSAGE_BYTES
+        is_full = len(received) >= _MAX_BATCH_MESSAGES or size >= _MAX_MESSAGE_BYTES
         if kind in b"QSH" or is_full or not link.unread:
             return received
 
 
-def _read_message(link: Link, kinds: bytes, most: int) -> tuple[bytes, bytes]:
+def _read_message(link: Link, kinds: bytes, limit: int) -> tuple[bytes, bytes]:
     kind = link.read(1)
     if kind not in kinds:
         raise State.PROTOCOL_VIOLATION.error(f"invalid frontend message type {kind[0]}")
-    return kind, _read_sized(link, most)
+    return kind, _read_sized(link, limit)
 
 
-def _read_sized(link: Link, most: int) -> bytes:
+def _read_sized(link: Link, limit: int) -> bytes:
     size = int.from_bytes(link.read(4))
-    if not 4 <= size <= most:
-        raise State.PROTOCOL_VIOLATION.error(f"a message of {size:,} bytes; the limit is {most:,}")
+    if not 4 <= size <= limit:
+        raise State.PROTOCOL_VIOLATION.error(
+            f"The message length of {size:,} bytes is not valid. The limit is {limit:,} bytes."
+        )
     return link.read(size - 4)

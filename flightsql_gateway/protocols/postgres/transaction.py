@@ -1,4 +1,4 @@
-"""A session's transaction, and the settings that go back with it."""
+"""A session's transaction state, including the settings that a rollback restores."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ _MAX_SAVEPOINTS: Final = 256
 
 
 class _Mark(NamedTuple):
-    """Where a rollback may go to: a savepoint, or without a name the transaction's start."""
+    """A rollback target: a savepoint, or the start of the transaction if the name is empty."""
 
     name: str
     settings: Settings
@@ -22,7 +22,7 @@ class _Mark(NamedTuple):
 
 
 class TransactionState:
-    """Whatever does not fit the state raises InvalidQuery."""
+    """A session's transaction and settings. A command in the wrong state raises InvalidQuery."""
 
     def __init__(self, session: Session, settings: Settings) -> None:
         self.settings = settings
@@ -30,7 +30,7 @@ class TransactionState:
         self._session = session
         self._at_login = settings
         self._committed = settings
-        """What a COMMIT leaves: all but SET LOCAL."""
+        """The settings that remain after COMMIT, which excludes those from SET LOCAL."""
         self._marks: list[_Mark] = []
 
     @property
@@ -39,11 +39,11 @@ class TransactionState:
 
     @property
     def status(self) -> bytes:
-        """As ReadyForQuery has it."""
+        """The transaction status indicator for ReadyForQuery."""
         return b"E" if self.has_failed else b"T" if self.is_open else b"I"
 
     def check(self, statement: Statement | None) -> None:
-        """A failed transaction takes nothing but its end."""
+        """Reject every statement except COMMIT and ROLLBACK if the transaction has failed."""
         ends = isinstance(statement, TransactionControl) and statement.tag in ("COMMIT", "ROLLBACK")
         if self.has_failed and not ends:
             raise State.IN_FAILED_SQL_TRANSACTION.error(
@@ -57,7 +57,7 @@ class TransactionState:
             )
 
     def before_reading(self) -> None:
-        """Epochs are pinned unless the client asked for READ COMMITTED or less."""
+        """Pin epochs for an open transaction, unless its level is READ COMMITTED or weaker."""
         if self.is_open and not self.settings["transaction_isolation"].startswith("read"):
             self._session.begin()
 
@@ -72,10 +72,10 @@ class TransactionState:
                 self._committed = with_setting(self._committed, name, value)
             self.settings = changed
         if not self.is_open:
-            self._settle(self._committed)
+            self._reset_settings(self._committed)
 
     def control(self, command: TransactionControl) -> str:
-        """The tag of what was done."""
+        """Execute a transaction control statement and return its command tag."""
         if command.savepoint:
             self._savepoint(command.tag, command.savepoint)
         elif command.tag in ("COMMIT", "ROLLBACK"):
@@ -87,7 +87,7 @@ class TransactionState:
         return command.tag
 
     def _end(self, tag: str) -> str:
-        self._settle(
+        self._reset_settings(
             self._marks[0].committed if self._marks and tag == "ROLLBACK" else self._committed
         )
         self._marks.clear()
@@ -95,25 +95,28 @@ class TransactionState:
         self._session.end()
         return tag
 
-    def _settle(self, settings: Settings) -> None:
+    def _reset_settings(self, settings: Settings) -> None:
         level = settings["default_transaction_isolation"]
         self.settings = self._committed = with_setting(settings, "transaction_isolation", level)
 
     def _savepoint(self, tag: str, name: str) -> None:
         self.require("SAVEPOINT")
-        name = name[:63]  # as PostgreSQL cuts names
+        name = name[:63]  # PostgreSQL truncates identifiers to this length.
         if tag == "SAVEPOINT":
             if len(self._marks) > _MAX_SAVEPOINTS:
                 raise LimitExceeded(
-                    f"a transaction may have {_MAX_SAVEPOINTS} savepoints; release some"
+                    f"A transaction is limited to {_MAX_SAVEPOINTS} savepoints. Release unused "
+                    "savepoints."
                 )
             self._marks.append(_Mark(name, self.settings, self._committed))
             return
-        at = max((at for at, mark in enumerate(self._marks) if mark.name == name), default=0)
-        if not at:
+        index = max(
+            (index for index, mark in enumerate(self._marks) if mark.name == name), default=0
+        )
+        if not index:
             raise State.INVALID_SAVEPOINT_SPECIFICATION.error(f'savepoint "{name}" does not exist')
         if tag == "ROLLBACK":
-            _, self.settings, self._committed = self._marks[at]
+            _, self.settings, self._committed = self._marks[index]
             self.has_failed = False
-            at += 1
-        del self._marks[at:]
+            index += 1
+        del self._marks[index:]

@@ -1,4 +1,4 @@
-"""Arrow's columns as the rows of PostgreSQL's and MySQL's protocols, by Arrow and NumPy kernels.
+"""Encodes Arrow columns as PostgreSQL and MySQL rows, using Arrow and NumPy kernels.
 
-`text` writes values as text, and `cells` joins values and their lengths to rows.
+`text` formats values as strings, and `cells` joins values and their lengths into rows.
 """

@@ -1,4 +1,4 @@
-"""Columns of bytes: made from numbers, measured, and joined to rows."""
+"""Helpers that build binary columns from numbers, measure them, and join them into rows."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def is_small(batch: pa.RecordBatch) -> bool:
 
 
 def python_text(column: pa.Array) -> list[bytes | None] | None:
-    """Return the text of each value if all protocols write it as Python does, or else None."""
+    """Format each value with Python, or return None if a protocol formats the type differently."""
     kind = column.type
     if kind.id in _PLAIN_TYPES:
         return [None if value is None else str(value).encode() for value in column.to_pylist()]
@@ -34,7 +34,7 @@ def python_text(column: pa.Array) -> list[bytes | None] | None:
 
 
 def slices(batch: pa.RecordBatch) -> Iterator[pa.RecordBatch]:
-    """`batch` in parts of about 1 MiB, so that little is encoded before the client reads it."""
+    """Split `batch` into slices of about 1 MiB, so that encoding stays just ahead of the client."""
     if batch.num_rows == 1:
         yield batch
         return
@@ -44,8 +44,10 @@ def slices(batch: pa.RecordBatch) -> Iterator[pa.RecordBatch]:
 
 
 def packed(values: NDArray[Any], nulls_of: pa.Array | None = None) -> pa.Array:
-    """The bytes of each item (or row) of `values` as they lie in memory: the dtype gives width and
-    byte order. NULL where `nulls_of` is."""
+    """Return a binary column with the raw bytes of each item, or each row, of `values`.
+
+    The dtype determines the width and byte order. The result is NULL where `nulls_of` is NULL.
+    """
     width = values.itemsize * (values.shape[1] if values.ndim == 2 else 1)
     offsets = np.arange(len(values) + 1, dtype=np.int32) * width
     valid = None if nulls_of is None or not nulls_of.null_count else nulls_of.is_valid()
@@ -56,18 +58,18 @@ def packed(values: NDArray[Any], nulls_of: pa.Array | None = None) -> pa.Array:
 
 
 def lengths(cells: pa.Array, null: int = -1) -> NDArray[np.int32]:
-    """The number of bytes in each cell; `null` where there is none."""
+    """Return the length of each cell in bytes, or the value of `null` for NULL cells."""
     return np.asarray(pc.binary_length(cells).fill_null(null), dtype=np.int32)
 
 
 def joined(*parts: pa.Array | bytes) -> pa.Array:
-    """Row by row, the bytes of all `parts`, of which one at least is a column. NULL adds none."""
+    """Concatenate `parts` row by row, skipping NULLs. At least one part must be a column."""
     columns = [part if isinstance(part, bytes) else part.cast(pa.binary()) for part in parts]
     return pc.binary_join_element_wise(*columns, b"", null_handling="replace")
 
 
 def contiguous(rows: pa.Array) -> memoryview:
-    """All bytes of what `joined` gave, without a copy."""
+    """Return the bytes of all rows of a `joined` result, without copying."""
     _, offsets, data = rows.buffers()
     ends = np.frombuffer(offsets, np.int32, len(rows) + 1, rows.offset * 4)
     return memoryview(data).cast("B")[ends[0] : ends[-1]]

@@ -1,4 +1,4 @@
-"""Columns as text. Where a protocol spells a type otherwise, it does so itself."""
+"""Formats columns as strings. Each protocol overrides the types that it formats differently."""
 
 from __future__ import annotations
 
@@ -13,11 +13,11 @@ from accel_dask.errors import UnsupportedQuery
 
 _INTERVAL: Final = np.dtype([("months", "i4"), ("days", "i4"), ("nanoseconds", "i8")])
 _PLAIN_SCALE: Final = 6
-"""Arrow writes small decimals with an exponent if they have more places than this."""
+"""Arrow formats small decimals with an exponent if their scale exceeds this value."""
 
 
 def plain(column: pa.Array) -> pa.Array:
-    """The same values, without dictionary, extension type or view."""
+    """Convert dictionary, extension, large and view types to their plain equivalents."""
     if isinstance(column, pa.ExtensionArray):
         return plain(column.storage)
     if pa.types.is_dictionary(column.type):
@@ -30,7 +30,7 @@ def plain(column: pa.Array) -> pa.Array:
 
 
 def without_nanoseconds(column: pa.Array) -> pa.Array:
-    """Times and timestamps in nanoseconds are cut to microseconds; other columns stay."""
+    """Truncate nanosecond times and timestamps to microseconds. Other columns are unchanged."""
     kind = column.type
     if not (pa.types.is_timestamp(kind) or pa.types.is_time(kind)) or kind.unit != "ns":
         return column
@@ -41,14 +41,15 @@ def without_nanoseconds(column: pa.Array) -> pa.Array:
 
 
 def as_text(column: pa.Array) -> pa.Array:
-    """A column of strings, NULL where `column` is.
+    """Format `column` as strings, preserving NULLs.
 
-    `true`; `1e+20`, `nan`, `-inf`; decimals with all their places; `2026-01-31 12:00:00.000000` in
-    UTC with the places of its unit, `infinity`; intervals as `P1M2DT3.000000S`; bytes as hex
-    digits; lists, structs and maps as JSON.
+    Booleans are formatted like `true`, and floats like `1e+20`, `nan` or `-inf`. Decimals keep
+    their full scale. Timestamps are in UTC with the precision of their unit, like `2026-01-31
+    12:00:00.000000` or `infinity`. Intervals look like `P1M2DT3.000000S`. Binary values become
+    hexadecimal digits, and lists, structs and maps become JSON.
 
     Raises:
-        UnsupportedQuery: the type, or a year beyond 32767, has no text.
+        UnsupportedQuery: If the type cannot be formatted, or a year exceeds 32767.
     """
     column = plain(column)
     kind = column.type
@@ -57,7 +58,7 @@ def as_text(column: pa.Array) -> pa.Array:
     if pa.types.is_decimal(kind) and kind.scale > _PLAIN_SCALE:
         return _decimals(column)
     if pa.types.is_timestamp(kind):
-        return _instants(column.view(pa.timestamp(kind.unit)))  # ten times as fast without a zone
+        return _instants(column.view(pa.timestamp(kind.unit)))  # 10x faster without a time zone
     if pa.types.is_date(kind):
         return _instants(column)
     if pa.types.is_interval(kind):
@@ -68,11 +69,11 @@ def as_text(column: pa.Array) -> pa.Array:
 
 
 def as_json(column: pa.Array) -> pa.Array:
-    """Each value as a JSON text, NULL where `column` is. What JSON has no type for is a string."""
+    """Format each value as JSON, preserving NULLs. Types that JSON lacks become strings."""
     column = plain(column)
     kind = column.type
     if pa.types.is_union(kind):
-        raise UnsupportedQuery(f"a value of type {kind} cannot be sent: cast it to text")
+        raise UnsupportedQuery(f"A value of type {kind} cannot be sent. Cast it to text.")
     if pa.types.is_struct(kind):
         names = _quoted(pa.array([field.name for field in kind], pa.string()))
         members = [
@@ -89,7 +90,7 @@ def as_json(column: pa.Array) -> pa.Array:
     if pa.types.is_nested(kind):
         return concat("[", joined_items(column, _member(column.flatten())), "]")
     text = as_text(column)
-    if pa.types.is_timestamp(kind) and kind.tz:  # no column's type tells that it is UTC
+    if pa.types.is_timestamp(kind) and kind.tz:  # JSON has no column type that implies UTC.
         text = pc.replace_substring_regex(text, r"(\d)$", r"\1+00")
     if pa.types.is_floating(kind):
         return pc.if_else(pc.is_finite(column), text, _quoted(text))
@@ -98,19 +99,22 @@ def as_json(column: pa.Array) -> pa.Array:
 
 
 def concat(*parts: pa.Array | pa.Scalar | str) -> pa.Array:
-    """Row by row, the text of all `parts`; NULL if one is."""
+    """Concatenate `parts` row by row. A row is NULL if any of its parts is NULL."""
     return pc.binary_join_element_wise(*parts, "")
 
 
 def joined_items(lists: pa.Array, items: pa.Array) -> pa.Array:
-    """Each list's items with commas between them. `items`: texts of `lists.flatten()`, no NULL."""
+    """Join the items of each list with commas.
+
+    `items` contains the formatted values of `lists.flatten()`, and must not contain NULLs.
+    """
     ends = np.cumsum(pc.list_value_length(lists).fill_null(0).to_numpy())
     offsets = pa.array(np.concatenate(([0], ends)), pa.int32())
     return pc.binary_join(pa.ListArray.from_arrays(offsets, items, mask=lists.is_null()), ",")
 
 
 def interval_parts(column: pa.Array) -> NDArray[Any]:
-    """Records of `months`, `days` and `nanoseconds`; arbitrary ones where `column` is NULL."""
+    """Return (`months`, `days`, `nanoseconds`) records. Records of NULL values are undefined."""
     start = column.offset * _INTERVAL.itemsize
     return np.frombuffer(column.buffers()[1], _INTERVAL, len(column), start)
 
@@ -149,7 +153,7 @@ def _instants(column: pa.Array) -> pa.Array:
     text = pc.if_else(pc.equal(ticks, infinite), "infinity", text)
     text = pc.if_else(pc.equal(ticks, -infinite), "-infinity", text)
     if pc.any(pc.starts_with(text, "<")).as_py():
-        raise UnsupportedQuery("a year beyond 32767 cannot be sent: cast the value to text")
+        raise UnsupportedQuery("A year after 32767 cannot be sent. Cast the value to text.")
     return text
 
 

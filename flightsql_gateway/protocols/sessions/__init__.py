@@ -1,1 +1,1 @@
-"""What a connection keeps from one statement to the next. Begin at `session`."""
+"""The state that a client keeps between statements. The entry point is `session`."""

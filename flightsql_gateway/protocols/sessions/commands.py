@@ -1,7 +1,7 @@
-"""DuckDB's statements that speak of the session: transactions, USE, and settings.
+"""Recognizes DuckDB's session commands: transaction control, USE, SET and RESET.
 
-A setting is agreed to only if it changes no answer. To accept another time zone and ignore it
-would give wrong ones.
+A setting is accepted only if it cannot change any result. For example, accepting another time zone
+and ignoring it would produce wrong results.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ class Command(Enum):
     COMMIT = auto()
     ROLLBACK = auto()
     NOTHING = auto()
-    """It asks for what is so already."""
+    """A command that is accepted but has no effect."""
 
 
 _FIRST_WORD: Final = re.compile(
@@ -44,14 +44,14 @@ _WITHOUT_EFFECT: Final = frozenset([
 
 
 def command_of(sql: str, tenant: TenantId) -> Command | None:
-    """What `sql` asks of its session; None: it is another kind of statement.
+    """Return the session command in `sql`, or None if it is another kind of statement.
 
     Raises:
-        ReadOnly: it sets what cannot be set.
-        InvalidQuery: it chooses another schema than the tenant's.
+        ReadOnly: If the command changes a setting that cannot be changed.
+        InvalidQuery: If the command selects a schema other than the tenant's.
     """
     first = _FIRST_WORD.match(sql)
-    if first is None:  # as of most
+    if first is None:  # the common case
         return None
     rest = tokenize(sql[first.end() :])[1]
     words = (lexeme.word or folded(lexeme.text).strip("'") for lexeme in rest)
@@ -72,17 +72,17 @@ def _check_setting(name: str, value: str, tenant: TenantId) -> None:
         _check_schema(value, tenant)
     elif name not in {"timezone", "time zone"}:
         raise ReadOnly(
-            f"SET {name[:60]} is refused: all sessions of tenant {tenant} share one engine, whose "
-            "limits are the tenant's quota"
+            f"SET {name[:60]} is not allowed, because all sessions of tenant {tenant} share "
+            "DuckDB's settings, and the tenant's quota determines its limits."
         )
     elif value not in _UTC:
         raise ReadOnly(
-            "a session's time zone is always UTC; for the time of a place write "
-            "sold_at AT TIME ZONE 'Europe/Berlin'"
+            "The session time zone is always UTC. To get local time, use an expression such as "
+            "sold_at AT TIME ZONE 'Europe/Berlin'."
         )
 
 
 def _check_schema(name: str, tenant: TenantId) -> None:
     own = folded(tenant)
     if re.sub(r'[ "]', "", name) not in {CATALOG, own, f"{CATALOG}.{own}"}:
-        raise InvalidQuery(f"tenant {tenant} has one schema, {CATALOG}.{tenant}; use that")
+        raise InvalidQuery(f"Tenant {tenant} can only use the schema {CATALOG}.{tenant}.")

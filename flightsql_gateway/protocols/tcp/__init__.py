@@ -1,1 +1,1 @@
-"""What the protocols of PostgreSQL and MySQL share: connections, TLS, logins and their limits."""
+"""Connection handling shared by the PostgreSQL and MySQL protocols: sockets, TLS and limits."""

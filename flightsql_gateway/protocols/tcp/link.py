@@ -23,9 +23,9 @@ Buffer = bytes | bytearray | memoryview
 
 _READ_BYTES: Final = 64 * 1024
 _WRITE_BYTES: Final = 256 * 1024
-"""The amount that a client must read within `Link.write_limit`."""
+"""The number of bytes that a client must read within `Link.write_limit`."""
 _TLS_RECORD_BYTES: Final = 16 * 1024
-"""OpenSSL's buffers never shrink, so they get at most this much at once."""
+"""OpenSSL's buffers never shrink, so at most this many bytes are passed to them at once."""
 _DEFAULT_WRITE_LIMIT: Final = ClientLimit(60.0, "The client did not read the result for 60 s.")
 _STALL_SECONDS: Final = 3600.0
 """How long a stalled connection stays open, so that the client can still read its error."""
@@ -176,7 +176,7 @@ class Link:
         while True:
             remaining = self.read_deadline - time.monotonic()
             if remaining <= 0:
-                raise TimeoutError("The client sent nothing in time.")
+                raise TimeoutError("Timed out waiting for data from the client.")
             try:
                 data = self._socket.recv(limit)
             except BlockingIOError:
@@ -200,7 +200,7 @@ class Link:
         while not self._send_backlog(self.write_limit.seconds):
             self._stall()
             if not self._send_piece(_STALL_SECONDS):
-                self.hang_up()  # Nothing may follow half a message.
+                self.hang_up()  # A partial message was sent, so the stream is unusable.
                 raise TimeoutError("The client has stopped reading.")
 
     def _send_backlog(self, seconds: float) -> bool:

@@ -67,7 +67,7 @@ class Listener:
                 listening, self.urls[protocol] = _bind(settings.host, endpoint)
                 self._listening[sockets.enter_context(listening)] = endpoint.converse
             self._sockets = sockets.pop_all()
-        _allow_all_files()
+        _raise_open_file_limit()
         self._connections = ConnectionLimiter(settings, parts.authenticator)
         self._selector = selectors.DefaultSelector()
         self._wakeup, self._waker = socket.socketpair()
@@ -165,7 +165,7 @@ class Listener:
         except OSError as error:
             log.debug("A connection ended: %s", error)
         except Exception:
-            log.exception("A connection failed unexpectedly")
+            log.exception("A connection failed unexpectedly.")
         self._close(link)
 
     def _close(self, link: Link) -> None:
@@ -199,14 +199,14 @@ def _tls_context(settings: GatewaySettings) -> ssl.SSLContext | None:
         context.load_cert_chain(settings.tls_cert_file, settings.tls_key_file)
     except OSError as error:
         raise ConfigError(
-            f"cannot use tls_cert_file {settings.tls_cert_file} with tls_key_file "
+            f"Cannot load tls_cert_file {settings.tls_cert_file} with tls_key_file "
             f"{settings.tls_key_file}: {error}"
         ) from error
     return context
 
 
-def _allow_all_files() -> None:
-    """The usual soft limit of 1,024 open files is less than `max_connections`."""
+def _raise_open_file_limit() -> None:
+    """Raise the soft limit on open files, whose usual value of 1,024 is below `max_connections`."""
     _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     with suppress(ValueError, OSError):
         resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))

@@ -1,1 +1,1 @@
-"""Flight SQL's metadata commands: catalogs, schemas, tables, keys, types."""
+"""The Flight SQL metadata commands, which list catalogs, schemas, tables, keys and types."""

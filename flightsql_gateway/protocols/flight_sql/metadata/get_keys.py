@@ -1,4 +1,4 @@
-"""CommandGetPrimaryKeys, -ExportedKeys, -ImportedKeys and -CrossReference: there are none."""
+"""The primary key and foreign key commands. Datasets have no keys, so the results are empty."""
 
 from __future__ import annotations
 
@@ -41,5 +41,5 @@ def schema(command: Any) -> pa.Schema:
     return _PRIMARY if "Primary" in type(command).DESCRIPTOR.name else _FOREIGN
 
 
-def answer(command: Any, request: FlightCall) -> pa.Table:  # noqa: ARG001
+def result(command: Any, call: FlightCall) -> pa.Table:  # noqa: ARG001
     return schema(command).empty_table()

@@ -1,5 +1,7 @@
-"""CommandGetCatalogs, -DbSchemas and -TableTypes: one catalog, in which a tenant sees one schema,
-named as itself, with tables."""
+"""CommandGetCatalogs, CommandGetDbSchemas and CommandGetTableTypes.
+
+There is one catalog and one table type. Each tenant sees one schema, which has the tenant's name.
+"""
 
 from __future__ import annotations
 
@@ -28,11 +30,11 @@ def schema(command: Any) -> pa.Schema:
     return _SCHEMAS[type(command).DESCRIPTOR.name]
 
 
-def answer(command: Any, request: FlightCall) -> pa.Table:
-    tenant = request.principal.tenant
+def result(command: Any, call: FlightCall) -> pa.Table:
+    tenant = call.principal.tenant
     row = {"catalog_name": CATALOG, "db_schema_name": tenant, "table_type": TABLE_TYPE}
-    is_wanted = type(command).DESCRIPTOR.name != "CommandGetDbSchemas" or (
+    is_match = type(command).DESCRIPTOR.name != "CommandGetDbSchemas" or (
         optional(command, "catalog") in (None, CATALOG)
         and matches(optional(command, "db_schema_filter_pattern"), tenant)
     )
-    return pa.Table.from_pylist([row] if is_wanted else [], schema=schema(command))
+    return pa.Table.from_pylist([row] if is_match else [], schema=schema(command))

@@ -1,4 +1,4 @@
-"""CommandGetSqlInfo: what this server is and can, by the numbers of the SqlInfo enumeration."""
+"""CommandGetSqlInfo: the server's properties and capabilities, keyed by SqlInfo number."""
 
 from __future__ import annotations
 
@@ -33,10 +33,10 @@ _NO_LIMIT: Final = 0
 
 
 class _Flags(int):
-    """An enumeration or bit mask: int32, where plain numbers are int64."""
+    """An enumeration value or bit mask. It is sent as int32, whereas plain integers are int64."""
 
 
-# Numbers without a comment after them follow one another in the enumeration.
+# The keys are the values of the SqlInfo enumeration in Arrow's FlightSql.proto.
 _INFO: Final[dict[int, Any]] = {
     2: pa.__version__,
     3: True,  # read-only
@@ -45,19 +45,19 @@ _INFO: Final[dict[int, Any]] = {
     6: "",
     7: "",
     8: _Flags(0),  # no transactions
-    9: True,  # cancel
+    9: True,  # query cancellation
     10: False,  # bulk ingestion
     11: False,
-    100: _Flags(0),  # statement timeout, by default
+    100: _Flags(0),  # default statement timeout
     101: _Flags(0),
     500: False,  # DDL: catalog, schema, table
     501: False,
     502: False,
     503: _Flags(1),  # identifiers are case-insensitive
     504: '"',
-    505: _Flags(1),  # quoted ones as well
-    506: True,  # all tables listed can be selected from
-    507: _Flags(3),  # NULLs at the end
+    505: _Flags(1),  # quoted identifiers are case-insensitive too
+    506: True,  # all listed tables are selectable
+    507: _Flags(3),  # NULLs sort last
     508: ["QUALIFY", "EXCLUDE", "ASOF", "SEMI", "ANTI", "POSITIONAL"],
     509: ["abs", "ceil", "floor", "ln", "log10", "pow", "round", "sign", "sqrt", "trunc"],
     510: ["concat", "length", "lower", "ltrim", "replace", "rtrim", "substring", "trim", "upper"],
@@ -72,7 +72,7 @@ _INFO: Final[dict[int, Any]] = {
     519: False,
     520: True,  # expressions in ORDER BY
     521: True,
-    522: _Flags(3),  # GROUP BY: unrelated, beyond select
+    522: _Flags(3),  # GROUP BY may use columns that are not selected
     523: True,  # LIKE ... ESCAPE
     524: True,
     525: _Flags(7),  # grammar: minimum, core, extended
@@ -89,10 +89,10 @@ _INFO: Final[dict[int, Any]] = {
     536: False,  # SELECT FOR UPDATE
     537: False,
     538: _Flags(15),  # subqueries: comparisons, exists, in, quantified
-    539: True,  # correlated ones
+    539: True,  # correlated subqueries
     540: _Flags(3),  # UNION, UNION ALL
     556: False,
-    557: 64 * 1024,  # bytes of a statement
+    557: 64 * 1024,  # maximum statement length in bytes
     558: _NO_LIMIT,
     562: _Flags(0),
     563: False,  # transactions
@@ -114,12 +114,12 @@ _MAX_TABLES_IN_SELECT: Final = 560
 _UNLIMITED: Final = (*range(541, 556), 559, 561)
 
 
-def schema(command: Any) -> pa.Schema:  # noqa: ARG001 - the same for every command file
+def schema(command: Any) -> pa.Schema:  # noqa: ARG001 - shared signature
     return SCHEMA
 
 
-def answer(command: Any, request: FlightCall) -> pa.Table:
-    quota = request.table.quota_of(request.principal.tenant)
+def result(command: Any, call: FlightCall) -> pa.Table:
+    quota = call.table.quota_of(call.principal.tenant)
     return _table(_info() | {_MAX_TABLES_IN_SELECT: quota.max_joins + 1}, tuple(command.info))
 
 
@@ -136,12 +136,12 @@ def _version(package: str) -> str:
         return "0"
 
 
-def _table(info: dict[int, Any], wanted: tuple[int, ...]) -> pa.Table:
-    names = [name for name in wanted if name in info] if wanted else sorted(info)
+def _table(info: dict[int, Any], requested: tuple[int, ...]) -> pa.Table:
+    names = [name for name in requested if name in info] if requested else sorted(info)
     children: list[list[Any]] = [[] for _ in range(_VALUE.num_fields)]
     types, offsets = [], []
     for name in names:
-        kind = _kind(info[name])
+        kind = _member_index(info[name])
         types.append(kind)
         offsets.append(len(children[kind]))
         value = info[name]
@@ -155,8 +155,8 @@ def _table(info: dict[int, Any], wanted: tuple[int, ...]) -> pa.Table:
     return pa.Table.from_arrays([pa.array(names, pa.uint32()), union], schema=SCHEMA)
 
 
-def _kind(value: Any) -> int:
-    """Which member of the union holds `value`."""
+def _member_index(value: Any) -> int:
+    """Return the index of the union member that stores `value`."""
     match value:
         case str():
             return 0

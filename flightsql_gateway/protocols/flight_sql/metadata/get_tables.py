@@ -1,5 +1,7 @@
-"""CommandGetTables: the tenant's datasets that can be asked: those that have a READY epoch, or
-an engine that answers for them until they have one."""
+"""CommandGetTables: the datasets that the tenant can query.
+
+A dataset is listed if it has a READY epoch, or a fallback engine that runs its queries until then.
+"""
 
 from __future__ import annotations
 
@@ -19,27 +21,29 @@ from flightsql_gateway.protocols.flight_sql.call import FlightCall
 from flightsql_gateway.protocols.flight_sql.metadata.patterns import matches, optional
 
 TABLE_TYPE = "table"
-"""In lower case: SQLAlchemy's dialect over ADBC asks for it so."""
+"""Lowercase, because SQLAlchemy's ADBC dialect filters by this spelling."""
 
 SORT_BY = "accel:sort_by"
-"""Metadata of a table's schema: the columns of its declared order, apart by U+001F."""
+"""Schema metadata key: the columns of the declared sort order, separated by U+001F."""
 
 NAN = "accel:nan"
-"""Metadata of a column of floats: `0`, as NaN is loaded as NULL."""
+"""Metadata key of a float column. The value is always `0`, because NaN is loaded as NULL."""
 
 NULLS = "accel:nulls"
-"""Metadata of a column: `never`, the source requires values; `0`, none is NULL in the serving
-epoch; `some`. Without it nothing is known."""
+"""Column metadata key: `never` if the source declares the column NOT NULL, `0` if the serving epoch
+has no NULLs in it, and `some` if it has. The key is absent if this is unknown.
+"""
 
 ZONE = "accel:zone"
-"""Metadata of a column of instants: the IANA name of the zone that its writer had them in; without
-it UTC. Answers are in UTC whatever it says."""
+"""Metadata key of a timestamp column: the IANA time zone that the data was written with, by default
+UTC. Results are always in UTC.
+"""
 
 NA = "accel:na"
-"""Metadata of a column: `1`, its writer had one of pandas' nullable types, such as `Int64`."""
+"""Column metadata key: `1` if the data was written from a nullable pandas type such as `Int64`."""
 
 TYPE_NAME = "ARROW:FLIGHT:SQL:TYPE_NAME"
-"""Metadata of a column: its SQL type, which lists the labels of an enum."""
+"""Column metadata key: the SQL type, which includes the labels of an enum."""
 
 _SCHEMA = pa.schema(
     [
@@ -56,10 +60,10 @@ def schema(command: Any) -> pa.Schema:
     return _SCHEMA_WITH_COLUMNS if command.include_schema else _SCHEMA
 
 
-def answer(command: Any, request: FlightCall) -> pa.Table:
+def result(command: Any, call: FlightCall) -> pa.Table:
     routes = [
-        route for route in visible_routes(request.pinned_table, request.principal.tenant)
-        if _is_wanted(command, route)
+        route for route in visible_routes(call.pinned_table, call.principal.tenant)
+        if _matches_filters(command, route)
     ]  # fmt: skip
     columns: dict[str, list[Any]] = {
         "catalog_name": [CATALOG] * len(routes),
@@ -72,7 +76,7 @@ def answer(command: Any, request: FlightCall) -> pa.Table:
     return pa.table(columns, schema=schema(command))
 
 
-def _is_wanted(command: Any, route: DatasetRoute) -> bool:
+def _matches_filters(command: Any, route: DatasetRoute) -> bool:
     types = [name.lower() for name in command.table_types]
     return (
         optional(command, "catalog") in (None, CATALOG)
@@ -87,7 +91,7 @@ def _serialized(route: DatasetRoute) -> bytes:
     nulls = null_counts(route)
     fields = [
         field.with_metadata(
-            {**(field.metadata or {}), **missing_metadata(nulls, column), **_meaning(column)}
+            {**(field.metadata or {}), **missing_metadata(nulls, column), **_type_metadata(column)}
         )
         for field, column in zip(
             schema_of(route.columns, CATALOG, dataset.tenant, dataset.name),
@@ -104,8 +108,8 @@ def _serialized(route: DatasetRoute) -> bytes:
     return data
 
 
-def _meaning(column: Column) -> dict[str, str]:
-    """Return the metadata that holds for the values of `column` wherever they are copied to."""
+def _type_metadata(column: Column) -> dict[str, str]:
+    """Return the metadata that remains valid when the values of `column` are copied to a result."""
     return {
         **({ZONE: column.zone} if column.zone else {}),
         **({NA: "1"} if column.has_na else {}),
@@ -121,12 +125,14 @@ def annotated(result: pa.Schema, lineage: Lineage) -> pa.Schema:
     route, fields = lineage.rows_of, list(result)
     nulls = null_counts(route) if route is not None else []
     renamed: dict[str, str] = {}
-    for place, (field, sources) in enumerate(zip(result, lineage.columns, strict=False)):
+    for position, (field, sources) in enumerate(zip(result, lineage.columns, strict=False)):
         if not sources:
             continue
-        common = set.intersection(*(set(_meaning(column).items()) for column in sources))
+        common = set.intersection(*(set(_type_metadata(column).items()) for column in sources))
         missing = missing_metadata(nulls, sources[0]) if route is not None else {}
-        fields[place] = field.with_metadata({**(field.metadata or {}), **missing, **dict(common)})
+        fields[position] = field.with_metadata(
+            {**(field.metadata or {}), **missing, **dict(common)}
+        )
         if result.names.count(field.name) == 1:
             renamed.setdefault(sources[0].name, field.name)
     metadata = dict(result.metadata or {})
@@ -136,12 +142,12 @@ def annotated(result: pa.Schema, lineage: Lineage) -> pa.Schema:
 
 
 def null_counts(route: DatasetRoute) -> list[dict[str, int | None]]:
-    """Missing values of each shard, by column, as far as statistics say."""
+    """Return each shard's NULL counts by column name. A count is None if it is unknown."""
     return [{column.name: column.null_count for column in shard.stats} for shard in route.shards]
 
 
 def missing_metadata(nulls: Sequence[Mapping[str, int | None]], column: Column) -> dict[str, str]:
-    """What is known of missing values in `column`, from the source's schema and `null_counts`."""
+    """Return the NULL and NaN metadata of `column`, from the source schema and `null_counts`."""
     is_float = column.type in FLOATS
     metadata = {NAN: "0"} if is_float else {}
     if not column.nullable and not is_float:

@@ -1,4 +1,4 @@
-"""CommandGetXdbcTypeInfo: the types that columns may have."""
+"""CommandGetXdbcTypeInfo: the supported column types."""
 
 from __future__ import annotations
 
@@ -32,7 +32,8 @@ SCHEMA = pa.schema(
     ]
 )
 
-# Name, XDBC type, size in digits or characters, quote around literals, unsigned.
+# Each entry has the name, XDBC type code, size in digits or characters, literal quote character,
+# and whether the type is unsigned.
 _TYPES: Final = (
     ("BOOLEAN", -7, 1, None, None),
     ("TINYINT", -6, 3, None, False),
@@ -53,13 +54,13 @@ _TYPES: Final = (
 )
 
 
-def schema(command: Any) -> pa.Schema:  # noqa: ARG001 - the same for every command file
+def schema(command: Any) -> pa.Schema:  # noqa: ARG001 - shared signature
     return SCHEMA
 
 
-def answer(command: Any, request: FlightCall) -> pa.Table:  # noqa: ARG001
-    wanted = command.data_type if command.HasField("data_type") else None
-    rows = [_row(*entry) for entry in _TYPES if wanted is None or entry[1] == wanted]
+def result(command: Any, call: FlightCall) -> pa.Table:  # noqa: ARG001
+    requested = command.data_type if command.HasField("data_type") else None
+    rows = [_row(*entry) for entry in _TYPES if requested is None or entry[1] == requested]
     return pa.Table.from_pylist(rows, schema=SCHEMA)
 
 

@@ -1,4 +1,4 @@
-"""The name filters of metadata commands: `%` and `_` as in LIKE, any text otherwise."""
+"""Name filters of metadata commands, in which `%` and `_` are wildcards as in LIKE."""
 
 from __future__ import annotations
 
@@ -7,8 +7,11 @@ from functools import lru_cache
 
 
 def matches(pattern: str | None, name: str) -> bool:
-    """Whether `name` fits; None fits everything. Some clients send a whole SQL text here to see
-    whether it is a table's name, so a long pattern is just one that fits nothing."""
+    """Return whether `name` matches `pattern`. A pattern of None matches every name.
+
+    Some clients send an entire SQL statement as the pattern to check whether it is a table name, so
+    an overlong pattern matches nothing instead of raising an error.
+    """
     if pattern is None:
         return True
     return len(pattern) <= 256 and _compiled(pattern).fullmatch(name) is not None
@@ -16,7 +19,7 @@ def matches(pattern: str | None, name: str) -> bool:
 
 @lru_cache
 def _compiled(pattern: str) -> re.Pattern[str]:
-    """Kept, as one command asks about hundreds of names."""
+    """Compile `pattern`. The result is cached, because a command can match hundreds of names."""
     pieces = (
         {"%": ".*", "_": "."}.get(piece) or re.escape(piece.removeprefix("\\"))
         for piece in re.findall(r"\\.|.", pattern, re.DOTALL)
@@ -25,5 +28,8 @@ def _compiled(pattern: str) -> re.Pattern[str]:
 
 
 def optional(message: object, field: str) -> str | None:
-    """An optional field: absent means no filter, empty means that there must be no name."""
+    """Return an optional filter field, or None if it is absent, which means no filter.
+
+    An empty string is a filter that selects only objects without such a name.
+    """
     return getattr(message, field) if message.HasField(field) else None  # type: ignore[attr-defined]

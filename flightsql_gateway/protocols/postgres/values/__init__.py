@@ -1,1 +1,1 @@
-"""Values in the text and binary formats of PostgreSQL."""
+"""Encodes and decodes values in PostgreSQL's text and binary formats."""

@@ -1,4 +1,4 @@
-"""Columns in PostgreSQL's binary format."""
+"""Encodes columns in PostgreSQL's binary format."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ _INTERVAL: Final = np.dtype([("microseconds", ">i8"), ("days", ">i4"), ("months"
 
 
 def binary_cells(column: pa.Array, kind: PgType) -> pa.Array:
-    """Bytes or strings, NULL where `column` is."""
+    """Encode `column` as a binary or string array, preserving NULLs."""
     if kind.element:
         return _arrays(column, kind.element)
     if not len(column):
@@ -31,7 +31,7 @@ def binary_cells(column: pa.Array, kind: PgType) -> pa.Array:
             )
             return packed(numbers.astype(numbers.dtype.newbyteorder(">")), column)
         case "date" | "time" | "timestamp" | "timestamptz":
-            return _moments(column, kind)
+            return _datetimes(column, kind)
         case "interval":
             parts, cells = interval_parts(column), np.empty(len(column), _INTERVAL)
             cells["microseconds"] = parts["nanoseconds"] // 1000
@@ -48,11 +48,11 @@ def binary_cells(column: pa.Array, kind: PgType) -> pa.Array:
 
 
 def _with_lengths(cells: pa.Array) -> tuple[pa.Array, pa.Array]:
-    """Four bytes of length, -1 for NULL, and `cells`."""
+    """Return the four-byte length of each cell (-1 for NULL), and `cells` itself."""
     return packed(lengths(cells).astype(">i4")), cells
 
 
-def _moments(column: pa.Array, kind: PgType) -> pa.Array:
+def _datetimes(column: pa.Array, kind: PgType) -> pa.Array:
     ticks = column.view(pa.int32() if kind == types.DATE else pa.int64()).fill_null(0).to_numpy()
     per_day = {types.DATE: 1, types.TIME: 0}.get(kind, 86_400_000_000)
     is_infinite = np.abs(ticks) == np.iinfo(ticks.dtype).max
@@ -61,21 +61,21 @@ def _moments(column: pa.Array, kind: PgType) -> pa.Array:
 
 
 def _numerics(column: pa.Array) -> pa.Array:
-    """A header, and digits to the base 10,000 without zeros at either end."""
+    """Encode decimals as a header and base-10,000 digits without leading or trailing zeros."""
     scale = column.type.scale
     is_negative, groups = _digit_groups(column)
-    has_begun, goes_on = groups != 0, groups != 0
-    for at in range(1, len(groups)):
-        has_begun[at] |= has_begun[at - 1]
-        goes_on[-at - 1] |= goes_on[-at]
-    is_kept = has_begun & goes_on
-    counts = is_kept.sum(axis=0)
-    weights = np.where(counts, has_begun.sum(axis=0) - 1 - (scale + 3) // 4, 0)
+    from_first_digit, to_last_digit = groups != 0, groups != 0
+    for index in range(1, len(groups)):
+        from_first_digit[index] |= from_first_digit[index - 1]
+        to_last_digit[-index - 1] |= to_last_digit[-index]
+    is_significant = from_first_digit & to_last_digit
+    counts = is_significant.sum(axis=0)
+    weights = np.where(counts, from_first_digit.sum(axis=0) - 1 - (scale + 3) // 4, 0)
     words = np.empty((len(column), 4 + len(groups)), ">i2")
-    for at, word in enumerate((counts, weights, is_negative * 0x4000, scale, *groups)):
-        words[:, at] = word
+    for index, word in enumerate((counts, weights, is_negative * 0x4000, scale, *groups)):
+        words[:, index] = word
     is_sent = np.ones(words.shape, bool)
-    is_sent[:, 4:] = is_kept.T
+    is_sent[:, 4:] = is_significant.T
     offsets = np.concatenate(([0], np.cumsum(8 + 2 * counts))).astype(np.int32)
     buffers = [None, pa.py_buffer(offsets), pa.py_buffer(words[is_sent].tobytes())]
     cells = pa.Array.from_buffers(pa.binary(), len(column), buffers)
@@ -83,7 +83,10 @@ def _numerics(column: pa.Array) -> pa.Array:
 
 
 def _digit_groups(column: pa.Array) -> tuple[NDArray[Any], NDArray[Any]]:
-    """Signs, and digits to the base 10,000 of shape (places, rows), aligned at the point."""
+    """Return the signs and the base-10,000 digits, aligned at the decimal point.
+
+    The array of digits has the shape (digits, rows).
+    """
     unscaled = column.view(pa.decimal128(column.type.precision, 0))
     zeros = -column.type.scale % 4
     low, high = (
@@ -91,7 +94,7 @@ def _digit_groups(column: pa.Array) -> tuple[NDArray[Any], NDArray[Any]]:
         .reshape(-1, 2)
         .T
     )
-    if np.all((high == low >> 63) & (low > -(10**15)) & (low < 10**15)):  # as of most
+    if np.all((high == low >> 63) & (low > -(10**15)) & (low < 10**15)):  # the common case
         sizes = np.abs(low) * 10**zeros
         places = reversed(range(0, len(str(sizes.max())), 4))
         return high < 0, np.stack([sizes // 10**place % 10_000 for place in places])

@@ -1,4 +1,4 @@
-"""Arrow's batches as DataRow messages."""
+"""Encodes Arrow record batches as DataRow messages."""
 
 from __future__ import annotations
 
@@ -40,10 +40,10 @@ _ARROW: Final = {
 def data_rows(
     batch: pa.RecordBatch, columns: Sequence[types.Field], zone: str
 ) -> bytes | memoryview:
-    """One message for each row of `batch`, which has some.
+    """Return one DataRow message for each row of `batch`, which must not be empty.
 
     Raises:
-        UnsupportedQuery: a value is none of its column's type.
+        UnsupportedQuery: If a value cannot be converted to the declared type of its column.
     """
     cells: list[pa.Array | list[bytes | None]] = []
     is_by_value = is_small(batch)
@@ -52,7 +52,7 @@ def data_rows(
             column = _conformed(values, kind)
         except (pa.ArrowInvalid, pa.ArrowNotImplementedError) as error:
             raise not_supported(
-                f"column {name}, which has {values.type} that is no {kind},", f"cast it: ::{kind}"
+                f"sending column {name} of type {values.type} as {kind}", f"cast it with ::{kind}"
             ) from error
         if is_by_value and not is_binary and (strings := python_text(column)) is not None:
             cells.append(strings)
@@ -71,7 +71,10 @@ def _framed_by_value(columns: Sequence[Sequence[bytes | None]]) -> bytes:
 
 
 def _framed(cells: Sequence[pa.Array]) -> memoryview:
-    """Joins the cells with gaps, and then writes the lengths there: half the pieces to join."""
+    """Build the messages by joining the cells with four-byte gaps and filling in the lengths.
+
+    Compared with joining the lengths as separate columns, this halves the number of pieces.
+    """
     head = pa.scalar(b"D\0\0\0\0" + len(cells).to_bytes(2), pa.binary())
     columns = (column.view(pa.binary()) for column in cells)
     rows = pc.binary_join_element_wise(head, *columns, _GAP, null_handling="replace")
@@ -92,15 +95,15 @@ def _framed(cells: Sequence[pa.Array]) -> memoryview:
 
 
 def _conformed(column: pa.Array, kind: PgType) -> pa.Array:
-    """`column` as the type that the client was promised, by casts that lose only nanoseconds."""
-    wanted = _arrow_type(kind)
-    if column.type == wanted:
+    """Cast `column` to the type reported to the client. Only nanoseconds may be lost."""
+    target = _arrow_type(kind)
+    if column.type == target:
         return column
     if column.null_count == len(column):
-        return pa.nulls(len(column), wanted)
-    if wanted == pa.string():
+        return pa.nulls(len(column), target)
+    if target == pa.string():
         return as_text(column)
-    return without_nanoseconds(plain(column)).cast(wanted)
+    return without_nanoseconds(plain(column)).cast(target)
 
 
 def _arrow_type(kind: PgType) -> pa.DataType:

@@ -1,4 +1,4 @@
-"""Parameters in the binary format, rewritten in the text format."""
+"""Converts parameter values from PostgreSQL's binary format to its text format."""
 
 from __future__ import annotations
 
@@ -28,9 +28,10 @@ _NUMBERS: Final = {
 
 
 def text_of_binary(data: bytes, kind: PgType) -> str:
-    """
+    """Convert a binary parameter value to the text format.
+
     Raises:
-        InvalidQuery: `data` is no value of `kind`.
+        InvalidQuery: If `data` is not a valid value of type `kind`.
     """
     try:
         return _array(data, kind.element) if kind.element else _scalar(data, kind)
@@ -53,12 +54,12 @@ def _scalar(data: bytes, kind: PgType) -> str:
         case "interval":
             return str(Interval(*reversed(struct.unpack("!qii", data))))
         case "date" | "time" | "timestamp" | "timestamptz":
-            return _moment(data, kind)
+            return _datetime(data, kind)
         case _:
             return messages.decoded(data)
 
 
-def _moment(data: bytes, kind: PgType) -> str:
+def _datetime(data: bytes, kind: PgType) -> str:
     (ticks,) = struct.unpack("!i" if kind == types.DATE else "!q", data)
     if abs(ticks) >= 2 ** (8 * kind.size - 1) - 1:
         return "infinity" if ticks > 0 else "-infinity"
@@ -71,7 +72,7 @@ def _numeric(data: bytes) -> str:
     count, weight, sign, scale = struct.unpack_from("!HhHH", data)
     groups = struct.unpack(f"!{count}H", data[8:])
     if sign not in (0, 0x4000) or max(abs(weight), scale) > 100 or max(groups, default=0) > 9999:
-        raise ValueError("it is not finite, or has too many digits")
+        raise ValueError("the number is not finite or has too many digits")
     digits = "".join(f"{group:04}" for group in groups)
     number = Decimal(f"{'-' if sign else ''}0{digits}e{4 * (weight + 1 - count)}")
     return f"{number:.{scale}f}"
@@ -82,7 +83,7 @@ def _array(data: bytes, element: PgType) -> str:
     dimensions, _, oid = body.numbers("iiI")
     count, first = body.numbers("ii") if dimensions else (0, 1)
     if dimensions not in (0, 1) or first != 1 or oid != element.oid:
-        raise ValueError(f"it must have one dimension of {element}, counted from 1")
+        raise ValueError(f"expected a one-dimensional array of {element} with lower bound 1")
     items = [_item(body.cell(), element) for _ in range(count)]
     body.end()
     return "{" + ",".join(items) + "}"

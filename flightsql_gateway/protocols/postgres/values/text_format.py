@@ -1,4 +1,4 @@
-"""Columns in PostgreSQL's text format, with DateStyle ISO and IntervalStyle postgres."""
+"""Encodes columns in PostgreSQL's text format, with DateStyle ISO and IntervalStyle postgres."""
 
 from __future__ import annotations
 
@@ -16,11 +16,11 @@ from accel_dask.sql_dialects.postgres.types import PgType
 from flightsql_gateway.protocols.rows.text import as_text, concat, interval_parts, joined_items
 
 _FIRST_DAY: Final = -719_162
-"""0001-01-01, in days from 1970."""
+"""The date 0001-01-01, in days since 1970-01-01."""
 
 
 def text_cells(column: pa.Array, kind: PgType, zone: str) -> pa.Array:
-    """Strings, NULL where `column` is. Instants are written as they are in `zone`."""
+    """Format `column` as strings, preserving NULLs. A timestamptz is shown in time zone `zone`."""
     if kind.element:
         return _arrays(column, kind.element, zone)
     match kind.name:
@@ -31,7 +31,7 @@ def text_cells(column: pa.Array, kind: PgType, zone: str) -> pa.Array:
         case "float4" | "float8" | "inexact":
             return _floats(column)
         case "date" | "time" | "timestamp" | "timestamptz":
-            return _moments(column, kind, zone)
+            return _datetimes(column, kind, zone)
         case "interval":
             return _intervals(column)
         case _:
@@ -39,24 +39,26 @@ def text_cells(column: pa.Array, kind: PgType, zone: str) -> pa.Array:
 
 
 def _floats(column: pa.Array) -> pa.Array:
-    """The shortest digits that read back the same, with an exponent where PostgreSQL has one."""
+    """Format floats with the shortest round-trip digits, using exponents where PostgreSQL does."""
     text, size = as_text(column), np.abs(column.fill_null(0).to_numpy())
-    most = 1e6 if column.type == pa.float32() else 1e15
-    is_odd = ~((size >= 1e-4) & (size < min(most, 1e10)) | (size == 0))
-    if not is_odd.any():
+    exponent_threshold = 1e6 if column.type == pa.float32() else 1e15
+    needs_reformat = ~((size >= 1e-4) & (size < min(exponent_threshold, 1e10)) | (size == 0))
+    if not needs_reformat.any():
         return text
-    odd = [_float(digits, most) for digits in text.filter(is_odd).to_pylist()]
-    return pc.replace_with_mask(text, pa.array(is_odd), pa.array(odd))
+    reformatted = [
+        _float(digits, exponent_threshold) for digits in text.filter(needs_reformat).to_pylist()
+    ]
+    return pc.replace_with_mask(text, pa.array(needs_reformat), pa.array(reformatted))
 
 
-def _float(digits: str, most: float) -> str:
+def _float(digits: str, exponent_threshold: float) -> str:
     number = Decimal(digits).normalize()
-    if not number.is_finite() or 1e-4 <= abs(float(digits)) < most:
+    if not number.is_finite() or 1e-4 <= abs(float(digits)) < exponent_threshold:
         return f"{number:f}"
     return f"{number.scaleb(-number.adjusted()):f}e{number.adjusted():+03}"
 
 
-def _moments(column: pa.Array, kind: PgType, zone: str) -> pa.Array:
+def _datetimes(column: pa.Array, kind: PgType, zone: str) -> pa.Array:
     text = as_text(column)
     if kind == types.TIME:
         return _trimmed(pc.if_else(pc.starts_with(text, "<"), "24:00:00.0", text))
@@ -94,20 +96,20 @@ def _clock(microseconds: NDArray[Any]) -> pa.Array:
 def _intervals(column: pa.Array) -> pa.Array:
     parts = interval_parts(column)
     months, time = np.fmod(parts["months"], 12), parts["nanoseconds"] // 1000
-    before = np.zeros(len(column), np.int64)  # behind a negative part, a positive one has its sign
-    texts = []
+    previous = np.zeros(len(column), np.int64)  # A positive part after a negative part gets a "+".
+    pieces = []
     for count, unit in (
         ((parts["months"] - months) // 12, " year"),
         (months, " mon"),
         (parts["days"], " day"),
     ):
-        plus = pc.if_else((before < 0) & (count > 0), "+", "")
+        plus = pc.if_else((previous < 0) & (count > 0), "+", "")
         text = concat(plus, as_text(pa.array(count)), unit, pc.if_else(count == 1, " ", "s "))
-        texts.append(pc.if_else(count != 0, text, ""))
-        before = np.where(count, count, before)
-    sign = pc.if_else(time < 0, "-", pc.if_else(before < 0, "+", ""))
-    clock = pc.if_else((time != 0) | (before == 0), concat(sign, _clock(np.abs(time))), "")
-    return pc.if_else(column.is_valid(), pc.ascii_rtrim(concat(*texts, clock), " "), None)
+        pieces.append(pc.if_else(count != 0, text, ""))
+        previous = np.where(count, count, previous)
+    sign = pc.if_else(time < 0, "-", pc.if_else(previous < 0, "+", ""))
+    clock = pc.if_else((time != 0) | (previous == 0), concat(sign, _clock(np.abs(time))), "")
+    return pc.if_else(column.is_valid(), pc.ascii_rtrim(concat(*pieces, clock), " "), None)
 
 
 def _arrays(column: pa.Array, element: PgType, zone: str) -> pa.Array:
